@@ -291,6 +291,7 @@ async fn a_session_remembers_what_a_lost_standby_has_shown(mode: Mode) -> Result
     let mut raw = shown_and_lost(&door).await?;
     door.no_writer();
     door.writer(NEXT);
+    door.heard().await;
     raw.ask("CREATE TABLE u()").await?.ok();
     assert_eq!(raw.ask(WHERE).await?.code(), "QR010");
     raw.ask(WHERE).await?.ok();

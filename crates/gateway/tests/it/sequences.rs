@@ -174,6 +174,8 @@ async fn lost_values_are_reported_as_lost(mode: Mode) -> Result<()> {
     raw.ask("INSERT INTO parent(n) VALUES ('lost')").await?.ok();
     door.no_writer();
     door.writer(Term(TERM.0 + 1));
+    // A statement that races with the change may reach the former writer: its outcome is unknown.
+    door.heard().await;
     let told = raw.ask("SELECT lastval()").await?;
     assert_eq!(told.code(), "55000");
     assert!(told.errors[0].message.contains("not known any more"), "{told:?}");

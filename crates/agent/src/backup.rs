@@ -8,15 +8,13 @@
 //! The archive may be slow, full or away for as long as it likes. What blocks runs in a thread of its own, and
 //! no commit, election or switchover waits for it.
 
-use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_backup::{Store, StoreError};
+use quorate_backup::Store;
 use quorate_core::backup::{
     Archived, BackupId, BackupRecord, Copying, Kept, Listing, Object, Restorable, choose_node,
     restorable, restorable_backups,
 };
-use quorate_core::state::State;
 use quorate_core::{Because, Moment, NodeId, Term};
 use quorate_link::clock;
 use quorate_replication::Quorum;
@@ -27,12 +25,15 @@ use tokio::time::timeout;
 use crate::limits::{ARCHIVE_ANSWER_WAIT, ARCHIVE_ASKS_MAX, COPIER_SILENT};
 use crate::node::Node;
 use archive::Archiving;
+use store::{Place, replaced, store};
 
 mod archive;
 mod expire;
+mod store;
 mod take;
 
 pub use archive::flush;
+pub use store::{end_probe, probe};
 pub use take::begin;
 
 /// What this node knows of its work for the archive.
@@ -235,62 +236,6 @@ async fn asked<T: Send + 'static>(
     }
 }
 
-/// The cluster's archive.
-fn open(state: &State) -> Result<(String, String), String> {
-    let to = state.document().archive.to.ok_or_else(|| {
-        "the cluster has no archive: set archive.to in the cluster document (`quorate config edit`)"
-            .to_owned()
-    })?;
-    Ok((to, state.cluster_id.clone()))
-}
-
-async fn store(state: &State) -> Result<Arc<dyn Store>, String> {
-    let (to, cluster) = open(state)?;
-    Ok(apart(move || mounted(&to, &cluster)).await?)
-}
-
-/// Returns when the cluster document names another archive than `to`, which may never answer.
-async fn replaced(node: &Node, to: Option<&str>) {
-    let mut state = node.parts.consensus.watch();
-    let other = state.wait_for(|state| state.document().archive.to.as_deref() != to).await.is_ok();
-    if !other {
-        // Consensus has stopped, and this process ends.
-        std::future::pending::<()>().await;
-    }
-}
-
-/// Opens the archive. Its folder has had files since the cluster document was accepted: without any, its file
-/// system is not mounted here, and what is written would fill this host's own disk.
-fn mounted(to: &str, cluster: &str) -> Result<Arc<dyn Store>, quorate_backup::Error> {
-    let store = quorate_backup::open(to, cluster)?;
-    if store.names("")?.is_empty() {
-        return Err(StoreError::NotMounted { place: store.place("") }.into());
-    }
-    Ok(store)
-}
-
-/// Proves that this node can use a directory as the cluster's archive, and that it sees there what `others` wrote
-/// before. The test file stays if the archive is accepted, and [`end_probe`] removes it otherwise.
-///
-/// # Errors
-/// What is wrong, and what to do.
-pub async fn probe(node: &Node, to: String, others: &[NodeId]) -> Result<(), String> {
-    let (me, cluster) =
-        (node.parts.me.to_string(), node.parts.consensus.state().cluster_id.clone());
-    let others: Vec<String> = others.iter().map(ToString::to_string).collect();
-    Ok(apart(move || Ok(quorate_backup::probe(&to, &cluster, &me, &others)?)).await?)
-}
-
-/// Removes the test file of this node.
-///
-/// # Errors
-/// What is wrong, and what to do.
-pub async fn end_probe(node: &Node, to: String) -> Result<(), String> {
-    let (me, cluster) =
-        (node.parts.me.to_string(), node.parts.consensus.state().cluster_id.clone());
-    Ok(apart(move || Ok(quorate_backup::end_probe(&to, &cluster, &me)?)).await?)
-}
-
 /// The node that has to copy now.
 ///
 /// # Errors
@@ -314,10 +259,12 @@ pub fn copier(node: &Node) -> Option<(NodeId, Copying)> {
 /// # Errors
 /// One sentence about why that is not known.
 pub async fn report(node: &Node) -> Result<BackupsReport, String> {
-    let state = node.parts.consensus.state();
-    let (to, cluster) = open(&state)?;
-    let place = Path::new(&to).join(&cluster).display().to_string();
-    let listing = asked(node, move || quorate_backup::listing(&*mounted(&to, &cluster)?)).await?;
+    let place = Place::of(node)?;
+    let (place, listing) = asked(node, move || {
+        let store = place.open()?;
+        Ok((store.place(""), quorate_backup::listing(&*store)?))
+    })
+    .await?;
     let status = node.status();
     let word = status.writer.and_then(|writer| status.nodes.get(&writer)?.status.as_ref());
     Ok(BackupsReport {
@@ -335,11 +282,11 @@ pub async fn report(node: &Node) -> Result<BackupsReport, String> {
 /// # Errors
 /// One sentence about why that cannot be.
 pub async fn keep(node: &Node, id: BackupId, kept: Option<Kept>) -> Result<(), String> {
-    let (to, cluster) = open(&node.parts.consensus.state())?;
+    let place = Place::of(node)?;
     let kept = kept.map(|kept| serde_json::to_vec_pretty(&kept)).transpose();
     let kept = kept.map_err(|e| e.to_string())?;
     let is_there = asked(node, move || {
-        let store = mounted(&to, &cluster)?;
+        let store = place.open()?;
         let there = has_record(&*store, id)?;
         // These names do not depend on the size of a segment.
         let name = Object::Kept(id).name(1 << 20);
@@ -377,19 +324,4 @@ fn lines(listing: &Listing) -> Vec<BackupLine> {
         next = record.to;
     }
     lines
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_archive_without_files_is_not_mounted() {
-        let dir = tempfile::tempdir().unwrap();
-        let to = dir.path().to_str().unwrap();
-        let refused = mounted(to, "c1").unwrap_err().to_string();
-        assert!(refused.contains("not mounted"), "{refused}");
-        quorate_backup::probe(to, "c1", "n1", &[]).unwrap();
-        mounted(to, "c1").unwrap();
-    }
 }

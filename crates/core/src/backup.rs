@@ -9,6 +9,7 @@
 //! *.history ─▶ Lineage                 ┘
 //! ```
 
+mod archive_spec;
 mod copying;
 mod name;
 mod node;
@@ -23,6 +24,7 @@ mod wal;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use archive_spec::{ArchiveSpec, directory};
 pub use copying::Copying;
 pub use name::{BackupId, BadBackupId, Object, Segment};
 pub use node::choose_node;
@@ -32,7 +34,7 @@ pub use restore::{
 };
 pub use retention::{Removal, retain};
 pub(crate) use spec::validate;
-pub use spec::{ArchiveSpec, Archived, BackupSpec, directory};
+pub use spec::{Archived, BackupSpec};
 pub use time::{parse as parse_time, utc};
 pub use wal::{Gap, Lineage, Wal};
 

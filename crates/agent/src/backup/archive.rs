@@ -15,7 +15,7 @@ use quorate_replication::Quorum;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::{Failure, apart, lock, mounted};
+use super::{Failure, Place, apart, lock};
 use crate::database::Database;
 use crate::limits::{ARCHIVE_FLUSH_LOOK, ARCHIVE_FLUSH_WAIT, ARCHIVE_LOOK, ARCHIVE_RETRY};
 use crate::node::Node;
@@ -42,8 +42,7 @@ pub(super) struct Archiving {
 struct Work {
     term: Term,
     lineage: Lineage,
-    to: String,
-    cluster: String,
+    place: Place,
 }
 
 /// Runs until the process ends.
@@ -118,7 +117,7 @@ pub(super) async fn run(node: Arc<Node>, database: Arc<Database>) {
 /// One sentence about what the archive lacks, and why.
 pub async fn flush(node: &Node) -> Result<Lsn, String> {
     let (state, me) = (node.parts.consensus.state(), node.parts.me);
-    super::open(&state)?;
+    Place::of(node)?;
     let database = node.parts.database.as_ref().filter(|_| state.authority.writer == Some(me));
     let database = database.ok_or_else(|| format!("{me} is not the writer: try again"))?;
     let end = database.admin.current_flush_lsn().await.map_err(|e| e.to_string())?;
@@ -149,8 +148,8 @@ fn wanted(node: &Node) -> Option<(Work, Duration)> {
     let reigning = node.reigning.borrow();
     let reign = reigning.as_ref().filter(|reign| reign.term == state.authority.term)?;
     let lineage = Lineage { timeline: reign.lineage.timeline, forks: reign.lineage.forks.clone() };
-    let (to, cluster) = (archive.to?, state.cluster_id.clone());
-    Some((Work { term: reign.term, lineage, to, cluster }, Duration::from_millis(archive.every_ms)))
+    let place = Place::of(node).ok()?;
+    Some((Work { term: reign.term, lineage, place }, Duration::from_millis(archive.every_ms)))
 }
 
 /// Returns when this node has something else to archive, or nothing. The archive of before may never answer.
@@ -164,21 +163,21 @@ async fn over(node: &Node, work: &Work) {
 async fn start(database: &Database, work: &Work) -> Result<Archiver, Failure> {
     let control = quorate_postgres::read_control_data(&database.options).await;
     let control = control.map_err(|e| Failure::from(e.to_string()))?;
-    let Work { lineage, to, cluster, .. } = work.clone();
+    let Work { lineage, place, .. } = work.clone();
     let record = ArchiveRecord {
         format: ARCHIVE_FORMAT,
-        cluster: cluster.clone(),
+        cluster: place.cluster.clone(),
         system_id: control.system_id,
         segment_bytes: control.segment_bytes,
     };
     let wal = database.options.data_dir.join("pg_wal");
     apart(move || {
-        let store = mounted(&to, &cluster)?;
+        let store = place.open()?;
         Archiver::begin(store, record, wal, lineage)
     })
     .await
     .inspect(|archiver| {
-        tracing::info!(to = work.to, from = %archiver.stored(), "archiving WAL");
+        tracing::info!(to = work.place.to, from = %archiver.stored(), "archiving WAL");
     })
 }
 
@@ -204,11 +203,11 @@ async fn advance(
 impl super::Backups {
     fn begin(&self, work: &Work) {
         let mut archiving = lock(&self.archiving);
-        let is_same = |now: &Archiving| now.term == work.term && now.to == work.to;
+        let is_same = |now: &Archiving| now.term == work.term && now.to == work.place.to;
         if !archiving.as_ref().is_some_and(is_same) {
             *archiving = Some(Archiving {
                 term: work.term,
-                to: work.to.clone(),
+                to: work.place.to.clone(),
                 timeline: work.lineage.timeline,
                 stored: Lsn(0),
                 ends: Ends::default(),

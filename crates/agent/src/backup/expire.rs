@@ -31,7 +31,7 @@ pub(super) async fn run(node: Arc<Node>) {
         }
         (last, seen, used) = (clock::now(), newest, Some(document.backup.clone()));
         let expired = tokio::select! {
-            expired = expire(&state, earliest(&node)) => expired,
+            expired = expire(&node, &state, earliest(&node)) => expired,
             () = replaced(&node, document.archive.to.as_deref()) => continue,
         };
         match expired {
@@ -57,9 +57,9 @@ fn earliest(node: &Node) -> WallMillis {
     peers.chain([wall_millis()]).min().unwrap_or_default()
 }
 
-async fn expire(state: &State, now: WallMillis) -> Result<(), String> {
+async fn expire(node: &Node, state: &State, now: WallMillis) -> Result<(), String> {
     let spec: BackupSpec = state.document().backup;
-    let store = store(state).await?;
+    let store = store(node).await?;
     apart(move || {
         let listing = quorate_backup::listing(&*store)?;
         // Without any backup there is nothing to hold, and nothing to remove.

@@ -36,8 +36,7 @@ pub fn begin(node: &Arc<Node>) -> Result<Progress, String> {
     let me = node.parts.me;
     let database = node.parts.database.clone();
     let database = database.ok_or_else(|| format!("{me} is a witness: it has no database"))?;
-    let state = node.parts.consensus.state();
-    super::open(&state)?;
+    super::Place::of(node)?;
     if let Some((other, copying)) = copier(node) {
         return Err(format!("{other} takes backup {} now: wait until it ends", copying.backup));
     }
@@ -101,7 +100,7 @@ impl super::Backups {
 async fn take(node: &Node, database: &Database, id: BackupId) -> Result<BackupRecord, String> {
     let state = node.parts.consensus.state();
     let spec = state.document().backup;
-    let store = store(&state).await?;
+    let store = store(node).await?;
     checkpoint(node, database, &state).await?;
     node.backups.change(|progress| progress.step = Step::Copy);
     let say = |done, total| {
@@ -249,7 +248,7 @@ impl Memory {
     async fn is_due(&mut self, node: &Node, state: &State) -> Result<Option<String>, String> {
         let spec = state.document().backup;
         if self.is_late(&spec) {
-            let store = store(state).await?;
+            let store = store(node).await?;
             self.newest = apart(move || newest(&*store)).await?;
             if self.is_late(&spec) {
                 let at = spec.at.unwrap_or_default();
@@ -267,7 +266,7 @@ impl Memory {
         if gap.is_none() && self.searched == term {
             return Ok(None);
         }
-        let store = store(state).await?;
+        let store = store(node).await?;
         let listing = apart(move || quorate_backup::listing(&*store)).await?;
         let is_covered = |gap: &Gap| listing.backups.iter().any(|backup| backup.from >= gap.to);
         let open = gap.filter(|gap| !is_covered(gap)).or_else(|| unrestorable(&listing));

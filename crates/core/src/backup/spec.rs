@@ -1,28 +1,14 @@
-//! What the cluster document wants of the archive and of backups, and what the writer reports.
-
-use std::path::{Path, PathBuf};
+//! What the cluster document wants of backups, and what the writer reports.
 
 use serde::{Deserialize, Serialize};
 
 use super::{BackupId, Gap, time};
 use crate::document::{Document, Invalid};
-use crate::limits::{ARCHIVE_EVERY_MS, BACKUP_KEEP_DAYS, BACKUP_KEEP_DAYS_MAX, BACKUP_RATE_MB_MAX};
+use crate::limits::{BACKUP_KEEP_DAYS, BACKUP_KEEP_DAYS_MAX, BACKUP_RATE_MB_MAX};
 use crate::state::WallMillis;
 use crate::{Lsn, NodeId, TimelineId};
 
 const DAY_MS: u64 = 86_400_000;
-
-/// The section `[archive]` of the cluster document.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct ArchiveSpec {
-    /// Where WAL and backups are stored: an absolute directory, or `file:///…`. Every node must reach the
-    /// same directory. Unset: nowhere. Changes live.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub to: Option<String>,
-    /// Milliseconds after which new WAL is stored at the latest. Changes live.
-    pub every_ms: u64,
-}
 
 /// The section `[backup]` of the cluster document.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,22 +44,9 @@ pub struct Archived {
     pub gap: Option<Gap>,
 }
 
-impl Default for ArchiveSpec {
-    fn default() -> Self {
-        Self { to: None, every_ms: ARCHIVE_EVERY_MS }
-    }
-}
-
 impl Default for BackupSpec {
     fn default() -> Self {
         Self { at: None, keep_days: BACKUP_KEEP_DAYS, from: None, max_rate_mb: None }
-    }
-}
-
-impl ArchiveSpec {
-    /// Whether it says nothing.
-    pub fn is_default(&self) -> bool {
-        *self == Self::default()
     }
 }
 
@@ -92,40 +65,13 @@ impl BackupSpec {
     }
 }
 
-/// The directory that `archive.to` names.
-///
-/// # Errors
-/// What is wrong with it, and what to write instead.
-pub fn directory(to: &str) -> Result<PathBuf, String> {
-    let path = match to.split_once("://") {
-        None => to,
-        Some(("file", path)) => path,
-        Some((scheme, _)) => {
-            return Err(format!(
-                "{scheme}:// is not there yet: use a directory that all nodes share, such as \
-                 /mnt/backups"
-            ));
-        }
-    };
-    let is_plain = !path.contains(char::is_control) && !path.split('/').any(|part| part == "..");
-    if path.starts_with('/') && is_plain {
-        return Ok(Path::new(path).to_owned());
-    }
-    Err("use an absolute directory that all nodes share, such as /mnt/backups".to_owned())
-}
-
 /// Checks what the cluster document says of the archive and of backups.
 pub(crate) fn validate(document: &Document, problems: &mut Vec<Invalid>) {
     let (archive, backup) = (&document.archive, &document.backup);
     let mut bad = |field: &str, problem: String| {
         problems.push(Invalid { field: field.to_owned(), problem });
     };
-    if let Some(Err(problem)) = archive.to.as_deref().map(directory) {
-        bad("archive.to", problem);
-    }
-    if !(100..=3_600_000).contains(&archive.every_ms) {
-        bad("archive.every_ms", "use 100 to 3600000 milliseconds".to_owned());
-    }
+    archive.validate(&mut bad);
     match &backup.at {
         Some(at) if time::minutes(at).is_none() => {
             bad("backup.at", "use hours and minutes in UTC, such as 02:30".to_owned());
@@ -146,22 +92,6 @@ pub(crate) fn validate(document: &Document, problems: &mut Vec<Invalid>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_archive_is_a_directory_so_far() {
-        for (to, path) in [("/mnt/backups", "/mnt/backups"), ("file:///mnt/b", "/mnt/b")] {
-            assert_eq!(directory(to), Ok(PathBuf::from(path)));
-        }
-        for (to, words) in [
-            ("s3://acme/shop", "s3:// is not there yet"),
-            ("backups", "an absolute directory"),
-            ("file://host/b", "an absolute directory"),
-            ("/mnt/../etc", "an absolute directory"),
-            ("", "an absolute directory"),
-        ] {
-            assert!(directory(to).unwrap_err().contains(words), "{to}");
-        }
-    }
 
     #[test]
     fn wrong_settings_are_named() {

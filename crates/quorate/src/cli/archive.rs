@@ -1,6 +1,6 @@
 //! How commands read an archive: on this host, without a node where there is none.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,12 +14,18 @@ use super::{Global, api_client, config, operate};
 use crate::config::with_hint;
 use crate::http::Ask;
 
+/// Which archive a command reads.
+#[derive(Debug, Clone, clap::Args)]
+pub struct ArchiveArgs {
+    /// The archive: archive.to and the cluster's id, such as /mnt/backups/01e708636741a49d. Default: that of the
+    /// cluster that this host belongs to.
+    #[arg(long, value_name = "DIR")]
+    pub archive: Option<PathBuf>,
+}
+
 /// Opens the named archive, or that of the cluster that this host belongs to, and reads what lies in it.
-pub(super) async fn open(
-    global: &Global,
-    archive: Option<&Path>,
-) -> Result<(Arc<dyn Store>, Listing)> {
-    let ((to, cluster), end) = match archive {
+pub(super) async fn open(global: &Global, args: &ArchiveArgs) -> Result<(Arc<dyn Store>, Listing)> {
+    let ((to, cluster), end) = match &args.archive {
         Some(archive) => (parts(archive)?, None),
         None => of_cluster(global).await?,
     };

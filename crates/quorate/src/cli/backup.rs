@@ -2,7 +2,6 @@
 
 use std::fmt::Write as _;
 use std::io::{IsTerminal, Write as _};
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -33,10 +32,8 @@ pub enum BackupCommand {
     Verify {
         /// The backup, as `list` shows it. Default: the newest one.
         backup: Option<BackupId>,
-        /// The archive, such as /mnt/backups/01e708636741a49d. Default: that of the cluster that this host
-        /// belongs to.
-        #[arg(long, value_name = "DIR")]
-        archive: Option<PathBuf>,
+        #[command(flatten)]
+        archive: archive::ArchiveArgs,
     },
     /// Keep a backup for longer than backup.keep_days.
     Keep {
@@ -73,9 +70,7 @@ pub async fn backup(global: &Global, command: Option<BackupCommand>) -> Result<(
             }
             Ok(())
         }
-        Some(BackupCommand::Verify { backup, archive }) => {
-            verify(global, backup, archive.as_deref()).await
-        }
+        Some(BackupCommand::Verify { backup, archive }) => verify(global, backup, &archive).await,
         Some(BackupCommand::Keep { backup, because, until }) => {
             let body = json!({ "backup": backup, "because": because, "until": until });
             let answer = api_client::call(global, Ask::post("/api/backups/keep", body)).await?;
@@ -96,7 +91,11 @@ fn tell(global: &Global, answer: &Value, text: &str) {
     if global.json { println!("{answer}") } else { println!("{text}") }
 }
 
-async fn verify(global: &Global, id: Option<BackupId>, archive: Option<&Path>) -> Result<()> {
+async fn verify(
+    global: &Global,
+    id: Option<BackupId>,
+    archive: &archive::ArchiveArgs,
+) -> Result<()> {
     let (store, listing) = archive::open(global, archive).await?;
     let chosen = match id {
         Some(id) => listing.backups.iter().find(|backup| backup.id == id),

@@ -32,10 +32,8 @@ pub struct RestoreArgs {
     /// A new directory for the restored server, on a disk with room for the whole database.
     #[arg(long, value_name = "DIR")]
     pub into: PathBuf,
-    /// The archive: archive.to and the cluster's id, such as /mnt/backups/01e708636741a49d. Default: that of the
-    /// cluster that this host belongs to.
-    #[arg(long, value_name = "DIR")]
-    pub archive: Option<PathBuf>,
+    #[command(flatten)]
+    pub archive: archive::ArchiveArgs,
     /// Directory of PostgreSQL's programs, which must be of the backup's major version. Default: those of the
     /// node on this host, or installed ones.
     #[arg(long)]
@@ -74,7 +72,7 @@ fn sought(target: Option<&Target>) -> RecoveryTarget {
 
 /// Runs it.
 pub async fn restore(global: &Global, args: RestoreArgs) -> Result<()> {
-    let (store, listing) = archive::open(global, args.archive.as_deref()).await?;
+    let (store, listing) = archive::open(global, &args.archive).await?;
     let backup = choose_backup(&listing, &sought(args.to.as_ref())).map_err(anyhow::Error::msg)?;
     let into = std::path::absolute(&args.into)?;
     let hint = |e: quorate_postgres::Error| with_hint(&e, e.hint());

@@ -513,7 +513,8 @@ pub async fn drop_by_person(node: &Node, name: &str) -> Result<String, String> {
         Ok(Ok(SlotEnded::NotThere)) => Err(format!("slot {name} was gone already")),
         Ok(Err(e)) => Err(format!("cannot drop slot {name}: {e}. {}", e.hint())),
         Err(_) => Err(format!(
-            "cannot drop slot {name}: its consumer does not disconnect. Stop it, then try again"
+            "cannot drop slot {name}: its consumer does not disconnect. Stop the consumer, then \
+             try again"
         )),
     }
 }

@@ -89,7 +89,7 @@ fn prospects(view: &ClusterView<'_>, node: NodeId) -> (bool, Lsn, String) {
         return no("it is leaving the cluster");
     }
     if !state.authority.cohort().contains(&node) {
-        return no("not in the commit rule: its copy may lack acknowledged commits");
+        return no("not in the commit rule: it may lack acknowledged commits");
     }
     let Some(peer) = view.peers.get(&node) else {
         return no("it has not sent a heartbeat yet");

@@ -40,7 +40,7 @@ impl Invariant {
     pub const fn sentence(self) -> &'static str {
         match self {
             Self::AcknowledgedKept => "an acknowledged commit is never lost",
-            Self::ShownKept => "what a read has shown is never lost",
+            Self::ShownKept => "data that a read has shown is never lost",
             Self::OneWriterPerTerm => "no two nodes write in one term",
             Self::OldWriterSilent => "an old writer answers nothing once another serves",
         }
@@ -128,7 +128,9 @@ impl Watch {
             && reign.elected_at < (Position { wal_term: term, lsn })
             && kept(term)
         {
-            let seen = format!("{begins}, but a commit set held WAL up to {lsn} of term {term}");
+            let seen = format!(
+                "{begins}, but enough nodes for a commit held WAL up to {lsn} of term {term}"
+            );
             return self.count(Invariant::AcknowledgedKept, seen);
         }
         // A writer that serves has shown at least its marker, which a commit set holds (R10).

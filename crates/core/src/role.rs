@@ -78,9 +78,8 @@ impl Role {
                 feedback: false,
                 conflict_delay_ms: Some(SECOND),
                 statement_timeout_ms: 0,
-                trade_off: "replay has priority, so that a failover is quick; a query that delays \
-                            replay by a second is cancelled, and repeated elsewhere where that is \
-                            safe",
+                trade_off: "replay has priority, for a quick failover: a query that delays replay \
+                            by a second is cancelled, and repeated elsewhere if safe",
             },
             Self::Read => Preset {
                 feedback: true,
@@ -93,8 +92,8 @@ impl Role {
                 feedback: false,
                 conflict_delay_ms: Some(10 * 60 * SECOND),
                 statement_timeout_ms: 60 * 60 * SECOND,
-                trade_off: "a report may delay replay by ten minutes, so reads can show data of \
-                            that age; statements end after an hour; the writer keeps no dead rows",
+                trade_off: "a report may delay replay, and so new data, by ten minutes; statements \
+                            end after an hour; the writer keeps no dead rows",
             },
             Self::Analytics => Preset {
                 feedback: false,
@@ -114,8 +113,8 @@ impl Role {
                 feedback: false,
                 conflict_delay_ms: Some(30 * SECOND),
                 statement_timeout_ms: 0,
-                trade_off: "commits never wait for this copy, so it can lack the newest ones; it \
-                            becomes the writer only through `quorate recover`",
+                trade_off: "commits never wait for this standby, so it can lack the newest ones; \
+                            it becomes the writer only through `quorate recover`",
             },
         }
     }

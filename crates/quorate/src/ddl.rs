@@ -222,7 +222,9 @@ fn replicas(effect: &Effect, document: Option<&Document>) -> String {
         words.push(conflicts(document));
     }
     if effect.log {
-        words.push("every copy must replay the rewritten data, and is late until then".to_owned());
+        words.push(
+            "every standby must replay the rewritten data, and is late until then".to_owned(),
+        );
     }
     if effect.weight == Weight::Unknown {
         words.push("unknown".to_owned());
@@ -233,8 +235,8 @@ fn replicas(effect: &Effect, document: Option<&Document>) -> String {
 /// The effect of a replayed ACCESS EXCLUSIVE lock on the queries of each replica.
 fn conflicts(document: Option<&Document>) -> String {
     let Some(document) = document.filter(|d| !d.nodes.is_empty()) else {
-        return "replicas replay the lock and cancel queries on the table, after a second on copies \
-                with role ha"
+        return "replicas replay the lock and cancel queries on the table, after a second on \
+                standbys with role ha"
             .to_owned();
     };
     let of = |node: &NodeId| {
@@ -351,8 +353,8 @@ fn create(words: &Words) -> Effect {
                 lock: Lock::Shape,
                 work: "reads the table twice, and waits for all older transactions",
                 log: true,
-                instead: "run it outside of a transaction block. If it fails, drop the invalid \
-                          index and try again",
+                instead: "run it outside of a transaction block. If the statement fails, drop the \
+                          invalid index and try again",
                 ..Effect::HARMLESS
             },
             false => Effect::rewrite(

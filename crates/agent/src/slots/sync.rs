@@ -74,8 +74,8 @@ impl Carriers {
         };
         let nodes = self.nodes.iter().map(each).collect::<Vec<_>>().join(", ");
         match self.nodes.values().all(|c| c.stage == CarryStage::Missing) {
-            true => format!("no node carries slot {slot}: {nodes}"),
-            false => format!("slot {slot} is carried by {nodes}"),
+            true => format!("no standby synchronizes slot {slot}: {nodes}"),
+            false => format!("slot {slot} is synchronized to {nodes}"),
         }
     }
 }
@@ -383,7 +383,7 @@ impl Carrier {
             // After a failover, the slot must be free for its consumer.
             _ = follows.wait_for(|now| *now != Some(term)) => {}
             moved = decoder.advance(name, to) => if let Err(e) = moved {
-                tracing::debug!(slot = name, error = %e, "cannot advance a carried slot");
+                tracing::debug!(slot = name, error = %e, "cannot advance a synchronized slot");
             },
         }
         // Each time, PostgreSQL reads all WAL since the start of the oldest transaction. The pause

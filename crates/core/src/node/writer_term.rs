@@ -125,7 +125,12 @@ fn writing(view: &NodeView<'_>) -> Decision {
     }
     if own.marked != Some(rule.generation) {
         actions.push(Action::Mark { term, rule: rule.generation });
-        return act(actions, doing(own), "R10", "waiting until a commit set holds the marker");
+        return act(
+            actions,
+            doing(own),
+            "R10",
+            "waiting until enough standbys hold its first commit",
+        );
     }
     if authority.rules.len() > 1 {
         actions.push(Action::CloseRule { term, generation: rule.generation });

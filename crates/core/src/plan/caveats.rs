@@ -23,12 +23,12 @@ pub(super) fn cannot(
     list.extend(recovery_cannot(needs, recovery));
     list.extend(reads_cannot(needs, layout));
     list.push(
-        "More writes with more replicas: one machine does all writes. Every replica replays them, \
-         so measure its reads under this load."
+        "More writes with more replicas: one machine does all writes. Every replica replays all \
+         writes, so measure its reads under this load."
             .to_owned(),
     );
     list.push(
-        "Protection from a wrong DELETE: all copies repeat it within moments. Only backups help."
+        "Protection from a wrong DELETE: all standbys repeat it within moments. Only backups help."
             .to_owned(),
     );
     list
@@ -39,8 +39,8 @@ fn commits_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
     let loss = byte_words(commits.loss_bytes);
     match commits.timing {
         Timing::Async => list.push(format!(
-            "Zero loss: a failover may lose up to {loss} of WAL ({}). If it would lose more, an \
-             operator must decide.",
+            "Zero loss: a failover may lose up to {loss} of WAL ({}). An operator must approve a \
+             greater loss.",
             loss_time(needs, commits.loss_bytes),
         )),
         Timing::SemiSync => list.push(format!(
@@ -58,8 +58,8 @@ fn commits_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
     }
     for node in &commits.sync_nodes {
         list.push(format!(
-            "Writes without {node}: while it is away, all commits wait. Bring it back, or name \
-             another node in `sync_nodes`."
+            "Writes without {node}: while it is away, all commits wait. Bring the node back, or \
+             name another node in `sync_nodes`."
         ));
     }
     let ha = layout.ha().count();
@@ -68,7 +68,7 @@ fn commits_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
     if degraded && matches!(commits.timing, Timing::Quorum | Timing::Sync) {
         list.push(format!(
             "Survival of a second loss: after the loss of {}, new commits are only on the \
-             remaining nodes, and lost with them. Data in {} would prevent this.",
+             remaining nodes, and lost with them. Data in {} would prevent such a loss.",
             many_of(needs.losses, needs.survive),
             many_of(2 * needs.losses + 1, needs.survive),
         ));
@@ -97,7 +97,7 @@ fn regions_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
         let other = layout.nodes.iter().find(|n| n.region != *home && n.purpose.has_data());
         list.push(match other {
             None => format!(
-                "Survival of the loss of {home}: all copies are there. For a copy elsewhere, add a \
+                "Survival of the loss of {home}: all data is there. For a standby elsewhere, add a \
                  region to --regions."
             ),
             Some(node) if commits.sync_nodes.contains(&node.name) => format!(
@@ -106,9 +106,9 @@ fn regions_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
                 node.name
             ) + &third_place(needs),
             Some(node) => format!(
-                "Survival of the loss of {home}: the copy in {} lacks commits that were not sent \
-                 yet, and the majority of votes is lost. An operator must decide (`quorate recover \
-                 --force-new-epoch` on {}).",
+                "Survival of the loss of {home}: the standby in {} lacks commits that were not \
+                 sent yet, and the majority of votes is lost. An operator must decide (`quorate \
+                 recover --force-new-epoch` on {}).",
                 node.region, node.name
             ) + &third_place(needs),
         });
@@ -181,7 +181,8 @@ fn reads_cannot(needs: &Needs, layout: &Layout) -> Vec<String> {
         )),
         Reads::Reporting => list.push(
             "Separation of reports by the gateway: for reports, connect as the database role \
-             `reporting` to the gateways of the reporting nodes. Other reads may still go there."
+             `reporting` to the gateways of the reporting nodes. Other reads may still go to those \
+             nodes."
                 .to_owned(),
         ),
     }

@@ -99,7 +99,7 @@ fn lossless(needs: &Needs, layout: &Layout) -> CommitRule {
         let region = needs.must_hold.as_deref().unwrap_or_default();
         because += &format!(" {region} must hold every commit, so {named} is in `sync_nodes`.");
         if beside > 0 {
-            because += " With one more copy, the others can elect a writer without it.";
+            because += " With one more copy, the others can elect a writer without that node.";
         }
     }
     let left = ha - worst;
@@ -191,8 +191,8 @@ fn check_wait(needs: &Needs, layout: &Layout, rule: &CommitRule) -> Result<(), C
                 time_words(added),
                 time_words(limit),
             ),
-            "Use nearer regions (--rtt), plan for a smaller loss (--survive zone or host keeps the \
-             copies in one region), allow some loss (--rpo 5s), or more time (--commit-max)",
+            "Use nearer regions (--rtt), or allow some loss (--rpo 5s) or more time \
+             (--commit-max). Or keep all `ha` nodes in one region (--survive zone or host)",
         ));
     }
     let nearest = nearest(layout, writer, &needs.trips);
@@ -318,7 +318,7 @@ fn wait_words(
     };
     let mut text = format!(
         "Writer in {region}: a commit waits for {whom}{nth} of the round-trips {}, and for a flush \
-         of {}. This adds {}",
+         of {}. The wait adds {}",
         list(trips.iter().map(|t| time_words(*t))),
         time_words(needs.flush),
         time_words(added_now),
@@ -369,11 +369,11 @@ fn writes_words(needs: &Needs, layout: &Layout, home: Option<&CommitCost>) -> St
             capacity.saturating_mul(u64::from(needs.share_percent)) / 100,
             needs.share_percent,
         ),
-        None => " Give --write-capacity to check whether one machine can do this.".to_owned(),
+        None => " Give --write-capacity to check whether one machine is enough.".to_owned(),
     };
     let sent = needs.log_bytes(Duration::from_secs(1)) * standbys as u64;
     text += &format!(
-        " Its network sends {} of WAL a second, to {}.",
+        " The writer sends {} of WAL a second, to {}.",
         byte_words(sent),
         many(standbys, "standby"),
     );

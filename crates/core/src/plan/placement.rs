@@ -228,8 +228,8 @@ fn enough_places(needs: &Needs, layout: &Layout, sites: &[Site]) -> Result<(), C
     };
     Err(Contradiction::new(
         format!(
-            "After the loss of {}, a majority of votes must remain. This needs {least} places, and \
-             the plan has {places}",
+            "Keeping a majority of votes after the loss of {} needs {least} places, and the plan \
+             has {places}",
             many_of(needs.losses, domain),
         ),
         format!(

@@ -232,14 +232,14 @@ fn overlap(q: &Quorum) -> String {
     let sum = read + write;
     if q.is_strong() {
         return format!(
-            "Strong: R + W = {read} + {write} = {sum} > N = {nodes}, so every read asks at least \
-             {} that has the newest acknowledged write.",
+            "Strong: R + W = {read} + {write} = {sum} > N = {nodes}. Every read asks at least {} \
+             that has the newest acknowledged write.",
             many(usize::from(sum - nodes), "node"),
         );
     }
     let (miss, all) = q.missing_reads();
     format!(
-        "Eventual: R + W = {read} + {write} = {sum} ≤ N = {nodes}, so a read may ask only nodes \
+        "Eventual: R + W = {read} + {write} = {sum} ≤ N = {nodes}. A read may ask only nodes \
          without the newest write: {miss} of {all} possible reads do, until the other nodes have \
          it.",
     )
@@ -249,15 +249,16 @@ fn conflict(q: &Quorum) -> String {
     let (write, nodes) = (q.write, q.nodes);
     if q.writes_can_miss() {
         return format!(
-            "Two writes can miss each other: 2 × W = {} ≤ N = {nodes}, so both may be acknowledged \
-             although no node has both. Only versions (siblings) or a later merge detect this.",
+            "Two writes can miss each other: 2 × W = {} ≤ N = {nodes}. Both writes may be \
+             acknowledged although no node has both. Only versions (siblings) or a later merge \
+             detect the conflict.",
             2 * write,
         );
     }
     let both = 2 * write - nodes;
     format!(
         "Two writes meet: 2 × W = {} > N = {nodes}, so at least {} both and can detect the \
-         conflict. Versions, not quorums, decide which one wins.",
+         conflict. Versions, not quorums, decide which write wins.",
         2 * write,
         if both == 1 { "1 node sees".to_owned() } else { format!("{both} nodes see") },
     )

@@ -128,7 +128,7 @@ fn summary(needs: &Needs, layout: &Layout, usable: u64, needed: usize) -> ReadCa
     );
     let plain = matches!(kind, Reads::Fresh | Reads::Stale(_));
     if plain && extra == 0 {
-        because += " The `ha` nodes are enough for this.";
+        because += " The `ha` nodes are enough for these reads.";
     } else if plain {
         let serve = if extra == 1 { "serves" } else { "serve" };
         because += &format!(" {extra} of the nodes {serve} only reads.");

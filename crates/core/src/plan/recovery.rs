@@ -87,8 +87,9 @@ fn recoveries(needs: &Needs, layout: &Layout, timing: Timing) -> Recoveries {
     let promotion = PROMOTION + round * ROUNDS;
     let election = COORDINATE_EVERY + late + promotion;
     let words = format!(
-        "An election takes up to {}: {} until the coordinator checks, {} for late reports, {} for \
-         the promotion, and {ROUNDS} round-trips of {} to a majority of voters.",
+        "An election takes up to {}. The steps take {} until the coordinator checks, {} for late \
+         reports, and {} for the promotion. Add {ROUNDS} round-trips of {} to a majority of \
+         voters.",
         time_words(election),
         time_words(COORDINATE_EVERY),
         time_words(late),
@@ -104,12 +105,12 @@ fn recoveries(needs: &Needs, layout: &Layout, timing: Timing) -> Recoveries {
 fn ended(election: Duration, returning: Option<Duration>) -> Recovery {
     let wait = returning.unwrap_or_default();
     let mut because = format!(
-        "The next heartbeat (after up to {}) shows this, and an election follows",
+        "The next heartbeat (after up to {}) reports the failure, and an election follows",
         time_words(HEARTBEAT_EVERY)
     );
     if returning.is_some() {
         because += &format!(
-            ". It waits up to {} for the former writer's WAL, to lose nothing",
+            ". The election waits up to {} for the former writer's WAL, to lose nothing",
             time_words(wait)
         );
     }
@@ -129,8 +130,9 @@ fn silent(needs: &Needs, election: Duration, round: Duration) -> Recovery {
         domain => format!("{} are lost, the writer's included", many_of(needs.losses, domain)),
     };
     let because = format!(
-        "After {} of silence, the other nodes report it with a heartbeat ({}), and an election \
-         follows. Meanwhile, the writer's lease of {} expires. Noticing this takes up to {}.",
+        "After {} of silence, the other nodes report the loss with a heartbeat ({}), and an \
+         election follows. Meanwhile, the writer's lease of {} expires. Noticing the expiry takes \
+         up to {}.",
         time_words(suspect_after()),
         time_words(beat),
         time_words(lease),

@@ -211,7 +211,7 @@ impl Needs {
         needs.check(request)?;
         let promotion = time_words(PROMOTION);
         needs.assumed.push(format!(
-            "freezing the copies, promoting one and writing its marker take {promotion}, with no \
+            "freezing the standbys, promoting one and writing its marker take {promotion}, with no \
              WAL left to replay"
         ));
         Ok(needs)
@@ -317,7 +317,7 @@ fn regions(request: &Request, assumed: &mut Vec<String>) -> Result<Vec<String>, 
     if names.len() > REGIONS_MAX {
         return Err(Contradiction::new(
             format!("A plan can have at most {REGIONS_MAX} regions, not {}", names.len()),
-            "Leave out regions that need no copy of their own",
+            "Leave out regions that need no standby of their own",
         ));
     }
     Ok(names)

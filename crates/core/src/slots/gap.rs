@@ -220,8 +220,8 @@ fn lost(
              slots drop {name}`)"
         ),
         Cause::Unready => format!(
-            "slot {name} was lost when the writer moved from {} to {me}, although {me} carried it: \
-             {why}",
+            "slot {name} was lost when the writer moved from {} to {me}, although it was \
+             synchronized to {me}: {why}",
             record.node
         ),
         Cause::Moved | Cause::Budget | Cause::Person => {

@@ -263,7 +263,7 @@ fn within(standing: &mut SlotStanding, budget: Budget) -> bool {
 fn passing(standing: &mut SlotStanding) -> bool {
     let why = match standing.slot.temporary {
         true => "it ends with its session",
-        false => "PostgreSQL copies it here from the writer",
+        false => "PostgreSQL synchronizes it from the writer",
     };
     let text = format!("{}: {why}", standing.keeps());
     standing.is("slot-09", Level::Fine, Next::Nothing, text)
@@ -277,7 +277,7 @@ fn for_later(standing: &mut SlotStanding, carried: Option<&Carried>) -> bool {
             "its consumer could not continue here yet"
         }
     };
-    let text = format!("{}, and is carried for the writer: {how}", standing.keeps());
+    let text = format!("{}, and is synchronized with the writer's slot: {how}", standing.keeps());
     standing.is("slot-09", Level::Fine, Next::Nothing, text)
 }
 

@@ -242,7 +242,7 @@ fn of_writer(view: &CarryView<'_>) -> Vec<CarryStep> {
 }
 
 fn ends(name: &str, why: &str) -> CarryStep {
-    let text = format!("slot {name}, which this node carried, is dropped: {why}");
+    let text = format!("synchronized slot {name} on this node is dropped: {why}");
     let because = Because::new("slot-13", text);
     CarryStep::Drop { name: name.to_owned(), anew: false, because }
 }
@@ -302,7 +302,7 @@ fn of_standby(
         };
     };
     match stands {
-        _ if slot.synced => blocked("PostgreSQL itself copies the slot"),
+        _ if slot.synced => blocked("PostgreSQL itself synchronizes the slot"),
         _ if slot.active_pid.is_some() => blocked("a client uses the slot of this name here"),
         _ if slot.kind == Kind::Physical || slot.temporary => {
             blocked("another slot here has this name")

@@ -57,8 +57,8 @@ pub(crate) async fn goes_on(
             Report::error("25001", "this transaction needs newer data than its replica may have")
                 .detail("After BEGIN, a setting or a comment required newer data.")
                 .hint(
-                    "Require this before the transaction, or at its beginning: BEGIN READ ONLY \
-                     /* quorate: strong */.",
+                    "Require newer data before the transaction, or at its beginning: BEGIN READ \
+                     ONLY /* quorate: strong */.",
                 ),
         )),
         Ok(_) if reads_only => {
@@ -70,8 +70,8 @@ pub(crate) async fn goes_on(
             Report::error("25006", "a transaction on a replica cannot do this")
                 .detail("The statement would leave state in the session, and so on the replica.")
                 .hint(
-                    "Make this the first statement of the transaction, or run it outside of \
-                     READ ONLY transactions. Or SET quorate.read_from = 'writer'.",
+                    "Put the statement first in the transaction, or run it outside of READ ONLY \
+                     transactions. Or SET quorate.read_from = 'writer'.",
                 ),
         )),
     };
@@ -184,5 +184,8 @@ pub(crate) fn stays(client: &Client) -> Report {
     let words = client.handle.pin.get().map_or("it left state there", Pin::words);
     Report::fatal("25006", format!("this session cannot move away from its replica: {words}"))
         .detail("A read on the replica left this state, which the gateway could not foresee.")
-        .hint("Do this outside of a READ ONLY transaction, or SET quorate.read_from = 'writer'.")
+        .hint(
+            "Run the read outside of a READ ONLY transaction, or SET quorate.read_from = \
+               'writer'.",
+        )
 }

@@ -403,7 +403,7 @@ pub(crate) fn undone(why: &str) -> Report {
 fn unknown(why: &str) -> Report {
     Report::error("08007", format!("the outcome is not known: {why}"))
         .detail("The statement or transaction may or may not have been committed.")
-        .hint("Check whether it took effect before running it again.")
+        .hint("Check whether the work took effect before running it again.")
 }
 
 /// The error for a client that loses its session and its work. Both must be in one error: after an
@@ -416,7 +416,7 @@ fn session_and_work_lost(outcome: &Outcome, why: &str, because: &str) -> Report 
         Outcome::Done(_) | Outcome::Unknown => (
             "08007",
             "the outcome is not known",
-            "Check whether it took effect before running it again.",
+            "Check whether the work took effect before running it again.",
         ),
     };
     Report::fatal(code, format!("{what}, and the session was lost with its server: {why}"))
@@ -426,7 +426,7 @@ fn session_and_work_lost(outcome: &Outcome, why: &str, because: &str) -> Report 
 
 fn session_lost(why: &str, because: &str, in_block: bool) -> Report {
     let report = Report::fatal("57P01", format!("the session was lost with its server: {why}"));
-    let rolled_back = if in_block { " Its transaction was rolled back." } else { "" };
+    let rolled_back = if in_block { " The session's transaction was rolled back." } else { "" };
     report
         .detail(format!("The session could not be moved because {because}.{rolled_back}"))
         .hint("Reconnect and set the session up again.")

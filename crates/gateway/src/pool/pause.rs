@@ -72,8 +72,8 @@ pub(crate) async fn settled(end: &mut End, in_use: impl AsyncFn() -> usize) {
         looks += 1;
         if looks == limits::PAUSE_TOLD {
             let message = format!("PAUSE waits for server connections in use: {left}");
-            let hint = "SHOW CLIENTS lists the clients that use them. A pinned client keeps its \
-                        connection until it ends what pins it, or disconnects.";
+            let hint = "SHOW CLIENTS lists the clients that use server connections. A pinned \
+                        client keeps its connection until it ends what pins it, or disconnects.";
             end.out.extend_from_slice(&Report::warning("01000", message).hint(hint).encode());
             if end.drain().await.is_err() {
                 return;

@@ -225,7 +225,7 @@ pub(crate) fn accept_loss(worker: &Worker, client: &mut Client, told: &Report) {
 fn replica_and_writer_lost() -> Report {
     let message = "history lost: a failover may have lost data that this session had seen";
     Report::error(HISTORY_LOST, message)
-        .detail("The replica that it read from was lost before it reported its position.")
+        .detail("The session's replica was lost before it reported its position.")
         .hint(HINT_CONTINUES)
 }
 

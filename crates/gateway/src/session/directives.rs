@@ -97,8 +97,9 @@ impl Directive {
     pub(crate) fn trouble(self) -> Option<Report> {
         let message = "unknown word in a comment for the gateway";
         let hint = "After \"quorate:\" use a level (strong, read_your_writes, monotonic, causal, \
-                    bounded, eventual), a target (writer, replica, prefer, nearest), a role (ha, \
-                    read, reporting, analytics, dr) or a limit (max_staleness=2s).";
+                    bounded, eventual), a target or a limit (max_staleness=2s). Targets are \
+                    writer, replica, prefer, nearest, and the roles ha, read, reporting, analytics \
+                    and dr.";
         self.wrong.then(|| Report::error("22023", message).hint(hint))
     }
 }

@@ -42,7 +42,7 @@ pub enum AlertsCommand {
         #[arg(long)]
         node: Option<String>,
     },
-    /// Print an alert's runbook, which says what to do. Without a name, list all alerts.
+    /// Print an alert's runbook: the steps to take. Without a name, list all alerts.
     Runbook {
         /// The alert, such as lag-over-contract.
         name: Option<String>,

@@ -65,8 +65,8 @@ pub async fn call(global: &Global, mut request: Ask) -> Result<Value> {
             let path = config.control();
             let stream = UnixStream::connect(&path).await.map_err(|e| {
                 Failure::Unreachable(format!(
-                    "node {} is not running (no answer at {}: {e}): start it with `quorate run \
-                     --dir {}`, or use another node's web port with --url http://host:6434",
+                    "node {} is not running (no answer at {}: {e}). Start the node with `quorate \
+                     run --dir {}`, or use another node's web port with --url http://host:6434",
                     config.file.name,
                     path.display(),
                     global.dir().display(),

@@ -32,7 +32,7 @@ const TRIES_MAX: u32 = 10;
 /// `quorate backfill`.
 #[derive(Debug, Clone, clap::Args)]
 pub struct BackfillArgs {
-    /// The statement. It must change at most `:portion` rows, and skip rows that are done, such as
+    /// A statement that changes at most `:portion` rows, and skips rows that are done, such as
     /// "UPDATE t SET b = a * 2 WHERE id IN (SELECT id FROM t WHERE b IS NULL LIMIT :portion)".
     pub sql: String,
     /// Connection string as for libpq: "host=… port=… user=… dbname=…". Default host: this node's

@@ -79,7 +79,7 @@ pub async fn delayed(global: &Global, command: DelayedCommand) -> Result<()> {
 async fn resume(admin: &Admin) {
     if let Err(e) = admin.pause_replay(false).await {
         eprintln!(
-            "quorate: this node's replay is still paused ({e}). To resume it, run SELECT \
+            "quorate: this node's replay is still paused ({e}). To resume replay, run SELECT \
              pg_wal_replay_resume() on the node's private socket"
         );
     }

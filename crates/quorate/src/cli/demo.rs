@@ -253,7 +253,7 @@ async fn run_demo(demo: &mut Demo, args: &DemoArgs, began: Instant) -> Result<()
     print_now(&format!("first row written after {:.1} s", began.elapsed().as_secs_f64()));
     join_others(demo).await?;
     wait_until_complete(demo).await?;
-    print_now(&format!("three copies after {:.1} s\n", began.elapsed().as_secs_f64()));
+    print_now(&format!("three nodes after {:.1} s\n", began.elapsed().as_secs_f64()));
     operate::print_status(&demo.global(0)).await?;
     guide(demo, &password).await;
     watch(demo, args, &workload).await

@@ -243,8 +243,8 @@ async fn wait_following(global: &Global, node: NodeId, wait: u64) -> Result<()> 
 /// `quorate rebuild`.
 pub async fn rebuild(global: &Global, node: NodeId, yes: bool) -> Result<()> {
     let question = format!(
-        "The data of {node} will be deleted and copied from the writer again. Until the copy is \
-         complete, the cluster has one copy less."
+        "The data of {node} will be deleted and copied from the writer again. Meanwhile, the \
+         cluster has one standby less."
     );
     confirm(&question, yes)?;
     let answer =
@@ -256,7 +256,7 @@ pub async fn rebuild(global: &Global, node: NodeId, yes: bool) -> Result<()> {
 /// `quorate remove`.
 pub async fn remove(global: &Global, node: NodeId, yes: bool, wait: u64) -> Result<()> {
     let question = format!(
-        "{node} will leave the cluster. Its data stays on its disk. To come back, the node must \
+        "{node} will leave the cluster, and keep its data on its disk. To come back, the node must \
          join again with a new token."
     );
     confirm(&question, yes)?;
@@ -271,7 +271,7 @@ pub async fn standalone(global: &Global, yes: bool) -> Result<()> {
     let status = fetch_status(global).await?;
     let question = format!(
         "{} will leave the cluster and become an ordinary database with its current data. The \
-         cluster continues without it.",
+         cluster continues without this node.",
         status.me
     );
     confirm(&question, yes)?;

@@ -19,9 +19,9 @@ pub async fn release(node: &Node) -> Result<Json<Value>> {
     }
     let dir = database.options.data_dir.display().to_string();
     let text = format!(
-        "this node left the cluster. Its data in {dir} is an ordinary database now: stop Quorate \
-         here, then start the database with `pg_ctl -D {dir} start`. Its postgresql.conf sets the \
-         listening address."
+        "this node left the cluster. The data in {dir} is an ordinary database now: stop Quorate \
+         here, then start the database with `pg_ctl -D {dir} start`. The file postgresql.conf \
+         there sets the listening address."
     );
     Ok(Json(json!({ "text": text, "data_dir": dir })))
 }
@@ -39,11 +39,10 @@ pub async fn recover(global: &Global, args: RecoverArgs) -> Result<()> {
     let others: Vec<_> = before.nodes.keys().filter(|n| **n != config.file.name).collect();
     let position = crate::cli::run::local_wal_end(&config).await;
     let question = format!(
-        "This makes {me} the only member of cluster {id} and starts a new epoch.\n\
-         It removes {others}. If any of them still runs, there are two writers (split brain): make \
-         sure that they never come back.\n\
-         {me} knows of term {term} (writer {writer}); its WAL ends at {position}. Commits beyond \
-         that point are lost for good.",
+        "This makes {me} the only member of cluster {id} and starts a new epoch.\nThe cluster \
+         removes {others}. If a removed node still runs, there are two writers (split brain): make \
+         sure that removed nodes never come back.\n{me} knows of term {term} (writer {writer}); \
+         its WAL ends at {position}. Commits beyond that point are lost for good.",
         me = config.file.name,
         id = before.cluster_id,
         others = quorate_core::because::list(others),

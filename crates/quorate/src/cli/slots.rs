@@ -113,7 +113,7 @@ async fn drop_slot(global: &Global, name: &str, node: Option<NodeId>, yes: bool)
     let standing =
         there.ok_or_else(|| Failure::Refused(format!("there is no slot {name} on {on}")))?;
     let question = format!(
-        "Slot {name} on {on} keeps {} of WAL. If it is dropped, {}.",
+        "Slot {name} on {on} keeps {} of WAL. If the slot is dropped, {}.",
         bytes(standing.retained),
         standing.loses()
     );
@@ -150,10 +150,10 @@ fn after_switchover(report: &SlotsReport, to: Option<NodeId>) -> Vec<String> {
                     let lacks = carried.words(carriers.consumer);
                     format!("{slot} breaks: on {to} it is {lacks}")
                 }
-                None => format!("{slot} breaks: {to} does not carry it"),
+                None => format!("{slot} breaks: {to} does not synchronize it"),
             },
             None if carriers.nodes.is_empty() => {
-                format!("{slot} breaks: no standby carries it")
+                format!("{slot} breaks: no standby synchronizes it")
             }
             None => format!("{slot} continues where it is ready: {}", carriers.sentence(name)),
         }
@@ -309,13 +309,17 @@ mod tests {
         let told = |to: &str| after_switchover(&report, Some(NodeId::new(to).unwrap())).join("; ");
         assert_eq!(told("n2"), "logical slot cdc (of data team) continues on n2");
         assert!(told("n3").contains("on n3 it is not ready yet: it begins at 0/9"));
-        assert!(told("n4").ends_with("breaks: n4 does not carry it"));
+        assert!(told("n4").ends_with("breaks: n4 does not synchronize it"));
         assert!(
-            after_switchover(&report, None)[0]
-                .contains("continues where it is ready: slot cdc is carried by n2 (ready), n3")
+            after_switchover(&report, None)[0].contains(
+                "continues where it is ready: slot cdc is synchronized to n2 (ready), n3"
+            )
         );
         let text = picture(&report);
-        assert!(text.contains("slot cdc is carried by n2 (ready), n3 (not ready yet"), "{text}");
+        assert!(
+            text.contains("slot cdc is synchronized to n2 (ready), n3 (not ready yet"),
+            "{text}"
+        );
         for part in
             ["the writer", "data team", "64.0 MB", "32.0 MB", "12 s", "waits for a person", "stray"]
         {

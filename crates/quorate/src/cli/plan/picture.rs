@@ -62,7 +62,7 @@ fn rows(plan: &Plan) -> Vec<Vec<String>> {
             Purpose::Ha => "counts for commits, can become the writer, answers reads",
             Purpose::Read => "answers reads",
             Purpose::Reporting => "answers reports",
-            Purpose::Dr => "survives the loss of all other copies",
+            Purpose::Dr => "survives the loss of all other nodes",
             Purpose::Witness => "votes, holds no data",
         };
         let name = node.name.to_string();

@@ -221,7 +221,7 @@ fn waiting(status: &ClusterStatus) -> Option<String> {
     let holders: BTreeSet<NodeId> = word.standbys.keys().copied().chain([writer]).collect();
     (!rule.is_commit_set(&holders)).then(|| {
         format!(
-            "commits wait: copies are on {} only, and a commit set of {} is needed",
+            "commits wait: new WAL reaches only {}, and the commit rule needs more of {}",
             list(holders.intersection(&rule.cohort)),
             list(&rule.cohort),
         )

@@ -263,7 +263,7 @@ impl Authority {
             return Err(format!("the commit rule is at generation {}", current.generation));
         }
         if rule.cohort.is_empty() || !rule.is_commit_set(&rule.cohort) {
-            return Err("even the whole cohort would be no commit set".to_owned());
+            return Err("even the whole cohort would not satisfy the commit rule".to_owned());
         }
         self.rules.push(rule.clone());
         self.rule_term = term;
@@ -328,13 +328,13 @@ pub fn elect(
 }
 
 const UNMEASURED: &str = "the former writer has not reported, so nobody knows how much WAL would \
-    be lost: start it, or accept any loss with `quorate failover --allow-loss any`";
+    be lost. Start the former writer, or accept any loss with `quorate failover --allow-loss any`";
 
 fn too_much(lost_bytes: u64) -> Refusal {
     format!(
-        "the best copy lacks {lost_bytes} bytes of the former writer's WAL, more than \
-         max_lag_on_failover allows: start the former writer, or accept the loss with \
-         `quorate failover --allow-loss BYTES`"
+        "the best standby lacks {lost_bytes} bytes of the former writer's WAL, more than \
+         max_lag_on_failover allows. Start the former writer, or accept the loss with `quorate \
+         failover --allow-loss BYTES`"
     )
 }
 

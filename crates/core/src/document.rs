@@ -357,7 +357,7 @@ impl Document {
             if !self.node(*node).counts(self.timing) {
                 bad(
                     "sync_nodes",
-                    format!("by its role or settings, the copy of {node} never counts for commits"),
+                    format!("by its role or settings, {node} never counts for commits"),
                 );
             }
         }

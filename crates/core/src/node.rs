@@ -488,7 +488,7 @@ fn standby(view: &NodeView<'_>, writer: NodeId) -> Decision {
             vec![Action::CloseFeed, Action::Clone { from: writer, term }],
             Doing::Cloning,
             "rejoin",
-            format!("{writer} lacks copies: copying the database from it, beside the old data"),
+            format!("{writer} lacks standbys: copying the database from it, beside the old data"),
         ),
         Feed::Diverged { term: t } if t == term => {
             let text = format!("its WAL has diverged: waiting until {writer} serves clients");

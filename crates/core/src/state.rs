@@ -489,11 +489,11 @@ impl State {
         let holds = |n: &NodeId| authority.rule().is_some_and(|r| r.cohort.contains(n));
         if let Some(target) = target.filter(|t| !holds(t)) {
             return Err(format!(
-                "{target} is not in the commit rule: its copy may lack acknowledged commits"
+                "{target} is not in the commit rule: it may lack acknowledged commits"
             ));
         }
         if authority.rule().is_none_or(|r| r.cohort.len() < 2) {
-            return Err("no other node has a copy that could take over".to_owned());
+            return Err("no other node could take over".to_owned());
         }
         authority.switchover = Some(Switchover { term, target });
         Ok(())

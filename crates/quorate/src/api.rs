@@ -521,7 +521,7 @@ async fn remove_node(api: &Api, name: NodeId, wait: Duration) -> Reply {
                 StatusCode::GATEWAY_TIMEOUT,
                 format!(
                     "{name} is marked as leaving, but commits still need it, because there are too \
-                     few other copies: see `quorate status`"
+                     few other standbys: see `quorate status`"
                 ),
             ));
         }

@@ -222,7 +222,7 @@ fn reads(status: &ClusterStatus, document: &Document) -> String {
     if level == Consistency::Strong {
         return format!(
             "Reads go to the writer and see every commit acknowledged before. If reads may miss \
-             the latest writes of other sessions, {} can answer them: SET quorate.consistency = \
+             the latest writes of other sessions, {} can answer them. SET quorate.consistency = \
              read_your_writes, in a session or for a role or database.",
             name_list(replicas)
         );
@@ -288,16 +288,16 @@ fn failure(status: &ClusterStatus) -> String {
                 _ => format!("the standby with the most WAL, now {},", next.node),
             };
             format!(
-                "If {writer} fails, {next} becomes the writer. This needs a majority of {}. The \
-                 new writer answers clients when {writer} has surely stopped: its process is gone, \
-                 or its lease of {lease} is over.",
+                "If {writer} fails, {next} becomes the writer. The election needs a majority of \
+                 {}. The new writer answers clients when {writer} has surely stopped: its process \
+                 is gone, or its lease of {lease} is over.",
                 list(&status.voters)
             )
         }
         None => {
             let why: Vec<String> = others.map(|c| format!("{}: {}", c.node, c.because)).collect();
             let why =
-                if why.is_empty() { "there is no other copy".to_owned() } else { why.join("; ") };
+                if why.is_empty() { "there is no standby".to_owned() } else { why.join("; ") };
             format!("If {writer} fails, no other node can become the writer now ({why}).")
         }
     }
@@ -363,7 +363,7 @@ fn worries(status: &ClusterStatus, document: &Document) -> Vec<String> {
         let zone = zones.first().filter(|z| !z.is_empty());
         let why =
             zone.map_or("no node has a `zone`".to_owned(), |z| format!("all are in zone {z}"));
-        worries.push(format!("all copies may fail together: {why}"));
+        worries.push(format!("all data nodes may fail together: {why}"));
     }
     for (name, member) in &status.nodes {
         let Some(lag) = member.lag.filter(|lag| lag.broken_ms.is_some()) else { continue };
@@ -445,9 +445,9 @@ mod tests {
         );
         assert_eq!(
             told.failure,
-            "If n1 fails, the standby with the most WAL, now n2, becomes the writer. This needs a \
-             majority of n1, n2 and n3. The new writer answers clients when n1 has surely stopped: \
-             its process is gone, or its lease of 1.5 s is over."
+            "If n1 fails, the standby with the most WAL, now n2, becomes the writer. The election \
+             needs a majority of n1, n2 and n3. The new writer answers clients when n1 has surely \
+             stopped: its process is gone, or its lease of 1.5 s is over."
         );
         assert_eq!(told.worries, Vec::<String>::new());
     }
@@ -485,7 +485,7 @@ mod tests {
         let mut document = careful();
         document.gateway.consistency = Consistency::Strong;
         let told = explain(&good(), &document).reads;
-        let how = "n2 and n3 can answer them: SET quorate.consistency = read_your_writes";
+        let how = "n2 and n3 can answer them. SET quorate.consistency = read_your_writes";
         assert!(told.starts_with("Reads go to the writer and see") && told.contains(how), "{told}");
         document.gateway.read_from = ReadFrom::Replica;
         let told = explain(&good(), &document).reads;

@@ -205,7 +205,7 @@ fn copies(facts: &Facts<'_>, items: &mut Vec<Item>) {
     };
     items.add("timing-target", "the timing can meet the target for lost writes", loses);
     items.add("synchronous-commit", "clients cannot lower synchronous_commit", lowered(facts));
-    items.add("zones", "there are copies in more than one zone", zones(facts));
+    items.add("zones", "there are data nodes in more than one zone", zones(facts));
     items.add("capacity", "standbys are large enough to take over", capacity(facts));
 }
 
@@ -262,8 +262,8 @@ fn zones(facts: &Facts<'_>) -> Found {
     match (zones.len(), unnamed.is_empty()) {
         (0, _) => unknown("no node has a zone", "set `zone` in each node's quorate.toml"),
         (1, true) => refuted(
-            format!("all copies are in zone {}", list(&zones)),
-            "add a copy in another zone, to survive the loss of this one",
+            format!("all data nodes are in zone {}", list(&zones)),
+            "add a standby in another zone, to survive the loss of this one",
         ),
         (1, false) => unknown(
             format!("{} without a zone", list_with_verb(&unnamed)),
@@ -274,10 +274,10 @@ fn zones(facts: &Facts<'_>) -> Found {
             "start a standby in another zone: see `quorate status`",
         ),
         (n, _) if sure > 1 => {
-            proved(format!("there are copies in {n} zones, and each commit reaches {sure}"))
+            proved(format!("there are data nodes in {n} zones, and each commit reaches {sure}"))
         }
         (n, _) => unknown(
-            format!("there are copies in {n} zones, but a commit may reach only one"),
+            format!("there are data nodes in {n} zones, but a commit may reach only one"),
             "set copy_zones = 2, so that each commit reaches two zones",
         ),
     }
@@ -358,8 +358,8 @@ fn level(facts: &Facts<'_>) -> Found {
         true => proved("by default, the writer answers all reads"),
         false => unknown(
             "reads on replicas can miss the latest writes of the application's other connections",
-            "set gateway.consistency = \"strong\" in the cluster document. Lower it only for roles \
-             whose applications expect old data (SET quorate.consistency)",
+            "set gateway.consistency = \"strong\" in the cluster document. Lower the level only \
+             for roles whose applications expect old data (SET quorate.consistency)",
         ),
     }
 }
@@ -375,11 +375,11 @@ fn separated(facts: &Facts<'_>) -> Found {
             proved("by default, reads go to the writer, because their consistency is strong")
         }
         ReadFrom::Read | ReadFrom::Reporting | ReadFrom::Analytics | ReadFrom::Dr => {
-            proved("by default, reads go to copies with another role")
+            proved("by default, reads go to standbys with another role")
         }
         ReadFrom::Replica | ReadFrom::Prefer | ReadFrom::Nearest | ReadFrom::Ha => unknown(
             "standbys with role ha also serve reads",
-            "to keep long queries away from them, add copies with role read and set \
+            "to keep long queries away from these standbys, add standbys with role read and set \
              gateway.read_from = \"read\"",
         ),
     }
@@ -521,7 +521,7 @@ fn add_attested(facts: &Facts<'_>, items: &mut Vec<Item>) {
         (
             "schema-changes",
             "schema changes do not block replicas",
-            "every copy replays the writer's locks and rewrites",
+            "every standby replays the writer's locks and rewrites",
             "use lock_timeout and small steps, and check migrations with `quorate ddl check`. Then \
              set [attested] schema-changes",
         ),

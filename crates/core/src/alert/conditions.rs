@@ -186,7 +186,7 @@ fn copies(
     let holders: BTreeSet<NodeId> = word.standbys.keys().copied().chain([writer]).collect();
     if !rule.is_commit_set(&holders) {
         let sentence = format!(
-            "copies are on {} only, and a commit set of {} is needed",
+            "new WAL reaches only {}, and the commit rule needs more of {}",
             list(holders.intersection(&rule.cohort)),
             list(&rule.cohort)
         );

@@ -139,12 +139,13 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     // n1 is elected, but does not serve yet.
     let mut world = World::new();
     world.state.authority.phase = Phase::Granted;
-    world.status("n1").because = Because::new("R9", "waiting until a commit set holds the marker");
+    world.status("n1").because =
+        Because::new("R9", "waiting until enough standbys hold its first commit");
     let condition = world.found().into_values().next().unwrap();
     assert_eq!(
         condition.sentence,
-        "n1 was elected for term 1, but does not serve yet: waiting until a commit set holds the \
-         marker"
+        "n1 was elected for term 1, but does not serve yet: waiting until enough standbys hold its \
+         first commit"
     );
 
     let mut world = World::new();

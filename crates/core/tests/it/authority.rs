@@ -263,7 +263,7 @@ fn rules_open_in_order_and_close_at_their_barrier() {
     let skipped = open_rule(&s, 3, "a b", Policy::Copies(2));
     assert!(refused(&mut s, skipped).contains("generation 1"));
     let hopeless = open_rule(&s, 2, "a b", Policy::Copies(3));
-    assert!(refused(&mut s, hopeless).contains("no commit set"));
+    assert!(refused(&mut s, hopeless).contains("would not satisfy"));
     let change = open_rule(&s, 2, "a b", Policy::Copies(2));
     done(&mut s, change);
     let wrong = close(&s, 1);

@@ -173,7 +173,7 @@ fn a_sync_node_cannot_leave() {
     reader
         .nodes
         .insert(node("b"), NodeSpec { role: Role::Read, priority: 1, ..NodeSpec::default() });
-    assert!(refused(&mut s, document(0, reader)).contains("copy of b never counts"));
+    assert!(refused(&mut s, document(0, reader)).contains("b never counts"));
     done(&mut s, document(0, sync(&["b"])));
     assert!(refused(&mut s, leave("b")).contains("sync_nodes"));
     done(&mut s, document(1, Document::default()));

@@ -168,7 +168,8 @@ fn check_version(now: u64, expected: u64) -> Result<(), Problem> {
         return Ok(());
     }
     Err(refused(format!(
-        "the document has changed: its version is {now}, not {expected}. Look at it and try again"
+        "the document has changed: its version is {now}, not {expected}. Look at the document and \
+         try again"
     )))
 }
 

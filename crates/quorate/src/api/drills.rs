@@ -172,7 +172,7 @@ pub async fn abort_drill(api: &Api, node: Option<NodeId>) -> Reply {
     match api.conductor.abort().await {
         true => Ok(Json(json!({ "conductor": api.node.parts.me }))),
         false => Err(refused(
-            "this node conducts no drill any more. Failures that it caused on other nodes end by \
+            "this node conducts no drill any more. A drill's failures on other nodes end by \
              themselves within a minute",
         )),
     }

@@ -101,9 +101,9 @@ pub enum Command {
         watch: bool,
     },
     /// Show the cluster on one screen, updated each second until you press `q`: nodes, alerts,
-    /// the copies that commits wait for, replication lag over time, slots, pools and events.
+    /// the nodes that commits wait for, replication lag over time, slots, pools and events.
     Top {
-        /// Print it once.
+        /// Print the screen once.
         #[arg(long)]
         once: bool,
     },
@@ -129,15 +129,15 @@ pub enum Command {
         command: Option<alerts::AlertsCommand>,
     },
     /// Check whether the cluster is ready for production. Each item is proved, refuted or unknown,
-    /// with the evidence and what to do. Exit code 3 if an item is refuted.
+    /// with the evidence and the remedy. Exit code 3 if an item is refuted.
     Review {
         /// Exit with code 3 also if an item is unknown.
         #[arg(long)]
         strict: bool,
     },
     /// Run the validation queries of the cluster document ([validation.NAME]) on the writer. Each
-    /// new writer runs them too. Each query must return true: otherwise the exit code is 1, and the
-    /// alert validation-failed fires. The results are recorded.
+    /// new writer runs these queries too. Each query must return true: otherwise the exit code is
+    /// 1, and the alert validation-failed fires. The results are recorded.
     Validate {
         /// Run only this query.
         name: Option<String>,
@@ -169,7 +169,7 @@ pub enum Command {
         #[arg(long)]
         to: Option<NodeId>,
         /// Let the election lose up to this many bytes of the former writer's WAL, or `any` for an
-        /// unknown loss. Needed only if commits did not wait for other copies.
+        /// unknown loss. Needed only if commits did not wait for standbys.
         #[arg(long, value_name = "BYTES", value_parser = loss)]
         allow_loss: Option<u64>,
         /// Seconds to wait for the new writer.
@@ -268,7 +268,7 @@ pub enum Command {
     },
     /// Create a token that lets one host join the cluster.
     Token {
-        /// Minutes until it expires.
+        /// Minutes until the token expires.
         #[arg(long, default_value_t = 60)]
         minutes: u64,
     },
@@ -460,7 +460,7 @@ pub enum SlotsCommand {
         /// slot stays, and writes stop when the disk is almost full).
         #[arg(long, value_parser = policy)]
         drop: Option<DropPolicy>,
-        /// Whether standbys carry (keep ready) a logical slot, so that its consumer continues after
+        /// Whether standbys synchronize a logical slot, so that its consumer continues after
         /// a change of writer: true or false. Default: true from PostgreSQL 16 on.
         #[arg(long, value_name = "BOOL")]
         carry: Option<bool>,
@@ -470,7 +470,7 @@ pub enum SlotsCommand {
         /// The slot.
         name: String,
     },
-    /// Drop any slot. Its reader is disconnected, and must start again from a copy of the tables.
+    /// Drop any slot. The reader is disconnected, and must start again from a copy of the tables.
     Drop {
         /// The slot.
         name: String,

@@ -287,14 +287,14 @@ impl HealthyCluster<'_> {
                 format!(
                     "Writes pause until there is a new writer, usually for a few seconds (target: \
                      {pause}). Open transactions fail with 40001, a few perhaps with 08007. Until \
-                     {victim} is back, there is one copy less.{clients} At the end {} becomes the \
-                     writer again, with another short pause.",
+                     {victim} is back, there is one data node less.{clients} At the end {} becomes \
+                     the writer again, with another short pause.",
                     self.writer
                 )
             }
             Drill::ReplicaLag => format!(
                 "While {victim} lags, it serves no reads that need fresh data. The writer and \
-                 other replicas serve them."
+                 other replicas serve those reads."
             ),
             Drill::SlotPileUp => {
                 format!("{victim} keeps all WAL of about {} s on its disk.", IDLE.as_secs())
@@ -327,8 +327,8 @@ fn intent(drill: Drill) -> &'static str {
              node returns as a standby."
         }
         Drill::Partition => {
-            "The writer runs, but reaches no other node. It stops answering before another node \
-             becomes the writer, and returns as a standby when the network works again."
+            "The writer runs, but reaches no other node. The writer stops answering before another \
+             node becomes the writer, and returns as a standby when the network works again."
         }
         Drill::ReplicaLag => {
             "A standby stops replaying. Every session still sees its own writes, because its reads \
@@ -350,7 +350,8 @@ fn intent(drill: Drill) -> &'static str {
 pub fn words(plan: &Plan) -> String {
     let steps = plan.steps.iter().map(|s| format!("    {s}\n")).collect::<String>();
     format!(
-        "drill {}: {}\n\n  {} conducts the drill. Its steps:\n\n{steps}\n  Possible effects: {}\n",
+        "drill {}: {}\n\n  {} conducts the drill, in these steps:\n\n{steps}\n  Possible effects: \
+         {}\n",
         plan.drill,
         plan.intent,
         list([plan.conductor]),

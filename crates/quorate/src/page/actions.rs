@@ -118,12 +118,12 @@ impl Action {
 /// The notice after an action started, or after a login or logout. `word` comes from the address.
 pub fn confirmation(word: &str) -> Option<&'static str> {
     Some(match word {
-        "switchover" => "Switchover requested. Its progress appears below and under Events.",
+        "switchover" => "Switchover requested. Progress appears below and under Events.",
         "pause" => "You have paused automation: no standby takes over until it is resumed.",
         "resume" => "You have resumed automation.",
-        "rebuild" => "Rebuild requested. Its progress appears under Cluster.",
+        "rebuild" => "Rebuild requested. Progress appears under Cluster.",
         "drill" => {
-            "The drill has started, and will undo its changes. Its report will appear under Drills."
+            "The drill has started, and will undo its changes. The report will appear under Drills."
         }
         "abort-drill" => "The drill is ending, and undoes its changes first.",
         "log-in" => "You are logged in for up to twelve hours.",
@@ -176,7 +176,7 @@ pub fn consequence(action: Action, picture: &Picture) -> Result<Consequence, Str
                 "Reads and writes continue.".to_owned(),
                 "If the writer fails, no standby takes over until automation is resumed."
                     .to_owned(),
-                "If copies are lost, the commit rule stays the same, and commits may wait."
+                "If standbys are lost, the commit rule stays the same, and commits may wait."
                     .to_owned(),
             ],
             button: "Pause automation".to_owned(),
@@ -203,7 +203,7 @@ pub fn consequence(action: Action, picture: &Picture) -> Result<Consequence, Str
                 points: vec![
                     plan.intent,
                     format!("Possible impact: {}", plan.cost),
-                    format!("{} conducts the drill. Its steps: {steps}.", plan.conductor),
+                    format!("{} conducts the drill, in these steps: {steps}.", plan.conductor),
                     "At the end the drill undoes its changes, even if it fails.".to_owned(),
                 ],
                 button: format!("Run the drill {drill}"),
@@ -289,7 +289,8 @@ fn rebuild(node: NodeId, status: &ClusterStatus) -> Result<Consequence, String> 
         .filter(|n| *n != node)
         .chain([writer])
         .collect();
-    let copies = if left.len() == 1 { "One copy is left" } else { "These copies are left" };
+    let copies =
+        if left.len() == 1 { "One data node is left" } else { "These data nodes are left" };
     let mut points = vec![
         format!("All data of {node} is deleted, and copied again from {writer}."),
         format!("Until then {node} serves no clients. {copies}: {}.", list(&left)),
@@ -443,7 +444,11 @@ mod tests {
         let mut picture = picture();
         let rebuild = consequence(Action::Rebuild(node("n3")), &picture).unwrap();
         assert!(rebuild.grave);
-        assert!(rebuild.points[1].contains("copies are left: n1 and n2"), "{:?}", rebuild.points);
+        assert!(
+            rebuild.points[1].contains("data nodes are left: n1 and n2"),
+            "{:?}",
+            rebuild.points
+        );
         assert_eq!(rebuild.points.len(), 2);
         let n1 = picture.status.nodes.get_mut(&node("n1")).and_then(|m| m.status.as_mut());
         n1.unwrap().writer.as_mut().unwrap().standbys.remove(&node("n2"));

@@ -250,7 +250,7 @@ pub fn contracts(status: &ClusterStatus) -> Markup {
     let table = |copies: &[(NodeId, &Member)]| {
         html! { table {
             (head(&[
-                Text("Copy"), Text("Purpose"), Text("Limit"), Figure("Lag"), Text("Contract"),
+                Text("Node"), Text("Purpose"), Text("Limit"), Figure("Lag"), Text("Contract"),
                 Explained("Last 10 min: 50 · 95 · 99 % · max", LATELY),
             ]))
             tbody { @for (name, member) in copies { (contract(status, *name, member)) } }
@@ -263,7 +263,7 @@ pub fn contracts(status: &ClusterStatus) -> Markup {
         }
         @if !kept.is_empty() {
             details #contracts-kept {
-                summary { (kept.len()) " copies keep their contracts" } (grouped(&kept))
+                summary { (kept.len()) " nodes keep their contracts" } (grouped(&kept))
             }
         }
     }
@@ -300,7 +300,7 @@ fn contract(status: &ClusterStatus, name: NodeId, member: &Member) -> Markup {
     let contract = &member.contract;
     let is_writer = status.writer == Some(name);
     html! { tr {
-        th scope="row" data-label="Copy" { (name) " " span.soft { (member.role) } }
+        th scope="row" data-label="Node" { (name) " " span.soft { (member.role) } }
         td data-label="Purpose" { (contract.purpose)
             @if !contract.owner.is_empty() { span.soft { " (" (contract.owner) ")" } } }
         td data-label="Limit" { (contract.words()) }

@@ -45,10 +45,10 @@ fn waits(status: &ClusterStatus, document: &Document) -> Markup {
     }
     let table = html! { table {
         (head(&[
-            Text("Copy"), Text("For commits"), Figure("Missing WAL"), Figure("Disk response"),
+            Text("Node"), Text("For commits"), Figure("Missing WAL"), Figure("Disk response"),
         ]))
         tbody { @for copy in copies { tr {
-            th scope="row" data-label="Copy" { (copy.node) }
+            th scope="row" data-label="Node" { (copy.node) }
             td data-label="For commits" { @match copy.part {
                 Part::Apart => { (tag(Level::Warning, "does not count")) " gets no WAL" }
                 Part::Needed => (tag(Level::Notice, "every commit needs it")),
@@ -58,7 +58,7 @@ fn waits(status: &ClusterStatus, document: &Document) -> Markup {
             td.n data-label="Disk response" { (or_dash(copy.disk_ms.map(ms))) }
         } } }
     } };
-    wide("Copies that commits wait for", &table)
+    wide("Nodes that commits wait for", &table)
 }
 
 /// Pools and routes of this node's gateway.

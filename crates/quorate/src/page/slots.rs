@@ -58,7 +58,7 @@ fn by_heartbeat(status: &ClusterStatus) -> Markup {
     html! { @match report {
         None => p { "No writer, so no slots are known." },
         Some(report) => {
-            p { "The writer's node did not answer in time. Its last heartbeat reported "
+            p { "The writer's node did not answer in time. The last heartbeat reported "
                 b { (report.slots.count) } " slots; " b { (report.slots.troubled) }
                 " need action." }
             ul { @for trouble in &report.slots.worst { li { (prose(&trouble.because.sentence)) } } }

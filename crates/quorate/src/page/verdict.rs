@@ -148,7 +148,7 @@ fn nobody_writes(status: &ClusterStatus, next: Option<NodeId>) -> String {
     match (report, status.writer) {
         (Some((n, report)), _) => {
             let (state, why) = (doing_word(report.doing), &report.because.sentence);
-            format!("{n} becomes the writer of term {}. It is {state}: {why}", status.term)
+            format!("{n} becomes the writer of term {}, and is {state}: {why}", status.term)
         }
         // The coordinator still reports that this writer serves: it has not noticed the loss yet.
         (None, Some(writer)) if status.because.rule == "serving" => {
@@ -231,7 +231,7 @@ fn sentence(
             let followers: BTreeSet<NodeId> = data_nodes(status).filter(|n| *n != writer).collect();
             let follow = if followers.len() == 1 { "follows" } else { "follow" };
             match followers.len() {
-                0 => format!("All is well: {writer} writes. It is the only copy."),
+                0 => format!("All is well: {writer} writes. There is no standby."),
                 1..=4 => format!("All is well: {writer} writes, {} {follow}.", list(&followers)),
                 n => format!("All is well: {writer} writes, {n} standbys follow."),
             }
@@ -418,13 +418,13 @@ mod tests {
         let mut picture = picture();
         let n1 = picture.status.nodes.get_mut(&node("n1")).unwrap().status.as_mut().unwrap();
         n1.doing = Doing::Opening;
-        n1.because = Because::new("R10", "waiting until a commit set holds the marker");
+        n1.because = Because::new("R10", "waiting until enough standbys hold its first commit");
         n1.writer = None;
         let verdict = verdict(&picture);
         assert_eq!(verdict.sentence, "No node takes writes: n1 is taking over.");
         let texts: Vec<&str> = verdict.troubles.iter().map(|t| t.text.as_str()).collect();
-        let progress = "n1 becomes the writer of term 3. It is opening: waiting until a commit set \
-                        holds the marker";
+        let progress = "n1 becomes the writer of term 3, and is opening: waiting until enough \
+                        standbys hold its first commit";
         assert_eq!(texts, [progress], "reported once");
     }
 

@@ -49,14 +49,14 @@ pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
                     "the cluster has no archive, and standbys do not replace backups: they repeat \
                      every deletion",
                     "set archive.to and backup.at, or make backups with another tool. Then restore \
-                     one, and attest it: [attested] backups = \"…\"",
+                     a backup, and attest the restore: [attested] backups = \"…\"",
                 ),
             };
             attested_or(facts, "backups", evidence, todo)
         }
     };
     items.add("backups", "there are backups, and one was restored", restore);
-    let disaster = "the loss of all other copies was rehearsed";
+    let disaster = "the loss of all other nodes was rehearsed";
     items.add("disaster-drill", disaster, disaster_drill(facts));
 }
 
@@ -65,9 +65,9 @@ fn disaster_drill(facts: &Facts<'_>) -> Found {
         data(facts).filter(|(_, m)| m.role == Role::Dr).map(|(n, _)| n).collect();
     let (evidence, todo) = match far.is_empty() {
         true => (
-            "not checked: there is no copy with role dr, which could continue alone".to_owned(),
-            "add one elsewhere, or restore a backup on another host. Then attest it: [attested] \
-             disaster-drill = \"…\"",
+            "not checked: there is no standby with role dr, which could continue alone".to_owned(),
+            "add one elsewhere, or restore a backup on another host. Then attest the rehearsal: \
+             [attested] disaster-drill = \"…\"",
         ),
         false => (
             format!("{} could continue alone, but nobody attested a rehearsal", list(&far)),

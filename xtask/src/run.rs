@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use crate::setup::{build, pgbouncer, postgresql, run, target};
+use crate::setup::{build, install, on_path, pgbouncer, postgresql, run, target};
 
 /// `cargo xtask demo`.
 pub fn demo(args: &[String]) -> Result<()> {
@@ -29,6 +29,9 @@ pub fn bench(args: &[String]) -> Result<()> {
     let given = args.iter().any(|arg| arg == "--pgbouncer" || arg.starts_with("--pgbouncer="));
     if args.first().is_some_and(|bench| bench == "gateway") && !given {
         pgbouncer()?;
+    }
+    if args.first().is_some_and(|bench| bench == "backup") && !on_path("pgbackrest") {
+        install(&["pgbackrest"])?;
     }
     let mut words =
         vec!["cargo", "run", "--release", "-p", "quorate-e2e", "--bin", "quorate-bench", "--"];

@@ -2,8 +2,9 @@
 //!
 //! | where | what |
 //! |---|---|
-//! | the writer's node | [`archive`]: stores WAL; [`expire`]: removes backups and WAL |
+//! | the writer's node | [`archive`]: stores WAL; [`expire`]: removes backups and WAL; [`coverage`]: summarizes the archive |
 //! | the node that [`choose_node`] names | [`take`]: copies its database |
+//! | the node with most free space | [`drill`]: restores the archive, and checks the result |
 //!
 //! The archive may be slow, full or away for as long as it likes. What blocks runs in a thread of its own, and
 //! no commit, election or switchover waits for it.
@@ -12,8 +13,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_backup::Store;
 use quorate_core::backup::{
-    Archived, BackupId, BackupRecord, Copying, Kept, Listing, Object, Restorable, choose_node,
-    restorable, restorable_backups,
+    Archived, BackupId, BackupRecord, Copying, Coverage, Kept, LastRestore, Listing, Object,
+    Restorable, choose_node, restorable, restorable_backups,
 };
 use quorate_core::{Because, Moment, NodeId, Term};
 use quorate_link::clock;
@@ -28,11 +29,21 @@ use archive::Archiving;
 use store::{Place, replaced, store};
 
 mod archive;
+mod coverage;
+mod drill;
 mod expire;
+mod marks;
+mod replace;
+pub mod restore;
 mod store;
 mod take;
 
 pub use archive::flush;
+pub(crate) use coverage::standing;
+pub use drill::{RestoreDrill, clear_drill};
+pub use expire::{Expired, Removed, expire_for_operator};
+pub use marks::{Canary, canary, restore_point};
+pub use replace::check_restored;
 pub use store::{end_probe, probe};
 pub use take::begin;
 
@@ -46,6 +57,8 @@ pub struct Backups {
     taken: Mutex<Option<Progress>>,
     /// Shared by all requests of operators that read the archive now.
     asks: Arc<()>,
+    /// What this node, as the writer, found in the archive last.
+    coverage: Mutex<Option<Coverage>>,
 }
 
 /// A backup that a node takes, or took last.
@@ -97,6 +110,8 @@ pub struct BackupsReport {
     pub backups: Vec<BackupLine>,
     /// The node that takes a backup now.
     pub copies: Option<NodeId>,
+    /// The last restore drill.
+    pub drill: Option<LastRestore>,
 }
 
 /// One backup of a [`BackupsReport`].
@@ -133,6 +148,11 @@ impl Backups {
         })
     }
 
+    /// What this node, as the writer, found in the archive last.
+    pub fn coverage(&self) -> Option<Coverage> {
+        *lock(&self.coverage)
+    }
+
     /// The backup that is being taken here.
     pub fn copying(&self) -> Option<Copying> {
         let taken = lock(&self.taken);
@@ -163,6 +183,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let Some(database) = node.parts.database.clone() else { return };
     tokio::spawn(archive::run(Arc::clone(&node), Arc::clone(&database)));
     tokio::spawn(expire::run(Arc::clone(&node)));
+    tokio::spawn(coverage::run(Arc::clone(&node)));
     take::run(node).await;
 }
 
@@ -274,6 +295,7 @@ pub async fn report(node: &Node) -> Result<BackupsReport, String> {
         backups: lines(&listing),
         restorable: restorable(&listing),
         copies: copier(node).map(|(name, _)| name),
+        drill: status.backups.and_then(|standing| standing.drill),
     })
 }
 

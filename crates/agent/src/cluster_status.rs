@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_core::authority::{Authority, Phase};
+use quorate_core::backup::Standing;
 use quorate_core::because::list;
 use quorate_core::candidates::Candidate;
 use quorate_core::contract::Contract;
@@ -59,6 +60,9 @@ pub struct ClusterStatus {
     /// Firing alerts. On the leader of consensus, pending ones, too.
     #[serde(default)]
     pub alerts: Vec<Told>,
+    /// What can be restored from the archive. `None`: the cluster has no archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backups: Option<Standing>,
     /// Members.
     pub nodes: BTreeMap<NodeId, Member>,
 }

@@ -122,3 +122,16 @@ pub const BACKUP_WAL_WAIT: Duration = Duration::from_secs(3600);
 pub const BACKUP_WAL_LOOK: Duration = Duration::from_millis(200);
 /// How often backups and WAL that nobody needs any more are removed, beside after each backup.
 pub const EXPIRE_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
+/// How often the writer reads the archive's listing, beside after each backup and removal.
+pub const COVERAGE_EVERY: Duration = Duration::from_secs(300);
+/// How often it looks whether that is due.
+pub const COVERAGE_LOOK: Duration = Duration::from_millis(500);
+/// How long the writer waits for standbys when it changes Quorate's own row.
+pub const CANARY_WAIT: Duration = Duration::from_secs(15);
+/// How long a restore drill waits for that row in the archive, beyond `archive.every_ms`. NFS may
+/// show a directory as it was a minute ago.
+pub const CANARY_ARCHIVED_WAIT: Duration = Duration::from_secs(120);
+/// Pause between looks whether it is there.
+pub const CANARY_LOOK: Duration = Duration::from_millis(100);
+/// Pause between two removals of an aborted restore's files, until the restore has ended.
+pub const RESTORE_ABORT_LOOK: Duration = Duration::from_millis(500);

@@ -233,6 +233,7 @@ impl Node {
             warnings: Vec::new(),
             breaches: parts.health.breaches(),
             alerts: crate::alerts::told(self, &state),
+            backups: crate::backup::standing(&state, word.as_ref()),
             nodes,
         };
         status.warnings = crate::cluster_status::warnings(&status, raft.fault.as_deref());

@@ -126,6 +126,9 @@ async fn perform_one(
         Action::Rewind { from, term } => {
             spawn_job(node, memory, messages, Job::Rewind, Plan::Rewind(*from, *term));
         }
+        Action::Install { timeline } => {
+            spawn_job(node, memory, messages, Job::Install, Plan::Install(*timeline));
+        }
         Action::BeginReign { term, rule } => {
             let facts = memory.promoted.clone().filter(|(t, _, _)| t == term);
             if let Some((_, promoted, forks)) = facts {
@@ -177,6 +180,7 @@ fn ends_reads(action: &Action) -> bool {
         | Action::Promote { .. }
         | Action::Clone { .. }
         | Action::Rewind { .. }
+        | Action::Install { .. }
         | Action::BeginReign { .. } => true,
         Action::Promise { .. }
         | Action::Fence
@@ -320,6 +324,7 @@ enum Plan {
     Promote(Term, TimelineId, Option<TimelineId>),
     Clone(NodeId, Term),
     Rewind(NodeId, Term),
+    Install(TimelineId),
 }
 
 fn spawn_job(
@@ -360,6 +365,7 @@ fn spawn_job(
             }
             Plan::Clone(from, term) => clone(&node, &database, (from, term), &messages).await,
             Plan::Rewind(from, term) => rewind(&node, &database, (from, term), &messages).await,
+            Plan::Install(timeline) => install(&node, &database, timeline).await,
         };
         if let Outcome::Failed { what, why } = &outcome {
             tracing::warn!(what, why, "a step failed, trying again");
@@ -466,11 +472,8 @@ async fn clone(
 ) -> Outcome {
     connect_copies(node, database, source);
     // Slots are not copied.
-    if let Err(e) = node.carry.forget_all() {
-        return Outcome::Failed {
-            what: "delete the saved state of logical slots",
-            why: e.to_string(),
-        };
+    if let Some(failed) = forget_slots(node) {
+        return failed;
     }
     tracing::info!(from = %source.0, "copying the database");
     let progress = |done: u64, total: u64| {
@@ -494,11 +497,8 @@ async fn rewind(
 ) -> Outcome {
     connect_copies(node, database, source);
     // Slots are not rewound: they may have decoded WAL that is about to be removed.
-    if let Err(e) = node.carry.forget_all() {
-        return Outcome::Failed {
-            what: "delete the saved state of logical slots",
-            why: e.to_string(),
-        };
+    if let Some(failed) = forget_slots(node) {
+        return failed;
     }
     tracing::info!(to = %source.0, "rewinding");
     let line = |text: &str| {
@@ -518,6 +518,23 @@ async fn rewind(
         },
         Err(e) => failed("rewind", &e),
     }
+}
+
+async fn install(node: &Node, database: &Database, timeline: TimelineId) -> Outcome {
+    // Backups have no slots.
+    if let Some(failed) = forget_slots(node) {
+        return failed;
+    }
+    match database.install(timeline).await {
+        Ok(()) => Outcome::Done,
+        Err(e) => failed("install the restored database", &e),
+    }
+}
+
+/// Deletes the saved state of synchronized slots. Returns the job's outcome if that fails.
+fn forget_slots(node: &Node) -> Option<Outcome> {
+    let why = node.carry.forget_all().err()?.to_string();
+    Some(Outcome::Failed { what: "delete the saved state of logical slots", why })
 }
 
 async fn try_rewind(database: &Database) -> Result<(), quorate_postgres::Error> {

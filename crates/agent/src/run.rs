@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_core::authority::Phase;
 use quorate_core::authority::lease::Voters;
+use quorate_core::authority::{Phase, Replacement};
 use quorate_core::node::{self, Data, Decision, Feed, Job, NodeView, Promise, Server};
 use quorate_core::report::Report;
 use quorate_core::state::{Change, State};
@@ -64,6 +64,8 @@ pub struct Memory {
     pub proposing: BTreeSet<&'static str>,
     /// What the data directory holds.
     pub data: Data,
+    /// The last restore in place that `data` was compared with.
+    replacement: Option<Replacement>,
     /// Since when the present writer is promoted without serving clients: it lacks copies.
     writer_waits: Option<Moment>,
     /// Since when a starting server waits for WAL that no node sends.
@@ -201,8 +203,10 @@ fn take_in(node: &Arc<Node>, memory: &mut Memory, messages: &mpsc::Sender<Messag
         running.cancel();
         memory.data = perform::data_of(node);
     }
-    // The server may have ended while no job ran.
-    if memory.job.is_none() && memory.data.needs_log() {
+    // The server may have ended while no job ran, or a restore may have replaced its data.
+    let replacement = state.authority.replacement;
+    if memory.job.is_none() && (memory.data.needs_log() || memory.replacement != replacement) {
+        memory.replacement = replacement;
         memory.data = perform::data_of(node);
     }
     if let Some(reign) = &mut memory.reign {
@@ -295,6 +299,7 @@ impl Memory {
             reign: None,
             proposing: BTreeSet::new(),
             data,
+            replacement: None,
             writer_waits: None,
             start_asks: None,
             restart: None,

@@ -15,6 +15,9 @@ use crate::{Lsn, NodeId, Policy, Rule, Term, TimelineId};
 pub mod ancestry;
 pub mod commit_rule;
 pub mod lease;
+mod replacement;
+
+pub use replacement::Replacement;
 
 /// The phase of a term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash, Serialize, Deserialize)]
@@ -92,6 +95,9 @@ pub struct Authority {
     pub last_seen: Option<Lsn>,
     /// Bytes of WAL that the current election may lose. Set only by an operator.
     pub allow_loss: Option<u64>,
+    /// The last restore in place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replacement: Option<Replacement>,
 }
 
 /// Why a change of the authority record is rejected.
@@ -319,7 +325,10 @@ pub fn elect(
     max_loss: u64,
 ) -> Result<Election, Refusal> {
     let election = judge(authority, reports, max_loss)?;
-    let allowed = authority.allow_loss.unwrap_or(max_loss);
+    let allowed = match authority.pending_replacement() {
+        Some(_) => u64::MAX,
+        None => authority.allow_loss.unwrap_or(max_loss),
+    };
     match election.lost_bytes {
         Some(bytes) if bytes > allowed => Err(too_much(bytes)),
         None if allowed < u64::MAX => Err(UNMEASURED.to_owned()),
@@ -349,7 +358,7 @@ pub fn judge(
     let cohort = authority.cohort();
     let positions: BTreeMap<NodeId, Position> = reports
         .iter()
-        .filter(|(n, _)| cohort.contains(n))
+        .filter(|(n, report)| cohort.contains(n) && !authority.is_given_up(report))
         .map(|(n, r)| (*n, authority.position(r, &reign_of)))
         .collect();
     let one_has_all = authority.has_all(&positions);
@@ -366,6 +375,10 @@ pub fn judge(
         }
     }
     let best = positions.values().max().copied().ok_or("no member of the cohort reported")?;
+    if let Some(replacement) = authority.pending_replacement() {
+        let lost_bytes = Some(replacement.lost_bytes);
+        return Ok(Election { candidates: positions, lost_bytes, lossy: true });
+    }
     let lossy = authority.rules.iter().any(|r| r.policy == Policy::WriterOnly);
     let seen = authority.last_seen.filter(|_| lossy).unwrap_or_default();
     let least = seen.bytes_since(best.lsn);

@@ -11,6 +11,8 @@
 
 mod archive_spec;
 mod copying;
+mod coverage;
+pub mod drill;
 mod name;
 mod node;
 mod record;
@@ -26,6 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use archive_spec::{ArchiveSpec, directory};
 pub use copying::Copying;
+pub use coverage::{Coverage, LastRestore, Standing};
 pub use name::{BackupId, BadBackupId, Object, Segment};
 pub use node::choose_node;
 pub use record::{ARCHIVE_FORMAT, ArchiveRecord, BackupRecord, Kept, Kind};
@@ -34,7 +37,7 @@ pub use restore::{
 };
 pub use retention::{Removal, retain};
 pub(crate) use spec::validate;
-pub use spec::{Archived, BackupSpec};
+pub use spec::{Archived, BackupSpec, DrillSchedule};
 pub use time::{parse as parse_time, utc};
 pub use wal::{Gap, Lineage, Wal};
 

@@ -19,6 +19,7 @@
 //! refuses any other number.
 
 use crate::NodeId;
+use crate::alert::Rule;
 use crate::document::Document;
 use crate::state::{Change, State};
 use crate::status::NodeStatus;
@@ -38,13 +39,51 @@ pub struct Feature {
 }
 
 /// Everything that format 1 lacks.
-pub const FEATURES: &[Feature] = &[Feature {
-    format: 2,
-    name: "`archive` and `backup` in the cluster document",
-    is_used: |change| {
-        documents(change).iter().any(|d| !d.archive.is_default() || !d.backup.is_default())
+pub const FEATURES: &[Feature] = &[
+    Feature {
+        format: 2,
+        name: "the alerts `backup-missing` and `restore-failed`",
+        is_used: |change| {
+            rules(change).iter().any(|r| matches!(r, Rule::BackupMissing | Rule::RestoreFailed))
+        },
     },
-}];
+    Feature {
+        format: 2,
+        name: "`quorate restore --replace`",
+        is_used: |change| match change {
+            Change::Adopt { state } => state.authority.replacement.is_some(),
+            change => matches!(change, Change::Replace { .. }),
+        },
+    },
+    Feature {
+        format: 2,
+        name: "the targets `restore_ms` and `archive_lag_ms`",
+        is_used: |change| {
+            let has = |d: &&Document| d.targets.restore_ms.or(d.targets.archive_lag_ms).is_some();
+            documents(change).iter().any(has)
+        },
+    },
+    Feature {
+        format: 2,
+        name: "`archive` and `backup` in the cluster document",
+        // A document with a tier has an archive, too.
+        is_used: |change| {
+            documents(change).iter().any(|d| !d.archive.is_default() || !d.backup.is_default())
+        },
+    },
+];
+
+/// The alert rules that a change names.
+fn rules(change: &Change) -> Vec<Rule> {
+    match change {
+        Change::FireAlert { alert } => vec![alert.key.rule],
+        Change::ResolveAlert { key } => vec![key.rule],
+        Change::Silence { silence } => silence.rule.into_iter().collect(),
+        Change::EndSilence { rule, .. } => rule.iter().copied().collect(),
+        Change::Adopt { state } => state.alerts.rules().collect(),
+        _ => Vec::new(),
+    }
+}
 
 /// The cluster documents that a change carries.
 fn documents(change: &Change) -> Vec<&Document> {

@@ -332,7 +332,10 @@ fn electing(view: &ClusterView<'_>, since: Duration) -> Verdict {
         Some(bytes) => text += &format!("; {bytes} bytes of the former writer's WAL are lost"),
         None => text += "; nobody knows how much of the former writer's WAL is lost",
     }
-    let because = Because::new("R5", text);
+    let because = match authority.pending_replacement() {
+        Some(_) => Because::new("R17", format!("{node} has installed the restored database")),
+        None => Because::new("R5", text),
+    };
     let change = Change::Grant { term, node, reports, because: because.clone() };
     Verdict { change: Some(change), because }
 }

@@ -32,6 +32,18 @@ pub enum Timing {
     Async,
 }
 
+/// How much the data is worth, as one word.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Tier {
+    /// Commits in two zones, five weeks of backups, a restore drill each week.
+    MissionCritical,
+    /// Commits on two nodes, two weeks of backups, a restore drill each month.
+    BusinessCritical,
+    /// Commits on two nodes while there are two, a week of backups, a restore drill each quarter.
+    Standard,
+}
+
 /// What a standby must have done with a commit to hold it, as in PostgreSQL's `synchronous_commit`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -216,6 +228,10 @@ impl NodeSpec {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Document {
+    /// A set of defaults for timing, backups, drills and targets. It applies to the settings that a
+    /// new document leaves out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tier: Option<Tier>,
     /// When a commit is acknowledged. Changes live.
     pub timing: Timing,
     /// What a standby must have done with a commit for it to count. Changes live.
@@ -284,6 +300,7 @@ pub struct Document {
 impl Default for Document {
     fn default() -> Self {
         Self {
+            tier: None,
             timing: Timing::default(),
             level: Level::default(),
             copies: 2,
@@ -368,10 +385,12 @@ impl Document {
             bad("semi_sync_timeout_ms", "use 1000 milliseconds or more".to_owned());
         }
         for (field, ms) in [
-            ("targets.recovery_ms", self.targets.recovery_ms),
-            ("targets.switchover_ms", self.targets.switchover_ms),
+            ("targets.recovery_ms", Some(self.targets.recovery_ms)),
+            ("targets.switchover_ms", Some(self.targets.switchover_ms)),
+            ("targets.restore_ms", self.targets.restore_ms),
+            ("targets.archive_lag_ms", self.targets.archive_lag_ms),
         ] {
-            if ms == 0 {
+            if ms == Some(0) {
                 bad(field, "use 1 millisecond or more: every recovery takes some time".to_owned());
             }
         }

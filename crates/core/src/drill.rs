@@ -115,11 +115,23 @@ pub struct Targets {
     pub switchover_ms: u64,
     /// Recovery point objective: acknowledged writes that a failure may lose.
     pub lost_writes: u64,
+    /// Milliseconds that a restore from the archive may take. Unset: any time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restore_ms: Option<u64>,
+    /// Milliseconds that a commit may need to reach the archive. Unset: any time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archive_lag_ms: Option<u64>,
 }
 
 impl Default for Targets {
     fn default() -> Self {
-        Self { recovery_ms: 30_000, switchover_ms: 5_000, lost_writes: 0 }
+        Self {
+            recovery_ms: 30_000,
+            switchover_ms: 5_000,
+            lost_writes: 0,
+            restore_ms: None,
+            archive_lag_ms: None,
+        }
     }
 }
 
@@ -217,6 +229,31 @@ pub struct Measures {
     pub lag_bytes: Option<u64>,
     /// WAL that a slot kept, in bytes.
     pub kept_bytes: Option<u64>,
+    /// Measurements of the drill `restore`, once its server runs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restore: Option<Restored>,
+}
+
+/// Measurements of a restore.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restored {
+    /// Bytes of the backup.
+    pub bytes: u64,
+    /// Milliseconds to unpack the backup.
+    pub copy_ms: u64,
+    /// Bytes of WAL that were replayed.
+    pub wal_bytes: u64,
+    /// Milliseconds to replay them.
+    pub replay_ms: u64,
+    /// Milliseconds from a commit until the archive had it.
+    pub archive_lag_ms: u64,
+}
+
+impl Restored {
+    /// Milliseconds until the restored server answered.
+    pub fn took_ms(&self) -> u64 {
+        self.copy_ms + self.replay_ms
+    }
 }
 
 /// One check of a drill.

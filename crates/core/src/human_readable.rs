@@ -39,6 +39,7 @@ impl Job {
             Self::Promote => "promoting PostgreSQL",
             Self::Clone => "copying the database",
             Self::Rewind => "rewinding diverged WAL",
+            Self::Install => "installing the restored database",
         }
     }
 }

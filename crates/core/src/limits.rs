@@ -252,3 +252,12 @@ pub const BACKUP_RATE_MB_MAX: u32 = 1024;
 pub const BACKUP_CLOCKS_APART_MS: u64 = 5000;
 /// Age from which on a backup without a record may count as interrupted.
 pub const BACKUP_UNFINISHED_MS: u64 = 24 * 60 * 60 * 1000;
+/// How long after its time the daily backup may be missing, unless a node is taking it.
+pub const BACKUP_OVERDUE_MS: u64 = 60 * 60 * 1000;
+/// Time from the first backup to the first scheduled restore drill. An operator who has just set up
+/// backups can run the drill by hand until then.
+pub const RESTORE_DRILL_FIRST_MS: u64 = 60 * 60 * 1000;
+/// Pause after a restore drill that did not pass: each attempt reads a whole backup.
+pub const RESTORE_DRILL_RETRY_MS: u64 = 24 * 60 * 60 * 1000;
+/// Timelines that a restore in place skips, so that failovers during the restore do not use its own.
+pub const REPLACE_TIMELINES: u32 = 10;

@@ -54,6 +54,8 @@ pub enum Data {
     Mute,
     /// A rewind failed half-way, so the database must be copied again.
     Spoilt,
+    /// A restore in place has given it up (R17), or there is none since then.
+    Replaced,
     /// Quorate must not change it. The text says why, and what to do.
     Refused(String),
 }
@@ -83,6 +85,8 @@ pub enum Job {
     Clone,
     /// Removes diverged WAL with `pg_rewind`.
     Rewind,
+    /// Puts a restored database in place of the local one.
+    Install,
 }
 
 /// State of the WAL stream from another node to this standby.
@@ -194,6 +198,8 @@ pub enum Action {
     Clone { from: NodeId, term: Term },
     /// Remove the local WAL that the writer does not have (R14).
     Rewind { from: NodeId, term: Term },
+    /// Stop the server, and put the database that was restored to this timeline in its place (R17).
+    Install { timeline: TimelineId },
     /// Begin to act as the writer: confirm commits by this rule, and accept standbys.
     BeginReign { term: Term, rule: Rule },
     /// Confirm commits by another rule (R6).
@@ -303,7 +309,20 @@ fn electing(view: &NodeView<'_>) -> Decision {
         let doing = if job == Job::Freeze { Doing::Freezing } else { Doing::Recovering };
         return idle(doing, "R3", format!("for term {term}: {}", job.words()));
     }
+    let restored = view.state.authority.pending_replacement().filter(|r| r.node == view.me);
+    if let (Data::Replaced, Some(replacement)) = (&view.data, restored) {
+        let install = Action::Install { timeline: replacement.timeline };
+        let actions = vec![Action::Fence, Action::CloseFeed, install];
+        return act(actions, Doing::Recovering, "R17", Job::Install.words());
+    }
     match (&view.data, view.server) {
+        (Data::Replaced, Server::Down) => {
+            idle(Doing::Frozen, "R17", "a restore has replaced its data: waiting for a writer")
+        }
+        (Data::Replaced, _) => {
+            let text = "a restore has replaced its data: stopping PostgreSQL";
+            act(vec![Action::Fence, Action::StopServer], Doing::Fenced, "R17", text)
+        }
         (Data::Missing, _) if first_writer(view) => {
             act(vec![Action::Bootstrap], Doing::Recovering, "op-init", Job::Bootstrap.words())
         }
@@ -398,7 +417,7 @@ fn following(view: &NodeView<'_>) -> Decision {
             Job::Clone => (Doing::Cloning, format!("copying the database from {writer}")),
             Job::Rewind => (Doing::Rewinding, format!("rewinding to {writer}'s history")),
             Job::Freeze => (Doing::Freezing, job.words().to_owned()),
-            Job::Bootstrap | Job::Start | Job::Stop | Job::Promote => {
+            Job::Bootstrap | Job::Start | Job::Stop | Job::Promote | Job::Install => {
                 (Doing::Recovering, job.words().to_owned())
             }
         };
@@ -424,7 +443,9 @@ fn following(view: &NodeView<'_>) -> Decision {
             "R14",
             format!("its data needs WAL: restarting PostgreSQL, to get it from {writer}"),
         ),
-        (Data::Missing | Data::Spoilt | Data::Incomplete | Data::Mute, _) if view.writer_open => {
+        (Data::Missing | Data::Spoilt | Data::Replaced | Data::Incomplete | Data::Mute, _)
+            if view.writer_open =>
+        {
             act(
                 vec![Action::CloseFeed, Action::Clone { from: writer, term }],
                 Doing::Cloning,
@@ -432,13 +453,19 @@ fn following(view: &NodeView<'_>) -> Decision {
                 format!("copying the database from {writer}"),
             )
         }
-        (Data::Missing | Data::Spoilt | Data::Incomplete | Data::Mute | Data::Refused(_), _) => {
-            idle(
-                Doing::Detached,
-                "rejoin",
-                format!("waiting for the promotion of {writer}, to copy the database from it"),
-            )
-        }
+        (
+            Data::Missing
+            | Data::Spoilt
+            | Data::Replaced
+            | Data::Incomplete
+            | Data::Mute
+            | Data::Refused(_),
+            _,
+        ) => idle(
+            Doing::Detached,
+            "rejoin",
+            format!("waiting for the promotion of {writer}, to copy the database from it"),
+        ),
         (Data::Ready, Server::Down) if view.yields => yielding(),
         // The WAL stream is opened later: the server must answer first where its WAL ends.
         (Data::Ready, Server::Down) => act(

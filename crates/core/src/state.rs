@@ -1,5 +1,6 @@
 //! The replicated state, and the changes that consensus applies to it.
 
+mod drills;
 mod members;
 mod slots;
 mod validations;
@@ -13,9 +14,7 @@ use crate::authority::{Authority, Phase, Switchover};
 use crate::because::Because;
 use crate::document::Document;
 use crate::drill::{Drill, Record, Running};
-use crate::limits::{
-    DOCUMENTS_MAX, DRILLS_MAX, EVENTS_MAX, FORCED_EPOCH_TERMS, FORCED_EPOCH_TIMELINES,
-};
+use crate::limits::{DOCUMENTS_MAX, EVENTS_MAX, FORCED_EPOCH_TERMS, FORCED_EPOCH_TIMELINES};
 use crate::report::Report;
 use crate::slots::{SlotChange, SlotRecord};
 use crate::validation::Validated;
@@ -213,6 +212,8 @@ pub enum Change {
     SetDocument { expect_version: u64, document: Document },
     /// Starts over with one survivor after the majority was lost for good.
     ForceEpoch { survivor: NodeId, because: Because },
+    /// Replaces the database with one that `node` has restored to this timeline (R17).
+    Replace { node: NodeId, timeline: TimelineId, lost_bytes: u64, because: Because },
     /// Adds an event.
     Note { kind: String, because: Because },
     /// Begins an alert.
@@ -357,6 +358,7 @@ impl State {
             | Change::Opened { .. }
             | Change::OpenRule { .. }
             | Change::CloseRule { .. }
+            | Change::Replace { .. }
             | Change::PlanSwitchover { .. }
             | Change::DropSwitchover { .. } => self.change_authority(at, change),
         }
@@ -371,9 +373,26 @@ impl State {
         }
     }
 
+    /// Checks that a node may become the writer with a database that it has restored.
+    ///
+    /// # Errors
+    /// Why not, and what to do.
+    pub fn may_replace(&self, node: NodeId) -> Result<(), String> {
+        let is_member = self.data_nodes().any(|n| n == node) && !self.leaving.contains(&node);
+        match is_member && self.document().node(node).may_write() {
+            true => Ok(()),
+            false => Err(format!(
+                "{node} may not become the writer: run the command on a node of role ha"
+            )),
+        }
+    }
+
     fn change_authority(&mut self, at: WallMillis, change: &Change) -> Applied {
         if let Change::OpenRule { rule, .. } = change {
             self.check_rule(rule)?;
+        }
+        if let Change::Replace { node, .. } = change {
+            self.may_replace(*node)?;
         }
         let max_loss = self.document().max_lag_on_failover;
         let authority = &mut self.authority;
@@ -386,6 +405,10 @@ impl State {
             Change::Grant { term, node, reports, because } => {
                 authority.grant(*term, *node, reports, max_loss)?;
                 ("granted", because.clone())
+            }
+            Change::Replace { node, timeline, lost_bytes, because } => {
+                authority.replace(*node, *timeline, *lost_bytes)?;
+                ("replaced", because.clone())
             }
             Change::AllowLoss { term, bytes } => {
                 if authority.term != *term || authority.phase != Phase::Electing {
@@ -545,60 +568,9 @@ impl State {
         authority.timeline_max = TimelineId(timeline);
         authority.switchover = None;
         authority.preferred = None;
+        // The survivor's data counts, also if a restore in place had given it up.
+        authority.replacement = None;
         self.note(at, "forced-epoch", because.clone());
-        Ok(())
-    }
-
-    /// Checks whether a drill may begin now.
-    ///
-    /// # Errors
-    /// The obstacle, and what to do.
-    pub fn may_drill(&self, at: WallMillis) -> Result<(), String> {
-        if let Some(other) = self.drill.as_ref().filter(|d| d.until > at) {
-            return Err(format!(
-                "{} conducts a drill already ({}): wait until it has ended, or `quorate drill \
-                 abort`",
-                other.conductor, other.drill
-            ));
-        }
-        if self.paused {
-            return Err("automation is paused: `quorate resume` first".to_owned());
-        }
-        if self.authority.phase != Phase::Serving || self.authority.switchover.is_some() {
-            return Err("the writer is changing: try again when the new one serves".to_owned());
-        }
-        Ok(())
-    }
-
-    fn begin_drill(
-        &mut self,
-        at: WallMillis,
-        drill: Drill,
-        conductor: NodeId,
-        until: WallMillis,
-    ) -> Applied {
-        self.may_drill(at)?;
-        let last = self.drills.back().map(|r| r.id).max(self.drill.as_ref().map(|d| d.id));
-        let id = last.map_or(1, |id| id + 1);
-        self.drill = Some(Running { id, drill, conductor, until });
-        let text = format!("{conductor} begins the drill {drill} (number {id})");
-        self.note(at, "drill-begun", Because::new("op-drill", text));
-        Ok(())
-    }
-
-    fn end_drill(&mut self, at: WallMillis, record: &Record) -> Applied {
-        if self.drill.as_ref().is_none_or(|d| d.id != record.id) {
-            return Err(format!("drill {} is not under way", record.id));
-        }
-        self.drill = None;
-        let kind = format!("drill-{}", record.outcome.word());
-        let text =
-            format!("the drill {} (number {}): {}", record.drill, record.id, record.sentence);
-        self.note(at, &kind, Because::new("op-drill", text));
-        self.drills.push_back(record.clone());
-        if self.drills.len() > DRILLS_MAX {
-            self.drills.pop_front();
-        }
         Ok(())
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup::{Archived, Copying};
+use crate::backup::{Archived, Copying, Coverage};
 use crate::because::Because;
 use crate::compatibility::FORMAT;
 use crate::invariant::Invariant;
@@ -235,6 +235,9 @@ pub struct WriterStatus {
     /// How far its WAL is in the archive; `None` while nothing is archived.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archived: Option<Archived>,
+    /// What can be restored from the archive; `None` until the writer has read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub coverage: Option<Coverage>,
 }
 
 /// Whether a node gets another node's heartbeats.

@@ -9,6 +9,7 @@
 //! ```
 
 pub mod limits;
+pub mod replacement;
 
 mod error;
 mod install;
@@ -63,7 +64,10 @@ pub use options::{ServerOptions, User};
 pub use point_in_time::{Past, Stage, roll_forward};
 pub use postmaster_death::Lifeline;
 pub use process::{Mode, Server, Status, kill_leftovers};
-pub use recovery::{RESTORING, Restore, Target, begin_restore, check_beside, home, restore};
+pub use recovery::{
+    RESTORING, Restore, Target, begin_restore, check_beside, discard_restore, home, restore,
+    spare_memory,
+};
 pub use redo::asks_from;
 pub use settings_trial::Trial;
 pub use skipped_timelines::archive_skipped;

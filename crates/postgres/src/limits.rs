@@ -128,3 +128,7 @@ pub const FETCH_TRIES: usize = 4;
 
 /// Pause between two tries.
 pub const FETCH_PAUSE: Duration = Duration::from_secs(1);
+/// `shared_buffers` of a restored server beside a node's own: PostgreSQL's default.
+pub const RESTORED_BUFFERS: &str = "128MB";
+/// Lines of `pg_amcheck` that a drill's record keeps. It is part of the replicated state.
+pub const AMCHECK_LINES_MAX: usize = 4;

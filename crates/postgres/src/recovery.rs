@@ -20,7 +20,7 @@ use quorate_core::{Lsn, TimelineId};
 use crate::bootstrap::replace_signal;
 use crate::disk_reserve::room_at;
 use crate::files::{make, private_dir, read, remove, remove_tree, replace, sync_dir};
-use crate::limits::{PAST_POLL, PAST_START_MAX};
+use crate::limits::{PAST_POLL, PAST_START_MAX, RESTORED_BUFFERS};
 use crate::procfs::{self, DirId};
 use crate::sql::Admin;
 use crate::staging::is_empty;
@@ -94,7 +94,7 @@ impl Target {
 }
 
 /// PostgreSQL reads this file last, so that it prevails over what the former server was set to.
-const SETTINGS: &str = "postgresql.auto.conf";
+pub(crate) const SETTINGS: &str = "postgresql.auto.conf";
 
 /// The file that marks a directory in which a restore has begun and not ended.
 pub const RESTORING: &str = "quorate-restoring";
@@ -208,6 +208,33 @@ pub fn begin_restore(options: &ServerOptions, into: &Path, size: u64) -> Result<
     settle(options, into, size)?;
     make(&marker, None, |_| Ok(()))?;
     Ok(again)
+}
+
+/// Stops a restored server if it runs, and removes its directory.
+///
+/// # Errors
+/// [`Error::Leftover`], [`Error::Io`].
+pub async fn discard_restore(options: &ServerOptions, into: &Path) -> Result<(), Error> {
+    if options.data_dir.join("postmaster.pid").exists() {
+        // A server that does not stop is killed below.
+        let _ = control(options, "stop").await;
+    }
+    let (options, into) = (options.clone(), into.to_owned());
+    let lost = Error::io("remove", &into);
+    let remove = move || {
+        kill_leftovers(&options)?;
+        procfs::reap_adopted();
+        remove_tree(&into)
+    };
+    tokio::task::spawn_blocking(remove).await.map_err(|e| lost(e.into()))?
+}
+
+/// Lets an unpacked backup start with little memory: the node's own server has the host's.
+///
+/// # Errors
+/// [`Error::Io`].
+pub fn spare_memory(options: &ServerOptions) -> Result<(), Error> {
+    set(options, "", &[("shared_buffers", RESTORED_BUFFERS), ("huge_pages", "off")])
 }
 
 /// How a restored backup is brought to a moment.

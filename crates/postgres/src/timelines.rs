@@ -210,7 +210,7 @@ pub(crate) fn is_taken(data_dir: &Path, tli: TimelineId) -> bool {
 }
 
 /// The highest timeline with a real history file.
-fn newest(data_dir: &Path) -> Result<TimelineId, Error> {
+pub(crate) fn newest(data_dir: &Path) -> Result<TimelineId, Error> {
     let mut newest = TimelineId(1);
     for name in file_names(&wal_dir(data_dir))? {
         let Some(tli) = parse_history_name(&name).map(TimelineId) else { continue };

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_agent::cluster_status::{ClusterStatus, Member};
 use quorate_core::authority::lease::LeaseTiming;
+use quorate_core::backup::LastRestore;
 use quorate_core::because::list;
 use quorate_core::contract::Action;
 use quorate_core::document::{Document, Level, Timing};
@@ -38,6 +39,8 @@ pub struct Explanation {
     pub reads: String,
     /// What happens if the writer fails.
     pub failure: String,
+    /// Which moments can be restored, and what the last restore drill proved.
+    pub backups: String,
     /// Risks that an administrator should know.
     pub worries: Vec<String>,
 }
@@ -49,6 +52,7 @@ pub fn explain(status: &ClusterStatus, document: &Document) -> Explanation {
         copies: copies(status, document),
         reads: reads(status, document),
         failure: failure(status),
+        backups: backups(status),
         worries: worries(status, document),
     }
 }
@@ -320,6 +324,16 @@ fn no_majority_without(status: &ClusterStatus, writer: NodeId) -> Option<String>
             list(&status.voters)
         )
     })
+}
+
+fn backups(status: &ClusterStatus) -> String {
+    let Some(standing) = &status.backups else {
+        return "Quorate cannot restore deleted data, because the cluster has no archive \
+                (archive.to)."
+            .to_owned();
+    };
+    let drill = LastRestore::words(standing.drill.as_ref(), status.at);
+    format!("Backups: {}; {drill}.", standing.reach())
 }
 
 fn worries(status: &ClusterStatus, document: &Document) -> Vec<String> {

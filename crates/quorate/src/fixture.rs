@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_agent::cluster_status::{ClusterStatus, Member};
 use quorate_core::authority::{Authority, Phase};
+use quorate_core::backup::{Archived, BackupId, Coverage, LastRestore, Standing};
 use quorate_core::candidates::Candidate;
 use quorate_core::document::NodeSpec;
 use quorate_core::role::Role;
@@ -87,6 +88,20 @@ pub(crate) fn good() -> ClusterStatus {
         warnings: Vec::new(),
         breaches: Vec::new(),
         alerts: Vec::new(),
+        backups: None,
         nodes: members,
+    }
+}
+
+/// An archive with two backups, one of which a drill has restored.
+pub fn backups() -> Standing {
+    let (since, newest) = (Some(1_797_733_838_000), Some(BackupId::at(1_797_820_200)));
+    let coverage = Coverage { listed: 0, since, newest, bytes: 2 << 30, backups: 2 };
+    let (timeline, end) = (quorate_core::TimelineId(2), quorate_core::Lsn(1 << 32));
+    let sentence = "passed: 2.0 GB restored in 41.0 s".to_owned();
+    Standing {
+        coverage: Some(coverage),
+        archived: Some(Archived { timeline, end, since_ms: 700, error: None, gap: None }),
+        drill: Some(LastRestore { at: 0, passed: true, took_ms: Some(41_000), sentence }),
     }
 }

@@ -21,6 +21,7 @@ mod page;
 mod reachable;
 mod review;
 mod runbooks;
+mod tier;
 mod tls;
 mod world;
 

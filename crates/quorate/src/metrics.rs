@@ -3,6 +3,7 @@
 //! Every node reports the whole cluster as it sees it, because Prometheus may not reach all nodes.
 //! Each node adds its own gateway, slots and process.
 
+mod backups;
 mod dashboard;
 mod rules;
 
@@ -102,6 +103,7 @@ impl Collector for Snapshot {
         self.nodes(&mut out)?;
         self.copies(&mut out)?;
         self.slots(&mut out)?;
+        backups::encode(&self.status, &mut out)?;
         self.alerts(&mut out)?;
         self.gateway(&mut out)?;
         self.process(&mut out)

@@ -2,6 +2,7 @@
 //! proved, refuted or unknown, with the evidence and what to do.
 
 mod authority;
+mod backups;
 mod drills;
 mod hosts;
 

@@ -12,6 +12,7 @@ macro_rules! pages {
 const PAGES: &[(&str, &str)] = pages! {
     "archive-behind"
     "automation-paused"
+    "backup-missing"
     "certificate-expiry"
     "clock"
     "cluster-degraded"
@@ -23,6 +24,7 @@ const PAGES: &[(&str, &str)] = pages! {
     "no-majority"
     "node-down"
     "replication-broken"
+    "restore-failed"
     "slot-gap"
     "slot-near-budget"
     "slot-over-budget"

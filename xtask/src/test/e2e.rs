@@ -10,7 +10,12 @@ use super::suites::Suite;
 
 /// Long tests, by name or module, which only `--soak` runs. Shorter tests or the simulator cover
 /// the same behaviour.
-const SOAK: [&str; 2] = ["random::random_faults_in_a_row", "scenarios::"];
+const SOAK: [&str; 4] = [
+    "random::random_faults_in_a_row",
+    "scenarios::",
+    "archive_outages::",
+    "restore_drill::a_tier_takes_a_backup_and_the_drill_runs_by_itself",
+];
 
 /// The longest jobs, which start first so that no job runs alone at the end.
 const FIRST: [&str; 7] = [

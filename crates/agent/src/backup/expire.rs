@@ -2,15 +2,37 @@
 
 use std::sync::Arc;
 
-use quorate_core::backup::{BackupSpec, retain};
+use quorate_core::Because;
+use quorate_core::backup::{Removal, retain};
 use quorate_core::coordinator::Peer;
-use quorate_core::state::{State, WallMillis};
+use quorate_core::drill::Drill;
+use quorate_core::state::{Change, WallMillis};
 use quorate_link::clock;
-use tokio::time::sleep;
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
 
 use super::{apart, copier, replaced, store};
-use crate::limits::{BACKUP_LOOK, COPIER_SILENT, EXPIRE_EVERY};
+use crate::limits::{ARCHIVE_ANSWER_WAIT, BACKUP_LOOK, COPIER_SILENT, EXPIRE_EVERY};
 use crate::node::{Node, wall_millis};
+use crate::slots::record;
+
+/// What retention removed, or would remove.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Expired {
+    /// The removals, in their order.
+    pub removed: Vec<Removed>,
+    /// Why nothing may be removed now.
+    pub held: Option<Because>,
+}
+
+/// A backup or a stretch of WAL that no restore needs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Removed {
+    /// The number of its files.
+    pub objects: usize,
+    /// Why it is not needed.
+    pub because: Because,
+}
 
 /// Runs until the process ends. The writer's node alone removes: once a day, after each backup, and when the
 /// cluster document has other settings for backups.
@@ -26,23 +48,31 @@ pub(super) async fn run(node: Arc<Node>) {
         let is_new = newest > seen || used.as_ref() != Some(&document.backup);
         let is_due = is_new || clock::now().since(last) >= EXPIRE_EVERY;
         let writes = node.serves(&state).is_some() && document.archive.to.is_some();
-        if !is_due || !writes || copier(&node).is_some() {
+        if !is_due || !writes || in_use(&node).is_some() {
             continue;
         }
         (last, seen, used) = (clock::now(), newest, Some(document.backup.clone()));
         let expired = tokio::select! {
-            expired = expire(&node, &state, earliest(&node)) => expired,
+            expired = expire(&node, false) => expired,
             () = replaced(&node, document.archive.to.as_deref()) => continue,
         };
-        match expired {
-            Ok(()) => said.clear(),
-            Err(why) if why == said => {}
-            Err(why) => {
+        match expired.map_or_else(Some, |expired| expired.held.map(|held| held.sentence)) {
+            None => said.clear(),
+            Some(why) if why == said => {}
+            Some(why) => {
                 tracing::warn!("{why}");
                 said = why;
             }
         }
     }
+}
+
+/// The work that may still read what retention would remove.
+fn in_use(node: &Node) -> Option<String> {
+    let drill = node.parts.consensus.state().drill.clone();
+    let drill = drill.filter(|d| d.drill == Drill::Restore && d.until > wall_millis());
+    let restores = drill.map(|drill| format!("{} runs the restore drill", drill.conductor));
+    restores.or_else(|| copier(node).map(|(name, _)| format!("{name} takes a backup")))
 }
 
 /// The time by the clock that is furthest behind: backups must not look old because one clock is fast.
@@ -57,30 +87,53 @@ fn earliest(node: &Node) -> WallMillis {
     peers.chain([wall_millis()]).min().unwrap_or_default()
 }
 
-async fn expire(node: &Node, state: &State, now: WallMillis) -> Result<(), String> {
-    let spec: BackupSpec = state.document().backup;
+/// Removes what no restore needs any more, on the writer's node. A dry run only lists it.
+///
+/// # Errors
+/// Why the archive cannot be used, and what to do.
+pub async fn expire_for_operator(node: &Node, dry_run: bool) -> Result<Expired, String> {
+    if let Some(why) = in_use(node).filter(|_| !dry_run) {
+        return Err(format!("{why}: try again when it has ended"));
+    }
+    let expired = timeout(ARCHIVE_ANSWER_WAIT, expire(node, dry_run)).await;
+    expired.unwrap_or_else(|_| {
+        Err("the archive is slow: a removal that has begun goes on, so try again later".to_owned())
+    })
+}
+
+async fn expire(node: &Node, dry_run: bool) -> Result<Expired, String> {
+    let (spec, now) = (node.parts.consensus.state().document().backup, earliest(node));
     let store = store(node).await?;
-    apart(move || {
+    let expired = apart(move || {
         let listing = quorate_backup::listing(&*store)?;
+        let mut expired = Expired::default();
         // Without any backup there is nothing to hold, and nothing to remove.
-        if listing.backups.is_empty() {
-            return Ok(Ok(()));
-        }
-        // A clock that is behind the newest backup is slow.
-        let newest = listing.backups.iter().map(|backup| backup.ended).max().unwrap_or_default();
-        let now = now.max(newest.min(wall_millis()));
-        let removals = match retain(&listing, &spec, now) {
-            Ok(removals) => removals,
-            Err(because) => return Ok(Err(because.sentence)),
+        let Some(newest) = listing.backups.iter().map(|backup| backup.ended).max() else {
+            return Ok(expired);
         };
-        for removal in removals {
-            for object in &removal.objects {
+        // A clock that is behind the newest backup is slow.
+        let now = now.max(newest.min(wall_millis()));
+        let removals = retain(&listing, &spec, now).unwrap_or_else(|because| {
+            expired.held = Some(because);
+            Vec::new()
+        });
+        for Removal { objects, because } in removals {
+            for object in objects.iter().filter(|_| !dry_run) {
                 store.remove(&object.name(listing.record.segment_bytes))?;
             }
-            let objects = removal.objects.len();
-            tracing::info!(objects, "removed from the archive: {}", removal.because.sentence);
+            expired.removed.push(Removed { objects: objects.len(), because });
         }
-        Ok(Ok(()))
+        Ok(expired)
     })
-    .await?
+    .await?;
+    if !dry_run && !expired.removed.is_empty() {
+        let objects: usize = expired.removed.iter().map(|removed| removed.objects).sum();
+        for removed in &expired.removed {
+            tracing::info!("removed from the archive: {}", removed.because.sentence);
+        }
+        let text = format!("removed {objects} files from the archive that no restore needs");
+        let because = Because::new("retention", text);
+        record(node, Change::Note { kind: "expired".to_owned(), because }).await;
+    }
+    Ok(expired)
 }

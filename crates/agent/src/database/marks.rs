@@ -3,8 +3,9 @@
 
 use std::path::PathBuf;
 
+use quorate_core::TimelineId;
 use quorate_core::node::Data;
-use quorate_postgres::{Directory, Error, Status};
+use quorate_postgres::{Directory, Error, Mode, Status, replacement};
 
 use super::Database;
 use crate::durable_file;
@@ -30,6 +31,10 @@ impl Database {
         if let Err(e) = self.may_be_replaced() {
             return Data::Refused(format!("{e}. {}", e.hint()));
         }
+        let restored = self.cluster.borrow().authority.replacement;
+        if restored.is_some_and(|r| replacement::is_replaced(&self.options, r.timeline)) {
+            return Data::Replaced;
+        }
         if self.mark(SPOILT).exists() {
             return Data::Spoilt;
         }
@@ -41,6 +46,15 @@ impl Database {
             Ok(Directory::Present) => Data::Ready,
             Err(e) => Data::Refused(format!("{e}. {}", e.hint())),
         }
+    }
+
+    /// Stops the server, and puts the database that was restored to this timeline in its place.
+    pub async fn install(&self, timeline: TimelineId) -> Result<(), Error> {
+        self.server.stop(Mode::Immediate).await;
+        // They describe the former data.
+        self.take_mark(REWOUND)?;
+        self.take_mark(SPOILT)?;
+        replacement::install(&self.options, timeline)
     }
 
     /// The file of a mark, beside the data directory.

@@ -104,5 +104,6 @@ fn writer_status(node: &Node, reign: &Reign) -> WriterStatus {
         slots: node.slots.summary(reign.own.term),
         writing: database.and_then(|d| d.facts().borrow().probe.as_ref()?.writing),
         archived: node.backups.archived(reign.own.term, snapshot.quorum),
+        coverage: node.backups.coverage(),
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::failovers::{self, Failover};
 use super::{Key, Rule, Severity};
 use crate::authority::Phase;
+use crate::backup::LastRestore;
 use crate::because::list;
 use crate::contract::Action;
 use crate::coordinator::{ClusterView, Peer};
@@ -60,6 +61,9 @@ pub fn conditions(
     copies(view, &document, writer, &mut found);
     slots(view, writer, &mut found);
     clocks(view, &mut found);
+    if document.archive.to.is_some() {
+        backups(view, (&document, at), writer, &mut found);
+    }
     for (name, sentence) in validation::failed(view.state) {
         found.add(Rule::ValidationFailed, name, Severity::Critical, sentence);
     }
@@ -244,6 +248,32 @@ fn slots(view: &ClusterView<'_>, writer: Option<(NodeId, &WriterStatus)>, found:
     }
 }
 
+/// Checks that the archive has the backups that it needs, and that the last drill restored one.
+fn backups(
+    view: &ClusterView<'_>,
+    (document, at): (&Document, WallMillis),
+    writer: Option<(NodeId, &WriterStatus)>,
+    found: &mut Found,
+) {
+    if let Some(drill) = LastRestore::of(view.state.drills.iter()).filter(|drill| !drill.passed) {
+        let sentence = format!("the restore drill {}", drill.sentence);
+        found.of_cluster(Rule::RestoreFailed, Severity::Critical, sentence);
+    }
+    let Some(coverage) = writer.and_then(|(_, word)| word.coverage) else { return };
+    let Some(missing) = coverage.missing(&document.backup, at) else { return };
+    let copies = |(node, peer): (&NodeId, &Peer)| {
+        is_heard(view, *node, peer) && peer.status.as_ref().is_some_and(|s| s.copying.is_some())
+    };
+    let (severity, sentence) = match (coverage.since, view.peers.iter().any(copies)) {
+        // The backup of a large database takes hours.
+        (Some(_), true) => return,
+        (Some(_), false) => (Severity::Warning, missing),
+        (None, true) => (Severity::Warning, format!("{missing}; a node takes a backup now")),
+        (None, false) => (Severity::Critical, missing),
+    };
+    found.of_cluster(Rule::BackupMissing, severity, sentence);
+}
+
 /// Checks whether a standby follows the writer.
 fn follows(
     view: &ClusterView<'_>,
@@ -341,7 +371,7 @@ fn unarchived(status: &NodeStatus) -> Option<String> {
 fn lacks_wal(status: &NodeStatus, document: &Document) -> Option<String> {
     let archived = status.writer.as_ref()?.archived.as_ref()?;
     let late = Duration::from_millis(archived.since_ms);
-    let why = archived.error.as_deref().unwrap_or("its file system is too slow");
+    let why = archived.error.as_deref().unwrap_or("the archive is too slow, or does not answer");
     (late > ARCHIVE_LATE + Duration::from_millis(document.archive.every_ms))
         .then(|| format!("the archive lacks the WAL of the last {}: {why}", seconds(late)))
 }

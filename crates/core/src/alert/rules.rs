@@ -56,6 +56,10 @@ pub enum Rule {
     ValidationFailed,
     /// WAL waits to be archived.
     ArchiveBehind,
+    /// The archive has no backup that leads to the present, or the daily backup is missing.
+    BackupMissing,
+    /// The last restore drill failed.
+    RestoreFailed,
 }
 
 /// Definition of a rule.
@@ -108,6 +112,8 @@ pub const RULES: &[AlertRule] = &[
     rule(Rule::SlotGap, Severity::Critical, 0, 0, "the consumer of a slot has missed changes"),
     rule(Rule::ValidationFailed, Severity::Critical, 0, 0, "a validation query did not pass"),
     rule(Rule::ArchiveBehind, Severity::Warning, 0, 5, "WAL waits to be archived"),
+    rule(Rule::BackupMissing, Severity::Critical, 60, 0, "the archive lacks a backup"),
+    rule(Rule::RestoreFailed, Severity::Critical, 0, 0, "the last restore drill failed"),
 ];
 
 impl Rule {
@@ -136,6 +142,8 @@ impl Rule {
             Self::SlotGap => "slot-gap",
             Self::ValidationFailed => "validation-failed",
             Self::ArchiveBehind => "archive-behind",
+            Self::BackupMissing => "backup-missing",
+            Self::RestoreFailed => "restore-failed",
         }
     }
 

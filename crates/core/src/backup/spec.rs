@@ -25,6 +25,35 @@ pub struct BackupSpec {
     /// Megabytes a second that a backup reads at the most. Unset: no limit. Changes live.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_rate_mb: Option<u32>,
+    /// How often the restore drill runs by itself. Changes live.
+    pub drill: DrillSchedule,
+}
+
+/// How often the restore drill runs by itself.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DrillSchedule {
+    /// Every 7 days.
+    Weekly,
+    /// Every 30 days.
+    #[default]
+    Monthly,
+    /// Every 90 days.
+    Quarterly,
+    /// Only when an operator asks.
+    Never,
+}
+
+impl DrillSchedule {
+    /// Milliseconds between two drills; `None`: there are none.
+    pub fn period_ms(self) -> Option<u64> {
+        match self {
+            Self::Weekly => Some(7 * DAY_MS),
+            Self::Monthly => Some(30 * DAY_MS),
+            Self::Quarterly => Some(90 * DAY_MS),
+            Self::Never => None,
+        }
+    }
 }
 
 /// How far the writer's WAL is in the archive.
@@ -46,7 +75,13 @@ pub struct Archived {
 
 impl Default for BackupSpec {
     fn default() -> Self {
-        Self { at: None, keep_days: BACKUP_KEEP_DAYS, from: None, max_rate_mb: None }
+        Self {
+            at: None,
+            keep_days: BACKUP_KEEP_DAYS,
+            from: None,
+            max_rate_mb: None,
+            drill: DrillSchedule::default(),
+        }
     }
 }
 
@@ -73,6 +108,9 @@ pub(crate) fn validate(document: &Document, problems: &mut Vec<Invalid>) {
     };
     archive.validate(&mut bad);
     match &backup.at {
+        _ if document.tier.is_some() && archive.to.is_none() => {
+            bad("tier", "each tier takes backups: set archive.to, too".to_owned());
+        }
         Some(at) if time::minutes(at).is_none() => {
             bad("backup.at", "use hours and minutes in UTC, such as 02:30".to_owned());
         }

@@ -24,7 +24,10 @@ const FORMAT_1: &str = include_str!("format/1.json");
 ///   it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
-const NEWER: [(&str, &str); 19] = [
+const NEWER: [(&str, &str); 29] = [
+    ("alert::Rule", "backup-missing"),
+    ("alert::Rule", "restore-failed"),
+    ("authority::Authority", "replacement"),
     ("backup::ArchiveSpec", "every_ms"),
     ("backup::ArchiveSpec", "to"),
     ("backup::Archived", "end"),
@@ -33,6 +36,7 @@ const NEWER: [(&str, &str); 19] = [
     ("backup::Archived", "since_ms"),
     ("backup::Archived", "timeline"),
     ("backup::BackupSpec", "at"),
+    ("backup::BackupSpec", "drill"),
     ("backup::BackupSpec", "from"),
     ("backup::BackupSpec", "keep_days"),
     ("backup::BackupSpec", "max_rate_mb"),
@@ -40,10 +44,16 @@ const NEWER: [(&str, &str); 19] = [
     ("backup::Gap", "to"),
     ("document::Document", "archive"),
     ("document::Document", "backup"),
+    ("document::Document", "tier"),
+    ("drill::Measures", "restore"),
+    ("drill::Targets", "archive_lag_ms"),
+    ("drill::Targets", "restore_ms"),
+    ("state::Change", "replace"),
     ("status::NodeStatus", "copying"),
     ("status::NodeStatus", "format"),
     ("status::Vitals", "altered"),
     ("status::WriterStatus", "archived"),
+    ("status::WriterStatus", "coverage"),
 ];
 
 #[test]

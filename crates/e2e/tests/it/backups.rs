@@ -1,21 +1,25 @@
 //! The archive, backups, and servers that are restored from them.
 
-use std::path::PathBuf;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-use quorate_e2e::workload::sql_through;
-use quorate_e2e::{Cluster, Scenario, limits, local};
+use quorate_e2e::random::Random;
+use quorate_e2e::workload::{Options, sql_through};
+use quorate_e2e::{Cluster, Scenario, Workload, check, limits, local, postgres};
 use serde_json::Value;
 
-use crate::common::{ask, flows, patient, settle};
+use crate::common::{ask, patient};
 
-const PRECIOUS: &str =
+pub(crate) const PRECIOUS: &str =
     "CREATE TABLE precious AS SELECT 42 AS answer; GRANT SELECT ON precious TO PUBLIC";
-const ROWS: &str = "SELECT string_agg(answer::text, ',' ORDER BY answer) FROM precious";
-const THERE: &str = "SELECT count(*) FROM pg_class WHERE relname = 'precious'";
+pub(crate) const ROWS: &str = "SELECT string_agg(answer::text, ',' ORDER BY answer) FROM precious";
+pub(crate) const THERE: &str = "SELECT count(*) FROM pg_class WHERE relname = 'precious'";
 
 /// Gives a cluster an archive.
-fn archive(cluster: &Cluster, more: &str) -> Result<PathBuf> {
+pub(crate) fn archive(cluster: &Cluster, more: &str) -> Result<PathBuf> {
     let dir = cluster.dir().join("archive");
     std::fs::create_dir(&dir)?;
     let document = format!("[archive]\nto = \"{}\"\n{more}", dir.display());
@@ -24,19 +28,24 @@ fn archive(cluster: &Cluster, more: &str) -> Result<PathBuf> {
     Ok(dir)
 }
 
-fn write(cluster: &Cluster, sql: &str) -> Result<()> {
+pub(crate) fn write(cluster: &Cluster, sql: &str) -> Result<()> {
     let writer = cluster.wait_writer()?;
     sql_through(cluster.login(), cluster.node(&writer)?.gateway(), sql).map(drop)
 }
 
 /// The writer's clock, after everything that was committed so far.
-fn now(cluster: &Cluster) -> Result<String> {
+pub(crate) fn now(cluster: &Cluster) -> Result<String> {
     let writer = cluster.wait_writer()?;
     local::one(&cluster.node(&writer)?.socket_dir(), "SELECT clock_timestamp()")
 }
 
 /// Restores into a new directory: the command's answer, and the server's socket.
-fn restore(cluster: &Cluster, node: &str, name: &str, args: &[&str]) -> Result<(Value, PathBuf)> {
+pub(crate) fn restore(
+    cluster: &Cluster,
+    node: &str,
+    name: &str,
+    args: &[&str],
+) -> Result<(Value, PathBuf)> {
     let into = cluster.dir().join(name);
     let into = into.to_str().context("a path of /tmp is text")?;
     let told = cluster.command(node, &[&["restore", "--into", into], args].concat());
@@ -67,7 +76,7 @@ fn a_dropped_table_is_restored() -> Result<()> {
 
     write(&cluster, "INSERT INTO precious VALUES (43)")?;
     let moment = now(&cluster)?;
-    write(&cluster, "SELECT pg_create_restore_point('before-the-mistake')")?;
+    cluster.command("n3", &["backup", "point", "before-the-mistake"])?;
     write(&cluster, "DROP TABLE precious")?;
     for (name, to) in [("moment", moment.as_str()), ("point", "before-the-mistake")] {
         let (told, past) = restore(&cluster, "n2", name, &["--to", to])?;
@@ -94,39 +103,157 @@ fn a_dropped_table_is_restored() -> Result<()> {
     cluster.command("n2", &["backup", "release", id])?;
     let listed = cluster.command("n3", &["backup", "list"])?;
     ensure!(listed["backups"][0]["kept"].is_null(), "{listed}");
+    let expired = cluster.command("n2", &["backup", "expire", "--dry-run"])?;
+    ensure!(expired["held"].is_null(), "{expired}");
     let backups = listed["backups"].as_array().context("no backups")?;
     ensure!(backups.len() == 1 && backups[0]["restorable"] == true, "{listed}");
     ensure!(listed["restorable"]["gaps"] == Value::Array(Vec::new()), "{listed}");
     cluster.check_logs()
 }
 
+/// pgbench through a node's gateway, with its output discarded.
+fn pgbench(cluster: &Cluster, node: &str, args: &[&str]) -> Result<Child> {
+    let mut command = through(cluster, node, "pgbench")?;
+    Ok(command.args(args).arg(&cluster.login().database).spawn()?)
+}
+
+/// A program of PostgreSQL that logs in at a node's gateway.
+pub(crate) fn through(cluster: &Cluster, node: &str, program: &str) -> Result<Command> {
+    let (login, gateway) = (cluster.login(), cluster.node(node)?.gateway());
+    let mut command = postgres::program(program)?;
+    command.env("PGPASSWORD", &login.password).args(["-h", &gateway.ip().to_string()]);
+    command.args(["-p", &gateway.port().to_string(), "-U", &login.user]);
+    Ok(command)
+}
+
 #[test]
-fn the_archive_goes_on_with_another_writer() -> Result<()> {
+fn a_restore_to_any_moment_has_exactly_the_commits_before_it() -> Result<()> {
+    const BALANCED: &str = "SELECT (SELECT sum(abalance) FROM pgbench_accounts) = \
+                            (SELECT coalesce(sum(delta), 0) FROM pgbench_history)";
+    /// By how much the two clocks of this machine may drift apart during the test.
+    const DRIFT: Duration = Duration::from_millis(5);
     let scenario = Scenario::new(
-        "under load, with a backup from before: the writer is lost, another one writes, the first comes back, \
-         and what both committed is restored",
+        "under pgbench, the writer is killed and another node writes: a restore to a random moment has \
+         every row acknowledged before it, and none whose transaction began after it",
     );
     let mut cluster = Cluster::of(3).start()?;
     archive(&cluster, "")?;
-    write(&cluster, PRECIOUS)?;
-    let workload = cluster.workload(patient(), &[]);
-    flows(&cluster, &workload)?;
-    cluster.command("n1", &["backup"]).or_else(|e| cluster.explain(e))?;
-    write(&cluster, "INSERT INTO precious VALUES (43)")?;
     let old = cluster.wait_writer()?;
+    let other = cluster.others(&old).swap_remove(0);
+    ensure!(pgbench(&cluster, &other, &["-i", "-q"])?.wait()?.success(), "pgbench -i failed");
+    write(&cluster, "GRANT SELECT ON pgbench_accounts, pgbench_history TO PUBLIC")?;
+    let load = ["-n", "-c", "2", "-R", "100", "-T", "60"];
+    let mut before = pgbench(&cluster, &other, &load)?;
+    let workload = cluster.workload(Options { clients: 2, ..patient() }, &[]);
+    cluster.command("n1", &["backup"]).or_else(|e| cluster.explain(e))?;
+    let (began, wall) = (Instant::now(), SystemTime::now().duration_since(UNIX_EPOCH)?);
+    let some = |more: usize| {
+        let enough = workload.acks() + more;
+        move |workload: &Workload| (workload.acks() >= enough).then_some(())
+    };
+    let written = some(200);
+    cluster.wait_until(limits::RECOVER, "rows are written", || written(&workload))?;
     cluster.kill_quorate(&old)?;
     let new = cluster.wait_other_writer(&old)?;
-    scenario.step(format!("{old} was lost, {new} writes"));
-    flows(&cluster, &workload)?;
-    write(&cluster, "INSERT INTO precious VALUES (44)")?;
-    let moment = now(&cluster)?;
-    write(&cluster, "DROP TABLE precious")?;
-    cluster.restart(&old)?;
-    cluster.wait_healthy()?;
-    let (told, past) = restore(&cluster, &new, "past", &["--to", &moment])?;
-    ensure!(local::one(&past, ROWS)? == "42,43,44", "{told}");
-    scenario.step(format!("at {moment} it had the rows of both writers: {told}"));
-    settle(&scenario, &cluster, workload)
+    scenario.step(format!("{old} was killed, {new} writes"));
+    // pgbench ends the clients whose transactions the failover has ended.
+    let mut after = pgbench(&cluster, &other, &load)?;
+    let written = some(200);
+    cluster.wait_until(limits::RECOVER, "rows are written again", || written(&workload))?;
+    let span = began.elapsed();
+    let ledger = workload.stop();
+    for child in [&mut before, &mut after] {
+        child.kill()?;
+        child.wait()?;
+    }
+    let moments = if std::env::var_os("QUORATE_E2E_SOAK").is_some() { 10 } else { 2 };
+    let (mut random, part) = (Random::new(26), span.as_micros() as u64 / moments);
+    for i in 0..moments {
+        // One from each part of the time, so that both writers have their share.
+        let since = Duration::from_micros(i * part + random.between(0, part));
+        let sql = format!("SELECT to_timestamp({})", (wall + since).as_secs_f64());
+        let moment = local::one(&cluster.node(&new)?.socket_dir(), &sql)?;
+        let (told, past) = restore(&cluster, &new, "past", &["--to", &moment])?;
+        let rows: BTreeSet<i64> = check::ids(&past)?.into_iter().collect();
+        let at = began + since;
+        let missing = ledger.acked().find(|a| a.ended + DRIFT < at && !rows.contains(&a.id));
+        let early = ledger.attempts.iter().find(|a| a.begun > at + DRIFT && rows.contains(&a.id));
+        ensure!(
+            missing.or(early).is_none(),
+            "at {moment}: lacks {missing:?}, has {early:?}: {told}"
+        );
+        ensure!(local::one(&past, BALANCED)? == "t", "at {moment}: {told}");
+        scenario.step(format!(
+            "at {moment} it had {} of {} rows",
+            rows.len(),
+            ledger.acked().count()
+        ));
+        forget(&cluster, "past")?;
+    }
+    cluster.check_logs()
+}
+
+/// Ends a restored server, and removes it.
+pub(crate) fn forget(cluster: &Cluster, name: &str) -> Result<()> {
+    let into = cluster.dir().join(name);
+    let mut stop = postgres::program("pg_ctl")?;
+    ensure!(
+        stop.args(["stop", "-m", "immediate", "-D"]).arg(into.join("data")).status()?.success()
+    );
+    Ok(std::fs::remove_dir_all(into)?)
+}
+
+#[test]
+fn old_backups_are_removed() -> Result<()> {
+    let scenario = Scenario::new(
+        "two of three backups are years old: the first is removed once nobody keeps it, \
+         and the second still leads to the present",
+    );
+    let cluster = Cluster::of(1).start()?;
+    let dir = archive(&cluster, "[backup]\ndrill = 'never'\n")?;
+    write(&cluster, PRECIOUS)?;
+    let mut records = Vec::new();
+    for _ in 0..3 {
+        let taken = cluster.command_until_done("n1", &["backup"])?;
+        records.push(folder(&dir, &taken)?.join("backup.json"));
+    }
+    cluster.command("n1", &["backup", "keep", &name(&records[0]), "--because", "not yet"])?;
+    age(&records[0], "2020-01-01T00:00:00.000Z")?;
+    age(&records[1], "2020-01-02T00:00:00.000Z")?;
+    let removes = |args: &[&str]| -> Result<bool> {
+        let expired = cluster.command_until_done("n1", &[&["backup", "expire"], args].concat())?;
+        Ok(expired["removed"].to_string().contains(&name(&records[0])))
+    };
+    ensure!(!removes(&[])? && records[0].exists(), "a kept backup was removed");
+    cluster.command("n1", &["backup", "release", &name(&records[0])])?;
+    // Retention may have run by itself since.
+    ensure!(removes(&["--dry-run"])? || !records[0].exists(), "the dry run lists nothing");
+    removes(&[])?;
+    ensure!(records.iter().map(|record| record.exists()).eq([false, true, true]));
+    let (told, past) = restore(&cluster, "n1", "past", &["--to", "no-such-point"])?;
+    ensure!(told["backup"] == name(&records[1]) && local::one(&past, ROWS)? == "42", "{told}");
+    scenario.step(format!("{told}"));
+    cluster.check_logs()
+}
+
+/// The folder of a backup, from the answer of `quorate backup`.
+pub(crate) fn folder(archive: &Path, taken: &Value) -> Result<PathBuf> {
+    let cluster = archive.read_dir()?.next().context("the archive is empty")??.path();
+    Ok(cluster.join("backup").join(taken["backup"].as_str().context("no name")?))
+}
+
+/// The name of the backup that a `backup.json` belongs to.
+fn name(record: &Path) -> String {
+    record.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy().into_owned()
+}
+
+/// Lets a `backup.json` say that its backup ended at another time.
+pub(crate) fn age(record: &Path, ended: &str) -> Result<()> {
+    let mut content: Value = serde_json::from_slice(&std::fs::read(record)?)?;
+    content["ended"] = ended.into();
+    let new = record.with_file_name(".new");
+    std::fs::write(&new, content.to_string())?;
+    Ok(std::fs::rename(new, record)?)
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! End-to-end tests with real `quorate` and PostgreSQL processes. Each test describes its failure
 //! and the promise to keep, and ends with the checks of `quorate_e2e::check`.
 
+mod archive_outages;
 mod archives;
 mod attack;
 mod backups;
@@ -27,6 +28,8 @@ mod plain;
 mod random;
 mod reads;
 mod rejoin;
+mod restore_drill;
+mod restore_in_place;
 mod sabotage;
 mod scenarios;
 mod slots;

@@ -7,6 +7,7 @@
 
 mod access;
 mod archive;
+mod backups;
 mod connection;
 mod consumers;
 mod delayed_replay;

@@ -8,17 +8,17 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use quorate_agent::backup;
 use quorate_agent::node::wall_millis;
-use quorate_core::NodeId;
 use quorate_core::backup::{BackupId, Kept};
 use quorate_core::document::Document;
-use quorate_core::state::WallMillis;
+use quorate_core::state::{Change, WallMillis};
+use quorate_core::{Because, NodeId, TimelineId};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::time::timeout;
 
 use super::extract::{self, Body, Params};
 use super::slots::NodeQuery;
-use super::{Api, Problem, Reply, forward, refused, send, unavailable};
+use super::{Api, Problem, Reply, forward, propose, refused, send, unavailable};
 use crate::http::Ask;
 
 /// How long a node may take to prove that it can use the archive: a file system that is away may block for ever.
@@ -33,6 +33,9 @@ pub(super) fn routes() -> Router<Api> {
         .route("/api/backups/progress", get(progress))
         .route("/api/backups/flush", post(flush))
         .route("/api/backups/keep", post(keep))
+        .route("/api/backups/point", post(point))
+        .route("/api/backups/expire", post(expire))
+        .route("/api/backups/replace", post(replace))
         .route("/api/backups/probe", post(probe))
 }
 
@@ -105,6 +108,58 @@ async fn keep(State(api): State<Api>, Body(ask): Body<KeepAsk>) -> Reply {
     let kept = because.map(|because| Kept { because, since: wall_millis(), until });
     backup::keep(&api.node, backup, kept).await.map_err(refused)?;
     Ok(Json(json!({ "backup": backup })))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PointAsk {
+    name: String,
+}
+
+async fn point(State(api): State<Api>, Body(PointAsk { name }): Body<PointAsk>) -> Reply {
+    let body = json!({ "name": name });
+    if let Some(reply) = forward(&api, Some(writer(&api)?), "/api/backups/point", body).await {
+        return reply;
+    }
+    let position = backup::restore_point(&api.node, &name).await.map_err(refused)?;
+    Ok(Json(json!({ "name": name, "position": position })))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ExpireAsk {
+    #[serde(default)]
+    dry_run: bool,
+}
+
+async fn expire(State(api): State<Api>, Body(ExpireAsk { dry_run }): Body<ExpireAsk>) -> Reply {
+    let body = json!({ "dry_run": dry_run });
+    if let Some(reply) = forward(&api, Some(writer(&api)?), "/api/backups/expire", body).await {
+        return reply;
+    }
+    let expired = backup::expire_for_operator(&api.node, dry_run).await.map_err(refused)?;
+    Ok(Json(json!(expired)))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ReplaceAsk {
+    /// The timeline of the database that `quorate restore --replace` has prepared on this node.
+    timeline: TimelineId,
+    /// Bytes of WAL that are given up.
+    #[serde(default)]
+    lost_bytes: u64,
+}
+
+async fn replace(State(api): State<Api>, Body(ask): Body<ReplaceAsk>) -> Reply {
+    let (ReplaceAsk { timeline, lost_bytes }, node) = (ask, api.node.parts.me);
+    let end = backup::check_restored(&api.node, timeline).await.map_err(refused)?;
+    let text =
+        format!("an operator replaces the database with one that {node} restored up to {end}");
+    let because = Because::new("R17", text);
+    let term = api.node.parts.consensus.state().authority.term;
+    propose(&api, Change::Replace { node, timeline, lost_bytes, because }).await?;
+    Ok(Json(json!({ "term": term })))
 }
 
 /// Witnesses need not reach the archive: they ask the writer.

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::extract::{Body, Params, read};
 use super::{Api, Problem, Reply, backups, propose, refused, settings};
+use crate::tier;
 
 /// How often a change of the document is tried if other changes come first.
 const FORGET_TRIES: usize = 5;
@@ -47,7 +48,9 @@ impl ConfigQuery {
 }
 
 async fn documents(State(api): State<Api>, Params(wanted): Params<ConfigQuery>) -> Json<Value> {
-    Json(json!(wanted.of(&api.node.parts.consensus.state().documents)))
+    let state = api.node.parts.consensus.state();
+    let version = |v: &DocumentVersion| json!({ "version": v.version, "at": v.at, "document": tier::spelled_out(&v.document) });
+    Json(wanted.of(&state.documents).into_iter().map(version).collect())
 }
 
 #[derive(Deserialize)]
@@ -59,7 +62,10 @@ pub(super) struct SetDocument {
     dry_run: bool,
 }
 
-async fn set_document(State(api): State<Api>, Body(given): Body<Value>) -> Reply {
+async fn set_document(State(api): State<Api>, Body(mut given): Body<Value>) -> Reply {
+    if let Some(document) = given.get_mut("document") {
+        tier::fill(document);
+    }
     let names_level = given.pointer("/document/gateway/consistency").is_some();
     let ask: SetDocument = read(given)?;
     let state = api.node.parts.consensus.state();
@@ -77,6 +83,7 @@ async fn set_document(State(api): State<Api>, Body(given): Body<Value>) -> Reply
     let before = state.document();
     notes.extend(settings::check(&api, &before, &document).await?);
     notes.extend(new_roles(state.data_nodes(), &before, &document));
+    notes.extend(tier::overrides(&before, &document));
     let expect_version = ask.expect_version;
     let change = Change::SetDocument { expect_version, document: document.clone() };
     // An older node knows neither the archive nor the request that tests it.

@@ -31,6 +31,7 @@ pub(super) fn routes() -> Router<Api> {
         .route("/api/drill/heal", post(heal))
         .route("/api/drill/stage", post(stage))
         .route("/api/drill/clear", post(clear))
+        .route("/api/drill/canary", post(canary))
 }
 
 async fn list(State(api): State<Api>) -> Json<Value> {
@@ -91,7 +92,7 @@ async fn begin_asked(api: &Api, ask: DrillAsk) -> Reply {
     state.may_drill(wall_millis()).map_err(refused)?;
     let mut plan = planned(api, ask.drill)?;
     let conductor = ask.conductor.unwrap_or(plan.conductor);
-    if conductor == plan.victim {
+    if conductor == plan.victim && ask.drill != Drill::Restore {
         return Err(refused(format!(
             "{conductor} cannot conduct this drill: it is the node that fails"
         )));
@@ -199,4 +200,9 @@ async fn stage(State(api): State<Api>, Body(room): Body<Room>) -> Reply {
 
 async fn clear(State(api): State<Api>) -> Reply {
     api.conductor.clear().await.map(Json).map_err(refused)
+}
+
+async fn canary(State(api): State<Api>) -> Reply {
+    let canary = quorate_agent::backup::canary(&api.node).await.map_err(refused)?;
+    Ok(Json(json!(canary)))
 }

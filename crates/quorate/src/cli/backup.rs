@@ -5,12 +5,13 @@ use std::io::{IsTerminal, Write as _};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use quorate_agent::backup::{BackupLine, BackupsReport, Progress, Step};
+use quorate_agent::backup::{BackupLine, BackupsReport, Expired, Progress, Removed, Step};
 use quorate_agent::node::wall_millis;
 use quorate_backup::Verified;
-use quorate_core::backup::{BackupId, Kind, parse_time};
+use quorate_core::backup::{BackupId, Kind, LastRestore, parse_time};
 use quorate_core::human_readable::{bytes, seconds};
 use quorate_core::state::WallMillis;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::api_client::Failure;
@@ -28,25 +29,36 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 pub enum BackupCommand {
     /// Show the archive, its backups, and which moments can be restored.
     List,
-    /// Read every byte of a backup and of the WAL behind it, to prove that it can be restored. Takes no room.
+    /// Check every byte of a backup and of the WAL after it. Needs no disk space.
     Verify {
         /// The backup, as `list` shows it. Default: the newest one.
         backup: Option<BackupId>,
         #[command(flatten)]
         archive: archive::ArchiveArgs,
     },
+    /// Create a named restore point, for `quorate restore --to NAME`.
+    Point {
+        /// Its name, such as before-migration.
+        name: String,
+    },
+    /// Remove the backups and the WAL that no restore needs. Quorate also does this each day.
+    Expire {
+        /// List what would be removed, and remove nothing.
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Keep a backup for longer than backup.keep_days.
     Keep {
         /// The backup.
         backup: BackupId,
-        /// Why, for whoever finds it later.
+        /// The reason, which `list` shows.
         #[arg(long)]
         because: String,
         /// Until when: 2028-01-01. Default: until `quorate backup release`.
         #[arg(long, value_parser = time)]
         until: Option<WallMillis>,
     },
-    /// Keep a backup no longer than others.
+    /// Let backup.keep_days apply to a kept backup again.
     Release {
         /// The backup.
         backup: BackupId,
@@ -71,6 +83,20 @@ pub async fn backup(global: &Global, command: Option<BackupCommand>) -> Result<(
             Ok(())
         }
         Some(BackupCommand::Verify { backup, archive }) => verify(global, backup, &archive).await,
+        Some(BackupCommand::Point { name }) => {
+            let ask = Ask::post("/api/backups/point", json!({ "name": name }));
+            let answer = api_client::call(global, ask).await?;
+            let at = answer["position"].as_str().unwrap_or_default();
+            tell(global, &answer, &format!("{name} is at {at}, and the archive has it"));
+            Ok(())
+        }
+        Some(BackupCommand::Expire { dry_run }) => {
+            let ask = Ask::post("/api/backups/expire", json!({ "dry_run": dry_run }));
+            let answer = api_client::call(global, ask).await?;
+            let expired = Expired::deserialize(&answer).context(api_client::OTHER_VERSION)?;
+            tell(global, &answer, &removals(&expired, dry_run));
+            Ok(())
+        }
         Some(BackupCommand::Keep { backup, because, until }) => {
             let body = json!({ "backup": backup, "because": because, "until": until });
             let answer = api_client::call(global, Ask::post("/api/backups/keep", body)).await?;
@@ -81,7 +107,7 @@ pub async fn backup(global: &Global, command: Option<BackupCommand>) -> Result<(
         Some(BackupCommand::Release { backup }) => {
             let body = json!({ "backup": backup });
             let answer = api_client::call(global, Ask::post("/api/backups/keep", body)).await?;
-            tell(global, &answer, &format!("backup {backup} is kept no longer than others"));
+            tell(global, &answer, &format!("backup.keep_days applies to {backup} again"));
             Ok(())
         }
     }
@@ -89,6 +115,19 @@ pub async fn backup(global: &Global, command: Option<BackupCommand>) -> Result<(
 
 fn tell(global: &Global, answer: &Value, text: &str) {
     if global.json { println!("{answer}") } else { println!("{text}") }
+}
+
+/// What retention removed or would remove, as text.
+fn removals(expired: &Expired, dry_run: bool) -> String {
+    if let Some(held) = &expired.held {
+        return held.sentence.clone();
+    }
+    let verb = if dry_run { "would remove" } else { "removed" };
+    let line = |r: &Removed| format!("{verb} {} files: {}", r.objects, r.because.sentence);
+    match expired.removed.as_slice() {
+        [] => "nothing to remove: restores within backup.keep_days need all of it".to_owned(),
+        removed => removed.iter().map(line).collect::<Vec<_>>().join("\n"),
+    }
 }
 
 async fn verify(
@@ -118,7 +157,7 @@ async fn verify(
     let answer = json!({ "backup": id, "files": files, "wal_bytes": wal_bytes, "until": until });
     let wal = bytes(wal_bytes);
     let text = format!(
-        "backup {id} is whole: {files} files are as PostgreSQL listed them, and {wal} of WAL have no gap"
+        "backup {id} is intact: {files} files match PostgreSQL's checksums, and {wal} of WAL have no gap"
     );
     tell(global, &answer, &text);
     Ok(())
@@ -200,6 +239,7 @@ fn picture(report: &BackupsReport, now: WallMillis) -> String {
     for (i, span) in spans.iter().enumerate() {
         let is_cut = report.restorable.gaps.iter().any(|gap| gap.from == span.until);
         let until = match (lag, i + 1 == spans.len() && !is_cut) {
+            (Some(lag), true) if lag.is_zero() => "now".to_owned(),
             (Some(lag), true) if lag < LATE => format!("{} ago", seconds(lag)),
             (Some(lag), true) => {
                 let at = now.saturating_sub(lag.as_millis() as u64);
@@ -214,6 +254,9 @@ fn picture(report: &BackupsReport, now: WallMillis) -> String {
     }
     if let Some(error) = archived.and_then(|archived| archived.error.as_ref()) {
         let _ = writeln!(out, "new WAL is not archived now: {error}");
+    }
+    if !report.backups.is_empty() {
+        let _ = writeln!(out, "{}", LastRestore::words(report.drill.as_ref(), now));
     }
     if let Some(node) = report.copies {
         let _ = writeln!(out, "{node} takes a backup now");
@@ -287,11 +330,13 @@ mod tests {
             restorable: Restorable { spans: vec![span], gaps: Vec::new() },
             backups: vec![BackupLine { record, wal: 1 << 30, restorable: true, kept: None }],
             copies: None,
+            drill: None,
         };
         let text = picture(&report, since + 3_600_000);
         let expected = "\
 archive /mnt/backups/01e708636741a49d, written by n1
 can be restored: any moment from 2026-12-21 02:30:38.000Z to 700 ms ago
+no restore drill has run yet
 
 BACKUP            KIND  FROM  TOOK  DATA    STORED    WAL SINCE  RESTORABLE
 20261221T023000Z  full  n3    38 s  2.0 GB  412.0 MB  1.0 GB     yes

@@ -5,7 +5,7 @@ use std::io::Read;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
-use quorate_core::document::Document;
+use quorate_core::document::{Document, Tier};
 use quorate_core::gateway::Gateway;
 use quorate_core::state::DocumentVersion;
 use serde_json::{Value, json};
@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::api_client::{self, Failure};
 use super::{ConfigCommand, Global, show};
 use crate::http::Ask;
+use crate::tier;
 
 /// Runs one `config` command.
 pub async fn config(global: &Global, command: ConfigCommand) -> Result<()> {
@@ -135,7 +136,7 @@ async fn edit(global: &Global) -> Result<()> {
 }
 
 async fn apply(global: &Global, now: &DocumentVersion, text: &str, dry_run: bool) -> Result<()> {
-    let mut document: Document = toml::from_str(text).context("cannot read the document")?;
+    let mut document = from_toml(text).context("cannot read the document")?;
     if !sets_consistency(text) {
         document.gateway.consistency = now.document.gateway.consistency.when_left_out();
     }
@@ -154,7 +155,7 @@ async fn apply(global: &Global, now: &DocumentVersion, text: &str, dry_run: bool
         return Ok(());
     }
     let mut body = json!({
-        "expect_version": now.version, "document": document, "dry_run": dry_run,
+        "expect_version": now.version, "document": tier::spelled_out(&document), "dry_run": dry_run,
     });
     // Serializing leaves out sections with only defaults. Without `consistency`, the node would
     // choose a value that depends on the current document.
@@ -175,6 +176,15 @@ async fn apply(global: &Global, now: &DocumentVersion, text: &str, dry_run: bool
     Ok(())
 }
 
+/// Reads a document, with its tier's values for the settings that it leaves out.
+fn from_toml(text: &str) -> Result<Document> {
+    // This reader's errors show the line.
+    toml::from_str::<Document>(text)?;
+    let mut given: Value = toml::from_str(text)?;
+    tier::fill(&mut given);
+    Ok(serde_json::from_value(given)?)
+}
+
 /// The document as TOML. Of the gateway's defaults it contains only `gateway.consistency`.
 fn to_toml(document: &Document) -> Result<String> {
     let defaults = toml::Table::try_from(Gateway::default())?;
@@ -182,7 +192,28 @@ fn to_toml(document: &Document) -> Result<String> {
     gateway.retain(|key, value| key == "consistency" || defaults.get(key) != Some(value));
     let last = toml::Table::from_iter([("gateway".to_owned(), gateway.into())]);
     let first = Document { gateway: Gateway::default(), ..document.clone() };
-    Ok(format!("{}\n{}", toml::to_string_pretty(&first)?, toml::to_string_pretty(&last)?))
+    let first = match document.tier {
+        Some(tier) => toml::to_string_pretty(&beside_tier(&first, tier)?)?,
+        None => toml::to_string_pretty(&first)?,
+    };
+    Ok(format!("{first}\n{}", toml::to_string_pretty(&last)?))
+}
+
+/// The document without the values that its tier gives, so that another tier can replace them.
+fn beside_tier(document: &Document, tier: Tier) -> Result<toml::Table> {
+    let mut all = toml::Table::try_from(document)?;
+    for setting in tier::settings() {
+        let section = match setting.section {
+            Some(name) => all.entry(name).or_insert(toml::Table::new().into()).as_table_mut(),
+            None => Some(&mut all),
+        };
+        let (Some(section), value) = (section, (setting.of)(document)) else { continue };
+        match value == *setting.in_tier(tier) || value.is_null() {
+            true => section.remove(setting.key),
+            false => section.insert(setting.key.to_owned(), toml::Value::try_from(value)?),
+        };
+    }
+    Ok(all)
 }
 
 /// Whether a document sets `gateway.consistency`.
@@ -217,5 +248,15 @@ mod tests {
             assert_eq!(toml::from_str::<Document>(&text).unwrap(), document);
         }
         assert!(!sets_consistency("[gateway]\nhold_ms = 5\n") && !sets_consistency(""));
+    }
+
+    #[test]
+    fn a_shown_document_keeps_its_overrides_and_takes_another_tiers_values() {
+        let text = "tier = 'mission-critical'\ncopy_zones = 1\n[archive]\nto = '/mnt/b'\n";
+        let document = from_toml(text).unwrap();
+        let shown = to_toml(&document).unwrap();
+        assert_eq!(from_toml(&shown).unwrap(), document, "{shown}");
+        let lower = from_toml(&shown.replace("mission-critical", "standard")).unwrap();
+        assert_eq!((document.backup.keep_days, lower.backup.keep_days), (35, 7));
     }
 }

@@ -37,7 +37,9 @@ pub async fn drill(global: &Global, args: DrillArgs) -> Result<()> {
             if args.dry_run {
                 return Ok(());
             }
-            operate::confirm("The drill affects the running cluster and its clients.", args.yes)?;
+            let is_harmless = drill == Drill::Restore;
+            let question = "The drill affects the running cluster and its clients.";
+            operate::confirm(question, args.yes || is_harmless)?;
             let report = run_one(global, drill, &args).await?;
             check_outcomes(&[report.record])
         }
@@ -255,14 +257,16 @@ fn rows<'a>(records: impl IntoIterator<Item = &'a Record>) -> Vec<Vec<String>> {
     let mut rows = vec![head.map(str::to_owned).to_vec()];
     for record in records {
         let m = &record.measures;
+        // The drill `restore` has no clients.
+        let of_clients = |text| if record.drill == Drill::Restore { "-".to_owned() } else { text };
         rows.push(vec![
             record.id.to_string(),
             record.drill.to_string(),
             clock(record.at),
             record.outcome.word().to_owned(),
-            m.lost.to_string(),
-            Millis(m.write_gap_ms).to_string(),
-            (m.refused + m.unknown + m.logins_failed).to_string(),
+            of_clients(m.lost.to_string()),
+            of_clients(Millis(m.write_gap_ms).to_string()),
+            of_clients((m.refused + m.unknown + m.logins_failed).to_string()),
             format!("{} s", record.seconds),
         ]);
     }

@@ -16,6 +16,7 @@ mod log_lines;
 pub mod operate;
 pub mod plan;
 pub mod recover;
+mod replace;
 pub mod restore;
 pub mod review;
 pub mod run;
@@ -231,8 +232,7 @@ pub enum Command {
         #[command(subcommand)]
         command: Option<backup::BackupCommand>,
     },
-    /// Run a server that shows the database as it was at a moment, from the archive. It runs beside the
-    /// cluster, on any host that reaches the archive.
+    /// Restore the database as it was at a moment: beside the cluster, or in its place.
     Restore(restore::RestoreArgs),
     /// Recover deleted data from a delayed standby.
     Delayed {

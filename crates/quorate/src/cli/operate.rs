@@ -73,7 +73,12 @@ async fn newest_event(global: &Global) -> Result<u64> {
 
 /// Waits for a writer in a later term than `term`. Fails if an event after `since` says that the
 /// switchover was cancelled.
-async fn new_writer(global: &Global, term: u64, since: u64, wait: u64) -> Result<(NodeId, u64)> {
+pub(super) async fn new_writer(
+    global: &Global,
+    term: u64,
+    since: u64,
+    wait: u64,
+) -> Result<(NodeId, u64)> {
     let deadline = Instant::now() + Duration::from_secs(wait);
     loop {
         // The answering node may be the one that restarts: try again.

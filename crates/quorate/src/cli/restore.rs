@@ -1,37 +1,51 @@
 //! `quorate restore`: runs a server that shows the database as it was at a moment, from the archive.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::Duration;
 
 use anyhow::{Result, bail};
-use quorate_backup::{Feeder, Store, Unpack};
-use quorate_core::Lsn;
+use quorate_agent::backup::restore::{Restore, Stage};
+use quorate_backup::Store;
+use quorate_core::TimelineId;
 use quorate_core::backup::{
-    BackupRecord, Gap, Listing, RecoveryTarget, chain, choose_backup, parse_time, restorable,
+    BackupId, BackupRecord, Gap, Listing, RecoveryTarget, chain, choose_backup, parse_time,
+    restorable,
 };
 use quorate_core::human_readable::{bytes, seconds};
 use quorate_postgres::{
-    Install, Past, RESTORING, Restore, ServerOptions, Target, User, begin_restore, check_beside,
-    home, kill_leftovers,
+    Install, Past, RESTORING, ServerOptions, Target, User, begin_restore, check_beside, home,
+    kill_leftovers,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::backup::show;
-use super::{Global, archive, lock, run};
+use super::{Global, archive, lock, replace, run};
 use crate::config::{Config, with_hint};
 
 /// `quorate restore`.
 #[derive(Debug, Clone, clap::Args)]
 pub struct RestoreArgs {
-    /// The moment: a time ("2026-12-21 14:05:00+01"; in UTC without an offset), a transaction (730), a
-    /// position (0/9A4B1C8) or the name of a restore point (name:… if it is no plain word). What committed
-    /// before it is shown, it and what came later is not. Default: everything that the archive has.
+    /// Restore the commits before this moment. Default: everything in the archive.
+    ///
+    /// A moment is a time ("2026-12-21 14:05:00+01", in UTC without an offset), a transaction (730), a
+    /// WAL position (0/9A4B1C8) or a restore point. Write name:… if its name is no plain word.
     #[arg(long, value_parser = target)]
     pub to: Option<Target>,
     /// A new directory for the restored server, on a disk with room for the whole database.
-    #[arg(long, value_name = "DIR")]
-    pub into: PathBuf,
+    #[arg(long, value_name = "DIR", required_unless_present = "replace")]
+    pub into: Option<PathBuf>,
+    /// Replace the cluster's database with the restored one, and give up all later commits. Shows the
+    /// restored data and asks first. This host's node becomes the writer.
+    #[arg(long, conflicts_with_all = ["into", "postgres_bin"])]
+    pub replace: bool,
+    /// With --replace: do not ask.
+    #[arg(long, requires = "replace", conflicts_with = "into")]
+    pub yes: bool,
+    /// Follow this timeline, such as one that --replace has given up. Default: the newest one.
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
+    pub timeline: Option<u32>,
     #[command(flatten)]
     pub archive: archive::ArchiveArgs,
     /// Directory of PostgreSQL's programs, which must be of the backup's major version. Default: those of the
@@ -72,19 +86,118 @@ fn sought(target: Option<&Target>) -> RecoveryTarget {
 
 /// Runs it.
 pub async fn restore(global: &Global, args: RestoreArgs) -> Result<()> {
-    let (store, listing) = archive::open(global, &args.archive).await?;
-    let backup = choose_backup(&listing, &sought(args.to.as_ref())).map_err(anyhow::Error::msg)?;
-    let into = std::path::absolute(&args.into)?;
-    let hint = |e: quorate_postgres::Error| with_hint(&e, e.hint());
+    let Some(into) = &args.into else { return Box::pin(replace::replace(global, &args)).await };
+    let into = std::path::absolute(into)?;
+    let source = Source::find(global, &args).await?;
     // A witness without PostgreSQL or a damaged quorate.toml must not prevent a restore.
     let node = Config::load(global.dir()).and_then(|config| run::server_options(&config)).ok();
-    if let Some(node) = &node {
-        let known = |oid: &str| backup.tablespaces.contains_key(oid);
-        check_beside(node, listing.record.system_id, known).await.map_err(hint)?;
+    let options = server(node.clone(), &args, &source.backup, &into)?;
+    let shown = source.restore(global, (options, node.as_ref()), None).await?;
+    if global.json {
+        println!("{}", shown.json());
+        return Ok(());
     }
-    let options = server(node, &args, backup, &into)?;
-    let needed = chain(&listing, backup).unwrap_or_default();
-    let size = needed.iter().map(|backup| backup.bytes).sum();
+    let (sudo, options) = (shown.sudo(), &shown.past.options);
+    let (data, socket) = (options.data_dir.display(), options.run_dir.display());
+    println!("The server runs beside the cluster, read-only:");
+    println!("Look:   {sudo}psql -h {socket} -U postgres");
+    println!(
+        "Take:   {sudo}pg_dump -h {socket} -U postgres -t <table> <database> | psql <the cluster>"
+    );
+    println!("Write:  SET default_transaction_read_only = off (nothing of it reaches the cluster)");
+    let (bin, into) = (options.install.bin_dir.display(), into.display());
+    println!("Forget: {sudo}{bin}/pg_ctl stop -m fast -D {data}, then remove {into}");
+    Ok(())
+}
+
+/// The backup and the WAL that lead to a target.
+pub(super) struct Source {
+    store: Arc<dyn Store>,
+    pub(super) listing: Listing,
+    pub(super) backup: BackupRecord,
+    target: Option<Target>,
+}
+
+/// A restored server that runs.
+pub(super) struct Shown {
+    backup: BackupId,
+    /// The time to unpack the backup.
+    copied: Duration,
+    pub(super) past: Past,
+    /// Why it shows another moment than the target.
+    pub(super) missed: Option<String>,
+}
+
+impl Source {
+    /// Reads the archive, and chooses the backup.
+    pub(super) async fn find(global: &Global, args: &RestoreArgs) -> Result<Self> {
+        let (store, mut listing) = archive::open(global, &args.archive).await?;
+        if let Some(timeline) = args.timeline.map(TimelineId) {
+            if listing.wal.newest(timeline).is_none() {
+                bail!(
+                    "the archive has no WAL of timeline {timeline}: `quorate events` names timelines"
+                );
+            }
+            let read = move |store: &Arc<dyn Store>| quorate_backup::lineage(&**store, timeline);
+            listing.lineage = archive::apart(&store, read).await?;
+        }
+        let backup = choose_backup(&listing, &sought(args.to.as_ref()));
+        let backup = backup.map_err(anyhow::Error::msg)?.clone();
+        Ok(Self { store, listing, backup, target: args.to.clone() })
+    }
+
+    /// Restores into the directory of `options`, and prints progress and the result. `node` is the
+    /// server of this host's node. The restored server begins `timeline`, or else the next one.
+    pub(super) async fn restore(
+        self,
+        global: &Global,
+        (options, node): (ServerOptions, Option<&ServerOptions>),
+        timeline: Option<TimelineId>,
+    ) -> Result<Shown> {
+        let Self { store, listing, backup, target } = self;
+        if let Some(node) = node {
+            let known = |oid: &str| backup.tablespaces.contains_key(oid);
+            check_beside(node, listing.record.system_id, known).await.map_err(hinted)?;
+        }
+        let size = chain(&listing, &backup).into_iter().flatten().map(|backup| backup.bytes).sum();
+        let into = options.data_dir.parent().unwrap_or(&options.data_dir).to_owned();
+        let _marker = claim(&options, &into, size)?;
+        let until = listing.wal.whole_until(&listing.lineage, backup.from);
+        let gap = restorable(&listing).gaps.into_iter().find(|gap| gap.from == until);
+        let (id, report) = (backup.id, progress(global.clone(), backup.id, size));
+        let restore = Restore {
+            store,
+            listing,
+            backup,
+            options: options.clone(),
+            target: target.clone(),
+            timeline,
+            is_beside_node: node.is_some(),
+        };
+        let ran = tokio::select! {
+            ran = restore.run(report) => ran,
+            _ = tokio::signal::ctrl_c() => {
+                let _ = kill_leftovers(&options);
+                Err(format!("stopped: run the same command to begin anew, or remove {}", into.display()))
+            }
+        };
+        show(global, "");
+        let (past, copied) = ran.map_err(anyhow::Error::msg)?;
+        let shown = Shown { backup: id, copied, missed: missed(target.as_ref(), gap, &past), past };
+        if !global.json {
+            print!("{}", shown.text());
+        }
+        Ok(shown)
+    }
+}
+
+/// An error of the server, with what to do.
+pub(super) fn hinted(error: quorate_postgres::Error) -> anyhow::Error {
+    with_hint(&error, error.hint())
+}
+
+/// Prepares the directory of a restore. No other restore uses it while the returned file is open.
+fn claim(options: &ServerOptions, into: &Path, size: u64) -> Result<File> {
     let marker = into.join(RESTORING);
     if lock::is_held(&marker) {
         bail!(
@@ -92,76 +205,55 @@ pub async fn restore(global: &Global, args: RestoreArgs) -> Result<()> {
             into.display()
         );
     }
-    if begin_restore(&options, &into, size).map_err(hint)? {
+    if begin_restore(options, into, size).map_err(hinted)? {
         eprintln!("an earlier restore into {} was interrupted: beginning anew", into.display());
     }
-    // Held until this function ends. Some file systems have no locks.
-    let marker = std::fs::File::open(&marker)?;
+    let marker = File::open(&marker)?;
+    // Some file systems have no locks.
     let _ = marker.try_lock();
-    let past = tokio::select! {
-        past = run_restored(global, (&store, &listing, backup), &options, args.to.as_ref()) => past?,
-        _ = tokio::signal::ctrl_c() => {
-            show(global, "");
-            let _ = kill_leftovers(&options);
-            bail!("stopped: run the same command to begin anew, or remove {}", into.display());
-        }
-    };
-    let until = listing.wal.whole_until(&listing.lineage, backup.from);
-    let gap = restorable(&listing).gaps.into_iter().find(|gap| gap.from == until);
-    tell(global, (backup, args.to.as_ref(), gap), &past);
-    Ok(())
+    Ok(marker)
 }
 
-/// Unpacks a backup, and lets a server replay WAL from there up to the target.
-async fn run_restored(
-    global: &Global,
-    (store, listing, backup): (&Arc<dyn Store>, &Listing, &BackupRecord),
-    options: &ServerOptions,
-    target: Option<&Target>,
-) -> Result<Past> {
-    let began = Instant::now();
-    let owner = options.run_as.as_ref().map(|user| (user.uid, user.gid));
-    let tablespaces = options.data_dir.with_file_name("tablespaces");
-    let unpack = Unpack { data: options.data_dir.clone(), tablespaces, owner };
-    let (record, line) = (backup.clone(), global.clone());
-    archive::apart(store, move |store| {
-        let say = |done, total| {
-            show(
-                &line,
-                &format!("copying backup {}: {} of {}", record.id, bytes(done), bytes(total)),
-            );
-        };
-        quorate_backup::unpack(&**store, &record, &unpack, say)
-    })
-    .await?;
-    show(global, "");
-    if !global.json {
-        let (size, took) = (bytes(backup.bytes), seconds(began.elapsed()));
-        println!("copied backup {}: {size} in {took}", backup.id);
-    }
-    let wal = options.data_dir.join("pg_wal");
-    let lineage = listing.lineage.clone();
-    let timeline = lineage.timeline;
-    let feeder = Feeder::new(Arc::clone(store), listing, lineage, backup.from, wal, owner);
-    let mut feeder = feeder.map_err(archive::failed)?;
-    let feed = |replayed: Lsn| match feeder.place(replayed) {
-        Ok(placed) => Ok(placed.all),
-        Err(e) => {
-            Err(quorate_postgres::Error::Past { reason: archive::reason(&e), hint: e.hint() })
+fn progress(global: Global, id: BackupId, size: u64) -> impl FnMut(Stage) + Send {
+    move |stage| match stage {
+        Stage::Copying(done, total) => {
+            show(&global, &format!("copying backup {id}: {} of {}", bytes(done), bytes(total)));
         }
-    };
-    let restore = Restore { options, target, timeline, from: backup.from };
-    let end = listing.wal.newest(timeline).unwrap_or_default();
-    let say = |at: Lsn| {
-        let left = bytes(end.bytes_since(at));
-        show(global, &format!("replaying WAL: at {at}, {left} to the end of the archive"));
-    };
-    let past = quorate_postgres::restore(&restore, feed, say).await;
-    show(global, "");
-    past.map_err(|e| match std::error::Error::source(&e) {
-        Some(source) => with_hint(&format!("{e}: {source}"), e.hint()),
-        None => with_hint(&e, e.hint()),
-    })
+        Stage::Copied(_) if global.json => {}
+        Stage::Copied(took) => {
+            show(&global, "");
+            println!("copied backup {id}: {} in {}", bytes(size), seconds(took));
+        }
+        Stage::Replaying(at, left) => {
+            let left = bytes(left);
+            show(&global, &format!("replaying WAL: at {at}, {left} to the end of the archive"));
+        }
+    }
+}
+
+impl Shown {
+    pub(super) fn json(&self) -> Value {
+        let Self { backup, copied, past, missed } = self;
+        json!({
+            "backup": backup, "data_dir": past.options.data_dir, "socket_dir": past.options.run_dir,
+            "replayed": past.replayed, "last_commit": past.last_commit, "missed": missed,
+            "copy_ms": copied.as_millis() as u64,
+        })
+    }
+
+    fn text(&self) -> String {
+        let last = self.past.last_commit.as_ref();
+        let last = last.map_or(String::new(), |at| format!(": the last commit is of {at}"));
+        let note = self.missed.as_ref().map_or(String::new(), |missed| format!("note: {missed}\n"));
+        format!("replayed WAL up to {}{last}\n{note}", self.past.replayed)
+    }
+
+    /// The beginning of a command for this server: its directories are closed to other users, and
+    /// `pg_ctl` refuses to run as root.
+    pub(super) fn sudo(&self) -> String {
+        let user = self.past.options.run_as.as_ref();
+        user.map_or(String::new(), |user| format!("sudo -u {} ", user.name))
+    }
 }
 
 /// The server that is to run the backup.
@@ -171,7 +263,6 @@ fn server(
     backup: &BackupRecord,
     into: &Path,
 ) -> Result<ServerOptions> {
-    let hint = |e: quorate_postgres::Error| with_hint(&e, e.hint());
     let major = backup.postgresql.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default();
     let (install, run_as) = match node {
         Some(node) if args.postgres_bin.is_none() && node.install.major.to_string() == major => {
@@ -183,9 +274,9 @@ fn server(
             let install = Install::find(args.postgres_bin.clone().or(usual).as_deref());
             let run_as = match node {
                 Some(node) => node.run_as,
-                None => User::for_server(None).map_err(hint)?,
+                None => User::for_server(None).map_err(hinted)?,
             };
-            (install.map_err(hint)?, run_as)
+            (install.map_err(hinted)?, run_as)
         }
     };
     if install.major.to_string() != major {
@@ -221,43 +312,10 @@ fn missed(target: Option<&Target>, gap: Option<Gap>, past: &Past) -> Option<Stri
     })
 }
 
-fn tell(
-    global: &Global,
-    (backup, target, gap): (&BackupRecord, Option<&Target>, Option<Gap>),
-    past: &Past,
-) {
-    let (data, socket) = (&past.options.data_dir, &past.options.run_dir);
-    let missed = missed(target, gap, past);
-    if global.json {
-        let told = json!({ "backup": backup.id, "data_dir": data, "socket_dir": socket,
-            "replayed": past.replayed, "last_commit": past.last_commit, "missed": missed });
-        println!("{told}");
-        return;
-    }
-    match &past.last_commit {
-        Some(at) => println!("replayed WAL up to {}: the last commit is of {at}", past.replayed),
-        None => println!("replayed WAL up to {}", past.replayed),
-    }
-    if let Some(missed) = missed {
-        println!("note: {missed}");
-    }
-    let into = data.parent().unwrap_or(data).display();
-    let (data, socket) = (data.display(), socket.display());
-    let bin = past.options.install.bin_dir.display();
-    // Its directories are closed to others, and pg_ctl refuses to run as root.
-    let sudo = past.options.run_as.as_ref();
-    let sudo = sudo.map_or(String::new(), |user| format!("sudo -u {} ", user.name));
-    println!("It runs beside the cluster, read-only:");
-    println!("Look:   {sudo}psql -h {socket} -U postgres");
-    println!(
-        "Take:   {sudo}pg_dump -h {socket} -U postgres -t <table> <database> | psql <the cluster>"
-    );
-    println!("Write:  SET default_transaction_read_only = off (nothing of it reaches the cluster)");
-    println!("Forget: {sudo}{bin}/pg_ctl stop -m fast -D {data}, then remove {into}");
-}
-
 #[cfg(test)]
 mod tests {
+    use quorate_core::Lsn;
+
     use super::*;
 
     #[test]

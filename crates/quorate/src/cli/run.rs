@@ -59,6 +59,7 @@ pub async fn run(global: &Global) -> Result<()> {
     let gateway = gateway(&config, &world, tls)?;
     let faults = Faults::new(Arc::clone(&node), gateway.door());
     let conductor = Conductor::new(Arc::clone(&node), faults);
+    tokio::spawn(crate::drill::restore::schedule(Arc::clone(&node), Arc::clone(&conductor)));
     let api = api::router(Arc::clone(&node), conductor, gateway.meter());
     let cancel = gateway.cancel_client();
     let sessions = Arc::new(Sessions::new(world, SESSIONS_MAX, cancel));

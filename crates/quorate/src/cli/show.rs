@@ -8,6 +8,7 @@ use anyhow::Result;
 use quorate_agent::cluster_status::{ClusterStatus, Member};
 use quorate_core::NodeId;
 use quorate_core::authority::Phase;
+use quorate_core::backup::LastRestore;
 use quorate_core::human_readable::{bytes, seconds};
 use quorate_core::state::{DocumentVersion, Event, NodeKind};
 use quorate_core::status::Doing;
@@ -50,7 +51,7 @@ pub async fn explain(global: &Global, long: bool) -> Result<()> {
         println!("{}", serde_json::to_string_pretty(&told)?);
         return Ok(());
     }
-    for sentence in [&told.writes, &told.copies, &told.reads, &told.failure] {
+    for sentence in [&told.writes, &told.copies, &told.reads, &told.failure, &told.backups] {
         println!("{sentence}");
     }
     if long {
@@ -83,6 +84,10 @@ pub fn picture(status: &ClusterStatus) -> String {
     let _ =
         writeln!(out, "cluster {} · term {} · {writer}{paused}", status.cluster_id, status.term);
     let _ = writeln!(out, "{}", rule_words(status));
+    if let Some(backups) = &status.backups {
+        let drill = LastRestore::words(backups.drill.as_ref(), status.at);
+        let _ = writeln!(out, "backups: {}; {drill}", backups.reach());
+    }
     let leader = status.leader.map_or("unknown".to_owned(), |l| l.to_string());
     let _ = writeln!(out, "coordinator {leader}: {}\n", status.because);
     out += &table(&rows(status));

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use quorate_agent::Node;
 use quorate_agent::node::wall_millis;
 use quorate_core::Answer;
-use quorate_core::drill::{Measures, Outcome, Record};
+use quorate_core::drill::{Drill, Measures, Outcome, Record};
 use quorate_core::state::{Change, State};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -15,11 +15,16 @@ use tokio::sync::watch;
 
 use super::faults::Faults;
 use super::plan::Plan;
-use super::run::{RECORD_WAIT, Run};
-use super::{Line, Progress, Report, WAIT_MAX, lasts};
+use super::restore::{self, RestoreRun};
+use super::run::Run;
+use super::{Column, Line, Progress, Report, WAIT_MAX, lasts};
 
 /// How long to wait until this node's copy of the state shows a recorded drill.
 const KNOWN_WAIT: Duration = Duration::from_secs(3);
+/// How long to try to record a drill's begin or end.
+const RECORD_WAIT: Duration = Duration::from_secs(30);
+/// Pause between two attempts.
+const RECORD_RETRY: Duration = Duration::from_millis(100);
 
 /// The conducting node's request to create the role and schema of the drill's clients.
 #[derive(Deserialize)]
@@ -98,7 +103,8 @@ impl Conductor {
     /// # Errors
     /// The reason why the cluster does not accept the drill.
     pub async fn begin(self: &Arc<Self>, plan: Plan, wait: Duration) -> Result<u64, String> {
-        let until = wall_millis() + lasts(wait).as_millis() as u64;
+        let longest = if plan.drill == Drill::Restore { restore::LONGEST } else { lasts(wait) };
+        let until = wall_millis() + longest.as_millis() as u64;
         let me = self.node.parts.me;
         let change = Change::BeginDrill { drill: plan.drill, conductor: me, until };
         let state = self.node.parts.consensus.state();
@@ -124,14 +130,21 @@ impl Conductor {
         let (abort, aborted) = watch::channel(false);
         let progress = Progress { id: running.id, course: Vec::new(), report: None };
         *self.current() = Current { progress: Some(progress), abort: Some(abort) };
+        let (term, events) = (state.authority.term, state.events.back().map_or(0, |e| e.seq));
+        if plan.drill == Drill::Restore {
+            let (conductor, node) = (Arc::clone(self), Arc::clone(&self.node));
+            let run = RestoreRun { conductor, node, id: running.id, term, events, plan, aborted };
+            tokio::spawn(run.whole_drill());
+            return Ok(running.id);
+        }
         let run = Run {
             conductor: Arc::clone(self),
             node: Arc::clone(&self.node),
             id: running.id,
             began: Instant::now(),
             at: wall_millis(),
-            term: state.authority.term,
-            events: state.events.back().map_or(0, |e| e.seq),
+            term,
+            events,
             plan,
             wait,
             aborted,
@@ -153,13 +166,57 @@ impl Conductor {
         }
     }
 
-    /// Stores the report when the drill has ended.
-    pub(super) fn ended(&self, report: Report) {
+    /// Records the result of a drill, and keeps its report. `events` is the number of the last event
+    /// before the drill.
+    pub(super) async fn conclude(
+        &self,
+        (plan, events): (&Plan, u64),
+        record: Record,
+        hurt_ms: Option<u64>,
+        rate: Vec<Column>,
+    ) {
+        self.record(&record).await;
+        let state = self.node.parts.consensus.state();
         let mut current = self.current();
         current.abort = None;
-        if let Some(progress) = &mut current.progress {
-            progress.report = Some(Box::new(report));
+        let Some(progress) = &mut current.progress else { return };
+        progress.report = Some(Box::new(Report {
+            cluster: state.cluster_id.clone(),
+            intent: plan.intent.clone(),
+            steps: plan.steps.clone(),
+            hurt_ms,
+            course: progress.course.clone(),
+            rate,
+            events: state.events.iter().filter(|e| e.seq > events).cloned().collect(),
+            record,
+        }));
+    }
+
+    /// Without the record, the next drill must wait until this one's time is over.
+    async fn record(&self, record: &Record) {
+        let deadline = Instant::now() + RECORD_WAIT;
+        let is_recorded =
+            || self.node.parts.consensus.state().drills.iter().any(|r| r.id == record.id);
+        loop {
+            let change = Change::EndDrill { record: Box::new(record.clone()) };
+            match self.node.propose(change).await {
+                Ok(Answer::Done) => return,
+                // An earlier attempt without an answer was accepted.
+                Ok(Answer::Refused { .. }) if is_recorded() => return,
+                Ok(Answer::Refused { because }) => {
+                    return tracing::warn!(because, "cannot record the drill");
+                }
+                Err(error) if Instant::now() > deadline => {
+                    return tracing::warn!(%error, "cannot record the drill");
+                }
+                Err(_) => tokio::time::sleep(RECORD_RETRY).await,
+            }
         }
+    }
+
+    /// Whether this process conducts a drill now.
+    pub(super) fn is_busy(&self) -> bool {
+        self.current().abort.is_some()
     }
 
     /// Creates the role and schema of a drill's clients. This node must be the writer.

@@ -9,7 +9,8 @@
 //!        └─ compare the clients' answers with the table, judge and record the result
 //! ```
 //!
-//! Each node ends its own failure in time, even if the conducting node dies.
+//! Each node ends its own failure in time, even if the conducting node dies. The drill `restore`
+//! causes no failure, and has its own course in [`restore`].
 
 mod canary;
 pub mod conductor;
@@ -17,6 +18,7 @@ pub mod encryption;
 pub mod faults;
 pub mod page;
 pub mod plan;
+pub mod restore;
 mod run;
 mod watch;
 

@@ -1,7 +1,7 @@
 //! A drill's report as one HTML file, which needs no other files.
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
-use quorate_core::drill::{Measures, Millis};
+use quorate_core::drill::{Drill, Millis, Record, Restored};
 
 use super::{COLUMN, Column, Line, Report};
 use quorate_core::human_readable::bytes;
@@ -73,11 +73,13 @@ pub fn page(report: &Report, back: Option<&str>) -> String {
                     (clock(record.at)) ". It took " (record.seconds) " s. Writer: " (record.writer)
                     ", conducted by " (record.conductor) "."
                 }
-                div.figures { @for (value, what) in figures(&record.measures) {
+                div.figures { @for (value, what) in figures(record) {
                     div.figure { b { (value) } span { (what) } }
                 } }
-                h2 { "Writes and errors over time" }
-                div.scroll { (picture(report)) }
+                @if record.drill != Drill::Restore {
+                    h2 { "Writes and errors over time" }
+                    div.scroll { (picture(report)) }
+                }
                 h2 { "Checks" }
                 div.scroll { table {
                     tr { th { "Passed" } th { "Requirement" } th { "Observation" } }
@@ -103,8 +105,8 @@ pub fn page(report: &Report, back: Option<&str>) -> String {
                     } }
                 } }
                 footer {
-                    "Made by Quorate " (env!("CARGO_PKG_VERSION")) ". The chart and the course \
-                    count seconds from the start of the drill's clients."
+                    "Made by Quorate " (env!("CARGO_PKG_VERSION")) ". Times count from the start of \
+                    the drill."
                 }
             }
         }
@@ -113,7 +115,19 @@ pub fn page(report: &Report, back: Option<&str>) -> String {
 }
 
 /// The most important figures, with their meanings.
-fn figures(m: &Measures) -> Vec<(String, &'static str)> {
+fn figures(record: &Record) -> Vec<(String, &'static str)> {
+    let m = &record.measures;
+    if record.drill == Drill::Restore {
+        let figures = |restored: Restored| {
+            vec![
+                (Millis(restored.archive_lag_ms).to_string(), "from commit to archive (RPO)"),
+                (Millis(restored.took_ms()).to_string(), "until the server answered (RTO)"),
+                (bytes(restored.bytes), "unpacked"),
+                (bytes(restored.wal_bytes), "WAL replayed"),
+            ]
+        };
+        return m.restore.map(figures).unwrap_or_default();
+    }
     let time = |ms: Option<u64>| ms.map(|ms| Millis(ms).to_string());
     let mut figures = vec![
         (m.lost.to_string(), "acknowledged writes lost (RPO)"),

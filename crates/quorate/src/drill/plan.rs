@@ -34,11 +34,11 @@ pub struct Plan {
     pub conductor: NodeId,
     /// The writer before the drill, which will be the writer again at the end.
     pub writer: NodeId,
-    /// The node that fails.
+    /// The node that fails. In the drill `restore` none does, and this is the conductor.
     pub victim: NodeId,
     /// Members of the commit rule. All must count for commits again at the end.
     pub cohort: BTreeSet<NodeId>,
-    /// The steps, in the fault language.
+    /// The steps, in the fault language if the drill causes a failure.
     pub steps: Vec<String>,
 }
 
@@ -57,7 +57,7 @@ struct HealthyCluster<'a> {
 /// The reason why the drill cannot run now, and what to change.
 pub fn plan(drill: Drill, status: &ClusterStatus, document: &Document) -> Result<Plan, String> {
     if drill == Drill::Restore {
-        return Err("no drill restores a backup yet: run `quorate restore` yourself".to_owned());
+        return super::restore::plan(status);
     }
     let writer = healthy_writer(status, document)?;
     let eligible = status.candidates.iter().filter(|c| c.eligible).map(|c| c.node);
@@ -311,7 +311,7 @@ fn no_standby() -> String {
     "no standby can take over now: `quorate status` shows the reasons".to_owned()
 }
 
-fn intent(drill: Drill) -> &'static str {
+pub(super) fn intent(drill: Drill) -> &'static str {
     match drill {
         Drill::Switchover => {
             "The next standby becomes the writer, then the former writer again. Clients wait a \
@@ -342,7 +342,10 @@ fn intent(drill: Drill) -> &'static str {
             "The coordinator exchanges no Raft messages. The other nodes elect another \
              coordinator, and no client notices."
         }
-        Drill::Restore => "A backup is restored beside the cluster and compared.",
+        Drill::Restore => {
+            "One node restores the newest backup and the WAL after it, beside its own database. It \
+             checks the result, and removes it."
+        }
     }
 }
 

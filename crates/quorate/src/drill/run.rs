@@ -22,7 +22,7 @@ use super::conductor::{Conductor, Room};
 use super::faults::Fault;
 use super::plan::{Plan, healthy_writer};
 use super::watch::{Seen, Watch};
-use super::{Column, Line, Report, lasts};
+use super::{Column, Line, lasts};
 use crate::cli::cluster::random_hex;
 use crate::cli::operate::serving;
 use crate::http::{Ask, ask};
@@ -41,8 +41,6 @@ const ORDER_WAIT: Duration = Duration::from_secs(5);
 const BACK_MAX: usize = 5;
 /// Pause before another attempt.
 const BACK_PAUSE: Duration = Duration::from_secs(2);
-/// How long to try to record a drill's begin or end.
-pub(super) const RECORD_WAIT: Duration = Duration::from_secs(30);
 
 /// Random bytes in the clients' password.
 const PASSWORD_BYTES: usize = 24;
@@ -436,44 +434,8 @@ impl Run {
             measures,
             checks,
         };
-        self.record(&record).await;
-        let state = self.node.parts.consensus.state();
-        let report = Report {
-            cluster: state.cluster_id.clone(),
-            intent: self.plan.intent.clone(),
-            steps: self.plan.steps.clone(),
-            hurt_ms: self.hurt.map(|at| self.ms(at)),
-            course: self.conductor.progress().map(|p| p.course).unwrap_or_default(),
-            rate,
-            events: state.events.iter().filter(|e| e.seq > self.events).cloned().collect(),
-            record,
-        };
-        self.conductor.ended(report);
-    }
-
-    /// Records the result. Without the record, the next drill must wait until this one's time is
-    /// over.
-    async fn record(&self, record: &Record) {
-        let deadline = Instant::now() + RECORD_WAIT;
-        loop {
-            let change = Change::EndDrill { record: Box::new(record.clone()) };
-            match self.node.propose(change).await {
-                Ok(Answer::Done) => return,
-                // An earlier attempt without an answer was accepted.
-                Ok(Answer::Refused { .. }) if self.is_recorded() => return,
-                Ok(Answer::Refused { because }) => {
-                    return tracing::warn!(because, "cannot record the drill");
-                }
-                Err(error) if Instant::now() > deadline => {
-                    return tracing::warn!(%error, "cannot record the drill");
-                }
-                Err(_) => tokio::time::sleep(LOOK).await,
-            }
-        }
-    }
-
-    fn is_recorded(&self) -> bool {
-        self.node.parts.consensus.state().drills.iter().any(|r| r.id == self.id)
+        let hurt_ms = self.hurt.map(|at| self.ms(at));
+        self.conductor.conclude((&self.plan, self.events), record, hurt_ms, rate).await;
     }
 
     /// Sends a request of the drill to a node, which can be this one.

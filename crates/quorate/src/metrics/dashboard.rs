@@ -104,6 +104,15 @@ const PANELS: &[Panel] = &[
         "percentunit",
         &[("max by (node) (quorate_disk_free_bytes / quorate_disk_size_bytes)", "{{node}}")],
     ),
+    lines("WAL not archived", "s", &[("max(quorate_archive_lag_seconds)", "age of the oldest")]),
+    lines(
+        "Age of backups",
+        "s",
+        &[
+            ("time() - max(quorate_backup_newest_timestamp_seconds)", "newest backup"),
+            ("time() - max(quorate_restore_drill_timestamp_seconds)", "last restore drill"),
+        ],
+    ),
     lines(
         "WAL that slots keep",
         "bytes",

@@ -21,6 +21,7 @@ fn snapshot() -> Snapshot {
     let key = Key { rule: Rule::LagOverContract, subject: "n2".to_owned() };
     let alert = Alert { key, severity: Severity::Warning, since: 1, sentence: "late".to_owned() };
     status.alerts.push(Told { stage: Stage::Firing, alert, silence: None });
+    status.backups = Some(crate::fixture::backups());
     let mut account = AccountMetrics {
         database: "shop \"eu\"".to_owned(),
         user: "app".to_owned(),

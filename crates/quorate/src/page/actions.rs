@@ -462,7 +462,7 @@ mod tests {
         let drill = consequence(Action::Drill(Drill::WriterCrash), &picture()).unwrap();
         assert!(drill.points[1].starts_with("Possible impact: "), "{:?}", drill.points);
         let why = consequence(Action::Drill(Drill::Restore), &picture()).unwrap_err();
-        assert!(why.contains("`quorate restore`"), "{why}");
+        assert!(why.contains("no archive"), "{why}");
     }
 
     #[test]

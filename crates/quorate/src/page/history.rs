@@ -1,12 +1,12 @@
 //! The sections about events and about drills.
 
 use maud::{Markup, html};
-use quorate_core::drill::{Millis, Outcome, Record, Running};
+use quorate_core::drill::{Drill, Millis, Outcome, Record, Running};
 use quorate_core::state::Event;
 
 use super::limits::{DRILLS_OPEN_MAX, EVENTS_OPEN_MAX};
 use super::parts::Head::{Figure, Text};
-use super::parts::{head, moment, plain, prose, tag, time_of, wide};
+use super::parts::{head, moment, or_dash, plain, prose, tag, time_of, wide};
 use super::verdict::Level;
 
 /// Events, newest first.
@@ -85,16 +85,19 @@ fn table(drills: &[Record]) -> Markup {
             Figure("Longest pause"), Figure("Errors"), Text("Report"),
         ]))
         tbody { @for record in drills {
-            @let m = &record.measures;
+            // The drill `restore` has no clients.
+            @let m = Some(&record.measures).filter(|_| record.drill != Drill::Restore);
             tr {
                 td.n data-label="Number" { (record.id) }
                 th scope="row" data-label="Drill" { (record.drill) }
                 td data-label="When" { (moment(record.at)) }
                 td data-label="Result" { (outcome(record.outcome))
                     @if record.outcome != Outcome::Passed { div.evidence { (record.sentence) } } }
-                td.n data-label="Writes lost" { (m.lost) }
-                td.n data-label="Longest pause" { (Millis(m.write_gap_ms)) }
-                td.n data-label="Errors" { (m.refused + m.unknown + m.logins_failed) }
+                td.n data-label="Writes lost" { (or_dash(m.map(|m| m.lost))) }
+                td.n data-label="Longest pause" { (or_dash(m.map(|m| Millis(m.write_gap_ms)))) }
+                td.n data-label="Errors" {
+                    (or_dash(m.map(|m| m.refused + m.unknown + m.logins_failed)))
+                }
                 td data-label="Report" {
                     a href={ "/page/drill?id=" (record.id) }
                         aria-label={ "Report of drill " (record.id) } { "report" }

@@ -10,6 +10,7 @@
 
 mod actions;
 mod assets;
+mod backups;
 mod cache;
 mod charts;
 mod checks;

@@ -209,7 +209,9 @@ fn is_covered(rule: Rule) -> bool {
         | Rule::WritesStopped
         | Rule::SlotOverBudget
         | Rule::ValidationFailed
-        | Rule::ArchiveBehind => false,
+        | Rule::ArchiveBehind
+        | Rule::BackupMissing
+        | Rule::RestoreFailed => false,
     }
 }
 

@@ -12,7 +12,7 @@ use super::limits::TROUBLES_OPEN_MAX;
 use super::parts::prose;
 use super::picture::{LagHistory, Period, Picture};
 use super::verdict::{Level, Trouble, Verdict, verdict};
-use super::{actions, charts, checks, cluster, commits, history, slots};
+use super::{actions, backups, charts, checks, cluster, commits, history, slots};
 use crate::explain::explain;
 
 /// A part of the page. When it changes, browsers get all of it again.
@@ -73,6 +73,7 @@ pub fn sections(picture: &Picture) -> Vec<Section> {
         Section::new("words", "Explanation", explanation(picture)),
         Section::new("gateway", "Pools and routes", commits::gateway(status, traffic)),
         Section::new("slots", "Slots and disk", slots::slots(status, report.as_ref())),
+        Section::new("backups", "Backups", backups::backups(status, document)),
         Section::new("drills", "Drills", history::drills(running.as_ref(), drills)),
         Section::new("review", "Review", checks::review(review)),
     ]
@@ -145,8 +146,13 @@ fn explanation(picture: &Picture) -> Markup {
     // The top of the page already shows the warnings.
     let risks: Vec<&String> =
         explanation.worries.iter().filter(|w| !picture.status.warnings.contains(w)).collect();
-    let sentences =
-        [&explanation.writes, &explanation.copies, &explanation.reads, &explanation.failure];
+    let sentences = [
+        &explanation.writes,
+        &explanation.copies,
+        &explanation.reads,
+        &explanation.failure,
+        &explanation.backups,
+    ];
     html! {
         @for sentence in sentences { p { (sentence) } }
         @if !risks.is_empty() {

@@ -8,7 +8,7 @@ use quorate_core::drill::{Drill, Outcome, Record};
 use quorate_core::human_readable::seconds;
 use quorate_core::role::Role;
 
-use super::{Facts, Found, Item, Items, attested_or, data, proved, refuted, unknown};
+use super::{Facts, Found, Item, Items, attested_or, backups, data, proved, refuted, unknown};
 
 /// How long a passed drill counts as proof.
 const DRILL_FRESH_MS: u64 = 90 * 24 * 60 * 60 * 1000;
@@ -36,26 +36,7 @@ pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
     items.add("lag-drill", "sessions see their writes while a replica is late", lag);
     let slots = rehearsed(facts, &[Drill::SlotPileUp]);
     items.add("slot-drill", "an unread slot does not disturb clients", slots);
-    let restore = match last(facts, &[Drill::Restore]) {
-        Some(_) => rehearsed(facts, &[Drill::Restore]),
-        None => {
-            let (evidence, todo) = match facts.document.archive.to {
-                Some(_) => (
-                    "the cluster has an archive, but nobody attested a restore",
-                    "run `quorate restore`, look at the data, and attest it: [attested] backups = \
-                     \"…\"",
-                ),
-                None => (
-                    "the cluster has no archive, and standbys do not replace backups: they repeat \
-                     every deletion",
-                    "set archive.to and backup.at, or make backups with another tool. Then restore \
-                     a backup, and attest the restore: [attested] backups = \"…\"",
-                ),
-            };
-            attested_or(facts, "backups", evidence, todo)
-        }
-    };
-    items.add("backups", "there are backups, and one was restored", restore);
+    backups::add(facts, items);
     let disaster = "the loss of all other nodes was rehearsed";
     items.add("disaster-drill", disaster, disaster_drill(facts));
 }
@@ -109,7 +90,7 @@ fn recovery(facts: &Facts<'_>) -> Found {
 }
 
 /// The result of the last drill of the given kinds.
-fn rehearsed(facts: &Facts<'_>, kinds: &[Drill]) -> Found {
+pub(super) fn rehearsed(facts: &Facts<'_>, kinds: &[Drill]) -> Found {
     let names: Vec<&str> = kinds.iter().map(|d| d.name()).collect();
     let todo = format!("`quorate drill {}`", names[0]);
     let Some(record) = last(facts, kinds) else {

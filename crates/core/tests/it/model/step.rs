@@ -24,6 +24,7 @@ fn is_quiet(action: &Action) -> bool {
         | Action::AdoptRule { .. } => true,
         Action::Promise { .. }
         | Action::Bootstrap
+        | Action::Install { .. }
         | Action::ShutServer
         | Action::Freeze { .. }
         | Action::Follow { .. }
@@ -162,7 +163,10 @@ fn perform(world: &mut World, flaw: Flaw, i: usize, action: &Action) {
         }
         Action::Open { .. } => open(world, i),
         Action::Surrender { term, .. } => node.surrendered = small(term),
-        Action::Bootstrap | Action::Clone { .. } | Action::Drain { .. } => {
+        Action::Bootstrap
+        | Action::Install { .. }
+        | Action::Clone { .. }
+        | Action::Drain { .. } => {
             unreachable!("the model has no such action: {action:?}")
         }
     }

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser, Subcommand};
 use quorate_e2e::binary::Binary;
 
+mod backup;
 mod demo;
 mod failover;
 mod gateway;
@@ -35,6 +36,8 @@ pub(crate) enum Bench {
     PassBytes { server: PathBuf },
     /// Error of the reported replication lag under load, compared with PostgreSQL's figures.
     Lag(lag::Options),
+    /// Archive, backup and restore, compared with pgBackRest on the same database.
+    Backup(backup::Options),
     /// From `quorate demo` to the first row written.
     Demo {
         #[command(flatten)]
@@ -97,6 +100,7 @@ fn main() -> Result<()> {
         Bench::Failover(options) => failover::run(&options),
         Bench::Gateway(options) => gateway::run(&options),
         Bench::PassBytes { server } => gateway::bare::run(&server),
+        Bench::Backup(options) => backup::run(&options),
         Bench::Lag(options) => lag::run(&options),
         Bench::Demo { build, runs } => demo::run(&build.binary()?, build.bin_dir.as_deref(), runs),
         Bench::Idle { build, seconds } => {

@@ -267,6 +267,13 @@ fn shapes_of_backups() -> Vec<Shape> {
         ("RestorableSpan", names::<backup::Span>()),
         ("BackupProgress", names::<BackupProgress>()),
         ("BackupProgress/step", names::<Step>()),
+        ("BackupsExpired", names::<quorate_agent::backup::Expired>()),
+        ("BackupCoverage", names::<backup::Coverage>()),
+        ("BackupStanding", names::<backup::Standing>()),
+        ("LastRestore", names::<backup::LastRestore>()),
+        ("DrillRestored", names::<drill::Restored>()),
+        ("Replacement", names::<quorate_core::authority::Replacement>()),
+        ("BackupSpec/drill", names::<backup::DrillSchedule>()),
         ("BackupCopying", names::<backup::Copying>()),
     ]
 }
@@ -441,6 +448,9 @@ fn routes_read_the_bodies_that_are_described() {
         takes::<alerts::UnsilenceAsk>(&d, "/api/alerts/unsilence"),
         takes::<backups::BackupAsk>(&d, "/api/backups"),
         takes::<backups::KeepAsk>(&d, "/api/backups/keep"),
+        takes::<backups::PointAsk>(&d, "/api/backups/point"),
+        takes::<backups::ExpireAsk>(&d, "/api/backups/expire"),
+        takes::<backups::ReplaceAsk>(&d, "/api/backups/replace"),
         takes::<backups::ProbeAsk>(&d, "/api/backups/probe"),
         takes::<slots::SlotAsk>(&d, "/api/slots/drop"),
         takes::<slots::SlotAsk>(&d, "/api/slots/ack"),

@@ -30,7 +30,7 @@ mod bulk;
 mod client;
 mod crowd;
 mod flat;
-mod meter;
+pub(crate) mod meter;
 mod pgbench;
 mod pgbouncer;
 

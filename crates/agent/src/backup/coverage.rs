@@ -1,0 +1,75 @@
+//! Keeps a summary of the archive's listing, which the writer's heartbeats carry to all nodes.
+
+use std::sync::Arc;
+
+use quorate_core::backup::{Coverage, Gap, LastRestore, Standing};
+use quorate_core::state::State;
+use quorate_core::status::WriterStatus;
+use quorate_core::{Moment, Term};
+use quorate_link::clock;
+use tokio::time::sleep;
+
+use super::{Place, apart, lock, replaced};
+use crate::limits::{ARCHIVE_RETRY, COVERAGE_EVERY, COVERAGE_LOOK};
+use crate::node::{Node, wall_millis};
+
+/// The facts that a summary depends on. The archive is read again when one of them changes.
+#[derive(Debug, PartialEq, Eq)]
+struct Basis {
+    place: Place,
+    term: Term,
+    /// The number of the newest event about a backup or a removal.
+    event: Option<u64>,
+    gap: Option<Gap>,
+}
+
+/// Runs until the process ends.
+pub(super) async fn run(node: Arc<Node>) {
+    let mut last: Option<(Basis, Moment)> = None;
+    loop {
+        sleep(COVERAGE_LOOK).await;
+        let basis = basis(&node);
+        let is_same = |old: &Basis| basis.as_ref().is_some_and(|new| new.place == old.place);
+        if !last.as_ref().is_some_and(|(old, _)| is_same(old)) {
+            (last, *lock(&node.backups.coverage)) = (None, None);
+        }
+        let Some(basis) = basis else { continue };
+        let is_fresh =
+            |(old, at): &(Basis, Moment)| *old == basis && clock::now().since(*at) < COVERAGE_EVERY;
+        if last.as_ref().is_some_and(is_fresh) {
+            continue;
+        }
+        let place = basis.place.clone();
+        let summarize =
+            move || Ok(Coverage::of(&quorate_backup::listing(&*place.open()?)?, wall_millis()));
+        let read = tokio::select! {
+            read = apart(summarize) => read,
+            () = replaced(&node, Some(&basis.place.to)) => continue,
+        };
+        // After a failure, nobody knows what can be restored. The archiver reports the cause.
+        *lock(&node.backups.coverage) = read.as_ref().ok().copied();
+        last = read.is_ok().then(|| (basis, clock::now()));
+        if last.is_none() {
+            sleep(ARCHIVE_RETRY).await;
+        }
+    }
+}
+
+/// `None` unless this node is the writer, and has reached the archive.
+fn basis(node: &Node) -> Option<Basis> {
+    let state = node.parts.consensus.state();
+    let term = node.serves(&state)?;
+    let gap = lock(&node.backups.archiving).as_ref().filter(|a| a.stored.0 > 0)?.gap;
+    let event = state.events.iter().rfind(|e| matches!(e.kind.as_str(), "backup" | "expired"));
+    Some(Basis { place: Place::of(node).ok()?, term, event: event.map(|e| e.seq), gap })
+}
+
+/// The state of the cluster's backups; `None` if it has no archive.
+pub(crate) fn standing(state: &State, writer: Option<&WriterStatus>) -> Option<Standing> {
+    state.documents.back()?.document.archive.to.as_ref()?;
+    Some(Standing {
+        coverage: writer.and_then(|writer| writer.coverage),
+        archived: writer.and_then(|writer| writer.archived.clone()),
+        drill: LastRestore::of(state.drills.iter()),
+    })
+}

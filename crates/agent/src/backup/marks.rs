@@ -1,0 +1,59 @@
+//! Marks that the writer puts into its WAL for restores: a drill's canary, and restore points.
+
+use quorate_core::state::Change;
+use quorate_core::{Because, Lsn};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::restore::explain;
+use super::{Place, flush};
+use crate::database::Database;
+use crate::limits::CANARY_WAIT;
+use crate::node::Node;
+use crate::slots::record;
+
+/// A committed change of Quorate's own row. A restore of the whole archive must have it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Canary {
+    /// The row's new value.
+    pub value: i64,
+    /// The end of the WAL after the commit.
+    pub end: Lsn,
+}
+
+/// Commits a canary on this node, the writer.
+///
+/// # Errors
+/// Why not, and what to do.
+pub async fn canary(node: &Node) -> Result<Canary, String> {
+    let admin = &writer(node)?.admin;
+    let value = timeout(CANARY_WAIT, admin.write_canary()).await;
+    let value = value.map_err(|_| "commits wait for standbys: see `quorate status`")?;
+    Ok(Canary {
+        value: value.map_err(explain)?,
+        end: admin.current_flush_lsn().await.map_err(explain)?,
+    })
+}
+
+/// Creates a named restore point on this node, the writer. Returns its position once the archive has
+/// it.
+///
+/// # Errors
+/// Why not, and what to do.
+pub async fn restore_point(node: &Node, name: &str) -> Result<Lsn, String> {
+    format!("name:{name}").parse::<quorate_postgres::Target>()?;
+    Place::of(node)?;
+    let at = writer(node)?.admin.restore_point(name).await.map_err(explain)?;
+    // PostgreSQL flushes a restore point only with the next commit.
+    canary(node).await?;
+    flush(node).await?;
+    let because = Because::new("backup", format!("the restore point {name:?} is at {at}"));
+    record(node, Change::Note { kind: "restore-point".to_owned(), because }).await;
+    Ok(at)
+}
+
+fn writer(node: &Node) -> Result<&Database, String> {
+    let serves = node.serves(&node.parts.consensus.state()).is_some();
+    let database = node.parts.database.as_deref().filter(|_| serves);
+    database.ok_or_else(|| format!("{} is not the writer: try again", node.parts.me))
+}

@@ -1,0 +1,158 @@
+//! How far back and how recently a restore is possible.
+//!
+//! All of it comes from the archive's listing and from the last restore drill. Nothing counts
+//! successes.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::restore::usable;
+use super::{Archived, BackupId, BackupSpec, Listing, utc};
+use crate::drill::{Drill, Outcome, Record};
+use crate::human_readable::seconds;
+use crate::limits::BACKUP_OVERDUE_MS;
+use crate::state::WallMillis;
+
+/// The summary of a listing, which the writer sends with its heartbeats.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Coverage {
+    /// When the writer read the archive.
+    pub listed: WallMillis,
+    /// The oldest moment from which the WAL leads to the archive's end. `None`: no backup does.
+    pub since: Option<WallMillis>,
+    /// The newest backup that can be restored.
+    pub newest: Option<BackupId>,
+    /// Bytes that a restore of that backup unpacks.
+    pub bytes: u64,
+    /// Number of backups that can be restored.
+    pub backups: u32,
+}
+
+/// The state of a cluster's backups, for people and their monitoring.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Standing {
+    /// What the archive holds. `None`: no writer has read it yet.
+    pub coverage: Option<Coverage>,
+    /// How far the writer's WAL is in the archive. `None`: no writer reports that.
+    pub archived: Option<Archived>,
+    /// The last restore drill that ran to its end.
+    pub drill: Option<LastRestore>,
+}
+
+/// The result of a restore drill.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastRestore {
+    /// When it began.
+    pub at: WallMillis,
+    /// Whether it passed.
+    pub passed: bool,
+    /// Milliseconds until the restored server answered. `None`: it never did.
+    pub took_ms: Option<u64>,
+    /// The result as one sentence.
+    pub sentence: String,
+}
+
+impl Coverage {
+    /// Summarizes a listing that was read at `listed`.
+    pub fn of(listing: &Listing, listed: WallMillis) -> Self {
+        let usable = usable(listing);
+        let end = listing.wal.runs(&listing.lineage).last().map(|(_, end)| *end);
+        let first = usable.iter().find(|backup| Some(backup.until) == end);
+        let newest = usable.last().map(|backup| backup.record);
+        let chain = newest.and_then(|newest| super::chain(listing, newest)).unwrap_or_default();
+        Self {
+            listed,
+            since: first.map(|backup| backup.record.ended),
+            newest: newest.map(|backup| backup.id),
+            bytes: chain.iter().map(|backup| backup.bytes).sum(),
+            backups: u32::try_from(usable.len()).unwrap_or(u32::MAX),
+        }
+    }
+
+    /// Why the archive needs a backup that it does not have; `None` if it needs none.
+    pub fn missing(&self, spec: &BackupSpec, now: WallMillis) -> Option<String> {
+        match (self.since, self.newest) {
+            (_, None) => Some("the archive has no backup, so nothing can be restored".to_owned()),
+            (None, Some(newest)) => Some(format!(
+                "the archive has a gap in the WAL after backup {newest}, so recent commits cannot \
+                 be restored"
+            )),
+            (Some(_), Some(newest)) => spec
+                .is_due(now.saturating_sub(BACKUP_OVERDUE_MS), Some(newest))
+                .then(|| format!("the daily backup is missing: the newest one is {newest}")),
+        }
+    }
+}
+
+impl LastRestore {
+    /// The last restore drill among these that was not aborted.
+    pub fn of<'a>(drills: impl DoubleEndedIterator<Item = &'a Record>) -> Option<Self> {
+        let mut drills = drills.filter(|r| r.drill == Drill::Restore);
+        let record = drills.rfind(|r| r.outcome != Outcome::Aborted)?;
+        Some(Self {
+            at: record.at,
+            passed: record.outcome == Outcome::Passed,
+            took_ms: record.measures.restore.map(|restored| restored.took_ms()),
+            sentence: record.sentence.clone(),
+        })
+    }
+
+    /// What the last restore drill proved, as a clause.
+    pub fn words(drill: Option<&Self>, now: WallMillis) -> String {
+        let Some(drill) = drill else { return "no restore drill has run yet".to_owned() };
+        let ago = time(now.saturating_sub(drill.at) / 1000 * 1000);
+        format!("the restore drill {ago} ago {}", drill.sentence)
+    }
+}
+
+impl Standing {
+    /// Which moments can be restored, as a clause.
+    pub fn reach(&self) -> String {
+        let (Some(coverage), Some(archived)) = (&self.coverage, &self.archived) else {
+            return match self.archived.as_ref().and_then(|archived| archived.error.as_ref()) {
+                Some(error) => format!("the writer cannot use the archive: {error}"),
+                None => "no writer has read the archive yet".to_owned(),
+            };
+        };
+        let Some(since) = coverage.since else {
+            return coverage.missing(&BackupSpec::default(), 0).unwrap_or_default();
+        };
+        let until = match archived.since_ms {
+            0 => "now".to_owned(),
+            ms => format!("{} ago", time(ms)),
+        };
+        format!("any moment from {} to {until} can be restored", utc(since).replace('T', " "))
+    }
+}
+
+fn time(ms: u64) -> String {
+    seconds(Duration::from_millis(ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::parse_time;
+
+    fn at(text: &str) -> WallMillis {
+        parse_time(text).unwrap()
+    }
+
+    #[test]
+    fn a_backup_is_missing_when_there_is_none_after_a_gap_and_an_hour_after_its_time() {
+        let daily = BackupSpec { at: Some("02:30".to_owned()), ..BackupSpec::default() };
+        let began = at("2026-12-20 02:30");
+        let newest = Some(BackupId::at(began / 1000));
+        let whole = Coverage { since: Some(began), newest, ..Coverage::default() };
+        let missing = |coverage: Coverage, spec, now| coverage.missing(spec, at(now));
+        assert_eq!(missing(whole, &daily, "2026-12-21 03:29"), None);
+        assert!(missing(whole, &daily, "2026-12-21 03:31").unwrap().contains("daily backup"));
+        let by_hand = BackupSpec::default();
+        assert_eq!(missing(whole, &by_hand, "2027-12-21 03:31"), None);
+        let cut = Coverage { since: None, ..whole };
+        assert!(missing(cut, &by_hand, "2026-12-20 04:00").unwrap().contains("a gap"));
+        let empty = missing(Coverage::default(), &by_hand, "2026-12-20 04:00");
+        assert!(empty.unwrap().contains("no backup"));
+    }
+}

@@ -1,0 +1,78 @@
+//! Marks in the WAL for restores, and the checks of a restored server.
+
+use quorate_core::Lsn;
+use quorate_core::backup::drill::Integrity;
+
+use super::{Admin, is_true, literal, need};
+use crate::limits::AMCHECK_LINES_MAX;
+use crate::{Error, PORT, tool};
+
+/// The time in Quorate's own row, in microseconds since 1970.
+const CANARY: &str = "(extract(epoch FROM at) * 1000000)::bigint";
+
+impl Admin {
+    /// Changes Quorate's own row on this writer, and returns the row's new value once standbys hold
+    /// it. The caller limits the time.
+    ///
+    /// # Errors
+    /// [`Error::Connect`], [`Error::Sql`].
+    pub async fn write_canary(&self) -> Result<i64, Error> {
+        let sql = format!(
+            "BEGIN; SET LOCAL synchronous_commit = on; \
+             UPDATE quorate.term SET at = greatest(clock_timestamp(), at + interval '1 us') \
+             RETURNING {CANARY}; COMMIT"
+        );
+        need(&self.slow.row("change Quorate's own row", &sql).await?, 0, "a time")
+    }
+
+    /// Whether this server has the change that [`Admin::write_canary`] returned, or a later one.
+    ///
+    /// # Errors
+    /// [`Error::Connect`], [`Error::Sql`].
+    pub async fn has_canary(&self, canary: i64) -> Result<bool, Error> {
+        let sql = format!("SELECT bool_or({CANARY} >= {canary}) FROM quorate.term");
+        Ok(is_true(&self.questions.row("read Quorate's own row", &sql).await?, 0))
+    }
+
+    /// Writes a named restore point into this writer's WAL, and returns its position.
+    ///
+    /// # Errors
+    /// [`Error::Connect`], [`Error::Sql`].
+    pub async fn restore_point(&self, name: &str) -> Result<Lsn, Error> {
+        let sql = format!("SELECT pg_create_restore_point({})", literal(name));
+        let row = self.superuser().await.row("create a restore point", &sql).await?;
+        need(&row, 0, "a restore point's position")
+    }
+
+    /// Checks all tables and B-tree indexes of a restored server with `pg_amcheck`. Installs the
+    /// extension `amcheck` into its databases.
+    ///
+    /// # Errors
+    /// [`Error::Connect`], [`Error::Sql`], [`Error::Io`].
+    pub async fn amcheck(&self) -> Result<Integrity, Error> {
+        let sql = "SELECT current_user, EXISTS (SELECT FROM pg_available_extensions \
+                   WHERE name = 'amcheck')";
+        let row = self.superuser().await.row("look for the extension amcheck", sql).await?;
+        if !is_true(&row, 1) || !self.options.install.tool("pg_amcheck").exists() {
+            return Ok(Integrity::NotInstalled);
+        }
+        let mut command = tool::command(&self.options, "pg_amcheck");
+        command.args(["--all", "--install-missing", "--no-password", "--host"]);
+        command.arg(&self.options.run_dir).arg(format!("--port={PORT}"));
+        command.arg(format!("--username={}", row.get(0).unwrap_or_default()));
+        // Limits of roles and databases are meant for applications.
+        let unlimited = "-c default_transaction_read_only=off -c statement_timeout=0";
+        command.env("PGOPTIONS", unlimited).current_dir(&self.options.data_dir);
+        let mut lines = Vec::new();
+        let outcome = tool::run(command, None, |line| {
+            if lines.len() < AMCHECK_LINES_MAX && !line.starts_with("query was") {
+                lines.push(line.trim().to_owned());
+            }
+        })
+        .await?;
+        Ok(match outcome.status.success() {
+            true => Integrity::Intact,
+            false => Integrity::Corrupt(lines.join(" ")),
+        })
+    }
+}

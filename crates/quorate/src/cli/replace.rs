@@ -1,0 +1,162 @@
+//! `quorate restore --replace`: restores beside this host's node, shows the result, and then lets the
+//! cluster continue with it.
+//!
+//! The cluster serves its clients until the operator has confirmed. Before that, nothing has changed.
+
+use std::fs::File;
+use std::io::{BufRead as _, IsTerminal as _, Write as _};
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail};
+use quorate_agent::cluster_status::ClusterStatus;
+use quorate_core::document::Document;
+use quorate_core::human_readable::bytes;
+use quorate_core::limits::REPLACE_TIMELINES;
+use quorate_core::{Lsn, TimelineId, validation};
+use quorate_postgres::{Admin, ServerOptions, Target, discard_restore, replacement};
+use serde_json::json;
+
+use super::api_client::{self, Failure};
+use super::restore::{RestoreArgs, Shown, Source, hinted};
+use super::{Global, config, operate, run};
+use crate::config::Config;
+use crate::http::Ask;
+
+/// Seconds to wait for the new writer.
+const WRITER_WAIT: u64 = 300;
+
+/// Runs it.
+pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
+    if !args.yes && !std::io::stdin().is_terminal() {
+        bail!("--replace gives up commits, and asks first: without a terminal, confirm with --yes");
+    }
+    let status = operate::fetch_status(global).await?;
+    let document = config::current(global).await?.document;
+    let node = run::server_options(&Config::load(global.dir())?)?;
+    let source = Source::find(global, args).await?;
+    check(&status, &document, &node, &source)?;
+    let (dir, restored) = (replacement::directory(&node), replacement::server(&node));
+    let lock = File::create(dir.with_extension("lock")).context("run this command as root")?;
+    if lock.try_lock().is_err() {
+        bail!("another `quorate restore --replace` runs on this host: wait until it ends");
+    }
+    discard_restore(&restored, &dir).await.map_err(hinted)?;
+    let newest = source.listing.wal.newest_timeline().max(Some(status.authority.timeline_max));
+    let timeline = TimelineId(newest.unwrap_or_default().0.saturating_add(REPLACE_TIMELINES));
+    let prepared = async {
+        let shown = source.restore(global, (restored.clone(), Some(&node)), Some(timeline)).await?;
+        let lost_bytes = decide(global, args, &document, &shown).await?;
+        let timeline = replacement::seal(&node).await.map_err(hinted)?;
+        Ok((shown, json!({ "timeline": timeline, "lost_bytes": lost_bytes })))
+    };
+    let (shown, body) = match Box::pin(prepared).await {
+        Ok(prepared) => prepared,
+        Err(error) => {
+            discard_restore(&restored, &dir).await.map_err(hinted)?;
+            return Err(anyhow::Error::context(error, "the cluster's database is unchanged"));
+        }
+    };
+    let answer = match api_client::call(global, Ask::post("/api/backups/replace", body)).await {
+        Ok(answer) => answer,
+        Err(error) if error.downcast_ref::<Failure>().is_some_and(Failure::is_refusal) => {
+            discard_restore(&restored, &dir).await.map_err(hinted)?;
+            return Err(error.context("the cluster's database is unchanged"));
+        }
+        // The cluster may still accept it, and then needs the restored files.
+        Err(error) => {
+            return Err(error.context("look for the event `replaced` in `quorate events`"));
+        }
+    };
+    let term = answer["term"].as_u64().context(api_client::OTHER_VERSION)?;
+    let (writer, term) = operate::new_writer(global, term, u64::MAX, WRITER_WAIT).await?;
+    let former = replacement::former(&node, timeline);
+    if global.json {
+        let Shown { past, .. } = &shown;
+        let result = json!({ "writer": writer, "term": term, "replayed": past.replayed,
+            "last_commit": past.last_commit, "former_data_dir": former });
+        println!("{result}");
+        return Ok(());
+    }
+    println!("{writer} writes the restored database (term {term}). The standbys now copy it.");
+    if former.exists() {
+        println!("Its former database is in {}: remove it when you are sure.", former.display());
+    }
+    Ok(())
+}
+
+/// Rejects what the cluster would reject only after the restore.
+fn check(
+    status: &ClusterStatus,
+    document: &Document,
+    node: &ServerOptions,
+    source: &Source,
+) -> Result<()> {
+    let me = status.me;
+    if !document.node(me).may_write() {
+        bail!("{me} may not become the writer: run the command on a node of role ha");
+    }
+    let is_pending = status.authority.pending_replacement().is_some_and(|r| r.node == me);
+    if is_pending && replacement::sealed(node).is_some() {
+        bail!("{me} is installing a restored database now: see `quorate status`");
+    }
+    if source.listing.record.cluster != status.cluster_id {
+        bail!("the archive is of another cluster: restore it with --into");
+    }
+    if !source.backup.tablespaces.is_empty() {
+        bail!("--replace supports no tablespaces: restore with --into, then use pg_dump");
+    }
+    replacement::check_tablespaces(node).map_err(hinted)
+}
+
+/// Shows what the restored server has, and asks the operator. Returns the bytes of WAL that are given
+/// up.
+async fn decide(
+    global: &Global,
+    args: &RestoreArgs,
+    document: &Document,
+    shown: &Shown,
+) -> Result<u64> {
+    // A misspelt name must not replace the database with its own present.
+    if let (Some(Target::Xid(_) | Target::Name(_)), Some(missed)) = (&args.to, &shown.missed) {
+        bail!("{missed}");
+    }
+    let print = |line: String| if global.json { eprintln!("{line}") } else { println!("{line}") };
+    let admin = Admin::new(Arc::new(shown.past.options.clone()));
+    for (name, spec) in &document.validation {
+        let Some(finding) = admin.validate(spec, std::future::pending()).await else { continue };
+        let judged = validation::judge(spec, &finding);
+        let word = if judged.passed { "passed" } else { "FAILED" };
+        print(format!("validation {name} {word}: {}", judged.because.sentence));
+    }
+    let status = operate::fetch_status(global).await?;
+    let ends =
+        status.nodes.values().filter_map(|m| Some(m.status.as_ref()?.server.as_ref()?.flushed));
+    let lost_bytes = ends.max().unwrap_or(Lsn(0)).bytes_since(shown.past.replayed);
+    if args.yes {
+        return Ok(lost_bytes);
+    }
+    let (me, id, socket) = (status.me, &status.cluster_id, shown.past.options.run_dir.display());
+    print(format!(
+        "Look at it from another terminal: {}psql -h {socket} -U postgres",
+        shown.sudo()
+    ));
+    print(format!(
+        "\nIf you go on, the cluster gives up all later commits: {} of WAL until now.\n\
+         {me} becomes the writer, and open transactions fail.\n\
+         Until a standby has copied the database, new commits are on {me} alone.",
+        bytes(lost_bytes)
+    ));
+    eprint!("Type the cluster's id, {id}, to go on: ");
+    std::io::stderr().flush()?;
+    // In a thread of its own, which the end of the process does not wait for.
+    let (typed, answer) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || typed.send(std::io::stdin().lock().lines().next()));
+    let answer = tokio::select! {
+        answer = answer => answer?.transpose()?,
+        _ = tokio::signal::ctrl_c() => None,
+    };
+    if answer.is_none_or(|answer| answer.trim() != id) {
+        bail!("you did not confirm");
+    }
+    Ok(lost_bytes)
+}

@@ -1,0 +1,75 @@
+//! Items about backups. Their evidence is the archive's listing and the last restore drill.
+
+use quorate_core::alert::Rule;
+use quorate_core::backup::{LastRestore, Standing};
+use quorate_core::drill::{Drill, Millis, Outcome};
+
+use super::drills::rehearsed;
+use super::{Facts, Found, Item, Items, attested_or, firing, proved, refuted, todo, unknown};
+
+pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
+    let title = "there are backups, and one was restored";
+    let Some(standing) = &facts.status.backups else {
+        let evidence = "the cluster has no archive, and standbys do not replace backups: they \
+                        repeat every deletion";
+        let todo = "set archive.to and backup.at. With another tool, restore a backup and attest \
+                    it: [attested] backups = \"…\"";
+        return items.add("backups", title, attested_or(facts, "backups", evidence, todo));
+    };
+    items.add("backups", title, restored(facts, standing));
+    items.add("restore-target", "a restore meets the targets (RPO and RTO)", in_time(facts));
+}
+
+fn restored(facts: &Facts<'_>, standing: &Standing) -> Found {
+    let Some(coverage) = standing.coverage else {
+        return unknown(standing.reach(), "see `quorate backup list`");
+    };
+    if let Some(missing) = coverage.missing(&facts.document.backup, facts.at) {
+        return refuted(missing, todo(Rule::BackupMissing));
+    }
+    if let Some(behind) = firing(facts, Rule::ArchiveBehind) {
+        return refuted(behind, todo(Rule::ArchiveBehind));
+    }
+    let reach = standing.reach();
+    match &standing.drill {
+        None => {
+            let evidence = format!("{reach}, but {}", LastRestore::words(None, facts.at));
+            attested_or(facts, "backups", &evidence, "`quorate drill restore`")
+        }
+        // A later drill that was aborted must not hide the failure.
+        Some(drill) if !drill.passed => {
+            refuted(LastRestore::words(Some(drill), facts.at), todo(Rule::RestoreFailed))
+        }
+        Some(_) => {
+            let Found(verdict, drill, todo) = rehearsed(facts, &[Drill::Restore]);
+            Found(verdict, format!("{reach}; {drill}"), todo)
+        }
+    }
+}
+
+/// Compares the last measured restore with the current targets, which may have changed since.
+fn in_time(facts: &Facts<'_>) -> Found {
+    let targets = &facts.document.targets;
+    let (Some(most), Some(lag)) = (targets.restore_ms, targets.archive_lag_ms) else {
+        return unknown(
+            "there are no targets for a restore",
+            "set restore_ms and archive_lag_ms in [targets], or choose a tier",
+        );
+    };
+    let last = facts.drills.iter().rev().filter(|record| record.outcome != Outcome::Aborted);
+    let Some((id, restored)) = last.filter_map(|r| Some((r.id, r.measures.restore?))).next() else {
+        return unknown("no drill has measured a restore yet", "`quorate drill restore`");
+    };
+    let evidence = format!(
+        "drill {id} restored in {} (allowed: {}), and a commit reached the archive in {} (allowed: \
+         {})",
+        Millis(restored.took_ms()),
+        Millis(most),
+        Millis(restored.archive_lag_ms),
+        Millis(lag)
+    );
+    match restored.took_ms() <= most && restored.archive_lag_ms <= lag {
+        true => proved(evidence),
+        false => refuted(evidence, todo(Rule::RestoreFailed)),
+    }
+}

@@ -13,9 +13,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_backup::Store;
 use quorate_core::backup::{
-    Archived, BackupId, BackupRecord, Copying, Coverage, Kept, LastRestore, Listing, Object,
-    Restorable, choose_node, restorable, restorable_backups,
+    Archived, BackupId, BackupRecord, Copying, Coverage, Kept, Listing, Object, Restorable,
+    choose_node, restorable, restorable_backups,
 };
+use quorate_core::drill::LastRestore;
 use quorate_core::{Because, Moment, NodeId, Term};
 use quorate_link::clock;
 use quorate_replication::Quorum;

@@ -143,7 +143,12 @@ impl Node {
         let state = self.parts.consensus.state();
         let others = state.nodes.keys().filter(|name| **name != self.parts.me);
         let heard = others.map(|name| (*name, peers.get(name).and_then(|p| p.status.as_ref())));
-        compatibility::check(change, compatibility::FEATURES, heard)
+        let Some(feature) = compatibility::needed(change, compatibility::FEATURES) else {
+            return Ok(());
+        };
+        let all_read_it = feature.format <= compatibility::in_use(&state);
+        let doubtful = heard.filter(|(_, status)| status.is_some() || !all_read_it);
+        compatibility::check(change, compatibility::FEATURES, doubtful)
     }
 
     /// The term in which this node is the writer and serves clients.

@@ -395,6 +395,7 @@ impl Looker {
             me: self.node.parts.me,
             term,
             reigns: &state.authority.reigns,
+            replaced: state.authority.replacement.map(|replacement| replacement.term),
             specs,
             records: &state.slots,
             slots,

@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use archive_spec::{ArchiveSpec, directory};
 pub use copying::Copying;
-pub use coverage::{Coverage, LastRestore, Standing};
+pub use coverage::{Coverage, Standing};
 pub use name::{BackupId, BadBackupId, Object, Segment};
 pub use node::choose_node;
 pub use record::{ARCHIVE_FORMAT, ArchiveRecord, BackupRecord, Kept, Kind};

@@ -123,6 +123,13 @@ pub fn check<'a>(
     }
 }
 
+/// The newest format that the cluster document in force uses. Every member reads it, also one that is
+/// silent now: the document was accepted only then, and a host that lacks it cannot join.
+pub fn in_use(state: &State) -> u32 {
+    let change = Change::SetDocument { expect_version: 0, document: state.document() };
+    needed(&change, FEATURES).map_or(1, |feature| feature.format)
+}
+
 /// Checks that a host that wants to join can read the state, all of which it gets.
 ///
 /// # Errors

@@ -5,10 +5,12 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::document::Document;
+use crate::human_readable::seconds;
 use crate::limits::UNDISTURBED_GAP;
 use crate::state::WallMillis;
 use crate::{NodeId, Term};
@@ -294,6 +296,40 @@ pub struct Record {
     pub checks: Vec<Check>,
 }
 
+/// The result of a restore drill.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastRestore {
+    /// When it began.
+    pub at: WallMillis,
+    /// Whether it passed.
+    pub passed: bool,
+    /// Milliseconds until the restored server answered. `None`: it never did.
+    pub took_ms: Option<u64>,
+    /// The result as one sentence.
+    pub sentence: String,
+}
+
+impl LastRestore {
+    /// The last restore drill among these that was not aborted.
+    pub fn of<'a>(drills: impl DoubleEndedIterator<Item = &'a Record>) -> Option<Self> {
+        let mut drills = drills.filter(|r| r.drill == Drill::Restore);
+        let record = drills.rfind(|r| r.outcome != Outcome::Aborted)?;
+        Some(Self {
+            at: record.at,
+            passed: record.outcome == Outcome::Passed,
+            took_ms: record.measures.restore.map(|restored| restored.took_ms()),
+            sentence: record.sentence.clone(),
+        })
+    }
+
+    /// What the last restore drill proved, as a clause.
+    pub fn words(drill: Option<&Self>, now: WallMillis) -> String {
+        let Some(drill) = drill else { return "no restore drill has run yet".to_owned() };
+        let ago = seconds(Duration::from_secs(now.saturating_sub(drill.at) / 1000));
+        format!("the restore drill {ago} ago {}", drill.sentence)
+    }
+}
+
 /// Events during a drill that [`Measures`] does not contain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Course {
@@ -425,6 +461,7 @@ impl fmt::Display for Millis {
         match self.0 {
             ms @ 0..1000 => write!(f, "{ms} ms"),
             ms @ 1000..60_000 => write!(f, "{}.{} s", ms / 1000, ms % 1000 / 100),
+            ms @ 3_600_000.. => write!(f, "{} h {} min", ms / 3_600_000, ms / 60_000 % 60),
             ms => write!(f, "{} min {} s", ms / 60_000, ms % 60_000 / 1000),
         }
     }

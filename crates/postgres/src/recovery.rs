@@ -348,7 +348,11 @@ pub(crate) fn configure(
 }
 
 /// Adds settings. Later lines prevail.
-fn set(options: &ServerOptions, head: &str, lines: &[(&str, &str)]) -> Result<(), Error> {
+pub(crate) fn set(
+    options: &ServerOptions,
+    head: &str,
+    lines: &[(&str, &str)],
+) -> Result<(), Error> {
     let file = options.data_dir.join(SETTINGS);
     let text = match read(&file) {
         Err(e) if e.kind() != ErrorKind::NotFound => {

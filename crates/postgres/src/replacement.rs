@@ -31,6 +31,17 @@ pub fn server(node: &ServerOptions) -> ServerOptions {
     recovery::home(node.install.clone(), node.run_as.clone(), &directory(node))
 }
 
+/// Lets the restored server keep all WAL from now on. Its timeline is in no archive yet, and even
+/// readers make it write WAL.
+///
+/// # Errors
+/// [`Error::Tool`], [`Error::Io`].
+pub async fn keep_wal(node: &ServerOptions) -> Result<(), Error> {
+    let restored = server(node);
+    recovery::set(&restored, "", &[("wal_keep_size", "2147483647MB")])?;
+    recovery::control(&restored, "reload").await
+}
+
 /// Stops the restored server, and turns its files into those of a node. Returns their timeline.
 ///
 /// # Errors

@@ -191,7 +191,7 @@ pub async fn checklist(api: &Api) -> Vec<Item> {
         Some(database) => database.admin.lowered_commits().await.ok(),
         None => None,
     };
-    let drills: Vec<_> = state.drills.iter().cloned().collect();
+    let drills: Vec<_> = state.valid_drills().cloned().collect();
     let facts = crate::review::Facts {
         status: &api.node.status(),
         document: &state.document(),

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use quorate_agent::cluster_status::{ClusterStatus, Member};
 use quorate_core::authority::lease::LeaseTiming;
-use quorate_core::backup::LastRestore;
 use quorate_core::because::list;
 use quorate_core::contract::Action;
 use quorate_core::document::{Document, Level, Timing};
+use quorate_core::drill::LastRestore;
 use quorate_core::gateway::{Consistency, ReadFrom, SynchronousCommit, Tls};
 use quorate_core::human_readable::{bytes, seconds};
 use quorate_core::state::NodeKind;

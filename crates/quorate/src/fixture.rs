@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_agent::cluster_status::{ClusterStatus, Member};
 use quorate_core::authority::{Authority, Phase};
-use quorate_core::backup::{Archived, BackupId, Coverage, LastRestore, Standing};
+use quorate_core::backup::{Archived, BackupId, Coverage, Standing};
 use quorate_core::candidates::Candidate;
 use quorate_core::document::NodeSpec;
+use quorate_core::drill::LastRestore;
 use quorate_core::role::Role;
 use quorate_core::state::{Node, NodeKind};
 use quorate_core::status::{Doing, NodeStatus, ServerStatus, StandbyLink, WriterStatus};

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use quorate_core::backup::{Coverage, Gap, LastRestore, Standing};
+use quorate_core::backup::{Coverage, Gap, Standing};
+use quorate_core::drill::LastRestore;
 use quorate_core::state::State;
 use quorate_core::status::WriterStatus;
 use quorate_core::{Moment, Term};
@@ -70,6 +71,6 @@ pub(crate) fn standing(state: &State, writer: Option<&WriterStatus>) -> Option<S
     Some(Standing {
         coverage: writer.and_then(|writer| writer.coverage),
         archived: writer.and_then(|writer| writer.archived.clone()),
-        drill: LastRestore::of(state.drills.iter()),
+        drill: LastRestore::of(state.valid_drills()),
     })
 }

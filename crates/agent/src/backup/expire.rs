@@ -47,7 +47,8 @@ pub(super) async fn run(node: Arc<Node>) {
         let document = state.document();
         let is_new = newest > seen || used.as_ref() != Some(&document.backup);
         let is_due = is_new || clock::now().since(last) >= EXPIRE_EVERY;
-        let writes = node.serves(&state).is_some() && document.archive.to.is_some();
+        // A new archive has no record until the archiver has begun.
+        let writes = node.serves(&state).is_some() && node.backups.coverage().is_some();
         if !is_due || !writes || in_use(&node).is_some() {
             continue;
         }

@@ -6,11 +6,11 @@ use std::time::Duration;
 use super::failovers::{self, Failover};
 use super::{Key, Rule, Severity};
 use crate::authority::Phase;
-use crate::backup::LastRestore;
 use crate::because::list;
 use crate::contract::Action;
 use crate::coordinator::{ClusterView, Peer};
 use crate::document::{Document, Timing};
+use crate::drill::LastRestore;
 use crate::human_readable::{bytes, seconds};
 use crate::limits::{
     ARCHIVE_LATE, CERTIFICATE_CRITICAL, CERTIFICATE_WARNING, CLOCK_OFFSET_MAX,
@@ -255,7 +255,7 @@ fn backups(
     writer: Option<(NodeId, &WriterStatus)>,
     found: &mut Found,
 ) {
-    if let Some(drill) = LastRestore::of(view.state.drills.iter()).filter(|drill| !drill.passed) {
+    if let Some(drill) = LastRestore::of(view.state.valid_drills()).filter(|drill| !drill.passed) {
         let sentence = format!("the restore drill {}", drill.sentence);
         found.of_cluster(Rule::RestoreFailed, Severity::Critical, sentence);
     }

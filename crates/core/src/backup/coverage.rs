@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::restore::usable;
 use super::{Archived, BackupId, BackupSpec, Listing, utc};
-use crate::drill::{Drill, Outcome, Record};
+use crate::drill::LastRestore;
 use crate::human_readable::seconds;
 use crate::limits::BACKUP_OVERDUE_MS;
 use crate::state::WallMillis;
@@ -38,19 +38,6 @@ pub struct Standing {
     pub archived: Option<Archived>,
     /// The last restore drill that ran to its end.
     pub drill: Option<LastRestore>,
-}
-
-/// The result of a restore drill.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LastRestore {
-    /// When it began.
-    pub at: WallMillis,
-    /// Whether it passed.
-    pub passed: bool,
-    /// Milliseconds until the restored server answered. `None`: it never did.
-    pub took_ms: Option<u64>,
-    /// The result as one sentence.
-    pub sentence: String,
 }
 
 impl Coverage {
@@ -85,27 +72,6 @@ impl Coverage {
     }
 }
 
-impl LastRestore {
-    /// The last restore drill among these that was not aborted.
-    pub fn of<'a>(drills: impl DoubleEndedIterator<Item = &'a Record>) -> Option<Self> {
-        let mut drills = drills.filter(|r| r.drill == Drill::Restore);
-        let record = drills.rfind(|r| r.outcome != Outcome::Aborted)?;
-        Some(Self {
-            at: record.at,
-            passed: record.outcome == Outcome::Passed,
-            took_ms: record.measures.restore.map(|restored| restored.took_ms()),
-            sentence: record.sentence.clone(),
-        })
-    }
-
-    /// What the last restore drill proved, as a clause.
-    pub fn words(drill: Option<&Self>, now: WallMillis) -> String {
-        let Some(drill) = drill else { return "no restore drill has run yet".to_owned() };
-        let ago = time(now.saturating_sub(drill.at) / 1000 * 1000);
-        format!("the restore drill {ago} ago {}", drill.sentence)
-    }
-}
-
 impl Standing {
     /// Which moments can be restored, as a clause.
     pub fn reach(&self) -> String {
@@ -120,14 +86,10 @@ impl Standing {
         };
         let until = match archived.since_ms {
             0 => "now".to_owned(),
-            ms => format!("{} ago", time(ms)),
+            ms => format!("{} ago", seconds(Duration::from_millis(ms))),
         };
         format!("any moment from {} to {until} can be restored", utc(since).replace('T', " "))
     }
-}
-
-fn time(ms: u64) -> String {
-    seconds(Duration::from_millis(ms))
 }
 
 #[cfg(test)]

@@ -119,6 +119,11 @@ pub(crate) fn validate(document: &Document, problems: &mut Vec<Invalid>) {
         }
         Some(_) | None => {}
     }
+    let targets = &document.targets;
+    let is_unset = backup.at.is_none() || targets.restore_ms.and(targets.archive_lag_ms).is_none();
+    if document.tier.is_some() && is_unset {
+        bad("tier", "with a tier, backup.at and the targets cannot be null: omit them".to_owned());
+    }
     if !(1..=BACKUP_KEEP_DAYS_MAX).contains(&backup.keep_days) {
         bad("backup.keep_days", format!("use 1 to {BACKUP_KEEP_DAYS_MAX} days"));
     }

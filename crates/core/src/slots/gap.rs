@@ -96,6 +96,8 @@ pub struct GapView<'a> {
     pub term: Term,
     /// All reigns, the present one last.
     pub reigns: &'a [Reign],
+    /// The term that the last restore in place began. No older slot has survived it.
+    pub replaced: Option<Term>,
     /// Adopted slots in the cluster document.
     pub specs: &'a BTreeMap<String, SlotSpec>,
     /// Their records.
@@ -196,7 +198,13 @@ fn carried(view: &GapView<'_>, name: &str, spec: &SlotSpec, record: &SlotRecord)
 /// Whether this node has been the only writer since the record was made.
 fn stayed(view: &GapView<'_>, record: &SlotRecord) -> bool {
     let later = view.reigns.iter().filter(|r| r.term > record.term);
-    record.node == view.me && later.map(|r| r.node).all(|node| node == view.me)
+    record.node == view.me
+        && !is_replaced(view, record)
+        && later.map(|r| r.node).all(|node| node == view.me)
+}
+
+fn is_replaced(view: &GapView<'_>, record: &SlotRecord) -> bool {
+    Some(record.term) < view.replaced
 }
 
 fn fork(view: &GapView<'_>) -> Option<Lsn> {
@@ -228,7 +236,15 @@ fn lost(
             format!("slot {name} was lost when the writer moved from {} to {me}", record.node)
         }
     };
-    let because = Because::new("slot-10", format!("{how}: {}", lacks(spec, confirmed, resumes)));
+    let text = match is_replaced(view, record) {
+        true => format!(
+            "slot {name} was lost when a restore replaced the database: {} ({}) may have read \
+             commits that are given up. Load its data again, then run `quorate slots ack {name}`",
+            spec.consumer, spec.owner
+        ),
+        false => format!("{how}: {}", lacks(spec, confirmed, resumes)),
+    };
+    let because = Because::new("slot-10", text);
     let gap = Gap { cause, confirmed, resumes, because };
     Some(SlotChange::Lost { name: name.to_owned(), term: view.term, node: me, gap })
 }
@@ -339,6 +355,7 @@ mod tests {
             me: node("n2"),
             term: Term(5),
             reigns: &reigns,
+            replaced: None,
             specs: &specs,
             records: &records,
             slots: slot.as_slice(),
@@ -373,6 +390,23 @@ mod tests {
             "Moved",
             "its consumer has created a new slot"
         );
+    }
+
+    #[test]
+    fn a_slot_that_a_restore_in_place_removed_from_the_same_writer_is_a_gap() {
+        let steps = look(&GapView {
+            me: node("n2"),
+            term: Term(5),
+            reigns: &reigns(&[(4, "n2", 50), (5, "n2", 40)]),
+            replaced: Some(Term(5)),
+            specs: &BTreeMap::from([("cdc".to_owned(), spec())]),
+            records: &BTreeMap::from([("cdc".to_owned(), record(4, "n2"))]),
+            slots: &[],
+            remembered: &BTreeMap::new(),
+            notes: &BTreeMap::new(),
+        });
+        let [SlotChange::Lost { gap, .. }] = steps.as_slice() else { panic!("{steps:?}") };
+        assert!(gap.because.sentence.contains("a restore replaced the database"));
     }
 
     #[test]

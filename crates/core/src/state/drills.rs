@@ -8,6 +8,17 @@ use crate::drill::{Drill, Record, Running};
 use crate::limits::DRILLS_MAX;
 
 impl State {
+    /// The recorded drills, oldest first, without those that restored from an earlier archive.
+    pub fn valid_drills(&self) -> impl DoubleEndedIterator<Item = &Record> {
+        let newer = self.documents.iter().skip(1);
+        let changes = self.documents.iter().zip(newer);
+        let mut changes = changes.filter(|(a, b)| a.document.archive.to != b.document.archive.to);
+        let since = changes.next_back().map_or(0, |(_, changed)| changed.at);
+        self.drills
+            .iter()
+            .filter(move |record| record.drill != Drill::Restore || record.at >= since)
+    }
+
     /// Checks whether a drill may begin now.
     ///
     /// # Errors
@@ -59,5 +70,41 @@ impl State {
             self.drills.pop_front();
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Term;
+    use crate::document::Document;
+    use crate::drill::{Measures, Outcome};
+    use crate::state::DocumentVersion;
+
+    #[test]
+    fn a_restore_from_an_earlier_archive_proves_nothing() {
+        let mut state = State::default();
+        for (at, to) in [(0, "/a"), (20, "/b"), (40, "/b")] {
+            let mut document = Document::default();
+            document.archive.to = Some(to.to_owned());
+            state.documents.push_back(DocumentVersion { version: at, at, document });
+        }
+        for (at, drill) in [(5, Drill::Switchover), (10, Drill::Restore), (30, Drill::Restore)] {
+            let node = NodeId::new("n1").unwrap();
+            state.drills.push_back(Record {
+                id: at,
+                drill,
+                at,
+                seconds: 1,
+                conductor: node,
+                writer: node,
+                term: Term(1),
+                outcome: Outcome::Passed,
+                sentence: String::new(),
+                measures: Measures::default(),
+                checks: Vec::new(),
+            });
+        }
+        assert_eq!(state.valid_drills().map(|record| record.at).collect::<Vec<_>>(), [5, 30]);
     }
 }

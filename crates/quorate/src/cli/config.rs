@@ -99,7 +99,7 @@ async fn history(global: &Global) -> Result<()> {
     }
     let mut before = String::new();
     for v in versions {
-        let text = to_toml(&v.document)?;
+        let text = in_full(&v.document)?;
         println!("version {}  {}", v.version, show::clock(v.at));
         if !before.is_empty() {
             print!("{}", difference(&before, &text));
@@ -145,7 +145,7 @@ async fn apply(global: &Global, now: &DocumentVersion, text: &str, dry_run: bool
         let list: Vec<String> = problems.iter().map(ToString::to_string).collect();
         return Err(Failure::Refused(list.join("\n")).into());
     }
-    let change = difference(&to_toml(&now.document)?, &to_toml(&document)?);
+    let change = difference(&in_full(&now.document)?, &in_full(&document)?);
     if change.is_empty() {
         if global.json {
             println!("{}", json!({ "version": now.version, "notes": [] }));
@@ -199,6 +199,12 @@ fn to_toml(document: &Document) -> Result<String> {
     Ok(format!("{first}\n{}", toml::to_string_pretty(&last)?))
 }
 
+/// The document as TOML for comparisons, with the values that its tier gives.
+fn in_full(document: &Document) -> Result<String> {
+    let tier = document.tier.map(|tier| format!("tier = {}\n", json!(tier))).unwrap_or_default();
+    Ok(tier + &to_toml(&Document { tier: None, ..document.clone() })?)
+}
+
 /// The document without the values that its tier gives, so that another tier can replace them.
 fn beside_tier(document: &Document, tier: Tier) -> Result<toml::Table> {
     let mut all = toml::Table::try_from(document)?;
@@ -208,7 +214,7 @@ fn beside_tier(document: &Document, tier: Tier) -> Result<toml::Table> {
             None => Some(&mut all),
         };
         let (Some(section), value) = (section, (setting.of)(document)) else { continue };
-        match value == *setting.in_tier(tier) || value.is_null() {
+        match value == *setting.in_tier(tier) {
             true => section.remove(setting.key),
             false => section.insert(setting.key.to_owned(), toml::Value::try_from(value)?),
         };
@@ -258,5 +264,9 @@ mod tests {
         assert_eq!(from_toml(&shown).unwrap(), document, "{shown}");
         let lower = from_toml(&shown.replace("mission-critical", "standard")).unwrap();
         assert_eq!((document.backup.keep_days, lower.backup.keep_days), (35, 7));
+        let change = difference(&in_full(&document).unwrap(), &in_full(&lower).unwrap());
+        assert!(
+            change.contains("+ timing = \"semi_sync\"\n") && change.contains("+ keep_days = 7")
+        );
     }
 }

@@ -30,6 +30,9 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
     if !args.yes && !std::io::stdin().is_terminal() {
         bail!("--replace gives up commits, and asks first: without a terminal, confirm with --yes");
     }
+    if global.url.is_some() {
+        bail!("--replace works with this host's node: run it there, without --url");
+    }
     let status = operate::fetch_status(global).await?;
     let document = config::current(global).await?.document;
     let node = run::server_options(&Config::load(global.dir())?)?;
@@ -45,6 +48,7 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
     let timeline = TimelineId(newest.unwrap_or_default().0.saturating_add(REPLACE_TIMELINES));
     let prepared = async {
         let shown = source.restore(global, (restored.clone(), Some(&node)), Some(timeline)).await?;
+        replacement::keep_wal(&node).await.map_err(hinted)?;
         let lost_bytes = decide(global, args, &document, &shown).await?;
         let timeline = replacement::seal(&node).await.map_err(hinted)?;
         Ok((shown, json!({ "timeline": timeline, "lost_bytes": lost_bytes })))
@@ -119,6 +123,9 @@ async fn decide(
     // A misspelt name must not replace the database with its own present.
     if let (Some(Target::Xid(_) | Target::Name(_)), Some(missed)) = (&args.to, &shown.missed) {
         bail!("{missed}");
+    }
+    if let Some(missed) = shown.missed.as_ref().filter(|_| shown.is_cut) {
+        bail!("{missed}. To accept that, use --to {}", shown.past.replayed);
     }
     let print = |line: String| if global.json { eprintln!("{line}") } else { println!("{line}") };
     let admin = Admin::new(Arc::new(shown.past.options.clone()));

@@ -126,6 +126,8 @@ pub(super) struct Shown {
     pub(super) past: Past,
     /// Why it shows another moment than the target.
     pub(super) missed: Option<String>,
+    /// Whether a gap in the archive ended the replay.
+    pub(super) is_cut: bool,
 }
 
 impl Source {
@@ -183,7 +185,8 @@ impl Source {
         };
         show(global, "");
         let (past, copied) = ran.map_err(anyhow::Error::msg)?;
-        let shown = Shown { backup: id, copied, missed: missed(target.as_ref(), gap, &past), past };
+        let (missed, is_cut) = (missed(target.as_ref(), gap, &past), past.all && gap.is_some());
+        let shown = Shown { backup: id, copied, past, missed, is_cut };
         if !global.json {
             print!("{}", shown.text());
         }
@@ -233,7 +236,7 @@ fn progress(global: Global, id: BackupId, size: u64) -> impl FnMut(Stage) + Send
 
 impl Shown {
     pub(super) fn json(&self) -> Value {
-        let Self { backup, copied, past, missed } = self;
+        let Self { backup, copied, past, missed, .. } = self;
         json!({
             "backup": backup, "data_dir": past.options.data_dir, "socket_dir": past.options.run_dir,
             "replayed": past.replayed, "last_commit": past.last_commit, "missed": missed,

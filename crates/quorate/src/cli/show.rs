@@ -8,7 +8,7 @@ use anyhow::Result;
 use quorate_agent::cluster_status::{ClusterStatus, Member};
 use quorate_core::NodeId;
 use quorate_core::authority::Phase;
-use quorate_core::backup::LastRestore;
+use quorate_core::drill::LastRestore;
 use quorate_core::human_readable::{bytes, seconds};
 use quorate_core::state::{DocumentVersion, Event, NodeKind};
 use quorate_core::status::Doing;

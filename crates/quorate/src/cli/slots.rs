@@ -100,6 +100,7 @@ async fn edit(
     if !problems.is_empty() {
         return Err(Failure::Refused(problems.join("\n")).into());
     }
+    let document = crate::tier::spelled_out(&document);
     let body = json!({ "expect_version": now.version, "document": document });
     let answer = api_client::call(global, Ask::post("/api/config", body)).await?;
     print_result(global, &format!("slot {name} is {done} (version {})", answer["version"]), answer);

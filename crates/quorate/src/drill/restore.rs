@@ -14,6 +14,7 @@ use quorate_agent::node::wall_millis;
 use quorate_core::backup::drill::{self as rules, Findings};
 use quorate_core::drill::{self, Drill, Measures, Outcome, Record};
 use quorate_core::human_readable::bytes;
+use quorate_core::slots::DiskLevel;
 use quorate_core::{NodeId, Term};
 use quorate_link::Kind;
 use serde_json::json;
@@ -30,6 +31,8 @@ use crate::http::{Ask, ask};
 pub const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
 /// How often a node looks whether the drill is due.
 const SCHEDULE_LOOK: Duration = Duration::from_secs(10);
+/// How often the drill checks its node's free space.
+const DISK_LOOK: Duration = Duration::from_millis(250);
 /// Longest wait for the writer's answer.
 const WRITER_WAIT: Duration = Duration::from_secs(20);
 /// Free space that a node needs, in per cent of the backup: the restored server has WAL, too, and
@@ -98,8 +101,7 @@ impl RestoreRun {
         let note = Arc::new(move |text: String| {
             conductor.note(Line { ms: began.elapsed().as_millis() as u64, text, marked: false });
         });
-        let found = timeout(LONGEST, self.work(note.clone())).await;
-        let found = found.unwrap_or_else(|_| Err("the drill did not end within a day".to_owned()));
+        let (found, excuse) = self.work(note.clone()).await;
         match backup::clear_drill(&self.node).await {
             Ok(()) => note("removed the restored server".to_owned()),
             Err(why) => {
@@ -111,7 +113,10 @@ impl RestoreRun {
         let restore = found.as_ref().ok().map(|found| found.restored);
         let measures = Measures { restore, ..Measures::default() };
         let (outcome, sentence) = match &found {
-            Err(_) if *self.aborted.borrow() => (Outcome::Aborted, "aborted".to_owned()),
+            Err(_) if excuse.is_some() || *self.aborted.borrow() => {
+                let why = excuse.unwrap_or_else(|| "an operator ended it".to_owned());
+                (Outcome::Aborted, format!("aborted: {why}"))
+            }
             Ok(found) if checks.iter().all(|c| c.held) => (Outcome::Passed, rules::passed(found)),
             Ok(_) | Err(_) => {
                 (Outcome::Failed, drill::sentence(Outcome::Failed, &measures, &checks))
@@ -133,13 +138,38 @@ impl RestoreRun {
         self.conductor.conclude((&self.plan, self.events), record, None, Vec::new()).await;
     }
 
-    async fn work(&self, note: Arc<dyn Fn(String) + Send + Sync>) -> Result<Findings, String> {
+    /// Returns the findings, and the reason if the drill ended early through no fault of the archive.
+    async fn work(
+        &self,
+        note: Arc<dyn Fn(String) + Send + Sync>,
+    ) -> (Result<Findings, String>, Option<String>) {
         let writer = self.plan.writer;
-        let canary = self.canary(writer).await;
-        let canary = canary.map_err(|e| format!("{writer} cannot commit a row: {e:#}"))?;
+        let canary = match self.canary(writer).await {
+            Ok(canary) => canary,
+            Err(e) => {
+                let why = format!("{writer} cannot commit a row: {e:#}");
+                return (Err(why.clone()), Some(why));
+            }
+        };
         note(format!("{writer} committed a row"));
         let (node, aborted) = (Arc::clone(&self.node), self.aborted.clone());
-        Box::pin(RestoreDrill { node, canary, aborted, note }.run()).await
+        let drill = RestoreDrill { node, canary, aborted, note };
+        let mut running = Box::pin(drill.run());
+        let excuse = tokio::select! {
+            found = &mut running => return (found, None),
+            () = sleep(LONGEST) => "it did not end within a day".to_owned(),
+            () = self.short_of_disk() => format!("{} has little free space", self.node.parts.me),
+        };
+        self.conductor.abort().await;
+        (running.await, Some(excuse))
+    }
+
+    /// Returns when the node's own server may run short of space. A database can have grown much
+    /// since its backup.
+    async fn short_of_disk(&self) {
+        while self.node.slots.disk().is_none_or(|disk| disk.level == DiskLevel::Fine) {
+            sleep(DISK_LOOK).await;
+        }
     }
 
     async fn canary(&self, writer: NodeId) -> Result<Canary> {
@@ -180,7 +210,7 @@ pub async fn schedule(node: Arc<Node>, conductor: Arc<Conductor>) {
         }
         let status = node.status();
         let Some(coverage) = status.backups.as_ref().and_then(|b| b.coverage) else { continue };
-        if rules::is_due(&document.backup, &coverage, state.drills.iter(), now)
+        if rules::is_due(&document.backup, &coverage, state.valid_drills(), now)
             && let Some(plan) = plan(&status).ok().filter(|plan| plan.conductor == me)
         {
             match conductor.begin(plan, WAIT).await {

@@ -1,8 +1,8 @@
 //! Items about backups. Their evidence is the archive's listing and the last restore drill.
 
 use quorate_core::alert::Rule;
-use quorate_core::backup::{LastRestore, Standing};
-use quorate_core::drill::{Drill, Millis, Outcome};
+use quorate_core::backup::Standing;
+use quorate_core::drill::{Drill, LastRestore, Millis, Outcome};
 
 use super::drills::rehearsed;
 use super::{Facts, Found, Item, Items, attested_or, firing, proved, refuted, todo, unknown};

@@ -270,7 +270,7 @@ fn shapes_of_backups() -> Vec<Shape> {
         ("BackupsExpired", names::<quorate_agent::backup::Expired>()),
         ("BackupCoverage", names::<backup::Coverage>()),
         ("BackupStanding", names::<backup::Standing>()),
-        ("LastRestore", names::<backup::LastRestore>()),
+        ("LastRestore", names::<drill::LastRestore>()),
         ("DrillRestored", names::<drill::Restored>()),
         ("Replacement", names::<quorate_core::authority::Replacement>()),
         ("BackupSpec/drill", names::<backup::DrillSchedule>()),

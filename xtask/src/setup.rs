@@ -166,3 +166,32 @@ pub fn other_version(major: u32) -> Result<String> {
     }
     Ok(bin.display().to_string())
 }
+
+/// Installs two imitations of object stores below `target/`: moto for S3, Azurite for Azure.
+/// Returns the variables that name their programs to tests.
+pub fn object_stores() -> Result<Vec<(&'static str, String)>> {
+    let dir = target()?.join("stores").display().to_string();
+    let (venv, azurite) = (format!("{dir}/moto"), format!("{dir}/azurite"));
+    let moto = format!("{venv}/bin/moto_server");
+    if !Path::new(&moto).exists() {
+        if !quiet(&["python3", "-c", "import ensurepip"]) {
+            install(&["python3-venv"])?;
+        }
+        run(&["python3", "-m", "venv", &venv], &[])?;
+        // moto[server] would add the libraries of all other services.
+        let packages = ["moto[s3]==5.2.7", "flask==3.1.3", "flask-cors==6.0.5"];
+        run(&[&[&format!("{venv}/bin/pip"), "install", "-q"], &packages[..]].concat(), &[])?;
+    }
+    let blob = format!("{azurite}/node_modules/.bin/azurite-blob");
+    if !Path::new(&blob).exists() {
+        if !on_path("npm") {
+            install(&["npm"])?;
+        }
+        let flags = ["--no-audit", "--no-fund", "--ignore-scripts", "--loglevel=error"];
+        run(
+            &[&["npm", "install", "--prefix", &azurite, "azurite@3.35.0"], &flags[..]].concat(),
+            &[],
+        )?;
+    }
+    Ok(vec![("QUORATE_TEST_MOTO", moto), ("QUORATE_TEST_AZURITE", blob)])
+}

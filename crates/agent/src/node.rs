@@ -57,6 +57,8 @@ pub struct Parts {
     pub promise: PromiseFile,
     /// The file that keeps the alert `no-majority` while it fires.
     pub told: PathBuf,
+    /// The file with this node's credentials and key for the archive.
+    pub archive_env: PathBuf,
     /// Password for the superuser of a new cluster's database.
     pub superuser_password: Option<String>,
 }

@@ -19,7 +19,7 @@ use quorate_core::{Lsn, TimelineId};
 
 use crate::archived::{self, segment_of};
 use crate::codec::Packer;
-use crate::limits::{ADVANCE_BYTES, NEWEST_EVERY, PIECES_STAY};
+use crate::limits::{ADVANCE_BYTES, NEWEST_EVERY, PIECES_REMOVED_MAX, PIECES_STAY};
 use crate::listing::{folder_objects, json, to_json};
 use crate::pg_wal::{PgWal, SegmentFile};
 use crate::{Error, Store, StoreError, readme};
@@ -173,7 +173,7 @@ impl Archiver {
     /// Whether an object that exists holds what the server's file has.
     fn is_same(&self, object: &Object, file: &SegmentFile, from: u64) -> Result<bool, Error> {
         let (mut at, mut is_same) = (from, true);
-        archived::read(&*self.store, object, self.wal.segment_bytes, |mut theirs| {
+        let read = archived::read(&*self.store, object, self.wal.segment_bytes, |mut theirs| {
             let next = at + theirs.len() as u64;
             file.read((at, next), |ours| {
                 let (same, rest) = theirs.split_at(ours.len());
@@ -183,8 +183,14 @@ impl Archiver {
             })?;
             at = next;
             Ok(())
-        })?;
-        Ok(is_same)
+        });
+        match read {
+            // Nothing can be compared. An ancestor's object is its own writer's, and came late.
+            Err(Error::Store(StoreError::Key { .. })) => {
+                Ok(self.next.timeline != self.lineage.timeline)
+            }
+            read => read.map(|_| is_same),
+        }
     }
 
     /// Sets where to go on: at the begin of a segment.
@@ -261,12 +267,14 @@ impl Archiver {
 
     /// Removes pieces that no reader can need any more. What cannot be removed now stays for the next call.
     fn remove_replaced(&mut self) {
+        let mut allowed = 0..PIECES_REMOVED_MAX;
         while let Some((since, pieces)) = self.replaced.front_mut() {
             if since.elapsed() < PIECES_STAY {
                 return;
             }
             while let Some(piece) = pieces.last() {
-                if self.store.remove(&piece.name(self.wal.segment_bytes)).is_err() {
+                let name = piece.name(self.wal.segment_bytes);
+                if allowed.next().is_none() || self.store.remove(&name).is_err() {
                     return;
                 }
                 pieces.pop();

@@ -30,6 +30,44 @@ pub enum StoreError {
         /// The folder.
         place: String,
     },
+    /// The archive's folder in a bucket has no objects, although some were written there.
+    #[error("{place} is empty, although the cluster has written there")]
+    Empty {
+        /// The folder.
+        place: String,
+    },
+    /// This program was built without a cargo feature.
+    #[error("{place} needs the feature {feature}, and this program was built without it")]
+    NotBuilt {
+        /// The archive or object.
+        place: String,
+        /// The feature.
+        feature: &'static str,
+    },
+    /// The host's `archive.env` is wrong.
+    #[error("cannot use {}: {problem}", path.display())]
+    EnvFile {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        problem: String,
+    },
+    /// The host's credentials for a bucket are missing or malformed.
+    #[error("cannot log in to {to}: {problem}")]
+    Credentials {
+        /// The bucket.
+        to: String,
+        /// What is wrong with them.
+        problem: String,
+    },
+    /// The host has no key for an encrypted object.
+    #[error("{place} is encrypted, and {problem}")]
+    Key {
+        /// The object.
+        place: String,
+        /// Why there is no key.
+        problem: String,
+    },
     /// The archive has no such object.
     #[error("the archive has no {place}")]
     NotFound {
@@ -50,7 +88,7 @@ pub enum StoreError {
         /// The other node.
         node: String,
     },
-    /// The operating system rejected something.
+    /// The operating system or the object store rejected something.
     #[error("cannot {action} {place}")]
     Io {
         /// What was tried, as a verb.
@@ -61,6 +99,34 @@ pub enum StoreError {
         #[source]
         source: io::Error,
     },
+}
+
+/// A failed request to an object store. It travels inside an [`io::Error`], through zstd, age and tar.
+#[derive(Debug, thiserror::Error)]
+#[error("{words}")]
+pub(crate) struct Remote {
+    pub(crate) cause: Cause,
+    pub(crate) words: String,
+}
+
+/// Why a request to an object store failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[cfg_attr(not(feature = "cloud"), expect(dead_code))]
+pub(crate) enum Cause {
+    /// No answer came, or only a part.
+    Unreachable,
+    /// The store is overloaded or has a fault.
+    Failing,
+    /// The credentials are wrong, or lack a permission.
+    Denied,
+    /// The object or the bucket does not exist.
+    Absent,
+    /// The object exists already.
+    Exists,
+    /// The store does not accept such a request.
+    Rejected,
+    /// The object is larger than stores allow.
+    TooLarge,
 }
 
 /// A failure of this crate.
@@ -152,11 +218,69 @@ pub enum Error {
     },
 }
 
+impl Remote {
+    /// The failed request that caused an error.
+    pub(crate) fn of(error: &io::Error) -> Option<&Self> {
+        let inner = error.get_ref()?;
+        inner.downcast_ref().or_else(|| Self::of(inner.source()?.downcast_ref()?))
+    }
+
+    fn retry(&self) -> Retry {
+        match self.cause {
+            Cause::Unreachable | Cause::Failing | Cause::Exists => Retry::Backoff,
+            Cause::Denied | Cause::Absent | Cause::Rejected | Cause::TooLarge => Retry::Operator,
+        }
+    }
+
+    fn hint(&self) -> &'static str {
+        match self.cause {
+            Cause::Unreachable => {
+                "Check the network, the endpoint in archive.env and the host's CA certificates, \
+                 then try again. Archiving continues by itself."
+            }
+            Cause::Failing | Cause::Exists => {
+                "Try again later, and check the store if this lasts. Archiving continues by itself."
+            }
+            Cause::Denied => {
+                "Check the host's clock and the credentials in archive.env, which must allow to \
+                 read, write, list and delete. A change needs no restart."
+            }
+            Cause::Absent => {
+                "Create the bucket, or correct its name or the endpoint in archive.env."
+            }
+            Cause::Rejected => {
+                "Check the region, endpoint and credentials in archive.env, and the bucket's quota."
+            }
+            Cause::TooLarge => "Spread the database over tablespaces, or archive to a directory.",
+        }
+    }
+}
+
+impl From<Remote> for io::Error {
+    fn from(remote: Remote) -> Self {
+        Self::other(remote)
+    }
+}
+
 impl StoreError {
+    fn remote(&self) -> Option<&Remote> {
+        let Self::Io { source, .. } = self else { return None };
+        Remote::of(source)
+    }
+
     /// When to try again.
     pub fn retry(&self) -> Retry {
+        if let Some(remote) = self.remote() {
+            return remote.retry();
+        }
         match self {
-            Self::Unusable { .. } | Self::NotShared { .. } => Retry::Operator,
+            Self::Unusable { .. }
+            | Self::NotShared { .. }
+            | Self::Empty { .. }
+            | Self::NotBuilt { .. }
+            | Self::EnvFile { .. }
+            | Self::Credentials { .. }
+            | Self::Key { .. } => Retry::Operator,
             Self::Conflict { .. } | Self::NotFound { .. } => Retry::Never,
             // Mounted again, or with room again, it works by itself.
             Self::Missing { .. } | Self::NotMounted { .. } | Self::Io { .. } => Retry::Backoff,
@@ -165,8 +289,27 @@ impl StoreError {
 
     /// What an operator should do, as one sentence.
     pub fn hint(&self) -> &'static str {
+        if let Some(remote) = self.remote() {
+            return remote.hint();
+        }
         match self {
-            Self::Unusable { .. } => "Set archive.to to a directory that all nodes share.",
+            Self::Unusable { .. } => {
+                "Set archive.to to a bucket or directory that all nodes share."
+            }
+            Self::Empty { .. } => {
+                "Give this node the same endpoint and account in archive.env as the other nodes."
+            }
+            Self::NotBuilt { .. } => "Use a build of Quorate with the default features.",
+            Self::EnvFile { .. } => {
+                "Give the file lines of NAME=value, mode 0600 and Quorate's user, then try again."
+            }
+            Self::Credentials { .. } => {
+                "Set them in archive.env in the node's directory, or in the environment, then try again."
+            }
+            Self::Key { .. } => {
+                "Name the file with the secret key by --key-file, or by QUORATE_ARCHIVE_KEY_FILE in \
+                 archive.env, then try again."
+            }
             Self::Missing { .. } => {
                 "Mount the shared file system there, or create the directory in it."
             }
@@ -177,7 +320,7 @@ impl StoreError {
                  virtual machine, and stop that one."
             }
             Self::NotShared { .. } => {
-                "Mount the same file system on every node, then apply the document again."
+                "Give every node the same mount or endpoint, then apply the document again."
             }
             Self::Io { source, .. } if is_full(source) => {
                 "Free space there, or set backup.keep_days lower: Quorate goes on by itself."
@@ -243,11 +386,11 @@ impl Error {
         move |source| Self::Io { action, path, source }
     }
 
-    /// A failure while an object was read: the store's, if the operating system reported it, and otherwise
+    /// A failure while an object was read: the store's, if the system or the store reported it, and otherwise
     /// that of the object's content.
     pub(crate) fn reading(place: &str, source: io::Error) -> Self {
         let place = place.to_owned();
-        if is_systems(&source) {
+        if is_systems(&source) || Remote::of(&source).is_some() {
             return StoreError::Io { action: "read", place, source }.into();
         }
         Self::Damaged { place, reason: source.to_string() }

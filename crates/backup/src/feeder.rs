@@ -6,10 +6,13 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Write};
+use std::ops::Range;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{OpenOptionsExt, fchown};
+use std::os::unix::fs::{FileExt, OpenOptionsExt, fchown};
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::thread;
 
 use quorate_core::Lsn;
 use quorate_core::backup::{Lineage, Listing, Object, Segment, Wal};
@@ -85,27 +88,55 @@ impl Feeder {
     pub fn place(&mut self, replayed: Lsn) -> Result<Placed, Error> {
         let ahead = (AHEAD_BYTES / self.segment_bytes).clamp(2, AHEAD_SEGMENTS);
         let last = replayed.0 / self.segment_bytes + ahead;
-        while let Some(number) = self.next.filter(|number| *number < last) {
-            let segment = Wal::file_for(&self.lineage, number, self.segment_bytes);
-            let objects = self.wal.parts_of(segment);
-            let mut bytes = 0;
-            if !objects.is_empty() {
-                bytes = archived::read_listed(&objects, |objects| self.put(segment, objects))?;
-                self.until = Lsn(segment.begin(self.segment_bytes).0 + bytes);
+        while let Some(first) = self.next.filter(|number| *number < last) {
+            let batch = self.batch(first..last);
+            let placed = at_once(&batch, |(segment, objects)| match objects.is_empty() {
+                true => Ok(0),
+                false => archived::read_listed(objects, |objects| self.put(*segment, objects)),
+            });
+            for ((segment, _), bytes) in batch.iter().zip(placed) {
+                let bytes = bytes?;
+                if bytes > 0 {
+                    self.until = Lsn(segment.begin(self.segment_bytes).0 + bytes);
+                }
+                self.next = (bytes == self.segment_bytes).then_some(segment.number + 1);
             }
-            self.next = (bytes == self.segment_bytes).then_some(number + 1);
         }
         Ok(Placed { until: self.until, all: self.next.is_none() })
+    }
+
+    /// The next segments to fetch together, with their objects. Only the last one may be incomplete.
+    fn batch(&self, numbers: Range<u64>) -> Vec<(Segment, Vec<Object>)> {
+        let mut batch = Vec::new();
+        for number in numbers.take(self.store.reads_at_once()) {
+            let segment = Wal::file_for(&self.lineage, number, self.segment_bytes);
+            let objects = self.wal.parts_of(segment);
+            let is_whole = matches!(objects[..], [Object::Whole(_)]);
+            batch.push((segment, objects));
+            if !is_whole {
+                break;
+            }
+        }
+        batch
     }
 
     /// Places the file of a segment; returns how many of its bytes the objects have.
     fn put(&self, segment: Segment, objects: &[Object]) -> Result<u64, Error> {
         let mut bytes = 0;
         self.write(&segment.file_name(self.segment_bytes), |file, path| {
-            for object in objects {
-                let write =
-                    |content: &[u8]| file.write_all(content).map_err(Error::io("write", path));
-                bytes += archived::read(&*self.store, object, self.segment_bytes, write)?;
+            let fetch = |object: &Object| {
+                let mut at = match object {
+                    Object::Piece { from, .. } => u64::from(*from),
+                    _ => 0,
+                };
+                archived::read(&*self.store, object, self.segment_bytes, |content| {
+                    file.write_all_at(content, at).map_err(Error::io("write", path))?;
+                    at += content.len() as u64;
+                    Ok(())
+                })
+            };
+            for objects in objects.chunks(self.store.reads_at_once()) {
+                bytes += at_once(objects, fetch).into_iter().sum::<Result<u64, Error>>()?;
             }
             file.set_len(self.segment_bytes).map_err(Error::io("write", path))
         })?;
@@ -158,4 +189,20 @@ impl Feeder {
         }
         filled
     }
+}
+
+/// Works on all items at the same time: on the first one here, on each other one in a thread.
+fn at_once<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
+    let Some((first, others)) = items.split_first() else { return Vec::new() };
+    let work = &work;
+    thread::scope(|scope| {
+        let start = |item| thread::Builder::new().spawn_scoped(scope, move || work(item));
+        let threads: Vec<_> = others.iter().map(start).collect();
+        let mut results = vec![work(first)];
+        results.extend(threads.into_iter().zip(others).map(|(thread, item)| match thread {
+            Ok(thread) => thread.join().unwrap_or_else(|panic| resume_unwind(panic)),
+            Err(_) => work(item),
+        }));
+        results
+    })
 }

@@ -7,18 +7,22 @@
 //! ```
 //!
 //! `quorate_core::backup` has the names and all decisions; this crate does what blocks. All of it but [`copy`]
-//! belongs on a thread that may wait. Memory stays below 32 MB, whatever the sizes; a listing takes about
-//! 100 bytes for each segment.
+//! belongs on a thread that may wait. Memory stays below 32 MB, and an upload to a bucket holds two parts
+//! more. A listing takes about 100 bytes for each segment.
 //!
-//! The format is a contract: `README.txt` in each archive restores it with a shell, `tar` and `zstd`.
+//! The format is a contract: `README.txt` in each archive restores it with a shell, `tar`, `zstd` and `age`.
 
 pub mod limits;
 
+mod access;
 mod apart;
 mod error;
 mod store;
 
+#[cfg(feature = "cloud")]
+mod cloud;
 mod directory;
+mod encrypted;
 
 mod codec;
 mod listing;
@@ -39,6 +43,7 @@ mod verify;
 #[cfg(test)]
 mod tests;
 
+pub use access::{Access, ENV_FILE};
 pub use apart::apart;
 pub use archiver::{Archiver, Progress};
 pub use copy::{Copied, CopyOptions, copy};

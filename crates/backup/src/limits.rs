@@ -49,3 +49,59 @@ pub const AHEAD_SEGMENTS: u64 = 64;
 
 /// Bytes of them, for large segments; never fewer than two segments.
 pub const AHEAD_BYTES: u64 = 1 << 30;
+
+/// Largest `archive.env` and largest file of keys.
+pub const ENV_FILE_MAX: u64 = 64 * 1024;
+
+/// Pieces that one call of [`Archiver::advance`](crate::Archiver::advance) removes. Each takes requests to
+/// the store, and new WAL waits meanwhile. A call adds one piece at most.
+pub const PIECES_REMOVED_MAX: usize = 4;
+
+/// Objects of WAL that a restore fetches from a bucket at once: a store answers in 20 to 100 ms.
+pub const FETCHES_AT_ONCE: usize = 4;
+
+/// How long a TCP connection to a store may take.
+pub const CONNECT_MAX: Duration = Duration::from_secs(5);
+
+/// How long a store may be silent before its answer, and within it.
+pub const STORE_SILENT_MAX: Duration = Duration::from_secs(30);
+
+/// Bytes a second of the slowest line to a store. A request gets the time that its body takes there.
+pub const UPLOAD_RATE_MIN: u64 = 128 * 1024;
+
+/// How often a failed request is repeated before its caller gets the error.
+pub const REQUEST_RETRIES: usize = 4;
+
+/// Shortest and longest pause before a repeated request.
+pub const REQUEST_PAUSE: (Duration, Duration) =
+    (Duration::from_millis(200), Duration::from_secs(1));
+
+/// How long an unused connection stays open. S3 closes one after 20 s.
+pub const CONNECTION_IDLE_MAX: Duration = Duration::from_secs(15);
+
+/// Unused connections to one host that stay open.
+pub const CONNECTIONS_IDLE: usize = 8;
+
+/// Threads that look up host names.
+pub const RESOLVER_THREADS: usize = 4;
+
+/// Characters of a store's error message that are kept.
+pub const STORE_WORDS_MAX: usize = 400;
+
+/// Bytes of a part of an upload. A segment of 16 MB fits into one, even if it does not compress.
+pub const PART_BYTES: usize = 17 << 20;
+
+/// Parts of that size: 85 GB. Some imitations of S3 accept only parts of equal size.
+pub const PARTS_EQUAL: usize = 5000;
+
+/// Further parts double in size after this many, up to 544 MB.
+pub const PARTS_PER_SIZE: usize = 1000;
+
+/// Parts of one object, which S3 and Google allow: 1.1 TB in all.
+pub const PARTS_MAX: usize = 10_000;
+
+/// How often a part is sent again after its request has used up its own retries.
+pub const PART_RETRIES: usize = 12;
+
+/// Pause before a part is sent again.
+pub const PART_PAUSE: Duration = Duration::from_secs(5);

@@ -3,19 +3,25 @@
 //! Names are those of [`Object::name`](quorate_core::backup::Object::name). Calls block.
 
 use std::fmt::Debug;
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::sync::Arc;
 
-use quorate_core::backup::directory;
+use quorate_core::backup::{Location, location};
 use quorate_core::state::WallMillis;
 
-use crate::StoreError;
 use crate::directory::Directory;
+use crate::encrypted::Encrypted;
+use crate::{Access, StoreError};
 
 /// The folder of one cluster's archive.
 pub trait Store: Send + Sync + Debug {
     /// Where an object is, or the whole folder for an empty name: for messages.
     fn place(&self, name: &str) -> String;
+
+    /// How many objects a reader should fetch at once.
+    fn reads_at_once(&self) -> usize {
+        1
+    }
 
     /// Creates an object. One with the same content may exist already.
     ///
@@ -89,17 +95,60 @@ pub struct Found {
     pub modified: WallMillis,
 }
 
-/// The archive of a cluster in the store that `archive.to` names. Nothing is touched yet.
+/// The length and checksum of an object's content, which tell a repeated upload from a conflict.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Fingerprint {
+    pub(crate) bytes: u64,
+    checksum: u32,
+}
+
+impl Fingerprint {
+    pub(crate) fn of(mut content: impl Read) -> io::Result<Self> {
+        let mut this = Self::default();
+        io::copy(&mut content, &mut this)?;
+        Ok(this)
+    }
+
+    pub(crate) fn add(&mut self, bytes: &[u8]) {
+        self.bytes += bytes.len() as u64;
+        self.checksum = crc32c::crc32c_append(self.checksum, bytes);
+    }
+}
+
+impl Write for Fingerprint {
+    fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
+        self.add(buf);
+        Ok(buf.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// The archive of a cluster in the store that `archive.to` names. The store is not touched yet.
+/// Objects are encrypted and decrypted as `access` allows.
 ///
 /// # Errors
-/// [`StoreError::Unusable`] for a store that this version does not know.
-pub fn open(to: &str, cluster: &str) -> Result<Arc<dyn Store>, StoreError> {
+/// [`StoreError::Unusable`] for a store that this version does not know, [`StoreError::Credentials`].
+pub fn open(to: &str, cluster: &str, access: &Access) -> Result<Arc<dyn Store>, StoreError> {
     let unusable = |problem: String| StoreError::Unusable { to: to.to_owned(), problem };
-    let path = directory(to).map_err(unusable)?;
+    let location = location(to).map_err(unusable)?;
     if cluster.is_empty() || cluster.starts_with('.') || cluster.contains('/') {
         return Err(unusable(format!("{cluster:?} is not a cluster's id")));
     }
-    Ok(Arc::new(Directory::new(path, cluster)))
+    let store: Arc<dyn Store> = match location {
+        Location::Directory(path) => Arc::new(Directory::new(path, cluster)),
+        #[cfg(feature = "cloud")]
+        Location::Bucket(bucket) => {
+            Arc::new(crate::cloud::Cloud::new(bucket, cluster, access.clone())?)
+        }
+        #[cfg(not(feature = "cloud"))]
+        Location::Bucket(_) => {
+            return Err(StoreError::NotBuilt { place: to.to_owned(), feature: "cloud" });
+        }
+    };
+    Ok(Arc::new(Encrypted::new(store, access.clone())))
 }
 
 fn test_object(node: &str) -> String {
@@ -111,13 +160,12 @@ fn test_object(node: &str) -> String {
 ///
 /// # Errors
 /// [`StoreError::NotShared`] when the others write elsewhere.
-pub fn probe(to: &str, cluster: &str, mine: &str, others: &[String]) -> Result<(), StoreError> {
-    let store = open(to, cluster)?;
+pub fn probe(store: &dyn Store, mine: &str, others: &[String]) -> Result<(), StoreError> {
     let name = test_object(mine);
     store.remove(&name)?;
     store.create(&name, mine.as_bytes())?;
     let unusable = |problem: &str| {
-        Err(StoreError::Unusable { to: to.to_owned(), problem: problem.to_owned() })
+        Err(StoreError::Unusable { to: store.place(""), problem: problem.to_owned() })
     };
     let mut text = String::new();
     let read = store.read(&name)?.read_to_string(&mut text);
@@ -145,6 +193,6 @@ pub fn probe(to: &str, cluster: &str, mine: &str, others: &[String]) -> Result<(
 ///
 /// # Errors
 /// [`StoreError`].
-pub fn end_probe(to: &str, cluster: &str, mine: &str) -> Result<(), StoreError> {
-    open(to, cluster)?.remove(&test_object(mine))
+pub fn end_probe(store: &dyn Store, mine: &str) -> Result<(), StoreError> {
+    store.remove(&test_object(mine))
 }

@@ -12,6 +12,15 @@ use quorate_core::{Lsn, TimelineId};
 use super::*;
 
 mod backups;
+#[cfg(feature = "cloud")]
+#[path = "../tests/it/emulators.rs"]
+#[allow(dead_code)] // shared with other test programs
+mod emulators;
+#[cfg(feature = "encryption")]
+mod encryption;
+#[cfg(feature = "cloud")]
+mod proxy;
+mod stores;
 
 const SIZE: u64 = 1 << 20;
 
@@ -45,7 +54,8 @@ impl World {
         for name in ["pg_wal", "restored", "to"] {
             fs::create_dir(dir.path().join(name)).unwrap();
         }
-        let store = open(dir.path().join("to").to_str().unwrap(), "c1").unwrap();
+        let store =
+            open(dir.path().join("to").to_str().unwrap(), "c1", &Access::default()).unwrap();
         let lineage = Lineage { timeline: TimelineId(1), forks: Vec::new() };
         Self { dir, store, lineage }
     }
@@ -315,23 +325,23 @@ fn nodes_prove_that_they_share_a_directory() {
     let dir = tempfile::tempdir().unwrap();
     let (one, two) = (dir.path().join("1"), dir.path().join("2"));
     let (one, two) = (one.to_str().unwrap(), two.to_str().unwrap());
+    let store = |to| open(to, "c1", &Access::default()).unwrap();
+    let (first, second) = (&*store(one), &*store(two));
     let others = ["n1".to_owned()];
-    let missing = probe(one, "c1", "n1", &[]).unwrap_err();
+    let missing = probe(first, "n1", &[]).unwrap_err();
     assert!(matches!(missing, StoreError::Missing { .. }));
     fs::create_dir(one).unwrap();
     fs::create_dir(two).unwrap();
     for _ in 0..2 {
-        probe(one, "c1", "n1", &[]).unwrap();
+        probe(first, "n1", &[]).unwrap();
     }
-    probe(one, "c1", "n2", &others).unwrap();
-    let error = probe(two, "c1", "n2", &others).unwrap_err();
+    probe(first, "n2", &others).unwrap();
+    let error = probe(second, "n2", &others).unwrap_err();
     assert_eq!(error.to_string(), format!("{two}/c1 does not show what n1 wrote there"));
-    end_probe(two, "c1", "n2").unwrap();
+    end_probe(second, "n2").unwrap();
     assert_eq!(fs::read_dir(two).unwrap().count(), 0, "nothing stays of a test that failed");
-    end_probe(one, "c1", "n1").unwrap();
-    assert!(probe(one, "c1", "n2", &others).is_err());
-    let cloud = open("s3://bucket/x", "c1").unwrap_err();
-    assert!(cloud.to_string().contains("not there yet"), "{cloud}");
+    end_probe(first, "n1").unwrap();
+    assert!(probe(first, "n2", &others).is_err());
 }
 
 impl World {

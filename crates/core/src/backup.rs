@@ -24,7 +24,7 @@ mod wal;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use archive_spec::{ArchiveSpec, directory};
+pub use archive_spec::{ArchiveSpec, Bucket, Location, Provider, location};
 pub use copying::Copying;
 pub use name::{BackupId, BadBackupId, Object, Segment};
 pub use node::choose_node;

@@ -9,8 +9,8 @@ use super::jobs::Job;
 use super::suites::Suite;
 
 /// Long tests, by name or module, which only `--soak` runs. Shorter tests or the simulator cover
-/// the same behaviour.
-const SOAK: [&str; 2] = ["random::random_faults_in_a_row", "scenarios::"];
+/// the same behaviour, except for that of object stores.
+const SOAK: [&str; 3] = ["backup_stores::", "random::random_faults_in_a_row", "scenarios::"];
 
 /// The longest jobs, which start first so that no job runs alone at the end.
 const FIRST: [&str; 7] = [

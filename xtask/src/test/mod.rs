@@ -7,7 +7,7 @@ use clap::Args;
 
 use crate::drivers::{Drivers, drivers};
 use crate::fuzz::seeds;
-use crate::setup::{build, install, on_path, other_version, postgresql, target};
+use crate::setup::{build, install, object_stores, on_path, other_version, postgresql, target};
 use crate::upgrade::released;
 use jobs::{Ended, Job};
 use suites::Suite;
@@ -50,7 +50,7 @@ pub struct Test {
     #[arg(long)]
     quick: bool,
     /// Also run long tests: random faults, the simulator's scenarios on real servers, all
-    /// combinations of the gateway's scripts, the fuzzers' seeds, and drivers.
+    /// combinations of the gateway's scripts, the fuzzers' seeds, drivers, object stores and encryption.
     #[arg(long)]
     soak: bool,
     /// Run only the end-to-end tests whose names contain this.
@@ -69,6 +69,12 @@ impl Test {
     fn load(&self) -> &'static Load {
         if self.soak { &CALM } else { &QUICK }
     }
+
+    /// Whether the tests of object stores run.
+    fn uses_stores(&self) -> bool {
+        let is_named = |word: &String| word.starts_with("backup_stores");
+        self.soak || self.only.as_ref().is_some_and(is_named)
+    }
 }
 
 /// Runs the tests, and writes all durations to a file.
@@ -80,11 +86,8 @@ pub fn test(options: &Test) -> Result<()> {
 }
 
 fn steps(options: &Test, times: &mut Times) -> Result<()> {
-    times.step("install what is missing", |_| {
-        postgresql()?;
-        // Users restore with it, without Quorate.
-        if on_path("zstd") { Ok(()) } else { install(&["zstd"]) }
-    })?;
+    let stores = times.step("install what is missing", |_| programs(options))?;
+    let stores: Vec<_> = stores.iter().map(|(name, path)| (*name, path.as_str())).collect();
     let units = options.only.is_none() && options.postgres.is_none();
     let (packages, name) = if units {
         (&["--workspace"][..], "build everything")
@@ -93,7 +96,9 @@ fn steps(options: &Test, times: &mut Times) -> Result<()> {
     };
     // The feature `sabotage` lets tests switch off a safety mechanism, to show that other tests
     // would notice its absence.
-    let words = ["cargo", "build", "--tests", "--bins", "--features", "quorate/sabotage"];
+    let mut words = vec!["cargo", "build", "--tests", "--bins", "--features", "quorate/sabotage"];
+    // The libraries for object stores and encryption take 70 processor seconds to compile.
+    words.extend((!options.uses_stores()).then_some("--no-default-features"));
     let suites = times.step(name, |_| suites::build(&[&words[..], packages].concat()))?;
     if units {
         let others = suites.iter().filter(|s| s.name != MODELS && s.name != END_TO_END);
@@ -101,12 +106,13 @@ fn steps(options: &Test, times: &mut Times) -> Result<()> {
         // These builds mostly use one processor, and most unit tests wait for servers.
         let models = std::thread::scope(|scope| {
             let builds = scope.spawn(|| later_builds(options));
-            times.step("unit tests", |times| unit_tests(&others, options.load(), times))?;
+            times
+                .step("unit tests", |times| unit_tests(&others, options.load(), &stores, times))?;
             times.step("wait for builds beside the unit tests", |_| {
                 builds.join().map_err(|_| anyhow::anyhow!("a build panicked"))?
             })
         })?;
-        times.step("models", |times| unit_tests(&models, options.load(), times))?;
+        times.step("models", |times| unit_tests(&models, options.load(), &[], times))?;
         if options.soak {
             times.step("seeds of the fuzzers", |_| seeds())?;
         }
@@ -116,12 +122,28 @@ fn steps(options: &Test, times: &mut Times) -> Result<()> {
     }
     let end_to_end = suites.iter().find(|s| s.name == END_TO_END);
     let end_to_end = end_to_end.context("cargo built no end-to-end tests")?;
-    end_to_end_tests(options, end_to_end, times)?;
+    end_to_end_tests(options, end_to_end, &stores, times)?;
     if options.soak {
         let program = if options.release { build(true, &[])? } else { built()? };
         times.step("drivers", |_| drivers(&Drivers::of_test(program)))?;
     }
     Ok(())
+}
+
+/// Installs the programs that tests need. Returns the variables that name the object stores.
+fn programs(options: &Test) -> Result<Vec<(&'static str, String)>> {
+    postgresql()?;
+    // Users restore with zstd and age, without Quorate.
+    if !on_path("zstd") {
+        install(&["zstd"])?;
+    }
+    if !options.uses_stores() {
+        return Ok(Vec::new());
+    }
+    if !on_path("age") {
+        install(&["age"])?;
+    }
+    object_stores()
 }
 
 /// Builds the models and, for the end-to-end tests, the released program.
@@ -134,9 +156,14 @@ fn later_builds(options: &Test) -> Result<Vec<Suite>> {
     Ok(models)
 }
 
-fn unit_tests(suites: &[Suite], load: &Load, times: &mut Times) -> Result<()> {
+fn unit_tests(
+    suites: &[Suite],
+    load: &Load,
+    env: &[(&str, &str)],
+    times: &mut Times,
+) -> Result<()> {
     let job = |suite: &Suite| {
-        let job = Job::new(&suite.name, suite.program.clone(), suite.dir.clone());
+        let job = Job::new(&suite.name, suite.program.clone(), suite.dir.clone()).env(env);
         job.args(&["--test-threads", load.tests[usize::from(suite.name != LONGEST)]])
     };
     let mut jobs: Vec<_> = suites.iter().map(job).collect();
@@ -146,7 +173,12 @@ fn unit_tests(suites: &[Suite], load: &Load, times: &mut Times) -> Result<()> {
     conclude(&ended, times)
 }
 
-fn end_to_end_tests(options: &Test, suite: &Suite, times: &mut Times) -> Result<()> {
+fn end_to_end_tests(
+    options: &Test,
+    suite: &Suite,
+    stores: &[(&str, &str)],
+    times: &mut Times,
+) -> Result<()> {
     let (tried, sabotaged) = if options.release {
         times.step("build releases", |_| releases())?
     } else {
@@ -154,6 +186,7 @@ fn end_to_end_tests(options: &Test, suite: &Suite, times: &mut Times) -> Result<
         (program.clone(), program)
     };
     let mut env = vec![("QUORATE_BIN", tried.as_str()), ("QUORATE_SABOTAGE_BIN", &sabotaged)];
+    env.extend(stores);
     let released = times.step("build the released program", |_| released())?;
     let released = released.map(|program| program.display().to_string());
     env.extend(released.as_deref().map(|program| ("QUORATE_RELEASED_BIN", program)));

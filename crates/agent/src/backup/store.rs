@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use quorate_backup::{Store, StoreError};
+use quorate_backup::{Access, Store, StoreError};
 use quorate_core::NodeId;
+use quorate_core::backup::{Location, location};
 
 use super::apart;
 use crate::node::Node;
@@ -13,22 +14,45 @@ use crate::node::Node;
 pub(super) struct Place {
     pub(super) to: String,
     pub(super) cluster: String,
+    access: Access,
 }
 
 impl Place {
     /// The archive that the cluster document names now.
     pub(super) fn of(node: &Node) -> Result<Self, String> {
-        let state = node.parts.consensus.state();
-        let to = state.document().archive.to.ok_or_else(|| {
+        let to = node.parts.consensus.state().document().archive.to.ok_or_else(|| {
             "the cluster has no archive: set archive.to in the cluster document (`quorate config edit`)"
                 .to_owned()
         })?;
-        Ok(Self { to, cluster: state.cluster_id.clone() })
+        Ok(Self::at(node, to))
     }
 
-    /// Opens the archive. Blocks for as long as the store does.
+    fn at(node: &Node, to: String) -> Self {
+        let state = node.parts.consensus.state();
+        let (env_file, encrypt_to) =
+            (Some(node.parts.archive_env.clone()), state.document().archive.encrypt_to);
+        let access = Access { env_file, key_file: None, encrypt_to };
+        Self { to, cluster: state.cluster_id.clone(), access }
+    }
+
+    /// Opens the archive, which decrypts if this node has the key. Blocks for as long as the store does.
+    ///
+    /// The archive's folder has had files since the cluster document was accepted. Without any, this node sees
+    /// another store than the others, such as its own disk below a missing mount.
     pub(super) fn open(&self) -> Result<Arc<dyn Store>, quorate_backup::Error> {
-        mounted(&self.to, &self.cluster)
+        let store = self.unchecked()?;
+        if !store.names("")?.is_empty() {
+            return Ok(store);
+        }
+        let place = store.place("");
+        Err(match location(&self.to) {
+            Ok(Location::Bucket(_)) => StoreError::Empty { place }.into(),
+            _ => StoreError::NotMounted { place }.into(),
+        })
+    }
+
+    fn unchecked(&self) -> Result<Arc<dyn Store>, StoreError> {
+        quorate_backup::open(&self.to, &self.cluster, &self.access)
     }
 }
 
@@ -48,26 +72,15 @@ pub(super) async fn replaced(node: &Node, to: Option<&str>) {
     }
 }
 
-/// Opens the archive. Its folder has had files since the cluster document was accepted: without any, its file
-/// system is not mounted here, and what is written would fill this host's own disk.
-fn mounted(to: &str, cluster: &str) -> Result<Arc<dyn Store>, quorate_backup::Error> {
-    let store = quorate_backup::open(to, cluster)?;
-    if store.names("")?.is_empty() {
-        return Err(StoreError::NotMounted { place: store.place("") }.into());
-    }
-    Ok(store)
-}
-
-/// Proves that this node can use a directory as the cluster's archive, and that it sees there what `others` wrote
+/// Proves that this node can use a store as the cluster's archive, and that it sees there what `others` wrote
 /// before. The test file stays if the archive is accepted, and [`end_probe`] removes it otherwise.
 ///
 /// # Errors
 /// What is wrong, and what to do.
 pub async fn probe(node: &Node, to: String, others: &[NodeId]) -> Result<(), String> {
-    let (me, cluster) =
-        (node.parts.me.to_string(), node.parts.consensus.state().cluster_id.clone());
+    let (me, place) = (node.parts.me.to_string(), Place::at(node, to));
     let others: Vec<String> = others.iter().map(ToString::to_string).collect();
-    Ok(apart(move || Ok(quorate_backup::probe(&to, &cluster, &me, &others)?)).await?)
+    Ok(apart(move || Ok(quorate_backup::probe(&*place.unchecked()?, &me, &others)?)).await?)
 }
 
 /// Removes the test file of this node.
@@ -75,9 +88,8 @@ pub async fn probe(node: &Node, to: String, others: &[NodeId]) -> Result<(), Str
 /// # Errors
 /// What is wrong, and what to do.
 pub async fn end_probe(node: &Node, to: String) -> Result<(), String> {
-    let (me, cluster) =
-        (node.parts.me.to_string(), node.parts.consensus.state().cluster_id.clone());
-    Ok(apart(move || Ok(quorate_backup::end_probe(&to, &cluster, &me)?)).await?)
+    let (me, place) = (node.parts.me.to_string(), Place::at(node, to));
+    Ok(apart(move || Ok(quorate_backup::end_probe(&*place.unchecked()?, &me)?)).await?)
 }
 
 #[cfg(test)]
@@ -87,10 +99,11 @@ mod tests {
     #[test]
     fn an_archive_without_files_is_not_mounted() {
         let dir = tempfile::tempdir().unwrap();
-        let to = dir.path().to_str().unwrap();
-        let refused = mounted(to, "c1").unwrap_err().to_string();
+        let to = dir.path().to_str().unwrap().to_owned();
+        let place = Place { to, cluster: "c1".to_owned(), access: Access::default() };
+        let refused = place.open().unwrap_err().to_string();
         assert!(refused.contains("not mounted"), "{refused}");
-        quorate_backup::probe(to, "c1", "n1", &[]).unwrap();
-        mounted(to, "c1").unwrap();
+        quorate_backup::probe(&*place.unchecked().unwrap(), "n1", &[]).unwrap();
+        place.open().unwrap();
     }
 }

@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used)]
 
+#[cfg(feature = "encryption")]
+#[allow(dead_code)] // shared with other test programs
+mod emulators;
 mod restores;
 
 #[path = "../../../postgres/tests/it/harness.rs"]

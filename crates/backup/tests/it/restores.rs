@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use quorate_backup::{
-    Archiver, Copied, CopyOptions, Error, Feeder, Store, Unpack, copy, lineage, listing, open,
-    unpack, verify,
+    Access, Archiver, Copied, CopyOptions, Error, Feeder, Store, Unpack, copy, lineage, listing,
+    open, unpack, verify,
 };
 use quorate_core::backup::{ArchiveRecord, BackupId, BackupRecord, Lineage};
 use quorate_core::{Lsn, NodeId, TimelineId};
@@ -72,6 +72,10 @@ fn now_ms() -> u64 {
 
 impl Archived {
     async fn new() -> Self {
+        Self::with(&Access::default()).await
+    }
+
+    async fn with(access: &Access) -> Self {
         let root = directory();
         let writer = node(root.path(), "a").await;
         writer.start().await;
@@ -87,7 +91,7 @@ impl Archived {
             .await,
         };
         let to = owned(&writer, root.path().join("archive"));
-        let store = open(to.to_str().unwrap(), "c1").unwrap();
+        let store = open(to.to_str().unwrap(), "c1", access).unwrap();
         let archiver = Self::begin(&store, &record, &writer, 2);
         Self { root, writer, store, record, archiver }
     }
@@ -272,11 +276,25 @@ async fn a_standby_is_copied_and_restored_while_clients_write() {
     it.writer.stop().await;
 }
 
-/// The text is a shell script. It needs no program of ours, and no setting but those that it names.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_text_in_an_archive_restores_it() {
+    restore_by_the_text(&Access::default()).await;
+}
+
+#[cfg(feature = "encryption")]
+#[tokio::test(flavor = "multi_thread")]
+async fn the_text_in_an_encrypted_archive_restores_it() {
+    let dir = directory();
+    let key = dir.path().join("age.key");
+    let encrypt_to = vec![crate::emulators::keygen(&key)];
+    fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
+    restore_by_the_text(&Access { env_file: None, key_file: Some(key), encrypt_to }).await;
+}
+
+/// The text is a shell script. It needs no program of ours, and no setting but those that it names.
+async fn restore_by_the_text(access: &Access) {
     assert!(Command::new("zstd").arg("-V").output().is_ok(), "install the program zstd");
-    let mut it = Archived::new().await;
+    let mut it = Archived::with(access).await;
     let place = owned(&it.writer, it.root.path().join("fast"));
     it.writer.sql(&format!("CREATE TABLESPACE fast LOCATION '{}'", place.display())).await;
     it.writer.sql("CREATE TABLE t (i int, x text)").await;
@@ -302,6 +320,12 @@ async fn the_text_in_an_archive_restores_it() {
     let data = owned(&it.writer, it.root.path().join("restored")).join("data");
     let mut restore = command(&it.writer, "sh");
     restore.arg(it.root.path().join("archive/c1/README.txt")).stdout(Stdio::piped());
+    if let Some(key) = &access.key_file {
+        let refused = restore.env("DATA", data.with_file_name("no-key")).output().unwrap();
+        let said = String::from_utf8_lossy(&refused.stderr);
+        assert!(!refused.status.success() && said.contains(".age is encrypted"), "{said}");
+        restore.env("KEY", key);
+    }
     let done = restore.env("DATA", &data).env("TO", &moment).output().unwrap();
     let said = String::from_utf8_lossy(&done.stdout).into_owned();
     assert!(done.status.success(), "{said}{}", String::from_utf8_lossy(&done.stderr));

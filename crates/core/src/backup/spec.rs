@@ -102,7 +102,7 @@ mod tests {
         let good = "[archive]\nto = '/mnt/b'\n[backup]\nat = '02:30'\nkeep_days = 7\nfrom = 'n3'";
         assert_eq!(problems(good), Vec::<String>::new());
         assert_eq!(
-            problems("[archive]\nto = 'gs://b'\nevery_ms = 1"),
+            problems("[archive]\nto = 'ftp://b'\nevery_ms = 1"),
             ["archive.to", "archive.every_ms"]
         );
         assert_eq!(problems("[backup]\nat = '02:30'"), ["backup.at"]);

@@ -24,7 +24,8 @@ const FORMAT_1: &str = include_str!("format/1.json");
 ///   it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
-const NEWER: [(&str, &str); 19] = [
+const NEWER: [(&str, &str); 20] = [
+    ("backup::ArchiveSpec", "encrypt_to"),
     ("backup::ArchiveSpec", "every_ms"),
     ("backup::ArchiveSpec", "to"),
     ("backup::Archived", "end"),

@@ -3,6 +3,7 @@
 
 mod archives;
 mod attack;
+mod backup_stores;
 mod backups;
 mod carried;
 mod cascade;

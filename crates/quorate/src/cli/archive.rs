@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use quorate_backup::{Error, Store};
+use quorate_backup::{Access, ENV_FILE, Error, Store};
 use quorate_core::Lsn;
-use quorate_core::backup::Listing;
+use quorate_core::backup::{Listing, location};
 use serde_json::json;
 
 use super::{Global, api_client, config, operate};
@@ -17,10 +17,14 @@ use crate::http::Ask;
 /// Which archive a command reads.
 #[derive(Debug, Clone, clap::Args)]
 pub struct ArchiveArgs {
-    /// The archive: archive.to and the cluster's id, such as /mnt/backups/01e708636741a49d. Default: that of the
-    /// cluster that this host belongs to.
-    #[arg(long, value_name = "DIR")]
+    /// The archive: archive.to and the cluster's id, such as /mnt/backups/01e708636741a49d or
+    /// s3://acme/shop/01e708636741a49d. Default: that of the cluster that this host belongs to.
+    #[arg(long, value_name = "DIR|URL")]
     pub archive: Option<PathBuf>,
+    /// The file with the secret age key of an encrypted archive. Default: the file that
+    /// QUORATE_ARCHIVE_KEY_FILE names in archive.env or in the environment.
+    #[arg(long, value_name = "FILE")]
+    pub key_file: Option<PathBuf>,
 }
 
 /// Opens the named archive, or that of the cluster that this host belongs to, and reads what lies in it.
@@ -29,7 +33,9 @@ pub(super) async fn open(global: &Global, args: &ArchiveArgs) -> Result<(Arc<dyn
         Some(archive) => (parts(archive)?, None),
         None => of_cluster(global).await?,
     };
-    let store = quorate_backup::open(&to, &cluster).map_err(|e| failed(e.into()))?;
+    let (env_file, key_file) = (Some(global.dir().join(ENV_FILE)), args.key_file.clone());
+    let access = Access { env_file, key_file, encrypt_to: Vec::new() };
+    let store = quorate_backup::open(&to, &cluster, &access).map_err(|e| failed(e.into()))?;
     let began = Instant::now();
     loop {
         let listing = apart(&store, |store| quorate_backup::listing(&**store)).await?;
@@ -50,6 +56,13 @@ const STALE_LOOK: Duration = Duration::from_secs(1);
 
 /// Where an archive is, and whose it is.
 fn parts(archive: &Path) -> Result<(String, String)> {
+    if let Some(url) = archive.to_str().filter(|text| text.contains("://")) {
+        // The message leaves the URL out: a wrong one may contain a password.
+        location(url).map_err(|problem| anyhow::anyhow!("--archive: {problem}"))?;
+        let parts = url.trim_end_matches('/').rsplit_once('/').filter(|(to, _)| !to.ends_with('/'));
+        let (to, cluster) = parts.with_context(|| format!("add the cluster's id: {url}/<id>"))?;
+        return Ok((to.to_owned(), cluster.to_owned()));
+    }
     let archive = std::path::absolute(archive)?;
     let text = |part: Option<&std::ffi::OsStr>| part?.to_str().map(str::to_owned);
     let cluster = text(archive.file_name());
@@ -110,5 +123,8 @@ mod tests {
         let (to, cluster) = parts(Path::new("/mnt/backups/01e708636741a49d/")).unwrap();
         assert_eq!((to.as_str(), cluster.as_str()), ("/mnt/backups", "01e708636741a49d"));
         assert!(parts(Path::new("/")).is_err());
+        let (to, cluster) = parts(Path::new("s3://acme/shop/01e7/")).unwrap();
+        assert_eq!((to.as_str(), cluster.as_str()), ("s3://acme/shop", "01e7"));
+        assert!(parts(Path::new("s3://acme")).is_err());
     }
 }

@@ -188,6 +188,7 @@ async fn build_node(config: &Config) -> Result<(Arc<Node>, mpsc::Receiver<Order>
         database,
         promise,
         told: config.no_majority_file(),
+        archive_env: config.dir.join(quorate_backup::ENV_FILE),
         superuser_password,
     }))
 }

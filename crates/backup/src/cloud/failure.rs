@@ -1,0 +1,85 @@
+//! Turns an error of `object_store` into the store's own words.
+//!
+//! The words contain no request id and no duration, so one fault gives one text and is logged once.
+//! They contain no secret: an answer of S3 may repeat the key's id and the session token.
+
+use std::error::Error;
+
+use object_store::client::HttpError;
+
+use crate::error::{Cause, Remote};
+use crate::limits::STORE_WORDS_MAX;
+
+/// How the library's message begins for an answer that is no success. Its type is private.
+const STATUS: &str = "Server returned non-2xx status code: ";
+
+/// Values below this length are no secrets, but switches such as `true`.
+const SECRET_BYTES_MIN: usize = 6;
+
+pub(super) fn describe(error: &object_store::Error, secrets: &[String]) -> Remote {
+    let first: &(dyn Error + 'static) = error;
+    let chain = || std::iter::successors(Some(first), |error| (*error).source());
+    let deepest = chain().last().unwrap_or(first).to_string();
+    let (cause, words) = match deepest.strip_prefix(STATUS) {
+        Some(answer) => answered(answer),
+        None if chain().any(|error| error.is::<HttpError>()) => {
+            (Cause::Unreachable, format!("the connection to the store failed: {deepest}"))
+        }
+        None if deepest.starts_with("Received redirect") => {
+            (Cause::Rejected, "the bucket is in another region".to_owned())
+        }
+        None => (Cause::Failing, deepest),
+    };
+    let cause = match error {
+        object_store::Error::AlreadyExists { .. } => Cause::Exists,
+        object_store::Error::NotFound { .. } => Cause::Absent,
+        _ => cause,
+    };
+    let words = without(&words, secrets);
+    let words = words.chars().filter(|c| !c.is_control()).take(STORE_WORDS_MAX).collect();
+    Remote { cause, words }
+}
+
+/// Reads `403 Forbidden: <body>`. All three stores send XML with a code and a message.
+fn answered(answer: &str) -> (Cause, String) {
+    let (status, body) = answer.split_once(": ").unwrap_or((answer, ""));
+    let cause = match status.get(..3).and_then(|digits| digits.parse().ok()) {
+        Some(401 | 403) => Cause::Denied,
+        Some(404) => Cause::Absent,
+        Some(408 | 429 | 500..) | None => Cause::Failing,
+        Some(_) => Cause::Rejected,
+    };
+    let mut words = format!("the store answered {status}");
+    for text in ["Code", "Message"].into_iter().filter_map(|name| element(body, name)) {
+        words = format!("{words}: {}", text.trim_end_matches('.'));
+    }
+    (cause, words)
+}
+
+/// The first line of an XML element. Azure adds a request id in further lines.
+fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
+    let (_, rest) = xml.split_once(&format!("<{name}>"))?;
+    rest.split('<').next()?.trim().lines().next()
+}
+
+/// A text without these secrets.
+pub(super) fn without(text: &str, secrets: &[String]) -> String {
+    let secrets = secrets.iter().filter(|secret| secret.len() >= SECRET_BYTES_MIN);
+    secrets.fold(text.to_owned(), |text, secret| text.replace(secret, "(secret)"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_keeps_its_code_and_message_only() {
+        let body = "<Error><Code>InvalidToken</Code><Message>Key AKIA12345 is wrong.\nRequestId:7\
+                    </Message><Token-0>hidden</Token-0></Error>";
+        let source = format!("{STATUS}403 Forbidden: {body}").into();
+        let error = object_store::Error::Generic { store: "S3", source };
+        let Remote { cause, words } = describe(&error, &["AKIA12345".to_owned()]);
+        assert_eq!(words, "the store answered 403 Forbidden: InvalidToken: Key (secret) is wrong");
+        assert_eq!(cause, Cause::Denied);
+    }
+}

@@ -1,0 +1,109 @@
+//! The HTTP client of `object_store`: HTTP/1.1 over the TLS stack of the rest of Quorate.
+//!
+//! It trusts the system's CA roots, follows no redirect and uses no proxy.
+
+use std::error::Error;
+use std::io;
+use std::sync::{Arc, OnceLock};
+
+use async_trait::async_trait;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Incoming;
+use hyper::header::{CONTENT_LENGTH, HeaderValue, USER_AGENT};
+use hyper::{Method, Response};
+use hyper_rustls::{ConfigBuilderExt, HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector as TcpConnector;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
+    HttpResponse, HttpResponseBody, HttpService,
+};
+use rustls::{ClientConfig, RootCertStore};
+use tokio::time::{Duration, timeout};
+
+use crate::limits::{
+    CONNECT_MAX, CONNECTION_IDLE_MAX, CONNECTIONS_IDLE, STORE_SILENT_MAX, UPLOAD_RATE_MIN,
+};
+
+/// Gives every store of this process the same pool of connections.
+#[derive(Debug)]
+pub(super) struct Http;
+
+#[derive(Debug)]
+struct Pool(Client<HttpsConnector<TcpConnector>, HttpRequestBody>);
+
+impl HttpConnector for Http {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        static CLIENT: OnceLock<HttpClient> = OnceLock::new();
+        if let Some(client) = CLIENT.get() {
+            return Ok(client.clone());
+        }
+        let failed = |e| object_store::Error::Generic { store: "TLS", source: Box::new(e) };
+        let pool = Pool::new().map_err(failed)?;
+        Ok(CLIENT.get_or_init(|| HttpClient::new(pool)).clone())
+    }
+}
+
+impl Pool {
+    fn new() -> Result<Self, rustls::Error> {
+        let ring = Arc::new(rustls::crypto::ring::default_provider());
+        let tls =
+            ClientConfig::builder_with_provider(ring).with_safe_default_protocol_versions()?;
+        // A host without roots can still use an http:// endpoint.
+        let trusting = tls.clone().with_native_roots();
+        let tls = trusting.unwrap_or_else(|_| tls.with_root_certificates(RootCertStore::empty()));
+        let mut tcp = TcpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        tcp.set_connect_timeout(Some(CONNECT_MAX));
+        let connector = HttpsConnectorBuilder::new().with_tls_config(tls.with_no_client_auth());
+        let connector = connector.https_or_http().enable_http1().wrap_connector(tcp);
+        let mut client = Client::builder(TokioExecutor::new());
+        client.pool_timer(TokioTimer::new()).pool_idle_timeout(CONNECTION_IDLE_MAX);
+        Ok(Self(client.pool_max_idle_per_host(CONNECTIONS_IDLE).build(connector)))
+    }
+}
+
+#[async_trait]
+impl HttpService for Pool {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let bytes = request.body().content_length();
+        // Stores want a length also where the body is empty.
+        if matches!(*request.method(), Method::PUT | Method::POST) {
+            request.headers_mut().entry(CONTENT_LENGTH).or_insert(bytes.into());
+        }
+        let agent = HeaderValue::from_static(concat!("quorate/", env!("CARGO_PKG_VERSION")));
+        request.headers_mut().insert(USER_AGENT, agent);
+        let limit = STORE_SILENT_MAX + Duration::from_secs(bytes as u64 / UPLOAD_RATE_MIN);
+        match timeout(limit, self.0.request(request)).await {
+            Ok(Ok(response)) => Ok(limited(response)),
+            Ok(Err(e)) if e.is_connect() => Err(HttpError::new(HttpErrorKind::Connect, e)),
+            // The library repeats requests of this kind. Ours are all safe to repeat.
+            Ok(Err(e)) => Err(HttpError::new(HttpErrorKind::Request, e)),
+            Err(_) => Err(silent()),
+        }
+    }
+}
+
+/// Limits the wait for each part of the body.
+fn limited(response: Response<Incoming>) -> HttpResponse {
+    response.map(|body| {
+        let frames = futures_util::stream::try_unfold(body, |mut body| async move {
+            let frame = timeout(STORE_SILENT_MAX, body.frame()).await.map_err(|_| silent())?;
+            let frame = frame.transpose().map_err(interrupted)?;
+            Ok(frame.map(|frame| (frame, body)))
+        });
+        HttpResponseBody::new(StreamBody::new(frames))
+    })
+}
+
+fn interrupted(error: impl Error + Send + Sync + 'static) -> HttpError {
+    HttpError::new(HttpErrorKind::Interrupted, error)
+}
+
+fn silent() -> HttpError {
+    let words = format!("no answer for {} s", STORE_SILENT_MAX.as_secs());
+    HttpError::new(HttpErrorKind::Request, io::Error::new(io::ErrorKind::TimedOut, words))
+}

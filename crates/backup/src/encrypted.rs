@@ -1,0 +1,197 @@
+//! Encrypts the compressed objects of a store with age, and decrypts them.
+//!
+//! Callers know each such object by its name that ends in `.zst`. In the store an encrypted one ends
+//! in `.zst.age`. Both kinds may lie side by side, so an operator can switch encryption at any time.
+
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::limits::TEXT_MAX;
+use crate::store::Fingerprint;
+use crate::{Access, Found, Store, StoreError, Upload};
+use cipher::Encrypting;
+
+#[cfg(feature = "encryption")]
+mod cipher;
+#[cfg(not(feature = "encryption"))]
+#[path = "encrypted/no_cipher.rs"]
+mod cipher;
+
+/// The end of the names of objects with the database's content. Records and histories stay plain.
+const COMPRESSED: &str = ".zst";
+
+/// What encryption adds to a name.
+const AGE: &str = ".age";
+
+/// The age format: a nonce follows the header, and a tag follows each chunk.
+const NONCE_BYTES: u64 = 16;
+const TAG_BYTES: u64 = 16;
+const CHUNK_BYTES: u64 = 64 * 1024;
+
+#[derive(Debug)]
+pub(crate) struct Encrypted {
+    store: Arc<dyn Store>,
+    access: Access,
+    /// Whether the object that was read last was encrypted: the next one most likely is, too.
+    was_encrypted: AtomicBool,
+}
+
+impl Encrypted {
+    pub(crate) fn new(store: Arc<dyn Store>, access: Access) -> Self {
+        let was_encrypted = AtomicBool::new(!access.encrypt_to.is_empty());
+        Self { store, access, was_encrypted }
+    }
+
+    fn read_as(&self, name: &str, encrypted: bool) -> Result<Box<dyn Read + Send>, StoreError> {
+        let name = if encrypted { format!("{name}{AGE}") } else { name.to_owned() };
+        let object = self.store.read(&name)?;
+        self.was_encrypted.store(encrypted, Ordering::Relaxed);
+        match encrypted {
+            true => cipher::decrypt(object, &self.access, self.store.place(&name)),
+            false => Ok(object),
+        }
+    }
+}
+
+fn plain(name: &mut String) {
+    if name.strip_suffix(AGE).is_some_and(|name| name.ends_with(COMPRESSED)) {
+        name.truncate(name.len() - AGE.len());
+    }
+}
+
+impl Store for Encrypted {
+    fn place(&self, name: &str) -> String {
+        let is_encrypted = name.ends_with(COMPRESSED) && self.was_encrypted.load(Ordering::Relaxed);
+        self.store.place(name) + if is_encrypted { AGE } else { "" }
+    }
+
+    fn reads_at_once(&self) -> usize {
+        self.store.reads_at_once()
+    }
+
+    fn replace(&self, name: &str, content: &[u8]) -> Result<(), StoreError> {
+        self.store.replace(name, content)
+    }
+
+    fn upload(&self, name: &str) -> Result<Box<dyn Upload>, StoreError> {
+        if self.access.encrypt_to.is_empty() || !name.ends_with(COMPRESSED) {
+            return self.store.upload(name);
+        }
+        let (store, name) = (Arc::clone(&self.store), format!("{name}{AGE}"));
+        let (upload, place) = (store.upload(&name)?, store.place(&name));
+        let writer = Encrypting::new(upload, &self.access.encrypt_to, place)?;
+        let (access, written) = (self.access.clone(), Fingerprint::default());
+        Ok(Box::new(EncryptedUpload {
+            writer,
+            written,
+            existing: Existing { store, name, access },
+        }))
+    }
+
+    fn read(&self, name: &str) -> Result<Box<dyn Read + Send>, StoreError> {
+        if !name.ends_with(COMPRESSED) {
+            return self.store.read(name);
+        }
+        let likely = self.was_encrypted.load(Ordering::Relaxed);
+        match self.read_as(name, likely) {
+            Err(missing @ StoreError::NotFound { .. }) => match self.read_as(name, !likely) {
+                Err(StoreError::NotFound { .. }) => Err(missing),
+                other => other,
+            },
+            first => first,
+        }
+    }
+
+    fn list(&self, folder: &str) -> Result<Vec<Found>, StoreError> {
+        let mut found = self.store.list(folder)?;
+        found.iter_mut().for_each(|found| plain(&mut found.name));
+        found.dedup_by(|a, b| a.name == b.name);
+        Ok(found)
+    }
+
+    fn names(&self, folder: &str) -> Result<Vec<String>, StoreError> {
+        let mut names = self.store.names(folder)?;
+        names.iter_mut().for_each(plain);
+        names.dedup();
+        Ok(names)
+    }
+
+    fn remove(&self, name: &str) -> Result<(), StoreError> {
+        if name.ends_with(COMPRESSED) {
+            self.store.remove(&format!("{name}{AGE}"))?;
+        }
+        self.store.remove(name)
+    }
+}
+
+struct EncryptedUpload {
+    writer: Encrypting,
+    /// Of the bytes before encryption.
+    written: Fingerprint,
+    existing: Existing,
+}
+
+/// The object that may have an upload's name already.
+struct Existing {
+    store: Arc<dyn Store>,
+    name: String,
+    access: Access,
+}
+
+impl Write for EncryptedUpload {
+    fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
+        let n = self.writer.write(buf)?;
+        self.written.add(&buf[..n]);
+        Ok(n)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Upload for EncryptedUpload {
+    fn finish(self: Box<Self>) -> Result<u64, StoreError> {
+        let Self { writer, written, existing } = *self;
+        let upload = writer.finish().map_err(existing.failed("write"))?;
+        match upload.finish() {
+            // Each encryption gives other bytes, so a repeated upload always looks like a conflict.
+            Err(StoreError::Conflict { .. }) if existing.holds(written)? => Ok(written.bytes),
+            finished => finished,
+        }
+    }
+}
+
+impl Existing {
+    /// Whether it has this content. A host without the key can compare only the exact compressed
+    /// length. Another server's WAL may have the same length once, but not object after object.
+    fn holds(&self, content: Fingerprint) -> Result<bool, StoreError> {
+        let place = self.store.place(&self.name);
+        match cipher::decrypt(self.store.read(&self.name)?, &self.access, place) {
+            Ok(theirs) => Ok(Fingerprint::of(theirs).map_err(self.failed("read"))? == content),
+            Err(StoreError::Key { .. }) => {
+                let theirs = payload_bytes(self.store.read(&self.name)?);
+                let tags = content.bytes.div_ceil(CHUNK_BYTES).max(1) * TAG_BYTES;
+                Ok(theirs.map_err(self.failed("read"))? == NONCE_BYTES + content.bytes + tags)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn failed(&self, action: &'static str) -> impl FnOnce(io::Error) -> StoreError {
+        let place = self.store.place(&self.name);
+        move |source| StoreError::Io { action, place, source }
+    }
+}
+
+/// The length of an age file without its header, whose own length is random.
+fn payload_bytes(object: impl Read) -> io::Result<u64> {
+    let mut object = BufReader::new(object);
+    for line in (&mut object).take(TEXT_MAX).split(b'\n') {
+        if line?.starts_with(b"--- ") {
+            break;
+        }
+    }
+    io::copy(&mut object, &mut io::sink())
+}

@@ -1,0 +1,184 @@
+//! The same tests for each kind of store, and the faults of object stores.
+
+use std::io::Read;
+
+use super::*;
+use crate::limits::PART_BYTES;
+
+/// Bytes that depend on their position.
+fn pattern(length: usize) -> Vec<u8> {
+    let block: Vec<u8> = (0..65_521_u32).map(|at| (at * 31 / 7) as u8).collect();
+    let mut bytes = block.repeat(length / block.len() + 1);
+    bytes.truncate(length);
+    bytes
+}
+
+fn read(store: &dyn Store, name: &str) -> Result<Vec<u8>, Error> {
+    let mut bytes = Vec::new();
+    store.read(name)?.read_to_end(&mut bytes).map_err(|e| Error::reading(name, e))?;
+    Ok(bytes)
+}
+
+/// What every store must do. The archive is empty at first.
+fn keeps_the_contract(world: &World) {
+    let store = &*world.store;
+    assert_eq!(store.names("").unwrap(), [""; 0]);
+    probe(store, "n1", &[]).unwrap();
+    probe(store, "n2", &["n1".to_owned()]).unwrap();
+    for content in [vec![], pattern(1000), pattern(2 * PART_BYTES + 5)] {
+        let (name, bytes) = ("files/a/x.tar", content.len() as u64);
+        store.create(name, &content).unwrap();
+        store.create(name, &content).unwrap();
+        let other = [&[9], content.get(1..).unwrap_or_default()].concat();
+        assert!(matches!(store.create(name, &other), Err(StoreError::Conflict { .. })));
+        assert!(read(store, name).unwrap() == content);
+        let mut unfinished = store.upload("files/a/y.tar").unwrap();
+        unfinished.write_all(&content).unwrap();
+        drop(unfinished);
+        let found = store.list("files").unwrap();
+        assert_eq!((found.len(), found[0].name.as_str(), found[0].bytes), (1, name, bytes));
+        assert!(found[0].modified > 1_700_000_000_000);
+        assert_eq!(store.list("file").unwrap(), [], "a folder is no prefix of a name");
+        assert_eq!(store.names("files").unwrap(), ["a/"]);
+        store.remove(name).unwrap();
+        store.remove(name).unwrap();
+        assert!(matches!(store.read(name), Err(StoreError::NotFound { .. })));
+    }
+    store.replace("head.json", b"1").unwrap();
+    store.replace("head.json", b"2").unwrap();
+    assert_eq!(read(store, "head.json").unwrap(), b"2");
+
+    let mut archiver = world.archiver_at(at(8, 100));
+    for byte in (200..1000).step_by(100) {
+        archiver.advance(world.write(at(8, byte))).unwrap();
+    }
+    assert_eq!(world.archiver().stored(), at(8, 900));
+    assert_eq!(world.restored(at(2, 0)), at(8, 900));
+}
+
+#[test]
+fn a_directory_keeps_the_contract() {
+    keeps_the_contract(&World::new());
+}
+
+#[cfg(feature = "cloud")]
+mod buckets {
+    use super::super::emulators::{Emulator, Kind, SECRET, write_env};
+    use super::super::proxy::{Fault, Proxy};
+    use super::*;
+    use crate::limits::REQUEST_RETRIES;
+
+    /// The faults that use up the retries of one request.
+    const TRIES: usize = REQUEST_RETRIES + 1;
+
+    fn world_at(to: &str, env: &str) -> World {
+        let mut world = World::new();
+        write_env(world.dir.path(), env);
+        let access =
+            Access { env_file: Some(world.dir.path().join(ENV_FILE)), ..Access::default() };
+        world.store = open(to, "c1", &access).unwrap();
+        world
+    }
+
+    fn words(error: &dyn std::error::Error) -> String {
+        format!("{error}: {}", error.source().unwrap())
+    }
+
+    fn contract_of(kind: Kind) {
+        let Some(emulator) = Emulator::start(kind) else { return };
+        let env = emulator.env(emulator.address);
+        keeps_the_contract(&world_at(emulator.to(), &env));
+        let missing = world_at(&emulator.to().replace("backups", "missing"), &env);
+        let error = missing.store.create("archive.json", b"{}").unwrap_err();
+        assert!(error.hint().starts_with("Create the bucket"), "{}", words(&error));
+    }
+
+    #[test]
+    fn s3_keeps_the_contract() {
+        contract_of(Kind::S3);
+    }
+
+    #[test]
+    fn azure_keeps_the_contract() {
+        contract_of(Kind::Azure);
+    }
+
+    /// Google's XML API resembles S3. This shows no login at Google, and none of its own answers.
+    #[test]
+    fn googles_client_keeps_the_contract_with_moto() {
+        let Some(emulator) = Emulator::start(Kind::S3) else { return };
+        let (proxy, dir) = (Proxy::start(emulator.address), tempfile::tempdir().unwrap());
+        let account = serde_json::json!({ "gcs_base_url": format!("http://{}", proxy.address),
+            "disable_oauth": true, "client_email": "", "private_key": "", "private_key_id": "" });
+        let file = dir.path().join("account.json");
+        fs::write(&file, account.to_string()).unwrap();
+        let env = format!("GOOGLE_SERVICE_ACCOUNT={}", file.display());
+        keeps_the_contract(&world_at("gs://backups", &env));
+    }
+
+    fn survives_faults(kind: Kind) {
+        let Some(emulator) = Emulator::start(kind) else { return };
+        let proxy = Proxy::start(emulator.address);
+        let world = world_at(emulator.to(), &emulator.env(proxy.address));
+        let mut archiver = world.archiver_at(at(2, 100));
+        let mut advance = |faults: &[Fault], end| {
+            proxy.with(("PUT", faults), || archiver.advance(world.write(end)))
+        };
+        let passing = [Fault::Status(500), Fault::Status(503), Fault::Lost, Fault::Slow];
+        advance(&passing, at(3, 100)).unwrap();
+        advance(&[Fault::Silent], at(3, 200)).unwrap();
+        for (faults, retry, expected) in [
+            (
+                &[Fault::Status(503); TRIES][..],
+                Retry::Backoff,
+                "503 Service Unavailable: Test: Not",
+            ),
+            (&[Fault::Status(403)], Retry::Operator, "403 Forbidden: Test: Not (secret)"),
+            (&[Fault::Lost; TRIES], Retry::Backoff, "the connection to the store failed"),
+        ] {
+            let error = advance(faults, at(3, 300)).unwrap_err();
+            assert!(words(&error).contains(expected), "{}", words(&error));
+            assert!(!format!("{error:?} {:?}", world.store).contains(SECRET));
+            assert_eq!(error.retry(), retry);
+        }
+        advance(&[], at(3, 400)).unwrap();
+        assert_eq!(world.restored(at(2, 0)), at(3, 400));
+
+        let (store, large) = (&*world.store, pattern(PART_BYTES + 5));
+        let (part, complete) = match kind {
+            Kind::S3 => ("partNumber", "?uploadId"),
+            Kind::Azure => ("blockid", "blocklist"),
+        };
+        proxy.with((part, &[Fault::Status(503); TRIES]), || store.create("a", &large)).unwrap();
+        proxy.with((complete, &[Fault::Lost]), || store.create("b", &large)).unwrap();
+        for name in ["a", "b"] {
+            let cuts = ("GET", &[Fault::Cut; TRIES + 1][..]);
+            assert!(proxy.with(cuts, || read(store, name)).unwrap() == large);
+        }
+        let denied = [&[Fault::Cut][..], &[Fault::Status(403); TRIES]].concat();
+        let error = proxy.with(("GET", &denied), || read(store, "a")).unwrap_err();
+        assert!(matches!(error, Error::Store(_)), "a failing store is no damage: {error}");
+    }
+
+    #[test]
+    fn s3_survives_faults() {
+        survives_faults(Kind::S3);
+    }
+
+    #[test]
+    fn azure_survives_faults() {
+        survives_faults(Kind::Azure);
+    }
+
+    /// On a runtime's thread, as `quorate restore` calls. Azurite checks signatures; moto does not.
+    #[tokio::test]
+    async fn corrected_credentials_need_no_restart() {
+        let Some(emulator) = Emulator::start(Kind::Azure) else { return };
+        let env = emulator.env(emulator.address);
+        let world = world_at(emulator.to(), &env.replace(SECRET, "d3Jvbmcta2V5"));
+        let error = world.store.create("archive.json", b"{}").unwrap_err();
+        assert!(words(&error).contains("403 Forbidden: Auth"), "{}", words(&error));
+        write_env(world.dir.path(), &env);
+        world.store.create("archive.json", b"{}").unwrap();
+    }
+}

@@ -34,7 +34,7 @@ mod take;
 
 pub use archive::flush;
 pub use store::{end_probe, probe};
-pub use take::begin;
+pub use take::{begin, begin_full};
 
 /// What this node knows of its work for the archive.
 #[derive(Debug, Default)]

@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
-use quorate_core::backup::{BackupRecord, Kind, Object};
+use quorate_core::backup::{BackupRecord, Object};
 use tar::{Archive, Entry, EntryType};
 
 use crate::codec::Unpacker;
@@ -57,9 +57,6 @@ impl<'a, 'b, S: FnMut(u64, u64)> Contents<'a, 'b, S> {
         mut target: Option<&'a mut Target<'b>>,
         say: S,
     ) -> Result<Counted, Error> {
-        if backup.kind != Kind::Full {
-            return Err(Error::Incremental { id: backup.id.to_string() });
-        }
         let copy = target.as_mut().map(|target| target.manifest()).transpose()?;
         let manifest = Manifest::open(store, &part(backup, MANIFEST), copy)?;
         let mut this = Self { store, backup, manifest, target, counted: Counted::default(), say };

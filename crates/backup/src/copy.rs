@@ -1,4 +1,4 @@
-//! Takes a full backup: copies a running server into the archive.
+//! Takes a backup: copies a running server into the archive.
 //!
 //! PostgreSQL answers `BASE_BACKUP` with one stream. What comes is compressed and stored by a thread of its own,
 //! and no byte of it touches a disk of this host:
@@ -24,6 +24,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::codec::Packer;
 use crate::contents::{BASE, MANIFEST};
+use crate::incremental::upload_manifest;
 use crate::limits::{MESSAGES_QUEUED, NICE, RATE_KB, SERVER_SILENT_MAX};
 use crate::listing::{plain_name, to_json};
 use crate::verify::history_of;
@@ -39,6 +40,9 @@ const COPY_DONE: u8 = b'c';
 pub struct CopyOptions {
     /// Megabytes a second that PostgreSQL reads at the most.
     pub max_rate_mb: Option<u32>,
+    /// The backup to build on; `None`: a full backup. If the server cannot build on it, the backup is
+    /// a full one, and [`Copied::why_full`] has the reason.
+    pub parent: Option<BackupId>,
 }
 
 /// A backup whose files are in the archive. It counts when the WAL that it needs is there, too.
@@ -46,6 +50,7 @@ pub struct CopyOptions {
 pub struct Copied {
     store: Arc<dyn Store>,
     record: BackupRecord,
+    why_full: Option<String>,
 }
 
 /// Copies the server behind a socket into the archive. `say` hears how many bytes of how many are copied.
@@ -85,6 +90,11 @@ pub async fn copy(
 }
 
 impl Copied {
+    /// Why the backup is a full one, although [`CopyOptions::parent`] named a backup.
+    pub fn why_full(&self) -> Option<&str> {
+        self.why_full.as_deref()
+    }
+
     /// The end of the WAL that the backup needs.
     pub fn to(&self) -> Lsn {
         self.record.to
@@ -145,13 +155,22 @@ async fn receive(
     options: CopyOptions,
     mut say: impl FnMut(u64, u64),
 ) -> Result<Copied, Error> {
-    let mut server = Connection::replication(pg_socket, user, "quorate-backup").await?;
+    let connect = || Connection::replication(pg_socket, user, "quorate-backup");
+    let mut server = connect().await?;
     let version = show(&mut server, "SHOW server_version").await?;
     let checksums = show(&mut server, "SHOW data_checksums").await? == "on";
-    server.send_query(&command(id, options), DOING).await?;
+    let (begin, parent, why_full) = match start(&mut server, &store, id, options).await {
+        Ok(begin) => (begin, options.parent, None),
+        Err(error) if options.parent.is_some() => {
+            server = connect().await?;
+            let full = CopyOptions { parent: None, ..options };
+            (start(&mut server, &store, id, full).await?, None, Some(error.to_string()))
+        }
+        Err(error) => return Err(error),
+    };
 
     let files = Files::begin(Arc::clone(&store), id)?;
-    let answer = read(&mut server, &files, &mut say).await;
+    let answer = read(&mut server, begin, &files, &mut say).await;
     let files = files.end(answer.is_ok()).await;
     let (answer, files) = (answer?, files?);
     let (Some((from, _)), Some((to, timeline))) = (answer.begin, answer.end) else {
@@ -160,8 +179,8 @@ async fn receive(
     let record = BackupRecord {
         format: ARCHIVE_FORMAT,
         id,
-        kind: Kind::Full,
-        parent: None,
+        kind: if parent.is_some() { Kind::Incremental } else { Kind::Full },
+        parent,
         node,
         // Packagers add their own version.
         postgresql: version.split_whitespace().next().unwrap_or_default().to_owned(),
@@ -176,20 +195,53 @@ async fn receive(
         files,
         checksums,
     };
-    Ok(Copied { store, record })
+    Ok(Copied { store, record, why_full })
+}
+
+/// Sends the command, and reads where the backup begins. PostgreSQL rejects an incremental backup
+/// before that, such as when it lacks the WAL summaries since the parent.
+async fn start(
+    server: &mut Connection,
+    store: &Arc<dyn Store>,
+    id: BackupId,
+    options: CopyOptions,
+) -> Result<Answer, Error> {
+    if let Some(parent) = options.parent {
+        upload_manifest(server, Arc::clone(store), parent).await?;
+    }
+    server.send_query(&command(id, options), DOING).await?;
+    let mut answer = Answer::default();
+    while answer.begin.is_none() {
+        let Message { tag, body } = next(server).await?;
+        match tag {
+            DATA_ROW => answer.row(&body)?,
+            READY | COPY_DATA => return Err(unexpected(tag)),
+            _ => {}
+        }
+    }
+    Ok(answer)
+}
+
+/// The server's next message. Warnings are logged.
+async fn next(server: &mut Connection) -> Result<Message, Error> {
+    let message = tokio::time::timeout(SERVER_SILENT_MAX, server.message(DOING)).await;
+    let message = message.map_err(|_| quorate_replication::Error::TimedOut { doing: DOING })??;
+    if message.tag == NOTICE {
+        let warning = Fields::parse(&message.body).map_err(quorate_replication::Error::from)?;
+        tracing::warn!(message = warning.message(), "PostgreSQL warned during a backup");
+    }
+    Ok(message)
 }
 
 /// Reads all that PostgreSQL sends, and hands on what belongs into the archive.
 async fn read(
     server: &mut Connection,
+    mut answer: Answer,
     files: &Files,
     say: &mut impl FnMut(u64, u64),
 ) -> Result<Answer, Error> {
-    let mut answer = Answer::default();
     loop {
-        let message = tokio::time::timeout(SERVER_SILENT_MAX, server.message(DOING)).await;
-        let late = quorate_replication::Error::TimedOut { doing: DOING };
-        let Message { tag, body } = message.map_err(|_| late)??;
+        let Message { tag, body } = next(server).await?;
         match tag {
             DATA_ROW => answer.row(&body)?,
             COPY_DATA => match Part::parse(body)? {
@@ -203,10 +255,6 @@ async fn read(
                 }
             },
             COPY_DONE => answer.is_copied = true,
-            NOTICE => {
-                let warning = Fields::parse(&body).map_err(quorate_replication::Error::from)?;
-                tracing::warn!(message = warning.message(), "PostgreSQL warned during a backup");
-            }
             // Also a wrong checksum of a page is reported before this, behind all files.
             READY => return Ok(answer),
             // How rows look, and that they were the last ones.
@@ -219,9 +267,10 @@ async fn read(
 fn command(id: BackupId, options: CopyOptions) -> String {
     let rate = options.max_rate_mb.map(|mb| mb.saturating_mul(1024).clamp(RATE_KB.0, RATE_KB.1));
     let rate = rate.map_or(String::new(), |kb| format!(", MAX_RATE {kb}"));
+    let incremental = if options.parent.is_some() { ", INCREMENTAL" } else { "" };
     format!(
         "BASE_BACKUP (LABEL 'quorate {id}', PROGRESS, CHECKPOINT 'fast', WAIT 0, MANIFEST 'yes', \
-         MANIFEST_CHECKSUMS 'CRC32C'{rate})"
+         MANIFEST_CHECKSUMS 'CRC32C'{incremental}{rate})"
     )
 }
 
@@ -400,7 +449,7 @@ mod tests {
 
     #[test]
     fn a_rate_stays_within_postgresqls_limits() {
-        let command = |mb| command(BackupId::at(0), CopyOptions { max_rate_mb: mb });
+        let command = |mb| command(BackupId::at(0), CopyOptions { max_rate_mb: mb, parent: None });
         assert!(!command(None).contains("MAX_RATE"));
         assert!(command(Some(20)).ends_with(", MAX_RATE 20480)"));
         assert!(command(Some(5000)).ends_with(", MAX_RATE 1048576)"));

@@ -193,11 +193,19 @@ pub enum Error {
         /// The file that was looked for.
         what: String,
     },
-    /// This program cannot restore such a backup.
-    #[error("backup {id} is incremental, and this version of Quorate restores full ones only")]
-    Incremental {
+    /// The archive lacks a backup that an incremental one builds on.
+    #[error("backup {id} is incremental, and the archive lacks a backup that it builds on")]
+    ChainBroken {
         /// The backup.
         id: String,
+    },
+    /// `pg_combinebackup` failed.
+    #[error("cannot combine backup {id} with the backups that it builds on: {reason}")]
+    Combine {
+        /// The last backup of the chain.
+        id: String,
+        /// What the program reported.
+        reason: String,
     },
     /// The place of a restored server is taken.
     #[error("{} is not empty", path.display())]
@@ -337,10 +345,11 @@ impl Error {
             Self::Store(error) => error.retry(),
             Self::Server(error) if is_promoted(error) => Retry::Backoff,
             Self::Server(error) => error.retry(),
-            Self::Foreign { .. } | Self::Overtaken { .. } | Self::Occupied { .. } => {
-                Retry::Operator
-            }
-            Self::Damaged { .. } | Self::Incremental { .. } => Retry::Never,
+            Self::Foreign { .. }
+            | Self::Overtaken { .. }
+            | Self::Occupied { .. }
+            | Self::Combine { .. } => Retry::Operator,
+            Self::Damaged { .. } | Self::ChainBroken { .. } => Retry::Never,
             Self::WalMissing { .. }
             | Self::Abandoned { .. }
             | Self::NoWal { .. }
@@ -366,14 +375,20 @@ impl Error {
                  archive.to to another directory."
             }
             Self::Damaged { .. } => {
-                "Use another backup, take a new one now, and check the disk that the archive is on."
+                "Use another backup, take a new full one now, and check the archive's disk or bucket."
             }
             Self::WalMissing { .. } => {
                 "If the archive does not catch up within minutes, use another backup or take a new one."
             }
             Self::Abandoned { .. } => "Take another backup.",
             Self::NoWal { .. } => "Check that this is the pg_wal directory of the running server.",
-            Self::Incremental { .. } => "Use a newer version of Quorate, or a full backup.",
+            Self::ChainBroken { .. } => {
+                "Use a backup that `quorate backup list` shows as restorable."
+            }
+            Self::Combine { .. } => {
+                "Check the free space, and that PostgreSQL's programs include pg_combinebackup, then \
+                 try again."
+            }
             Self::Occupied { .. } => "Name a directory that does not exist yet.",
             Self::Io { source, .. } if is_full(source) => "Free space there, or use another disk.",
             Self::Io { .. } => "Check the directory's owner and permissions.",

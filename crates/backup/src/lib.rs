@@ -31,6 +31,7 @@ mod archiver;
 mod pg_wal;
 
 mod copy;
+mod incremental;
 
 mod archived;
 mod contents;
@@ -53,5 +54,5 @@ pub use listing::{lineage, listing};
 pub use quorate_wire::Retry;
 pub use readme::readme;
 pub use store::{Found, Store, Upload, end_probe, open, probe};
-pub use unpack::{Unpack, unpack};
+pub use unpack::{Unpack, room_to_unpack, unpack};
 pub use verify::{Verified, verify};

@@ -105,3 +105,6 @@ pub const PART_RETRIES: usize = 12;
 
 /// Pause before a part is sent again.
 pub const PART_PAUSE: Duration = Duration::from_secs(5);
+
+/// The last lines of a failed program's output that an error contains.
+pub const TOOL_LINES: usize = 5;

@@ -2,16 +2,19 @@
 //!
 //! All of it belongs to the user of this process until the end, so nobody else can put links into it. PostgreSQL
 //! does not start without `global/pg_control`, which gets its name when everything else is durable.
+//!
+//! An incremental backup's chain is unpacked into `<data>.chain`, one directory for each backup.
+//! `pg_combinebackup` makes the data directory of those, as PostgreSQL's user.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
-use quorate_core::backup::BackupRecord;
+use quorate_core::backup::{BackupRecord, Listing, chain};
 
 use crate::contents::Contents;
-use crate::{Error, Store};
+use crate::{Error, Store, incremental};
 
 /// What makes a directory one that PostgreSQL can start on.
 const CONTROL: &str = "global/pg_control";
@@ -28,35 +31,114 @@ pub struct Unpack {
     pub tablespaces: PathBuf,
     /// User and group of PostgreSQL; `None`: this process's own.
     pub owner: Option<(u32, u32)>,
+    /// The programs of PostgreSQL in the backup's major version. Only an incremental backup needs them.
+    pub bin_dir: PathBuf,
 }
 
-/// Unpacks a backup, each file checked against PostgreSQL's manifest while it is written. `say` hears how many
-/// bytes of how many are there.
+/// Unpacks a backup and those that it builds on, each file checked against PostgreSQL's manifest while it is
+/// written. `say` hears how many bytes of how many are there.
 ///
 /// # Errors
 /// [`Error::Occupied`], [`Error::Damaged`] at the first file that is not as the manifest lists it. What was
-/// written until then stays, and is no data directory for PostgreSQL.
+/// written until then stays, and is no data directory for PostgreSQL. [`Error::Combine`].
 pub fn unpack(
     store: &dyn Store,
+    listing: &Listing,
     backup: &BackupRecord,
     into: &Unpack,
     say: impl FnMut(u64, u64),
 ) -> Result<(), Error> {
-    let mut target = Target::begin(into)?;
-    Contents::read(store, backup, Some(&mut target), say)?;
-    target.finish()
+    let chain = whole_chain(listing, backup)?;
+    if chain.len() == 1 {
+        let mut target = Target::begin(into, true)?;
+        Contents::read(store, backup, Some(&mut target), say)?;
+        return target.finish();
+    }
+    // Shows a missing program before the download, which may take hours.
+    incremental::run(incremental::combiner(&into.bin_dir, into.owner).arg("--version"), backup)?;
+    empty(&into.data)?;
+    let mut staging = std::path::absolute(&into.data).map_err(Error::io("find", &into.data))?;
+    staging.as_mut_os_string().push(".chain");
+    // An interrupted restore may have left it.
+    let _ = fs::remove_dir_all(&staging);
+    let combined = unpack_chain(store, &chain, (&staging, into), say)
+        .and_then(|parts| combine(&parts, backup, into));
+    let removed = fs::remove_dir_all(&staging).map_err(Error::io("remove", &staging));
+    combined.and(removed)
+}
+
+/// The bytes of disk that [`unpack`] needs. A chain needs room for itself and for the combined files.
+pub fn room_to_unpack(listing: &Listing, backup: &BackupRecord) -> u64 {
+    let chain = chain(listing, backup).unwrap_or_default();
+    let bytes = chain.iter().map(|backup| backup.bytes).sum::<u64>();
+    if chain.len() > 1 { 2 * bytes } else { bytes }
+}
+
+/// A backup and those that it builds on, the full one first.
+pub(crate) fn whole_chain<'a>(
+    listing: &'a Listing,
+    backup: &'a BackupRecord,
+) -> Result<Vec<&'a BackupRecord>, Error> {
+    chain(listing, backup).ok_or_else(|| Error::ChainBroken { id: backup.id.to_string() })
+}
+
+/// Unpacks each backup into a directory of its own, and returns those.
+fn unpack_chain(
+    store: &dyn Store,
+    chain: &[&BackupRecord],
+    (staging, into): (&Path, &Unpack),
+    mut say: impl FnMut(u64, u64),
+) -> Result<Vec<Unpack>, Error> {
+    let passable = || {
+        fs::create_dir(staging)?;
+        fs::set_permissions(staging, Permissions::from_mode(0o711))
+    };
+    passable().map_err(Error::io("create", staging))?;
+    let total = chain.iter().map(|backup| backup.bytes).sum();
+    let (mut parts, mut before) = (Vec::new(), 0);
+    for backup in chain {
+        let data = staging.join(backup.id.to_string());
+        let part = Unpack { tablespaces: data.with_extension("tablespaces"), data, ..into.clone() };
+        let mut target = Target::begin(&part, false)?;
+        Contents::read(store, backup, Some(&mut target), |done, _| say(before + done, total))?;
+        target.finish()?;
+        before += backup.bytes;
+        parts.push(part);
+    }
+    Ok(parts)
+}
+
+/// Makes the data directory of an unpacked chain. The program makes its files durable.
+fn combine(parts: &[Unpack], backup: &BackupRecord, into: &Unpack) -> Result<(), Error> {
+    let absolute = |path| std::path::absolute(path).map_err(Error::io("find", path));
+    let mut command = incremental::combiner(&into.bin_dir, into.owner);
+    command.arg("--output").arg(absolute(&into.data)?);
+    command.args(incremental::links(backup).then_some("--link"));
+    if let Some(last) = parts.last().filter(|_| !backup.tablespaces.is_empty()) {
+        let tablespaces = absolute(&into.tablespaces)?;
+        private(&tablespaces)?;
+        for oid in backup.tablespaces.keys() {
+            let mapping = incremental::mapping(&last.tablespaces.join(oid), &tablespaces.join(oid));
+            command.arg("--tablespace-mapping").arg(mapping);
+        }
+        give(&tablespaces, into.owner)?;
+    }
+    give(&into.data, into.owner)?;
+    incremental::run(command.args(parts.iter().map(|part| &part.data)), backup)
 }
 
 pub(crate) struct Target<'a> {
     into: &'a Unpack,
     /// The links of tablespaces, which are made last: nothing is written through one.
     links: Vec<PathBuf>,
+    /// `false` for the backups of a chain, which are removed once they are combined.
+    is_durable: bool,
 }
 
 impl<'a> Target<'a> {
-    fn begin(into: &'a Unpack) -> Result<Self, Error> {
+    fn begin(into: &'a Unpack, is_durable: bool) -> Result<Self, Error> {
         empty(&into.data)?;
-        Ok(Self { into, links: Vec::new() })
+        Ok(Self { into, links: Vec::new(), is_durable })
     }
 
     /// The place for a copy of the manifest, which `pg_verifybackup` reads.
@@ -102,7 +184,7 @@ impl<'a> Target<'a> {
     }
 
     fn finish(self) -> Result<(), Error> {
-        let Unpack { data, tablespaces, owner } = self.into;
+        let Unpack { data, tablespaces, owner, .. } = self.into;
         for link in &self.links {
             let (link, place) =
                 (data.join(link), tablespaces.join(link.file_name().unwrap_or_default()));
@@ -112,9 +194,9 @@ impl<'a> Target<'a> {
             symlink(&place, &link).map_err(Error::io("create", &link))?;
         }
         if !self.links.is_empty() {
-            settle(tablespaces, *owner)?;
+            settle(tablespaces, *owner, self.is_durable)?;
         }
-        settle(data, *owner)?;
+        settle(data, *owner, self.is_durable)?;
         let (before, control) = (data.join(CONTROL_BEFORE), data.join(CONTROL));
         fs::rename(&before, &control).map_err(Error::io("create", &control))?;
         let folder = data.join("global");
@@ -123,16 +205,16 @@ impl<'a> Target<'a> {
 }
 
 /// Makes everything in a folder durable, and gives it its owner; the folder itself last.
-fn settle(folder: &Path, owner: Option<(u32, u32)>) -> Result<(), Error> {
+fn settle(folder: &Path, owner: Option<(u32, u32)>, is_durable: bool) -> Result<(), Error> {
     let failed = || Error::io("sync", folder);
     for entry in fs::read_dir(folder).map_err(failed())? {
         let entry = entry.map_err(failed())?;
         let (path, kind) = (entry.path(), entry.file_type().map_err(failed())?);
         if kind.is_dir() {
-            settle(&path, owner)?;
+            settle(&path, owner, is_durable)?;
             continue;
         }
-        if kind.is_file() {
+        if kind.is_file() && is_durable {
             File::open(&path).and_then(|f| f.sync_all()).map_err(Error::io("sync", &path))?;
         }
         give(&path, owner)?;

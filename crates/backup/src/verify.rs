@@ -4,6 +4,7 @@ use quorate_core::Lsn;
 use quorate_core::backup::{BackupRecord, Lineage, Listing, Wal};
 
 use crate::contents::Contents;
+use crate::unpack::whole_chain;
 use crate::{Error, Store, archived, lineage};
 
 /// What was proved.
@@ -19,8 +20,8 @@ pub struct Verified {
     pub until: Lsn,
 }
 
-/// Reads every byte of a backup, and of the WAL behind it as far as it goes without a gap. `say` hears how many
-/// bytes of how many are read.
+/// Reads every byte of a backup, of those that it builds on, and of the WAL behind it as far as it goes without
+/// a gap. `say` hears how many bytes of how many are read.
 ///
 /// # Errors
 /// [`Error::Damaged`] at the first object that is, [`Error::WalMissing`] when the backup cannot be restored.
@@ -39,8 +40,14 @@ pub fn verify(
     // PostgreSQL reads segments from their begin.
     let first = backup.from.0 / size;
     let wal_bytes = until.0 - first * size;
-    let total = backup.bytes + wal_bytes;
-    let counted = Contents::read(store, backup, None, |done, _| say(done, total))?;
+    let chain = whole_chain(listing, backup)?;
+    let total = chain.iter().map(|backup| backup.bytes).sum::<u64>() + wal_bytes;
+    let (mut files, mut bytes, mut before) = (0, 0, 0);
+    for backup in chain {
+        let counted = Contents::read(store, backup, None, |done, _| say(before + done, total))?;
+        (files, bytes) = (files + counted.files, bytes + counted.bytes);
+        before += backup.bytes;
+    }
     let mut done = 0;
     for number in first..until.0.div_ceil(size) {
         let objects = listing.wal.parts_of(Wal::file_for(&history, number, size));
@@ -49,9 +56,9 @@ pub fn verify(
                 objects.iter().map(|object| archived::read(store, object, size, |_| Ok(())));
             bytes.sum::<Result<u64, Error>>()
         })?;
-        say(backup.bytes + done, total);
+        say(before + done, total);
     }
-    Ok(Verified { files: counted.files, bytes: counted.bytes, wal_bytes: done, until })
+    Ok(Verified { files, bytes, wal_bytes: done, until })
 }
 
 /// The history along which a backup is replayed. When its timeline has ended, the next writer stores the last

@@ -13,6 +13,7 @@ mod archive_spec;
 mod copying;
 mod name;
 mod node;
+mod parent;
 mod record;
 mod restore;
 mod retention;
@@ -28,6 +29,7 @@ pub use archive_spec::{ArchiveSpec, Bucket, Location, Provider, location};
 pub use copying::Copying;
 pub use name::{BackupId, BadBackupId, Object, Segment};
 pub use node::choose_node;
+pub use parent::{INCREMENTAL_SINCE, choose_parent};
 pub use record::{ARCHIVE_FORMAT, ArchiveRecord, BackupRecord, Kept, Kind};
 pub use restore::{
     RecoveryTarget, Restorable, Span, chain, choose_backup, restorable, restorable_backups,

@@ -86,6 +86,26 @@ impl Connection {
         self.stream.write_all(&out).await.map_err(Error::io(doing))
     }
 
+    /// Sends bytes to a command that has answered with CopyInResponse.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub async fn send_copy_data(&mut self, data: &[u8], doing: &'static str) -> Result<(), Error> {
+        let mut out = BytesMut::new();
+        frame::put(&mut out, b'd', |body| body.extend_from_slice(data));
+        self.stream.write_all(&out).await.map_err(Error::io(doing))
+    }
+
+    /// Ends the bytes of [`Self::send_copy_data`].
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub async fn send_copy_done(&mut self, doing: &'static str) -> Result<(), Error> {
+        let mut out = BytesMut::new();
+        frame::put(&mut out, b'c', |_| {});
+        self.stream.write_all(&out).await.map_err(Error::io(doing))
+    }
+
     /// The next message. An error message of the server becomes an [`Error::Server`].
     ///
     /// # Errors

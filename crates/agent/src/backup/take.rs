@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use quorate_backup::{CopyOptions, Retry, Store};
 use quorate_core::backup::{
-    BackupId, BackupRecord, BackupSpec, Gap, Listing, Restorable, restorable,
+    BackupId, BackupRecord, BackupSpec, Gap, INCREMENTAL_SINCE, Kind, Listing, Restorable,
+    choose_parent, restorable,
 };
 use quorate_core::human_readable::{bytes, seconds};
 use quorate_core::state::{Change, State};
@@ -28,11 +29,30 @@ use crate::node::{Node, wall_millis};
 use crate::slots::record;
 use crate::wal_feed::Copy;
 
-/// Begins a backup of this node's database.
+/// A backup that can be restored.
+struct Taken {
+    record: BackupRecord,
+    /// Why it is a full one, on a server that can take incremental ones.
+    why_full: Option<String>,
+}
+
+/// Begins a backup of this node's database: an incremental one where that is possible.
 ///
 /// # Errors
 /// One sentence about why it cannot begin now.
 pub fn begin(node: &Arc<Node>) -> Result<Progress, String> {
+    start(node, Kind::Incremental)
+}
+
+/// Begins a backup that builds on no other, such as after a damaged one was found.
+///
+/// # Errors
+/// One sentence about why it cannot begin now.
+pub fn begin_full(node: &Arc<Node>) -> Result<Progress, String> {
+    start(node, Kind::Full)
+}
+
+fn start(node: &Arc<Node>, wanted: Kind) -> Result<Progress, String> {
     let me = node.parts.me;
     let database = node.parts.database.clone();
     let database = database.ok_or_else(|| format!("{me} is a witness: it has no database"))?;
@@ -52,16 +72,16 @@ pub fn begin(node: &Arc<Node>) -> Result<Progress, String> {
         *taken = Some(begun.clone());
     }
     node.wake.notify_one();
-    tokio::spawn(run_one(Arc::clone(node), database, backup));
+    tokio::spawn(run_one(Arc::clone(node), database, backup, wanted));
     Ok(begun)
 }
 
 /// Takes the backup and reports what came of it.
-async fn run_one(node: Arc<Node>, database: Arc<Database>, backup: BackupId) {
+async fn run_one(node: Arc<Node>, database: Arc<Database>, backup: BackupId, wanted: Kind) {
     let began = clock::now();
     let to = node.parts.consensus.state().document().archive.to;
     let taken = tokio::select! {
-        taken = take(&node, &database, backup) => taken,
+        taken = take(&node, &database, backup, wanted) => taken,
         () = replaced(&node, to.as_deref()) => {
             Err("the cluster document names another archive now".to_owned())
         }
@@ -69,11 +89,15 @@ async fn run_one(node: Arc<Node>, database: Arc<Database>, backup: BackupId) {
     let took = seconds(clock::now().since(began));
     let me = node.parts.me;
     let text = match &taken {
-        Ok(record) => format!(
-            "{me} took backup {backup} in {took}: {}, {} in the archive",
-            bytes(record.bytes),
-            bytes(record.stored)
-        ),
+        Ok(Taken { record, why_full }) => {
+            let kind = match (record.parent, why_full) {
+                (Some(parent), _) => format!("; it builds on backup {parent}"),
+                (None, Some(why)) => format!("; it is a full one: {why}"),
+                (None, None) => String::new(),
+            };
+            let (size, stored) = (bytes(record.bytes), bytes(record.stored));
+            format!("{me} took backup {backup} in {took}: {size}, {stored} in the archive{kind}")
+        }
         Err(why) => format!("{me} could not take backup {backup}: {why}"),
     };
     match &taken {
@@ -97,19 +121,29 @@ impl super::Backups {
     }
 }
 
-async fn take(node: &Node, database: &Database, id: BackupId) -> Result<BackupRecord, String> {
+async fn take(
+    node: &Node,
+    database: &Database,
+    id: BackupId,
+    wanted: Kind,
+) -> Result<Taken, String> {
     let state = node.parts.consensus.state();
     let spec = state.document().backup;
     let store = store(node).await?;
+    let (parent, why_full) = match wanted {
+        Kind::Incremental => parent(&store, &spec, database.options.install.major, id).await,
+        Kind::Full => (None, None),
+    };
     checkpoint(node, database, &state).await?;
     node.backups.change(|progress| progress.step = Step::Copy);
     let say = |done, total| {
         node.backups.change(|progress| (progress.done, progress.total) = (done, total));
     };
-    let options = CopyOptions { max_rate_mb: spec.max_rate_mb };
+    let options = CopyOptions { max_rate_mb: spec.max_rate_mb, parent };
     let socket = database.options.socket();
     let copied = quorate_backup::copy(&socket, ROLE, store, id, node.parts.me, options, say).await;
     let copied = Arc::new(copied.map_err(Failure::from)?);
+    let why_full = why_full.or(copied.why_full().map(str::to_owned));
     node.backups.change(|progress| progress.step = Step::Wal);
     let wait = BACKUP_WAL_WAIT + Duration::from_millis(state.document().archive.every_ms);
     let deadline = clock::now() + wait;
@@ -126,7 +160,7 @@ async fn take(node: &Node, database: &Database, id: BackupId) -> Result<BackupRe
                     finished => finished.map(Ok),
                 };
                 match apart(finish).await? {
-                    Ok(record) => return Ok(record),
+                    Ok(record) => return Ok(Taken { record, why_full }),
                     Err(error) => (Failure::from(error).text, BACKUP_LOOK),
                 }
             }
@@ -137,6 +171,33 @@ async fn take(node: &Node, database: &Database, id: BackupId) -> Result<BackupRe
             return Err(format!("the archive lacks WAL up to {to} after {}: {why}", seconds(wait)));
         }
         sleep(pause).await;
+    }
+}
+
+/// The backup to build on, or why there is none although the server could use one.
+async fn parent(
+    store: &Arc<dyn Store>,
+    spec: &BackupSpec,
+    major: u32,
+    id: BackupId,
+) -> (Option<BackupId>, Option<String>) {
+    if major < INCREMENTAL_SINCE {
+        return (None, None);
+    }
+    let store = Arc::clone(store);
+    // The first backup may begin before the writer has stored anything.
+    let list = move || match store.names("backup")?.is_empty() {
+        true => Ok(None),
+        false => quorate_backup::listing(&*store).map(Some),
+    };
+    let listing = match apart(list).await {
+        Ok(Some(listing)) => listing,
+        Ok(None) => return (None, Some("the archive has no backup to build on".to_owned())),
+        Err(failure) => return (None, Some(failure.text)),
+    };
+    match choose_parent(&listing, spec, major, id.unix_seconds() * 1000) {
+        Ok(parent) => (Some(parent.id), None),
+        Err(why) => (None, Some(why)),
     }
 }
 

@@ -42,6 +42,7 @@ impl Files {
     }
 }
 
+const SUMMARIES: &str = "summarize_wal";
 const TIMEOUT: &str = "statement_timeout";
 
 fn is_timeout(name: &str) -> bool {
@@ -60,6 +61,12 @@ impl Database {
         let mut settings = settings(&state.document(), me, part);
         settings.hot_standby_feedback |= self.is_asked_for_feedback(state, me);
         settings.wal_keep_megabytes = self.kept_log();
+        // Incremental backups need WAL summaries. Users may switch both off in `[postgresql]`.
+        let has_summaries = self.options.install.major >= quorate_core::backup::INCREMENTAL_SINCE;
+        let is_chosen = settings.parameters.keys().any(|name| name.eq_ignore_ascii_case(SUMMARIES));
+        if has_summaries && !is_chosen && state.document().archive.to.is_some() {
+            settings.parameters.insert(SUMMARIES.to_owned(), "on".to_owned());
+        }
         settings
     }
 

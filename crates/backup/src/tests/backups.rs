@@ -101,7 +101,12 @@ impl Backup {
             checksums: true,
         };
         let dir = world.dir.path();
-        let into = Unpack { data: dir.join("data"), tablespaces: dir.join("spaces"), owner: None };
+        let into = Unpack {
+            data: dir.join("data"),
+            tablespaces: dir.join("spaces"),
+            owner: None,
+            bin_dir: dir.join("bin"),
+        };
         let mut this = Self { world, record, into };
         this.put(
             "backup_manifest.zst",
@@ -130,7 +135,8 @@ impl Backup {
     fn unpack(&self) -> Result<(), Error> {
         let _ = fs::remove_dir_all(&self.into.data);
         let _ = fs::remove_dir_all(&self.into.tablespaces);
-        unpack(&*self.world.store, &self.record, &self.into, |_, _| {})
+        let listing = listing(&*self.world.store).unwrap();
+        unpack(&*self.world.store, &listing, &self.record, &self.into, |_, _| {})
     }
 
     /// Why it cannot be unpacked: no server can start on what is there.
@@ -159,10 +165,11 @@ fn a_backup_becomes_a_data_directory() {
     assert_eq!(fs::read_link(&space).unwrap(), tablespaces.join("16401"));
     assert_eq!(fs::read(space.join("PG_15/5/16402")).unwrap(), [1; 300_000]);
     assert!(data.join("backup_manifest").exists());
-    let again = unpack(&*backup.world.store, &backup.record, &backup.into, |_, _| {}).unwrap_err();
+    let listing = listing(&*backup.world.store).unwrap();
+    let again = unpack(&*backup.world.store, &listing, &backup.record, &backup.into, |_, _| {})
+        .unwrap_err();
     assert_eq!(again.to_string(), format!("{} is not empty", data.display()));
 
-    let listing = listing(&*backup.world.store).unwrap();
     let verified = verify(&*backup.world.store, &listing, &backup.record, |_, _| {}).unwrap();
     let (files, wal_bytes, until) = (4, SIZE + 10, at(3, 10));
     assert_eq!(verified, Verified { files, bytes: 308_229, wal_bytes, until });
@@ -257,9 +264,20 @@ fn a_tablespace_that_was_created_meanwhile_is_left_to_replay() {
 }
 
 #[test]
-fn an_incremental_backup_is_refused() {
+fn an_incremental_backup_needs_its_whole_chain_and_postgresqls_program() {
     let mut backup = Backup::new();
-    backup.record.kind = Kind::Incremental;
-    let error = backup.unpack().unwrap_err();
-    assert!(matches!(error, Error::Incremental { .. }) && error.hint().contains("newer version"));
+    let full = backup.record.clone();
+    let id = "20261222T023000Z".parse().unwrap();
+    backup.record =
+        BackupRecord { id, kind: Kind::Incremental, parent: Some(full.id), ..full.clone() };
+    assert!(matches!(backup.unpack(), Err(Error::ChainBroken { .. })));
+    let record = serde_json::to_vec(&full).unwrap();
+    backup.world.store.create(&Object::Record(full.id).name(SIZE), &record).unwrap();
+    let error = backup.unpack().unwrap_err().to_string();
+    assert!(error.contains("cannot run") && error.contains("bin/pg_combinebackup"), "{error}");
+
+    backup.world.store.remove(&format!("backup/{}/base.tar.zst", full.id)).unwrap();
+    let listing = listing(&*backup.world.store).unwrap();
+    let error = verify(&*backup.world.store, &listing, &backup.record, |_, _| {}).unwrap_err();
+    assert!(error.to_string().ends_with("20261221T023000Z/base.tar.zst"), "{error}");
 }

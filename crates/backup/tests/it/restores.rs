@@ -14,7 +14,7 @@ use quorate_backup::{
     Access, Archiver, Copied, CopyOptions, Error, Feeder, Store, Unpack, copy, lineage, listing,
     open, unpack, verify,
 };
-use quorate_core::backup::{ArchiveRecord, BackupId, BackupRecord, Lineage};
+use quorate_core::backup::{ArchiveRecord, BackupId, BackupRecord, INCREMENTAL_SINCE, Lineage};
 use quorate_core::{Lsn, NodeId, TimelineId};
 use quorate_postgres::clone_from;
 
@@ -27,6 +27,8 @@ struct Archived {
     store: Arc<dyn Store>,
     record: ArchiveRecord,
     archiver: Archiver,
+    /// The backup that the next one builds on, if the server can.
+    last: Option<BackupId>,
 }
 
 fn owner(node: &Node) -> Option<(u32, u32)> {
@@ -78,6 +80,11 @@ impl Archived {
     async fn with(access: &Access) -> Self {
         let root = directory();
         let writer = node(root.path(), "a").await;
+        let mut settings = settings();
+        if writer.options.install.major >= INCREMENTAL_SINCE {
+            settings.parameters.insert("summarize_wal".to_owned(), "on".to_owned());
+        }
+        let writer = writer.with_settings(&settings);
         writer.start().await;
         writer.promote(2).await;
         let number = async |sql| writer.sql(sql).await.parse::<u64>().unwrap();
@@ -93,7 +100,7 @@ impl Archived {
         let to = owned(&writer, root.path().join("archive"));
         let store = open(to.to_str().unwrap(), "c1", access).unwrap();
         let archiver = Self::begin(&store, &record, &writer, 2);
-        Self { root, writer, store, record, archiver }
+        Self { root, writer, store, record, archiver, last: None }
     }
 
     fn begin(
@@ -117,8 +124,11 @@ impl Archived {
     async fn copy(&mut self, from: &Path) -> Copied {
         let began = Instant::now();
         let socket = from.join(".s.PGSQL.5432");
-        let (id, node) = (BackupId::at(now_ms() / 1000), NodeId::new("a").unwrap());
-        let (store, options) = (Arc::clone(&self.store), CopyOptions::default());
+        let after = self.last.map_or(0, |last| last.unix_seconds() + 1);
+        let (id, node) = (BackupId::at(after.max(now_ms() / 1000)), NodeId::new("a").unwrap());
+        let parent = self.last.filter(|_| self.writer.options.install.major >= INCREMENTAL_SINCE);
+        self.last = Some(id);
+        let (store, options) = (Arc::clone(&self.store), CopyOptions { max_rate_mb: None, parent });
         let copying = copy(&socket, "quorate", store, id, node, options, |done, total| {
             assert!(done <= total && total > 0);
         });
@@ -238,9 +248,10 @@ async fn a_standby_is_copied_and_restored_while_clients_write() {
 
     let home = owned(&it.writer, it.root.path().join("restored"));
     let (data, owner) = (home.join("data"), owner(&it.writer));
-    let into = Unpack { data: data.clone(), tablespaces: home.join("tablespaces"), owner };
+    let bin_dir = it.writer.options.install.bin_dir.clone();
+    let into = Unpack { data: data.clone(), tablespaces: home.join("tablespaces"), owner, bin_dir };
     let began = Instant::now();
-    unpack(&*it.store, &backup, &into, |_, _| {}).unwrap();
+    unpack(&*it.store, &list, &backup, &into, |_, _| {}).unwrap();
     report("restore", began);
     judge(&it.writer, &data);
 
@@ -302,6 +313,12 @@ async fn restore_by_the_text(access: &Access) {
     it.writer.sql("INSERT INTO t VALUES (1, 'before the backup')").await;
     let socket = it.writer.options.run_dir.clone();
     it.backup(&socket).await;
+    if it.writer.options.install.major >= INCREMENTAL_SINCE {
+        for _ in 0..2 {
+            it.writer.sql("INSERT INTO f VALUES (4); UPDATE t SET x = x || '!'").await;
+            assert!(it.backup(&socket).await.parent.is_some());
+        }
+    }
     it.writer.sql("INSERT INTO t VALUES (2, 'after the backup')").await;
     it.store_all().await;
     // Stored by the next writer; timelines 3 and 4 are nobody's.
@@ -320,6 +337,7 @@ async fn restore_by_the_text(access: &Access) {
     let data = owned(&it.writer, it.root.path().join("restored")).join("data");
     let mut restore = command(&it.writer, "sh");
     restore.arg(it.root.path().join("archive/c1/README.txt")).stdout(Stdio::piped());
+    restore.env("PATH", format!("{}:/usr/bin:/bin", it.writer.options.install.bin_dir.display()));
     if let Some(key) = &access.key_file {
         let refused = restore.env("DATA", data.with_file_name("no-key")).output().unwrap();
         let said = String::from_utf8_lossy(&refused.stderr);
@@ -330,6 +348,7 @@ async fn restore_by_the_text(access: &Access) {
     let said = String::from_utf8_lossy(&done.stdout).into_owned();
     assert!(done.status.success(), "{said}{}", String::from_utf8_lossy(&done.stderr));
     assert!(said.contains(&format!("pg_ctl -D '{}'", data.display())), "{said}");
+    assert!(said.contains(&it.last.unwrap().to_string()), "{said}");
     judge(&it.writer, &data);
     let restored = Restored { by: &it.writer, data: data.clone() };
     restored.start();
@@ -346,7 +365,15 @@ async fn a_copy_that_fails_leaves_nothing() {
     let socket = it.writer.options.socket();
     let copy = |user| {
         let store = Arc::clone(&it.store);
-        copy(&socket, user, store, id, node, CopyOptions { max_rate_mb: Some(1) }, |_, _| {})
+        copy(
+            &socket,
+            user,
+            store,
+            id,
+            node,
+            CopyOptions { max_rate_mb: Some(1), parent: None },
+            |_, _| {},
+        )
     };
     let error = copy("nobody").await.unwrap_err();
     assert!(matches!(error, Error::Server(_)), "{error}");

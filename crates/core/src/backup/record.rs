@@ -80,6 +80,13 @@ pub struct BackupRecord {
     pub checksums: bool,
 }
 
+impl BackupRecord {
+    /// The major version of the server that was copied.
+    pub fn major(&self) -> Option<u32> {
+        self.postgresql.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
+    }
+}
+
 /// `kept.json`: an operator's wish to keep a backup for longer than others.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kept {

@@ -1,10 +1,10 @@
-//! A cluster archives to an object store, and is restored from it.
+//! A cluster archives to an object store, or takes incremental backups, and is restored.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use quorate_e2e::workload::sql_through;
-use quorate_e2e::{Cluster, Scenario, local};
+use quorate_e2e::{Cluster, Scenario, limits, local};
 use serde_json::Value;
 
 use emulators::{Emulator, Kind, SECRET, keygen, write_env};
@@ -106,4 +106,108 @@ fn an_archive_in_azure_is_restored() -> Result<()> {
          without a cluster",
     );
     archive_and_restore(&scenario, Kind::Azure, false)
+}
+
+/// A cluster that can take incremental backups; `None` without such a PostgreSQL.
+fn newer_cluster(scenario: &Scenario) -> Result<Option<Cluster>> {
+    let Some(bin) = std::env::var_os("QUORATE_E2E_POSTGRES_NEW").map(PathBuf::from) else {
+        scenario.step("NOT RUN: QUORATE_E2E_POSTGRES_NEW must name PostgreSQL 17 or newer");
+        return Ok(None);
+    };
+    ["n1", "n2", "n3"].iter().fold(Cluster::of(3), |b, n| b.postgres_bin(n, &bin)).start().map(Some)
+}
+
+/// `Some` when a query returns this value on every node.
+fn everywhere(cluster: &Cluster, sql: &str, value: &str) -> Option<()> {
+    let mut answers = cluster.nodes().iter().map(|node| local::one(&node.socket_dir(), sql));
+    answers.all(|answer| answer.is_ok_and(|answer| answer == value)).then_some(())
+}
+
+/// Takes a backup. Returns its kind, and the event that reports it.
+fn back_up(cluster: &Cluster) -> Result<(String, String)> {
+    // A backup's name counts seconds, and a second backup of the same name is rejected.
+    let taken = cluster.command_until_done("n1", &["backup"])?;
+    let id = taken["backup"].as_str().context("no name")?;
+    let listed = command(cluster, "n1", &["backup", "list"])?;
+    let record = &listed["backups"][0]["record"];
+    ensure!(record["id"] == id, "{listed}");
+    let logged = || {
+        let logs: String = cluster.nodes().iter().map(|node| node.log()).collect();
+        logs.lines().find(|line| line.contains(&format!("took backup {id}"))).map(str::to_owned)
+    };
+    let event = cluster.wait_until(limits::REJOIN, "the backup is logged", logged)?;
+    Ok((record["kind"].as_str().context("no kind")?.to_owned(), event))
+}
+
+#[test]
+fn a_chain_of_incremental_backups_is_restored() -> Result<()> {
+    let scenario = Scenario::new(
+        "on PostgreSQL 17 or newer, backups of different nodes build on each other and are restored; \
+         without the key, or without WAL summaries, a backup is a full one and reports why",
+    );
+    let Some(cluster) = newer_cluster(&scenario)? else { return Ok(()) };
+    let (dir, key) = (cluster.dir().join("archive"), cluster.dir().join("age.key"));
+    std::fs::create_dir(&dir)?;
+    let archive = format!("[archive]\nto = {dir:?}\nencrypt_to = [\"{}\"]\n", keygen(&key));
+    let apply = |more: &str| cluster.apply("n1", &format!("{archive}{more}"));
+    let expect = |kind: &str, words: &str| {
+        let (is, event) = back_up(&cluster)?;
+        scenario.step(&event);
+        ensure!(is == kind && event.contains(words), "{is}: {event}");
+        Ok(())
+    };
+    apply("")?;
+    write(&cluster, TABLE)?;
+    expect("full", "no backup to build on")?;
+    expect("full", "this host has no key")?;
+    let env = format!("QUORATE_ARCHIVE_KEY_FILE={}\n", key.display());
+    cluster.nodes().iter().for_each(|node| write_env(node.dir(), &env));
+    for (node, answer) in [("n1", 43), ("n2", 44), ("n3", 45)] {
+        apply(&format!("[backup]\nfrom = \"{node}\"\n"))?;
+        write(&cluster, &format!("INSERT INTO precious VALUES ({answer})"))?;
+        expect("incremental", "it builds on backup")?;
+    }
+    write(&cluster, "INSERT INTO precious VALUES (46)")?;
+    let verified = command(&cluster, "n2", &["backup", "verify"])?;
+    ensure!(verified["files"].as_u64() > Some(3000), "{verified}");
+    let into = cluster.dir().join("end");
+    let restored = command(&cluster, "n2", &["restore", "--into", text(&into)?])?;
+    ensure!(restored["backup"] == verified["backup"] && rows(&restored)? == "42,43,44,45,46");
+    ensure!(!into.join("data.chain").exists());
+
+    apply("[postgresql]\nsummarize_wal = \"off\"\n")?;
+    let all_off = || everywhere(&cluster, "SHOW summarize_wal", "off");
+    cluster.wait_until(limits::REJOIN, "no server summarizes WAL", all_off)?;
+    expect("full", "WAL summarization")?;
+    cluster.check_logs()
+}
+
+#[test]
+fn backups_on_both_sides_of_a_failover_are_restored() -> Result<()> {
+    let scenario = Scenario::new(
+        "on PostgreSQL 17 or newer, the writer is lost between two backups: the second one builds on the \
+         first unless PostgreSQL rejects that, it is restored, and all servers still summarize WAL",
+    );
+    let Some(mut cluster) = newer_cluster(&scenario)? else { return Ok(()) };
+    let dir = cluster.dir().join("archive");
+    std::fs::create_dir(&dir)?;
+    cluster.apply("n1", &format!("[archive]\nto = {dir:?}\n"))?;
+    write(&cluster, TABLE)?;
+    back_up(&cluster)?;
+    write(&cluster, "INSERT INTO precious VALUES (43)")?;
+    let old = cluster.wait_writer()?;
+    cluster.kill_quorate(&old)?;
+    let new = cluster.wait_other_writer(&old)?;
+    cluster.restart(&old)?;
+    cluster.wait_healthy()?;
+    write(&cluster, "INSERT INTO precious VALUES (44)")?;
+    let end = local::one(&cluster.node(&new)?.socket_dir(), "SELECT pg_current_wal_flush_lsn()")?;
+    scenario.step(back_up(&cluster)?.1);
+    let into = cluster.dir().join("end");
+    ensure!(rows(&command(&cluster, &new, &["restore", "--into", text(&into)?])?)? == "42,43,44");
+    // A summarizer that stands still keeps all later WAL on the disk.
+    let sql = format!("SELECT pending_lsn >= '{end}' FROM pg_get_wal_summarizer_state()");
+    let summarized = || everywhere(&cluster, &sql, "t");
+    cluster.wait_until(limits::REJOIN, "all servers have summarized the WAL", summarized)?;
+    cluster.check_logs()
 }

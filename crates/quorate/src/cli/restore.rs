@@ -83,8 +83,7 @@ pub async fn restore(global: &Global, args: RestoreArgs) -> Result<()> {
         check_beside(node, listing.record.system_id, known).await.map_err(hint)?;
     }
     let options = server(node, &args, backup, &into)?;
-    let needed = chain(&listing, backup).unwrap_or_default();
-    let size = needed.iter().map(|backup| backup.bytes).sum();
+    let size = quorate_backup::room_to_unpack(&listing, backup);
     let marker = into.join(RESTORING);
     if lock::is_held(&marker) {
         bail!(
@@ -122,8 +121,9 @@ async fn run_restored(
     let began = Instant::now();
     let owner = options.run_as.as_ref().map(|user| (user.uid, user.gid));
     let tablespaces = options.data_dir.with_file_name("tablespaces");
-    let unpack = Unpack { data: options.data_dir.clone(), tablespaces, owner };
-    let (record, line) = (backup.clone(), global.clone());
+    let bin_dir = options.install.bin_dir.clone();
+    let unpack = Unpack { data: options.data_dir.clone(), tablespaces, owner, bin_dir };
+    let (listed, record, line) = (listing.clone(), backup.clone(), global.clone());
     archive::apart(store, move |store| {
         let say = |done, total| {
             show(
@@ -131,12 +131,13 @@ async fn run_restored(
                 &format!("copying backup {}: {} of {}", record.id, bytes(done), bytes(total)),
             );
         };
-        quorate_backup::unpack(&**store, &record, &unpack, say)
+        quorate_backup::unpack(&**store, &listed, &record, &unpack, say)
     })
     .await?;
     show(global, "");
     if !global.json {
-        let (size, took) = (bytes(backup.bytes), seconds(began.elapsed()));
+        let size = chain(listing, backup).into_iter().flatten().map(|backup| backup.bytes).sum();
+        let (size, took) = (bytes(size), seconds(began.elapsed()));
         println!("copied backup {}: {size} in {took}", backup.id);
     }
     let wal = options.data_dir.join("pg_wal");

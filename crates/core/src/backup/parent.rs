@@ -1,0 +1,54 @@
+//! Whether the next backup is incremental, and which backup it builds on.
+
+use super::restore::usable;
+use super::{BackupRecord, BackupSpec, Listing, chain};
+use crate::state::WallMillis;
+
+/// The first major version of PostgreSQL that takes incremental backups.
+pub const INCREMENTAL_SINCE: u32 = 17;
+
+/// Backups in a chain, the full one included. A restore needs room for all of them.
+const CHAIN_MAX: usize = 7;
+
+/// Days from one full backup to the next.
+const FULL_EVERY_DAYS: u16 = 7;
+
+const DAY_MS: u64 = 86_400_000;
+
+/// A daily backup does not begin at the same second each day.
+const EARLY_MS: u64 = DAY_MS / 8;
+
+/// The backup that the next one builds on: the newest that can be restored. `major` is the version
+/// of the server that is copied.
+///
+/// # Errors
+/// Why the next backup must be a full one.
+pub fn choose_parent<'a>(
+    listing: &'a Listing,
+    spec: &BackupSpec,
+    major: u32,
+    now: WallMillis,
+) -> Result<&'a BackupRecord, String> {
+    let usable = usable(listing);
+    let parent = usable.last().ok_or("the archive has no backup to build on")?.record;
+    let chain = chain(listing, parent).unwrap_or_default();
+    let full = chain.first().copied().unwrap_or(parent);
+    // Retention keeps two full backups and all WAL behind them, whatever `keep_days` is.
+    let days = (spec.keep_days / 2).clamp(1, FULL_EVERY_DAYS);
+    let newest = listing.wal.runs(&listing.lineage).last().map(|(_, end)| *end);
+    let reaches = usable.iter().find(|b| b.record.id == full.id).map(|b| b.until);
+    let why = if parent.major() != Some(major) {
+        format!("backup {} is of PostgreSQL {}", parent.id, parent.postgresql)
+    } else if parent.id.unix_seconds() >= now / 1000 {
+        format!("backup {} began later than this node's clock shows", parent.id)
+    } else if chain.len() >= CHAIN_MAX {
+        format!("the chain of backup {} has {CHAIN_MAX} backups", full.id)
+    } else if full.began + u64::from(days) * DAY_MS <= now + EARLY_MS {
+        format!("the full backup {} is due for renewal after {days} d", full.id)
+    } else if reaches != newest {
+        format!("the archive lacks WAL behind backup {}", full.id)
+    } else {
+        return Ok(parent);
+    };
+    Err(why)
+}

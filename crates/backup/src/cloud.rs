@@ -85,7 +85,10 @@ impl Cloud {
 
     /// Waits for the answer. The HTTP client's time limits end every request.
     fn wait<T>(&self, Pending { client, answer }: Pending<T>) -> io::Result<T> {
-        let answer = answer.recv().map_err(|_| io::Error::other("the request's task ended"))?;
+        let answer = answer.recv().map_err(|_| Remote {
+            cause: Cause::Rejected,
+            words: "the request could not be built".to_owned(),
+        })?;
         answer.map_err(|error| {
             let remote = failure::describe(&error, &client.secrets);
             if !matches!(remote.cause, Cause::Absent | Cause::Exists) {

@@ -14,6 +14,7 @@
 
 pub mod limits;
 
+#[cfg_attr(not(any(feature = "cloud", feature = "encryption")), allow(dead_code))]
 mod access;
 mod apart;
 mod error;

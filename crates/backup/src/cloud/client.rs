@@ -22,6 +22,25 @@ const HOST_ROLE: &str = "QUORATE_ARCHIVE_HOST_ROLE";
 /// Parts of the names of variables whose values no message may contain.
 const SECRET: [&str; 4] = ["KEY", "SECRET", "TOKEN", "SAS"];
 
+/// Variables that name the store's endpoint.
+const URLS: [&str; 6] = [
+    "AWS_ENDPOINT",
+    "AWS_ENDPOINT_URL",
+    "AWS_ENDPOINT_URL_S3",
+    "AZURE_ENDPOINT",
+    "AZURE_STORAGE_ENDPOINT",
+    "GOOGLE_BASE_URL",
+];
+
+/// Variables whose values become part of a URL or a header.
+const WORDS: [&str; 5] = [
+    "AWS_ACCESS_KEY_ID",
+    "AWS_DEFAULT_REGION",
+    "AWS_REGION",
+    "AWS_SESSION_TOKEN",
+    "AZURE_STORAGE_ACCOUNT_NAME",
+];
+
 /// What all three clients can do.
 pub(super) trait Objects: ObjectStore + MultipartStore {}
 
@@ -74,13 +93,10 @@ fn check(provider: Provider, variables: &Variables) -> Result<(), String> {
     }
     // The library panics on a request that HTTP cannot carry.
     for (name, value) in variables.iter().filter(|(name, _)| name.starts_with(family(provider))) {
-        let is_url = name.contains("_ENDPOINT") && !name.contains("USE_") || name.ends_with("_URL");
-        if is_url && !is_endpoint(value) {
+        if URLS.contains(&name.as_str()) && !is_endpoint(value) {
             return Err(format!("{name} is not a URL such as https://storage.example.com:9000"));
         }
-        let is_word = value.bytes().all(|b| b.is_ascii_graphic());
-        let is_sent = ["_REGION", "_KEY_ID", "_TOKEN", "_NAME"].iter().any(|e| name.ends_with(e));
-        if is_sent && !is_word {
+        if WORDS.contains(&name.as_str()) && !value.bytes().all(|b| b.is_ascii_graphic()) {
             return Err(format!("{name} contains a space or a character that is not ASCII"));
         }
     }
@@ -166,6 +182,8 @@ mod tests {
         let with =
             |line| checked(Provider::S3, &["AWS_ACCESS_KEY_ID=a", "AWS_SECRET_ACCESS_KEY=b", line]);
         with("AWS_ENDPOINT_URL=http://127.0.0.1:9000").unwrap();
+        // Amazon's Kubernetes sets this one.
+        with("AWS_STS_REGIONAL_ENDPOINTS=regional").unwrap();
         for wrong in [
             "AWS_ENDPOINT_URL=minio:9000",
             "AWS_ENDPOINT_URL=https://me:hidden@minio",

@@ -15,6 +15,8 @@ use crate::state::{DocumentVersion, Node, NodeKind, State, WallMillis};
 use crate::status::{Doing, Lag, NodeStatus, WriterStatus};
 use crate::{Lsn, Moment, NodeId, TimelineId};
 
+mod parents;
+
 const MB: u64 = 1 << 20;
 const HOUR: u64 = 3_600_000;
 const DAY: u64 = 24 * HOUR;
@@ -499,47 +501,4 @@ fn the_copy_that_matters_least_is_copied() {
     assert!(refused.contains("it does not follow the writer now"), "{refused}");
     cluster.status("n1").writer = None;
     assert!(cluster.chosen(None).unwrap_err().contains("no writer serves now"));
-}
-
-/// The kinds of daily backups, `F` or `i`, when each builds on the chosen parent.
-fn daily_kinds(archive: &mut Archive, keep_days: u16, days: usize) -> String {
-    let spec = BackupSpec { keep_days, ..BackupSpec::default() };
-    let day = |_| {
-        let parent = choose_parent(&archive.listing(), &spec, 17, archive.now).map(|b| b.id).ok();
-        archive.back_up(parent);
-        archive.wait(23);
-        archive.now += HOUR / 2 - 1000;
-        if parent.is_some() { 'i' } else { 'F' }
-    };
-    (0..days).map(day).collect()
-}
-
-#[test]
-fn a_full_backup_is_taken_each_week_or_twice_within_keep_days() {
-    for (keep_days, kinds) in
-        [(35, "FiiiiiiFi"), (14, "FiiiiiiFi"), (7, "FiiFiiFii"), (1, "FFFFFFFFF")]
-    {
-        assert_eq!(daily_kinds(&mut Archive::new(), keep_days, 9), kinds);
-    }
-}
-
-#[test]
-fn a_chain_ends_at_a_gap_at_another_version_and_at_seven_backups() {
-    let parent = |archive: &Archive, major| {
-        choose_parent(&archive.listing(), &BackupSpec::default(), major, archive.now).map(|b| b.id)
-    };
-    let mut archive = Archive::new();
-    let mut last = archive.back_up(None);
-    assert!(parent(&archive, 18).unwrap_err().ends_with("is of PostgreSQL 17.6"));
-    let mut gap = archive.clone();
-    gap.lose(5);
-    gap.wait(2);
-    assert!(parent(&gap, 17).unwrap_err().contains("lacks WAL"));
-    for _ in 0..6 {
-        archive.fail_over();
-        archive.wait(1);
-        assert_eq!(parent(&archive, 17), Ok(last));
-        last = archive.back_up(Some(last));
-    }
-    assert!(parent(&archive, 17).unwrap_err().ends_with("has 7 backups"));
 }

@@ -48,7 +48,7 @@ fn archive_and_restore(scenario: &Scenario, kind: Kind, encrypts: bool) -> Resul
     let env = store.env(store.address);
     cluster.nodes().iter().for_each(|node| write_env(node.dir(), &env));
     write_env(cluster.node("n3")?.dir(), &format!("{env}KEY {SECRET}\n"));
-    let refused = format!("{:#}", cluster.apply("n1", &document).map(drop).unwrap_err());
+    let refused = format!("{:#}", cluster.apply("n1", &document).err().context("n3 accepted it")?);
     ensure!(refused.contains("n3 cannot use") && refused.contains("line 4 is not"), "{refused}");
     write_env(cluster.node("n3")?.dir(), &env);
     cluster.apply("n1", &document).or_else(|e| cluster.explain(e))?;
@@ -66,7 +66,7 @@ fn archive_and_restore(scenario: &Scenario, kind: Kind, encrypts: bool) -> Resul
     write(&cluster, "INSERT INTO precious VALUES (45)")?;
 
     if encrypts {
-        let refused = cluster.command(&new, &["backup", "verify"]).map(drop).unwrap_err();
+        let refused = cluster.command(&new, &["backup", "verify"]).err().context("it was read")?;
         ensure!(format!("{refused:#}").contains("this host has no key"), "{refused:#}");
     }
     command(&cluster, &new, &[&["backup", "verify"], &key_file[..]].concat())?;

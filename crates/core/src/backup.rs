@@ -15,6 +15,7 @@ mod coverage;
 pub mod drill;
 mod name;
 mod node;
+mod parent;
 mod record;
 mod restore;
 mod retention;
@@ -26,11 +27,12 @@ mod wal;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use archive_spec::{ArchiveSpec, directory};
+pub use archive_spec::{ArchiveSpec, Bucket, Location, Provider, location};
 pub use copying::Copying;
 pub use coverage::{Coverage, Standing};
 pub use name::{BackupId, BadBackupId, Object, Segment};
 pub use node::choose_node;
+pub use parent::{INCREMENTAL_SINCE, choose_parent};
 pub use record::{ARCHIVE_FORMAT, ArchiveRecord, BackupRecord, Kept, Kind};
 pub use restore::{
     RecoveryTarget, Restorable, Span, chain, choose_backup, restorable, restorable_backups,

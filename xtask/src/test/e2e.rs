@@ -9,10 +9,11 @@ use super::jobs::Job;
 use super::suites::Suite;
 
 /// Long tests, by name or module, which only `--soak` runs. Shorter tests or the simulator cover
-/// the same behaviour.
-const SOAK: [&str; 4] = [
+/// the same behaviour, except for that of object stores.
+const SOAK: [&str; 5] = [
     "random::random_faults_in_a_row",
     "scenarios::",
+    "backup_stores::",
     "archive_outages::",
     "restore_drill::a_tier_takes_a_backup_and_the_drill_runs_by_itself",
 ];

@@ -22,6 +22,8 @@ struct Basis {
     /// The number of the newest event about a backup or a removal.
     event: Option<u64>,
     gap: Option<Gap>,
+    /// Whether the archive has WAL of this term. Until then, its listing follows an earlier history.
+    has_term: bool,
 }
 
 /// Runs until the process ends.
@@ -60,9 +62,11 @@ pub(super) async fn run(node: Arc<Node>) {
 fn basis(node: &Node) -> Option<Basis> {
     let state = node.parts.consensus.state();
     let term = node.serves(&state)?;
-    let gap = lock(&node.backups.archiving).as_ref().filter(|a| a.stored.0 > 0)?.gap;
+    let (stored, gap) = lock(&node.backups.archiving).as_ref().map(|a| (a.stored, a.gap))?;
+    let has_term = Some(stored) > state.authority.reign()?.fork;
     let event = state.events.iter().rfind(|e| matches!(e.kind.as_str(), "backup" | "expired"));
-    Some(Basis { place: Place::of(node).ok()?, term, event: event.map(|e| e.seq), gap })
+    let (place, event) = (Place::of(node).ok()?, event.map(|e| e.seq));
+    (stored.0 > 0).then_some(Basis { place, term, event, gap, has_term })
 }
 
 /// The state of the cluster's backups; `None` if it has no archive.

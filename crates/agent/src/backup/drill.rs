@@ -127,7 +127,8 @@ impl RestoreDrill {
                 .map_err(explain)?;
         }
         clear_drill(&self.node).await?;
-        quorate_postgres::begin_restore(&options, &into, size).map_err(explain)?;
+        let room = quorate_backup::room_to_unpack(&listing, &backup);
+        quorate_postgres::begin_restore(&options, &into, room).map_err(explain)?;
         (self.note)(format!("unpacking backup {}: {}", backup.id, bytes(size)));
         let (began, from) = (clock::now(), backup.from);
         let (target, timeline, is_beside_node) = (None, None, true);

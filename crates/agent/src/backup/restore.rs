@@ -59,9 +59,11 @@ impl Restore {
         let began = clock::now();
         let owner = options.run_as.as_ref().map(|user| (user.uid, user.gid));
         let tablespaces = options.data_dir.with_file_name("tablespaces");
-        let into = Unpack { data: options.data_dir.clone(), tablespaces, owner };
+        let (data, bin_dir) = (options.data_dir.clone(), options.install.bin_dir.clone());
+        let into = Unpack { data, tablespaces, owner, bin_dir };
         let copying = |done, total| report(Stage::Copying(done, total));
-        quorate_backup::unpack(&*store, &backup, &into, copying).map_err(Failure::from)?;
+        quorate_backup::unpack(&*store, &listing, &backup, &into, copying)
+            .map_err(Failure::from)?;
         let copied = clock::now().since(began);
         report(Stage::Copied(copied));
         let (wal, lineage) = (options.data_dir.join("pg_wal"), listing.lineage.clone());

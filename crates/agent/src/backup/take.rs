@@ -9,17 +9,18 @@ use std::time::Duration;
 
 use quorate_backup::{CopyOptions, Retry, Store};
 use quorate_core::backup::{
-    BackupId, BackupRecord, BackupSpec, Gap, Listing, Restorable, restorable,
+    BackupId, BackupRecord, BackupSpec, Gap, INCREMENTAL_SINCE, Kind, Listing, Restorable,
+    choose_parent, restorable, restorable_backups,
 };
 use quorate_core::human_readable::{bytes, seconds};
 use quorate_core::state::{Change, State};
-use quorate_core::{Because, Lsn, Moment, NodeId, Term};
+use quorate_core::{Because, Lsn, Moment, NodeId, Term, observed};
 use quorate_link::clock;
 use quorate_postgres::{ROLE, checkpoint_end};
 use quorate_replication::{RelayOptions, RelaySocket};
 use tokio::time::{sleep, timeout};
 
-use super::{Failure, Progress, Step, apart, chosen, copier, has_record, lock, replaced, store};
+use super::{Failure, Progress, Step, apart, chosen, copier, lock, replaced, store};
 use crate::database::Database;
 use crate::limits::{
     BACKUP_CHECKPOINT_WAIT, BACKUP_LOOK, BACKUP_RETRY, BACKUP_WAL_LOOK, BACKUP_WAL_WAIT,
@@ -28,11 +29,18 @@ use crate::node::{Node, wall_millis};
 use crate::slots::record;
 use crate::wal_feed::Copy;
 
-/// Begins a backup of this node's database.
+/// A backup that can be restored.
+struct Taken {
+    record: BackupRecord,
+    /// Why it is a full one, on a server that can take incremental ones.
+    why_full: Option<String>,
+}
+
+/// Begins a backup of this node's database. An incremental one becomes a full one where it must.
 ///
 /// # Errors
 /// One sentence about why it cannot begin now.
-pub fn begin(node: &Arc<Node>) -> Result<Progress, String> {
+pub fn begin(node: &Arc<Node>, wanted: Kind) -> Result<Progress, String> {
     let me = node.parts.me;
     let database = node.parts.database.clone();
     let database = database.ok_or_else(|| format!("{me} is a witness: it has no database"))?;
@@ -52,16 +60,16 @@ pub fn begin(node: &Arc<Node>) -> Result<Progress, String> {
         *taken = Some(begun.clone());
     }
     node.wake.notify_one();
-    tokio::spawn(run_one(Arc::clone(node), database, backup));
+    tokio::spawn(run_one(Arc::clone(node), database, backup, wanted));
     Ok(begun)
 }
 
 /// Takes the backup and reports what came of it.
-async fn run_one(node: Arc<Node>, database: Arc<Database>, backup: BackupId) {
+async fn run_one(node: Arc<Node>, database: Arc<Database>, backup: BackupId, wanted: Kind) {
     let began = clock::now();
     let to = node.parts.consensus.state().document().archive.to;
     let taken = tokio::select! {
-        taken = take(&node, &database, backup) => taken,
+        taken = take(&node, &database, backup, wanted) => taken,
         () = replaced(&node, to.as_deref()) => {
             Err("the cluster document names another archive now".to_owned())
         }
@@ -69,11 +77,15 @@ async fn run_one(node: Arc<Node>, database: Arc<Database>, backup: BackupId) {
     let took = seconds(clock::now().since(began));
     let me = node.parts.me;
     let text = match &taken {
-        Ok(record) => format!(
-            "{me} took backup {backup} in {took}: {}, {} in the archive",
-            bytes(record.bytes),
-            bytes(record.stored)
-        ),
+        Ok(Taken { record, why_full }) => {
+            let kind = match (record.parent, why_full) {
+                (Some(parent), _) => format!("; it builds on backup {parent}"),
+                (None, Some(why)) => format!("; it is a full one: {why}"),
+                (None, None) => String::new(),
+            };
+            let (size, stored) = (bytes(record.bytes), bytes(record.stored));
+            format!("{me} took backup {backup} in {took}: {size}, {stored} in the archive{kind}")
+        }
         Err(why) => format!("{me} could not take backup {backup}: {why}"),
     };
     match &taken {
@@ -97,19 +109,29 @@ impl super::Backups {
     }
 }
 
-async fn take(node: &Node, database: &Database, id: BackupId) -> Result<BackupRecord, String> {
+async fn take(
+    node: &Node,
+    database: &Database,
+    id: BackupId,
+    wanted: Kind,
+) -> Result<Taken, String> {
     let state = node.parts.consensus.state();
     let spec = state.document().backup;
     let store = store(node).await?;
+    let (parent, why_full) = match wanted {
+        Kind::Incremental => parent(&store, &spec, database.options.install.major, id).await,
+        Kind::Full => (None, None),
+    };
     checkpoint(node, database, &state).await?;
     node.backups.change(|progress| progress.step = Step::Copy);
     let say = |done, total| {
         node.backups.change(|progress| (progress.done, progress.total) = (done, total));
     };
-    let options = CopyOptions { max_rate_mb: spec.max_rate_mb };
+    let options = CopyOptions { max_rate_mb: spec.max_rate_mb, parent };
     let socket = database.options.socket();
     let copied = quorate_backup::copy(&socket, ROLE, store, id, node.parts.me, options, say).await;
     let copied = Arc::new(copied.map_err(Failure::from)?);
+    let why_full = why_full.or(copied.why_full().map(str::to_owned));
     node.backups.change(|progress| progress.step = Step::Wal);
     let wait = BACKUP_WAL_WAIT + Duration::from_millis(state.document().archive.every_ms);
     let deadline = clock::now() + wait;
@@ -126,7 +148,7 @@ async fn take(node: &Node, database: &Database, id: BackupId) -> Result<BackupRe
                     finished => finished.map(Ok),
                 };
                 match apart(finish).await? {
-                    Ok(record) => return Ok(record),
+                    Ok(record) => return Ok(Taken { record, why_full }),
                     Err(error) => (Failure::from(error).text, BACKUP_LOOK),
                 }
             }
@@ -137,6 +159,33 @@ async fn take(node: &Node, database: &Database, id: BackupId) -> Result<BackupRe
             return Err(format!("the archive lacks WAL up to {to} after {}: {why}", seconds(wait)));
         }
         sleep(pause).await;
+    }
+}
+
+/// The backup to build on, or why there is none although the server could use one.
+async fn parent(
+    store: &Arc<dyn Store>,
+    spec: &BackupSpec,
+    major: u32,
+    id: BackupId,
+) -> (Option<BackupId>, Option<String>) {
+    if major < INCREMENTAL_SINCE {
+        return (None, None);
+    }
+    let store = Arc::clone(store);
+    // The first backup may begin before the writer has stored anything.
+    let list = move || match store.names("backup")?.is_empty() {
+        true => Ok(None),
+        false => quorate_backup::listing(&*store).map(Some),
+    };
+    let listing = match apart(list).await {
+        Ok(Some(listing)) => listing,
+        Ok(None) => return (None, Some("the archive has no backup to build on".to_owned())),
+        Err(failure) => return (None, Some(failure.text)),
+    };
+    match choose_parent(&listing, spec, major, id.unix_seconds() * 1000) {
+        Ok(parent) => (Some(parent.id), None),
+        Err(why) => (None, Some(why)),
     }
 }
 
@@ -199,8 +248,6 @@ async fn checkpoint_of(
 struct Memory {
     /// The archive that the rest is about.
     to: Option<String>,
-    /// The newest backup that has its record, when that was looked up last.
-    newest: Option<BackupId>,
     /// The last gap behind which there is a backup.
     covered: Option<Gap>,
     /// The term in which the archive was searched for a gap that an earlier writer left.
@@ -233,7 +280,7 @@ pub(super) async fn run(node: Arc<Node>) {
             Ok(Some(why)) => {
                 tracing::info!("a backup begins: {why}");
                 memory.tried = Some(clock::now());
-                if let Err(why) = begin(&node) {
+                if let Err(why) = begin(&node, Kind::Incremental) {
                     tracing::info!(why, "the backup does not begin");
                 }
             }
@@ -247,12 +294,15 @@ impl Memory {
     /// Why a backup is due. The archive is asked only when what is known says so.
     async fn is_due(&mut self, node: &Node, state: &State) -> Result<Option<String>, String> {
         let spec = state.document().backup;
-        if self.is_late(&spec) {
+        let coverage = node.with_view(|view| observed::writer_word(view)?.coverage);
+        if coverage.is_some_and(|coverage| is_late(&spec, coverage.newest)) {
+            // The writer's summary may not have the last backup yet.
             let store = store(node).await?;
-            self.newest = apart(move || newest(&*store)).await?;
-            if self.is_late(&spec) {
+            let listing = apart(move || quorate_backup::listing(&*store)).await?;
+            let newest = restorable_backups(&listing).into_iter().rfind(has_begun);
+            if is_late(&spec, newest) {
                 let at = spec.at.unwrap_or_default();
-                return Ok(Some(match self.newest {
+                return Ok(Some(match newest {
                     Some(newest) => format!("{at} has passed, and the newest backup is {newest}"),
                     None => "the archive has no backup yet".to_owned(),
                 }));
@@ -281,10 +331,10 @@ impl Memory {
             }
         }
     }
+}
 
-    fn is_late(&self, spec: &BackupSpec) -> bool {
-        spec.is_due(wall_millis(), self.newest.filter(has_begun))
-    }
+fn is_late(spec: &BackupSpec, newest: Option<BackupId>) -> bool {
+    spec.is_due(wall_millis(), newest.filter(has_begun))
 }
 
 /// Whether a backup's name is of the past, or of the next hour by another node's clock. One that a wrong clock
@@ -300,21 +350,6 @@ fn unrestorable(listing: &Listing) -> Option<Gap> {
     gaps.last().copied().filter(|gap| gap.from == last)
 }
 
-/// The newest backup in the archive that has its record.
-fn newest(store: &dyn Store) -> Result<Option<BackupId>, quorate_backup::Error> {
-    let folders = store.names("backup")?;
-    let mut ids: Vec<BackupId> =
-        folders.iter().filter_map(|name| name.trim_end_matches('/').parse().ok()).collect();
-    ids.retain(has_begun);
-    ids.sort_unstable();
-    for id in ids.into_iter().rev() {
-        if has_record(store, id)? {
-            return Ok(Some(id));
-        }
-    }
-    Ok(None)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -322,10 +357,7 @@ mod tests {
     #[test]
     fn a_backup_of_the_future_does_not_end_the_schedule() {
         let spec = BackupSpec { at: Some("00:00".to_owned()), ..BackupSpec::default() };
-        let is_late = |newest| {
-            let newest = Some(BackupId::at(newest));
-            Memory { newest, ..Memory::default() }.is_late(&spec)
-        };
+        let is_late = |newest| is_late(&spec, Some(BackupId::at(newest)));
         let now = wall_millis() / 1000;
         assert!(!is_late(now));
         assert!(is_late(now + 90_000));

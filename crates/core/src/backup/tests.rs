@@ -15,6 +15,8 @@ use crate::state::{DocumentVersion, Node, NodeKind, State, WallMillis};
 use crate::status::{Doing, Lag, NodeStatus, WriterStatus};
 use crate::{Lsn, Moment, NodeId, TimelineId};
 
+mod parents;
+
 const MB: u64 = 1 << 20;
 const HOUR: u64 = 3_600_000;
 const DAY: u64 = 24 * HOUR;

@@ -24,10 +24,11 @@ const FORMAT_1: &str = include_str!("format/1.json");
 ///   it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
-const NEWER: [(&str, &str); 29] = [
+const NEWER: [(&str, &str); 30] = [
     ("alert::Rule", "backup-missing"),
     ("alert::Rule", "restore-failed"),
     ("authority::Authority", "replacement"),
+    ("backup::ArchiveSpec", "encrypt_to"),
     ("backup::ArchiveSpec", "every_ms"),
     ("backup::ArchiveSpec", "to"),
     ("backup::Archived", "end"),

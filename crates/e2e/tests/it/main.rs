@@ -4,6 +4,7 @@
 mod archive_outages;
 mod archives;
 mod attack;
+mod backup_stores;
 mod backups;
 mod carried;
 mod cascade;

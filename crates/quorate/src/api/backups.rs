@@ -8,7 +8,7 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use quorate_agent::backup;
 use quorate_agent::node::wall_millis;
-use quorate_core::backup::{BackupId, Kept};
+use quorate_core::backup::{BackupId, Kept, Kind};
 use quorate_core::document::Document;
 use quorate_core::state::{Change, WallMillis};
 use quorate_core::{Because, NodeId, TimelineId};
@@ -52,6 +52,9 @@ async fn list(State(api): State<Api>) -> Reply {
 pub(super) struct BackupAsk {
     #[serde(default, deserialize_with = "extract::optional_node")]
     node: Option<NodeId>,
+    /// Build on no earlier backup.
+    #[serde(default)]
+    full: bool,
 }
 
 async fn begin(State(api): State<Api>, Body(ask): Body<BackupAsk>) -> Reply {
@@ -59,11 +62,12 @@ async fn begin(State(api): State<Api>, Body(ask): Body<BackupAsk>) -> Reply {
         Some(node) => node,
         None => backup::chosen(&api.node).map_err(|because| refused(because.sentence))?.0,
     };
-    let body = json!({ "node": node });
+    let body = json!({ "node": node, "full": ask.full });
     if let Some(reply) = forward(&api, Some(node), "/api/backups", body).await {
         return reply;
     }
-    backup::begin(&api.node).map(|progress| Json(json!(progress))).map_err(refused)
+    let kind = if ask.full { Kind::Full } else { Kind::Incremental };
+    backup::begin(&api.node, kind).map(|progress| Json(json!(progress))).map_err(refused)
 }
 
 /// How the backup goes that a node takes, or took last.

@@ -71,9 +71,9 @@ fn time(text: &str) -> Result<WallMillis, String> {
 }
 
 /// Runs one of them.
-pub async fn backup(global: &Global, command: Option<BackupCommand>) -> Result<()> {
+pub async fn backup(global: &Global, command: Option<BackupCommand>, full: bool) -> Result<()> {
     match command {
-        None => take(global).await,
+        None => take(global, full).await,
         Some(BackupCommand::List) => {
             let report: BackupsReport = api_client::get(global, "/api/backups").await?;
             if global.json {
@@ -164,9 +164,10 @@ async fn verify(
     Ok(())
 }
 
-async fn take(global: &Global) -> Result<()> {
+async fn take(global: &Global, full: bool) -> Result<()> {
     let began = Instant::now();
-    let answer = api_client::call(global, Ask::post("/api/backups", json!({}))).await?;
+    let answer =
+        api_client::call(global, Ask::post("/api/backups", json!({ "full": full }))).await?;
     let begun: Progress = serde_json::from_value(answer)
         .context("the node's answer is of another version of Quorate")?;
     let path = format!("/api/backups/progress?node={}", begun.node);

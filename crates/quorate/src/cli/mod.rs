@@ -231,6 +231,9 @@ pub enum Command {
     Backup {
         #[command(subcommand)]
         command: Option<backup::BackupCommand>,
+        /// Take a full backup, even if an incremental one is possible.
+        #[arg(long)]
+        full: bool,
     },
     /// Restore the database as it was at a moment: beside the cluster, or in its place.
     Restore(restore::RestoreArgs),

@@ -163,7 +163,7 @@ impl Source {
         }
         let size = chain(&listing, &backup).into_iter().flatten().map(|backup| backup.bytes).sum();
         let into = options.data_dir.parent().unwrap_or(&options.data_dir).to_owned();
-        let _marker = claim(&options, &into, size)?;
+        let _marker = claim(&options, &into, quorate_backup::room_to_unpack(&listing, &backup))?;
         let until = listing.wal.whole_until(&listing.lineage, backup.from);
         let gap = restorable(&listing).gaps.into_iter().find(|gap| gap.from == until);
         let (id, report) = (backup.id, progress(global.clone(), backup.id, size));

@@ -1,4 +1,4 @@
-//! Archives the writer's WAL, takes backups, and removes those that nobody needs any more.
+//! Archives the writer's WAL, takes backups, and removes expired ones.
 //!
 //! | where | what |
 //! |---|---|
@@ -6,8 +6,8 @@
 //! | the node that [`choose_node`] names | [`take`]: copies its database |
 //! | the node with most free space | [`drill`]: restores the archive, and checks the result |
 //!
-//! The archive may be slow, full or away for as long as it likes. What blocks runs in a thread of its own, and
-//! no commit, election or switchover waits for it.
+//! The archive may be slow, full or unreachable for any time. Blocking calls run in threads of
+//! their own, so no commit, election or switchover waits for the archive.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -48,34 +48,34 @@ pub use replace::check_restored;
 pub use store::{end_probe, probe};
 pub use take::begin;
 
-/// What this node knows of its work for the archive.
+/// The state of this node's archiving and backups.
 #[derive(Debug, Default)]
 pub struct Backups {
     archiving: Mutex<Option<Archiving>>,
-    /// Somebody waits until all WAL is stored.
+    /// Wakes the archiver when a caller waits for all WAL to be stored.
     hurry: Notify,
     /// The backup that is being taken here, or the last one.
     taken: Mutex<Option<Progress>>,
     /// Shared by all requests of operators that read the archive now.
     asks: Arc<()>,
-    /// What this node, as the writer, found in the archive last.
+    /// The summary of the archive that this node last read as the writer.
     coverage: Mutex<Option<Coverage>>,
 }
 
 /// A backup that a node takes, or took last.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
-    /// Its name.
+    /// The backup's name.
     pub backup: BackupId,
     /// The node whose database is copied.
     pub node: NodeId,
-    /// What is being done.
+    /// The current step.
     pub step: Step,
     /// Bytes of the database that were read.
     pub done: u64,
-    /// All of them, as PostgreSQL estimates; 0 until it has.
+    /// Bytes of the database, as PostgreSQL estimates them; 0 until there is an estimate.
     pub total: u64,
-    /// Why it failed.
+    /// The reason of a failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
 }
@@ -88,11 +88,11 @@ pub enum Step {
     Checkpoint,
     /// The database is copied into the archive.
     Copy,
-    /// The WAL that the copy needs is on its way there.
+    /// The backup waits until the archive has its WAL.
     Wal,
-    /// It can be restored.
+    /// The backup can be restored.
     Done,
-    /// It failed.
+    /// The backup failed.
     Failed,
 }
 
@@ -103,9 +103,9 @@ pub struct BackupsReport {
     pub archive: String,
     /// The node that writes, and archives its WAL.
     pub writer: Option<NodeId>,
-    /// How far it is, as it reports.
+    /// The writer's reported progress in archiving.
     pub archived: Option<Archived>,
-    /// What can be restored.
+    /// The moments that can be restored.
     pub restorable: Restorable,
     /// The backups, newest first.
     pub backups: Vec<BackupLine>,
@@ -122,16 +122,16 @@ pub struct BackupLine {
     pub record: BackupRecord,
     /// Bytes of WAL from its end up to the next backup, or to the end of the archive.
     pub wal: u64,
-    /// Whether it can be restored.
+    /// Whether the backup can be restored.
     pub restorable: bool,
-    /// Why an operator keeps it.
+    /// Why an operator keeps the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<Kept>,
 }
 
 impl Backups {
-    /// How far the WAL of this writer is in the archive; `None` while there is none to write to. `released` is
-    /// what a commit set holds.
+    /// This writer's progress in archiving; `None` without an archive to write to. `released` is
+    /// the WAL that satisfies the commit rule.
     pub fn archived(&self, term: Term, released: Quorum) -> Option<Archived> {
         let mut archiving = lock(&self.archiving);
         let archiving = archiving.as_mut().filter(|archiving| archiving.term == term)?;
@@ -149,7 +149,7 @@ impl Backups {
         })
     }
 
-    /// What this node, as the writer, found in the archive last.
+    /// The summary of the archive that this node last read as the writer.
     pub fn coverage(&self) -> Option<Coverage> {
         *lock(&self.coverage)
     }
@@ -168,7 +168,7 @@ impl Backups {
 }
 
 impl Step {
-    /// Whether nothing comes after it.
+    /// Whether the backup has ended.
     pub fn is_last(self) -> bool {
         matches!(self, Self::Done | Self::Failed)
     }
@@ -191,9 +191,9 @@ pub(crate) async fn run(node: Arc<Node>) {
 /// Why the archive could not be used.
 #[derive(Debug)]
 struct Failure {
-    /// What failed, why, and what to do.
+    /// The failure, its cause and a remedy.
     text: String,
-    /// The part of it that names no object: equal for as long as the reason is the same.
+    /// The cause without object names: equal as long as the reason is the same.
     cause: String,
 }
 
@@ -224,14 +224,14 @@ impl From<Failure> for String {
     }
 }
 
-/// Runs what may block for as long as the archive does.
+/// Runs work that may block as long as the archive does.
 async fn apart<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, quorate_backup::Error> + Send + 'static,
 ) -> Result<T, Failure> {
     quorate_backup::apart(work).await.map_err(Failure::from)
 }
 
-/// Does for an operator what reads the archive, unless that is away.
+/// Runs an operator's request that reads the archive. Fails if the archive does not answer.
 async fn asked<T: Send + 'static>(
     node: &Node,
     work: impl FnOnce() -> Result<T, quorate_backup::Error> + Send + 'static,
@@ -258,15 +258,15 @@ async fn asked<T: Send + 'static>(
     }
 }
 
-/// The node that has to copy now.
+/// The node that should take the next backup.
 ///
 /// # Errors
-/// Why none can.
+/// The reason why no node can take a backup.
 pub fn chosen(node: &Node) -> Result<(NodeId, Because), Because> {
     node.with_view(|view| choose_node(view, &view.state.document().backup))
 }
 
-/// Who takes a backup now, as nodes reported last.
+/// The node that is taking a backup, by the latest reports.
 pub fn copier(node: &Node) -> Option<(NodeId, Copying)> {
     let now = clock::now();
     // The last report of a lost node stays.
@@ -276,10 +276,10 @@ pub fn copier(node: &Node) -> Option<(NodeId, Copying)> {
     peers.filter_map(|(name, peer)| Some((name, peer.status?.copying?))).next()
 }
 
-/// What lies in the archive and what can be restored from it.
+/// The archive's backups, and the moments that can be restored.
 ///
 /// # Errors
-/// One sentence about why that is not known.
+/// One sentence about why the archive cannot be read.
 pub async fn report(node: &Node) -> Result<BackupsReport, String> {
     let place = Place::of(node)?;
     let (place, listing) = asked(node, move || {
@@ -303,7 +303,7 @@ pub async fn report(node: &Node) -> Result<BackupsReport, String> {
 /// Keeps a backup for longer than others, or no longer.
 ///
 /// # Errors
-/// One sentence about why that cannot be.
+/// One sentence about the failure.
 pub async fn keep(node: &Node, id: BackupId, kept: Option<Kept>) -> Result<(), String> {
     let place = Place::of(node)?;
     let kept = kept.map(|kept| serde_json::to_vec_pretty(&kept)).transpose();
@@ -326,7 +326,7 @@ pub async fn keep(node: &Node, id: BackupId, kept: Option<Kept>) -> Result<(), S
     }
 }
 
-/// Whether a backup can be restored as far as its record tells.
+/// Whether the archive has the backup's record.
 fn has_record(store: &dyn Store, id: BackupId) -> Result<bool, quorate_backup::Error> {
     let record = Object::Record(id).name(1 << 20);
     Ok(store.list(&format!("backup/{id}"))?.iter().any(|found| found.name == record))

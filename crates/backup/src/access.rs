@@ -1,4 +1,4 @@
-//! What one host needs to use an archive: credentials, endpoints and keys.
+//! A host's credentials, endpoints and keys for an archive.
 //!
 //! Secrets come from `archive.env` or from the process's environment. No message contains one.
 

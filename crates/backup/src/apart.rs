@@ -1,4 +1,4 @@
-//! Keeps what may hang away from the runtime.
+//! Keeps calls that may hang away from the runtime.
 
 use std::io;
 use std::path::Path;
@@ -7,11 +7,12 @@ use tokio::sync::oneshot;
 
 use crate::Error;
 
-/// Runs what may block for as long as the archive does, in a thread of its own. The runtime's threads for
-/// blocking work also write Raft's log and promises: a file system that is away must not use them up.
+/// Runs work that may block as long as the archive does, in a thread of its own. The runtime's
+/// blocking threads also write the Raft log and promises: a hanging file system must not use them
+/// up.
 ///
 /// # Errors
-/// That of the work, or [`Error::Io`] if its thread cannot start or ends early.
+/// The work's error, or [`Error::Io`] if its thread cannot start or ends early.
 pub async fn apart<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {

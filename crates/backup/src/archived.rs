@@ -15,8 +15,8 @@ pub(crate) fn segment_of(object: &Object) -> Option<Segment> {
     }
 }
 
-/// Reads the objects of a segment that were listed some time ago. Its pieces may be gone since: then the whole
-/// segment is there, and has all that they had.
+/// Reads the objects of a segment that were listed some time ago. If the pieces have been removed
+/// since, reads the whole segment that replaced them.
 pub(crate) fn read_listed<T>(
     objects: &[Object],
     mut read: impl FnMut(&[Object]) -> Result<T, Error>,
@@ -32,7 +32,7 @@ pub(crate) fn read_listed<T>(
 /// Gives the bytes of an object of WAL to `take`, and returns how many there were.
 ///
 /// # Errors
-/// [`Error::Damaged`] when it does not hold what its name says.
+/// [`Error::Damaged`] when the object's content does not match its name.
 pub(crate) fn read(
     store: &dyn Store,
     object: &Object,
@@ -54,7 +54,7 @@ pub(crate) fn read(
         }
         let begins = address(&buf[..n]) == Some(segment.begin(segment_bytes));
         if at == 0 && n >= 16 && !begins {
-            return Err(content.damaged("it is not the WAL that its name says"));
+            return Err(content.damaged("its WAL does not match its name"));
         }
         at += n as u64;
         if at > to {

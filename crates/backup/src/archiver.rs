@@ -1,4 +1,4 @@
-//! Stores a writer's WAL by position, as soon as a commit set holds it.
+//! Stores a writer's WAL by position, as soon as it satisfies the commit rule.
 //!
 //! ```text
 //!   segment A3                 segment A4, being written
@@ -6,8 +6,8 @@
 //!   └ whole                    └ each call of `advance` adds a piece, and the last one stores it whole
 //! ```
 //!
-//! Nothing is kept on disk: where to go on is read from the archive. A new timeline's first file has all of its
-//! segment, the ancestor's part included, so it is stored from byte 0.
+//! The archiver keeps no state on disk: it continues where the archive ends. A new timeline's first
+//! file has all of its segment, the ancestor's part included, so it is stored from byte 0.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::path::PathBuf;
@@ -30,9 +30,9 @@ pub struct Archiver {
     store: Arc<dyn Store>,
     lineage: Lineage,
     wal: PgWal,
-    /// The end of what is in the archive along this history.
+    /// The end of the archived WAL along this history.
     stored: Lsn,
-    /// The file that goes on behind it, and how many of its bytes are there.
+    /// The segment that continues after `stored`, and how many of its bytes are stored.
     next: Segment,
     offset: u64,
     /// The pieces of `next`.
@@ -45,17 +45,18 @@ pub struct Archiver {
     checked: Instant,
 }
 
-/// How far the archive is.
+/// The result of a call of [`Archiver::advance`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
-    /// The end of what is stored. Before the `end` that was asked for: call again at once.
+    /// The end of the stored WAL. If that is before the requested `end`, call again at once.
     pub stored: Lsn,
     /// WAL that PostgreSQL had removed before it was stored, found in this call.
     pub gap: Option<Gap>,
 }
 
 impl Archiver {
-    /// Goes on where the archive ends. `wal_dir` is the writer's `pg_wal`, and `lineage` its timeline.
+    /// Continues where the archive ends. `wal_dir` is the writer's `pg_wal`, and `lineage` its
+    /// timeline.
     ///
     /// # Errors
     /// [`Error::Foreign`] when the archive is another cluster's, [`Error::Overtaken`].
@@ -89,12 +90,12 @@ impl Archiver {
         Ok(this)
     }
 
-    /// The end of what is stored.
+    /// The end of the stored WAL.
     pub fn stored(&self) -> Lsn {
         self.stored
     }
 
-    /// Stores the WAL up to `end`, which PostgreSQL must have flushed and a commit set must hold. A call that
+    /// Stores the WAL up to `end`, which must be flushed and satisfy the commit rule. A call that
     /// fails can be repeated.
     ///
     /// # Errors
@@ -123,7 +124,7 @@ impl Archiver {
         Ok(Progress { stored: self.stored, gap: self.gap.take() })
     }
 
-    /// Looks whether another server writes a later timeline: restores follow the newest one.
+    /// Checks whether another server writes a later timeline: restores follow the newest one.
     fn check_newest(&mut self) -> Result<(), Error> {
         let timeline = |name: &String| {
             u32::from_str_radix(name.strip_suffix('/')?.get(..8)?, 16).ok().map(TimelineId)
@@ -170,7 +171,7 @@ impl Archiver {
         Ok(true)
     }
 
-    /// Whether an object that exists holds what the server's file has.
+    /// Whether an existing object matches the server's file.
     fn is_same(&self, object: &Object, file: &SegmentFile, from: u64) -> Result<bool, Error> {
         let (mut at, mut is_same) = (from, true);
         let read = archived::read(&*self.store, object, self.wal.segment_bytes, |mut theirs| {
@@ -193,7 +194,7 @@ impl Archiver {
         }
     }
 
-    /// Sets where to go on: at the begin of a segment.
+    /// Continues at the start of a segment.
     fn go_on_at(&mut self, begin: Lsn) {
         let size = self.wal.segment_bytes;
         self.stored = begin;
@@ -202,13 +203,13 @@ impl Archiver {
         self.pieces.clear();
     }
 
-    /// Leaves out what the server has no longer.
+    /// Skips the WAL that the server has removed.
     fn skip(&mut self, end: Lsn) -> Result<(), Error> {
         let (size, from) = (self.wal.segment_bytes, self.stored);
         for number in self.next.number + 1..=end.0 / size {
             if self.wal.open(Wal::file_for(&self.lineage, number, size))?.is_some() {
                 self.go_on_at(Lsn(number * size));
-                // Two gaps in one call are one to whoever needs a new backup.
+                // Two gaps in one call are merged: one new backup covers both.
                 let from = self.gap.map_or(from, |gap| gap.from);
                 self.gap = Some(Gap { from, to: self.stored });
                 return Ok(());
@@ -229,7 +230,7 @@ impl Archiver {
             for folder in folders.iter().rev().filter(|name| name.starts_with(&prefix)) {
                 let objects = folder_objects(&*self.store, folder, size)?;
                 self.note_replaced(&objects);
-                // What a lost writer stored behind the fork does not count.
+                // WAL that a lost writer stored after the fork does not count.
                 let counts = |s: &Segment| s.timeline == timeline && s.begin(size) < end;
                 let newest = objects.iter().filter_map(segment_of).filter(counts).max();
                 let Some(newest) = newest else { continue };
@@ -265,7 +266,8 @@ impl Archiver {
         self.replaced.push_back((Instant::now(), pieces));
     }
 
-    /// Removes pieces that no reader can need any more. What cannot be removed now stays for the next call.
+    /// Removes pieces that no reader can need any more. A failed removal is repeated in the next
+    /// call.
     fn remove_replaced(&mut self) {
         let mut allowed = 0..PIECES_REMOVED_MAX;
         while let Some((since, pieces)) = self.replaced.front_mut() {
@@ -303,13 +305,13 @@ fn claim(store: &dyn Store, record: &ArchiveRecord) -> Result<(), Error> {
             let theirs: ArchiveRecord = json(store, &name)?;
             let identity = |r: &ArchiveRecord| (r.cluster.clone(), r.system_id, r.segment_bytes);
             if identity(&theirs) != identity(record) {
-                let tell = |r: &ArchiveRecord| {
+                let describe = |r: &ArchiveRecord| {
                     let (cluster, id, bytes) = identity(r);
                     format!(
                         "cluster {cluster} with system identifier {id} and segments of {bytes} bytes"
                     )
                 };
-                let (theirs, ours) = (tell(&theirs), tell(record));
+                let (theirs, ours) = (describe(&theirs), describe(record));
                 return Err(Error::Foreign { place: store.place(""), theirs, ours });
             }
         }

@@ -36,7 +36,7 @@ struct Shared {
     /// The folder's path in the bucket.
     home: String,
     access: Access,
-    /// `None` after a failure, so that the next request uses the credentials of then.
+    /// `None` after a failure, so that the next request reads the credentials again.
     client: Mutex<Option<Arc<Client>>>,
 }
 

@@ -7,7 +7,7 @@ use zstd::stream::{read, write};
 use crate::limits::{CHUNK, ZSTD_LEVEL};
 use crate::{Error, Store, StoreError, Upload};
 
-/// Compresses into a new object. Dropped unfinished, it leaves nothing.
+/// Compresses into a new object. Dropping it unfinished stores nothing.
 pub(crate) struct Packer {
     encoder: write::Encoder<'static, Box<dyn Upload>>,
     place: String,
@@ -44,7 +44,7 @@ impl Packer {
     }
 }
 
-/// Reads what a compressed object holds. Its end is reached only if its checksum is right.
+/// Decompresses an object. Reading reaches the end only if the checksum is right.
 pub(crate) struct Unpacker {
     decoder: read::Decoder<'static, BufReader<Box<dyn Read + Send>>>,
     pub(crate) place: String,
@@ -60,7 +60,7 @@ impl Unpacker {
         }
     }
 
-    /// Fills the buffer as far as there is content; returns how far.
+    /// Fills the buffer as far as there is content; returns the number of bytes.
     pub(crate) fn fill(&mut self, buf: &mut [u8]) -> Result<usize, Error> {
         let mut filled = 0;
         while filled < buf.len() {

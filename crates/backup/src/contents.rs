@@ -1,7 +1,7 @@
 //! Reads a backup's files, each checked against PostgreSQL's manifest.
 //!
-//! PostgreSQL sends one tar archive for each tablespace and lists the files in the order in which it sends
-//! them. So the manifest says which archive comes next, and both are read side by side.
+//! PostgreSQL sends one tar archive for each tablespace and lists the files in the order in which
+//! it sends them. So the manifest determines the next archive, and both are read side by side.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -25,10 +25,10 @@ pub(crate) const MANIFEST: &str = "backup_manifest.zst";
 /// The object of the data directory itself.
 pub(crate) const BASE: &str = "base.tar.zst";
 
-/// What the archives of a backup end with.
+/// The suffix of a backup's tar archives.
 pub(crate) const TAR: &str = ".tar.zst";
 
-/// What was read.
+/// Totals of the files that were read.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Counted {
     pub(crate) files: u64,
@@ -42,8 +42,8 @@ pub(crate) struct Contents<'a, 'b, S> {
     /// Where the files go; `None`: nowhere, they are only checked.
     target: Option<&'a mut Target<'b>>,
     counted: Counted,
-    /// Hears how many bytes of how many are read.
-    say: S,
+    /// Receives the bytes read so far, and the total.
+    progress: S,
 }
 
 impl<'a, 'b, S: FnMut(u64, u64)> Contents<'a, 'b, S> {
@@ -55,11 +55,12 @@ impl<'a, 'b, S: FnMut(u64, u64)> Contents<'a, 'b, S> {
         store: &'a dyn Store,
         backup: &'a BackupRecord,
         mut target: Option<&'a mut Target<'b>>,
-        say: S,
+        progress: S,
     ) -> Result<Counted, Error> {
         let copy = target.as_mut().map(|target| target.manifest()).transpose()?;
         let manifest = Manifest::open(store, &part(backup, MANIFEST), copy)?;
-        let mut this = Self { store, backup, manifest, target, counted: Counted::default(), say };
+        let mut this =
+            Self { store, backup, manifest, target, counted: Counted::default(), progress };
         let archives = backup.files.keys().filter(|name| name.ends_with(TAR));
         let mut archives: BTreeSet<&str> = archives.map(String::as_str).collect();
         while let Some(listed) = this.manifest.peek() {
@@ -111,7 +112,7 @@ impl<'a, 'b, S: FnMut(u64, u64)> Contents<'a, 'b, S> {
                         target.link(&path);
                     }
                 }
-                // Created while the server was copied: its files are not there, and replay makes it.
+                // A tablespace created during the backup has no files here: replay creates it.
                 EntryType::Symlink if space.is_none() && is_link_of_tablespace(&path) => {}
                 EntryType::Directory => {
                     if let Some(target) = &mut self.target {
@@ -124,7 +125,7 @@ impl<'a, 'b, S: FnMut(u64, u64)> Contents<'a, 'b, S> {
                 }
             }
         }
-        // Only the end shows whether all of it was read as it was written.
+        // The checksum is verified only at the object's end.
         io::copy(&mut tar.into_inner(), &mut io::sink()).map(drop).map_err(failed)
     }
 
@@ -170,7 +171,7 @@ impl<'a, 'b, S: FnMut(u64, u64)> Contents<'a, 'b, S> {
                 file.write_all(&buf[..n]).map_err(Error::io("write", path))?;
             }
             self.counted.bytes += n as u64;
-            (self.say)(self.counted.bytes, self.backup.bytes);
+            (self.progress)(self.counted.bytes, self.backup.bytes);
         }
         if bytes != size || checksum.is_some_and(|checksum| checksum != sum) {
             let reason = format!("{} is not what PostgreSQL's manifest lists", full.display());

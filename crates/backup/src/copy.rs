@@ -1,7 +1,7 @@
 //! Takes a backup: copies a running server into the archive.
 //!
-//! PostgreSQL answers `BASE_BACKUP` with one stream. What comes is compressed and stored by a thread of its own,
-//! and no byte of it touches a disk of this host:
+//! PostgreSQL answers `BASE_BACKUP` with one stream. A separate thread compresses and stores the
+//! stream, which never touches a disk of this host:
 //!
 //! ```text
 //!   rows: begin position, tablespaces ─ copy: n(ew archive) d(ata)… n d… m(anifest) d… ─ row: end position
@@ -35,7 +35,7 @@ const DOING: &str = "copying the local PostgreSQL";
 /// Tag of CopyDone.
 const COPY_DONE: u8 = b'c';
 
-/// What can be chosen for a backup.
+/// Options of a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CopyOptions {
     /// Megabytes a second that PostgreSQL reads at the most.
@@ -45,7 +45,7 @@ pub struct CopyOptions {
     pub parent: Option<BackupId>,
 }
 
-/// A backup whose files are in the archive. It counts when the WAL that it needs is there, too.
+/// A backup whose files are in the archive. The backup counts once its WAL is there, too.
 #[derive(Debug)]
 pub struct Copied {
     store: Arc<dyn Store>,
@@ -53,14 +53,15 @@ pub struct Copied {
     why_full: Option<String>,
 }
 
-/// Copies the server behind a socket into the archive. `say` hears how many bytes of how many are copied.
+/// Copies the server behind a socket into the archive. `progress` receives the bytes copied so far,
+/// and the total.
 ///
 /// Then the caller waits until the archive has the WAL up to [`Copied::to`], and calls [`Copied::finish`].
 /// Dropping the future ends the copy.
 ///
 /// # Errors
-/// [`Error::Server`] when PostgreSQL ends the copy, as it does when a standby is promoted or a page has a wrong
-/// checksum. What was stored until then is removed.
+/// [`Error::Server`] when PostgreSQL ends the copy, as it does when a standby is promoted or a page
+/// has a wrong checksum. The files stored so far are removed.
 pub async fn copy(
     pg_socket: &Path,
     user: &str,
@@ -68,7 +69,7 @@ pub async fn copy(
     id: BackupId,
     node: NodeId,
     options: CopyOptions,
-    say: impl FnMut(u64, u64),
+    progress: impl FnMut(u64, u64),
 ) -> Result<Copied, Error> {
     let begun = to_json(&BTreeMap::from([("node", node)]));
     let name = plain_name(&Object::Begun(id));
@@ -81,9 +82,9 @@ pub async fn copy(
         Ok(here.create(&name, &begun)?)
     })
     .await?;
-    let copied = receive(pg_socket, user, Arc::clone(&store), (id, node), options, say).await;
+    let copied = receive(pg_socket, user, Arc::clone(&store), (id, node), options, progress).await;
     if copied.is_err() {
-        // What stays is removed by retention.
+        // Retention removes any leftovers.
         let _ = apart(move || remove(&*store, id)).await;
     }
     copied
@@ -131,7 +132,7 @@ pub(crate) fn check_wal(store: &dyn Store, backup: &BackupRecord) -> Result<(), 
     Ok(())
 }
 
-/// What PostgreSQL tells before and after the files.
+/// PostgreSQL's results before and after the files.
 #[derive(Debug, Default)]
 struct Answer {
     begin: Option<Position>,
@@ -141,7 +142,7 @@ struct Answer {
     is_copied: bool,
     /// Bytes of all files, as PostgreSQL estimates them.
     total: u64,
-    /// Those that have come.
+    /// Bytes received so far.
     bytes: u64,
 }
 
@@ -153,7 +154,7 @@ async fn receive(
     store: Arc<dyn Store>,
     (id, node): (BackupId, NodeId),
     options: CopyOptions,
-    mut say: impl FnMut(u64, u64),
+    mut progress: impl FnMut(u64, u64),
 ) -> Result<Copied, Error> {
     let connect = || Connection::replication(pg_socket, user, "quorate-backup");
     let mut server = connect().await?;
@@ -170,7 +171,7 @@ async fn receive(
     };
 
     let files = Files::begin(Arc::clone(&store), id)?;
-    let answer = read(&mut server, begin, &files, &mut say).await;
+    let answer = read(&mut server, begin, &files, &mut progress).await;
     let files = files.end(answer.is_ok()).await;
     let (answer, files) = (answer?, files?);
     let (Some((from, _)), Some((to, timeline))) = (answer.begin, answer.end) else {
@@ -233,31 +234,31 @@ async fn next(server: &mut Connection) -> Result<Message, Error> {
     Ok(message)
 }
 
-/// Reads all that PostgreSQL sends, and hands on what belongs into the archive.
+/// Reads PostgreSQL's whole answer, and passes the files on to the storing thread.
 async fn read(
     server: &mut Connection,
     mut answer: Answer,
     files: &Files,
-    say: &mut impl FnMut(u64, u64),
+    progress: &mut impl FnMut(u64, u64),
 ) -> Result<Answer, Error> {
     loop {
         let Message { tag, body } = next(server).await?;
         match tag {
             DATA_ROW => answer.row(&body)?,
             COPY_DATA => match Part::parse(body)? {
-                Part::Progress => say(answer.bytes, answer.total.max(answer.bytes)),
+                Part::Progress => progress(answer.bytes, answer.total.max(answer.bytes)),
                 part => {
                     answer.bytes += part.bytes();
                     if files.parts.send(part).await.is_err() {
-                        // The thread has ended, and its result says why.
+                        // The thread has ended, and its result has the reason.
                         return Ok(answer);
                     }
                 }
             },
             COPY_DONE => answer.is_copied = true,
-            // Also a wrong checksum of a page is reported before this, behind all files.
+            // PostgreSQL reports a wrong page checksum before this message, after all files.
             READY => return Ok(answer),
-            // How rows look, and that they were the last ones.
+            // Row descriptions and completion messages.
             _ => {}
         }
     }
@@ -291,8 +292,8 @@ fn unexpected(tag: u8) -> Error {
 }
 
 impl Answer {
-    /// Takes a row: the first one is where the backup begins, then there is one for each tablespace, and the
-    /// one behind the files is where it ends.
+    /// Reads a row. The first row has the backup's start, one row follows for each tablespace, and
+    /// the row after the files has the end.
     fn row(&mut self, row: &Bytes) -> Result<(), Error> {
         let columns = (text(row, 0)?, text(row, 1)?);
         if self.begin.is_some() && !self.is_copied {
@@ -319,9 +320,9 @@ impl Answer {
 enum Part {
     /// A new file of the archive begins.
     Begin(String),
-    /// Its bytes.
+    /// Bytes of the current file.
     Data(Bytes),
-    /// Nothing but the time.
+    /// A progress report without data.
     Progress,
     /// All was received.
     End,
@@ -370,7 +371,7 @@ impl Files {
         let (done, result) = oneshot::channel();
         let run = move || {
             let own = rustix::thread::gettid();
-            // The server goes first. Without it the backup is no worse.
+            // The server has priority. The backup also works if this call fails.
             let _ = rustix::process::setpriority_process(Some(own), NICE);
             let _ = done.send(store_files(&*store, id, received));
         };
@@ -421,7 +422,7 @@ fn store_files(
     }
 }
 
-/// Removes what there is of a backup without a record; the mark of its begin goes last.
+/// Removes the files of a backup without a record, `begun.json` last.
 fn remove(store: &dyn Store, id: BackupId) -> Result<(), Error> {
     let begun = plain_name(&Object::Begun(id));
     for found in store.list(&format!("backup/{id}"))? {

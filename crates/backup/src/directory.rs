@@ -6,8 +6,8 @@
 //!   <to>/<cluster>/wal/…            objects
 //! ```
 //!
-//! What is made gets the owner of the folder above: when Quorate runs as root, PostgreSQL's user can still
-//! read an archive that it owns, as `README.txt` wants it.
+//! New files and folders get the owner of the folder above. So PostgreSQL's user can read an
+//! archive that it owns even if Quorate runs as root, as `README.txt` requires.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -27,15 +27,15 @@ use crate::{Found, Store, StoreError, Upload};
 /// Where uploads are until they are complete.
 const UNFINISHED: &str = ".unfinished";
 
-/// Objects for which the cluster's folder is made. For others a folder that is missing was there before, so
-/// its file system is not mounted.
+/// Objects that create the cluster's folder. For any other object the folder existed before, so a
+/// missing folder means an unmounted file system.
 const FIRST: [&str; 2] = ["archive.json", "test/"];
 
 #[derive(Debug)]
 pub(crate) struct Directory {
-    /// What `archive.to` names.
+    /// The directory in `archive.to`.
     to: PathBuf,
-    /// The cluster's folder in it.
+    /// The cluster's folder in that directory.
     home: PathBuf,
     cleaned: Once,
 }
@@ -194,8 +194,8 @@ impl Store for Directory {
         }
         // Fails unless it was the last one.
         let _ = fs::remove_dir(folder);
-        // Nothing stays of a test that failed: where the file system is not mounted later, an empty folder
-        // would be taken for the archive.
+        // A failed test must leave nothing: an empty folder would later be mistaken for the archive
+        // if the file system is not mounted.
         if name.starts_with("test/") && self.names("").is_ok_and(|names| names.is_empty()) {
             let _ = fs::remove_dir(self.home.join(UNFINISHED));
             let _ = fs::remove_dir(&self.home);
@@ -204,7 +204,7 @@ impl Store for Directory {
     }
 }
 
-/// A file under a name that is nobody's.
+/// A file under a temporary name.
 struct Unfinished {
     file: File,
     path: PathBuf,
@@ -231,7 +231,7 @@ impl Upload for Unfinished {
             self.file.sync_all()?;
             match put(&self.path, &self.place) {
                 Ok(()) => {}
-                // Its answer was lost, or another node stored the same.
+                // An earlier attempt's answer was lost, or another node stored the same content.
                 Err(e) if e.kind() == ErrorKind::AlreadyExists => {
                     if !same(&self.path, &self.place)? {
                         return Ok(false);
@@ -297,7 +297,7 @@ fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags(flags).open(path)
 }
 
-/// Makes what was created, renamed or removed in a folder durable.
+/// Makes a folder's entries durable.
 fn sync(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
@@ -310,7 +310,7 @@ fn inherit(made: &File, above: &Path) {
     }
 }
 
-/// Removes uploads whose writers have ended long ago.
+/// Removes uploads that were abandoned long ago.
 fn clean(folder: &Path) {
     let is_old = |meta: fs::Metadata| {
         let age = SystemTime::now().duration_since(meta.modified().ok()?).ok()?;

@@ -21,7 +21,7 @@ mod cipher;
 /// The end of the names of objects with the database's content. Records and histories stay plain.
 const COMPRESSED: &str = ".zst";
 
-/// What encryption adds to a name.
+/// The suffix of encrypted objects.
 const AGE: &str = ".age";
 
 /// The age format: a nonce follows the header, and a tag follows each chunk.
@@ -127,7 +127,7 @@ impl Store for Encrypted {
 
 struct EncryptedUpload {
     writer: Encrypting,
-    /// Of the bytes before encryption.
+    /// The fingerprint of the bytes before encryption.
     written: Fingerprint,
     existing: Existing,
 }
@@ -164,8 +164,9 @@ impl Upload for EncryptedUpload {
 }
 
 impl Existing {
-    /// Whether it has this content. A host without the key can compare only the exact compressed
-    /// length. Another server's WAL may have the same length once, but not object after object.
+    /// Whether the object has this content. A host without the key can compare only the exact
+    /// compressed length. Another server's WAL may have the same length once, but not object after
+    /// object.
     fn holds(&self, content: Fingerprint) -> Result<bool, StoreError> {
         let place = self.store.place(&self.name);
         match cipher::decrypt(self.store.read(&self.name)?, &self.access, place) {

@@ -1,4 +1,4 @@
-//! What can fail here, whether to try again, and what an operator should do.
+//! This crate's errors, each with a retry policy and a hint.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,9 +13,9 @@ pub enum StoreError {
     /// `archive.to` names no store that can be used.
     #[error("the archive {to} cannot be used: {problem}")]
     Unusable {
-        /// What `archive.to` says.
+        /// The value of `archive.to`.
         to: String,
-        /// What is wrong with it.
+        /// The problem with that value.
         problem: String,
     },
     /// The archive's directory is not there.
@@ -49,7 +49,7 @@ pub enum StoreError {
     EnvFile {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The problem with the file.
         problem: String,
     },
     /// The host's credentials for a bucket are missing or malformed.
@@ -57,7 +57,7 @@ pub enum StoreError {
     Credentials {
         /// The bucket.
         to: String,
-        /// What is wrong with them.
+        /// The problem with the credentials.
         problem: String,
     },
     /// The host has no key for an encrypted object.
@@ -71,13 +71,13 @@ pub enum StoreError {
     /// The archive has no such object.
     #[error("the archive has no {place}")]
     NotFound {
-        /// Where it would be.
+        /// The object's location.
         place: String,
     },
     /// An object exists, and has other content.
     #[error("{place} exists already, with other content")]
     Conflict {
-        /// Where it is.
+        /// The object's location.
         place: String,
     },
     /// Another node's test object is not there.
@@ -91,11 +91,11 @@ pub enum StoreError {
     /// The operating system or the object store rejected something.
     #[error("cannot {action} {place}")]
     Io {
-        /// What was tried, as a verb.
+        /// The failed operation, as a verb.
         action: &'static str,
         /// The object or folder.
         place: String,
-        /// What the system reported.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
@@ -142,29 +142,29 @@ pub enum Error {
     /// The archive is another cluster's.
     #[error("the archive {place} belongs to {theirs}, and this is {ours}")]
     Foreign {
-        /// Its folder.
+        /// The archive's folder.
         place: String,
-        /// The database that it was made for.
+        /// The database that the archive belongs to.
         theirs: String,
         /// The database that was to be archived.
         ours: String,
     },
-    /// Another server archives a later timeline: this one was lost, or the other one is a copy of it.
+    /// Another server archives a later timeline: this server was lost, or the other is its clone.
     #[error("{place} has WAL of timeline {theirs} already, and this server writes timeline {ours}")]
     Overtaken {
         /// The archive's folder.
         place: String,
         /// The newest timeline there.
         theirs: TimelineId,
-        /// The one that was to be archived.
+        /// The timeline that was to be archived.
         ours: TimelineId,
     },
-    /// An object of the archive is not what PostgreSQL wrote.
+    /// An object of the archive differs from the bytes that PostgreSQL wrote.
     #[error("{place} is damaged: {reason}")]
     Damaged {
-        /// Where it is.
+        /// The object's location.
         place: String,
-        /// What is wrong with it.
+        /// The kind of damage.
         reason: String,
     },
     /// The archive lacks WAL that a backup needs.
@@ -172,7 +172,7 @@ pub enum Error {
     WalMissing {
         /// The first position that is missing.
         from: Lsn,
-        /// The end of what is needed.
+        /// The end of the needed WAL.
         to: Lsn,
     },
     /// A backup ends in WAL that the next writer did not have.
@@ -204,7 +204,7 @@ pub enum Error {
     Combine {
         /// The last backup of the chain.
         id: String,
-        /// What the program reported.
+        /// The program's error message.
         reason: String,
     },
     /// The place of a restored server is taken.
@@ -216,11 +216,11 @@ pub enum Error {
     /// The operating system rejected something outside of the archive.
     #[error("cannot {action} {}", path.display())]
     Io {
-        /// What was tried, as a verb.
+        /// The failed operation, as a verb.
         action: &'static str,
-        /// On what.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system reported.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
@@ -250,8 +250,8 @@ impl Remote {
                 "Try again later, and check the store if this lasts. Archiving continues by itself."
             }
             Cause::Denied => {
-                "Check the host's clock and the credentials in archive.env, which must allow to \
-                 read, write, list and delete. A change needs no restart."
+                "Check the host's clock and the credentials in archive.env, which must allow \
+                 reading, writing, listing and deleting. A change needs no restart."
             }
             Cause::Absent => {
                 "Create the bucket, or correct its name or the endpoint in archive.env."
@@ -295,7 +295,7 @@ impl StoreError {
         }
     }
 
-    /// What an operator should do, as one sentence.
+    /// A remedy for the operator.
     pub fn hint(&self) -> &'static str {
         if let Some(remote) = self.remote() {
             return remote.hint();
@@ -312,7 +312,8 @@ impl StoreError {
                 "Give the file lines of NAME=value, mode 0600 and Quorate's user, then try again."
             }
             Self::Credentials { .. } => {
-                "Set them in archive.env in the node's directory, or in the environment, then try again."
+                "Set the credentials in archive.env in the node's directory, or in the environment, \
+                 then try again."
             }
             Self::Key { .. } => {
                 "Name the file with the secret key by --key-file, or by QUORATE_ARCHIVE_KEY_FILE in \
@@ -321,7 +322,9 @@ impl StoreError {
             Self::Missing { .. } => {
                 "Mount the shared file system there, or create the directory in it."
             }
-            Self::NotMounted { .. } => "Mount it on that node: Quorate goes on by itself.",
+            Self::NotMounted { .. } => {
+                "Mount the file system on that node: Quorate goes on by itself."
+            }
             Self::NotFound { .. } => "Check the archive's path, and that no files are missing.",
             Self::Conflict { .. } => {
                 "Find out whether a copy of this cluster writes to the same archive, such as a cloned \
@@ -357,7 +360,7 @@ impl Error {
         }
     }
 
-    /// What an operator should do, as one sentence.
+    /// A remedy for the operator.
     pub fn hint(&self) -> &'static str {
         match self {
             Self::Store(error) => error.hint(),
@@ -401,8 +404,8 @@ impl Error {
         move |source| Self::Io { action, path, source }
     }
 
-    /// A failure while an object was read: the store's, if the system or the store reported it, and otherwise
-    /// that of the object's content.
+    /// Classifies a failure while an object was read. Errors of the system or the store are the
+    /// store's; any other means damaged content.
     pub(crate) fn reading(place: &str, source: io::Error) -> Self {
         let place = place.to_owned();
         if is_systems(&source) || Remote::of(&source).is_some() {
@@ -422,7 +425,8 @@ fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), StorageFull | QuotaExceeded)
 }
 
-/// Whether the operating system reported it. Readers wrap what the reader below them returns.
+/// Whether the operating system reported the error. Each reader wraps the errors of the reader
+/// below it.
 fn is_systems(error: &io::Error) -> bool {
     let wrapped = || error.get_ref()?.source()?.downcast_ref::<io::Error>();
     let is_own = error.raw_os_error().is_some() || error.kind() == io::ErrorKind::OutOfMemory;

@@ -1,8 +1,8 @@
 //! Gives a restored server its WAL.
 //!
-//! A standby without `restore_command` and `primary_conninfo` looks into its `pg_wal` again and again, and opens
-//! the file anew each time. So WAL is placed there ahead of its replay, and no process is started for any of it.
-//! A started segment is filled with zeros: PostgreSQL takes them for the end.
+//! A standby without `restore_command` and `primary_conninfo` polls its `pg_wal`, and opens the
+//! file anew each time. So the feeder places WAL there ahead of replay, and starts no process. A
+//! partial segment is filled with zeros, which PostgreSQL reads as the end.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Write};
@@ -31,21 +31,21 @@ pub struct Feeder {
     lineage: Lineage,
     segment_bytes: u64,
     pg_wal: PathBuf,
-    /// Its directory stays the same one, whatever PostgreSQL's user puts in its place.
+    /// The open directory, which stays the same even if PostgreSQL's user replaces the path.
     opened: File,
     owner: Option<(u32, u32)>,
-    /// The number of the segment that comes next; `None` behind the last one.
+    /// The number of the next segment; `None` after the last one.
     next: Option<u64>,
-    /// The end of what is placed.
+    /// The end of the placed WAL.
     until: Lsn,
 }
 
-/// What a server has to replay.
+/// The WAL that a server can replay so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Placed {
-    /// The end of what is placed.
+    /// The end of the placed WAL.
     pub until: Lsn,
-    /// Whether that is all.
+    /// Whether no more WAL follows.
     pub all: bool,
 }
 
@@ -81,10 +81,10 @@ impl Feeder {
         Ok(this)
     }
 
-    /// Places WAL until there is enough behind `replayed`, the position that the server has replayed.
+    /// Places WAL until enough lies ahead of `replayed`, the server's replay position.
     ///
     /// # Errors
-    /// [`Error::Damaged`] for an object that is. The call can be repeated.
+    /// [`Error::Damaged`] for a damaged object. The call can be repeated.
     pub fn place(&mut self, replayed: Lsn) -> Result<Placed, Error> {
         let ahead = (AHEAD_BYTES / self.segment_bytes).clamp(2, AHEAD_SEGMENTS);
         let last = replayed.0 / self.segment_bytes + ahead;
@@ -143,8 +143,8 @@ impl Feeder {
         Ok(bytes)
     }
 
-    /// PostgreSQL reads the history of its own timeline. It takes the number above the last one that has any
-    /// for the next timeline.
+    /// PostgreSQL reads the history of its own timeline. A promotion takes the number after the
+    /// last timeline that has a history file.
     fn place_histories(&self) -> Result<(), Error> {
         let forks = self.lineage.forks.iter().map(|(ancestor, _)| *ancestor);
         for timeline in forks.chain([self.lineage.timeline]).filter(|timeline| timeline.0 > 1) {
@@ -164,8 +164,8 @@ impl Feeder {
         Ok(())
     }
 
-    /// Puts a file into `pg_wal`, at once and in place of any other. It need not be durable: after a crash of
-    /// the host all are placed again.
+    /// Puts a file into `pg_wal` atomically, replacing any other. The file need not be durable:
+    /// after a crash of the host all files are placed again.
     fn write(
         &self,
         name: &str,

@@ -1,5 +1,5 @@
-//! What an incremental backup adds to a full one: PostgreSQL gets the parent's manifest before the
-//! copy, and `pg_combinebackup` joins the chain after the download.
+//! The extra steps of an incremental backup: PostgreSQL gets the parent's manifest before the copy,
+//! and `pg_combinebackup` joins the chain after the download.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};

@@ -6,9 +6,9 @@
 //!                         └───────┘ ─▶ listing, verify
 //! ```
 //!
-//! `quorate_core::backup` has the names and all decisions; this crate does what blocks. All of it but [`copy`]
-//! belongs on a thread that may wait. Memory stays below 32 MB, and an upload to a bucket holds two parts
-//! more. A listing takes about 100 bytes for each segment.
+//! `quorate_core::backup` has the names and all decisions; this crate does the blocking IO.
+//! Everything but [`copy`] belongs on a thread that may wait. Memory stays below 32 MB, and an
+//! upload to a bucket holds two parts more. A listing takes about 100 bytes for each segment.
 //!
 //! The format is a contract: `README.txt` in each archive restores it with a shell, `tar`, `zstd` and `age`.
 

@@ -26,7 +26,7 @@ pub const FIRST_WAL_BYTES: u64 = 1 << 30;
 /// them.
 pub const PIECES_STAY: Duration = Duration::from_secs(60);
 
-/// How often an archiver looks whether another server writes a later timeline.
+/// How often an archiver checks whether another server writes a later timeline.
 pub const NEWEST_EVERY: Duration = Duration::from_secs(60);
 
 /// How old an unfinished upload must be before it is removed: its writer has ended.
@@ -35,7 +35,8 @@ pub const UPLOAD_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Messages of PostgreSQL that wait for the archive: 32 KB each.
 pub const MESSAGES_QUEUED: usize = 64;
 
-/// How long PostgreSQL may be silent while it is copied. It waits for a checkpoint before the first byte.
+/// How long PostgreSQL may be silent during a backup, which waits for a checkpoint before the first
+/// byte.
 pub const SERVER_SILENT_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// Slowest and fastest copy that PostgreSQL accepts, in kilobytes a second.
@@ -47,7 +48,7 @@ pub const NICE: i32 = 10;
 /// Segments that lie in `pg_wal` ahead of replay.
 pub const AHEAD_SEGMENTS: u64 = 64;
 
-/// Bytes of them, for large segments; never fewer than two segments.
+/// Bytes of WAL ahead of replay, for large segments; never fewer than two segments.
 pub const AHEAD_BYTES: u64 = 1 << 30;
 
 /// Largest `archive.env` and largest file of keys.

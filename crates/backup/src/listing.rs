@@ -1,4 +1,4 @@
-//! What lies in an archive.
+//! Lists an archive's contents.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -12,14 +12,14 @@ use crate::archived::segment_of;
 use crate::limits::TEXT_MAX;
 use crate::{Error, Store, StoreError};
 
-/// Reads what lies in an archive: its record, those of its backups, the names of its WAL.
+/// Reads an archive's record, the records of its backups, and the names of its WAL.
 ///
 /// # Errors
 /// [`StoreError::NotFound`] when this is no archive, [`Error::Damaged`] when no record can be read.
 pub fn listing(store: &dyn Store) -> Result<Listing, Error> {
     let record: ArchiveRecord = json(store, "archive.json")?;
     let size = record.segment_bytes;
-    // Before the WAL: that of a backup is stored before its record.
+    // List backups before WAL: a backup's WAL is stored before its record.
     let (mut objects, mut backups, mut kept) = (Vec::new(), Vec::new(), Vec::new());
     let (mut unreadable, mut damaged) = (BTreeSet::new(), None);
     for object in parse(store.list("backup")?.into_iter().map(|found| found.name), size) {
@@ -77,8 +77,8 @@ pub(crate) fn plain_name(object: &Object) -> String {
     object.name(1 << 20)
 }
 
-/// The names of all WAL. New WAL comes while they are read: the folders are read from the newest to the oldest,
-/// so that each has all that goes before what was seen already.
+/// The names of all WAL. New WAL arrives meanwhile, so folders are read from the newest to the
+/// oldest: each then has all WAL before the names already seen.
 fn wal_objects(store: &dyn Store, segment_bytes: u64) -> Result<Vec<Object>, Error> {
     let mut folders = store.names("wal")?;
     folders.retain(|name| name.ends_with('/'));
@@ -86,8 +86,8 @@ fn wal_objects(store: &dyn Store, segment_bytes: u64) -> Result<Vec<Object>, Err
     for (age, folder) in folders.iter().rev().enumerate() {
         let mut found = folder_objects(store, folder, segment_bytes)?;
         if age == 0 {
-            // Within a folder names come in any order. The second time all is there that goes before the
-            // newest segment of the first time.
+            // Names within a folder come in any order. A second listing has everything before the
+            // newest segment of the first.
             let newest = found.iter().filter_map(segment_of).max();
             found = folder_objects(store, folder, segment_bytes)?;
             found.retain(|object| segment_of(object) <= newest);

@@ -1,7 +1,7 @@
 //! PostgreSQL's manifest of a backup: each file with its size and checksum, in the order in which they were sent.
 //!
-//! It is read along with the files, so its length does not matter. PostgreSQL writes it as JSON with one line for
-//! each file, and its own last line has a checksum of all lines before.
+//! The manifest is streamed along with the files, so its length does not matter. PostgreSQL writes
+//! JSON with one line for each file, and the last line has a checksum of all lines before.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -22,7 +22,7 @@ pub(crate) struct Listed {
     /// Relative to the data directory; tablespaces are below `pg_tblspc`.
     pub(crate) path: PathBuf,
     pub(crate) size: u64,
-    /// CRC-32C, unless the server was told to leave it out.
+    /// CRC-32C, unless the backup was taken without checksums.
     pub(crate) checksum: Option<u32>,
 }
 
@@ -51,7 +51,7 @@ struct End {
 pub(crate) struct Manifest {
     lines: BufReader<Unpacker>,
     sum: Sha256,
-    /// The file that comes next; `None` behind the last one.
+    /// The next file; `None` after the last one.
     next: Option<Listed>,
     /// A copy for the restored server.
     copy: Option<(PathBuf, File)>,
@@ -124,7 +124,7 @@ impl Manifest {
             Ok(end) if end.checksum == sum => {}
             _ => return Err(self.damaged("its checksum is wrong")),
         }
-        // Behind it the object itself ends, with another checksum.
+        // The object's own checksum follows the manifest's.
         let rest = std::io::copy(&mut self.lines, &mut std::io::sink());
         rest.map(drop).map_err(|e| Error::reading(&self.lines.get_ref().place, e))
     }

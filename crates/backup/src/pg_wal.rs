@@ -1,5 +1,4 @@
-//! WAL as a running server has it: files that PostgreSQL writes, and gives new names when it needs them no
-//! longer.
+//! Reads the WAL files of a running server, which PostgreSQL may recycle at any time.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -32,7 +31,7 @@ pub(crate) fn address(page: &[u8]) -> Option<Lsn> {
 }
 
 impl PgWal {
-    /// Opens a segment; `None` when the server has not got it. A file that was made for the future carries
+    /// Opens a segment; `None` when the server lacks it. A recycled or preallocated file carries
     /// its old position, or none.
     pub(crate) fn open(&self, segment: Segment) -> Result<Option<SegmentFile>, Error> {
         let path = self.dir.join(segment.file_name(self.segment_bytes));
@@ -109,8 +108,8 @@ fn text(path: &Path) -> Result<String, Error> {
 }
 
 impl SegmentFile {
-    /// Gives the bytes from `from` up to `to` to `take`. Returns whether they were this segment's until the
-    /// end: PostgreSQL may have renamed the file meanwhile, to write the future into it.
+    /// Gives the bytes from `from` up to `to` to `take`. Returns whether all were this segment's:
+    /// PostgreSQL may have recycled the file meanwhile.
     pub(crate) fn read(
         &self,
         (from, to): (u64, u64),

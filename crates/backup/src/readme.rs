@@ -1,4 +1,4 @@
-//! The text in each archive that says how to restore it without Quorate. It is a shell script, too.
+//! Each archive's `README.txt`: instructions and a shell script for a restore without Quorate.
 
 use quorate_core::backup::ArchiveRecord;
 

@@ -1,4 +1,4 @@
-//! Where an archive lies: a folder of objects that are created once and never change.
+//! An archive's store: a folder of objects that are created once and never change.
 //!
 //! Names are those of [`Object::name`](quorate_core::backup::Object::name). Calls block.
 
@@ -62,7 +62,8 @@ pub trait Store: Send + Sync + Debug {
     /// [`StoreError`].
     fn list(&self, folder: &str) -> Result<Vec<Found>, StoreError>;
 
-    /// The names of what lies directly in a folder, without the folder's own; those of folders end with `/`.
+    /// The names of a folder's direct entries, without the folder's own name. Names of folders end
+    /// with `/`.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -75,7 +76,8 @@ pub trait Store: Send + Sync + Debug {
     fn remove(&self, name: &str) -> Result<(), StoreError>;
 }
 
-/// An object that is being written. It exists from `finish` on; if it is dropped before, nothing stays.
+/// An object that is being written. The object exists from `finish` on; dropping the upload earlier
+/// stores nothing.
 pub trait Upload: Write + Send {
     /// Makes the object durable under its name, and returns its bytes.
     ///
@@ -87,15 +89,16 @@ pub trait Upload: Write + Send {
 /// An object that was listed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
-    /// Its name.
+    /// The object's name.
     pub name: String,
-    /// Its size.
+    /// The object's size.
     pub bytes: u64,
-    /// When it was written, by the store's clock.
+    /// When the object was written, by the store's clock.
     pub modified: WallMillis,
 }
 
-/// The length and checksum of an object's content, which tell a repeated upload from a conflict.
+/// The length and checksum of an object's content, which distinguish a repeated upload from a
+/// conflict.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Fingerprint {
     pub(crate) bytes: u64,
@@ -155,8 +158,8 @@ fn test_object(node: &str) -> String {
     format!("test/{node}")
 }
 
-/// Proves that this node can write and read the archive, and sees what `others` wrote there by the same
-/// function. [`end_probe`] removes what it wrote.
+/// Proves that this node can write and read the archive, and finds the test files of `others`
+/// there. [`end_probe`] removes this node's test file.
 ///
 /// # Errors
 /// [`StoreError::NotShared`] when the others write elsewhere.
@@ -189,7 +192,7 @@ pub fn probe(store: &dyn Store, mine: &str, others: &[String]) -> Result<(), Sto
     }
 }
 
-/// Removes what [`probe`] wrote.
+/// Removes the test file of [`probe`].
 ///
 /// # Errors
 /// [`StoreError`].

@@ -1,4 +1,5 @@
-//! An archive of made-up WAL: each byte tells its position and timeline, so that what comes back can be judged.
+//! An archive of made-up WAL. Each byte encodes its position and timeline, so restored WAL can be
+//! checked.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -160,7 +161,7 @@ fn wal_is_stored_by_position_and_comes_back() {
 fn the_next_writer_stores_what_the_lost_one_did_not() {
     let mut world = World::new();
     let mut lost = world.archiver_at(at(3, 4000));
-    // It was in a commit set, and on the way to the archive.
+    // This WAL satisfied the commit rule, and was on the way to the archive.
     let fork = at(5, 6000);
     world.promote(4, fork);
     fs::write(world.pg_wal().join("00000003.history"), "# nobody used this\n").unwrap();
@@ -187,7 +188,7 @@ fn what_postgresql_has_removed_is_a_gap() {
     for number in [3, 4, 5] {
         fs::remove_file(world.path(Segment { timeline: TimelineId(1), number })).unwrap();
     }
-    // A file that was renamed for the future still has its old content.
+    // A recycled file still has its old content.
     let old = content(&world.lineage, 3, at(9, 0));
     fs::write(world.path(Segment { timeline: TimelineId(1), number: 5 }), old).unwrap();
     let progress = archiver.advance(at(7, 50)).unwrap();

@@ -1,7 +1,8 @@
 //! Makes a data directory of a backup.
 //!
-//! All of it belongs to the user of this process until the end, so nobody else can put links into it. PostgreSQL
-//! does not start without `global/pg_control`, which gets its name when everything else is durable.
+//! All files belong to this process's user until the end, so no other user can add links.
+//! PostgreSQL does not start without `global/pg_control`, which gets its name when everything else
+//! is durable.
 //!
 //! An incremental backup's chain is unpacked into `<data>.chain`, one directory for each backup.
 //! `pg_combinebackup` makes the data directory of those, as PostgreSQL's user.
@@ -16,10 +17,10 @@ use quorate_core::backup::{BackupRecord, Listing, chain};
 use crate::contents::Contents;
 use crate::{Error, Store, incremental};
 
-/// What makes a directory one that PostgreSQL can start on.
+/// The control file, without which PostgreSQL cannot start.
 const CONTROL: &str = "global/pg_control";
 
-/// Its name until all else is there.
+/// The control file's name until all other files are there.
 const CONTROL_BEFORE: &str = "global/pg_control.unfinished";
 
 /// Where a backup is unpacked to.
@@ -35,23 +36,23 @@ pub struct Unpack {
     pub bin_dir: PathBuf,
 }
 
-/// Unpacks a backup and those that it builds on, each file checked against PostgreSQL's manifest while it is
-/// written. `say` hears how many bytes of how many are there.
+/// Unpacks a backup and those that it builds on, and checks each file against PostgreSQL's
+/// manifest. `progress` receives the bytes unpacked so far, and the total.
 ///
 /// # Errors
-/// [`Error::Occupied`], [`Error::Damaged`] at the first file that is not as the manifest lists it. What was
-/// written until then stays, and is no data directory for PostgreSQL. [`Error::Combine`].
+/// [`Error::Occupied`], [`Error::Combine`], and [`Error::Damaged`] at the first file that differs
+/// from the manifest. The files written so far stay, but PostgreSQL cannot start on them.
 pub fn unpack(
     store: &dyn Store,
     listing: &Listing,
     backup: &BackupRecord,
     into: &Unpack,
-    say: impl FnMut(u64, u64),
+    progress: impl FnMut(u64, u64),
 ) -> Result<(), Error> {
     let chain = whole_chain(listing, backup)?;
     if chain.len() == 1 {
         let mut target = Target::begin(into, true)?;
-        Contents::read(store, backup, Some(&mut target), say)?;
+        Contents::read(store, backup, Some(&mut target), progress)?;
         return target.finish();
     }
     // Shows a missing program before the download, which may take hours.
@@ -61,7 +62,7 @@ pub fn unpack(
     staging.as_mut_os_string().push(".chain");
     // An interrupted restore may have left it.
     let _ = fs::remove_dir_all(&staging);
-    let combined = unpack_chain(store, &chain, (&staging, into), say)
+    let combined = unpack_chain(store, &chain, (&staging, into), progress)
         .and_then(|parts| combine(&parts, backup, into));
     let removed = fs::remove_dir_all(&staging).map_err(Error::io("remove", &staging));
     combined.and(removed)
@@ -87,7 +88,7 @@ fn unpack_chain(
     store: &dyn Store,
     chain: &[&BackupRecord],
     (staging, into): (&Path, &Unpack),
-    mut say: impl FnMut(u64, u64),
+    mut progress: impl FnMut(u64, u64),
 ) -> Result<Vec<Unpack>, Error> {
     let passable = || {
         fs::create_dir(staging)?;
@@ -100,7 +101,7 @@ fn unpack_chain(
         let data = staging.join(backup.id.to_string());
         let part = Unpack { tablespaces: data.with_extension("tablespaces"), data, ..into.clone() };
         let mut target = Target::begin(&part, false)?;
-        Contents::read(store, backup, Some(&mut target), |done, _| say(before + done, total))?;
+        Contents::read(store, backup, Some(&mut target), |done, _| progress(before + done, total))?;
         target.finish()?;
         before += backup.bytes;
         parts.push(part);

@@ -7,12 +7,12 @@ use crate::contents::Contents;
 use crate::unpack::whole_chain;
 use crate::{Error, Store, archived, lineage};
 
-/// What was proved.
+/// The result of a verification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Verified {
     /// Files that are as PostgreSQL's manifest lists them.
     pub files: u64,
-    /// Their bytes.
+    /// Bytes of those files.
     pub bytes: u64,
     /// Bytes of WAL that were read, without a gap.
     pub wal_bytes: u64,
@@ -20,16 +20,17 @@ pub struct Verified {
     pub until: Lsn,
 }
 
-/// Reads every byte of a backup, of those that it builds on, and of the WAL behind it as far as it goes without
-/// a gap. `say` hears how many bytes of how many are read.
+/// Reads every byte of a backup, of those that it builds on, and of the later WAL up to the first
+/// gap. `progress` receives the bytes read so far, and the total.
 ///
 /// # Errors
-/// [`Error::Damaged`] at the first object that is, [`Error::WalMissing`] when the backup cannot be restored.
+/// [`Error::Damaged`] at the first damaged object, [`Error::WalMissing`] when the backup cannot be
+/// restored.
 pub fn verify(
     store: &dyn Store,
     listing: &Listing,
     backup: &BackupRecord,
-    mut say: impl FnMut(u64, u64),
+    mut progress: impl FnMut(u64, u64),
 ) -> Result<Verified, Error> {
     let size = listing.record.segment_bytes;
     let history = history_of(store, listing, backup)?;
@@ -44,7 +45,8 @@ pub fn verify(
     let total = chain.iter().map(|backup| backup.bytes).sum::<u64>() + wal_bytes;
     let (mut files, mut bytes, mut before) = (0, 0, 0);
     for backup in chain {
-        let counted = Contents::read(store, backup, None, |done, _| say(before + done, total))?;
+        let counted =
+            Contents::read(store, backup, None, |done, _| progress(before + done, total))?;
         (files, bytes) = (files + counted.files, bytes + counted.bytes);
         before += backup.bytes;
     }
@@ -56,7 +58,7 @@ pub fn verify(
                 objects.iter().map(|object| archived::read(store, object, size, |_| Ok(())));
             bytes.sum::<Result<u64, Error>>()
         })?;
-        say(before + done, total);
+        progress(before + done, total);
     }
     Ok(Verified { files, bytes, wal_bytes: done, until })
 }

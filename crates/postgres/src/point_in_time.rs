@@ -1,9 +1,9 @@
 //! The past of a delayed standby: a copy of its server, recovered up to a moment that the standby has
 //! not replayed yet.
 //!
-//! The standby itself never gets a target: one that reached it would promote itself as soon as
-//! somebody resumed replay. The copy is nobody's standby and no part of the cluster, so that it may be
-//! read, promoted or thrown away, and made again up to another moment.
+//! The standby itself never gets a target: at a target it would promote itself as soon as replay
+//! was resumed. The copy is no part of the cluster. So an operator may read, promote or remove the
+//! copy, and make another for another moment.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,38 +19,39 @@ use crate::recovery::{self, Setup, Target, Wal};
 use crate::sql::{Admin, PastSpan};
 use crate::{Error, ServerOptions, tablespaces};
 
-/// How far it is.
+/// The progress of [`roll_forward`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
     /// The WAL that the standby has not got yet.
     Fetching,
     /// Bytes of the standby's files, and all of them.
     Copying(u64, u64),
-    /// What the copy has replayed, and where the WAL ends.
+    /// The copy's replay position, and the end of the WAL.
     Replaying(Lsn, Lsn),
 }
 
 /// A server that shows the past.
 #[derive(Debug, Clone)]
 pub struct Past {
-    /// Where it lives.
+    /// The server's directories and programs.
     pub options: ServerOptions,
-    /// What it shows ends here.
+    /// The end of the replayed WAL.
     pub replayed: Lsn,
-    /// When the last transaction that it shows committed.
+    /// When the last replayed transaction committed.
     pub last_commit: Option<String>,
-    /// Replay came to the end of the WAL before it met a target: it shows everything that there is.
+    /// Whether replay reached the end of the WAL before any target.
     pub all: bool,
-    /// Why there may be later WAL that it does not show.
+    /// Why later WAL may be missing.
     pub lacks: Option<String>,
 }
 
-/// Makes a copy of the standby behind `of`, in the new directory `into`, and lets it replay up to a
-/// moment. Afterwards it runs as a server of its own, with `default_transaction_read_only`, and listens
-/// on a socket in `into/run`. The standby's replay is paused meanwhile: the caller resumes it, whatever comes
-/// of this.
+/// Copies the standby behind `of` into the new directory `into`, and replays up to a moment. The
+/// copy then runs as a separate server, with `default_transaction_read_only` and a socket in
+/// `into/run`. The standby's replay is paused meanwhile: the caller resumes it, also after a
+/// failure.
 ///
-/// `end` is where the writer's WAL ends, if that is known: what the standby lacks is fetched from the writer.
+/// `end` is the end of the writer's WAL, if known. WAL that the standby lacks is fetched from the
+/// writer.
 ///
 /// # Errors
 /// [`Error::Past`] when the moment is not ahead of the standby, [`Error::Directory`] when `into` is
@@ -60,13 +61,13 @@ pub async fn roll_forward(
     into: &Path,
     target: &Target,
     end: Option<Lsn>,
-    mut say: impl FnMut(Stage),
+    mut progress: impl FnMut(Stage),
 ) -> Result<Past, Error> {
     let admin = Admin::new(Arc::new(of.clone()));
     hold(&admin).await?;
     let mut span = admin.past_span(target).await?;
     let streams = admin.probe().await?.walreceiver.is_some();
-    // What nodes have heard of it is a moment old.
+    // The reported end is a moment old.
     let end = match end.filter(|_| !streams) {
         Some(heard) => Some(writers_end(of).await.unwrap_or(heard)),
         None => end,
@@ -80,7 +81,7 @@ pub async fn roll_forward(
     recovery::settle(&options, into, span.size)?;
     let mut later = match missing {
         Some(end) => {
-            say(Stage::Fetching);
+            progress(Stage::Fetching);
             later(of, into, target, end).await?
         }
         None => Later::default(),
@@ -88,8 +89,8 @@ pub async fn roll_forward(
     if !streams && end.is_none() {
         later.lacks = Some("no writer reports where its WAL ends".to_owned());
     }
-    // What was not fetched is read where the standby keeps it.
-    let log = |done, total| say(Stage::Copying(done, total));
+    // WAL that was not fetched is read from the standby's directory.
+    let log = |done, total| progress(Stage::Copying(done, total));
     let sources = tablespaces::of_server(&of.run_dir).await?.into_iter().enumerate();
     let space = |n: usize| into.join("tablespaces").join(n.to_string());
     let places: Vec<_> = sources.map(|(n, source)| (source.place, space(n))).collect();
@@ -106,7 +107,7 @@ pub async fn roll_forward(
     recovery::control(&options, "start").await?;
     // The standby goes on receiving. A copy without a target would replay that, too.
     let wal = Wal { feed: |_| Ok(true), is_whole: true, end: &restore_histories(&restore) };
-    let replaying = |at| say(Stage::Replaying(at, span.received));
+    let replaying = |at| progress(Stage::Replaying(at, span.received));
     let past = recovery::replay(options, true, wal, replaying).await?;
     remove_tree(&log_dir(into))?;
     Ok(Past { lacks: later.lacks, ..past })
@@ -165,7 +166,7 @@ async fn hold(admin: &Admin) -> Result<(), Error> {
     Ok(())
 }
 
-/// Copies a WAL file to the server that asks for it. What was fetched begins with a segment that the
+/// Copies a WAL file to the server that asks for it. The fetched WAL begins with a segment that the
 /// standby has in part.
 fn restore_command(fetched: &Path, log: &Path) -> Result<String, Error> {
     let (fetched, log) = (quoted(fetched)?, quoted(log)?);
@@ -196,7 +197,7 @@ impl PastSpan {
         }
     }
 
-    /// Takes it that there will be WAL up to `end`.
+    /// Assumes that there will be WAL up to `end`.
     fn reach(&mut self, target: &Target, end: Lsn) {
         self.received = end;
         self.to_come = match target {

@@ -1,8 +1,8 @@
 //! A server of its own that replays WAL up to a moment: the past of a delayed standby, or a restored backup.
 //!
-//! It is nobody's standby and no part of a cluster. It may be read, written to or removed, and made again up
-//! to another moment. Until it gets there it runs as a standby: PostgreSQL ends any other server that
-//! reaches the end of the WAL before its target.
+//! The server is no part of a cluster. An operator may read, change or remove it, and make another
+//! for another moment. The server runs as a standby until its target: PostgreSQL stops any other
+//! server that reaches the end of the WAL first.
 
 use std::fmt::Write as _;
 use std::fs::Permissions;
@@ -93,7 +93,7 @@ impl Target {
     }
 }
 
-/// PostgreSQL reads this file last, so that it prevails over what the former server was set to.
+/// PostgreSQL reads this file last, so it overrides the former server's settings.
 pub(crate) const SETTINGS: &str = "postgresql.auto.conf";
 
 /// The file that marks a directory in which a restore has begun and not ended.
@@ -152,15 +152,16 @@ fn enter(options: &ServerOptions, into: &Path) -> Result<(), Error> {
             reason: format!("PostgreSQL's user cannot enter {}", into.display()),
             hint: "Name a directory outside of home directories, such as /srv/look.",
         }),
-        // Whatever else is wrong with the program is told when it is needed.
+        // Any other fault of the program is reported when the program is needed.
         Ok(_) | Err(_) => Ok(()),
     }
 }
 
-/// Checks that a backup can be replayed on the host of a node. `known` tells whether the backup has a tablespace.
+/// Checks that a backup can be replayed on the host of a node. `known` returns whether the backup
+/// has a tablespace.
 ///
-/// Replay makes a younger one where `CREATE TABLESPACE` put it, which is where the node of the same cluster has it:
-/// both servers would write the same files.
+/// Replay creates a newer tablespace at the path of its `CREATE TABLESPACE`. The cluster's node
+/// uses the same path, so both servers would write the same files.
 ///
 /// # Errors
 /// [`Error::Past`] when the node has a younger tablespace.
@@ -183,8 +184,8 @@ pub async fn check_beside(
     })
 }
 
-/// Makes the directories for a restored backup of so many bytes. What an interrupted restore left there is
-/// removed first; returns whether there was any.
+/// Makes the directories for a restored backup of so many bytes. First removes the leftovers of an
+/// interrupted restore, and returns whether there were any.
 ///
 /// # Errors
 /// [`Error::Directory`] when there is something else already, [`Error::Past`] when the disk has no room,
@@ -240,28 +241,29 @@ pub fn spare_memory(options: &ServerOptions) -> Result<(), Error> {
 /// How a restored backup is brought to a moment.
 #[derive(Debug)]
 pub struct Restore<'a> {
-    /// Where it lives. Its data directory has the backup's files.
+    /// The server, whose data directory has the backup's files.
     pub options: &'a ServerOptions,
-    /// Up to where it replays; `None`: to the end of the WAL.
+    /// The end of replay; `None`: the end of the WAL.
     pub target: Option<&'a Target>,
-    /// The timeline that it follows.
+    /// The timeline that replay follows.
     pub timeline: TimelineId,
-    /// Where its replay begins.
+    /// The start of replay.
     pub from: Lsn,
 }
 
 /// Runs a restored backup and lets it replay up to its target. Afterwards it is a server of its own with
 /// `default_transaction_read_only`, on a socket in its directory `run`.
 ///
-/// `feed` gets the position that is replayed, and places the WAL behind it in `pg_wal`. It returns whether
-/// that was all there is. It may block. The server is stopped when this fails.
+/// `feed` gets the replay position, places the following WAL in `pg_wal`, and returns whether that
+/// was the last. `feed` may block. A failure stops the server.
 ///
 /// # Errors
-/// What `feed` returns, [`Error::Tool`] when the server does not start, [`Error::Sql`], [`Error::Io`].
+/// The error of `feed`, [`Error::Tool`] when the server does not start, [`Error::Sql`],
+/// [`Error::Io`].
 pub async fn restore(
     restore: &Restore<'_>,
     mut feed: impl FnMut(Lsn) -> Result<bool, Error>,
-    say: impl FnMut(Lsn),
+    progress: impl FnMut(Lsn),
 ) -> Result<Past, Error> {
     let options = restore.options;
     let run = async {
@@ -278,7 +280,7 @@ pub async fn restore(
         feed(restore.from)?;
         start(options, (restore.from, control.segment_bytes), &mut feed).await?;
         let wal = Wal { feed: &mut feed, is_whole: false, end: "" };
-        replay(options.clone(), restore.target.is_some(), wal, say).await
+        replay(options.clone(), restore.target.is_some(), wal, progress).await
     };
     let ended = run.await;
     match &ended {
@@ -292,15 +294,15 @@ pub async fn restore(
     ended
 }
 
-/// What differs from the server whose files these are.
+/// The settings that differ from those of the original server.
 pub(crate) struct Setup<'a> {
     pub(crate) target: Option<&'a Target>,
     /// `None`: the newest one.
     pub(crate) timeline: Option<TimelineId>,
     pub(crate) restore_command: &'a str,
-    /// How soon it looks again for WAL that is not there yet.
+    /// How soon the server checks again for missing WAL.
     pub(crate) retry: &'a str,
-    /// What the files are, for a person who reads them.
+    /// A description of the files, for a person who reads them.
     pub(crate) because: &'a str,
 }
 
@@ -324,13 +326,14 @@ pub(crate) fn configure(
         ("restore_command", setup.restore_command),
         ("recovery_target_timeline", &timeline),
         ("wal_retrieve_retry_interval", setup.retry),
-        // The title of its startup process tells which WAL it needs.
+        // The title of the startup process names the WAL that it needs.
         ("update_process_title", "on"),
-        // A standby that stops there still holds the locks of what was under way: nobody could read
-        // the table that is about to be dropped.
+        // A standby that pauses at the target still holds the locks of open transactions. Those
+        // would block reads of the table that is about to be dropped.
         ("recovery_target_action", "promote"),
         ("recovery_target_inclusive", "off"),
-        // It has no copies, its WAL is nobody's, and nobody is to take it for the database.
+        // The server has no standbys, its WAL belongs to no cluster, and clients must not mistake
+        // it for the cluster's database.
         ("default_transaction_read_only", "on"),
         ("synchronous_standby_names", ""),
         ("archive_mode", "off"),
@@ -368,8 +371,8 @@ pub(crate) fn set(
     replace(&file, text.as_bytes(), options.run_as.as_ref()).map(drop)
 }
 
-/// What a standby needs as much of as the writer whose WAL it replays: names in the control file, and as
-/// settings.
+/// Resources of which a standby needs at least its writer's amount: their names in the control
+/// file, and as settings.
 const AS_MUCH: [(&str, &str); 5] = [
     ("max_connections", "max_connections"),
     ("max_worker_processes", "max_worker_processes"),
@@ -386,7 +389,7 @@ fn resources(control: &controldata::ControlData) -> Vec<(&'static str, String)> 
     AS_MUCH.iter().filter_map(had).collect()
 }
 
-/// Runs `pg_ctl` on it. A server that was started outlives this process.
+/// Runs `pg_ctl` on the server. A started server outlives this process.
 pub(crate) async fn control(options: &ServerOptions, what: &str) -> Result<(), Error> {
     let mut command = tool::command(options, "pg_ctl");
     command.arg(what).arg("-D").arg(&options.data_dir).arg("-l").arg(&options.log_file);
@@ -412,8 +415,8 @@ fn why(options: &ServerOptions, error: Error) -> Error {
     }
 }
 
-/// Starts it. PostgreSQL accepts connections only when its data is consistent, which may take more WAL than
-/// was placed at first.
+/// Starts the server. PostgreSQL accepts connections only when its data is consistent, which may
+/// take more WAL than was placed at first.
 async fn start(
     options: &ServerOptions,
     (from, segment_bytes): (Lsn, u64),
@@ -441,8 +444,8 @@ fn replaying(options: &ServerOptions, segment_bytes: u64) -> Option<Lsn> {
 
 fn in_title(title: &[u8], segment_bytes: u64) -> Option<Lsn> {
     let title = String::from_utf8_lossy(title);
-    // It reads its checkpoint first. On a busy writer that is many segments behind the position from which it
-    // replays.
+    // The server reads its checkpoint first. On a busy writer the checkpoint lies many segments
+    // after the start of replay.
     let mut doing = ["startup recovering ", "startup waiting for "].into_iter();
     let (_, file) = doing.find_map(|doing| title.split_once(doing))?;
     let file = file.split(|c: char| !c.is_ascii_hexdigit()).next()?;
@@ -453,7 +456,7 @@ fn in_title(title: &[u8], segment_bytes: u64) -> Option<Lsn> {
 pub(crate) struct Wal<'a, F> {
     /// Gets the position that is replayed; returns whether no more WAL comes.
     pub(crate) feed: F,
-    /// Whether all of it was there before the server was started.
+    /// Whether all WAL was there before the server was started.
     pub(crate) is_whole: bool,
     /// `restore_command` of a server that is to get no more WAL.
     pub(crate) end: &'a str,
@@ -465,14 +468,14 @@ pub(crate) async fn replay(
     options: ServerOptions,
     has_target: bool,
     mut wal: Wal<'_, impl FnMut(Lsn) -> Result<bool, Error>>,
-    mut say: impl FnMut(Lsn),
+    mut progress: impl FnMut(Lsn),
 ) -> Result<Past, Error> {
     let connect = || Admin::new(Arc::new(options.clone()));
     let mut admin = connect();
     let mut all = false;
     loop {
         let state = admin.past_state().await?;
-        say(state.replayed);
+        progress(state.replayed);
         if state.ended {
             let (replayed, last_commit) = (state.replayed, state.last_commit);
             return Ok(Past { options, replayed, last_commit, all, lacks: None });
@@ -489,8 +492,8 @@ pub(crate) async fn replay(
         } else if !all && is_fed && probe.is_exhausted() {
             // Not at the end that was known first: the target may be the next thing that came since.
             if has_target && !wal.is_whole {
-                // It may have looked for more just before the last of it came. One that is started now
-                // finds everything, so that what it does not find is not there.
+                // The server may have looked for WAL just before the last of it arrived. After a
+                // restart it finds all WAL that exists.
                 wal.is_whole = true;
                 control(&options, "restart").await?;
                 admin = connect();
@@ -498,10 +501,10 @@ pub(crate) async fn replay(
             }
             if has_target {
                 forget_target(&options, wal.end).await?;
-                // Its connections ended with the server that it was.
+                // The restart has closed the connections.
                 admin = connect();
             }
-            // It may have met its target just before.
+            // The server may have reached its target just before.
             all = !admin.past_state().await?.ended;
             if all {
                 admin.end_past().await?;
@@ -513,7 +516,7 @@ pub(crate) async fn replay(
 
 /// PostgreSQL ends a server whose recovery is to end before its target was met.
 ///
-/// Without a target it would replay whatever comes, so it gets no more.
+/// Without a target the server would replay any further WAL, so it gets no more.
 async fn forget_target(options: &ServerOptions, restore_command: &str) -> Result<(), Error> {
     let lines = [
         ("recovery_target_time", ""),

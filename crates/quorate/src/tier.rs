@@ -11,13 +11,13 @@ const HOUR_MS: u64 = 60 * 60 * 1000;
 
 /// A setting that tiers cover.
 pub struct Setting {
-    /// Its section; `None`: the top of the document.
+    /// The setting's section; `None`: the top of the document.
     pub section: Option<&'static str>,
-    /// Its name there.
+    /// The setting's name in that section.
     pub key: &'static str,
-    /// Its value in a document; `null` if it is unset.
+    /// The setting's value in a document; `null` if it is unset.
     pub of: fn(&Document) -> Value,
-    /// Its value in the tiers mission-critical, business-critical and standard.
+    /// The setting's values in the tiers mission-critical, business-critical and standard.
     values: [Value; 3],
 }
 
@@ -49,7 +49,7 @@ pub fn settings() -> [Setting; 9] {
 }
 
 impl Setting {
-    /// Its value in a tier.
+    /// The setting's value in a tier.
     pub fn in_tier(&self, tier: Tier) -> &Value {
         match tier {
             Tier::MissionCritical => &self.values[0],
@@ -58,8 +58,8 @@ impl Setting {
         }
     }
 
-    /// Gives it a value in a document as JSON, unless it has one. A malformed document stays as it
-    /// is: reading it reports the problem.
+    /// Sets the value in a document as JSON, unless the document has one. A malformed document
+    /// stays unchanged: parsing reports the problem.
     fn default_to(&self, document: &mut Value, value: Value) {
         let section = match (self.section, document.as_object_mut()) {
             (Some(name), Some(top)) => top.entry(name).or_insert(json!({})).as_object_mut(),

@@ -1,7 +1,7 @@
-//! Stores the writer's WAL as far as a commit set holds it.
+//! Stores the writer's WAL as far as it satisfies the commit rule.
 //!
-//! Every later writer has that WAL, too, so that nothing in the archive is on a branch that the cluster gave
-//! up. The archiver keeps nothing on disk: each writer looks into the archive and goes on from there.
+//! Every later writer has that WAL, too, so the archive never holds a branch that the cluster gave
+//! up. The archiver keeps no state on disk: each writer continues where the archive ends.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,24 +20,24 @@ use crate::database::Database;
 use crate::limits::{ARCHIVE_FLUSH_LOOK, ARCHIVE_FLUSH_WAIT, ARCHIVE_LOOK, ARCHIVE_RETRY};
 use crate::node::Node;
 
-/// How far the archiver of one term is.
+/// The archiver's progress in one term.
 #[derive(Debug)]
 pub(super) struct Archiving {
     pub(super) term: Term,
     /// The archive.
     to: String,
     pub(super) timeline: TimelineId,
-    /// The end of what is stored; 0 until the archive was reached.
+    /// The end of the stored WAL; 0 until the archive was reached.
     pub(super) stored: Lsn,
     /// Where the WAL that is to be stored ended over time.
     pub(super) ends: Ends,
     pub(super) error: Option<String>,
-    /// What caused that, without the names of objects.
+    /// The cause of the last failure, without object names.
     cause: Option<String>,
     pub(super) gap: Option<Gap>,
 }
 
-/// What a writer has to archive, and where.
+/// A writer's WAL and the archive that receives it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Work {
     term: Term,
@@ -110,8 +110,7 @@ pub(super) async fn run(node: Arc<Node>, database: Arc<Database>) {
     }
 }
 
-/// Archives the WAL that was written until now, on the writer's node, without waiting for the next time. Returns
-/// where that ends.
+/// Archives all WAL written so far, at once, on the writer's node. Returns the end of that WAL.
 ///
 /// # Errors
 /// One sentence about what the archive lacks, and why.
@@ -141,7 +140,7 @@ pub async fn flush(node: &Node) -> Result<Lsn, String> {
     }
 }
 
-/// What this node has to archive, and how often; `None` unless it writes.
+/// This node's archiving work and its interval; `None` unless the node is the writer.
 fn wanted(node: &Node) -> Option<(Work, Duration)> {
     let state = node.parts.consensus.state();
     let archive = state.document().archive;
@@ -152,7 +151,7 @@ fn wanted(node: &Node) -> Option<(Work, Duration)> {
     Some((Work { term: reign.term, lineage, place }, Duration::from_millis(archive.every_ms)))
 }
 
-/// Returns when this node has something else to archive, or nothing. The archive of before may never answer.
+/// Returns when this node's archiving work changes or ends. The former archive may never answer.
 async fn over(node: &Node, work: &Work) {
     while wanted(node).is_some_and(|(now, _)| now == *work) {
         sleep(ARCHIVE_LOOK).await;
@@ -181,14 +180,14 @@ async fn start(database: &Database, work: &Work) -> Result<Archiver, Failure> {
     })
 }
 
-/// Waits until a commit set holds more than what is stored, and returns how much. Not for ever: the term or
-/// the cluster document may change.
+/// Waits until WAL beyond the stored end satisfies the commit rule, and returns its end. The wait
+/// is limited, because the term or the cluster document may change.
 async fn news(released: &mut watch::Receiver<Quorum>, term: Term, stored: Lsn) -> Option<Lsn> {
     let is_more = |q: &Quorum| q.term == term && q.flush.is_some_and(|end| end > stored);
     timeout(ARCHIVE_LOOK, released.wait_for(is_more)).await.ok()?.ok()?.flush
 }
 
-/// Stores WAL up to `end`. After an error of the archive the archiver is where it was.
+/// Stores WAL up to `end`. An error of the archive leaves the archiver's position unchanged.
 async fn advance(
     mut archiver: Archiver,
     end: Lsn,
@@ -218,7 +217,7 @@ impl super::Backups {
         }
     }
 
-    /// Takes note of how far it is.
+    /// Records the archiver's progress.
     fn stored(&self, archiver: &Archiver) {
         let mut archiving = lock(&self.archiving);
         let Some(archiving) = archiving.as_mut() else { return };
@@ -229,7 +228,7 @@ impl super::Backups {
         }
     }
 
-    /// Takes note of a failure, which is logged when it is a new one.
+    /// Records a failure, and logs it if it is new.
     fn fail(&self, failure: &Failure) {
         let mut archiving = lock(&self.archiving);
         let Some(archiving) = archiving.as_mut() else { return };

@@ -49,7 +49,7 @@ pub(super) async fn run(node: Arc<Node>) {
             read = apart(summarize) => read,
             () = replaced(&node, Some(&basis.place.to)) => continue,
         };
-        // After a failure, nobody knows what can be restored. The archiver reports the cause.
+        // After a failure, the coverage is unknown. The archiver reports the cause.
         *lock(&node.backups.coverage) = read.as_ref().ok().copied();
         last = read.is_ok().then(|| (basis, clock::now()));
         if last.is_none() {

@@ -50,7 +50,7 @@ fn home(node: &Node) -> Result<(ServerOptions, PathBuf), String> {
 /// Stops the drill's server and removes its files, also those that an earlier process left.
 ///
 /// # Errors
-/// What failed, and what to do.
+/// The failure and a remedy.
 pub async fn clear_drill(node: &Node) -> Result<(), String> {
     let Ok((options, into)) = home(node) else { return Ok(()) };
     quorate_postgres::discard_restore(&options, &into).await.map_err(explain)
@@ -136,7 +136,7 @@ impl RestoreDrill {
         let mut running = std::pin::pin!(restore.run(self.progress()));
         let past = self.unless_aborted(&mut running).await;
         if past.is_err() && *self.aborted.borrow() {
-            // Its thread ends when it misses its files.
+            // The restore's thread ends when its files are gone.
             let ended = async {
                 while timeout(RESTORE_ABORT_LOOK, &mut running).await.is_err() {
                     let _ = clear_drill(&self.node).await;

@@ -1,4 +1,4 @@
-//! Removes backups and WAL that nobody needs any more. [`retain`] decides which.
+//! Removes expired backups and WAL. [`retain`] selects them.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::limits::{ARCHIVE_ANSWER_WAIT, BACKUP_LOOK, COPIER_SILENT, EXPIRE_EVER
 use crate::node::{Node, wall_millis};
 use crate::slots::record;
 
-/// What retention removed, or would remove.
+/// The result of retention, or of its dry run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Expired {
     /// The removals, in their order.
@@ -28,9 +28,9 @@ pub struct Expired {
 /// A backup or a stretch of WAL that no restore needs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Removed {
-    /// The number of its files.
+    /// The number of files.
     pub objects: usize,
-    /// Why it is not needed.
+    /// Why no restore needs them.
     pub because: Because,
 }
 
@@ -39,7 +39,7 @@ pub struct Removed {
 pub(super) async fn run(node: Arc<Node>) {
     let mut last = clock::now();
     let (mut seen, mut used) = (None, None);
-    let mut said = String::new();
+    let mut logged = String::new();
     loop {
         sleep(BACKUP_LOOK).await;
         let state = node.parts.consensus.state();
@@ -58,17 +58,17 @@ pub(super) async fn run(node: Arc<Node>) {
             () = replaced(&node, document.archive.to.as_deref()) => continue,
         };
         match expired.map_or_else(Some, |expired| expired.held.map(|held| held.sentence)) {
-            None => said.clear(),
-            Some(why) if why == said => {}
+            None => logged.clear(),
+            Some(why) if why == logged => {}
             Some(why) => {
                 tracing::warn!("{why}");
-                said = why;
+                logged = why;
             }
         }
     }
 }
 
-/// The work that may still read what retention would remove.
+/// The running backup or drill, which may still read expired files.
 fn in_use(node: &Node) -> Option<String> {
     let drill = node.parts.consensus.state().drill.clone();
     let drill = drill.filter(|d| d.drill == Drill::Restore && d.until > wall_millis());
@@ -79,16 +79,16 @@ fn in_use(node: &Node) -> Option<String> {
 /// The time by the clock that is furthest behind: backups must not look old because one clock is fast.
 fn earliest(node: &Node) -> WallMillis {
     let now = clock::now();
-    let told = |peer: Peer| {
+    let clock_of = |peer: Peer| {
         let silent = now.since(peer.heard?);
         let wall = peer.status?.vitals.wall?;
         (silent < COPIER_SILENT).then(|| wall + silent.as_millis() as u64)
     };
-    let peers = node.parts.health.peers().into_values().filter_map(told);
+    let peers = node.parts.health.peers().into_values().filter_map(clock_of);
     peers.chain([wall_millis()]).min().unwrap_or_default()
 }
 
-/// Removes what no restore needs any more, on the writer's node. A dry run only lists it.
+/// Removes expired backups and WAL, on the writer's node. A dry run only lists them.
 ///
 /// # Errors
 /// Why the archive cannot be used, and what to do.

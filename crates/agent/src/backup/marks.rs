@@ -24,7 +24,7 @@ pub struct Canary {
 /// Commits a canary on this node, the writer.
 ///
 /// # Errors
-/// Why not, and what to do.
+/// The failure and a remedy.
 pub async fn canary(node: &Node) -> Result<Canary, String> {
     let admin = &writer(node)?.admin;
     let value = timeout(CANARY_WAIT, admin.write_canary()).await;
@@ -39,7 +39,7 @@ pub async fn canary(node: &Node) -> Result<Canary, String> {
 /// it.
 ///
 /// # Errors
-/// Why not, and what to do.
+/// The failure and a remedy.
 pub async fn restore_point(node: &Node, name: &str) -> Result<Lsn, String> {
     format!("name:{name}").parse::<quorate_postgres::Target>()?;
     Place::of(node)?;

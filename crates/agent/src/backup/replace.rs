@@ -10,7 +10,7 @@ use crate::node::Node;
 /// be elected. Returns the position at which that timeline begins.
 ///
 /// # Errors
-/// Why not, and what to do.
+/// The failed check and a remedy.
 pub async fn check_restored(node: &Node, timeline: TimelineId) -> Result<Lsn, String> {
     let (me, state) = (node.parts.me, node.parts.consensus.state());
     state.may_replace(me)?;

@@ -11,12 +11,12 @@ use quorate_postgres::{Past, ServerOptions, Target};
 
 use super::{Failure, apart};
 
-/// What is restored, and where.
+/// The source and the destination of a restore.
 #[derive(Debug)]
 pub struct Restore {
     /// The archive.
     pub store: Arc<dyn Store>,
-    /// What lies there. Replay follows its history.
+    /// The archive's contents. Replay follows their history.
     pub listing: Listing,
     /// The backup to begin with.
     pub backup: BackupRecord,
@@ -30,7 +30,7 @@ pub struct Restore {
     pub is_beside_node: bool,
 }
 
-/// How far a restore is.
+/// The progress of a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
     /// Bytes of the backup that are unpacked, and all of them.
@@ -42,11 +42,11 @@ pub enum Stage {
 }
 
 impl Restore {
-    /// Runs it in a thread of its own, which ends when the restore succeeds or fails. The restored
-    /// server outlives this process. Returns it, and the time that unpacking took.
+    /// Runs the restore in a thread of its own, which ends when the restore succeeds or fails. The
+    /// restored server outlives this process. Returns the server, and the time that unpacking took.
     ///
     /// # Errors
-    /// What failed, and what to do.
+    /// The failure and a remedy.
     pub async fn run(
         self,
         report: impl FnMut(Stage) + Send + 'static,

@@ -72,11 +72,12 @@ pub(super) async fn replaced(node: &Node, to: Option<&str>) {
     }
 }
 
-/// Proves that this node can use a store as the cluster's archive, and that it sees there what `others` wrote
-/// before. The test file stays if the archive is accepted, and [`end_probe`] removes it otherwise.
+/// Proves that this node can use a store as the cluster's archive, and finds the test files of
+/// `others` there. This node's test file stays if the archive is accepted, and [`end_probe`]
+/// removes it otherwise.
 ///
 /// # Errors
-/// What is wrong, and what to do.
+/// The failure and a remedy.
 pub async fn probe(node: &Node, to: String, others: &[NodeId]) -> Result<(), String> {
     let (me, place) = (node.parts.me.to_string(), Place::at(node, to));
     let others: Vec<String> = others.iter().map(ToString::to_string).collect();
@@ -86,7 +87,7 @@ pub async fn probe(node: &Node, to: String, others: &[NodeId]) -> Result<(), Str
 /// Removes the test file of this node.
 ///
 /// # Errors
-/// What is wrong, and what to do.
+/// The failure and a remedy.
 pub async fn end_probe(node: &Node, to: String) -> Result<(), String> {
     let (me, place) = (node.parts.me.to_string(), Place::at(node, to));
     Ok(apart(move || Ok(quorate_backup::end_probe(&*place.unchecked()?, &me)?)).await?)

@@ -1,8 +1,8 @@
-//! Takes a backup of the local server: because an operator asks, because it is due, or because the archive
-//! lost WAL that older backups need.
+//! Takes a backup of the local server: on request, by schedule, or after the archive lost WAL that
+//! older backups need.
 //!
-//! Its record is written last, when the archive has all WAL that a restore of it needs: what has no record is
-//! no backup.
+//! A backup counts only with its record. The record is written last, when the archive has all WAL
+//! that the backup needs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,14 +32,14 @@ use crate::wal_feed::Copy;
 /// A backup that can be restored.
 struct Taken {
     record: BackupRecord,
-    /// Why it is a full one, on a server that can take incremental ones.
+    /// Why the backup is full, on a server that can take incremental ones.
     why_full: Option<String>,
 }
 
 /// Begins a backup of this node's database. An incremental one becomes a full one where it must.
 ///
 /// # Errors
-/// One sentence about why it cannot begin now.
+/// One sentence about why the backup cannot begin now.
 pub fn begin(node: &Arc<Node>, wanted: Kind) -> Result<Progress, String> {
     let me = node.parts.me;
     let database = node.parts.database.clone();
@@ -64,7 +64,7 @@ pub fn begin(node: &Arc<Node>, wanted: Kind) -> Result<Progress, String> {
     Ok(begun)
 }
 
-/// Takes the backup and reports what came of it.
+/// Takes the backup and reports the result.
 async fn run_one(node: Arc<Node>, database: Arc<Database>, backup: BackupId, wanted: Kind) {
     let began = clock::now();
     let to = node.parts.consensus.state().document().archive.to;
@@ -124,12 +124,13 @@ async fn take(
     };
     checkpoint(node, database, &state).await?;
     node.backups.change(|progress| progress.step = Step::Copy);
-    let say = |done, total| {
+    let on_progress = |done, total| {
         node.backups.change(|progress| (progress.done, progress.total) = (done, total));
     };
     let options = CopyOptions { max_rate_mb: spec.max_rate_mb, parent };
     let socket = database.options.socket();
-    let copied = quorate_backup::copy(&socket, ROLE, store, id, node.parts.me, options, say).await;
+    let copied =
+        quorate_backup::copy(&socket, ROLE, store, id, node.parts.me, options, on_progress).await;
     let copied = Arc::new(copied.map_err(Failure::from)?);
     let why_full = why_full.or(copied.why_full().map(str::to_owned));
     node.backups.change(|progress| progress.step = Step::Wal);
@@ -140,10 +141,11 @@ async fn take(
         let to = copied.to();
         let (why, pause) = match archived_up_to(node) {
             Ok(end) if end >= to => {
-                // A record that was written unnoticed must be the same the next time.
+                // A failed attempt may have written the record, so each retry must write the same
+                // one.
                 let (copied, ended) = (Arc::clone(&copied), *ended.get_or_insert_with(wall_millis));
                 let finish = move || match copied.finish(ended) {
-                    // An archive that is away for a moment must not cost the whole copy.
+                    // A short outage of the archive must not cost the whole backup.
                     Err(error) if error.retry() == Retry::Backoff => Ok(Err(error)),
                     finished => finished.map(Ok),
                 };
@@ -189,7 +191,7 @@ async fn parent(
     }
 }
 
-/// Up to where the writer has archived its WAL, as it reports.
+/// The end of the archived WAL, as the writer reports it.
 fn archived_up_to(node: &Node) -> Result<Lsn, String> {
     let writer = node.parts.consensus.state().authority.writer;
     let status = writer.and_then(|writer| node.parts.health.peers().remove(&writer)?.status);
@@ -220,14 +222,14 @@ async fn checkpoint(node: &Node, database: &Database, state: &State) -> Result<(
     Ok(())
 }
 
-/// Returns where the writer's WAL ends behind its checkpoint.
+/// Returns the end of the writer's WAL after its checkpoint.
 async fn checkpoint_of(
     node: &Node,
     database: &Database,
     (writer, state): (NodeId, &State),
 ) -> Result<Lsn, String> {
     let options = &database.options;
-    // A way of its own: copies and rewinds of this node use the other ones.
+    // A separate relay: clones and rewinds of this node use the other ones.
     let dir = options.relay_dir.with_file_name("relay-base");
     let owner = options.run_as.as_ref().map(|user| (user.uid, user.gid));
     let relay = RelaySocket::bind(&RelayOptions { dir: dir.clone(), owner });
@@ -243,12 +245,12 @@ async fn checkpoint_of(
     }
 }
 
-/// What the schedule knows between looks.
+/// The scheduler's state between checks.
 #[derive(Default)]
 struct Memory {
-    /// The archive that the rest is about.
+    /// The archive that the other fields describe.
     to: Option<String>,
-    /// The last gap behind which there is a backup.
+    /// The last gap that a backup follows.
     covered: Option<Gap>,
     /// The term in which the archive was searched for a gap that an earlier writer left.
     searched: Option<Term>,
@@ -291,7 +293,7 @@ pub(super) async fn run(node: Arc<Node>) {
 }
 
 impl Memory {
-    /// Why a backup is due. The archive is asked only when what is known says so.
+    /// Why a backup is due. Reads the archive only if the local state suggests that one is.
     async fn is_due(&mut self, node: &Node, state: &State) -> Result<Option<String>, String> {
         let spec = state.document().backup;
         let coverage = node.with_view(|view| observed::writer_word(view)?.coverage);
@@ -337,13 +339,13 @@ fn is_late(spec: &BackupSpec, newest: Option<BackupId>) -> bool {
     spec.is_due(wall_millis(), newest.filter(has_begun))
 }
 
-/// Whether a backup's name is of the past, or of the next hour by another node's clock. One that a wrong clock
-/// named after the future must not count, or there would be no other until then.
+/// Whether a backup's name is at most an hour ahead of this node's clock. A backup named by a wrong
+/// clock must not count: it would suppress all backups until its date.
 fn has_begun(id: &BackupId) -> bool {
     id.unix_seconds() <= wall_millis() / 1000 + 3600
 }
 
-/// The newest WAL, if it is behind a gap and no backup is.
+/// The newest WAL, if it follows a gap and no backup does.
 fn unrestorable(listing: &Listing) -> Option<Gap> {
     let Restorable { spans, gaps } = restorable(listing);
     let last = spans.last()?.until;

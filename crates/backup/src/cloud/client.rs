@@ -41,7 +41,7 @@ const WORDS: [&str; 5] = [
     "AZURE_STORAGE_ACCOUNT_NAME",
 ];
 
-/// What all three clients can do.
+/// The operations that all three clients support.
 pub(super) trait Objects: ObjectStore + MultipartStore {}
 
 impl<T: ObjectStore + MultipartStore> Objects for T {}
@@ -103,7 +103,7 @@ fn check(provider: Provider, variables: &Variables) -> Result<(), String> {
     Ok(())
 }
 
-/// A URL with a user or a query is none: those are secrets, and messages may contain the endpoint.
+/// Rejects a URL with a user or a query: those are secrets, and messages may contain the endpoint.
 fn is_endpoint(url: &str) -> bool {
     let is_http = |uri: hyper::Uri| matches!(uri.scheme_str(), Some("http" | "https"));
     !url.contains(['@', '?', '#']) && url.parse().is_ok_and(is_http)

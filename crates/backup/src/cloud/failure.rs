@@ -1,7 +1,7 @@
-//! Turns an error of `object_store` into the store's own words.
+//! Extracts the store's own message from an error of `object_store`.
 //!
-//! The words contain no request id and no duration, so one fault gives one text and is logged once.
-//! They contain no secret: an answer of S3 may repeat the key's id and the session token.
+//! The message contains no request id and no duration, so one fault gives one text and is logged
+//! once. Secrets are removed: an answer of S3 may repeat the key's id and the session token.
 
 use std::error::Error;
 

@@ -139,7 +139,7 @@ impl Backup {
         unpack(&*self.world.store, &listing, &self.record, &self.into, |_, _| {})
     }
 
-    /// Why it cannot be unpacked: no server can start on what is there.
+    /// The error of unpacking, after which no server can start on the directory.
     fn refused(&self) -> String {
         let error = self.unpack().unwrap_err();
         assert!(matches!(error, Error::Damaged { .. }), "{error}");

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::emulators::SECRET;
 
-/// What happens to one request.
+/// A fault of one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
     /// The proxy answers with this status, and the store gets nothing.
@@ -102,7 +102,7 @@ fn head(reader: &mut impl BufRead) -> io::Result<(String, String, usize)> {
         match line.split_once(": ") {
             None => break,
             Some(("content-length", bytes)) => length = bytes.parse().unwrap(),
-            // Google's condition in the words of S3, so that moto can stand in for Google.
+            // Translates Google's condition to that of S3, so that moto can stand in for Google.
             Some(("x-goog-if-generation-match", "0")) => head += "if-none-match: *\r\n",
             // moto fails on the empty token of Google's test account.
             Some(("authorization", token)) if token.starts_with("Bearer") => continue,
@@ -110,7 +110,7 @@ fn head(reader: &mut impl BufRead) -> io::Result<(String, String, usize)> {
         }
         head += &format!("{line}\r\n");
     }
-    // moto lets nobody read without a name, and checks no signature.
+    // moto rejects anonymous reads, and checks no signature.
     if !head.contains("authorization: ") {
         head += "authorization: AWS4-HMAC-SHA256 Credential=test/20260101/us-east-1/s3/aws4_request, \
                  SignedHeaders=host, Signature=0\r\n";

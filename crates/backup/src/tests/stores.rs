@@ -19,7 +19,7 @@ fn read(store: &dyn Store, name: &str) -> Result<Vec<u8>, Error> {
     Ok(bytes)
 }
 
-/// What every store must do. The archive is empty at first.
+/// Checks the contract of every store. The archive is empty at first.
 fn keeps_the_contract(world: &World) {
     let store = &*world.store;
     assert_eq!(store.names("").unwrap(), [""; 0]);

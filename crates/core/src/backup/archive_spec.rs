@@ -1,4 +1,4 @@
-//! Where the cluster document wants the archive.
+//! The archive's settings in the cluster document.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -38,7 +38,7 @@ pub enum Location {
 /// A folder in an object store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bucket {
-    /// Whose protocol the store speaks.
+    /// The protocol of the store.
     pub provider: Provider,
     /// The bucket, which Azure calls a container.
     pub name: String,
@@ -58,7 +58,7 @@ pub enum Provider {
 }
 
 impl Provider {
-    /// The beginning of its URLs.
+    /// The scheme of the provider's URLs.
     pub fn scheme(self) -> &'static str {
         match self {
             Self::S3 => "s3",
@@ -82,7 +82,7 @@ impl Default for ArchiveSpec {
 }
 
 impl ArchiveSpec {
-    /// Whether it says nothing.
+    /// Whether all settings have their defaults.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
@@ -109,7 +109,7 @@ impl ArchiveSpec {
 /// The store that `archive.to` names.
 ///
 /// # Errors
-/// What is wrong with it, and what to write instead.
+/// The problem with the value, and a valid form.
 pub fn location(to: &str) -> Result<Location, String> {
     let path = match to.split_once("://") {
         None => to,

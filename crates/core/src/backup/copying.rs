@@ -1,4 +1,4 @@
-//! What a node reports while it takes a backup.
+//! A node's report while it takes a backup.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,10 +7,10 @@ use super::BackupId;
 /// A backup that a node is taking now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Copying {
-    /// Its name.
+    /// The backup's name.
     pub backup: BackupId,
     /// Bytes of the database that were read.
     pub done: u64,
-    /// All of them, as PostgreSQL estimates; 0 until it has.
+    /// Bytes of the database, as PostgreSQL estimates them; 0 until there is an estimate.
     pub total: u64,
 }

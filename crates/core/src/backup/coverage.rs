@@ -1,6 +1,6 @@
 //! How far back and how recently a restore is possible.
 //!
-//! All of it comes from the archive's listing and from the last restore drill. Nothing counts
+//! All figures come from the archive's listing and from the last restore drill, never from counted
 //! successes.
 
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub struct Coverage {
 /// The state of a cluster's backups, for people and their monitoring.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standing {
-    /// What the archive holds. `None`: no writer has read it yet.
+    /// The archive's summary. `None`: no writer has read the archive yet.
     pub coverage: Option<Coverage>,
     /// How far the writer's WAL is in the archive. `None`: no writer reports that.
     pub archived: Option<Archived>,

@@ -6,7 +6,7 @@ use crate::human_readable::bytes;
 use crate::limits::{RESTORE_DRILL_FIRST_MS, RESTORE_DRILL_RETRY_MS};
 use crate::state::WallMillis;
 
-/// What the drill found on the restored server.
+/// The drill's findings on the restored server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Findings {
     /// Measurements of the restore.
@@ -22,9 +22,9 @@ pub struct Findings {
 /// The result of `pg_amcheck`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Integrity {
-    /// It found no corruption.
+    /// No corruption was found.
     Intact,
-    /// It reported this.
+    /// The program's report of corruption.
     Corrupt(String),
     /// The host lacks the program or the extension `amcheck`.
     NotInstalled,

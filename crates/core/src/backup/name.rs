@@ -28,7 +28,7 @@ impl BackupId {
         Self(unix_seconds.min(SECONDS_MAX))
     }
 
-    /// When it began, in seconds since 1970.
+    /// When the backup began, in seconds since 1970.
     pub fn unix_seconds(&self) -> u64 {
         self.0
     }
@@ -125,9 +125,9 @@ fn numbers_in_4_gb(segment_bytes: u64) -> u64 {
 pub enum Object {
     /// How to restore without Quorate: `README.txt`.
     Readme,
-    /// Whose archive it is: `archive.json`.
+    /// The cluster that owns the archive: `archive.json`.
     Archive,
-    /// Who wrote last, and when: `head.json`.
+    /// The last writer, and when it wrote: `head.json`.
     Head,
     /// PostgreSQL's file about a timeline's ancestors: `wal/00000002.history`.
     History(TimelineId),

@@ -10,10 +10,11 @@ use crate::coordinator::ClusterView;
 use crate::role::Role;
 use crate::status::Doing;
 
-/// Which node copies: the standby whose load matters least, and the writer only when no standby can.
+/// Chooses the node for a backup: the standby whose load matters least, or the writer if no standby
+/// can take it.
 ///
 /// # Errors
-/// Why none can copy now.
+/// The reason why no node can take a backup now.
 pub fn choose_node(
     view: &ClusterView<'_>,
     spec: &BackupSpec,
@@ -56,7 +57,7 @@ pub fn choose_node(
 fn can_copy(view: &ClusterView<'_>, writer: NodeId, node: NodeId) -> bool {
     let word = view.status(writer).and_then(|s| s.writer.as_ref());
     let lag = word.and_then(|w| w.lags.get(&node));
-    // What a delayed copy shows is too old for a new backup.
+    // A delayed standby's data is too old for a new backup.
     view.state.document().node(node).role != Role::Delayed
         && follows(view, node)
         && lag.is_none_or(|lag| lag.broken_ms.is_none())

@@ -33,7 +33,7 @@ pub fn choose_parent<'a>(
     let parent = usable.last().ok_or("the archive has no backup to build on")?.record;
     let chain = chain(listing, parent).unwrap_or_default();
     let full = chain.first().copied().unwrap_or(parent);
-    // Retention keeps two full backups and all WAL behind them, whatever `keep_days` is.
+    // Retention keeps two full backups and all later WAL, regardless of `keep_days`.
     let days = (spec.keep_days / 2).clamp(1, FULL_EVERY_DAYS);
     let newest = listing.wal.runs(&listing.lineage).last().map(|(_, end)| *end);
     let reaches = usable.iter().find(|b| b.record.id == full.id).map(|b| b.until);
@@ -46,7 +46,7 @@ pub fn choose_parent<'a>(
     } else if full.began + u64::from(days) * DAY_MS <= now + EARLY_MS {
         format!("the full backup {} is due for renewal after {days} d", full.id)
     } else if reaches != newest {
-        format!("the archive lacks WAL behind backup {}", full.id)
+        format!("the archive lacks WAL after backup {}", full.id)
     } else {
         return Ok(parent);
     };

@@ -1,5 +1,4 @@
-//! The JSON files of an archive. They may have fields that this program does not know; one of a newer format
-//! is refused.
+//! The JSON files of an archive. Readers accept unknown fields, and reject a newer format.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +32,7 @@ pub struct ArchiveRecord {
 pub enum Kind {
     /// All files.
     Full,
-    /// What has changed since its parent.
+    /// The changes since the parent backup.
     Incremental,
 }
 
@@ -44,9 +43,9 @@ pub struct BackupRecord {
     /// The format of this file.
     #[serde(deserialize_with = "known_format")]
     pub format: u32,
-    /// Its name.
+    /// The backup's name.
     pub id: BackupId,
-    /// How much it holds.
+    /// Full or incremental.
     pub kind: Kind,
     /// The backup that an incremental one needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -61,20 +60,20 @@ pub struct BackupRecord {
     pub from: Lsn,
     /// Recovery must reach this position: the files are consistent from there on.
     pub to: Lsn,
-    /// When it began.
+    /// When the backup began.
     #[serde(with = "time")]
     pub began: WallMillis,
-    /// When all of it was in the archive.
+    /// When the whole backup was in the archive.
     #[serde(with = "time")]
     pub ended: WallMillis,
-    /// Bytes of its files before compression.
+    /// Bytes of the backup's files before compression.
     pub bytes: u64,
-    /// Bytes that they take in the archive.
+    /// Bytes of the backup's files in the archive.
     pub stored: u64,
     /// Tablespaces by their OID, and the directories where they were.
     #[serde(default)]
     pub tablespaces: BTreeMap<String, String>,
-    /// Its files by their names in the archive, and the bytes that they take there.
+    /// The backup's files by their names in the archive, with their sizes there.
     pub files: BTreeMap<String, u64>,
     /// Whether the server's data pages have checksums.
     pub checksums: bool,
@@ -90,7 +89,7 @@ impl BackupRecord {
 /// `kept.json`: an operator's wish to keep a backup for longer than others.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kept {
-    /// Why.
+    /// The operator's reason.
     pub because: String,
     /// Since when.
     #[serde(with = "time")]

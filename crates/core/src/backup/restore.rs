@@ -1,4 +1,4 @@
-//! What can be restored, and from which backup.
+//! Computes the restorable moments, and chooses the backup for a restore.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::limits::BACKUP_CLOCKS_APART_MS;
 use crate::state::WallMillis;
 use crate::{Lsn, TimelineId};
 
-/// What a restore aims at.
+/// The target of a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecoveryTarget {
     /// The end of the WAL.
@@ -18,7 +18,7 @@ pub enum RecoveryTarget {
     Time(WallMillis),
     /// The WAL before this position.
     Position(Lsn),
-    /// A transaction or a named point: nobody knows where it is until replay meets it.
+    /// A transaction or a restore point, whose position is unknown until replay reaches it.
     Searched,
 }
 
@@ -27,7 +27,7 @@ pub enum RecoveryTarget {
 pub struct Restorable {
     /// The stretches, oldest first. The last one reaches the newest WAL, unless a gap follows it.
     pub spans: Vec<Span>,
-    /// What cannot be restored in between, and behind the last one.
+    /// The gaps between the stretches, and after the last one.
     pub gaps: Vec<Gap>,
 }
 
@@ -55,7 +55,7 @@ pub(super) struct Usable<'a> {
 pub fn chain<'a>(listing: &'a Listing, backup: &'a BackupRecord) -> Option<Vec<&'a BackupRecord>> {
     let mut chain = vec![backup];
     while let Some(parent) = chain.last().and_then(|b| b.parent) {
-        // A parent is older: a file that says otherwise leads round in a circle.
+        // A parent must be older, or a damaged record could form a cycle.
         let child = chain.last().map(|b| b.id);
         let parent = listing.backups.iter().find(|b| b.id == parent && Some(b.id) < child)?;
         chain.push(parent);
@@ -84,7 +84,7 @@ pub fn restorable_backups(listing: &Listing) -> BTreeSet<BackupId> {
     usable(listing).into_iter().map(|b| b.record.id).collect()
 }
 
-/// What can be restored: from the end of the oldest usable backup on, until where the WAL is whole.
+/// The restorable moments: from the end of the oldest usable backup, as far as the WAL has no gap.
 pub fn restorable(listing: &Listing) -> Restorable {
     let mut all = Restorable::default();
     for Usable { record, until } in usable(listing) {
@@ -160,7 +160,7 @@ fn before<'a>(
     let safe = ended(at.saturating_sub(BACKUP_CLOCKS_APART_MS));
     let Usable { record, until } =
         safe.filter(|safe| safe.until >= nearest.record.to).unwrap_or(nearest);
-    // One that is kept for longer than the WAL behind it shows its own moment, and no other.
+    // A backup that is kept longer than the WAL after it restores only its own moment.
     let is_alone = until.bytes_since(record.to) < listing.record.segment_bytes;
     match usable.iter().find(|next| next.until > *until) {
         Some(next) if is_alone && record.ended + BACKUP_CLOCKS_APART_MS < at => {
@@ -180,7 +180,7 @@ fn none(listing: &Listing) -> String {
         None => "the archive has no backup yet: `quorate backup` takes one".to_owned(),
         Some(newest) => format!(
             "no backup can be restored: the newest one, {}, is not on the history of timeline {timeline}, \
-             or WAL that it needs is missing; `quorate backup` takes another one",
+             or lacks WAL. Run `quorate backup`",
             newest.id
         ),
     }

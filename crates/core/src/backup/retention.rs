@@ -12,16 +12,16 @@ use crate::because::Because;
 use crate::limits::{BACKUP_CLOCKS_APART_MS, BACKUP_FULL_LEAST, BACKUP_UNFINISHED_MS};
 use crate::state::WallMillis;
 
-/// Objects that nobody needs any more.
+/// Expired objects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Removal {
     /// The objects, in the order in which they must go. Some may be gone already.
     pub objects: Vec<Object>,
-    /// Why.
+    /// The reason for the removal.
     pub because: Because,
 }
 
-/// What must stay.
+/// The backups and WAL that must stay.
 struct Needed {
     backups: BTreeSet<BackupId>,
     /// The WAL from here on.
@@ -64,7 +64,7 @@ pub fn retain(
     let needed = match Needed::of(listing, &usable, window, now) {
         Ok(needed) => needed,
         Err(at) => {
-            return held(format!("WAL is missing from {at} on, behind a backup that is needed"));
+            return held(format!("WAL is missing from {at} on, after a backup that is needed"));
         }
     };
     let mut removals = Vec::new();
@@ -122,7 +122,7 @@ impl Needed {
     }
 }
 
-/// The files of a backup. Without its record it does not count any more, so that goes first.
+/// The files of a backup. The record comes first, because a backup without it no longer counts.
 fn objects(backup: &BackupRecord) -> Vec<Object> {
     let part = |file: &String| Object::Part { backup: backup.id, file: file.clone() };
     let last = [Object::Kept(backup.id), Object::Begun(backup.id)];
@@ -133,8 +133,8 @@ fn objects(backup: &BackupRecord) -> Vec<Object> {
         .collect()
 }
 
-/// Backups that were interrupted. One that is being taken is none: only one is taken at a time, so a later
-/// one that has ended proves that an older one never will.
+/// Interrupted backups, never a running one. Only one backup runs at a time, so a later complete
+/// backup proves that an older one never ends.
 fn interrupted(listing: &Listing, now: WallMillis) -> impl Iterator<Item = Removal> + '_ {
     let newest = listing.backups.last().map(|b| b.id);
     let is_over = move |id: BackupId| {

@@ -1,4 +1,4 @@
-//! What the cluster document wants of backups, and what the writer reports.
+//! The backup settings in the cluster document, and the writer's report on archiving.
 
 use serde::{Deserialize, Serialize};
 
@@ -61,7 +61,7 @@ impl DrillSchedule {
 pub struct Archived {
     /// The timeline that is written.
     pub timeline: TimelineId,
-    /// The end of what is stored.
+    /// The end of the stored WAL.
     pub end: Lsn,
     /// Milliseconds for which the oldest WAL that is not stored has waited.
     pub since_ms: u64,
@@ -86,7 +86,7 @@ impl Default for BackupSpec {
 }
 
 impl BackupSpec {
-    /// Whether it says nothing.
+    /// Whether all settings have their defaults.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
@@ -100,7 +100,7 @@ impl BackupSpec {
     }
 }
 
-/// Checks what the cluster document says of the archive and of backups.
+/// Checks the cluster document's settings for the archive and for backups.
 pub(crate) fn validate(document: &Document, problems: &mut Vec<Invalid>) {
     let (archive, backup) = (&document.archive, &document.backup);
     let mut bad = |field: &str, problem: String| {

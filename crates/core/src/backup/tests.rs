@@ -135,7 +135,7 @@ impl Archive {
         removals.len()
     }
 
-    /// Whether what committed before this time can be restored.
+    /// Whether the commits before this time can be restored.
     fn restores(&self, listing: &Listing, at: WallMillis) -> bool {
         let Ok(backup) = choose_backup(listing, &RecoveryTarget::Time(at)) else { return false };
         assert!(backup.ended <= at && chain(listing, backup).is_some());
@@ -336,7 +336,7 @@ fn an_interrupted_backup_goes_when_a_later_one_has_ended() {
     assert_eq!(removals.iter().flat_map(|r| r.objects.clone()).collect::<Vec<_>>(), objects);
 }
 
-/// What happens to an archive.
+/// An event in an archive's life.
 #[derive(Debug, Clone, Copy)]
 enum Event {
     Wait(u64),
@@ -414,7 +414,7 @@ proptest! {
         prop_assert_eq!(archive.retain(keep_days), Ok(vec![]), "one run removes all");
     }
 
-    /// What is said to be restorable has a backup and all its WAL.
+    /// Each position reported as restorable has a backup and all its WAL.
     #[test]
     fn each_restorable_position_has_a_backup(events in proptest::collection::vec(event(), 5..60)) {
         let listing = after(&events).listing();

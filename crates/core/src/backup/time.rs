@@ -99,7 +99,7 @@ pub(super) fn serialize<S: Serializer>(at: &WallMillis, s: S) -> Result<S::Ok, S
     s.serialize_str(&utc(*at))
 }
 
-/// Reads it.
+/// Reads a time from text in JSON.
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(d: D) -> Result<WallMillis, D::Error> {
     let text = String::deserialize(d)?;
     parse(&text).ok_or_else(|| serde::de::Error::custom(format!("{text:?} is not a time")))

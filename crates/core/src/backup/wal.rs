@@ -32,7 +32,7 @@ pub struct Wal {
     segments: BTreeMap<Segment, Stored>,
 }
 
-/// What an archive has of one segment.
+/// The archive's objects of one segment.
 #[derive(Debug, Clone, Default)]
 struct Stored {
     is_whole: bool,
@@ -60,7 +60,7 @@ impl Lineage {
         if forks.is_empty() && timeline.0 > 1 {
             return Err(format!("the history of timeline {timeline} names no ancestor"));
         }
-        // An ancestor may be listed to end after its child: then it was promoted away from before the
+        // An ancestor may be listed to end after its child: the next promotion then came before the
         // child wrote anything.
         let mut least = Lsn(u64::MAX);
         for (_, end) in forks.iter_mut().rev() {
@@ -260,7 +260,7 @@ mod tests {
         assert_eq!(until(objects().chain([piece(7, 3, 0, 30)]), &now, 0), 3 * MB + 30);
         assert_eq!(until(objects(), &lineage(2, &[(1, 3 * MB + 10)]), 0), 3 * MB + 20);
         assert_eq!(until(objects(), &lineage(1, &[]), 0), 3 * MB + 10);
-        // What an ancestor wrote behind the fork belongs to nobody.
+        // WAL that an ancestor wrote after the fork is on no history.
         assert_eq!(until(whole(1, 0..9), &now, 0), 3 * MB);
     }
 

@@ -1,4 +1,4 @@
-//! Backups over HTTP: asked of any node, taken by the one that copies.
+//! Backups over HTTP: any node accepts a request, and the chosen node takes the backup.
 
 use std::time::Duration;
 
@@ -70,7 +70,7 @@ async fn begin(State(api): State<Api>, Body(ask): Body<BackupAsk>) -> Reply {
     backup::begin(&api.node, kind).map(|progress| Json(json!(progress))).map_err(refused)
 }
 
-/// How the backup goes that a node takes, or took last.
+/// The progress of a node's current or last backup.
 async fn progress(State(api): State<Api>, Params(ask): Params<NodeQuery>) -> Reply {
     let me = api.node.parts.me;
     if let Some(node) = ask.node.filter(|node| *node != me) {
@@ -96,7 +96,7 @@ async fn flush(State(api): State<Api>) -> Reply {
 #[serde(deny_unknown_fields)]
 pub(super) struct KeepAsk {
     backup: BackupId,
-    /// Why; left out: it is kept no longer than others.
+    /// The reason to keep the backup; absent: `keep_days` applies again.
     #[serde(default)]
     because: Option<String>,
     #[serde(default)]
@@ -174,12 +174,12 @@ fn writer(api: &Api) -> Result<NodeId, Problem> {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ProbeAsk {
-    /// Who is to prove it.
+    /// The node that runs the test.
     #[serde(deserialize_with = "extract::node")]
     node: NodeId,
     /// Where the archive is to be.
     to: String,
-    /// Nodes that have done so, whose files it must find.
+    /// Nodes that have passed the test, and whose files this node must find.
     #[serde(default)]
     others: Vec<NodeId>,
     /// Remove the test file instead.
@@ -209,12 +209,12 @@ async fn probe(State(api): State<Api>, Body(ask): Body<ProbeAsk>) -> Reply {
     Ok(Json(json!({ "node": node })))
 }
 
-/// Lets every node with a database prove that it can use the archive that a new document names, and that all of
-/// them see the same one. Returns a note for each node that does not answer: an archive that is lost can be
-/// replaced while a node is down, too.
+/// Checks that every data node can use the archive that a new document names, and that all see the
+/// same one. Returns a note for each node that does not answer: a lost archive can be replaced
+/// while a node is down.
 ///
 /// # Errors
-/// Which node cannot, and why.
+/// The node that failed the check, and the reason.
 pub(super) async fn check_archive(
     api: &Api,
     before: &Document,

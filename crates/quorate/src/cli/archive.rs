@@ -27,7 +27,7 @@ pub struct ArchiveArgs {
     pub key_file: Option<PathBuf>,
 }
 
-/// Opens the named archive, or that of the cluster that this host belongs to, and reads what lies in it.
+/// Opens the named archive, or that of this host's cluster, and lists its contents.
 pub(super) async fn open(global: &Global, args: &ArchiveArgs) -> Result<(Arc<dyn Store>, Listing)> {
     let ((to, cluster), end) = match &args.archive {
         Some(archive) => (parts(archive)?, None),
@@ -54,7 +54,7 @@ const STALE_MAX: Duration = Duration::from_secs(70);
 /// Pause between two looks.
 const STALE_LOOK: Duration = Duration::from_secs(1);
 
-/// Where an archive is, and whose it is.
+/// Splits an archive's location into its store and its cluster id.
 fn parts(archive: &Path) -> Result<(String, String)> {
     if let Some(url) = archive.to_str().filter(|text| text.contains("://")) {
         // The message leaves the URL out: a wrong one may contain a password.
@@ -89,7 +89,7 @@ async fn of_cluster(global: &Global) -> Result<((String, String), Option<Lsn>)> 
     Ok(((to, status.cluster_id), end))
 }
 
-/// Runs what blocks while the archive does.
+/// Runs work that may block as long as the archive does.
 pub(super) async fn apart<T: Send + 'static>(
     store: &Arc<dyn Store>,
     work: impl FnOnce(&Arc<dyn Store>) -> Result<T, Error> + Send + 'static,
@@ -103,7 +103,7 @@ pub(super) fn failed(error: Error) -> anyhow::Error {
     with_hint(&reason(&error), error.hint())
 }
 
-/// An error with what caused it.
+/// An error with its causes.
 pub(super) fn reason(error: &Error) -> String {
     let mut text = error.to_string();
     let mut source = std::error::Error::source(error);

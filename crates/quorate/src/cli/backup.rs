@@ -70,7 +70,7 @@ fn time(text: &str) -> Result<WallMillis, String> {
     parse_time(text).ok_or_else(|| "write the time like this: 2028-01-01".to_owned())
 }
 
-/// Runs one of them.
+/// Runs `quorate backup` or one of its subcommands.
 pub async fn backup(global: &Global, command: Option<BackupCommand>, full: bool) -> Result<()> {
     match command {
         None => take(global, full).await,
@@ -88,37 +88,37 @@ pub async fn backup(global: &Global, command: Option<BackupCommand>, full: bool)
             let ask = Ask::post("/api/backups/point", json!({ "name": name }));
             let answer = api_client::call(global, ask).await?;
             let at = answer["position"].as_str().unwrap_or_default();
-            tell(global, &answer, &format!("{name} is at {at}, and the archive has it"));
+            print_answer(global, &answer, &format!("{name} is at {at}, and the archive has it"));
             Ok(())
         }
         Some(BackupCommand::Expire { dry_run }) => {
             let ask = Ask::post("/api/backups/expire", json!({ "dry_run": dry_run }));
             let answer = api_client::call(global, ask).await?;
             let expired = Expired::deserialize(&answer).context(api_client::OTHER_VERSION)?;
-            tell(global, &answer, &removals(&expired, dry_run));
+            print_answer(global, &answer, &removals(&expired, dry_run));
             Ok(())
         }
         Some(BackupCommand::Keep { backup, because, until }) => {
             let body = json!({ "backup": backup, "because": because, "until": until });
             let answer = api_client::call(global, Ask::post("/api/backups/keep", body)).await?;
             let until = until.map_or("it is released".to_owned(), clock);
-            tell(global, &answer, &format!("backup {backup} is kept until {until}"));
+            print_answer(global, &answer, &format!("backup {backup} is kept until {until}"));
             Ok(())
         }
         Some(BackupCommand::Release { backup }) => {
             let body = json!({ "backup": backup });
             let answer = api_client::call(global, Ask::post("/api/backups/keep", body)).await?;
-            tell(global, &answer, &format!("backup.keep_days applies to {backup} again"));
+            print_answer(global, &answer, &format!("backup.keep_days applies to {backup} again"));
             Ok(())
         }
     }
 }
 
-fn tell(global: &Global, answer: &Value, text: &str) {
+fn print_answer(global: &Global, answer: &Value, text: &str) {
     if global.json { println!("{answer}") } else { println!("{text}") }
 }
 
-/// What retention removed or would remove, as text.
+/// The removals of retention, or of its dry run, as text.
 fn removals(expired: &Expired, dry_run: bool) -> String {
     if let Some(held) = &expired.held {
         return held.sentence.clone();
@@ -146,11 +146,11 @@ async fn verify(
         None => "the archive has no backup yet: `quorate backup` takes one".to_owned(),
     })?;
     let (id, line) = (backup.id, global.clone());
-    let say = move |done, total| {
+    let on_progress = move |done, total| {
         show(&line, &format!("reading backup {id}: {} of {}", bytes(done), bytes(total)));
     };
     let verified = archive::apart(&store, move |store| {
-        quorate_backup::verify(&**store, &listing, &backup, say)
+        quorate_backup::verify(&**store, &listing, &backup, on_progress)
     })
     .await;
     show(global, "");
@@ -160,7 +160,7 @@ async fn verify(
     let text = format!(
         "backup {id} is intact: {files} files match PostgreSQL's checksums, and {wal} of WAL have no gap"
     );
-    tell(global, &answer, &text);
+    print_answer(global, &answer, &text);
     Ok(())
 }
 
@@ -176,7 +176,7 @@ async fn take(global: &Global, full: bool) -> Result<()> {
         tokio::time::sleep(LOOK).await;
         let progress: Progress = match api_client::get(global, &path).await {
             Ok(progress) => progress,
-            // It was started again and knows of no backup, or has left the cluster.
+            // The node has restarted and knows of no backup, or has left the cluster.
             Err(error) if error.downcast_ref::<Failure>().is_some_and(Failure::is_refusal) => {
                 bail!(
                     "backup {} was interrupted: {error}. Run `quorate backup` again",
@@ -223,7 +223,7 @@ fn line(progress: &Progress) -> String {
         Step::Checkpoint => format!("{node} waits for the writer's checkpoint"),
         Step::Copy if *total == 0 => format!("{node} copies: {}", bytes(*done)),
         Step::Copy => format!("{node} copies: {} of {}", bytes(*done), bytes((*total).max(*done))),
-        Step::Wal => "waiting until the archive has the WAL that the copy needs".to_owned(),
+        Step::Wal => "waiting until the archive has the WAL that the backup needs".to_owned(),
         Step::Done | Step::Failed => String::new(),
     }
 }

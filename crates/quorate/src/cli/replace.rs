@@ -25,7 +25,7 @@ use crate::http::Ask;
 /// Seconds to wait for the new writer.
 const WRITER_WAIT: u64 = 300;
 
-/// Runs it.
+/// Runs `quorate restore --replace`.
 pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
     if !args.yes && !std::io::stdin().is_terminal() {
         bail!("--replace gives up commits, and asks first: without a terminal, confirm with --yes");

@@ -56,7 +56,7 @@ pub struct RestoreArgs {
 
 fn target(text: &str) -> Result<Target, String> {
     match text.parse()? {
-        // Nobody knows the time zone of a server that does not run yet.
+        // The time zone of a server that does not run yet is unknown.
         Target::Time(text) => match parse_time(&text) {
             Some(_) => Ok(Target::Time(with_offset(&text))),
             None => Err("write the time like this: 2026-12-21 14:05:00+01".to_owned()),
@@ -65,14 +65,14 @@ fn target(text: &str) -> Result<Target, String> {
     }
 }
 
-/// A time as it was written, to the microsecond, in UTC unless it says otherwise.
+/// A time as it was written, to the microsecond, in UTC unless it has an offset.
 fn with_offset(text: &str) -> String {
     let (day, clock) = text.trim().split_once(['T', ' ']).unwrap_or((text.trim(), "00:00"));
     let offset = if clock.contains(['+', '-', 'Z']) { "" } else { "+00" };
     format!("{day} {clock}{offset}")
 }
 
-/// What of the archive a target means.
+/// Translates a target for the choice of a backup.
 fn sought(target: Option<&Target>) -> RecoveryTarget {
     match target {
         None => RecoveryTarget::End,
@@ -84,7 +84,7 @@ fn sought(target: Option<&Target>) -> RecoveryTarget {
     }
 }
 
-/// Runs it.
+/// Runs `quorate restore`.
 pub async fn restore(global: &Global, args: RestoreArgs) -> Result<()> {
     let Some(into) = &args.into else { return Box::pin(replace::replace(global, &args)).await };
     let into = std::path::absolute(into)?;
@@ -124,7 +124,7 @@ pub(super) struct Shown {
     /// The time to unpack the backup.
     copied: Duration,
     pub(super) past: Past,
-    /// Why it shows another moment than the target.
+    /// Why the server shows another moment than the target.
     pub(super) missed: Option<String>,
     /// Whether a gap in the archive ended the replay.
     pub(super) is_cut: bool,
@@ -295,7 +295,8 @@ fn server(
     Ok(home(install, run_as, into))
 }
 
-/// Why the target was not met: everything behind the backup is shown then, up to a gap if there is one.
+/// Why the target was not reached. The server then shows everything after the backup, up to the
+/// first gap.
 fn missed(target: Option<&Target>, gap: Option<Gap>, past: &Past) -> Option<String> {
     if let Some(Gap { from, to }) = gap.filter(|_| past.all) {
         return Some(format!(
@@ -306,11 +307,11 @@ fn missed(target: Option<&Target>, gap: Option<Gap>, past: &Past) -> Option<Stri
     Some(match target {
         Target::Time(at) => format!("the archive has no commit from {at} on: this is all there is"),
         Target::Xid(xid) => format!(
-            "the WAL behind the backup has no commit of transaction {xid}: this is the end of the archive"
+            "the WAL after the backup has no commit of transaction {xid}: this is the end of the archive"
         ),
         Target::Lsn(lsn) => format!("the archive ends before {lsn}: this is all there is"),
         Target::Name(name) => format!(
-            "the WAL behind the backup has no restore point {name}: this is the end of the archive"
+            "the WAL after the backup has no restore point {name}: this is the end of the archive"
         ),
     })
 }

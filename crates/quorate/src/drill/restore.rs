@@ -1,6 +1,6 @@
 //! The drill `restore`: chooses its node, conducts it, and begins it by schedule.
 //!
-//! It causes no failure and needs no clients. [`RestoreDrill`] does the work, and
+//! The drill causes no failure and needs no clients. [`RestoreDrill`] does the work, and
 //! [`quorate_core::backup::drill`] judges the result.
 
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use crate::http::{Ask, ask};
 
 /// Longest restore drill: at 100 MB a second, that is several terabytes.
 pub const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
-/// How often a node looks whether the drill is due.
+/// How often a node checks whether the drill is due.
 const SCHEDULE_LOOK: Duration = Duration::from_secs(10);
 /// How often the drill checks its node's free space.
 const DISK_LOOK: Duration = Duration::from_millis(250);

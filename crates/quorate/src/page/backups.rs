@@ -9,7 +9,7 @@ use quorate_core::human_readable::bytes;
 use super::parts::{moment, plain, prose, tag};
 use super::verdict::Level;
 
-/// What can be restored, the newest backup, and the last restore drill.
+/// Shows the restorable moments, the newest backup, and the last restore drill.
 pub fn backups(status: &ClusterStatus, document: &Document) -> Markup {
     let Some(standing) = &status.backups else {
         let text = "The cluster has no archive. Set `archive.to` to restore deleted data later.";

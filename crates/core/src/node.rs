@@ -372,7 +372,7 @@ fn electing(view: &NodeView<'_>) -> Decision {
             vec![Action::CloseFeed, Action::Freeze { term }],
             Doing::Freezing,
             "R3",
-            format!("for term {term}: cutting the WAL stream, then reading where its WAL ends"),
+            format!("for term {term}: cutting the WAL stream, then reading the end of local WAL"),
         ),
     }
 }

@@ -181,7 +181,7 @@ fn of_one(view: &GapView<'_>, name: &str, spec: &SlotSpec) -> Option<Step> {
 fn whole(view: &GapView<'_>, record: &SlotRecord, slot: &Slot, note: &Note) -> Result<(), String> {
     let since: Vec<&Reign> = view.reigns.iter().filter(|r| r.term > record.term).collect();
     if view.term.0.saturating_sub(record.term.0) >= FORCED_EPOCH_TERMS {
-        return Err("an operator gave up WAL that its consumer may have read".to_owned());
+        return Err("an operator gave up WAL that the slot's consumer may have read".to_owned());
     }
     sync::goes_on(slot, note, view.remembered.get(&slot.name).copied(), &since)
 }
@@ -228,8 +228,8 @@ fn lost(
              slots drop {name}`)"
         ),
         Cause::Unready => format!(
-            "slot {name} was lost when the writer moved from {} to {me}, although it was \
-             synchronized to {me}: {why}",
+            "slot {name} was lost when the writer moved from {} to {me}. The slot was \
+             synchronized to {me}, but {why}",
             record.node
         ),
         Cause::Moved | Cause::Budget | Cause::Person => {
@@ -242,7 +242,7 @@ fn lost(
              commits that are given up. Load its data again, then run `quorate slots ack {name}`",
             spec.consumer, spec.owner
         ),
-        false => format!("{how}: {}", lacks(spec, confirmed, resumes)),
+        false => format!("{how}. The gap: {}", lacks(spec, confirmed, resumes)),
     };
     let because = Because::new("slot-10", text);
     let gap = Gap { cause, confirmed, resumes, because };
@@ -267,7 +267,7 @@ fn lacks(spec: &SlotSpec, confirmed: Option<Lsn>, resumes: Option<Lsn>) -> Strin
              at {from} or later"
         ),
     };
-    format!("{lacks}: copy the tables again, then run `quorate slots ack`")
+    format!("{lacks}. Copy the tables again, then run `quorate slots ack`")
 }
 
 impl Gap {

@@ -77,7 +77,9 @@ impl Standing {
     pub fn reach(&self) -> String {
         let (Some(coverage), Some(archived)) = (&self.coverage, &self.archived) else {
             return match self.archived.as_ref().and_then(|archived| archived.error.as_ref()) {
-                Some(error) => format!("the writer cannot use the archive: {error}"),
+                Some(error) => {
+                    format!("the writer cannot use the archive: {}", error.trim_end_matches('.'))
+                }
                 None => "no writer has read the archive yet".to_owned(),
             };
         };

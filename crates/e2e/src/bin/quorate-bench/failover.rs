@@ -36,7 +36,7 @@ pub(crate) struct Options {
 
 struct Fault {
     name: &'static str,
-    /// The median and the worst gap to stay below, in milliseconds.
+    /// The median and the worst pause to stay below, in milliseconds.
     target: (u64, u64),
     hurt: fn(&mut Cluster, &str) -> Result<()>,
     mend: fn(&mut Cluster, &str) -> Result<()>,
@@ -124,8 +124,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let head = [
         "fault",
         "runs",
-        "median gap",
-        "worst gap",
+        "median pause",
+        "worst pause",
         "target",
         "acknowledged",
         "missing",

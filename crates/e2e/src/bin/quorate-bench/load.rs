@@ -39,7 +39,7 @@ fn usages(cluster: &Cluster) -> Result<Vec<(String, Usage)>> {
     cluster.nodes_up().map(of).collect()
 }
 
-/// Counts terms and the longest gap while as many threads spin as there are processors.
+/// Counts terms and the longest pause while as many threads spin as there are processors.
 pub(crate) fn busy(build: &Build, binary: &Binary, time: Duration) -> Result<()> {
     let cluster = start(build, binary)?;
     let before = cluster.wait_healthy()?;
@@ -75,7 +75,8 @@ pub(crate) fn busy(build: &Build, binary: &Binary, time: Duration) -> Result<()>
         judgement.acked.to_string(),
         judgement.missing.len().to_string(),
     ];
-    let head = ["spinning threads", "time", "failovers", "longest gap", "acknowledged", "missing"];
+    let head =
+        ["spinning threads", "time", "failovers", "longest pause", "acknowledged", "missing"];
     println!("{}", markdown(&head, &[row]));
     Ok(())
 }

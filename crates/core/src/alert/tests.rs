@@ -4,9 +4,10 @@ use std::time::Duration;
 use super::failovers::tests::comes_to_write;
 use super::*;
 use crate::authority::{Authority, Phase};
-use crate::backup::Archived;
+use crate::backup::{Archived, BackupId, Copying, Coverage};
 use crate::coordinator::{ClusterView, Peer};
 use crate::document::Document;
+use crate::drill::{Drill, Measures, Outcome, Record};
 use crate::invariant::Invariant;
 use crate::slots::{
     Disk, DiskGuard, DiskSpec, DiskStanding, Gap, GapCause, Level, Next, SlotRecord, Trouble,
@@ -80,6 +81,13 @@ impl World {
             standbys: [(names[1], link), (names[2], link)].into(),
             ..WriterStatus::default()
         });
+        world
+    }
+
+    fn with_archive() -> Self {
+        let (mut world, mut document) = (Self::new(), Document::default());
+        document.archive.to = Some("/mnt/a".to_owned());
+        world.document(document);
         world
     }
 
@@ -352,6 +360,11 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     world.status("n2").server = Some(ServerStatus { unsafe_settings, ..ServerStatus::default() });
     assert_eq!(world.names(), ["cluster-degraded/n2"]);
 
+    let mut world = World::with_archive();
+    world.word().coverage = Some(Coverage::default());
+    world.state.drills.push_back(restore_drill(Outcome::Failed));
+    seen.extend(world.found().keys().map(|k| k.rule));
+
     let table: BTreeSet<Rule> = RULES.iter().map(|r| r.rule).collect();
     assert_eq!(table.len(), RULES.len());
     assert_eq!(seen, table, "this test makes each rule of the table fire");
@@ -520,4 +533,47 @@ fn an_archive_that_lacks_a_minute_is_reported_with_the_reason() {
     let told = late(62_000, Some("cannot write /mnt/a: it is full")).unwrap();
     let expected = "the archive lacks the WAL of the last 62 s: cannot write /mnt/a: it is full";
     assert_eq!(told.sentence, expected);
+}
+
+#[test]
+fn an_archive_without_a_backup_is_critical_unless_a_node_takes_one() {
+    let mut world = World::with_archive();
+    let severities = |world: &World| world.found().values().map(|c| c.severity).collect::<Vec<_>>();
+    world.word().coverage = Some(Coverage::default());
+    assert_eq!(world.names(), ["backup-missing"]);
+    assert_eq!(severities(&world), [Severity::Critical]);
+    let backup = BackupId::at(AT / 1000);
+    world.status("n3").copying = Some(Copying { backup, done: 0, total: 0 });
+    assert_eq!(severities(&world), [Severity::Warning]);
+    world.status("n3").copying = None;
+    world.word().coverage =
+        Some(Coverage { since: Some(AT), newest: Some(backup), ..Coverage::default() });
+    assert_eq!(severities(&world), []);
+}
+
+fn restore_drill(outcome: Outcome) -> Record {
+    Record {
+        id: 1,
+        drill: Drill::Restore,
+        at: AT,
+        seconds: 1,
+        conductor: node("n3"),
+        writer: node("n1"),
+        term: Term(1),
+        outcome,
+        sentence: String::new(),
+        measures: Measures::default(),
+        checks: Vec::new(),
+    }
+}
+
+#[test]
+fn a_failed_restore_drill_alerts_until_one_passes() {
+    let mut world = World::with_archive();
+    for outcome in [Outcome::Failed, Outcome::Aborted] {
+        world.state.drills.push_back(restore_drill(outcome));
+        assert_eq!(world.names(), ["restore-failed"], "{outcome:?}");
+    }
+    world.state.drills.push_back(restore_drill(Outcome::Passed));
+    assert_eq!(world.names(), Vec::<String>::new());
 }

@@ -158,7 +158,14 @@ impl Cluster {
         let file = self.dir.join("document.toml");
         std::fs::write(&file, document)?;
         let file = file.to_str().context("a path of /tmp is text")?;
-        self.command(node, &["config", "apply", file])
+        let args = ["config", "apply", file];
+        match self.command(node, &args) {
+            // The consensus leader moves after a failover. Applying a document twice is harmless.
+            Err(error) if error.to_string().contains("the leader was replaced meanwhile") => {
+                self.command_until_done(node, &args)
+            }
+            answer => answer,
+        }
     }
 
     /// Where the cluster's files are.

@@ -17,6 +17,7 @@ use crate::status::{Archive, Doing, Lag, NodeStatus, ServerStatus, StandbyLink, 
 use crate::validation::{Finding, Validated, ValidationSpec, judge};
 use crate::{NodeId, Policy, Term};
 
+mod backups;
 mod silences;
 
 const AT: WallMillis = 1_800_000_000_000;
@@ -362,7 +363,7 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
 
     let mut world = World::with_archive();
     world.word().coverage = Some(Coverage::default());
-    world.state.drills.push_back(restore_drill(Outcome::Failed));
+    world.state.drills.push_back(backups::restore_drill(Outcome::Failed));
     seen.extend(world.found().keys().map(|k| k.rule));
 
     let table: BTreeSet<Rule> = RULES.iter().map(|r| r.rule).collect();
@@ -512,68 +513,4 @@ impl Definition {
         let definition = rule.definition();
         Self { hold: definition.hold, resolve: definition.resolve }
     }
-}
-
-#[test]
-fn an_archive_that_lacks_a_minute_is_reported_with_the_reason() {
-    let mut world = World::new();
-    let mut late = |since_ms, error: Option<&str>| {
-        let status = world.status("n1");
-        let archived = Archived {
-            timeline: crate::TimelineId(2),
-            end: crate::Lsn(1),
-            since_ms,
-            error: error.map(str::to_owned),
-            gap: None,
-        };
-        status.writer.get_or_insert_default().archived = Some(archived);
-        world.found().get(&Key { rule: Rule::ArchiveBehind, subject: "n1".to_owned() }).cloned()
-    };
-    assert_eq!(late(61_000, None), None, "it may wait for archive.every_ms");
-    let told = late(62_000, Some("cannot write /mnt/a: it is full")).unwrap();
-    let expected = "the archive lacks the WAL of the last 62 s: cannot write /mnt/a: it is full";
-    assert_eq!(told.sentence, expected);
-}
-
-#[test]
-fn an_archive_without_a_backup_is_critical_unless_a_node_takes_one() {
-    let mut world = World::with_archive();
-    let severities = |world: &World| world.found().values().map(|c| c.severity).collect::<Vec<_>>();
-    world.word().coverage = Some(Coverage::default());
-    assert_eq!(world.names(), ["backup-missing"]);
-    assert_eq!(severities(&world), [Severity::Critical]);
-    let backup = BackupId::at(AT / 1000);
-    world.status("n3").copying = Some(Copying { backup, done: 0, total: 0 });
-    assert_eq!(severities(&world), [Severity::Warning]);
-    world.status("n3").copying = None;
-    world.word().coverage =
-        Some(Coverage { since: Some(AT), newest: Some(backup), ..Coverage::default() });
-    assert_eq!(severities(&world), []);
-}
-
-fn restore_drill(outcome: Outcome) -> Record {
-    Record {
-        id: 1,
-        drill: Drill::Restore,
-        at: AT,
-        seconds: 1,
-        conductor: node("n3"),
-        writer: node("n1"),
-        term: Term(1),
-        outcome,
-        sentence: String::new(),
-        measures: Measures::default(),
-        checks: Vec::new(),
-    }
-}
-
-#[test]
-fn a_failed_restore_drill_alerts_until_one_passes() {
-    let mut world = World::with_archive();
-    for outcome in [Outcome::Failed, Outcome::Aborted] {
-        world.state.drills.push_back(restore_drill(outcome));
-        assert_eq!(world.names(), ["restore-failed"], "{outcome:?}");
-    }
-    world.state.drills.push_back(restore_drill(Outcome::Passed));
-    assert_eq!(world.names(), Vec::<String>::new());
 }

@@ -38,8 +38,8 @@ const PIECE: usize = 64 * 1024;
 /// Several times what sockets buffer of a client's requests. The gateway must stop reading before
 /// that.
 const REQUESTS: usize = 16;
-/// The same for answers, of which a socket buffers some megabytes.
-const ANSWERS: usize = 8 * REQUESTS;
+/// The same while the gateway answers: its socket's buffers then grow, on some hosts to 36 MB.
+const ANSWERS: usize = 64 * REQUESTS;
 
 /// Closes an unknown statement: this is answered without a server.
 fn closes() -> Vec<u8> {
@@ -69,10 +69,10 @@ async fn floods(door: &Door, first: Say, pieces: usize, then: impl AsyncFnOnce()
     let (mut reads, mut writes) = narrow(door).await?.into_split();
     let (counts, mut taken) = watch::channel(0);
     let piece = closes().repeat(PIECE / closes().len());
-    let closed = pieces * (PIECE / closes().len());
+    let (ends, end) = watch::channel(pieces);
     let saying = tokio::spawn(async move {
         writes.write_all(&first.0).await?;
-        for _ in 0..pieces {
+        while *counts.borrow() < *end.borrow() {
             writes.write_all(&piece).await?;
             counts.send_modify(|taken| *taken += 1);
         }
@@ -82,6 +82,10 @@ async fn floods(door: &Door, first: Say, pieces: usize, then: impl AsyncFnOnce()
     // Until no more is taken for a while, or all of it was.
     while let Ok(Ok(())) = timeout(Duration::from_millis(500), taken.changed()).await {}
     let stopped_at = *taken.borrow();
+    // A few more pieces show that the gateway reads again.
+    let pieces = pieces.min(stopped_at + REQUESTS);
+    ends.send_replace(pieces);
+    let closed = pieces * (PIECE / closes().len());
     then().await;
     let (mut said, mut answers) = (bytes::BytesMut::new(), 0);
     let all = async {

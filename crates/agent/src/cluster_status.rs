@@ -60,7 +60,7 @@ pub struct ClusterStatus {
     /// Firing alerts. On the leader of consensus, pending ones, too.
     #[serde(default)]
     pub alerts: Vec<Told>,
-    /// What can be restored from the archive. `None`: the cluster has no archive.
+    /// The restorable time range. `None`: the cluster has no archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backups: Option<Standing>,
     /// Members.

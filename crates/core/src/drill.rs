@@ -322,7 +322,7 @@ impl LastRestore {
         })
     }
 
-    /// What the last restore drill proved, as a clause.
+    /// The result of the last restore drill, as a clause.
     pub fn words(drill: Option<&Self>, now: WallMillis) -> String {
         let Some(drill) = drill else { return "no restore drill has run yet".to_owned() };
         let ago = seconds(Duration::from_secs(now.saturating_sub(drill.at) / 1000));

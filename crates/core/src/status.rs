@@ -235,7 +235,7 @@ pub struct WriterStatus {
     /// How far its WAL is in the archive; `None` while nothing is archived.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archived: Option<Archived>,
-    /// What can be restored from the archive; `None` until the writer has read it.
+    /// The restorable time range; `None` until the writer has read the archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub coverage: Option<Coverage>,
 }

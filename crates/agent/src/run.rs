@@ -262,8 +262,8 @@ fn identify(
     match state.system_id {
         Some(theirs) if theirs != ours => {
             memory.data = Data::Refused(format!(
-                "the data directory holds another database ({ours}) than the cluster's \
-                 ({theirs}): move it away and restart Quorate, which then copies the cluster's"
+                "the data directory holds another database ({ours}) than the cluster's ({theirs}): \
+                 move it away and restart Quorate, which then copies the cluster's database"
             ));
         }
         Some(_) => {}

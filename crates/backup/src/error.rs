@@ -327,8 +327,8 @@ impl StoreError {
             }
             Self::NotFound { .. } => "Check the archive's path, and that no files are missing.",
             Self::Conflict { .. } => {
-                "Find out whether a copy of this cluster writes to the same archive, such as a cloned \
-                 virtual machine, and stop that one."
+                "Stop any copy of this cluster, such as a cloned virtual machine, that writes to \
+                 the same archive."
             }
             Self::NotShared { .. } => {
                 "Give every node the same mount or endpoint, then apply the document again."
@@ -336,7 +336,9 @@ impl StoreError {
             Self::Io { source, .. } if is_full(source) => {
                 "Free space there, or set backup.keep_days lower: Quorate goes on by itself."
             }
-            Self::Io { .. } => "Check that the file system is mounted, and who may write to it.",
+            Self::Io { .. } => {
+                "Check that the file system is mounted, and that Quorate's user may write to it."
+            }
         }
     }
 }
@@ -374,14 +376,15 @@ impl Error {
             Self::Server(error) => error.hint(),
             Self::Foreign { .. } => "Set archive.to to another directory.",
             Self::Overtaken { .. } => {
-                "If a copy of this cluster writes there, such as a cloned virtual machine, stop it and set \
-                 archive.to to another directory."
+                "Stop any copy of this cluster that writes there, such as a cloned virtual \
+                 machine. Then set archive.to to another directory."
             }
             Self::Damaged { .. } => {
                 "Use another backup, take a new full one now, and check the archive's disk or bucket."
             }
             Self::WalMissing { .. } => {
-                "If the archive does not catch up within minutes, use another backup or take a new one."
+                "Use another backup or take a new one if the archive does not catch up within \
+                 minutes."
             }
             Self::Abandoned { .. } => "Take another backup.",
             Self::NoWal { .. } => "Check that this is the pg_wal directory of the running server.",

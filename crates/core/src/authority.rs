@@ -336,8 +336,9 @@ pub fn elect(
     }
 }
 
-const UNMEASURED: &str = "the former writer has not reported, so nobody knows how much WAL would \
-    be lost. Start the former writer, or accept any loss with `quorate failover --allow-loss any`";
+const UNMEASURED: &str = "the former writer has not reported, so the loss of WAL is unknown. Start \
+                          the former writer, or accept any loss with `quorate failover \
+                          --allow-loss any`";
 
 fn too_much(lost_bytes: u64) -> Refusal {
     format!(

@@ -200,10 +200,10 @@ impl NodeSpec {
             bad("weight", "use 1 to 100");
         }
         if self.role != Role::Ha && self.promotable == Some(true) {
-            bad("promotable", "only a node of role ha may become the writer: change its role");
+            bad("promotable", "only a node of role ha may become the writer: change the role");
         }
         if self.role != Role::Ha && self.sync == Some(true) {
-            bad("sync", "commits wait for nodes of role ha only: change its role");
+            bad("sync", "commits wait for nodes of role ha only: change this node's role");
         }
         if self.promotable == Some(false) && self.sync == Some(true) {
             bad(
@@ -213,7 +213,7 @@ impl NodeSpec {
         }
         match self.delay_ms {
             Some(_) if self.role != Role::Delayed => {
-                bad("delay_ms", "only nodes of role delayed have a delay: remove it");
+                bad("delay_ms", "only nodes of role delayed have a delay: remove the delay");
             }
             Some(ms) if !(1000..=DELAY_MS_MAX).contains(&ms) => {
                 bad("delay_ms", "use 1000 milliseconds to 7 days");
@@ -399,7 +399,7 @@ impl Document {
                 let problem = format!("is unknown: use one of {}", ATTESTABLE.join(", "));
                 bad(&format!("attested.{name}"), problem);
             } else if words.trim().is_empty() {
-                bad(&format!("attested.{name}"), "name who confirms this".to_owned());
+                bad(&format!("attested.{name}"), "name the person who attests this".to_owned());
             }
         }
         for (name, spec) in &self.nodes {

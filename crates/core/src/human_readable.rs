@@ -35,7 +35,7 @@ impl Job {
             Self::Bootstrap => "creating the first database",
             Self::Start => "starting PostgreSQL",
             Self::Stop => "stopping PostgreSQL",
-            Self::Freeze => "reading where its WAL ends",
+            Self::Freeze => "reading the end of local WAL",
             Self::Promote => "promoting PostgreSQL",
             Self::Clone => "copying the database",
             Self::Rewind => "rewinding diverged WAL",

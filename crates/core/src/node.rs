@@ -296,7 +296,7 @@ fn data_node(view: &NodeView<'_>) -> Decision {
         Phase::Electing => electing(view),
         Phase::Granted | Phase::Serving if mine => match authority.reign() {
             Some(reign) => reigning(view, reign),
-            None => idle(Doing::Broken, "R1", "elected, but the record has no timeline for it"),
+            None => idle(Doing::Broken, "R1", "elected, but the term has no recorded timeline"),
         },
         Phase::Granted | Phase::Serving => following(view),
     }
@@ -317,17 +317,17 @@ fn electing(view: &NodeView<'_>) -> Decision {
     }
     match (&view.data, view.server) {
         (Data::Replaced, Server::Down) => {
-            idle(Doing::Frozen, "R17", "a restore has replaced its data: waiting for a writer")
+            idle(Doing::Frozen, "R17", "a restore has replaced the data: waiting for a writer")
         }
         (Data::Replaced, _) => {
-            let text = "a restore has replaced its data: stopping PostgreSQL";
+            let text = "a restore has replaced the data: stopping PostgreSQL";
             act(vec![Action::Fence, Action::StopServer], Doing::Fenced, "R17", text)
         }
         (Data::Missing, _) if first_writer(view) => {
             act(vec![Action::Bootstrap], Doing::Recovering, "op-init", Job::Bootstrap.words())
         }
         (Data::Incomplete, Server::Down) => {
-            idle(Doing::Frozen, "R3", "its data is incomplete, and needs WAL of the next writer")
+            idle(Doing::Frozen, "R3", "local data is incomplete, and needs the next writer's WAL")
         }
         (Data::Mute, Server::Down) if view.report.is_some_and(|r| r.term == term) => {
             idle(Doing::Frozen, "R3", format!("reported for term {term}"))
@@ -336,7 +336,7 @@ fn electing(view: &NodeView<'_>) -> Decision {
             vec![Action::CloseFeed, Action::Freeze { term }],
             Doing::Freezing,
             "R3",
-            format!("for term {term}: reading where its WAL ends, while PostgreSQL cannot answer"),
+            format!("for term {term}: reading the end of local WAL; PostgreSQL cannot answer"),
         ),
         (Data::Incomplete | Data::Mute, _) => act(
             vec![Action::ShutServer],
@@ -349,11 +349,11 @@ fn electing(view: &NodeView<'_>) -> Decision {
         }
         (Data::Ready, Server::Down) if view.yields && others_suffice(view) => yielding(),
         (Data::Ready, Server::Down) => {
-            let text = "starting PostgreSQL, to report where its WAL ends";
+            let text = "starting PostgreSQL, to report the end of local WAL";
             act(vec![Action::StartServer], Doing::Recovering, "R3", text)
         }
         (Data::Ready, Server::Starting) => {
-            idle(Doing::Recovering, "R3", "replaying WAL, before it can report where that ends")
+            idle(Doing::Recovering, "R3", "replaying local WAL, before reporting its end")
         }
         (Data::Ready, Server::Writer(_) | Server::Hung) => {
             let text = format!("term {term} began: stopping PostgreSQL, the writer until now");
@@ -430,10 +430,10 @@ fn following(view: &NodeView<'_>) -> Decision {
             vec![Action::CloseFeed, Action::Follow { from: writer, term }, Action::StartServer],
             Doing::Recovering,
             "R14",
-            format!("its data needs WAL: starting PostgreSQL, to get it from {writer}"),
+            format!("local data needs WAL: starting PostgreSQL, to get it from {writer}"),
         ),
         (Data::Incomplete | Data::Mute, _) if view.feed == (Feed::Open { from: writer, term }) => {
-            idle(Doing::Recovering, "R14", "replaying the writer's WAL, which its data needs")
+            idle(Doing::Recovering, "R14", "replaying the writer's WAL, which local data needs")
         }
         // After a clean shutdown the control file records where the local WAL ends. The writer
         // needs this position to decide whether it may send WAL.
@@ -441,7 +441,7 @@ fn following(view: &NodeView<'_>) -> Decision {
             vec![Action::ShutServer],
             Doing::Recovering,
             "R14",
-            format!("its data needs WAL: restarting PostgreSQL, to get it from {writer}"),
+            format!("local data needs WAL: restarting PostgreSQL, to get it from {writer}"),
         ),
         (Data::Missing | Data::Spoilt | Data::Replaced | Data::Incomplete | Data::Mute, _)
             if view.writer_open =>
@@ -508,7 +508,7 @@ fn standby(view: &NodeView<'_>, writer: NodeId) -> Decision {
             vec![Action::CloseFeed, Action::Rewind { from: writer, term }],
             Doing::Rewinding,
             "R14",
-            format!("its WAL has diverged from that of {writer}: rewinding"),
+            format!("local WAL has diverged from that of {writer}: rewinding"),
         ),
         // The local data may be one of only two copies. It stays until the new copy is complete.
         Feed::Diverged { term: t } if t == term && view.writer_waits => act(
@@ -518,7 +518,7 @@ fn standby(view: &NodeView<'_>, writer: NodeId) -> Decision {
             format!("{writer} lacks standbys: copying the database from it, beside the old data"),
         ),
         Feed::Diverged { term: t } if t == term => {
-            let text = format!("its WAL has diverged: waiting until {writer} serves clients");
+            let text = format!("local WAL has diverged: waiting until {writer} serves clients");
             idle(Doing::Detached, "R14", text)
         }
         Feed::LogGone { term: t } if t == term && (view.writer_serving || view.writer_waits) => {

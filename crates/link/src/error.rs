@@ -223,7 +223,7 @@ impl Error {
             Error::NoIdentity(_) => "run `quorate join`, or `quorate init` for a new cluster",
             Error::DamagedIdentity { .. } => "restore the file, or join the node again",
             Error::File { .. } => "check the owner and permissions of the directory, and its disk",
-            Error::Certificate(_) => "ask for a new certificate; if this fails again, report a bug",
+            Error::Certificate(_) => "ask for a new certificate; report a bug if this fails again",
             Error::BadToken(_) => "copy the whole token again, or create a new one",
             Error::TooLong { .. } | Error::BadMessage(_) => {
                 "check that both nodes run the same version of Quorate"
@@ -242,7 +242,7 @@ impl Distrust {
             }
             Distrust::OtherNode { .. } => "correct the node's address in the cluster document",
             Distrust::Expired | Distrust::NotYetValid => {
-                "check the clocks of both hosts; if they are right, join the node again"
+                "check the clocks of both hosts; join the node again if they are right"
             }
             Distrust::OtherFingerprint => {
                 "check the address and that the token is of this cluster before trying again"

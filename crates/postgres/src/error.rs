@@ -274,8 +274,8 @@ impl Error {
                  database. Load the old data through a gateway, with pg_dump or a subscription."
             }
             Self::Ahead { .. } => {
-                "Quorate checks again by itself. If this message stays for minutes, the data \
-                 belongs to another cluster: move the directory away and restart Quorate."
+                "Quorate checks again by itself. The data belongs to another cluster if this \
+                 message stays for minutes: move the directory away and restart Quorate."
             }
             Self::Place { .. } => {
                 "Run that command on this host; PostgreSQL then starts by itself."

@@ -216,7 +216,7 @@ impl PastSpan {
         if self.passed {
             return wrong(
                 format!("this standby has replayed beyond that, up to {last}"),
-                "Its older data is gone: choose a later moment, or restore a backup.",
+                "The standby's older data is gone: choose a later moment, or restore a backup.",
             );
         }
         if self.to_come {

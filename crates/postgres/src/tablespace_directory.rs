@@ -85,7 +85,7 @@ pub(crate) fn provide(options: &ServerOptions, place: &Path) -> Result<bool, Err
         Ok(()) => {
             tracing::warn!(
                 place = %place.display(),
-                "created the directory of a tablespace: if it needs its own disk, mount one there"
+                "created the directory of a tablespace: mount a disk there if it needs its own"
             );
             Ok(true)
         }

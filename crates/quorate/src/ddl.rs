@@ -353,8 +353,8 @@ fn create(words: &Words) -> Effect {
                 lock: Lock::Shape,
                 work: "reads the table twice, and waits for all older transactions",
                 log: true,
-                instead: "run it outside of a transaction block. If the statement fails, drop the \
-                          invalid index and try again",
+                instead: "run it outside of a transaction block. After a failure, drop the invalid \
+                          index and try again",
                 ..Effect::HARMLESS
             },
             false => Effect::rewrite(

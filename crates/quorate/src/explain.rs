@@ -225,8 +225,8 @@ fn reads(status: &ClusterStatus, document: &Document) -> String {
     }
     if level == Consistency::Strong {
         return format!(
-            "Reads go to the writer and see every commit acknowledged before. If reads may miss \
-             the latest writes of other sessions, {} can answer them. SET quorate.consistency = \
+            "Reads go to the writer and see every commit acknowledged before. {} can answer reads \
+             that may miss the latest writes of other sessions. SET quorate.consistency = \
              read_your_writes, in a session or for a role or database.",
             name_list(replicas)
         );
@@ -254,7 +254,7 @@ fn reads(status: &ClusterStatus, document: &Document) -> String {
         Consistency::Eventual => ", if one is available".to_owned(),
     };
     let otherwise =
-        if spares_writer { "Otherwise they fail." } else { "Otherwise the writer answers." };
+        if spares_writer { "Otherwise reads fail." } else { "Otherwise the writer answers." };
     format!(
         "Reads go to {}{fresh}. {otherwise} A replica more than {} behind gets no \
          reads.{late}{special} {free}",
@@ -275,7 +275,7 @@ fn failure(status: &ClusterStatus) -> String {
     };
     if status.paused {
         return format!(
-            "If {writer} fails, no other node takes over, because automation is paused: `quorate \
+            "No other node takes over if {writer} fails, because automation is paused: `quorate \
              resume` turns it on."
         );
     }
@@ -292,7 +292,7 @@ fn failure(status: &ClusterStatus) -> String {
                 _ => format!("the standby with the most WAL, now {},", next.node),
             };
             format!(
-                "If {writer} fails, {next} becomes the writer. The election needs a majority of \
+                "The next writer is {next} if {writer} fails. The election needs a majority of \
                  {}. The new writer answers clients when {writer} has surely stopped: its process \
                  is gone, or its lease of {lease} is over.",
                 list(&status.voters)
@@ -302,7 +302,7 @@ fn failure(status: &ClusterStatus) -> String {
             let why: Vec<String> = others.map(|c| format!("{}: {}", c.node, c.because)).collect();
             let why =
                 if why.is_empty() { "there is no standby".to_owned() } else { why.join("; ") };
-            format!("If {writer} fails, no other node can become the writer now ({why}).")
+            format!("No other node can take over now if {writer} fails ({why}).")
         }
     }
 }
@@ -319,8 +319,8 @@ fn no_majority_without(status: &ClusterStatus, writer: NodeId) -> Option<String>
     };
     (left < majority).then(|| {
         format!(
-            "If {writer} fails{now}, there is no writer until {back}: an election needs {majority} \
-             of {}.",
+            "A failure of {writer}{now} leaves no writer until {back}: an election needs \
+             {majority} of {}.",
             list(&status.voters)
         )
     })
@@ -362,13 +362,13 @@ fn worries(status: &ClusterStatus, document: &Document) -> Vec<String> {
                 false => "",
             };
             worries.push(format!(
-                "{} {each} needed for every commit: if {one} fails, commits wait{until}",
+                "{} {each} needed for every commit: commits wait if {one} fails{until}",
                 list(&needed)
             ));
         }
         if rule.is_commit_set(&[writer].into()) {
             worries.push(format!(
-                "commits need only {writer}'s copy: if its host is lost for good, they can be lost"
+                "commits need only {writer}'s copy: they can be lost if its host is lost for good"
             ));
         }
     }
@@ -459,7 +459,7 @@ mod tests {
         );
         assert_eq!(
             told.failure,
-            "If n1 fails, the standby with the most WAL, now n2, becomes the writer. The election \
+            "The next writer is the standby with the most WAL, now n2, if n1 fails. The election \
              needs a majority of n1, n2 and n3. The new writer answers clients when n1 has surely \
              stopped: its process is gone, or its lease of 1.5 s is over."
         );
@@ -499,7 +499,8 @@ mod tests {
         let mut document = careful();
         document.gateway.consistency = Consistency::Strong;
         let told = explain(&good(), &document).reads;
-        let how = "n2 and n3 can answer them. SET quorate.consistency = read_your_writes";
+        let how = "n2 and n3 can answer reads that may miss the latest writes of other sessions. \
+                   SET quorate.consistency = read_your_writes";
         assert!(told.starts_with("Reads go to the writer and see") && told.contains(how), "{told}");
         document.gateway.read_from = ReadFrom::Replica;
         let told = explain(&good(), &document).reads;
@@ -517,18 +518,18 @@ mod tests {
         assert!(told.reads.starts_with("Reads go to n2, if it has"), "{}", told.reads);
         assert_eq!(
             told.failure,
-            "If n1 fails now, there is no writer until it or n3 is back: an election needs 2 of \
+            "A failure of n1 now leaves no writer until it or n3 is back: an election needs 2 of \
              n1, n2 and n3."
         );
         assert_eq!(
             told.worries,
-            ["n2 is needed for every commit: if it fails, commits wait"].map(str::to_owned)
+            ["n2 is needed for every commit: commits wait if it fails"].map(str::to_owned)
         );
         let mut paused = degraded();
         paused.paused = true;
         assert_eq!(
             explain(&paused, &careful()).failure,
-            "If n1 fails, no other node takes over, because automation is paused: `quorate resume` \
+            "No other node takes over if n1 fails, because automation is paused: `quorate resume` \
              turns it on."
         );
     }
@@ -542,7 +543,7 @@ mod tests {
         status.voters.retain(|v| *v != third);
         assert_eq!(
             explain(&status, &careful()).failure,
-            "If n1 fails, there is no writer until it is back: an election needs 2 of n1 and n2."
+            "A failure of n1 leaves no writer until it is back: an election needs 2 of n1 and n2."
         );
     }
 
@@ -591,7 +592,7 @@ mod tests {
         assert_eq!(told.reads, "All reads go to the writer: gateway.split is off.");
         assert_eq!(
             told.failure,
-            "If n1 fails, no other node can become the writer now (n2: follows; n3: follows)."
+            "No other node can take over now if n1 fails (n2: follows; n3: follows)."
         );
         let worries = told.worries.join("\n");
         for worry in ["only n1's copy", "no node has a `zone`", "without TLS", "synchronous_commit"]

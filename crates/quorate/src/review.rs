@@ -241,7 +241,7 @@ fn lowered(facts: &Facts<'_>) -> Found {
     match altered.is_empty() {
         true => proved_if_all_report(
             facts,
-            "no role or database lowers it, and gateways raise it for their clients",
+            "no role or database lowers the setting, and gateways raise it for their clients",
         ),
         false => unknown(
             format!("ALTER SYSTEM has set synchronous_commit on {}", list(&altered)),
@@ -264,7 +264,7 @@ fn zones(facts: &Facts<'_>) -> Found {
         (0, _) => unknown("no node has a zone", "set `zone` in each node's quorate.toml"),
         (1, true) => refuted(
             format!("all data nodes are in zone {}", list(&zones)),
-            "add a standby in another zone, to survive the loss of this one",
+            "add a standby in another zone, to survive the loss of a zone",
         ),
         (1, false) => unknown(
             format!("{} without a zone", list_with_verb(&unnamed)),
@@ -318,7 +318,7 @@ fn capacity(facts: &Facts<'_>) -> Found {
             unknown(format!("{} did not report processors and memory", list(&silent)), "")
         }
         (true, true) if standbys(facts).next().is_none() => no_standby(),
-        (true, true) => proved(format!("all are about as large as {writer} ({has})")),
+        (true, true) => proved(format!("all standbys are about as large as {writer} ({has})")),
     }
 }
 
@@ -339,7 +339,7 @@ fn validated(facts: &Facts<'_>) -> Found {
 
 /// The result if an item needs a standby and there is none.
 fn no_standby() -> Found {
-    unknown("there is no standby", "add one with `quorate join`")
+    unknown("there is no standby", "add a standby with `quorate join`")
 }
 
 /// Whether reads see other sessions' commits by default.
@@ -406,7 +406,7 @@ fn contracts(facts: &Facts<'_>) -> Found {
         [] => proved("each standby has a lag limit, and is within it now"),
         silent => unknown(
             format!("the lag of {} is unknown", list(silent)),
-            "see `quorate status`, and review again when they follow the writer",
+            "see `quorate status`, and review again when all standbys follow the writer",
         ),
     }
 }
@@ -431,7 +431,7 @@ fn reads(facts: &Facts<'_>, items: &mut Vec<Item>) {
         Tls::Required => proved("clients must use TLS"),
         Tls::Offered | Tls::Off => refuted(
             "clients may connect without TLS",
-            "set gateway.tls = \"required\" once all of them can use TLS",
+            "set gateway.tls = \"required\" once all clients can use TLS",
         ),
     };
     items.add("tls", "clients' connections are encrypted", tls);
@@ -458,7 +458,7 @@ fn slots(facts: &Facts<'_>, items: &mut Vec<Item>) {
     let writer =
         writes(status).and_then(|w| status.nodes.get(&w)?.status.as_ref()?.writer.as_ref());
     let slots = writer.map(|w| &w.slots);
-    let silent = || unknown("there is no writer now", "review again when there is one");
+    let silent = || unknown("there is no writer now", "review again when there is a writer");
     items.add(
         "slot-owners",
         "each replication slot has an owner",
@@ -490,7 +490,7 @@ fn within_budget(slots: &SlotsWord) -> Found {
         (true, 0) => proved("all slots are within their budget"),
         (true, n) => unknown(
             format!("{n} slots have no budget, because they are not adopted"),
-            "adopt them: `quorate slots adopt NAME --max-bytes …`",
+            "adopt the slots: `quorate slots adopt NAME --max-bytes …`",
         ),
     }
 }

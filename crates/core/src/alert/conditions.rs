@@ -98,8 +98,8 @@ pub fn no_majority(view: &ClusterView<'_>) -> Condition {
     let sentence = match silent.is_empty() {
         true => format!("{me} hears all voters, but they have no leader"),
         false => format!(
-            "{me} does not hear {}: unless those elect a leader, no client can write, and no other \
-             alert is sent",
+            "{me} does not hear {}: no client can write, and no other alert is sent, unless those \
+             nodes elect a leader",
             list(&silent)
         ),
     };

@@ -30,10 +30,12 @@ pub fn choose_node(
     };
     if let Some(named) = spec.from {
         return match named == writer || follows(view, named) {
-            true => chosen(named, format!("{named} copies: the cluster document names it")),
+            true => {
+                chosen(named, format!("{named} takes the backup: the cluster document names it"))
+            }
             false => refused(format!(
-                "{named} copies backups (backup.from), and it does not follow the writer now: start \
-                 it, or take the line out"
+                "{named} takes backups (backup.from), but does not follow the writer now: \
+                 start it, or remove the setting"
             )),
         };
     }
@@ -47,9 +49,9 @@ pub fn choose_node(
     match best {
         Some(node) => {
             let role = document.node(node).role;
-            chosen(node, format!("{node} copies: a backup disturbs a standby of role {role} least"))
+            chosen(node, format!("{node} takes the backup, which disturbs role {role} least"))
         }
-        None => chosen(writer, format!("{writer} copies although it writes: no standby can")),
+        None => chosen(writer, format!("the writer {writer} takes the backup: no standby can")),
     }
 }
 

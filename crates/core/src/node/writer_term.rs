@@ -78,7 +78,7 @@ pub(super) fn reigning(view: &NodeView<'_>, reign: &Reign) -> Decision {
             let text = "starting PostgreSQL, before its promotion";
             act(vec![Action::StartServer], Doing::Recovering, "R9", text)
         }
-        Server::Starting => idle(Doing::Recovering, "R9", "replaying WAL, before its promotion"),
+        Server::Starting => idle(Doing::Recovering, "R9", "replaying WAL, before the promotion"),
         Server::Standby => promote(),
     }
 }
@@ -129,7 +129,7 @@ fn writing(view: &NodeView<'_>) -> Decision {
             actions,
             doing(own),
             "R10",
-            "waiting until enough standbys hold its first commit",
+            "waiting until enough standbys hold the term's first commit",
         );
     }
     if authority.rules.len() > 1 {

@@ -50,15 +50,15 @@ fn commits_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
             loss_time(needs, commits.loss_bytes),
         )),
         Timing::Quorum | Timing::Sync => list.push(format!(
-            "Commits that survive the destruction of all {} that hold them. The loss of {} is not \
-             enough for that.",
+            "Commits that survive the destruction of all {} that hold them. The loss of {} \
+             destroys no such commit.",
             many(usize::from(commits.copies), "node"),
             many_of(needs.losses, needs.survive),
         )),
     }
     for node in &commits.sync_nodes {
         list.push(format!(
-            "Writes without {node}: while it is away, all commits wait. Bring the node back, or \
+            "Writes without {node}: all commits wait while it is away. Bring the node back, or \
              name another node in `sync_nodes`."
         ));
     }
@@ -156,7 +156,8 @@ fn recovery_cannot(needs: &Needs, recovery: &[Recovery]) -> Vec<String> {
     }
     list.push(
         "These recovery times in every case: they are longer if a standby has WAL left to replay, \
-         a disk is slow or applications reconnect slowly. `quorate switchover` shows yours."
+         a disk is slow or applications reconnect slowly. `quorate switchover` measures a real \
+         pause."
             .to_owned(),
     );
     list
@@ -169,8 +170,8 @@ fn reads_cannot(needs: &Needs, layout: &Layout) -> Vec<String> {
             "Strong reads from replicas: only the writer is sure to have every commit.".to_owned(),
         ),
         Reads::Fresh => list.push(
-            "Reads from replicas right after a write: until a replica has replayed it, the \
-             session's reads go to the writer. The plan does not count these reads. Sessions that \
+            "Reads from replicas right after a write: the session's reads go to the writer until a \
+             replica has replayed that write. The plan does not count these reads. Sessions that \
              write all the time always read from the writer."
                 .to_owned(),
         ),

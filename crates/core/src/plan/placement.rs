@@ -233,8 +233,8 @@ fn enough_places(needs: &Needs, layout: &Layout, sites: &[Site]) -> Result<(), C
             many_of(needs.losses, domain),
         ),
         format!(
-            "Name a place for a small host that only votes (--witness-in PLACE), {more}, or use \
-             --survive host and decide yourself when a {domain} is lost"
+            "Name a place for a small host that only votes (--witness-in PLACE), or {more}. Or use \
+             --survive host, and decide yourself when a {domain} is lost"
         ),
     ))
 }

@@ -66,7 +66,7 @@ pub(super) fn all(
         )
     };
     let problem = format!(
-        "Writes may pause for at most {}, but if {}, the pause can take {}",
+        "Writes may pause for at most {}, but the pause is longer if {}: up to {}",
         time_words(wanted),
         slow.fault,
         time_words(slow.at_most),

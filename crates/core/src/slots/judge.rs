@@ -165,8 +165,8 @@ impl SlotStanding {
                 "{} ({}) must start again from a copy of the tables",
                 spec.consumer, spec.owner
             ),
-            (None, Some(_)) => "the client that reads it now must start again".to_owned(),
-            (None, None) => "its consumer must start again, but none reads it now".to_owned(),
+            (None, Some(_)) => "the slot's current reader must start again".to_owned(),
+            (None, None) => "the slot's consumer, not connected now, must start again".to_owned(),
         };
         match self.frees {
             0 => format!("{what}; this frees nothing yet, because another slot keeps the same WAL"),
@@ -184,8 +184,8 @@ fn lost(standing: &mut SlotStanding) -> bool {
     let why = standing.slot.invalid.as_deref().unwrap_or("the WAL that it needs is gone");
     let text = match &standing.spec {
         Some(spec) => format!(
-            "slot {name} is no longer usable ({why}): drop it with `quorate slots drop {name}`; {} \
-             ({}) must start again from a copy of the tables",
+            "slot {name} is no longer usable ({why}): drop it with `quorate slots drop {name}`. \
+             Then {} ({}) must start again from a copy of the tables",
             spec.consumer, spec.owner
         ),
         None => format!(

@@ -94,7 +94,7 @@ impl State {
             needs("sync_nodes".to_owned(), format!("remove {name}"));
         }
         if document.backup.from == Some(name) {
-            let problem = format!("name another node than {name}, or take the line out");
+            let problem = format!("name another node than {name}, or remove the line");
             needs("backup.from".to_owned(), problem);
         }
         for (other, spec) in document.nodes.iter().filter(|(other, _)| **other != name) {

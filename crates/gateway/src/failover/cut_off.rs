@@ -46,6 +46,6 @@ fn report(view: &View, code: &'static str) -> Option<Report> {
     let because = view.cut_off.as_deref()?;
     let report = Report::fatal(code, "this gateway is cut off from its cluster");
     let detail = format!("{because} The other nodes may have a writer.");
-    let hint = "Connect to another node: name all of them in the connection string.";
+    let hint = "Connect to another node: name all nodes in the connection string.";
     Some(report.detail(detail).hint(hint))
 }

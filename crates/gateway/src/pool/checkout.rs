@@ -168,7 +168,7 @@ fn warn(worker: &Worker, client: &mut Client) {
     let late = seconds(Duration::from_millis(late_ms));
     let limits = worker.view().replicas.iter().find(|r| r.node == node).and_then(|r| {
         let broken = r.broken.as_ref()?;
-        Some(format!("Its contract: {}.", broken.limits))
+        Some(format!("The replica's contract: {}.", broken.limits))
     });
     let report =
         Report::warning("01000", format!("the replica {node} is {late} behind the writer"));

@@ -160,7 +160,9 @@ pub(crate) async fn serve(
     let Some(_place) = shared.replicating.take(account) else {
         let max = limits::REPLICATION_ACCOUNT_MAX;
         let message = "too many replication connections of this role";
-        let hint = format!("The limit for a role and database on each gateway is {max}. End one.");
+        let hint = format!(
+            "The limit for a role and database on each gateway is {max}. End a connection."
+        );
         return Some(Report::fatal("53300", message).hint(hint));
     };
     handle.state.set(State::Waiting);
@@ -213,7 +215,7 @@ fn ended(worker: &Worker, handle: &Handle) -> Option<Report> {
 fn gone(why: &str) -> Report {
     Report::fatal("57P01", format!("the replication connection ended: {why}"))
         .detail("Replication connections lead to the writer, and a slot belongs to one server.")
-        .hint("Reconnect. If there is a new writer and it lacks your slot, create the slot again.")
+        .hint("Reconnect. Create your slot again if a new writer lacks it.")
 }
 
 /// A server connection after a successful login.

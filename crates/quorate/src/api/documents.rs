@@ -152,7 +152,7 @@ pub(super) async fn remove_entry(api: &Api, name: NodeId) {
             return;
         }
     }
-    tracing::warn!(%name, "cannot remove this node's config entry: the next config change will");
+    tracing::warn!(%name, "this node's config entry stays until the next config change");
 }
 
 /// A note for each node with a new role: the role's benefits and costs.

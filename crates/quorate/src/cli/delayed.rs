@@ -79,7 +79,7 @@ pub async fn delayed(global: &Global, command: DelayedCommand) -> Result<()> {
 async fn resume(admin: &Admin) {
     if let Err(e) = admin.pause_replay(false).await {
         eprintln!(
-            "quorate: this node's replay is still paused ({e}). To resume replay, run SELECT \
+            "quorate: this node's replay is still paused ({e}). Resume replay with SELECT \
              pg_wal_replay_resume() on the node's private socket"
         );
     }
@@ -127,7 +127,7 @@ fn report(global: &Global, past: &Past) -> Result<()> {
     println!("A copy of this node with older data is running: {last}.");
     if let Some(why) = missing_commits(past) {
         println!(
-            "Later commits are missing: this node's WAL ends there, and more could not be fetched \
+            "Later commits are missing: this node has no later WAL, and could not fetch more \
              ({why}). Try again when the cluster has a writer."
         );
     } else if past.all {

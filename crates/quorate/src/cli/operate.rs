@@ -261,8 +261,8 @@ pub async fn rebuild(global: &Global, node: NodeId, yes: bool) -> Result<()> {
 /// `quorate remove`.
 pub async fn remove(global: &Global, node: NodeId, yes: bool, wait: u64) -> Result<()> {
     let question = format!(
-        "{node} will leave the cluster, and keep its data on its disk. To come back, the node must \
-         join again with a new token."
+        "{node} will leave the cluster, and keep its data on its disk. The node needs a new token \
+         to join again."
     );
     confirm(&question, yes)?;
     let body = json!({ "node": node, "wait_seconds": wait });

@@ -39,10 +39,11 @@ pub async fn recover(global: &Global, args: RecoverArgs) -> Result<()> {
     let others: Vec<_> = before.nodes.keys().filter(|n| **n != config.file.name).collect();
     let position = crate::cli::run::local_wal_end(&config).await;
     let question = format!(
-        "This makes {me} the only member of cluster {id} and starts a new epoch.\nThe cluster \
-         removes {others}. If a removed node still runs, there are two writers (split brain): make \
-         sure that removed nodes never come back.\n{me} knows of term {term} (writer {writer}); \
-         its WAL ends at {position}. Commits beyond that point are lost for good.",
+        "This makes {me} the only member of cluster {id} and starts a new epoch.\n\
+         The cluster removes {others}. A removed node that still runs can be a second writer \
+         (split brain): make sure that removed nodes never come back.\n\
+         {me} knows of term {term} (writer {writer}); its WAL ends at {position}. Commits beyond \
+         that point are lost for good.",
         me = config.file.name,
         id = before.cluster_id,
         others = quorate_core::because::list(others),

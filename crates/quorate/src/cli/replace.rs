@@ -81,9 +81,11 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
         println!("{result}");
         return Ok(());
     }
-    println!("{writer} writes the restored database (term {term}). The standbys now copy it.");
+    println!(
+        "{writer} writes the restored database (term {term}). The standbys now copy the data."
+    );
     if former.exists() {
-        println!("Its former database is in {}: remove it when you are sure.", former.display());
+        println!("The former database is in {}: remove it when you are sure.", former.display());
     }
     Ok(())
 }
@@ -125,7 +127,7 @@ async fn decide(
         bail!("{missed}");
     }
     if let Some(missed) = shown.missed.as_ref().filter(|_| shown.is_cut) {
-        bail!("{missed}. To accept that, use --to {}", shown.past.replayed);
+        bail!("{missed}. Accept this result with --to {}", shown.past.replayed);
     }
     let print = |line: String| if global.json { eprintln!("{line}") } else { println!("{line}") };
     let admin = Admin::new(Arc::new(shown.past.options.clone()));
@@ -144,13 +146,13 @@ async fn decide(
     }
     let (me, id, socket) = (status.me, &status.cluster_id, shown.past.options.run_dir.display());
     print(format!(
-        "Look at it from another terminal: {}psql -h {socket} -U postgres",
+        "Look at the restored data from another terminal: {}psql -h {socket} -U postgres",
         shown.sudo()
     ));
     print(format!(
-        "\nIf you go on, the cluster gives up all later commits: {} of WAL until now.\n\
+        "\nThe cluster will give up all later commits: {} of WAL until now.\n\
          {me} becomes the writer, and open transactions fail.\n\
-         Until a standby has copied the database, new commits are on {me} alone.",
+         New commits are on {me} alone until a standby has copied the database.",
         bytes(lost_bytes)
     ));
     eprint!("Type the cluster's id, {id}, to go on: ");

@@ -104,7 +104,7 @@ pub async fn restore(global: &Global, args: RestoreArgs) -> Result<()> {
     println!(
         "Take:   {sudo}pg_dump -h {socket} -U postgres -t <table> <database> | psql <the cluster>"
     );
-    println!("Write:  SET default_transaction_read_only = off (nothing of it reaches the cluster)");
+    println!("Write:  SET default_transaction_read_only = off (no change reaches the cluster)");
     let (bin, into) = (options.install.bin_dir.display(), into.display());
     println!("Forget: {sudo}{bin}/pg_ctl stop -m fast -D {data}, then remove {into}");
     Ok(())

@@ -106,8 +106,8 @@ pub fn picture(status: &ClusterStatus) -> String {
 fn not_heard_yet(me: NodeId) -> String {
     format!(
         "{me} has joined, and has received nothing from the cluster yet. The other nodes connect \
-         to the address `nodes.{me}.link` in their `quorate status --json`. If that address is \
-         wrong, correct `advertise` in {me}'s quorate.toml, restart Quorate there, and run on \
+         to the address `nodes.{me}.link` in their `quorate status --json`. Correct a wrong \
+         address with `advertise` in {me}'s quorate.toml. Then restart Quorate on {me}, and run on \
          another node: quorate address {me} HOST\n"
     )
 }

@@ -114,7 +114,7 @@ async fn drop_slot(global: &Global, name: &str, node: Option<NodeId>, yes: bool)
     let standing =
         there.ok_or_else(|| Failure::Refused(format!("there is no slot {name} on {on}")))?;
     let question = format!(
-        "Slot {name} on {on} keeps {} of WAL. If the slot is dropped, {}.",
+        "Slot {name} on {on} keeps {} of WAL. After a drop, {}.",
         bytes(standing.retained),
         standing.loses()
     );

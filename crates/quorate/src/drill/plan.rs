@@ -286,14 +286,14 @@ impl HealthyCluster<'_> {
                 };
                 format!(
                     "Writes pause until there is a new writer, usually for a few seconds (target: \
-                     {pause}). Open transactions fail with 40001, a few perhaps with 08007. Until \
-                     {victim} is back, there is one data node less.{clients} At the end {} becomes \
-                     the writer again, with another short pause.",
+                     {pause}). Open transactions fail with 40001, a few perhaps with 08007. The \
+                     cluster has one data node less until {victim} is back.{clients} At the end {} \
+                     becomes the writer again, with another short pause.",
                     self.writer
                 )
             }
             Drill::ReplicaLag => format!(
-                "While {victim} lags, it serves no reads that need fresh data. The writer and \
+                "{victim} serves no reads that need fresh data while it lags. The writer and \
                  other replicas serve those reads."
             ),
             Drill::SlotPileUp => {
@@ -343,8 +343,8 @@ pub(super) fn intent(drill: Drill) -> &'static str {
              coordinator, and no client notices."
         }
         Drill::Restore => {
-            "One node restores the newest backup and the WAL after it, beside its own database. It \
-             checks the result, and removes it."
+            "One node restores the newest backup and the WAL after it, beside its own database. \
+             The node checks the result, and removes it."
         }
     }
 }

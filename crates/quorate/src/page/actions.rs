@@ -174,9 +174,8 @@ pub fn consequence(action: Action, picture: &Picture) -> Result<Consequence, Str
             question: "Pause automation?".to_owned(),
             points: vec![
                 "Reads and writes continue.".to_owned(),
-                "If the writer fails, no standby takes over until automation is resumed."
-                    .to_owned(),
-                "If standbys are lost, the commit rule stays the same, and commits may wait."
+                "During the pause, no standby takes over from a failed writer.".to_owned(),
+                "The commit rule stays the same if standbys are lost, so commits may wait."
                     .to_owned(),
             ],
             button: "Pause automation".to_owned(),
@@ -215,7 +214,9 @@ pub fn consequence(action: Action, picture: &Picture) -> Result<Consequence, Str
             Some(drill) => Ok(Consequence {
                 action,
                 question: format!("Abort the drill {} before it has a result?", drill.drill),
-                points: vec!["This takes a moment: the drill first undoes its changes.".to_owned()],
+                points: vec![
+                    "Aborting takes a moment: the drill first undoes its changes.".to_owned(),
+                ],
                 button: "Abort the drill".to_owned(),
                 grave: false,
             }),
@@ -265,7 +266,7 @@ fn switchover(to: Option<NodeId>, picture: &Picture) -> Result<Consequence, Stri
             ),
             "Clients wait and get no error, but transactions that take too long fail with 40001."
                 .to_owned(),
-            format!("If {next} does not have all WAL in time, {writer} stays the writer."),
+            format!("{writer} stays the writer if {next} does not have all WAL in time."),
         ],
         button: format!("Switch over to {next}"),
         grave: false,

@@ -359,7 +359,7 @@ pub fn candidates(status: &ClusterStatus) -> Markup {
         @if status.paused {
             p {
                 (tag(Level::Warning, "automation is paused"))
-                " No standby takes over until you resume it."
+                " No standby takes over until you resume automation."
             }
         }
     }
@@ -375,8 +375,8 @@ pub fn nodes(status: &ClusterStatus) -> Markup {
     let table = html! { table {
         (head(&[
             Text("Node"), Text("State"), Figure("Timeline"), Figure("WAL end"),
-            Figure("Replayed"), Explained("Promised", "The newest term that it promised to follow"),
-            Explained("Disk", "Duration of its last test write"), Text("Version"),
+            Figure("Replayed"), Explained("Promised", "Newest term promised by the node"),
+            Explained("Disk", "Duration of the node's last test write"), Text("Version"),
             Text("Reason"),
         ]))
         tbody { @for (name, member) in ordered(status) { (node(status, name, member)) } }

@@ -74,7 +74,7 @@ pub fn gateway(status: &ClusterStatus, traffic: Option<&Traffic>) -> Markup {
             b { (status.me) } ". The figures below cover only this gateway."
         }
         @if traffic.routes.is_empty() {
-            p.soft { "It has run no transaction since it started." }
+            p.soft { "The gateway has run no transaction since it started." }
         } @else { (wide("Routes", &routes(&traffic.routes))) }
         @if !traffic.trend.is_empty() { (trend(&traffic.trend, status.at)) }
         @if !traffic.pools.is_empty() { (wide("Pools", &pools(&traffic.pools))) }

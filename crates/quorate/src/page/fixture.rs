@@ -329,7 +329,7 @@ pub(crate) fn review() -> Vec<Item> {
             "clients' connections are encrypted",
             Refuted,
             "clients may connect without TLS",
-            "set gateway.tls = \"required\" once all of them can use TLS",
+            "set gateway.tls = \"required\" once all clients can use TLS",
         ),
         item("next-in-line", "several standbys can take over", Proved, "n2 and n3 can", ""),
     ]

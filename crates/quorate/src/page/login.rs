@@ -101,7 +101,7 @@ fn needs_https(guard: &Guard) -> Markup {
                     page with " b { "https://" } ", or on the node's own host."
                 }
                 p.soft {
-                    "If your browser does not trust the certificate, import the one that "
+                    "A browser that does not trust this node needs the certificate that "
                     code { "quorate ca" } " prints."
                 }
                 p { a.button href="/" { "Back to the page" } }

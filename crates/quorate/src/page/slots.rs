@@ -83,8 +83,8 @@ fn table(slots: &[&SlotStanding], lately: &BTreeMap<String, Percentiles>) -> Mar
         (head(&[
             Text("Slot"), Text("Owner, consumer"), Text("Connected"), Figure("Keeps"),
             Figure("Budget"),
-            Explained("Full in", "Time until it reaches its budget, at the present rate"),
-            Explained("Lag", "How far its consumer is behind"), Text("State"), Text("Action"),
+            Explained("Full in", "Time until the slot reaches its budget, at the present rate"),
+            Explained("Lag", "Lag of the slot's consumer"), Text("State"), Text("Action"),
         ]))
         tbody { @for slot in slots { (row(slot, lately.get(&slot.slot.name))) } }
     } }

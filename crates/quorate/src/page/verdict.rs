@@ -420,13 +420,14 @@ mod tests {
         let mut picture = picture();
         let n1 = picture.status.nodes.get_mut(&node("n1")).unwrap().status.as_mut().unwrap();
         n1.doing = Doing::Opening;
-        n1.because = Because::new("R10", "waiting until enough standbys hold its first commit");
+        n1.because =
+            Because::new("R10", "waiting until enough standbys hold the term's first commit");
         n1.writer = None;
         let verdict = verdict(&picture);
         assert_eq!(verdict.sentence, "No node takes writes: n1 is taking over.");
         let texts: Vec<&str> = verdict.troubles.iter().map(|t| t.text.as_str()).collect();
         let progress = "n1 becomes the writer of term 3, and is opening: waiting until enough \
-                        standbys hold its first commit";
+                        standbys hold the term's first commit";
         assert_eq!(texts, [progress], "reported once");
     }
 

@@ -88,7 +88,7 @@ fn voters(facts: &Facts<'_>) -> Found {
     if count < 3 {
         let few = if count == 1 { "1 voter".to_owned() } else { format!("{count} voters") };
         return refuted(
-            format!("{few}: if one fails, no node can take over"),
+            format!("{few}: no node can take over if one fails"),
             "use at least three hosts; one can be a witness",
         );
     }

@@ -47,12 +47,13 @@ fn disaster_drill(facts: &Facts<'_>) -> Found {
     let (evidence, todo) = match far.is_empty() {
         true => (
             "not checked: there is no standby with role dr, which could continue alone".to_owned(),
-            "add one elsewhere, or restore a backup on another host. Then attest the rehearsal: \
-             [attested] disaster-drill = \"…\"",
+            "add a dr standby elsewhere, or restore a backup on another host. Then attest the \
+             rehearsal: [attested] disaster-drill = \"…\"",
         ),
         false => (
             format!("{} could continue alone, but nobody attested a rehearsal", list(&far)),
-            "rehearse it on copies of the hosts, and attest it: [attested] disaster-drill = \"…\"",
+            "run a rehearsal on copies of the hosts, and attest it: [attested] disaster-drill = \
+             \"…\"",
         ),
     };
     attested_or(facts, "disaster-drill", &evidence, todo)

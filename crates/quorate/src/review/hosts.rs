@@ -39,7 +39,7 @@ pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
     items.add(
         "runbooks",
         "each alert has a runbook",
-        proved("`quorate alerts runbook` lists them"),
+        proved("`quorate alerts runbook` lists all runbooks"),
     );
     for (id, title, rule, found) in [
         ("certificates", "certificates are renewed", Rule::CertificateExpiry, certificates(facts)),
@@ -73,7 +73,7 @@ fn receivers(facts: &Facts<'_>) -> Found {
     }
     proved_if_all_report(
         facts,
-        "each node has a receiver. To see whether messages arrive, run a drill",
+        "each node has a receiver. Run a drill to see whether messages arrive",
     )
 }
 
@@ -173,8 +173,8 @@ fn settings(facts: &Facts<'_>) -> Found {
     if !set.is_empty() {
         return refuted(
             format!("ALTER SYSTEM has set {}", names(&set)),
-            "set it in [postgresql] of the cluster document, then run ALTER SYSTEM RESET on the \
-             node",
+            "put the setting in [postgresql] of the cluster document, then run ALTER SYSTEM RESET \
+             on the node",
         );
     }
     if !waiting.is_empty() {
@@ -189,11 +189,11 @@ fn settings(facts: &Facts<'_>) -> Found {
         )),
         ([], silent) => unknown(
             format!("{} did not report settings", list(silent)),
-            "see `quorate status`, and review again when their servers run",
+            "see `quorate status`, and review again when all servers run",
         ),
         (behind, _) => unknown(
             format!("{} not at version {version} of the document yet", list_with_verb(behind)),
-            "review again in a moment. If nothing changes, read the node's journal",
+            "review again in a moment. Read the node's journal if nothing changes",
         ),
     }
 }
@@ -207,15 +207,18 @@ fn clocks_synchronized(facts: &Facts<'_>) -> Found {
     let (free, silent) = (nodes(Some(false)), nodes(None));
     match (free.is_empty(), silent.is_empty()) {
         (false, _) => refuted(
-            format!("they agree now, but nothing synchronizes the clock of {}", list(&free)),
+            format!("the clocks agree now, but nothing synchronizes the clock of {}", list(&free)),
             "install chrony or systemd-timesyncd on that host, and check with `timedatectl`",
         ),
         (true, false) => attested_or(
             facts,
             "clocks",
-            &format!("they agree now, but {} cannot check the synchronization", list(&silent)),
+            &format!(
+                "the clocks agree now, but {} cannot check the synchronization",
+                list(&silent)
+            ),
             "run `chronyc tracking` on the host itself, and attest it: [attested] clocks = \"…\"",
         ),
-        (true, true) => proved("they agree, and all are synchronized"),
+        (true, true) => proved("the clocks agree, and all are synchronized"),
     }
 }

@@ -189,9 +189,9 @@ fn clocks_that_agree_must_be_synchronized_as_well() {
         let item = review(&facts(&status, document)).into_iter().find(|i| i.id == "clocks");
         item.map(|i| (i.verdict, i.evidence)).unwrap()
     };
-    let free = "they agree now, but nothing synchronizes the clock of n2".to_owned();
+    let free = "the clocks agree now, but nothing synchronizes the clock of n2".to_owned();
     assert_eq!(told(&document, Some(false)), (Verdict::Refuted, free.clone()));
-    let silent = "they agree now, but n2 cannot check the synchronization".to_owned();
+    let silent = "the clocks agree now, but n2 cannot check the synchronization".to_owned();
     assert_eq!(told(&document, None), (Verdict::Unknown, silent));
     // An attestation replaces missing evidence, but not contrary evidence.
     document.attested.insert("clocks".to_owned(), "chrony on all hosts".to_owned());

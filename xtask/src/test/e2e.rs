@@ -9,13 +9,19 @@ use super::jobs::Job;
 use super::suites::Suite;
 
 /// Long tests, by name or module, which only `--soak` runs. Shorter tests or the simulator cover
-/// the same behaviour, except for that of object stores.
-const SOAK: [&str; 5] = [
+/// their common cases, except for object stores.
+const SOAK: [&str; 11] = [
     "random::random_faults_in_a_row",
     "scenarios::",
     "backup_stores::",
     "archive_outages::",
     "restore_drill::a_tier_takes_a_backup_and_the_drill_runs_by_itself",
+    "carried::a_slot_that_is_invalidated_is_made_anew_and_a_planned_move_takes_it_along",
+    "contracts::log_that_nobody_archives_is_told",
+    "contracts::the_alerts_of_a_cluster_fire_and_are_over",
+    "crashes::a_writer_that_lacks_a_copy_gets_one_that_cannot_answer",
+    "documents::no_history_is_too_long_to_be_looked_at",
+    "gateway::reads::a_session_sees_what_it_wrote",
 ];
 
 /// The longest jobs, which start first so that no job runs alone at the end.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use quorate_e2e::binary::Binary;
 use quorate_e2e::cluster::Node;
-use quorate_e2e::{Cluster, local, postgres};
+use quorate_e2e::{Cluster, local, postgres, workload};
 use rustix::process::Pid;
 use serde_json::Value;
 
@@ -25,10 +25,11 @@ mod pgbackrest;
 const STEP_MAX: Duration = Duration::from_secs(900);
 /// Interval between two checks of a condition.
 const LOOK: Duration = Duration::from_millis(20);
-/// Pairs of runs without and with the archive.
-const ROUNDS: usize = 3;
-/// Restores with each tool.
-const RESTORES: usize = 3;
+/// Pairs of runs without and with the archive. They are short and many, because the machine's speed
+/// drifts by more than the archive costs.
+const ROUNDS: usize = 20;
+/// Backups and restores with each tool.
+const REPEATS: usize = 3;
 /// The data that a restored server must have.
 const CONTENT: &str =
     "SELECT (SELECT count(*) FROM public.filler) || ' ' || sum(delta) FROM public.pgbench_history";
@@ -44,9 +45,9 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 500)]
     wal_mb: u64,
     /// Seconds of each run of pgbench.
-    #[arg(long, default_value_t = 20)]
+    #[arg(long, default_value_t = 6)]
     seconds: u64,
-    /// A directory on a disk with room for eight times the database.
+    /// A directory on a disk with room for ten times the database.
     #[arg(long, default_value = "/var/tmp")]
     below: PathBuf,
 }
@@ -78,6 +79,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     rig.back_up()?;
     rig.catch_up(options.wal_mb)?;
     rig.restore()?;
+    rig.replace()?;
     println!("{}", markdown(&["step", "Quorate", &version], &rig.rows));
     Ok(())
 }
@@ -156,13 +158,17 @@ impl Rig {
         let (mut without, mut with) = (Samples::default(), Samples::default());
         // Fills the caches.
         Samples::default().add(&socket, &self.folder(), (&logs, seconds_each))?;
-        for _ in 0..ROUNDS {
-            self.archive(false, false)?;
-            without.add(&socket, &self.folder(), (&logs, seconds_each))?;
-            self.archive(true, false)?;
-            self.wait_archived()?;
-            settle()?;
-            with.add(&socket, &self.folder(), (&logs, seconds_each))?;
+        for round in 0..ROUNDS {
+            // The order alternates, so that a drift favours neither side.
+            for is_on in [round % 2 == 0, round % 2 == 1] {
+                self.archive(is_on, false)?;
+                if is_on {
+                    self.wait_archived()?;
+                }
+                settle()?;
+                let samples = if is_on { &mut with } else { &mut without };
+                samples.add(&socket, &self.folder(), (&logs, seconds_each))?;
+            }
         }
         let lag = seconds(percentile(&with.lags, 99));
         self.row("age of the oldest WAL not archived, 99 %", lag, "–".to_owned());
@@ -187,7 +193,7 @@ impl Rig {
         let before = meter::resident(copier)?;
         meter::forget_peak(copier)?;
         let (mut ours, mut theirs, mut size) = (Vec::new(), Vec::new(), 0);
-        for _ in 0..ROUNDS {
+        for _ in 0..REPEATS {
             settle()?;
             let began = Instant::now();
             size = self.cluster.command("n1", &["backup"])?["done"].as_u64().unwrap_or_default();
@@ -245,7 +251,7 @@ impl Rig {
         let expected = local::one(&self.writer()?.socket_dir(), CONTENT)?;
         let (mut copies, mut replays, mut memory) =
             ([const { Vec::new() }; 3], [const { Vec::new() }; 3], 0);
-        for _ in 0..RESTORES {
+        for _ in 0..REPEATS {
             for processes in 0..=2 {
                 settle()?;
                 let (copied, replayed, content) = match processes {
@@ -262,6 +268,28 @@ impl Rig {
             self.row(step, ours, format!("{one}; with two processes {two}"));
         }
         self.row("memory of `quorate restore`", format!("{} MB", memory >> 20), "–".to_owned());
+        Ok(())
+    }
+
+    /// Restores in place of the cluster's database, on the standby, while a client writes.
+    fn replace(&mut self) -> Result<()> {
+        self.archive(true, false)?;
+        let mut pauses = Vec::new();
+        for _ in 0..REPEATS {
+            let writer = self.cluster.wait_healthy_within(STEP_MAX)?.writer.context("no writer")?;
+            let standby = self.cluster.others(&writer).pop().context("no standby")?;
+            settle()?;
+            let workload = self.cluster.workload(workload::Options::default(), &[]);
+            workload.wait_acks_since(Instant::now(), STEP_MAX)?;
+            let began = Instant::now();
+            self.cluster.command(&standby, &["restore", "--replace", "--yes"])?;
+            workload.wait_acks_since(Instant::now(), STEP_MAX)?;
+            let ended = Instant::now();
+            pauses.push(workload.stop().longest_gap(began, ended));
+        }
+        let longest = pauses.iter().max().copied().unwrap_or_default();
+        let figure = format!("{}, at most {}", seconds(median(&pauses)), seconds(longest));
+        self.row("no writes during a restore in place", figure, "–".to_owned());
         Ok(())
     }
 

@@ -176,7 +176,7 @@ impl Target for Copy {
             match greet(&self.links, self.writer, &Hello::Copy { term: self.term }).await? {
                 (Answer::Welcome { .. }, stream) => Ok(Box::new(stream) as BoxStream),
                 (Answer::Diverged { .. } | Answer::LogGone, _) => {
-                    Err(io::Error::other("the writer refused to be copied"))
+                    Err(io::Error::other("the writer rejected the request to copy its database"))
                 }
                 (Answer::NotServing { because }, _) => Err(io::Error::other(because)),
             }

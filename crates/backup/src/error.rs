@@ -367,7 +367,7 @@ impl Error {
         match self {
             Self::Store(error) => error.hint(),
             Self::Server(error) if is_promoted(error) => {
-                "Take another backup: a standby that becomes the writer ends the one under way."
+                "Take another backup: a standby's backup ends when that standby becomes the writer."
             }
             Self::Server(quorate_replication::Error::Server { code, .. }) if code == "XX001" => {
                 "Find the damaged page in PostgreSQL's log file, then copy the writer's \

@@ -222,7 +222,7 @@ impl PastSpan {
         if self.to_come {
             return wrong(
                 match target {
-                    Target::Time(_) => "that time is still to come".to_owned(),
+                    Target::Time(_) => "that time is in the future".to_owned(),
                     Target::Xid(_) | Target::Lsn(_) | Target::Name(_) => {
                         format!("this standby's WAL ends at {}", self.received)
                     }

@@ -273,7 +273,7 @@ fn effect(words: &Words) -> Effect {
         "create" => create(words),
         "drop" => drop_effect(words),
         "truncate" => Effect::moment(Lock::All).subscribers(
-            "their tables are truncated too, unless the publication excludes truncate",
+            "subscribed tables are truncated too, unless the publication excludes truncate",
         ),
         "reindex" if words.has("concurrently") => Effect {
             log: true,
@@ -342,7 +342,7 @@ fn unknown() -> Effect {
 }
 
 /// Note for logical subscribers about a new table.
-const NEW_TABLE: &str = "they get the new table only after you add it to the publication and run \
+const NEW_TABLE: &str = "the table is replicated only after you add it to the publication and run \
                          ALTER SUBSCRIPTION … REFRESH PUBLICATION";
 
 fn create(words: &Words) -> Effect {
@@ -374,7 +374,7 @@ fn create(words: &Words) -> Effect {
         return Effect {
             weight: Weight::Moment,
             instead: "first install the extension's files on every node: replicas need them too",
-            subscribers: "create the extension there yourself: it is not replicated",
+            subscribers: "create the extension on each subscriber: it is not replicated",
             ..Effect::HARMLESS
         };
     }
@@ -433,7 +433,7 @@ fn drop_effect(words: &Words) -> Effect {
             instead: "make a backup first. A delayed standby keeps the table for its delay",
             ..Effect::moment(Lock::All)
         }
-        .subscribers("their tables stay");
+        .subscribers("a subscriber keeps its table");
     }
     if words.begins_any(&[
         &["drop", "view"],
@@ -458,7 +458,7 @@ fn drop_effect(words: &Words) -> Effect {
         return Effect::HARMLESS;
     }
     if words.begins_any(&[&["drop", "publication"], &["drop", "subscription"]]) {
-        return Effect::HARMLESS.subscribers("they receive no more changes");
+        return Effect::HARMLESS.subscribers("subscriptions receive no more changes");
     }
     unknown()
 }

@@ -95,7 +95,7 @@ fn serve_stream(
     // A removed node still has a valid certificate, so check the membership. If this node knows no
     // members yet, it has just joined and must accept the cluster's streams.
     if !state.nodes.is_empty() && !state.nodes.contains_key(&peer) {
-        tracing::debug!(%peer, kind = ?incoming.kind, "rejected a stream: the node is no member");
+        tracing::debug!(%peer, kind = ?incoming.kind, "rejected a stream: not from a member");
         return;
     }
     match incoming.kind {

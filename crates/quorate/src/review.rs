@@ -507,7 +507,7 @@ fn add_attested(facts: &Facts<'_>, items: &mut Vec<Item>) {
     for (id, title, evidence, todo) in [
         (
             "reconnect",
-            "applications work on after a failover",
+            "applications keep working after a failover",
             "drills test only their own clients",
             "run `quorate drill host-loss` while the applications work, and attest the result: \
              [attested] reconnect = \"…\"",

@@ -100,7 +100,7 @@ impl ArchiveSpec {
         }
         // The message leaves the text out: it may be a secret key.
         if let Some(at) = self.encrypt_to.iter().position(|key| !is_public_key(key)) {
-            let problem = "is no public key: use the line age1… that `age-keygen -y` prints";
+            let problem = "is not a public key: use the line age1… that `age-keygen -y` prints";
             bad("archive.encrypt_to", format!("entry {} {problem}", at + 1));
         }
     }

@@ -55,7 +55,7 @@ pub fn retain(
     };
     if newest < window {
         let at = utc(newest);
-        return held(format!("the newest backup is of {at}, more than {days} days ago"));
+        return held(format!("the newest backup dates from {at}, more than {days} days ago"));
     }
     if let Some(later) = listing.backups.iter().find(|b| b.ended > now + BACKUP_CLOCKS_APART_MS) {
         let (id, at, now) = (later.id, utc(later.ended), utc(now));

@@ -187,8 +187,8 @@ fn nothing_is_removed_while_something_is_wrong() {
     archive.back_up(None);
     archive.wait(49);
     let refused = refusal(archive.retain(2));
-    let expected = "nothing is removed: the newest backup is of 1970-01-01T01:30:00.000Z, more than 2 \
-                    days ago";
+    let expected = "nothing is removed: the newest backup dates from 1970-01-01T01:30:00.000Z, \
+                    more than 2 days ago";
     assert_eq!(refused, expected);
 
     archive.back_up(None);

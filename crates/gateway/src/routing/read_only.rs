@@ -98,7 +98,7 @@ pub(crate) fn allows_writer(client: &Client, group: &Group) -> Result<(), Box<Re
 /// The error for a statement that would pin a read-only client.
 pub(crate) fn keeps_nothing(only_reads: &str) -> Report {
     Report::error("25006", "a read-only session cannot do this")
-        .detail("The statement would bind the session to one server; the next may need another.")
+        .detail("The statement would pin the session to one server; later ones may need another.")
         .hint(only_reads)
 }
 

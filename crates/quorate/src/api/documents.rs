@@ -105,7 +105,7 @@ fn forget_departed(state: &ClusterState, document: &mut Document) -> Vec<String>
     let gone: Vec<NodeId> = document.nodes.keys().copied().filter(departed).collect();
     document.nodes.retain(|name, _| !gone.contains(name));
     gone.iter()
-        .map(|name| format!("nodes.{name} was removed: {name} is no member any more"))
+        .map(|name| format!("nodes.{name} was removed: {name} is no longer a member"))
         .collect()
 }
 
@@ -234,7 +234,7 @@ mod tests {
         state.documents.push_back(kept(1, old.clone()));
         let mut again = old;
         let notes = forget_departed(&state, &mut again);
-        assert_eq!(notes, ["nodes.n3 was removed: n3 is no member any more"]);
+        assert_eq!(notes, ["nodes.n3 was removed: n3 is no longer a member"]);
         assert_eq!(unknown_nodes(&state, &again), []);
         let from = document("[backup]\nfrom = \"n1\"\n");
         assert_eq!(unknown_nodes(&state, &from), []);

@@ -112,7 +112,7 @@ async fn encrypted(global: &Global, host: &str, tcp: TcpStream) -> Result<TlsStr
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     let name = host.rsplit_once(':').map_or(host, |(name, _)| name).trim_matches(['[', ']']);
     let name = ServerName::try_from(name.to_owned())
-        .with_context(|| format!("{name:?} is no host name or address"))?;
+        .with_context(|| format!("{name:?} is not a host name or address"))?;
     let connector = TlsConnector::from(Arc::new(config));
     connector.connect(name, tcp).await.map_err(|e| {
         let hint = "check --ca, and that --url has a name in the node's certificate";

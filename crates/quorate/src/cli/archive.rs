@@ -67,7 +67,7 @@ fn parts(archive: &Path) -> Result<(String, String)> {
     let text = |part: Option<&std::ffi::OsStr>| part?.to_str().map(str::to_owned);
     let cluster = text(archive.file_name());
     let to = text(archive.parent().map(Path::as_os_str));
-    to.zip(cluster).with_context(|| format!("{} is no archive", archive.display()))
+    to.zip(cluster).with_context(|| format!("{} is not an archive", archive.display()))
 }
 
 /// The archive of this host's cluster, with all that was committed until now, and where that ends.

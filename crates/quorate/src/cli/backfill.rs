@@ -221,7 +221,7 @@ fn progress(
         return Ok(());
     }
     let line = format!(
-        "{} rows in {} portions, {:.0} a second, {} of them at a time; waited {} of {}",
+        "{} rows in {} portions, {:.0} a second, {} rows at a time; waited {} of {}",
         done.rows,
         done.portions,
         rate,

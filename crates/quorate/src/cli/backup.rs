@@ -39,7 +39,7 @@ pub enum BackupCommand {
     },
     /// Create a named restore point, for `quorate restore --to NAME`.
     Point {
-        /// Its name, such as before-migration.
+        /// The restore point's name, such as before-migration.
         name: String,
     },
     /// Remove the backups and the WAL that no restore needs. Quorate also does this each day.
@@ -221,8 +221,10 @@ fn line(progress: &Progress) -> String {
     let Progress { node, done, total, .. } = progress;
     match progress.step {
         Step::Checkpoint => format!("{node} waits for the writer's checkpoint"),
-        Step::Copy if *total == 0 => format!("{node} copies: {}", bytes(*done)),
-        Step::Copy => format!("{node} copies: {} of {}", bytes(*done), bytes((*total).max(*done))),
+        Step::Copy if *total == 0 => format!("{node} takes the backup: {}", bytes(*done)),
+        Step::Copy => {
+            format!("{node} takes the backup: {} of {}", bytes(*done), bytes((*total).max(*done)))
+        }
         Step::Wal => "waiting until the archive has the WAL that the backup needs".to_owned(),
         Step::Done | Step::Failed => String::new(),
     }
@@ -230,7 +232,7 @@ fn line(progress: &Progress) -> String {
 
 /// The archive as text.
 fn picture(report: &BackupsReport, now: WallMillis) -> String {
-    let writer = report.writer.map_or("by nobody now".to_owned(), |writer| format!("by {writer}"));
+    let writer = report.writer.map_or("by no node now".to_owned(), |writer| format!("by {writer}"));
     let mut out = format!("archive {}, written {writer}\n", report.archive);
     let archived = report.archived.as_ref();
     let lag = archived.map(|archived| Duration::from_millis(archived.since_ms));

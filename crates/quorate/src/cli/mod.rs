@@ -164,7 +164,7 @@ pub enum Command {
         #[arg(long, default_value_t = 30)]
         wait: u64,
     },
-    /// Force an election, for a sick writer that Quorate considers healthy.
+    /// Force an election, for a faulty writer that Quorate considers healthy.
     Failover {
         /// Preferred next writer among standbys with equal WAL.
         #[arg(long)]
@@ -468,7 +468,7 @@ pub enum SlotsCommand {
         #[arg(long, value_name = "BOOL")]
         carry: Option<bool>,
     },
-    /// Remove a slot's owner and budget from the cluster document. The slot stays, as unknown.
+    /// Remove a slot's owner and budget from the cluster document. The slot itself stays.
     Disown {
         /// The slot.
         name: String,
@@ -559,7 +559,7 @@ pub struct PlanArgs {
     /// (nothing older) or reporting (reports on separate nodes).
     #[arg(long, value_parser = plan::words::kind)]
     pub kind: Option<Reads>,
-    /// Names of the regions, the writer's first: eu,us,ap. Or their number: 3.
+    /// Names of the regions, the writer's first: eu,us,ap. Or the number of regions: 3.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = plan::words::region)]
     pub regions: Vec<String>,
     /// Number of zones in the writer's region, such as data centres.

@@ -267,7 +267,7 @@ pub async fn remove(global: &Global, node: NodeId, yes: bool, wait: u64) -> Resu
     confirm(&question, yes)?;
     let body = json!({ "node": node, "wait_seconds": wait });
     let answer = api_client::call(global, Ask::post("/api/remove", body)).await?;
-    print_result(global, &format!("{node} is no member any more"), answer);
+    print_result(global, &format!("{node} is no longer a member"), answer);
     Ok(())
 }
 

@@ -30,7 +30,7 @@ pub struct RestoreArgs {
     /// Restore the commits before this moment. Default: everything in the archive.
     ///
     /// A moment is a time ("2026-12-21 14:05:00+01", in UTC without an offset), a transaction (730), a
-    /// WAL position (0/9A4B1C8) or a restore point. Write name:… if its name is no plain word.
+    /// WAL position (0/9A4B1C8) or a restore point. Write name:… if a name is not a plain word.
     #[arg(long, value_parser = target)]
     pub to: Option<Target>,
     /// A new directory for the restored server, on a disk with room for the whole database.
@@ -102,11 +102,11 @@ pub async fn restore(global: &Global, args: RestoreArgs) -> Result<()> {
     println!("The server runs beside the cluster, read-only:");
     println!("Look:   {sudo}psql -h {socket} -U postgres");
     println!(
-        "Take:   {sudo}pg_dump -h {socket} -U postgres -t <table> <database> | psql <the cluster>"
+        "Copy:   {sudo}pg_dump -h {socket} -U postgres -t <table> <database> | psql <the cluster>"
     );
     println!("Write:  SET default_transaction_read_only = off (no change reaches the cluster)");
     let (bin, into) = (options.install.bin_dir.display(), into.display());
-    println!("Forget: {sudo}{bin}/pg_ctl stop -m fast -D {data}, then remove {into}");
+    println!("Remove: {sudo}{bin}/pg_ctl stop -m fast -D {data}, then remove {into}");
     Ok(())
 }
 
@@ -246,7 +246,7 @@ impl Shown {
 
     fn text(&self) -> String {
         let last = self.past.last_commit.as_ref();
-        let last = last.map_or(String::new(), |at| format!(": the last commit is of {at}"));
+        let last = last.map_or(String::new(), |at| format!(": the last commit was at {at}"));
         let note = self.missed.as_ref().map_or(String::new(), |missed| format!("note: {missed}\n"));
         format!("replayed WAL up to {}{last}\n{note}", self.past.replayed)
     }

@@ -74,7 +74,7 @@ fn table(words: &Words) -> Effect {
 
 fn action(part: &Part<'_>) -> Effect {
     const SENT: &str =
-        "column changes are not replicated: add a column there first, drop it there last";
+        "column changes are not replicated: on subscribers, add a column first and drop it last";
     const CONSTRAINT: [&str; 6] =
         ["constraint", "primary", "unique", "check", "foreign", "exclude"];
     let adds_constraint = CONSTRAINT.iter().any(|word| part.begins(&["add", word]));
@@ -101,7 +101,7 @@ fn action(part: &Part<'_>) -> Effect {
                       that use the old name fail at once",
             ..Effect::moment(Lock::All)
         }
-        .subscribers("they find tables and columns by name: rename them there at the same time");
+        .subscribers("names must match: run this rename on each subscriber at the same time");
     }
     if part.begins(&["alter"]) {
         return altered_column(part);
@@ -222,13 +222,13 @@ fn altered_column(part: &Part<'_>) -> Effect {
              numeric)",
             "a new column beside the old one, filled in portions",
         )
-        .subscribers("their column keeps its type: change it there first");
+        .subscribers("a subscriber's column keeps its type: change it there first");
     }
     if part.has_run(&["set", "not", "null"]) {
         return Effect::heavy(
             Lock::All,
             "reads the whole table, unless a valid CHECK (… IS NOT NULL) proves it",
-            "ADD CONSTRAINT … CHECK (… IS NOT NULL) NOT VALID, VALIDATE CONSTRAINT, then this",
+            "ADD CONSTRAINT … CHECK (… IS NOT NULL) NOT VALID, VALIDATE CONSTRAINT, SET NOT NULL",
         );
     }
     if part.has("statistics") || part.has("storage") || part.has("compression") {

@@ -190,7 +190,7 @@ pub fn judge(spec: &ValidationSpec, finding: &Finding) -> Judged {
             ("validation-03", "it returned more than one row, and must return one".to_owned())
         }
         Finding::NotBoolean(kind) => {
-            ("validation-03", format!("its first column is of type {kind}, and must be boolean"))
+            ("validation-03", format!("the first column has type {kind}, and must be boolean"))
         }
         Finding::NoQuery => {
             ("validation-03", "it is not a query: use one SELECT without parameters".to_owned())

@@ -209,7 +209,7 @@ fn unfinished(from: SocketAddr, err: std::io::Error) -> Refusal {
     let (cause, why) = match alert {
         Some(A::UnknownCA | A::DecryptError) => (
             Cause::Distrusting,
-            "does not know this cluster: its certificate or join token is of another cluster"
+            "does not know this cluster: its certificate or join token is from another cluster"
                 .into(),
         ),
         Some(A::BadCertificate) => {

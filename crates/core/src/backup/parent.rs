@@ -38,7 +38,7 @@ pub fn choose_parent<'a>(
     let newest = listing.wal.runs(&listing.lineage).last().map(|(_, end)| *end);
     let reaches = usable.iter().find(|b| b.record.id == full.id).map(|b| b.until);
     let why = if parent.major() != Some(major) {
-        format!("backup {} is of PostgreSQL {}", parent.id, parent.postgresql)
+        format!("backup {} comes from PostgreSQL {}", parent.id, parent.postgresql)
     } else if parent.id.unix_seconds() >= now / 1000 {
         format!("backup {} began later than this node's clock shows", parent.id)
     } else if chain.len() >= CHAIN_MAX {

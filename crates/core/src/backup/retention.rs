@@ -46,7 +46,7 @@ pub fn retain(
         |why: String| Err(Because::new("retention-held", format!("nothing is removed: {why}")));
     if let Some(id) = listing.unreadable.first() {
         return held(format!(
-            "a .json file of backup {id} cannot be read: upgrade Quorate if it is of a newer release, or \
+            "a .json file of backup {id} cannot be read: upgrade Quorate if a newer release wrote it, or \
              remove that backup's folder"
         ));
     }

@@ -71,7 +71,7 @@ fn only_true_passes_and_each_result_has_its_rule_and_sentence() {
         (Finding::ManyRows, "it returned more than one row, and must return one (validation-03)"),
         (
             Finding::NotBoolean("int4".to_owned()),
-            "its first column is of type int4, and must be boolean (validation-03)",
+            "the first column has type int4, and must be boolean (validation-03)",
         ),
         (Finding::NoQuery, "it is not a query: use one SELECT without parameters (validation-03)"),
         (

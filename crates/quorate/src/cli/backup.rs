@@ -168,8 +168,8 @@ async fn take(global: &Global, full: bool) -> Result<()> {
     let began = Instant::now();
     let answer =
         api_client::call(global, Ask::post("/api/backups", json!({ "full": full }))).await?;
-    let begun: Progress = serde_json::from_value(answer)
-        .context("the node's answer is of another version of Quorate")?;
+    let begun: Progress =
+        serde_json::from_value(answer).context("the node runs another version of Quorate")?;
     let path = format!("/api/backups/progress?node={}", begun.node);
     let mut heard = Instant::now();
     let progress = loop {

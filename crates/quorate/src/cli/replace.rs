@@ -106,7 +106,7 @@ fn check(
         bail!("{me} is installing a restored database now: see `quorate status`");
     }
     if source.listing.record.cluster != status.cluster_id {
-        bail!("the archive is of another cluster: restore it with --into");
+        bail!("the archive belongs to another cluster: restore it with --into");
     }
     if !source.backup.tablespaces.is_empty() {
         bail!("--replace supports no tablespaces: restore with --into, then use pg_dump");

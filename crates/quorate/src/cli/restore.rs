@@ -284,7 +284,7 @@ fn server(
     };
     if install.major.to_string() != major {
         bail!(
-            "backup {} is of PostgreSQL {}, and the programs in {} are version {}: name those of \
+            "backup {} comes from PostgreSQL {}, and the programs in {} are version {}: name those of \
              version {major} with --postgres-bin",
             backup.id,
             backup.postgresql,

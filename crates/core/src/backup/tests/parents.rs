@@ -31,7 +31,7 @@ fn a_chain_ends_at_a_gap_at_another_version_and_at_seven_backups() {
     };
     let mut archive = Archive::new();
     let mut last = archive.back_up(None);
-    assert!(parent(&archive, 18).unwrap_err().ends_with("is of PostgreSQL 17.6"));
+    assert!(parent(&archive, 18).unwrap_err().ends_with("comes from PostgreSQL 17.6"));
     let mut gap = archive.clone();
     gap.lose(5);
     gap.wait(2);

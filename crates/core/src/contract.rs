@@ -160,7 +160,7 @@ impl Contract {
     pub fn recovers(&self, late: Duration, bytes: u64) -> Option<String> {
         let replay = Behind { bytes, time: late, or_more: false };
         let recover = seconds(self.recover);
-        let words = || format!("is within its contract again, and has to stay so for {recover}");
+        let words = || format!("must stay within its contract for {recover} to recover");
         self.breach(&replay).is_none().then(words)
     }
 
@@ -239,7 +239,7 @@ mod tests {
         let contract = ContractSpec::default().of(Role::Ha, Duration::ZERO);
         let at = |ms, bytes| contract.recovers(Duration::from_millis(ms), bytes);
         assert_eq!(at(10_001, 0), None);
-        let words = "is within its contract again, and has to stay so for 3 s";
+        let words = "must stay within its contract for 3 s to recover";
         assert_eq!(at(160, 9).as_deref(), Some(words));
         let bytes = ContractSpec { max_lag_bytes: Some(99), ..ContractSpec::default() };
         assert_eq!(bytes.of(Role::Ha, Duration::ZERO).recovers(Duration::ZERO, 100), None);

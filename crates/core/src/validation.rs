@@ -181,20 +181,26 @@ pub struct Judged {
 pub fn judge(spec: &ValidationSpec, finding: &Finding) -> Judged {
     let (rule, sentence) = match finding {
         Finding::True => {
-            return Judged { passed: true, because: Because::new("validation-01", "it is true") };
+            return Judged {
+                passed: true,
+                because: Because::new("validation-01", "the query returned true"),
+            };
         }
-        Finding::False => ("validation-02", "it is false".to_owned()),
-        Finding::Null => ("validation-02", "it is null, and must be true".to_owned()),
-        Finding::NoRow => ("validation-03", "it returned no row, and must return one".to_owned()),
+        Finding::False => ("validation-02", "the query returned false".to_owned()),
+        Finding::Null => ("validation-02", "the query returned null, not true".to_owned()),
+        Finding::NoRow => {
+            ("validation-03", "the query returned no row, and must return one".to_owned())
+        }
         Finding::ManyRows => {
-            ("validation-03", "it returned more than one row, and must return one".to_owned())
+            ("validation-03", "the query returned several rows, not one".to_owned())
         }
         Finding::NotBoolean(kind) => {
             ("validation-03", format!("the first column has type {kind}, and must be boolean"))
         }
-        Finding::NoQuery => {
-            ("validation-03", "it is not a query: use one SELECT without parameters".to_owned())
-        }
+        Finding::NoQuery => (
+            "validation-03",
+            "the SQL is not a query: use one SELECT without parameters".to_owned(),
+        ),
         Finding::Superuser => (
             "validation-04",
             format!(
@@ -203,15 +209,19 @@ pub fn judge(spec: &ValidationSpec, finding: &Finding) -> Judged {
                 spec.role
             ),
         ),
-        Finding::TimedOut => {
-            ("validation-05", format!("it was not answered within {}", seconds(spec.timeout())))
-        }
+        Finding::TimedOut => (
+            "validation-05",
+            format!("the query did not finish within {}", seconds(spec.timeout())),
+        ),
         Finding::Refused { sqlstate, message: Some(message) } => {
             ("validation-06", format!("{sqlstate}: {message}"))
         }
         Finding::Refused { sqlstate, message: None } => (
             "validation-06",
-            format!("error {sqlstate} while it ran: run it by hand, as the message may quote rows"),
+            format!(
+                "error {sqlstate} while the query ran: run it by hand, as the message may quote \
+                 rows"
+            ),
         ),
         Finding::Unreachable(why) => {
             let why: String = why.chars().take(VALIDATION_WORDS_MAX).collect();

@@ -417,16 +417,16 @@ fn late(
         let lag_now = format!("replication lag is {} ({})", seconds(late), bytes(lag.bytes));
         let limits = contract.words();
         let (standing, until) = match contract.recovers(late, lag.bytes) {
-            None => (format!("more than its contract allows ({limits})"), ""),
-            Some(recovers) => (format!("which {recovers} ({limits})"), " until then"),
+            None => (format!(", more than its contract allows ({limits})"), ""),
+            Some(recovers) => (format!(". The standby {recovers} ({limits})"), " until then"),
         };
         let effect = match contract.action {
-            Action::RouteToWriter => format!("reads go elsewhere{until}"),
-            Action::WarnReader => format!("its readers get warnings{until}"),
-            Action::PauseConsumers => format!("logical consumers wait{until}"),
-            Action::Page | Action::None => "it continues to serve reads".to_owned(),
+            Action::RouteToWriter => format!("Reads go elsewhere{until}"),
+            Action::WarnReader => format!("The standby's readers get warnings{until}"),
+            Action::PauseConsumers => format!("Logical consumers wait{until}"),
+            Action::Page | Action::None => "The standby continues to serve reads".to_owned(),
         };
-        let sentence = format!("{lag_now}, {standing}; {effect}");
+        let sentence = format!("{lag_now}{standing}. {effect}");
         (*node, severity, sentence)
     })
 }

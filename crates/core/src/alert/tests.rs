@@ -213,7 +213,7 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     let condition = world.found().into_values().next().unwrap();
     assert_eq!(
         condition.sentence,
-        "replication lag is 12 s (9 B), more than its contract allows (at most 10 s late); reads \
+        "replication lag is 12 s (9 B), more than its contract allows (at most 10 s late). Reads \
          go elsewhere"
     );
     let lag = Lag { replay_ms: 160, ..lag };
@@ -221,8 +221,8 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     let condition = world.found().into_values().next().unwrap();
     assert_eq!(
         condition.sentence,
-        "replication lag is 160 ms (9 B), which is within its contract again, and has to stay so \
-         for 3 s (at most 10 s late); reads go elsewhere until then"
+        "replication lag is 160 ms (9 B). The standby must stay within its contract for 3 s to \
+         recover (at most 10 s late). Reads go elsewhere until then"
     );
     seen.extend(world.found().keys().map(|k| k.rule));
 
@@ -336,7 +336,7 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     world.state.validations.insert("orders".to_owned(), ran.clone());
     assert_eq!(world.names(), ["validation-failed/orders"]);
     let condition = world.found().into_values().next().unwrap();
-    assert_eq!(condition.sentence, "it is false (on n1 in term 1)");
+    assert_eq!(condition.sentence, "the query returned false (on n1 in term 1)");
     seen.extend(world.found().keys().map(|k| k.rule));
     let judged = judge(&ValidationSpec::default(), &Finding::True);
     world.state.validations.insert("orders".to_owned(), Validated { judged, ..ran });

@@ -46,8 +46,8 @@ pub fn retain(
         |why: String| Err(Because::new("retention-held", format!("nothing is removed: {why}")));
     if let Some(id) = listing.unreadable.first() {
         return held(format!(
-            "a .json file of backup {id} cannot be read: upgrade Quorate if a newer release wrote it, or \
-             remove that backup's folder"
+            "a .json file of backup {id} cannot be read. Upgrade Quorate if a newer release wrote \
+             the file, or remove that backup's folder"
         ));
     }
     let Some(newest) = usable.iter().map(|b| b.record.ended).max() else {

@@ -76,8 +76,8 @@ pub fn cause(
         return of(
             Kind::Network,
             format!(
-                "{unsent} of {behind} missing bytes have not reached it: check the network, and \
-                 the writer's disk, from which old WAL is read"
+                "{unsent} of {behind} missing bytes have not reached the standby. Check the \
+                 network, and the writer's disk, from which old WAL is read"
             ),
         );
     }
@@ -85,14 +85,16 @@ pub fn cause(
     if unflushed >= behind / CAUSE_SHARE {
         return of(
             Kind::Disk,
-            format!("{unflushed} bytes have reached it, but are not on its disk: check that disk"),
+            format!(
+                "{unflushed} bytes have reached the standby, but not its disk: check that disk"
+            ),
         );
     }
     let wait = replay.and_then(|r| r.wait.as_deref()).unwrap_or_default();
     let query = replay.and_then(|r| Some((r.oldest_pid?, r.oldest_ms?)));
     let query = query.map_or(String::new(), |(pid, ms)| {
         let ms = seconds(Duration::from_millis(ms));
-        format!("; process {pid} there has the oldest transaction, open for {ms}")
+        format!(". Process {pid} on the standby has the oldest transaction, open for {ms}")
     });
     match wait.split_once(':').unwrap_or((wait, "")) {
         (_, "RecoveryApplyDelay") => {
@@ -112,8 +114,9 @@ pub fn cause(
             Kind::Lock,
             match replay.and_then(|r| r.holder) {
                 Some(OpenTransaction { pid, ms }) => format!(
-                    "replay waits for a lock ({event}) of process {pid} there, whose transaction \
-                     has been open for {}: pg_terminate_backend({pid}) there ends it",
+                    "replay waits for a lock ({event}) of process {pid}. That process's \
+                     transaction has been open for {}: end it with pg_terminate_backend({pid}) on \
+                     the standby",
                     seconds(Duration::from_millis(ms))
                 ),
                 None => format!("replay waits for a lock ({event}) of a session there"),
@@ -140,18 +143,17 @@ fn busy(
         Some((pid, open)) => (
             Kind::Transaction,
             format!(
-                "process {pid} on the writer writes in a transaction that has been open for {}; \
-                 with smaller transactions and pauses, standbys keep up",
+                "Process {pid} on the writer writes in a transaction that has been open for {}. \
+                 With smaller transactions and pauses, standbys keep up",
                 seconds(open)
             ),
         ),
         None => {
-            (Kind::Replay, format!("a single process replays the writes of all sessions{query}"))
+            (Kind::Replay, format!("A single process replays the writes of all sessions{query}"))
         }
     };
-    let evidence = format!(
-        "{bytes} bytes are on its disk but not replayed, and replay waits for nothing: {why}"
-    );
+    let evidence =
+        format!("{bytes} bytes are flushed but not replayed, and replay waits for nothing. {why}");
     Cause { kind, evidence }
 }
 
@@ -210,8 +212,8 @@ mod tests {
         }
         assert_eq!(
             found(late, 2, "IPC:RecoveryConflictSnapshot", None, None).unwrap().evidence,
-            "replay waits for a query (RecoveryConflictSnapshot); process 7 there has the oldest \
-             transaction, open for 45 s"
+            "replay waits for a query (RecoveryConflictSnapshot). Process 7 on the standby has the \
+             oldest transaction, open for 45 s"
         );
     }
 
@@ -221,8 +223,8 @@ mod tests {
         let holder = OpenTransaction { pid: 812, ms: 30_000 };
         assert_eq!(
             found(late, 2, "Lock:relation", Some(holder), None).unwrap().evidence,
-            "replay waits for a lock (relation) of process 812 there, whose transaction has been \
-             open for 30 s: pg_terminate_backend(812) there ends it"
+            "replay waits for a lock (relation) of process 812. That process's transaction has \
+             been open for 30 s: end it with pg_terminate_backend(812) on the standby"
         );
         assert_eq!(
             found(late, 2, "Lock:relation", None, None).unwrap().evidence,
@@ -241,8 +243,8 @@ mod tests {
         assert_eq!(long.kind, Kind::Transaction);
         assert_eq!(
             long.evidence,
-            "990 bytes are on its disk but not replayed, and replay waits for nothing: process 812 \
-             on the writer writes in a transaction that has been open for 95 s; with smaller \
+            "990 bytes are flushed but not replayed, and replay waits for nothing. Process 812 \
+             on the writer writes in a transaction that has been open for 95 s. With smaller \
              transactions and pauses, standbys keep up"
         );
         assert_eq!(found(2, "", 9_999).kind, Kind::Replay, "a normal transaction");

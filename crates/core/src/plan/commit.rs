@@ -352,7 +352,7 @@ fn writes_words(needs: &Needs, layout: &Layout, home: Option<&CommitCost>) -> St
     );
     text += &match under_way > f64::from(pool) {
         true => format!(
-            ", more than the {pool} connections of a pool: raise gateway.pool.size to {:.0}, and \
+            ". A pool has only {pool} connections: raise gateway.pool.size to {:.0}, and \
              max_connections above the sum of all pools",
             (under_way * 1.5).ceil()
         ),

@@ -239,7 +239,7 @@ fn sentence(level: DiskLevel, disk: Disk, limits: DiskLimits, full_ms: Option<u6
     let (stop, resume) = (bytes(limits.stop), bytes(limits.resume));
     let until = full_ms.map_or_else(String::new, |ms| {
         let in_time = seconds(Duration::from_millis(ms));
-        format!("; at the present growth, it is full in {in_time}")
+        format!(". At the present growth, the disk is full in {in_time}")
     });
     match level {
         DiskLevel::Fine => Because::new("disk-01", format!("{free} of {total} are free{until}")),
@@ -251,7 +251,7 @@ fn sentence(level: DiskLevel, disk: Disk, limits: DiskLimits, full_ms: Option<u6
             "disk-03",
             format!(
                 "{free} of {total} are free, less than {stop}: writes stop, so that PostgreSQL \
-                 keeps running; they continue when {resume} are free"
+                 keeps running. Writes continue when {resume} are free"
             ),
         ),
     }

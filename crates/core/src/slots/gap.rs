@@ -238,8 +238,9 @@ fn lost(
     };
     let text = match is_replaced(view, record) {
         true => format!(
-            "slot {name} was lost when a restore replaced the database: {} ({}) may have read \
-             commits that are given up. Load its data again, then run `quorate slots ack {name}`",
+            "slot {name} was lost when a restore replaced the database. The consumer, {} ({}), may \
+             have read discarded commits. Load the consumer's data again, then run `quorate slots \
+             ack {name}`",
             spec.consumer, spec.owner
         ),
         false => format!("{how}. The gap: {}", lacks(spec, confirmed, resumes)),
@@ -291,7 +292,8 @@ impl Gap {
         };
         let confirmed = before.map_or(slot.confirmed.or(slot.restart), |gap| gap.confirmed);
         let lacks = lacks(spec, confirmed, Some(end));
-        let text = format!("slot {name} keeps {kept} of WAL (budget {budget}): {who}; {lacks}");
+        let text =
+            format!("slot {name} keeps {kept} of WAL (budget {budget}): {who}. The gap: {lacks}");
         Self { cause, confirmed, resumes: Some(end), because: Because::new(rule, text) }
     }
 }

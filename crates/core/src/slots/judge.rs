@@ -169,8 +169,8 @@ impl SlotStanding {
             (None, None) => "the slot's consumer, not connected now, must start again".to_owned(),
         };
         match self.frees {
-            0 => format!("{what}; this frees nothing yet, because another slot keeps the same WAL"),
-            more => format!("{what}; this frees {} at the next checkpoint", bytes(more)),
+            0 => format!("{what}. The drop frees nothing yet: another slot keeps the same WAL"),
+            more => format!("{what}. The drop frees {} at the next checkpoint", bytes(more)),
         }
     }
 }
@@ -206,7 +206,7 @@ fn over(standing: &mut SlotStanding, waited: bool, paused: bool) -> bool {
     match spec.drop {
         DropPolicy::Never => {
             let text = format!(
-                "{more}: with its policy `never`, writes stop when the disk is almost full, unless \
+                "{more}. With the policy `never`, writes stop when the disk is almost full, unless \
                  {} ({}) catches up",
                 spec.consumer, spec.owner
             );
@@ -214,7 +214,8 @@ fn over(standing: &mut SlotStanding, waited: bool, paused: bool) -> bool {
         }
         DropPolicy::Approval => {
             let text = format!(
-                "{more}: decide whether to drop it (`quorate slots drop {name}`); then {loses}"
+                "{more}. Decide whether to drop the slot (`quorate slots drop {name}`). Then \
+                 {loses}"
             );
             standing.is("slot-04", Level::Over, Next::Approve, text)
         }
@@ -223,7 +224,7 @@ fn over(standing: &mut SlotStanding, waited: bool, paused: bool) -> bool {
             standing.is("slot-05", Level::Over, Next::Approve, text)
         }
         DropPolicy::Auto => {
-            let text = format!("{more}: Quorate drops it by its policy `auto`; {loses}");
+            let text = format!("{more}: Quorate drops it by its policy `auto`. Then {loses}");
             standing.is("slot-05", Level::Over, Next::Drop, text);
             waited
         }
@@ -236,11 +237,11 @@ fn within(standing: &mut SlotStanding, budget: Budget) -> bool {
     let full = until(standing.budget_ms).map_or_else(String::new, |t| format!(", full in {t}"));
     if matches!(budget, Budget::Near | Budget::Over { .. }) {
         let then = match spec.drop {
-            DropPolicy::Never => "above its budget, it keeps even more WAL",
-            DropPolicy::Approval => "above its budget, you decide whether to drop it",
-            DropPolicy::Auto => "above its budget, Quorate drops it",
+            DropPolicy::Never => "Above its budget, the slot keeps even more WAL",
+            DropPolicy::Approval => "Above the budget, you decide whether to drop the slot",
+            DropPolicy::Auto => "Above the budget, Quorate drops the slot",
         };
-        let text = format!("{of}{full}: {then}; {} ({}) reads it", spec.consumer, spec.owner);
+        let text = format!("{of}{full}; {} ({}) reads it. {then}", spec.consumer, spec.owner);
         return standing.is("slot-03", Level::Near, Next::Warn, text);
     }
     if let (Some(max), Some(lag)) = (spec.max_lag_ms, standing.lag_ms)
@@ -248,7 +249,7 @@ fn within(standing: &mut SlotStanding, budget: Budget) -> bool {
     {
         let (late, max) = (until(Some(lag)), until(Some(max)));
         let text = format!(
-            "slot {}: {} ({}) is {} late, and at most {} are allowed; {of}{full}",
+            "slot {}: {} ({}) is {} late, and at most {} are allowed. The {of}{full}",
             standing.slot.name,
             spec.consumer,
             spec.owner,
@@ -272,12 +273,12 @@ fn passing(standing: &mut SlotStanding) -> bool {
 fn for_later(standing: &mut SlotStanding, carried: Option<&Carried>) -> bool {
     let stage = carried.map_or(CarryStage::Missing, |c| c.stage);
     let how = match stage {
-        CarryStage::Ready => "its consumer continues here if this node becomes the writer",
+        CarryStage::Ready => "The consumer continues here if this node becomes the writer",
         CarryStage::Made | CarryStage::Making | CarryStage::Missing => {
-            "its consumer could not continue here yet"
+            "The consumer could not continue here yet"
         }
     };
-    let text = format!("{}, and is synchronized with the writer's slot: {how}", standing.keeps());
+    let text = format!("{}, and is synchronized with the writer's slot. {how}", standing.keeps());
     standing.is("slot-09", Level::Fine, Next::Nothing, text)
 }
 
@@ -287,8 +288,8 @@ fn unknown(standing: &mut SlotStanding, short: bool) -> bool {
     let grows = until(standing.disk_ms)
         .map_or_else(String::new, |t| format!("; it alone fills the disk in {t}"));
     let text = format!(
-        "{}, and has no owner ({read}){grows}: run `quorate slots adopt {name}` or `quorate slots \
-         drop {name}`; Quorate does not drop it by itself",
+        "{}, and has no owner ({read}){grows}. Run `quorate slots adopt {name}` or `quorate slots \
+         drop {name}`. Quorate does not drop the slot by itself",
         standing.keeps()
     );
     let next = if short { Next::Page } else { Next::Warn };

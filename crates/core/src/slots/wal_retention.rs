@@ -193,13 +193,13 @@ impl Budget {
         };
         let Some(node) = node else {
             return format!(
-                "the archive lacks {behind} of WAL, and {why}: nothing can be restored from then on \
-                 until the next backup has ended"
+                "the archive lacks {behind} of WAL, and {why}. Nothing after the gap can be \
+                 restored until the next backup has ended"
             );
         };
         format!(
-            "{node} lacks {behind} of WAL, and {why}: it must copy the whole database when it \
-             returns"
+            "{node} lacks {behind} of WAL, and {why}. The standby must copy the whole database \
+             when it returns"
         )
     }
 }
@@ -318,8 +318,8 @@ mod tests {
             (
                 512,
                 vec![
-                    "n2 lacks 10.0 GB of WAL, and at most 10.0 GB are kept for absent standbys: it \
-                     must copy the whole database when it returns"
+                    "n2 lacks 10.0 GB of WAL, and at most 10.0 GB are kept for absent standbys. \
+                     The standby must copy the whole database when it returns"
                         .to_owned()
                 ]
             )
@@ -351,8 +351,8 @@ mod tests {
         world.both(20_000);
         let (keep, told) = world.at(20_000);
         assert_eq!(keep, 512);
-        let expected = "the archive lacks 18.6 GB of WAL, and at most 10.0 GB are kept for it: nothing \
-                        can be restored from then on until the next backup has ended";
+        let expected = "the archive lacks 18.6 GB of WAL, and at most 10.0 GB are kept for it. \
+                        Nothing after the gap can be restored until the next backup has ended";
         assert_eq!(told, [expected]);
         assert_eq!(world.at(20_001), (512, vec![]), "reported once");
         world.archive = None;

@@ -64,26 +64,30 @@ fn only_true_passes_and_each_result_has_its_rule_and_sentence() {
         message: message.map(str::to_owned),
     };
     for (finding, words) in [
-        (Finding::True, "it is true (validation-01)"),
-        (Finding::False, "it is false (validation-02)"),
-        (Finding::Null, "it is null, and must be true (validation-02)"),
-        (Finding::NoRow, "it returned no row, and must return one (validation-03)"),
-        (Finding::ManyRows, "it returned more than one row, and must return one (validation-03)"),
+        (Finding::True, "the query returned true (validation-01)"),
+        (Finding::False, "the query returned false (validation-02)"),
+        (Finding::Null, "the query returned null, not true (validation-02)"),
+        (Finding::NoRow, "the query returned no row, and must return one (validation-03)"),
+        (Finding::ManyRows, "the query returned several rows, not one (validation-03)"),
         (
             Finding::NotBoolean("int4".to_owned()),
             "the first column has type int4, and must be boolean (validation-03)",
         ),
-        (Finding::NoQuery, "it is not a query: use one SELECT without parameters (validation-03)"),
+        (
+            Finding::NoQuery,
+            "the SQL is not a query: use one SELECT without parameters (validation-03)",
+        ),
         (
             Finding::Superuser,
             "role checker is a superuser or a member of one: use a role that may only read the \
              data of the query (validation-04)",
         ),
-        (Finding::TimedOut, "it was not answered within 5 s (validation-05)"),
+        (Finding::TimedOut, "the query did not finish within 5 s (validation-05)"),
         (refused(Some("there is no x")), "42P01: there is no x (validation-06)"),
         (
             refused(None),
-            "error 42P01 while it ran: run it by hand, as the message may quote rows (validation-06)",
+            "error 42P01 while the query ran: run it by hand, as the message may quote rows \
+             (validation-06)",
         ),
         (
             Finding::Unreachable("it is gone".to_owned()),
@@ -141,5 +145,8 @@ fn all_must_have_passed_in_the_present_term() {
     assert_eq!(now(&[]), Standing::Unknown("a and b not run in term 4 yet".to_owned()));
     // A query that failed under an earlier writer still counts as failed.
     let bad = [("a", good), ("b", ran(3, &Finding::False))];
-    assert_eq!(now(&bad), Standing::Failed("b: it is false (on n2 in term 3)".to_owned()));
+    assert_eq!(
+        now(&bad),
+        Standing::Failed("b: the query returned false (on n2 in term 3)".to_owned())
+    );
 }

@@ -392,7 +392,7 @@ fn a_query_is_due_once_in_each_term_and_after_changes() {
     assert!(names(&s, 4).is_empty(), "it does not run again by itself");
     let event = s.events.back().unwrap();
     assert_eq!(event.kind, "validation-failed");
-    let words = "orders failed on a after 3 ms: it is false (validation-02)";
+    let words = "orders failed on a after 3 ms: the query returned false (validation-02)";
     assert_eq!(event.because.to_string(), words);
     // An operator runs it again.
     done(&mut s, validated(4, "a", 1, &Finding::True));

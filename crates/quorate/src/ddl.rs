@@ -222,21 +222,19 @@ fn replicas(effect: &Effect, document: Option<&Document>) -> String {
         words.push(conflicts(document));
     }
     if effect.log {
-        words.push(
-            "every standby must replay the rewritten data, and is late until then".to_owned(),
-        );
+        words.push("Every standby lags until it has replayed the new WAL".to_owned());
     }
     if effect.weight == Weight::Unknown {
         words.push("unknown".to_owned());
     }
-    if words.is_empty() { "nothing".to_owned() } else { words.join("; ") }
+    if words.is_empty() { "nothing".to_owned() } else { words.join(". ") }
 }
 
 /// The effect of a replayed ACCESS EXCLUSIVE lock on the queries of each replica.
 fn conflicts(document: Option<&Document>) -> String {
     let Some(document) = document.filter(|d| !d.nodes.is_empty()) else {
-        return "replicas replay the lock and cancel queries on the table, after a second on \
-                standbys with role ha"
+        return "Replicas replay the lock and cancel queries on the table. Standbys with role ha \
+                cancel queries after a second"
             .to_owned();
     };
     let of = |node: &NodeId| {
@@ -245,15 +243,19 @@ fn conflicts(document: Option<&Document>) -> String {
         match spec.preset().conflict_delay_ms {
             Some(ms) => {
                 let ms = seconds(Duration::from_millis(ms));
-                format!("on {node} ({role}) queries on the table delay replay for {ms}, then end")
+                format!("On {node} ({role}), queries on the table can delay replay for {ms}")
             }
             None => {
-                format!("on {node} ({role}) queries on the table delay replay until they end")
+                format!("On {node} ({role}), queries on the table delay replay until they end")
             }
         }
     };
     let each: Vec<String> = document.nodes.keys().map(of).collect();
-    format!("replicas replay the lock: {}; on all others for a second", each.join(", "))
+    format!(
+        "Replicas replay the lock. {}. On other replicas, the limit is a second. PostgreSQL \
+         cancels queries that exceed a limit",
+        each.join(". ")
+    )
 }
 
 /// The first words of a statement.
@@ -314,8 +316,8 @@ fn effect(words: &Words) -> Effect {
         "update" | "delete" if !words.has("where") => Effect::rewrite(
             Lock::Rows,
             "writes every row, and keeps the old versions until the transaction ends",
-            "`quorate backfill`: portions of some thousand rows, each in its own transaction, that \
-             wait while a replica is late",
+            "`quorate backfill`: changes a few thousand rows per transaction, and waits \
+             while a replica lags",
         ),
         "update" | "delete" | "insert" | "merge" | "copy" => Effect {
             lock: Lock::Rows,
@@ -353,8 +355,8 @@ fn create(words: &Words) -> Effect {
                 lock: Lock::Shape,
                 work: "reads the table twice, and waits for all older transactions",
                 log: true,
-                instead: "run it outside of a transaction block. After a failure, drop the invalid \
-                          index and try again",
+                instead: "run the statement outside a transaction block. After a failure, drop \
+                          the invalid index and try again",
                 ..Effect::HARMLESS
             },
             false => Effect::rewrite(

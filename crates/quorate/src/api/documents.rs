@@ -113,7 +113,8 @@ fn forget_departed(state: &ClusterState, document: &mut Document) -> Vec<String>
 fn unknown_nodes(state: &ClusterState, document: &Document) -> Vec<Invalid> {
     let stranger = |name: &&NodeId| !state.nodes.contains_key(name);
     let problem = |field: String, name: &NodeId| {
-        let problem = format!("the cluster has no node {name}: remove the name, or join it first");
+        let problem =
+            format!("the cluster has no node {name}: remove the name, or add the node first");
         Invalid { field, problem }
     };
     let parts = document.nodes.keys().filter(stranger);

@@ -111,8 +111,8 @@ async fn check_together(
     let note = |(node, there)| {
         let (memory, there) = (bytes(memory), bytes(there));
         format!(
-            "no server would start on {node}: it would need {memory} of shared memory, and that \
-             host has {there}"
+            "no server would start on {node}: PostgreSQL would need {memory} of shared memory, and \
+             that host has {there}"
         )
     };
     Ok(small.filter(|(_, there)| *there < memory).map(note).collect())
@@ -127,7 +127,7 @@ async fn check_start(trial: &Trial, settings: &Settings) -> Result<u64, String> 
     let memory = trial.start(settings).await.map_err(|e| message(&e))?;
     match host_memory() {
         Some(host) if host < memory => Err(format!(
-            "it would need {} of shared memory, and this host has {} with swap",
+            "PostgreSQL would need {} of shared memory, and this host has {} with swap",
             bytes(memory),
             bytes(host)
         )),

@@ -126,7 +126,7 @@ fn removals(expired: &Expired, dry_run: bool) -> String {
     let verb = if dry_run { "would remove" } else { "removed" };
     let line = |r: &Removed| format!("{verb} {} files: {}", r.objects, r.because.sentence);
     match expired.removed.as_slice() {
-        [] => "nothing to remove: restores within backup.keep_days need all of it".to_owned(),
+        [] => "nothing to remove: restores within backup.keep_days need every file".to_owned(),
         removed => removed.iter().map(line).collect::<Vec<_>>().join("\n"),
     }
 }

@@ -284,8 +284,8 @@ fn server(
     };
     if install.major.to_string() != major {
         bail!(
-            "backup {} comes from PostgreSQL {}, and the programs in {} are version {}: name those of \
-             version {major} with --postgres-bin",
+            "backup {} comes from PostgreSQL {}, and the programs in {} are version {}. Name the \
+             programs of version {major} with --postgres-bin",
             backup.id,
             backup.postgresql,
             install.bin_dir.display(),

@@ -149,7 +149,7 @@ fn after_switchover(report: &SlotsReport, to: Option<NodeId>) -> Vec<String> {
                 Some(_) if carriers.ready().contains(&to) => format!("{slot} continues on {to}"),
                 Some(carried) => {
                     let lacks = carried.words(carriers.consumer);
-                    format!("{slot} breaks: on {to} it is {lacks}")
+                    format!("{slot} breaks. On {to}, the slot is {lacks}")
                 }
                 None => format!("{slot} breaks: {to} does not synchronize it"),
             },
@@ -309,7 +309,7 @@ mod tests {
         };
         let told = |to: &str| after_switchover(&report, Some(NodeId::new(to).unwrap())).join("; ");
         assert_eq!(told("n2"), "logical slot cdc (of data team) continues on n2");
-        assert!(told("n3").contains("on n3 it is not ready yet: it begins at 0/9"));
+        assert!(told("n3").contains("On n3, the slot is not ready yet: it begins at 0/9"));
         assert!(told("n4").ends_with("breaks: n4 does not synchronize it"));
         assert!(
             after_switchover(&report, None)[0].contains(

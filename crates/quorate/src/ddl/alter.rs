@@ -121,7 +121,7 @@ fn action(part: &Part<'_>) -> Effect {
             Lock::Shape,
             "reads the whole partition and blocks all use of it, unless a valid constraint proves \
              its bounds",
-            "first add such a constraint: ADD CONSTRAINT … CHECK (…) NOT VALID, then VALIDATE",
+            "first prove the bounds: ADD CONSTRAINT … CHECK (…) NOT VALID, then VALIDATE",
         );
     }
     if part.begins(&["detach", "partition"]) {
@@ -191,7 +191,8 @@ fn column(part: &Part<'_>) -> Effect {
         return Effect::rewrite(
             Lock::All,
             "rewrites the table, because each row gets its own value",
-            "add it without a default, SET DEFAULT for new rows, then fill old rows in portions",
+            "add the column without a default, SET DEFAULT for new rows, then fill old rows in \
+             portions",
         );
     }
     if part.has("unique") || part.has_run(&["primary", "key"]) {

@@ -97,9 +97,9 @@ fn the_effect_on_replicas_depends_on_their_roles() {
     let finding = &check("DROP TABLE t", Some(&document)).unwrap()[0];
     assert_eq!(
         finding.replicas,
-        "replicas replay the lock: on n3 (reporting) queries on the table delay replay for 10 min, \
-         then end, on n4 (analytics) queries on the table delay replay until they end; on all \
-         others for a second"
+        "Replicas replay the lock. On n3 (reporting), queries on the table can delay replay for \
+         10 min. On n4 (analytics), queries on the table delay replay until they end. On other \
+         replicas, the limit is a second. PostgreSQL cancels queries that exceed a limit"
     );
     assert_eq!(check("SELECT 'x", None), Err(Unreadable::Unended));
 }

@@ -125,8 +125,8 @@ fn copies(status: &ClusterStatus, document: &Document) -> String {
     }
     let more = late.len().saturating_sub(LATE_MAX);
     let mut late: Vec<String> = late.into_iter().take(LATE_MAX).map(|(_, told)| told).collect();
-    late.extend((more > 0).then(|| format!("and {more} more are late")));
-    let late = if late.is_empty() { String::new() } else { format!(" ({})", late.join(", ")) };
+    late.extend((more > 0).then(|| format!("Other late standbys: {more}")));
+    let late = if late.is_empty() { String::new() } else { format!(". {}", late.join(". ")) };
     let mut cascaded: BTreeMap<NodeId, Vec<NodeId>> = BTreeMap::new();
     for (name, member) in &status.nodes {
         if let Some((by, _)) = member.status.as_ref().and_then(|s| s.cascaded()) {
@@ -227,7 +227,7 @@ fn reads(status: &ClusterStatus, document: &Document) -> String {
         return format!(
             "Reads go to the writer and see every commit acknowledged before. {} can answer reads \
              that may miss the latest writes of other sessions. SET quorate.consistency = \
-             read_your_writes, in a session or for a role or database.",
+             read_your_writes allows such reads for a session, role or database.",
             name_list(replicas)
         );
     }
@@ -301,8 +301,8 @@ fn failure(status: &ClusterStatus) -> String {
         None => {
             let why: Vec<String> = others.map(|c| format!("{}: {}", c.node, c.because)).collect();
             let why =
-                if why.is_empty() { "there is no standby".to_owned() } else { why.join("; ") };
-            format!("No other node can take over now if {writer} fails ({why}).")
+                if why.is_empty() { "There is no standby".to_owned() } else { why.join(". ") };
+            format!("No other node can take over now if {writer} fails. {why}.")
         }
     }
 }
@@ -333,7 +333,7 @@ fn backups(status: &ClusterStatus) -> String {
             .to_owned();
     };
     let drill = LastRestore::words(standing.drill.as_ref(), status.at);
-    format!("Backups: {}; {drill}.", standing.reach())
+    format!("Backups: {}. Verification: {drill}.", standing.reach())
 }
 
 fn worries(status: &ClusterStatus, document: &Document) -> Vec<String> {
@@ -393,7 +393,7 @@ fn worries(status: &ClusterStatus, document: &Document) -> Vec<String> {
         ));
     }
     if document.gateway.tls != Tls::Required {
-        worries.push("clients may connect without TLS (gateway.tls = \"required\")".to_owned());
+        worries.push("clients may connect without TLS: set gateway.tls = \"required\"".to_owned());
     }
     if document.gateway.synchronous_commit_floor < SynchronousCommit::On {
         worries.push(
@@ -487,9 +487,9 @@ mod tests {
         let picture = crate::page::fixture::huge();
         let told = explain(&picture.status, &careful());
         let copies = "n1 streams WAL to n2, n3, n4, n5, n6, n12, n14, n15 and 26 more, and through \
-                      n2 to n8, n9, n10, n38 and n44 (n17 ";
+                      n2 to n8, n9, n10, n38 and n44. n17 ";
         assert!(told.copies.starts_with(copies), "{}", told.copies);
-        assert!(told.copies.contains(" more are late). A commit"), "{}", told.copies);
+        assert!(told.copies.contains(". Other late standbys: "), "{}", told.copies);
         let all = told.writes.len() + told.copies.len() + told.reads.len() + told.failure.len();
         assert!(all < 2000, "{all} bytes");
     }
@@ -512,7 +512,7 @@ mod tests {
         let told = explain(&degraded(), &careful());
         assert_eq!(
             told.copies,
-            "n1 streams WAL to n2 (n2 is 3.0 MB behind, shows data from 2.3 s ago, busy). A commit \
+            "n1 streams WAL to n2. n2 is 3.0 MB behind, shows data from 2.3 s ago, busy. A commit \
              is acknowledged once 2 of n1, n2 and n3 have it on disk."
         );
         assert!(told.reads.starts_with("Reads go to n2, if it has"), "{}", told.reads);
@@ -592,7 +592,7 @@ mod tests {
         assert_eq!(told.reads, "All reads go to the writer: gateway.split is off.");
         assert_eq!(
             told.failure,
-            "No other node can take over now if n1 fails (n2: follows; n3: follows)."
+            "No other node can take over now if n1 fails. n2: follows. n3: follows."
         );
         let worries = told.worries.join("\n");
         for worry in ["only n1's copy", "no node has a `zone`", "without TLS", "synchronous_commit"]

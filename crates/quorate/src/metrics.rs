@@ -319,7 +319,7 @@ impl Snapshot {
         )?;
         self.per_node(
             out,
-            &gauge("quorate_contract_lag_seconds", "Greatest replication lag by the contract."),
+            &gauge("quorate_contract_lag_seconds", "Replication lag that the contract allows."),
             |n, m| {
                 let standby = m.node.kind == NodeKind::Data && self.status.writer != Some(n);
                 m.contract.max_lag.filter(|_| standby).map(|lag| lag.as_secs_f64())

@@ -70,8 +70,8 @@ pub fn page(report: &Report, back: Option<&str>) -> String {
                 p { (report.intent) }
                 p.soft {
                     "Drill number " (record.id) " on the cluster " (report.cluster) ", "
-                    (clock(record.at)) ". It took " (record.seconds) " s. Writer: " (record.writer)
-                    ", conducted by " (record.conductor) "."
+                    (clock(record.at)) ". The drill took " (record.seconds) " s. The writer was "
+                    (record.writer) ", and " (record.conductor) " conducted the drill."
                 }
                 div.figures { @for (value, what) in figures(record) {
                     div.figure { b { (value) } span { (what) } }

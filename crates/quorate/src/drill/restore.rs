@@ -114,7 +114,7 @@ impl RestoreRun {
         let measures = Measures { restore, ..Measures::default() };
         let (outcome, sentence) = match &found {
             Err(_) if excuse.is_some() || *self.aborted.borrow() => {
-                let why = excuse.unwrap_or_else(|| "an operator ended it".to_owned());
+                let why = excuse.unwrap_or_else(|| "an operator ended the drill".to_owned());
                 (Outcome::Aborted, format!("aborted: {why}"))
             }
             Ok(found) if checks.iter().all(|c| c.held) => (Outcome::Passed, rules::passed(found)),
@@ -157,7 +157,7 @@ impl RestoreRun {
         let mut running = Box::pin(drill.run());
         let excuse = tokio::select! {
             found = &mut running => return (found, None),
-            () = sleep(LONGEST) => "it did not end within a day".to_owned(),
+            () = sleep(LONGEST) => "the restore did not end within a day".to_owned(),
             () = self.short_of_disk() => format!("{} has little free space", self.node.parts.me),
         };
         self.conductor.abort().await;

@@ -319,7 +319,7 @@ fn contract(status: &ClusterStatus, name: NodeId, member: &Member) -> Markup {
                         span.soft { ", action: " (contract.action.as_str().replace('_', " ")) }
                         @if let Some(recovers) =
                             contract.recovers(Duration::from_millis(lag.replay_ms), lag.bytes)
-                        { div.evidence { "It " (recovers) "." } }
+                        { div.evidence { (name) " " (recovers) "." } }
                     }
                 }
             }

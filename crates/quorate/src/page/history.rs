@@ -64,8 +64,8 @@ pub fn drills(running: Option<&Running>, drills: &[Record]) -> Markup {
         @if let Some(drill) = running {
             p {
                 (tag(Level::Notice, "running")) " " b { (drill.drill) } " (number " (drill.id)
-                "), conducted by " (drill.conductor) ". It ends by " (moment(drill.until))
-                " at the latest."
+                "), conducted by " (drill.conductor) ". The drill ends by "
+                (moment(drill.until)) " at the latest."
             }
         }
         @if drills.is_empty() {

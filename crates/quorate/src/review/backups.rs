@@ -42,7 +42,7 @@ fn restored(facts: &Facts<'_>, standing: &Standing) -> Found {
         }
         Some(_) => {
             let Found(verdict, drill, todo) = rehearsed(facts, &[Drill::Restore]);
-            Found(verdict, format!("{reach}; {drill}"), todo)
+            Found(verdict, format!("{reach}. Last restore: {drill}"), todo)
         }
     }
 }
@@ -61,8 +61,7 @@ fn in_time(facts: &Facts<'_>) -> Found {
         return unknown("no drill has measured a restore yet", "`quorate drill restore`");
     };
     let evidence = format!(
-        "drill {id} restored in {} (allowed: {}), and a commit reached the archive in {} (allowed: \
-         {})",
+        "drill {id} restored in {} (allowed: {}). A commit reached the archive in {} (allowed: {})",
         Millis(restored.took_ms()),
         Millis(most),
         Millis(restored.archive_lag_ms),

@@ -78,7 +78,8 @@ fn recovery(facts: &Facts<'_>) -> Found {
     let time = |ms| seconds(Duration::from_millis(ms));
     refuted(
         format!(
-            "drill {} ({}) lost {} writes and stopped them for {}. The targets now allow {} and {}",
+            "drill {} ({}) lost {} writes and paused writing for {}. The targets now allow {} and \
+             {}",
             record.id,
             record.drill,
             cost.lost,

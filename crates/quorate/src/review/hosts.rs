@@ -91,7 +91,7 @@ fn reports_of_all<T>(
         }
     }
     let unknown = unknown(
-        format!("{} did not report this", list(&silent)),
+        format!("{} did not report the values for this check", list(&silent)),
         "`quorate status` shows silent nodes",
     );
     (said, if silent.is_empty() { proved("") } else { unknown })

@@ -120,7 +120,7 @@ impl<'a, 'b, S: FnMut(u64, u64)> Contents<'a, 'b, S> {
                     }
                 }
                 kind => {
-                    let reason = format!("{} has the kind {kind:?}", path.display());
+                    let reason = format!("{} has the file type {kind:?}", path.display());
                     return Err(self.damaged(archive, reason));
                 }
             }

@@ -309,7 +309,8 @@ impl StoreError {
             }
             Self::NotBuilt { .. } => "Use a build of Quorate with the default features.",
             Self::EnvFile { .. } => {
-                "Give the file lines of NAME=value, mode 0600 and Quorate's user, then try again."
+                "Use only NAME=value lines. Give the file mode 0600 and Quorate's user as its \
+                 owner, then try again."
             }
             Self::Credentials { .. } => {
                 "Set the credentials in archive.env in the node's directory, or in the environment, \

@@ -175,7 +175,7 @@ impl Error {
             Kind::Replaced => "remove the node from the cluster and join it again",
             Kind::Damaged => {
                 "nothing was changed; on a healthy node, remove this node from the cluster; then \
-                 move the file away here, and join again"
+                 move the store away on this node, and join again"
             }
             Kind::Foreign => {
                 "check the configured directory and node name; a file of a newer program needs \

@@ -125,7 +125,7 @@ impl<M: Machine> Node<M> {
         let truncations = self.log.truncations();
         let result = match timeout_at(until, self.raft.client_write(command)).await {
             Ok(result) => result,
-            Err(_) => return unknown("no majority confirmed it in time"),
+            Err(_) => return unknown("no majority confirmed the change in time"),
         };
         match result {
             Ok(written) => match written.data {

@@ -174,7 +174,7 @@ pub(crate) fn handshake_error(call: &Call, far: &Far, source: io::Error) -> Erro
         Some(rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol)) => {
             Error::Refused {
                 far,
-                reason: "it does not know this kind of stream; it may be another version".into(),
+                reason: "unknown stream type; the Quorate versions may differ".into(),
             }
         }
         _ => Error::Handshake { far, source },

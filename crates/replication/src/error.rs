@@ -29,7 +29,7 @@ pub enum Error {
         message: String,
     },
     /// A message that the protocol does not allow there.
-    #[error("{doing}: unexpected message with tag {tag:#04x}")]
+    #[error("{doing}: unexpected message type {tag:#04x}")]
     Unexpected {
         /// What was being done.
         doing: &'static str,

@@ -4,7 +4,7 @@
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// A message claims an impossible length.
-    #[error("a message (tag {tag:#04x}) claims a length of {length} bytes")]
+    #[error("a message of type {tag:#04x} claims a length of {length} bytes")]
     Length {
         /// First byte of the message; zero for a startup packet.
         tag: u8,

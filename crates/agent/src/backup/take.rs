@@ -80,7 +80,7 @@ async fn run_one(node: Arc<Node>, database: Arc<Database>, backup: BackupId, wan
         Ok(Taken { record, why_full }) => {
             let kind = match (record.parent, why_full) {
                 (Some(parent), _) => format!("; it builds on backup {parent}"),
-                (None, Some(why)) => format!("; it is a full one: {why}"),
+                (None, Some(why)) => format!("; it is a full backup: {why}"),
                 (None, None) => String::new(),
             };
             let (size, stored) = (bytes(record.bytes), bytes(record.stored));
@@ -154,7 +154,7 @@ async fn take(
                     Err(error) => (Failure::from(error).text, BACKUP_LOOK),
                 }
             }
-            Ok(end) => (format!("it ends at {end}"), BACKUP_WAL_LOOK),
+            Ok(end) => (format!("the archived WAL ends at {end}"), BACKUP_WAL_LOOK),
             Err(why) => (why, BACKUP_WAL_LOOK),
         };
         if clock::now() > deadline {

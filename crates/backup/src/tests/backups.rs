@@ -231,7 +231,7 @@ fn nothing_is_written_outside_of_the_directory() {
     }
     for link in ["pg_tblspc/1/x", "link"] {
         backup.put("base.tar.zst", &tar(&BASE, &[link]));
-        assert!(backup.refused().ends_with("has the kind Symlink"));
+        assert!(backup.refused().ends_with("has the file type Symlink"));
     }
     assert!(!backup.world.dir.path().join("escaped").exists());
 }

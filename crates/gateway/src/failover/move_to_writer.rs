@@ -183,7 +183,7 @@ async fn roll_back(
 pub(crate) fn stays(client: &Client) -> Report {
     let words = client.handle.pin.get().map_or("it left state there", Pin::words);
     Report::fatal("25006", format!("this session cannot move away from its replica: {words}"))
-        .detail("A read on the replica left this state, which the gateway could not foresee.")
+        .detail("A read on the replica left session state that the gateway could not foresee.")
         .hint(
             "Run the read outside of a READ ONLY transaction, or SET quorate.read_from = \
                'writer'.",

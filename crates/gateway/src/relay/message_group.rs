@@ -263,7 +263,7 @@ pub(crate) fn look(
             b'X' => group.leaves = true,
             b'E' => executes += 1,
             b'D' | b'C' | b'H' | b'd' | b'c' | b'f' | b'p' => {}
-            _ => return Err(Error::Invalid { what: "the kind of a message" }),
+            _ => return Err(Error::Invalid { what: "the message type" }),
         }
         closes &= matches!(tag, b'C' | b'S');
         prepares &= matches!(tag, b'P' | b'S');

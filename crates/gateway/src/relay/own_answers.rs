@@ -77,7 +77,7 @@ impl Relay<'_> {
             self.server.exchange.sent(Kind::Query, true, Undo::Nothing);
             put(&mut self.server.end.out, b'Q', |out| out.put_slice(b"ROLLBACK\0"));
         }
-        Some(server_lost::undone("the gateway's own query in it failed"))
+        Some(server_lost::undone("the gateway's own query failed"))
     }
 
     /// The error for a statement that surely writes while the writer's disk is almost full. New

@@ -263,7 +263,7 @@ impl Relay<'_> {
             }
             b'd' => self.pass(message),
             b'p' => {}
-            _ => return Err(Error::Invalid { what: "the kind of a message" }),
+            _ => return Err(Error::Invalid { what: "the message type" }),
         }
         Ok(())
     }

@@ -58,7 +58,7 @@ pub(crate) fn asked(startup: &Startup) -> Result<Option<Kind>, Report> {
         (_, "t" | "tr" | "tru" | "true" | "y" | "ye" | "yes" | "on" | "1") => {
             Ok(Some(Kind::Physical))
         }
-        _ => Err(wrong("it is neither a boolean nor database")),
+        _ => Err(wrong("it is neither a boolean nor \"database\"")),
     }
 }
 

@@ -56,7 +56,7 @@ fn parse(row: &[Option<&str>]) -> Result<(Option<Lsn>, Option<Slot>), Error> {
     let kind = match text(2) {
         Some("physical") => Kind::Physical,
         Some("logical") => Kind::Logical,
-        other => return Err(unreadable("the kind of a slot", other.unwrap_or("null"))),
+        other => return Err(unreadable("a slot's type", other.unwrap_or("null"))),
     };
     let pid = text(5).map(|t| t.parse().map_err(|_| unreadable("a pid", t))).transpose()?;
     let kept = match text(8) {

@@ -83,8 +83,8 @@ impl Admin {
                 if source.code().is_some_and(|code| code.code().starts_with("22")) =>
             {
                 Error::Past {
-                    reason: format!("PostgreSQL reads no time in {text:?}"),
-                    hint: "Write it like this: 2026-11-30 14:05:00+01.",
+                    reason: format!("{text:?} is not a valid timestamp"),
+                    hint: "Use a timestamp such as 2026-11-30 14:05:00+01.",
                 }
             }
             _ => error,

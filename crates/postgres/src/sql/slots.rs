@@ -120,7 +120,7 @@ impl Admin {
             let choices = text(row, 4).unwrap_or_default();
             Ok(Setting {
                 name: need(row, 0, "a parameter's name")?,
-                kind: need(row, 1, "a parameter's kind")?,
+                kind: need(row, 1, "a parameter's type")?,
                 min: text(row, 2),
                 max: text(row, 3),
                 choices: choices.split(',').filter(|c| !c.is_empty()).map(str::to_owned).collect(),

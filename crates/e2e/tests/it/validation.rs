@@ -103,12 +103,12 @@ fn a_new_writer_is_asked_what_its_owners_asked_for() -> Result<()> {
     cluster.command_until_done(&third, &["switchover"])?;
     let told = ran(&cluster, &third, "validation-failed", 2)?;
     scenario.step(format!("after a switchover: {told:?}"));
-    ensure!(told[0].ends_with("it is false"), "{told:?}");
+    ensure!(told[0].ends_with("the query returned false"), "{told:?}");
     ensure!(told[1].ends_with("42P01: relation \"shop.stock\" does not exist"), "{told:?}");
     wait_alert(&cluster, &third, "validation-failed/orders", true)?;
     wait_alert(&cluster, &third, "validation-failed/stock", true)?;
     let told = review(&cluster, &third)?;
-    ensure!(told.starts_with("refuted: orders: it is false (on "), "{told}");
+    ensure!(told.starts_with("refuted: orders: the query returned false (on "), "{told}");
     let status = ask(&cluster, &third, "/api/status").context("no status")?;
     let warned = status["warnings"].to_string();
     ensure!(warned.contains("quorate validate stock"), "{warned}");

@@ -62,8 +62,9 @@ mod tests {
         };
         assert_eq!(
             picture(&[ran("orders", &Finding::True), ran("stock", &Finding::NoRow)]),
-            "passed  orders on n2 in term 4, after 7 ms: it is true\n\
-             FAILED  stock on n2 in term 4, after 7 ms: it returned no row, and must return one\n"
+            "passed  orders on n2 in term 4, after 7 ms: the query returned true\n\
+             FAILED  stock on n2 in term 4, after 7 ms: the query returned no row, and must \
+             return one\n"
         );
         assert!(picture(&[]).starts_with("there is no validation query"));
     }

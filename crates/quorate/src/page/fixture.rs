@@ -28,7 +28,7 @@ use crate::review::Verdict::{Proved, Refuted, Unknown};
 
 const NOW: u64 = 1_795_226_096_789;
 const LATE: &str = "replication lag is 23 min (3.0 GB), more than its contract allows (at most \
-                    10 s late); reads go elsewhere";
+                    10 s late). Reads go elsewhere";
 const WAITS_FOR_QUERY: &str = "replay waits for a query (RecoveryConflictSnapshot); process 4711 \
                                there has the oldest transaction, open for 24 min";
 

@@ -48,7 +48,7 @@ impl<M: Machine, N: Id> MachineStore<M, N> {
         let mut current = None;
         if let Some(stored) = stored {
             state = decode(path, "snapshot", &stored.data)?;
-            let meta: SnapshotMeta<N, Member> = decode(path, "snapshot's meta", &stored.meta)?;
+            let meta: SnapshotMeta<N, Member> = decode(path, "snapshot's metadata", &stored.meta)?;
             current = Some((meta, stored.data));
         }
         let meta = current.as_ref().map(|(meta, _)| meta.clone()).unwrap_or_default();

@@ -80,7 +80,7 @@ pub(crate) fn decode<T: DeserializeOwned>(
         // It is whole: checksums hold, and it is JSON.
         true => Error::Foreign {
             path: path.to_owned(),
-            because: format!("its {what} was written by another release of Quorate: {err}"),
+            because: format!("another release of Quorate wrote its {what}: {err}"),
         },
         false => damaged(path, format!("its {what} cannot be read: {err}")),
     })
@@ -91,7 +91,7 @@ fn optional<T: DeserializeOwned>(
     from: &Contents,
     n: &str,
 ) -> Result<Option<T>, Error> {
-    from.meta.get(n).map(|bytes| decode(path, n, bytes)).transpose()
+    from.meta.get(n).map(|bytes| decode(path, &format!("field `{n}`"), bytes)).transpose()
 }
 
 fn required<T: DeserializeOwned>(path: &Path, from: &Contents, name: &str) -> Result<T, Error> {
@@ -115,7 +115,7 @@ impl<M: Machine, N: Id> Memory<M, N> {
         let mut entries = BTreeMap::new();
         let mut expected = purged.map_or(0, |id| id.index + 1);
         for (index, bytes) in &contents.entries {
-            let entry: Entry<M, N> = decode(path, &format!("log entry {index}"), bytes)?;
+            let entry: Entry<M, N> = decode(path, &format!("Raft log entry {index}"), bytes)?;
             if entry.log_id.index != *index || expected != *index {
                 return Err(damaged(path, format!("its Raft log has a hole before entry {index}")));
             }

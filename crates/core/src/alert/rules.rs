@@ -111,7 +111,7 @@ pub const RULES: &[AlertRule] = &[
     rule(Rule::SlotUnknown, Severity::Warning, 60, 0, "a slot has no owner"),
     rule(Rule::SlotGap, Severity::Critical, 0, 0, "the consumer of a slot has missed changes"),
     rule(Rule::ValidationFailed, Severity::Critical, 0, 0, "a validation query did not pass"),
-    rule(Rule::ArchiveBehind, Severity::Warning, 0, 5, "WAL waits to be archived"),
+    rule(Rule::ArchiveBehind, Severity::Warning, 0, 5, "the archive lacks recent WAL"),
     rule(Rule::BackupMissing, Severity::Critical, 60, 0, "the archive lacks a backup"),
     rule(Rule::RestoreFailed, Severity::Critical, 0, 0, "the last restore drill failed"),
 ];

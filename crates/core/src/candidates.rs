@@ -76,38 +76,39 @@ fn prospects(view: &ClusterView<'_>, node: NodeId) -> (bool, Lsn, String) {
     let document = state.document();
     let spec = document.node(node);
     if spec.role != Role::Ha {
-        let text = format!("its role is {}, and only `ha` nodes become the writer", spec.role);
+        let text =
+            format!("the node's role is {}, and only `ha` nodes become the writer", spec.role);
         return (false, Lsn(0), text);
     }
     if !spec.may_write() {
-        return no("the cluster document forbids it (promotable = false)");
+        return no("the cluster document forbids promotion (promotable = false)");
     }
     if !spec.counts(document.timing) {
-        return no("commits do not wait for it (sync = false), so it may lack acknowledged ones");
+        return no("commits do not wait for the node (sync = false), so it may lack some");
     }
     if state.leaving.contains(&node) {
-        return no("it is leaving the cluster");
+        return no("the node is leaving the cluster");
     }
     if !state.authority.cohort().contains(&node) {
-        return no("not in the commit rule: it may lack acknowledged commits");
+        return no("not in the commit rule: the node may lack acknowledged commits");
     }
     let Some(peer) = view.peers.get(&node) else {
-        return no("it has not sent a heartbeat yet");
+        return no("the node has not sent a heartbeat yet");
     };
     let fresh = peer
         .heard
         .is_some_and(|at| view.now.since(at).as_millis() < u128::from(document.suspect_after_ms));
     if peer.gone || !fresh {
-        return no("it sends no heartbeats");
+        return no("the node sends no heartbeats");
     }
     let Some(status) = &peer.status else {
-        return no("it has not sent a heartbeat yet");
+        return no("the node has not sent a heartbeat yet");
     };
     if status.promised.is_none() {
-        return no("its promise file is lost");
+        return no("the node's promise file is lost");
     }
     let Some(server) = &status.server else {
-        return no("its PostgreSQL is down");
+        return no("the node's PostgreSQL is down");
     };
     match status.doing {
         Doing::Following | Doing::Frozen | Doing::Freezing | Doing::Detached => {

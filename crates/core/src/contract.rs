@@ -152,7 +152,7 @@ impl Contract {
         }
         let max = self.max_bytes.filter(|max| replay.bytes > *max)?;
         let bytes = replay.bytes;
-        Some(format!("{bytes} bytes of WAL are not replayed, and the contract allows {max}"))
+        Some(format!("{bytes} bytes of WAL wait for replay, and the contract allows {max}"))
     }
 
     /// For a broken contract whose copy is within the limits again: the time that must still pass,

@@ -417,7 +417,7 @@ pub fn judge(drill: Drill, measures: &Measures, course: &Course, targets: &Targe
             match (course.led_anew, course.replaced) {
                 (true, false) => "yes".to_owned(),
                 (false, _) => "there was no other leader".to_owned(),
-                (true, true) => "the writer was replaced".to_owned(),
+                (true, true) => "another node became the writer".to_owned(),
             },
         ));
     }

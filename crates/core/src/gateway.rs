@@ -307,7 +307,7 @@ impl Gateway {
         self.pool.validate("gateway.pool", &mut problems);
         if self.pools.len() > limits::POOL_RULES_MAX {
             let max = limits::POOL_RULES_MAX;
-            let problem = format!("has {} rules, and at most {max} are allowed", self.pools.len());
+            let problem = format!("has {} rules, and the limit is {max}", self.pools.len());
             problems.push(Invalid { field: "gateway.pools".to_owned(), problem });
         }
         for (at, rule) in self.pools.iter().enumerate() {

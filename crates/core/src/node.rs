@@ -245,7 +245,8 @@ pub fn decide(view: &NodeView<'_>) -> Decision {
     }
     if !state.nodes.contains_key(&view.me) {
         let actions = vec![Action::Fence, Action::CloseFeed, Action::StopServer];
-        let text = "this node was removed from the cluster: stop Quorate here, or join again";
+        let text =
+            "this node is no longer a member of the cluster: stop Quorate here, or join again";
         return act(actions, Doing::Broken, "op-remove", text);
     }
     let term = state.authority.term;

@@ -55,7 +55,7 @@ pub fn word(view: &ClusterView<'_>, node: NodeId) -> Option<NodeStatus> {
     if let Some(word) = status.writer.as_mut().filter(|word| word.serving && !word.leased) {
         word.serving = false;
         status.doing = Doing::Fenced;
-        let sentence = "answers no clients: no majority of the voters renews its lease";
+        let sentence = "answers no clients: no majority of the voters renews the writer's lease";
         status.because = Because::new("R12", sentence);
     }
     if let Some(sentence) = unfed(view, &status) {
@@ -88,7 +88,7 @@ fn unfed(view: &ClusterView<'_>, status: &NodeStatus) -> Option<String> {
     }
     let word = writer_word(view).filter(|_| status.upstream.is_none())?;
     let silent = !word.standbys.contains_key(&status.node);
-    silent.then(|| format!("its PostgreSQL does not stream from {feeder}"))
+    silent.then(|| format!("PostgreSQL does not stream from {feeder}"))
 }
 
 #[cfg(test)]
@@ -201,7 +201,7 @@ mod tests {
         // n3 reports that it follows, but n1 has no connection to its PostgreSQL.
         world.said("n3").doing = Doing::Following;
         world.said("n1").writer.as_mut().unwrap().standbys.remove(&node("n3"));
-        let stuck = "its PostgreSQL does not stream from n1";
+        let stuck = "PostgreSQL does not stream from n1";
         assert_eq!(world.shown("n3"), (Doing::Detached, stuck.to_owned()));
         // A standby that follows another standby has no link to the writer.
         world.said("n3").upstream = Some(node("n2"));

@@ -78,15 +78,16 @@ impl Role {
                 feedback: false,
                 conflict_delay_ms: Some(SECOND),
                 statement_timeout_ms: 0,
-                trade_off: "replay has priority, for a quick failover: a query that delays replay \
-                            by a second is cancelled, and repeated elsewhere if safe",
+                trade_off: "replay has priority, for a quick failover: PostgreSQL cancels a query \
+                            that delays replay by a second. The gateway repeats the query \
+                            elsewhere if safe",
             },
             Self::Read => Preset {
                 feedback: true,
                 conflict_delay_ms: Some(5 * SECOND),
                 statement_timeout_ms: 0,
-                trade_off: "queries are rarely cancelled, because the writer keeps dead rows while \
-                            they run; the writer's tables can grow",
+                trade_off: "replay rarely cancels queries, because the writer keeps dead rows \
+                            while the queries run; the writer's tables can grow",
             },
             Self::Reporting => Preset {
                 feedback: false,
@@ -99,8 +100,8 @@ impl Role {
                 feedback: false,
                 conflict_delay_ms: None,
                 statement_timeout_ms: 0,
-                trade_off: "no query is cancelled because of replay, so reads can show data as old \
-                            as the longest query; the writer keeps no dead rows",
+                trade_off: "replay cancels no query, so reads can show data as old as \
+                            the longest query; the writer keeps no dead rows",
             },
             Self::Delayed => Preset {
                 feedback: false,

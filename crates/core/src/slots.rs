@@ -108,7 +108,7 @@ pub fn is_name(name: &str) -> bool {
 pub(crate) fn validate(slots: &BTreeMap<String, SlotSpec>, problems: &mut Vec<Invalid>) {
     let mut bad = |field: String, problem: String| problems.push(Invalid { field, problem });
     if slots.len() > SLOTS_ADOPTED_MAX {
-        bad("slots".to_owned(), format!("at most {SLOTS_ADOPTED_MAX} slots can be adopted"));
+        bad("slots".to_owned(), format!("adopt at most {SLOTS_ADOPTED_MAX} slots"));
     }
     for (name, spec) in slots {
         if !is_name(name) {

@@ -342,7 +342,7 @@ impl State {
             Change::EndSilence { rule, subject } => {
                 self.alerts.speak(*rule, subject.as_deref())?;
                 let about = silence_words(*rule, subject.as_deref());
-                let text = format!("{about} are sent again");
+                let text = format!("Quorate sends {about} again");
                 self.note(at, "alerts-told", Because::new("op-silence", text));
                 Ok(())
             }
@@ -525,7 +525,7 @@ impl State {
     fn set_document(&mut self, at: WallMillis, expect: u64, document: &Document) -> Applied {
         if self.document_version() != expect {
             return Err(format!(
-                "the document is at version {} now, not {expect}: look at it and try again",
+                "the document is at version {} now, not {expect}: read that version and try again",
                 self.document_version()
             ));
         }

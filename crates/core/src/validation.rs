@@ -95,7 +95,7 @@ fn is_select(sql: &str) -> bool {
 pub(crate) fn validate(specs: &BTreeMap<String, ValidationSpec>, problems: &mut Vec<Invalid>) {
     let mut bad = |field: String, problem: String| problems.push(Invalid { field, problem });
     if specs.len() > VALIDATIONS_MAX {
-        bad("validation".to_owned(), format!("at most {VALIDATIONS_MAX} queries are allowed"));
+        bad("validation".to_owned(), format!("use at most {VALIDATIONS_MAX} queries"));
     }
     for (name, spec) in specs {
         let path = format!("validation.{name}");
@@ -225,7 +225,7 @@ pub fn judge(spec: &ValidationSpec, finding: &Finding) -> Judged {
         ),
         Finding::Unreachable(why) => {
             let why: String = why.chars().take(VALIDATION_WORDS_MAX).collect();
-            ("validation-07", format!("PostgreSQL could not be reached: {why}"))
+            ("validation-07", format!("Quorate could not reach PostgreSQL: {why}"))
         }
     };
     Judged { passed: false, because: Because::new(rule, sentence) }

@@ -98,8 +98,8 @@ pub fn no_majority(view: &ClusterView<'_>) -> Condition {
     let sentence = match silent.is_empty() {
         true => format!("{me} hears all voters, but they have no leader"),
         false => format!(
-            "{me} does not hear {}: no client can write, and no other alert is sent, unless those \
-             nodes elect a leader",
+            "{me} does not hear {}: no client can write, and Quorate sends no other alert, unless \
+             those nodes elect a leader",
             list(&silent)
         ),
     };
@@ -123,10 +123,10 @@ fn is_heard(view: &ClusterView<'_>, node: NodeId, peer: &Peer) -> bool {
 
 fn silence(view: &ClusterView<'_>, peer: &Peer) -> String {
     match (peer.gone, peer.heard) {
-        (true, _) => "its host is up, but no Quorate runs there".to_owned(),
-        (false, None) => "it has not sent a heartbeat yet".to_owned(),
+        (true, _) => "the node's host is up, but no Quorate runs there".to_owned(),
+        (false, None) => "the node has not sent a heartbeat yet".to_owned(),
         (false, Some(heard)) => {
-            format!("its last heartbeat was {} ago", seconds(view.now.since(heard)))
+            format!("the node's last heartbeat was {} ago", seconds(view.now.since(heard)))
         }
     }
 }
@@ -152,7 +152,7 @@ fn authority(
         found.of_cluster(Rule::EvenVoters, Severity::Warning, sentence);
     }
     if view.state.paused {
-        let sentence = "a failed writer is not replaced until `quorate resume`";
+        let sentence = "Quorate replaces no failed writer until `quorate resume`";
         found.of_cluster(Rule::AutomationPaused, Severity::Warning, sentence);
     }
     let versions: BTreeSet<&str> = view
@@ -308,7 +308,7 @@ fn vitals(node: NodeId, status: &NodeStatus, at: WallMillis, found: &mut Found) 
         };
         if let Some(severity) = severity {
             let megabytes = space.free / (1024 * 1024);
-            let sentence = format!("only {free} % of its disk are free ({megabytes} MB)");
+            let sentence = format!("only {free} % of the node's disk are free ({megabytes} MB)");
             found.add(Rule::Disk, node, severity, sentence);
         }
     }
@@ -318,7 +318,7 @@ fn vitals(node: NodeId, status: &NodeStatus, at: WallMillis, found: &mut Found) 
 fn certificates(node: NodeId, vitals: &Vitals, at: WallMillis, found: &mut Found) {
     let known = [
         ("the certificate that applications see", vitals.front_until),
-        ("its certificate for other nodes", vitals.certificate_until),
+        ("the node's certificate for other nodes", vitals.certificate_until),
     ];
     let left = known.into_iter().filter_map(|(which, until)| {
         let left = Duration::from_millis(until?.saturating_sub(at));
@@ -341,8 +341,8 @@ fn endangered(status: &NodeStatus) -> Option<String> {
     let settings = status.server.as_ref().map(|server| &server.unsafe_settings)?;
     let sentence = || {
         format!(
-            "its PostgreSQL runs with an unsafe value of {}, so acknowledged commits may be lost: \
-             restart Quorate there",
+            "PostgreSQL runs with an unsafe value of {}, so acknowledged commits may be lost: \
+             restart Quorate on that node",
             list(settings)
         )
     };
@@ -394,7 +394,8 @@ fn clocks(view: &ClusterView<'_>, found: &mut Found) {
         let offset = wall.abs_diff(right);
         if offset > CLOCK_OFFSET_MAX {
             let side = if wall > right { "ahead of" } else { "behind" };
-            let sentence = format!("its wall clock is {} {side} the others'", seconds(offset));
+            let sentence =
+                format!("the node's wall clock is {} {side} the others'", seconds(offset));
             found.add(Rule::Clock, node, Severity::Warning, sentence);
         }
     }
@@ -417,7 +418,7 @@ fn late(
         let lag_now = format!("replication lag is {} ({})", seconds(late), bytes(lag.bytes));
         let limits = contract.words();
         let (standing, until) = match contract.recovers(late, lag.bytes) {
-            None => (format!(", more than its contract allows ({limits})"), ""),
+            None => (format!(", more than the standby's contract allows ({limits})"), ""),
             Some(recovers) => (format!(". The standby {recovers} ({limits})"), " until then"),
         };
         let effect = match contract.action {

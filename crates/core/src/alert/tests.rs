@@ -213,8 +213,8 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     let condition = world.found().into_values().next().unwrap();
     assert_eq!(
         condition.sentence,
-        "replication lag is 12 s (9 B), more than its contract allows (at most 10 s late). Reads \
-         go elsewhere"
+        "replication lag is 12 s (9 B), more than the standby's contract allows (at most 10 s \
+         late). Reads go elsewhere"
     );
     let lag = Lag { replay_ms: 160, ..lag };
     world.word().lags.insert(node("n2"), lag);
@@ -296,7 +296,7 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     let found = world.found().into_values().next().unwrap();
     assert_eq!(found.severity, Severity::Critical);
     let words = "the certificate that applications see has expired; \
-                 its certificate for other nodes expires in 312 h";
+                 the node's certificate for other nodes expires in 312 h";
     assert_eq!(found.sentence, words);
 
     let mut world = World::new();

@@ -42,12 +42,13 @@ pub fn retain(
     let days = spec.keep_days;
     let window = now.saturating_sub(u64::from(days) * 86_400_000 + BACKUP_CLOCKS_APART_MS);
     let usable = usable(listing);
-    let held =
-        |why: String| Err(Because::new("retention-held", format!("nothing is removed: {why}")));
+    let held = |why: String| {
+        Err(Because::new("retention-held", format!("Quorate removes nothing: {why}")))
+    };
     if let Some(id) = listing.unreadable.first() {
         return held(format!(
-            "a .json file of backup {id} cannot be read. Upgrade Quorate if a newer release wrote \
-             the file, or remove that backup's folder"
+            "this node cannot read a .json file of backup {id}. Upgrade Quorate if a newer release \
+             wrote the file, or remove that backup's folder"
         ));
     }
     let Some(newest) = usable.iter().map(|b| b.record.ended).max() else {
@@ -64,7 +65,7 @@ pub fn retain(
     let needed = match Needed::of(listing, &usable, window, now) {
         Ok(needed) => needed,
         Err(at) => {
-            return held(format!("WAL is missing from {at} on, after a backup that is needed"));
+            return held(format!("WAL is missing from {at} on, after a backup that must stay"));
         }
     };
     let mut removals = Vec::new();

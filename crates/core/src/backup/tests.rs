@@ -187,8 +187,8 @@ fn nothing_is_removed_while_something_is_wrong() {
     archive.back_up(None);
     archive.wait(49);
     let refused = refusal(archive.retain(2));
-    let expected = "nothing is removed: the newest backup dates from 1970-01-01T01:30:00.000Z, \
-                    more than 2 days ago";
+    let expected = "Quorate removes nothing: the newest backup dates from \
+                    1970-01-01T01:30:00.000Z, more than 2 days ago";
     assert_eq!(refused, expected);
 
     archive.back_up(None);
@@ -198,7 +198,7 @@ fn nothing_is_removed_while_something_is_wrong() {
     let mut listing = archive.listing();
     listing.unreadable.extend(listing.backups.first().map(|backup| backup.id));
     let refused = refusal(retain(&listing, &BackupSpec::default(), archive.now));
-    assert!(refused.contains("cannot be read"), "{refused}");
+    assert!(refused.contains("cannot read a .json file"), "{refused}");
 
     archive.lose(3);
     archive.wait(1);

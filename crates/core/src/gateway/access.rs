@@ -142,7 +142,7 @@ pub struct AccessRules {
 const REPLICATION: &str = "replication";
 
 const HINT_NO_RULE: &str =
-    "Add a [[gateway.access]] rule to the cluster document that matches it (quorate config edit).";
+    "Add a matching [[gateway.access]] rule to the cluster document (quorate config edit).";
 const HINT_REJECTED: &str = "The [[gateway.access]] rules of the cluster document decide; the \
     node's log file names the rule.";
 const HINT_CERTIFICATE: &str =
@@ -285,7 +285,7 @@ pub(crate) fn validate(rules: &[AccessRule], tls: Tls) -> Vec<Invalid> {
     let mut problems = Vec::new();
     if rules.len() > limits::ACCESS_RULES_MAX {
         let max = limits::ACCESS_RULES_MAX;
-        let problem = format!("has {} rules, and at most {max} are allowed", rules.len());
+        let problem = format!("has {} rules, and the limit is {max}", rules.len());
         problems.push(Invalid { field: "gateway.access".to_owned(), problem });
     }
     for (at, rule) in rules.iter().enumerate() {
@@ -297,7 +297,7 @@ pub(crate) fn validate(rules: &[AccessRule], tls: Tls) -> Vec<Invalid> {
         };
         let addresses: Vec<_> = rule.address.iter().map(|text| Address::parse(text)).collect();
         if addresses.is_empty() {
-            bad("address", "is empty: name networks, or remove it to match all".to_owned());
+            bad("address", "is empty: name networks, or remove the field to match all".to_owned());
         }
         for problem in addresses.iter().filter_map(|address| address.as_ref().err()) {
             bad("address", problem.clone());

@@ -273,7 +273,7 @@ impl PoolRule {
                 .push(Invalid { field: format!("{path}.{field}"), problem: problem.to_owned() });
         };
         if self.disabled.as_ref().is_some_and(|text| text.trim().is_empty()) {
-            bad("disabled", "is empty: write a reason for clients, or remove it");
+            bad("disabled", "is empty: write a reason for clients, or remove the field");
         }
         if self.only_reads == Some(true) && self.read_from == Some(ReadFrom::Writer) {
             bad("only_reads", "allows only replicas, but read_from is the writer: change one");

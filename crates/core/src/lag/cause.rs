@@ -77,7 +77,7 @@ pub fn cause(
             Kind::Network,
             format!(
                 "{unsent} of {behind} missing bytes have not reached the standby. Check the \
-                 network, and the writer's disk, from which old WAL is read"
+                 network, and the writer's disk, which supplies old WAL"
             ),
         );
     }
@@ -102,7 +102,7 @@ pub fn cause(
         }
         (_, "RecoveryPause") => of(
             Kind::Paused,
-            "replay was paused there: pg_wal_replay_resume() continues it".to_owned(),
+            "replay is paused on the standby: run pg_wal_replay_resume() there".to_owned(),
         ),
         (_, event) if event.starts_with("RecoveryConflict") => {
             of(Kind::Query, format!("replay waits for a query ({event}){query}"))
@@ -119,7 +119,7 @@ pub fn cause(
                      the standby",
                     seconds(Duration::from_millis(ms))
                 ),
-                None => format!("replay waits for a lock ({event}) of a session there"),
+                None => format!("replay waits for a lock ({event}) of a session on the standby"),
             },
         ),
         ("IO", event) => {
@@ -228,7 +228,7 @@ mod tests {
         );
         assert_eq!(
             found(late, 2, "Lock:relation", None, None).unwrap().evidence,
-            "replay waits for a lock (relation) of a session there"
+            "replay waits for a lock (relation) of a session on the standby"
         );
     }
 

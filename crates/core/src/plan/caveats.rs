@@ -80,7 +80,7 @@ fn commits_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
 fn loss_time(needs: &Needs, bytes: u64) -> String {
     let rate = needs.log_bytes(Duration::from_secs(1));
     if rate == 0 {
-        return "nothing is written".to_owned();
+        return "the plan writes no WAL".to_owned();
     }
     format!(
         "{} at {} writes/s of {}",
@@ -106,9 +106,9 @@ fn regions_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
                 node.name
             ) + &third_place(needs),
             Some(node) => format!(
-                "Survival of the loss of {home}: the standby in {} lacks commits that were not \
-                 sent yet, and the majority of votes is lost. An operator must decide (`quorate \
-                 recover --force-new-epoch` on {}).",
+                "Survival of the loss of {home}: the standby in {} lacks commits that the writer \
+                 has not sent yet. The majority of votes is lost, so an operator must decide \
+                 (`quorate recover --force-new-epoch` on {}).",
                 node.region, node.name
             ) + &third_place(needs),
         });

@@ -302,7 +302,7 @@ fn wait_words(
 ) -> String {
     let region = &writer.region;
     if rule.timing == Timing::Async {
-        return format!("Writer in {region}: commits wait for no standby, 0 ms are added.");
+        return format!("Writer in {region}: commits wait for no standby, which adds 0 ms.");
     }
     let others = layout.ha().filter(|n| n.name != writer.name);
     let mut trips: Vec<Duration> = others.map(|n| needs.trips.of(region, &n.region)).collect();
@@ -359,8 +359,8 @@ fn writes_words(needs: &Needs, layout: &Layout, home: Option<&CommitCost>) -> St
         false => format!("; a pool of {pool} connections is enough"),
     };
     text += &format!(
-        ". One session can commit at most {one_by_one:.0} times a second. One row can be updated \
-         as often, because its lock is held until the commit is acknowledged.",
+        ". One session can commit at most {one_by_one:.0} times a second. Sessions can update one \
+         row as often, because each holds the row's lock until the writer acknowledges the commit.",
     );
     let standbys = layout.count(|n| n.purpose.has_data()) - 1;
     text += &match needs.write_capacity {

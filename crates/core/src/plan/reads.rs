@@ -138,7 +138,7 @@ fn summary(needs: &Needs, layout: &Layout, usable: u64, needed: usize) -> ReadCa
 
 fn lost(needs: &Needs) -> String {
     match (needs.losses, needs.survive) {
-        (1, Domain::Host) => "one of them".to_owned(),
+        (1, Domain::Host) => "one replica".to_owned(),
         (losses, domain) => many_of(losses, domain),
     }
 }

@@ -170,8 +170,10 @@ impl Needs {
             "a replica can serve 5000 reads/s: measure yours (--capacity)",
         );
         let share_percent = request.share_percent.unwrap_or_else(|| {
-            assumed
-                .push("70 % of this capacity is used, to keep queues short (--share)".to_owned());
+            assumed.push(
+                "the plan uses 70 % of a replica's capacity, to keep queues short (--share)"
+                    .to_owned(),
+            );
             assumed::SHARE_PERCENT
         });
         let write_bytes = request.write_bytes.unwrap_or_else(|| {
@@ -279,7 +281,8 @@ impl Needs {
     pub(super) fn commit_max_or_assumed(&mut self) -> Duration {
         self.commit_max.unwrap_or_else(|| {
             self.assumed.push(
-                "replication may add 5 ms to a commit, because some loss is allowed (--commit-max)"
+                "replication may add 5 ms to a commit, because --rpo allows some loss \
+                 (--commit-max)"
                     .to_owned(),
             );
             assumed::COMMIT_MAX
@@ -310,7 +313,7 @@ fn regions(request: &Request, assumed: &mut Vec<String>) -> Result<Vec<String>, 
     let different: BTreeSet<&String> = places.iter().copied().collect();
     if different.len() < places.len() {
         return Err(Contradiction::new(
-            "A place is given twice",
+            "The options name a place twice",
             "Name each region once (--regions eu,us), and another place for --witness-in",
         ));
     }
@@ -347,7 +350,7 @@ fn trips(
         if let Some(unknown) = [a, b].into_iter().find(|p| !places.contains(p)) {
             return Err(Contradiction::new(
                 format!("--rtt names {unknown}, which is not a region of this plan"),
-                format!("Name two of {}, or add it to --regions", list(&places)),
+                format!("Name two of {}, or add {unknown} to --regions", list(&places)),
             ));
         }
         trips.known.insert(pair(a, b), *time);

@@ -65,7 +65,10 @@ impl DiskSpec {
         if let (Some(warn), Some(stop)) = (self.warn_bytes, self.stop_bytes)
             && warn < stop
         {
-            bad("warn_bytes", format!("use at least stop_bytes ({stop}), to be warned in time"));
+            bad(
+                "warn_bytes",
+                format!("use at least stop_bytes ({stop}), to get the warning in time"),
+            );
         }
         if self.reserve_bytes.is_some_and(|bytes| bytes > DISK_RESERVE_BYTES_MAX) {
             bad("reserve_bytes", format!("use {DISK_RESERVE_BYTES_MAX} or less"));

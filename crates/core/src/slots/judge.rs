@@ -249,7 +249,7 @@ fn within(standing: &mut SlotStanding, budget: Budget) -> bool {
     {
         let (late, max) = (until(Some(lag)), until(Some(max)));
         let text = format!(
-            "slot {}: {} ({}) is {} late, and at most {} are allowed. The {of}{full}",
+            "slot {}: {} ({}) is {} late, and max_lag_ms allows {}. The {of}{full}",
             standing.slot.name,
             spec.consumer,
             spec.owner,

@@ -114,11 +114,11 @@ impl Carried {
         match self.stage {
             Stage::Ready => "ready".to_owned(),
             Stage::Made => format!(
-                "not ready yet: it begins at {}, its consumer is at {}",
+                "not ready yet: the slot begins at {}, its consumer is at {}",
                 at(self.at),
                 at(consumer)
             ),
-            Stage::Making => "not ready yet: it is being made".to_owned(),
+            Stage::Making => "not ready yet: the standby is creating the slot".to_owned(),
             Stage::Missing => format!("not there: {}", self.why),
         }
     }
@@ -242,13 +242,13 @@ fn of_writer(view: &CarryView<'_>) -> Vec<CarryStep> {
 }
 
 fn ends(name: &str, why: &str) -> CarryStep {
-    let text = format!("synchronized slot {name} on this node is dropped: {why}");
+    let text = format!("this node drops its synchronized slot {name}: {why}");
     let because = Because::new("slot-13", text);
     CarryStep::Drop { name: name.to_owned(), anew: false, because }
 }
 
 fn anew(name: &str, why: &str) -> CarryStep {
-    let text = format!("slot {name} on this node is dropped and created again: {why}");
+    let text = format!("this node drops slot {name} and creates it again: {why}");
     let because = Because::new("slot-14", text);
     CarryStep::Drop { name: name.to_owned(), anew: true, because }
 }
@@ -267,14 +267,14 @@ fn of_standby(
         (_, _) => note.map(|_| CarryStep::Forget { name: name.to_owned() }),
     };
     let Some(spec) = view.specs.get(name) else {
-        return (over("it is not adopted any more"), None);
+        return (over("the slot is not adopted any more"), None);
     };
     if !spec.is_carried() {
-        return (over("`carry` is false for it"), None);
+        return (over("`carry` is false for the slot"), None);
     }
     let record = match view.records.get(name) {
         None => return (over("the writer has no slot of this name any more"), None),
-        Some(record) if record.gap.is_some() => return (over("its stream has a gap"), None),
+        Some(record) if record.gap.is_some() => return (over("the slot's stream has a gap"), None),
         Some(record) => record,
     };
     // Do nothing before the writer reports a complete slot. Until then, the slot here may be the
@@ -294,10 +294,10 @@ fn of_standby(
         return match view.failed.get(name) {
             Some(why) => blocked(why),
             None if view.full => blocked("this node's disk has too little space"),
-            None if view.making.is_some() => blocked("another slot is being created first"),
+            None if view.making.is_some() => blocked("this node creates another slot first"),
             None => {
                 let make = CarryStep::Make { name: name.to_owned(), origin: origin.clone() };
-                (Some(make), Some(Carried::missing("it is created next")))
+                (Some(make), Some(Carried::missing("this node creates the slot next")))
             }
         };
     };
@@ -307,9 +307,9 @@ fn of_standby(
         _ if slot.kind == Kind::Physical || slot.temporary => {
             blocked("another slot here has this name")
         }
-        None => again("it is from an earlier term, and lacks later changes"),
+        None => again("the slot is from an earlier term, and lacks later changes"),
         _ if !is_whole(slot) => {
-            again(slot.invalid.as_deref().unwrap_or("WAL that it needs is gone"))
+            again(slot.invalid.as_deref().unwrap_or("WAL that the slot needs is gone"))
         }
         Some(note) if Origin::of(slot).as_ref() != Some(origin) || note.origin != *origin => {
             again("the writer's slot has another plugin, database or kind")
@@ -355,13 +355,13 @@ pub(super) fn goes_on(
     since: &[&Reign],
 ) -> Result<(), String> {
     if !is_whole(slot) {
-        let why = slot.invalid.as_deref().unwrap_or("WAL that it needs is gone");
-        return Err(format!("it was invalidated ({why})"));
+        let why = slot.invalid.as_deref().unwrap_or("WAL that the slot needs is gone");
+        return Err(format!("PostgreSQL invalidated it ({why})"));
     }
     if Origin::of(slot).as_ref() != Some(&note.origin) {
         return Err("it is not the slot that this node created".to_owned());
     }
-    let Some(at) = slot.confirmed else { return Err("it was still being created".to_owned()) };
+    let Some(at) = slot.confirmed else { return Err("this node was still creating it".to_owned()) };
     if !note.ready || consumer.is_some_and(|c| c < at) {
         return Err(format!("it was not ready, and begins at {at}"));
     }

@@ -186,10 +186,10 @@ impl Budget {
 
     fn refuses(&self, node: Option<NodeId>, behind: u64) -> String {
         let (behind, kept) = (bytes(behind), bytes(self.bytes));
-        let whom = if node.is_some() { "absent standbys" } else { "it" };
+        let whom = if node.is_some() { "absent standbys" } else { "the archive" };
         let why = match self.short {
-            true => "the disk has no space to keep it".to_owned(),
-            false => format!("at most {kept} are kept for {whom}"),
+            true => "the disk has no space to keep that WAL".to_owned(),
+            false => format!("Quorate keeps at most {kept} for {whom}"),
         };
         let Some(node) = node else {
             return format!(
@@ -318,8 +318,8 @@ mod tests {
             (
                 512,
                 vec![
-                    "n2 lacks 10.0 GB of WAL, and at most 10.0 GB are kept for absent standbys. \
-                     The standby must copy the whole database when it returns"
+                    "n2 lacks 10.0 GB of WAL, and Quorate keeps at most 10.0 GB for absent \
+                     standbys. The standby must copy the whole database when it returns"
                         .to_owned()
                 ]
             )
@@ -351,8 +351,9 @@ mod tests {
         world.both(20_000);
         let (keep, told) = world.at(20_000);
         assert_eq!(keep, 512);
-        let expected = "the archive lacks 18.6 GB of WAL, and at most 10.0 GB are kept for it. \
-                        Nothing after the gap can be restored until the next backup has ended";
+        let expected = "the archive lacks 18.6 GB of WAL, and Quorate keeps at most 10.0 GB for \
+                        the archive. Nothing after the gap can be restored until the next backup \
+                        has ended";
         assert_eq!(told, [expected]);
         assert_eq!(world.at(20_001), (512, vec![]), "reported once");
         world.archive = None;

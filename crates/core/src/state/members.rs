@@ -29,9 +29,11 @@ impl State {
     pub fn may_join(&self, at: WallMillis, name: NodeId, token: &str) -> Result<(), String> {
         match self.tokens.get(token) {
             None => {
-                return Err("the token is not known: it was used before, or belongs to another \
+                return Err(
+                    "the token is not known: a node has used it, or it belongs to another \
                             cluster; create a new one with `quorate token`"
-                    .to_owned());
+                        .to_owned(),
+                );
             }
             Some(expires) if *expires < at => {
                 return Err(

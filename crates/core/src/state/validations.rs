@@ -22,7 +22,7 @@ impl State {
             return Err(format!("the cluster document has no query {name}"));
         };
         if self.query(name, document) != Some(now) {
-            return Err(format!("query {name} was changed while it ran, and will run again"));
+            return Err(format!("query {name} changed while it ran, and will run again"));
         }
         self.validations.insert(name.to_owned(), ran.clone());
         let (kind, because) = event(name, ran);

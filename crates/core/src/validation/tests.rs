@@ -91,7 +91,7 @@ fn only_true_passes_and_each_result_has_its_rule_and_sentence() {
         ),
         (
             Finding::Unreachable("it is gone".to_owned()),
-            "PostgreSQL could not be reached: it is gone (validation-07)",
+            "Quorate could not reach PostgreSQL: it is gone (validation-07)",
         ),
     ] {
         assert_eq!(text(&finding), words);

@@ -70,7 +70,7 @@ fn a_token_admits_one_new_node_before_it_expires() {
     assert!(matches!(s.apply(&late), Answer::Refused { because } if because.contains("expired")));
     assert!(refused(&mut s, admit("b", "t")).contains("named b already"));
     done(&mut s, admit("d", "t"));
-    assert!(refused(&mut s, admit("e", "t")).contains("used before"));
+    assert!(refused(&mut s, admit("e", "t")).contains("a node has used it"));
     assert!(!s.authority.cohort().contains(&node("d")), "it must catch up first");
 }
 
@@ -405,7 +405,7 @@ fn a_query_is_due_once_in_each_term_and_after_changes() {
     done(&mut s, document(2, asking("SELECT false")));
     assert!(s.validations.is_empty());
     assert_eq!((due(&s, Term(4)).0, names(&s, 4)), (3, vec!["orders".to_owned()]));
-    assert!(refused(&mut s, validated(4, "a", 2, &Finding::True)).contains("was changed"));
+    assert!(refused(&mut s, validated(4, "a", 2, &Finding::True)).contains("changed while it ran"));
     done(&mut s, validated(4, "a", 3, &Finding::True));
     done(&mut s, document(3, Document::default()));
     assert!(s.validations.is_empty());

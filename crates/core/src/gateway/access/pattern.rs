@@ -113,14 +113,14 @@ pub fn is_everything(patterns: &[String]) -> bool {
 pub(crate) fn check_patterns(field: &str, patterns: &[String], problems: &mut Vec<Invalid>) {
     let mut bad = |problem: String| problems.push(Invalid { field: field.to_owned(), problem });
     if patterns.is_empty() {
-        bad("is empty: name some, or remove it to match all".to_owned());
+        bad("is empty: name some, or remove the field to match all".to_owned());
     }
     for pattern in patterns {
         let name = pattern.strip_suffix('*').unwrap_or(pattern);
         if pattern.is_empty() {
             bad("an empty name matches nothing; \"*\" matches all".to_owned());
         } else if name.contains('*') {
-            bad(format!("{pattern:?} has a * inside, but it is allowed only at the end"));
+            bad(format!("{pattern:?} has a * inside, but a * may stand only at the end"));
         } else if name.len() > limits::PG_NAME_MAX {
             let max = limits::PG_NAME_MAX;
             bad(format!("{pattern:?} is too long: names in PostgreSQL have at most {max} bytes"));

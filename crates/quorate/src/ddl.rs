@@ -275,7 +275,7 @@ fn effect(words: &Words) -> Effect {
         "create" => create(words),
         "drop" => drop_effect(words),
         "truncate" => Effect::moment(Lock::All).subscribers(
-            "subscribed tables are truncated too, unless the publication excludes truncate",
+            "subscribers truncate their tables too, unless the publication excludes truncate",
         ),
         "reindex" if words.has("concurrently") => Effect {
             log: true,
@@ -344,8 +344,8 @@ fn unknown() -> Effect {
 }
 
 /// Note for logical subscribers about a new table.
-const NEW_TABLE: &str = "the table is replicated only after you add it to the publication and run \
-                         ALTER SUBSCRIPTION … REFRESH PUBLICATION";
+const NEW_TABLE: &str = "subscribers get the table only after you add it to the publication and \
+                         run ALTER SUBSCRIPTION … REFRESH PUBLICATION";
 
 fn create(words: &Words) -> Effect {
     if words.begins_any(&[&["create", "index"], &["create", "unique", "index"]]) {
@@ -376,7 +376,7 @@ fn create(words: &Words) -> Effect {
         return Effect {
             weight: Weight::Moment,
             instead: "first install the extension's files on every node: replicas need them too",
-            subscribers: "create the extension on each subscriber: it is not replicated",
+            subscribers: "create the extension on each subscriber: replication omits extensions",
             ..Effect::HARMLESS
         };
     }

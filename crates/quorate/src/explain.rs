@@ -113,7 +113,7 @@ fn copies(status: &ClusterStatus, document: &Document) -> String {
         format!("A commit is acknowledged once {} {what}.", rules.join(", and "))
     };
     let Some(writer) = operate::writes(status) else {
-        return format!("Without a writer, nothing is replicated now. {enough}");
+        return format!("Without a writer, no standby receives WAL now. {enough}");
     };
     let links = links(status, writer);
     if links.is_empty() {
@@ -314,8 +314,8 @@ fn no_majority_without(status: &ClusterStatus, writer: NodeId) -> Option<String>
     let left = there.iter().filter(|v| **v != writer).count();
     let majority = status.voters.len() / 2 + 1;
     let (now, back) = match missing.is_empty() {
-        true => ("", "it is back".to_owned()),
-        false => (" now", format!("it or {} is back", list(&missing))),
+        true => ("", format!("{writer} is back")),
+        false => (" now", format!("{writer} or {} is back", list(&missing))),
     };
     (left < majority).then(|| {
         format!(
@@ -368,7 +368,7 @@ fn worries(status: &ClusterStatus, document: &Document) -> Vec<String> {
         }
         if rule.is_commit_set(&[writer].into()) {
             worries.push(format!(
-                "commits need only {writer}'s copy: they can be lost if its host is lost for good"
+                "commits need only {writer}'s copy: losing that host for good can lose commits"
             ));
         }
     }
@@ -518,7 +518,7 @@ mod tests {
         assert!(told.reads.starts_with("Reads go to n2, if it has"), "{}", told.reads);
         assert_eq!(
             told.failure,
-            "A failure of n1 now leaves no writer until it or n3 is back: an election needs 2 of \
+            "A failure of n1 now leaves no writer until n1 or n3 is back: an election needs 2 of \
              n1, n2 and n3."
         );
         assert_eq!(
@@ -543,7 +543,7 @@ mod tests {
         status.voters.retain(|v| *v != third);
         assert_eq!(
             explain(&status, &careful()).failure,
-            "A failure of n1 leaves no writer until it is back: an election needs 2 of n1 and n2."
+            "A failure of n1 leaves no writer until n1 is back: an election needs 2 of n1 and n2."
         );
     }
 

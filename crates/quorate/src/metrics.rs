@@ -178,7 +178,7 @@ impl Snapshot {
         out.one(
             &gauge(
                 "quorate_last_reign_lost_bytes",
-                "WAL in bytes that was lost with the last change of writer, as far as known.",
+                "Bytes of WAL that the last change of writer lost, as far as known.",
             ),
             lost,
         )?;

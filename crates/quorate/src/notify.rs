@@ -236,7 +236,7 @@ pub async fn run(node: Arc<Node>, receivers: Vec<Receiver>) {
                 let name = &receivers[to].name;
                 tracing::error!(
                     name,
-                    "dropped an alert's message: too many wait for this receiver"
+                    "dropped an alert's message: too many messages wait for this receiver"
                 );
             }
         }

@@ -220,7 +220,7 @@ mod tests {
         let other = Authority::create("fedcba9876543210").unwrap();
         std::fs::write(&file, other.cert_pem()).unwrap();
         let refused = api_client::call(&global(format!("https://{at}")), Ask::get("/")).await;
-        assert!(refused.unwrap_err().to_string().contains("is not trusted"));
+        assert!(refused.unwrap_err().to_string().contains("does not trust"));
         std::fs::remove_file(&file).unwrap();
     }
 }

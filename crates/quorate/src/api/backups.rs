@@ -80,7 +80,7 @@ async fn progress(State(api): State<Api>, Params(ask): Params<NodeQuery>) -> Rep
     let progress = api.node.backups.progress();
     progress
         .map(|progress| Json(json!(progress)))
-        .ok_or_else(|| refused(format!("{me} has taken no backup since it was started")))
+        .ok_or_else(|| refused(format!("{me} has taken no backup since it started")))
 }
 
 async fn flush(State(api): State<Api>) -> Reply {
@@ -238,7 +238,7 @@ pub(super) async fn check_archive(
         match ask(node, &done, false).await {
             Ok(_) => done.push(node),
             Err(Problem(StatusCode::SERVICE_UNAVAILABLE, _)) => notes.push(format!(
-                "{node} does not answer: check that it can reach {to} when it is back"
+                "{node} does not answer: when {node} is back, check that it can reach {to}"
             )),
             Err(Problem(status, why)) => {
                 // This node may have written its file before it failed.

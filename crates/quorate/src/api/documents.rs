@@ -105,7 +105,7 @@ fn forget_departed(state: &ClusterState, document: &mut Document) -> Vec<String>
     let gone: Vec<NodeId> = document.nodes.keys().copied().filter(departed).collect();
     document.nodes.retain(|name, _| !gone.contains(name));
     gone.iter()
-        .map(|name| format!("nodes.{name} was removed: {name} is no longer a member"))
+        .map(|name| format!("Quorate removed nodes.{name}: {name} is no longer a member"))
         .collect()
 }
 
@@ -235,7 +235,7 @@ mod tests {
         state.documents.push_back(kept(1, old.clone()));
         let mut again = old;
         let notes = forget_departed(&state, &mut again);
-        assert_eq!(notes, ["nodes.n3 was removed: n3 is no longer a member"]);
+        assert_eq!(notes, ["Quorate removed nodes.n3: n3 is no longer a member"]);
         assert_eq!(unknown_nodes(&state, &again), []);
         let from = document("[backup]\nfrom = \"n1\"\n");
         assert_eq!(unknown_nodes(&state, &from), []);

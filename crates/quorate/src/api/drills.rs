@@ -128,7 +128,7 @@ pub async fn report(api: &Api, id: u64) -> Result<Report, Problem> {
     let conductor = match state.drills.iter().find(|d| d.id == id) {
         Some(record) => record.conductor,
         None if state.drill.as_ref().is_some_and(|d| d.id == id) => {
-            return Err(refused("this drill is still running: the report is written at its end"));
+            return Err(refused("this drill is still running: its report follows at the end"));
         }
         None => return Err(refused("there is no record of a drill with this number")),
     };

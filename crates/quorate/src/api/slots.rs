@@ -86,7 +86,9 @@ async fn lag(State(api): State<Api>, Params(ask): Params<SlotLagAsk>) -> Reply {
     let SlotLagAsk { name, minutes, points, .. } = ask;
     let document = api.node.parts.consensus.state().document();
     if !document.slots.contains_key(&name) {
-        return Err(refused(format!("slot {name} is not adopted, so its lag is not recorded")));
+        return Err(refused(format!(
+            "slot {name} is not adopted, so Quorate does not record its lag"
+        )));
     }
     if node != api.node.parts.me {
         let asked = format!("name={name}&minutes={minutes}&points={points}&node={node}");

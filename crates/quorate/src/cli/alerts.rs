@@ -76,7 +76,11 @@ pub async fn alerts(global: &Global, command: Option<AlertsCommand>) -> Result<(
         Some(AlertsCommand::Unsilence { rule, node }) => {
             let ask = json!({ "rule": rule_name(&rule), "subject": node });
             let answer = api_client::call(global, Ask::post("/api/alerts/unsilence", ask)).await?;
-            print_result(global, &answer, "the silence has ended: notifications are sent again");
+            print_result(
+                global,
+                &answer,
+                "the silence has ended: Quorate sends notifications again",
+            );
             Ok(())
         }
         Some(AlertsCommand::Runbook { name: Some(name) }) => runbook(global, &name),

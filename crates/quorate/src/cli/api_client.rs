@@ -116,7 +116,7 @@ async fn encrypted(global: &Global, host: &str, tcp: TcpStream) -> Result<TlsStr
     let connector = TlsConnector::from(Arc::new(config));
     connector.connect(name, tcp).await.map_err(|e| {
         let hint = "check --ca, and that --url has a name in the node's certificate";
-        Failure::Unreachable(format!("{host} is not trusted: {e}: {hint}")).into()
+        Failure::Unreachable(format!("this command does not trust {host}: {e}: {hint}")).into()
     })
 }
 

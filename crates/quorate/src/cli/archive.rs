@@ -42,7 +42,7 @@ pub(super) async fn open(global: &Global, args: &ArchiveArgs) -> Result<(Arc<dyn
         let newest = listing.wal.newest(listing.lineage.timeline);
         let Some(end) = end.filter(|end| newest < Some(*end)) else { return Ok((store, listing)) };
         if began.elapsed() > STALE_MAX {
-            eprintln!("note: this host does not see what was archived last, up to {end}");
+            eprintln!("note: this host does not see the newest archived WAL, up to {end}");
             return Ok((store, listing));
         }
         tokio::time::sleep(STALE_LOOK).await;

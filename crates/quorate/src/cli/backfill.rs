@@ -24,7 +24,7 @@ const PORTION: &str = ":portion";
 const GATEWAY_PORT: u16 = 6432;
 /// Pause between two checks of the replication lag while a standby is too late.
 const LOOK: Duration = Duration::from_millis(250);
-/// Pause before a failed portion is tried again.
+/// Pause before the command retries a failed portion.
 const RETRY: Duration = Duration::from_secs(1);
 /// Most failures in a row.
 const TRIES_MAX: u32 = 10;
@@ -39,7 +39,7 @@ pub struct BackfillArgs {
     /// gateway. The password comes from PGPASSWORD.
     #[arg(long, default_value = "")]
     pub dsn: String,
-    /// Rows of the first portion. Later portions are sized to take about a quarter of a second.
+    /// Rows of the first portion. The command sizes later portions to take about 0.25 s.
     #[arg(long, default_value_t = 1000)]
     pub first: u64,
     /// Most rows of a portion.

@@ -44,7 +44,7 @@ pub enum BackupCommand {
     },
     /// Remove the backups and the WAL that no restore needs. Quorate also does this each day.
     Expire {
-        /// List what would be removed, and remove nothing.
+        /// List what the command would remove, and remove nothing.
         #[arg(long)]
         dry_run: bool,
     },
@@ -101,8 +101,8 @@ pub async fn backup(global: &Global, command: Option<BackupCommand>, full: bool)
         Some(BackupCommand::Keep { backup, because, until }) => {
             let body = json!({ "backup": backup, "because": because, "until": until });
             let answer = api_client::call(global, Ask::post("/api/backups/keep", body)).await?;
-            let until = until.map_or("it is released".to_owned(), clock);
-            print_answer(global, &answer, &format!("backup {backup} is kept until {until}"));
+            let until = until.map_or("you release it".to_owned(), clock);
+            print_answer(global, &answer, &format!("Quorate keeps backup {backup} until {until}"));
             Ok(())
         }
         Some(BackupCommand::Release { backup }) => {
@@ -257,7 +257,7 @@ fn picture(report: &BackupsReport, now: WallMillis) -> String {
         let _ = writeln!(out, "cannot be restored: positions {} to {}", gap.from, gap.to);
     }
     if let Some(error) = archived.and_then(|archived| archived.error.as_ref()) {
-        let _ = writeln!(out, "new WAL is not archived now: {error}");
+        let _ = writeln!(out, "Quorate cannot archive new WAL now: {error}");
     }
     if !report.backups.is_empty() {
         let _ = writeln!(out, "{}", LastRestore::words(report.drill.as_ref(), now));
@@ -355,7 +355,7 @@ BACKUP            KIND  FROM  TOOK  DATA    STORED    WAL SINCE  RESTORABLE
         for part in [
             "to 2026-12-21 03:20:38.000Z (10 min ago)",
             "positions 0/1 to 0/2",
-            "not archived now: no space",
+            "cannot archive new WAL now: no space",
             "n2 takes a backup now",
         ] {
             assert!(text.contains(part), "{part} in {text}");

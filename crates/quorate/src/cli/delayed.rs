@@ -121,8 +121,8 @@ fn report(global: &Global, past: &Past) -> Result<()> {
         return Ok(());
     }
     let last = match &past.last_commit {
-        Some(at) => format!("its last transaction committed at {at}"),
-        None => format!("it contains everything before WAL position {}", past.replayed),
+        Some(at) => format!("the copy's last transaction committed at {at}"),
+        None => format!("the copy contains everything before WAL position {}", past.replayed),
     };
     println!("A copy of this node with older data is running: {last}.");
     if let Some(why) = missing_commits(past) {

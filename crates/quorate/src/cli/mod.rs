@@ -138,7 +138,7 @@ pub enum Command {
     },
     /// Run the validation queries of the cluster document ([validation.NAME]) on the writer. Each
     /// new writer runs these queries too. Each query must return true: otherwise the exit code is
-    /// 1, and the alert validation-failed fires. The results are recorded.
+    /// 1, and the alert validation-failed fires. Quorate records the results.
     Validate {
         /// Run only this query.
         name: Option<String>,
@@ -473,7 +473,7 @@ pub enum SlotsCommand {
         /// The slot.
         name: String,
     },
-    /// Drop any slot. The reader is disconnected, and must start again from a copy of the tables.
+    /// Drop any slot. Its reader loses the connection, and must restart from a copy of the tables.
     Drop {
         /// The slot.
         name: String,

@@ -160,7 +160,7 @@ pub async fn pause(global: &Global, paused: bool) -> Result<()> {
     let text = if paused {
         "automation is paused: there will be no failover until `quorate resume`"
     } else {
-        "automation is resumed"
+        "automation runs again"
     };
     print_result(global, text, json!({ "paused": paused }));
     Ok(())
@@ -248,7 +248,7 @@ async fn wait_following(global: &Global, node: NodeId, wait: u64) -> Result<()> 
 /// `quorate rebuild`.
 pub async fn rebuild(global: &Global, node: NodeId, yes: bool) -> Result<()> {
     let question = format!(
-        "The data of {node} will be deleted and copied from the writer again. Meanwhile, the \
+        "{node} will delete its data and copy the writer's data again. Meanwhile, the \
          cluster has one standby less."
     );
     confirm(&question, yes)?;

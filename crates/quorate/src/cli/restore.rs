@@ -300,18 +300,22 @@ fn server(
 fn missed(target: Option<&Target>, gap: Option<Gap>, past: &Past) -> Option<String> {
     if let Some(Gap { from, to }) = gap.filter(|_| past.all) {
         return Some(format!(
-            "the archive lacks the WAL from {from} to {to}: nothing that committed after {from} is shown"
+            "the archive lacks the WAL from {from} to {to}: the restore has no commit after {from}"
         ));
     }
     let target = target.filter(|_| past.all)?;
     Some(match target {
-        Target::Time(at) => format!("the archive has no commit from {at} on: this is all there is"),
+        Target::Time(at) => {
+            format!("the archive has no commit from {at} on: the restore ends with the archive")
+        }
         Target::Xid(xid) => format!(
-            "the WAL after the backup has no commit of transaction {xid}: this is the end of the archive"
+            "the WAL after the backup has no commit of transaction {xid}: the restore ends \
+             with the archive"
         ),
-        Target::Lsn(lsn) => format!("the archive ends before {lsn}: this is all there is"),
+        Target::Lsn(lsn) => format!("the archive ends before {lsn}: the restore stops there"),
         Target::Name(name) => format!(
-            "the WAL after the backup has no restore point {name}: this is the end of the archive"
+            "the WAL after the backup has no restore point {name}: the restore ends \
+             with the archive"
         ),
     })
 }
@@ -329,7 +333,7 @@ mod tests {
         let past = Past { options, replayed: Lsn(5), last_commit: None, all: true, lacks: None };
         let (time, gap) = (target("2026-12-21 13:05").unwrap(), Gap { from: Lsn(5), to: Lsn(9) });
         let told = |target, gap, past: &Past| missed(target, gap, past).unwrap_or_default();
-        assert!(told(Some(&time), None, &past).contains("this is all there is"));
+        assert!(told(Some(&time), None, &past).contains("ends with the archive"));
         for target in [Some(&time), None] {
             assert!(told(target, Some(gap), &past).contains("lacks the WAL from 0/5 to 0/9"));
         }

@@ -271,7 +271,7 @@ fn gateway(config: &Config, world: &Arc<Cluster>, tls: Arc<TlsSource>) -> Result
 }
 
 fn cannot_listen(what: &str, at: std::net::SocketAddr) -> String {
-    format!("cannot listen on {at} for {what}: is another node or program using it?")
+    format!("cannot listen on {at} for {what}: is another node or program using that port?")
 }
 
 /// Opens the link port, the web port and the control socket. Dropping the result closes them.
@@ -379,7 +379,7 @@ fn renew_once(node: &Node, config: &Config) -> Result<()> {
     renewed.save(&dir)?;
     node.parts.links.set_identity(&renewed)?;
     node.vitals.set_certificate(unix_millis(renewed.expires_at()));
-    tracing::info!("the node's certificate was renewed");
+    tracing::info!("this node renewed its certificate");
     Ok(())
 }
 

@@ -77,7 +77,7 @@ pub fn picture(status: &ClusterStatus) -> String {
             format!("writer not known: {} hears no majority of the voters", status.me)
         }
         (Some(w), Phase::Serving) => format!("writer {w}"),
-        (Some(w), Phase::Granted) => format!("{w} is being promoted"),
+        (Some(w), Phase::Granted) => format!("{w} is becoming the writer"),
         (_, Phase::Electing) | (None, _) => "no writer: an election is under way".to_owned(),
     };
     let paused = if status.paused { " · AUTOMATION PAUSED" } else { "" };

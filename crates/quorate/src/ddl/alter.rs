@@ -74,7 +74,7 @@ fn table(words: &Words) -> Effect {
 
 fn action(part: &Part<'_>) -> Effect {
     const SENT: &str =
-        "column changes are not replicated: on subscribers, add a column first and drop it last";
+        "subscribers get no column changes: add a column there first, and drop it there last";
     const CONSTRAINT: [&str; 6] =
         ["constraint", "primary", "unique", "check", "foreign", "exclude"];
     let adds_constraint = CONSTRAINT.iter().any(|word| part.begins(&["add", word]));
@@ -223,12 +223,12 @@ fn altered_column(part: &Part<'_>) -> Effect {
              numeric)",
             "a new column beside the old one, filled in portions",
         )
-        .subscribers("a subscriber's column keeps its type: change it there first");
+        .subscribers("a subscriber's column keeps its type: change the type there first");
     }
     if part.has_run(&["set", "not", "null"]) {
         return Effect::heavy(
             Lock::All,
-            "reads the whole table, unless a valid CHECK (… IS NOT NULL) proves it",
+            "reads the whole table, unless a valid CHECK (… IS NOT NULL) rules out nulls",
             "ADD CONSTRAINT … CHECK (… IS NOT NULL) NOT VALID, VALIDATE CONSTRAINT, SET NOT NULL",
         );
     }

@@ -308,7 +308,7 @@ async fn connect(credentials: &Credentials, gateway: &str) -> Result<Client> {
     let stream = tokio::time::timeout(CONNECT_WAIT, TcpStream::connect(gateway))
         .await
         .with_context(|| format!("{gateway} does not answer"))?
-        .with_context(|| format!("{gateway} cannot be reached"))?;
+        .with_context(|| format!("cannot connect to {gateway}"))?;
     stream.set_nodelay(true)?;
     let mut config = Config::new();
     config.user(&credentials.role).password(&credentials.password).dbname("postgres");
@@ -455,7 +455,7 @@ impl CanaryClient {
                     Failed { open, answered: !client.is_closed() && !code.starts_with("57P0") }
                 }
                 None => {
-                    self.log.reason("the connection was closed");
+                    self.log.reason("the other side closed the connection");
                     Failed { open: true, answered: false }
                 }
             },

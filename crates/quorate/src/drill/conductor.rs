@@ -122,7 +122,7 @@ impl Conductor {
         let state = match (recorded, proposed) {
             (Ok(Ok(state)), _) => Arc::clone(&state),
             (_, Err(error)) => return Err(format!("{error}. {}", error.hint())),
-            (_, Ok(_)) => return Err("the drill was not recorded: try again".to_owned()),
+            (_, Ok(_)) => return Err("Raft did not record the drill: try again".to_owned()),
         };
         let Some(running) = state.drill.clone() else {
             return Err("another drill began first: try again when it has ended".to_owned());

@@ -121,7 +121,7 @@ impl Faults {
         };
         if let Err(error) = database.admin.pause_replay(false).await {
             // After a restart replay runs anyway, and a promoted server has nothing to replay.
-            tracing::debug!(%error, "replay was not resumed");
+            tracing::debug!(%error, "this node could not resume replay");
         }
     }
 
@@ -133,7 +133,10 @@ impl Faults {
         let this = Arc::clone(self);
         let end = tokio::spawn(async move {
             tokio::time::sleep(after).await;
-            tracing::warn!("no node ended the drill's failure on this node in time: ending it now");
+            tracing::warn!(
+                "no node ended the drill's failure on this node in time: this node ends the \
+                 failure now"
+            );
             this.undo().await;
         });
         let mut kept = self.end.lock().unwrap_or_else(PoisonError::into_inner);

@@ -135,7 +135,7 @@ fn figures(record: &Record) -> Vec<(String, &'static str)> {
     ];
     let timed = [
         (time(m.detection_ms), "until an election began"),
-        (time(m.decision_ms), "until the next writer was chosen"),
+        (time(m.decision_ms), "until the election chose the next writer"),
         (time(m.promotion_ms), "until the next writer accepted clients"),
         (time(m.first_write_ms), "until the next acknowledged write"),
         (time(m.whole_ms), "until every node had its role again"),

@@ -269,14 +269,16 @@ impl HealthyCluster<'_> {
         match drill {
             Drill::Switchover => format!(
                 "Writes pause twice, usually for a fraction of a second each time (target: {}). \
-                 Clients wait and get no error, but transactions that take too long are aborted.",
+                 Clients wait and get no error, but Quorate aborts transactions that take too \
+                 long.",
                 Millis(targets.switchover_ms)
             ),
             Drill::WriterCrash | Drill::HostLoss | Drill::Partition => {
                 let clients = match drill {
                     Drill::HostLoss => {
                         format!(
-                            " Clients of {victim}'s gateway are disconnected and must reconnect."
+                            " Clients of {victim}'s gateway lose their connections and must \
+                             reconnect."
                         )
                     }
                     Drill::Partition => {
@@ -318,12 +320,12 @@ pub(super) fn intent(drill: Drill) -> &'static str {
              moment, and no statement fails or is lost."
         }
         Drill::WriterCrash => {
-            "The writer's PostgreSQL is killed. Soon there is a writer again, with every \
+            "The drill kills the writer's PostgreSQL. Soon there is a writer again, with every \
              acknowledged write."
         }
         Drill::HostLoss => {
-            "The writer's host seems lost: its PostgreSQL is killed, and its links and gateway do \
-             not answer. Another node takes over with every acknowledged write. Later the lost \
+            "The writer's host seems lost: the drill kills its PostgreSQL, and silences its links \
+             and gateway. Another node takes over with every acknowledged write. Later the lost \
              node returns as a standby."
         }
         Drill::Partition => {
@@ -336,7 +338,7 @@ pub(super) fn intent(drill: Drill) -> &'static str {
         }
         Drill::SlotPileUp => {
             "The writer gets a replication slot that nobody reads. The drill shows how fast WAL \
-             piles up, and that PostgreSQL can remove it when the slot is dropped."
+             piles up, and that PostgreSQL can remove the WAL once the slot is gone."
         }
         Drill::ConsensusLeaderLoss => {
             "The coordinator exchanges no Raft messages. The other nodes elect another \

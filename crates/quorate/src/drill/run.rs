@@ -327,8 +327,9 @@ impl Run {
     /// writer.
     async fn put_back(&mut self) -> Result<()> {
         let deadline = Instant::now() + self.wait;
-        let late =
-            |why: &str| anyhow::anyhow!("not everything is restored: {why}. See `quorate status`.");
+        let late = |why: &str| {
+            anyhow::anyhow!("the drill did not restore everything: {why}. See `quorate status`.")
+        };
         // An unreachable node ends its failure by itself.
         while let Err(error) = self.heal().await {
             if Instant::now() > deadline {
@@ -348,7 +349,7 @@ impl Run {
                 tokio::time::sleep(BACK_PAUSE).await;
             }
             if let Err(error) = self.switch_over(Some(self.plan.writer)).await {
-                tracing::debug!(%error, "the switchover back was refused");
+                tracing::debug!(%error, "the drill could not switch back");
                 continue;
             }
             self.wait_moved(deadline).await;
@@ -365,7 +366,7 @@ impl Run {
             }
             None => return Err(late("there is no writer")),
         }
-        self.note("everything is restored", false);
+        self.note("the drill restored everything", false);
         Ok(())
     }
 

@@ -51,7 +51,7 @@ impl Address {
     /// When this is no HTTP address. The error does not quote the address, which may contain a
     /// secret.
     pub(super) fn parse(url: &str) -> Result<Self> {
-        let uri: Uri = url.parse().context("this is no valid address")?;
+        let uri: Uri = url.parse().context("the receiver's URL is not valid")?;
         let tls = match uri.scheme_str() {
             Some("http") => false,
             Some("https") => true,
@@ -160,7 +160,9 @@ where
 }
 
 async fn command(words: &[String], body: &str) -> Result<()> {
-    let Some((program, arguments)) = words.split_first() else { bail!("no command is given") };
+    let Some((program, arguments)) = words.split_first() else {
+        bail!("the receiver's command is empty")
+    };
     let mut child = Command::new(program)
         .args(arguments)
         .stdin(Stdio::piped())

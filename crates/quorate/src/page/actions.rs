@@ -119,7 +119,7 @@ impl Action {
 pub fn confirmation(word: &str) -> Option<&'static str> {
     Some(match word {
         "switchover" => "Switchover requested. Progress appears below and under Events.",
-        "pause" => "You have paused automation: no standby takes over until it is resumed.",
+        "pause" => "You have paused automation: no standby takes over until you resume automation.",
         "resume" => "You have resumed automation.",
         "rebuild" => "Rebuild requested. Progress appears under Cluster.",
         "drill" => {
@@ -293,7 +293,7 @@ fn rebuild(node: NodeId, status: &ClusterStatus) -> Result<Consequence, String> 
     let copies =
         if left.len() == 1 { "One data node is left" } else { "These data nodes are left" };
     let mut points = vec![
-        format!("All data of {node} is deleted, and copied again from {writer}."),
+        format!("{node} deletes all its data, and copies the data again from {writer}."),
         format!("Until then {node} serves no clients. {copies}: {}.", list(&left)),
     ];
     if status.authority.rule().is_some_and(|rule| !rule.is_commit_set(&left)) {
@@ -316,7 +316,7 @@ pub fn ask(consequence: &Consequence, again: bool) -> Markup {
         section.ask.critical[consequence.grave] {
             @if again {
                 p.bad role="alert" {
-                    "Nothing was done, because the cluster has changed. Please read this again."
+                    "Nothing was done, because the cluster has changed. Read this page again."
                 }
             }
             h1 { (consequence.question) }

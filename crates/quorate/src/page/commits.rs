@@ -80,7 +80,7 @@ pub fn gateway(status: &ClusterStatus, traffic: Option<&Traffic>) -> Markup {
         @if !traffic.pools.is_empty() { (wide("Pools", &pools(&traffic.pools))) }
         @if traffic.more > 0 {
             p.soft {
-                (traffic.more) " less used pools are not shown: see " code { "SHOW POOLS" }
+                (traffic.more) " less used pools do not fit here: see " code { "SHOW POOLS" }
                 " in the console."
             }
         }

@@ -61,7 +61,7 @@ impl Admission {
                     %from,
                     from_this_address = same,
                     all,
-                    "rejected a connection to the web port: too many are open"
+                    "rejected a connection to the web port: too many connections are open"
                 );
             }
             return None;

@@ -40,7 +40,7 @@ pub fn slots(status: &ClusterStatus, report: Option<&SlotsReport>) -> Markup {
         }
         @if all.len() > shown {
             p.soft {
-                (all.len() - shown) " more slots are not shown: " code { "quorate slots" }
+                (all.len() - shown) " more slots do not fit here: " code { "quorate slots" }
                 " lists all."
             }
         }
@@ -56,7 +56,7 @@ pub fn slots(status: &ClusterStatus, report: Option<&SlotsReport>) -> Markup {
 fn by_heartbeat(status: &ClusterStatus) -> Markup {
     let report = status.writer.and_then(|w| status.nodes.get(&w)?.status.as_ref()?.writer.as_ref());
     html! { @match report {
-        None => p { "No writer, so no slots are known." },
+        None => p { "Without a writer, this node knows no slots." },
         Some(report) => {
             p { "The writer's node did not answer in time. The last heartbeat reported "
                 b { (report.slots.count) } " slots; " b { (report.slots.troubled) }
@@ -166,7 +166,7 @@ mod tests {
         assert!(open.contains("waits for a person"), "who needs somebody stands open");
         assert!(open.matches("<tr>").count() <= SLOTS_OPEN_MAX + 1);
         assert!(!folded.contains("waits for a person"));
-        assert!(folded.contains("440 more slots are not shown"));
+        assert!(folded.contains("440 more slots do not fit here"));
         assert!(html.len() < 60_000, "{}", html.len());
     }
 
@@ -180,7 +180,7 @@ mod tests {
         assert!(parts[0].contains(">over<") && parts[0].contains(">lost<"), "{}", parts[0]);
         assert!(parts[1].contains("10 more slots that need action"), "{}", parts[1]);
         assert!(parts[2].contains("40 more slots, without problems"), "{}", parts[2]);
-        assert!(parts[2].contains("440 more slots are not shown"), "{}", parts[2]);
+        assert!(parts[2].contains("440 more slots do not fit here"), "{}", parts[2]);
     }
 
     #[test]

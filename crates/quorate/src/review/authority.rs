@@ -10,7 +10,11 @@ use super::{
 use crate::cli::operate::writes;
 
 pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
-    items.add("write-authority", "there is one writer, and all nodes know it", writer(facts));
+    items.add(
+        "write-authority",
+        "there is one writer, and all nodes know that writer",
+        writer(facts),
+    );
     items.add("split-brain", "no node saw signs of split brain", split_brain(facts));
     let next = facts.status.candidates.iter().filter(|c| c.eligible).map(|c| c.node);
     let next = match next.collect::<Vec<NodeId>>().as_slice() {

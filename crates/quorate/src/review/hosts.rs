@@ -26,23 +26,29 @@ fn collected(facts: &Facts<'_>) -> Found {
     let todo = "let Prometheus read /metrics of each node. `quorate metrics dashboard` prints a \
                 dashboard";
     let Some(at) = facts.scraped else {
-        return unknown(format!("nothing has read /metrics of {me} since it started"), todo);
+        return unknown(format!("nothing has read /metrics of {me} since {me} started"), todo);
     };
     let age = facts.at.saturating_sub(at);
-    let said = format!("/metrics of {me} was read {} ago", seconds(Duration::from_millis(age)));
+    let said =
+        format!("a client read /metrics of {me} {} ago", seconds(Duration::from_millis(age)));
     if age <= SCRAPED_FRESH_MS { proved(said) } else { unknown(said, todo) }
 }
 
 pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
     items.add("alerts", "alerts have a receiver", receivers(facts));
-    items.add("lag-dashboard", "metrics are collected for a dashboard", collected(facts));
+    items.add("lag-dashboard", "a monitoring system collects the metrics", collected(facts));
     items.add(
         "runbooks",
         "each alert has a runbook",
         proved("`quorate alerts runbook` lists all runbooks"),
     );
     for (id, title, rule, found) in [
-        ("certificates", "certificates are renewed", Rule::CertificateExpiry, certificates(facts)),
+        (
+            "certificates",
+            "nodes renew their certificates",
+            Rule::CertificateExpiry,
+            certificates(facts),
+        ),
         ("versions", "all nodes run the same version", Rule::VersionSkew, versions(facts)),
         (
             "clocks",
@@ -178,7 +184,7 @@ fn settings(facts: &Facts<'_>) -> Found {
         );
     }
     if !waiting.is_empty() {
-        let said = format!("a restart is needed for {}", names(&waiting));
+        let said = format!("PostgreSQL needs a restart for {}", names(&waiting));
         return refuted(said, "`quorate restart --rolling`");
     }
     let version = facts.status.document_version;

@@ -174,7 +174,7 @@ fn slots_have_owners_and_budgets() {
 fn metrics_must_be_read_regularly() {
     let told = |scraped| item("lag-dashboard", Some(SlotsWord::default()), scraped);
     assert_eq!(told(Some(AT - 15_000)).verdict, Verdict::Proved);
-    assert_eq!(told(Some(AT - 15_000)).evidence, "/metrics of n1 was read 15 s ago");
+    assert_eq!(told(Some(AT - 15_000)).evidence, "a client read /metrics of n1 15 s ago");
     assert_eq!(told(Some(AT - SCRAPED_FRESH_MS - 1)).verdict, Verdict::Unknown);
     assert_eq!(told(None).verdict, Verdict::Unknown);
 }

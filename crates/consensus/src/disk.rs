@@ -389,7 +389,7 @@ fn refusal(path: &Path, err: DatabaseError) -> Error {
         DatabaseError::DatabaseAlreadyOpen => Error::InUse { path: path.to_owned() },
         DatabaseError::UpgradeRequired(version) => Error::Foreign {
             path: path.to_owned(),
-            because: format!("it is written in version {version} of the file format"),
+            because: format!("the store has version {version} of the file format"),
         },
         DatabaseError::Storage(redb::StorageError::Io(source))
             if !matches!(

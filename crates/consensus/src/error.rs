@@ -74,7 +74,7 @@ pub enum Error {
         path: PathBuf,
     },
     /// The disk failed.
-    #[error("the consensus store {path} cannot be read or written", path = path.display())]
+    #[error("cannot read or write the consensus store {path}", path = path.display())]
     Io {
         /// The file.
         path: PathBuf,
@@ -174,14 +174,14 @@ impl Error {
             Kind::LastVoter => "add another node first",
             Kind::Replaced => "remove the node from the cluster and join it again",
             Kind::Damaged => {
-                "nothing was changed; on a healthy node, remove this node from the cluster; then \
-                 move the store away on this node, and join again"
+                "Quorate changed nothing; on a healthy node, remove this node from the cluster; \
+                 then move the store away on this node, and join again"
             }
             Kind::Foreign => {
                 "check the configured directory and node name; a file of a newer program needs \
                  that program"
             }
-            Kind::InUse => "stop the other process, or give this one a directory of its own",
+            Kind::InUse => "stop the other process, or give each process its own directory",
             Kind::Io => {
                 "check the disk (space, permissions, the kernel's messages), then restart Quorate"
             }

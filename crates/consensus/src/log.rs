@@ -350,7 +350,7 @@ impl<M: Machine> Node<M> {
         let fault = metrics.borrow().running_state.as_ref().err().map(ToString::to_string);
         let because = match fault {
             Some(fault) => fault,
-            None => "it was shut down".to_owned(),
+            None => "Quorate shut consensus down".to_owned(),
         };
         No::Stopped { because }
     }
@@ -369,7 +369,7 @@ impl<M: Machine> Node<M> {
         within: Duration,
     ) -> Result<Reply<M>, Error> {
         let until = Instant::now() + within;
-        let mut because = "no leader is known".to_owned();
+        let mut because = "this node knows no Raft leader".to_owned();
         // Whether an attempt may have succeeded unnoticed.
         let mut uncertain = false;
         loop {
@@ -409,7 +409,7 @@ impl<M: Machine> Node<M> {
             let metrics = self.raft.metrics();
             let seen = metrics.borrow();
             let Some(leader) = seen.current_leader else {
-                return Attempt::NotDone("no leader is known".to_owned());
+                return Attempt::NotDone("this node knows no Raft leader".to_owned());
             };
             let member = seen.membership_config.membership().get_node(&leader);
             (leader.0, member.map(|member| member.store))
@@ -421,9 +421,7 @@ impl<M: Machine> Node<M> {
             match self.peers.ask(leader, store, ask, Vec::new(), within).await {
                 Ok(reply) => reply,
                 Err(Lost::NotSent(err)) => {
-                    return Attempt::NotDone(format!(
-                        "the leader {leader} cannot be reached: {err}"
-                    ));
+                    return Attempt::NotDone(format!("cannot reach the leader {leader}: {err}"));
                 }
                 Err(Lost::NoAnswer(err)) => {
                     return Attempt::Unknown(format!("the leader {leader} did not answer: {err}"));

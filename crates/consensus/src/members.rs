@@ -30,7 +30,7 @@ impl<M: Machine> Node<M> {
                 _ => Ok(()),
             };
         }
-        let store = store.ok_or_else(|| not_accepted(format!("{node} cannot be reached")))?;
+        let store = store.ok_or_else(|| not_accepted(format!("cannot reach {node}")))?;
         if known.is_some_and(|known| known != store) {
             // A learner may lose its store: it has promised nothing yet.
             let gone = ChangeMembers::RemoveNodes(BTreeSet::from([Name(node)]));
@@ -105,7 +105,9 @@ impl<M: Machine> Node<M> {
             Ok(Ok(seen)) if seen.replication.is_some() => Ok(()),
             Ok(Ok(_)) => Err(No::NotLeader),
             Ok(Err(_)) => Err(self.stopped()),
-            Err(_) => Err(No::Behind { node, because: "it took too long".to_owned() }),
+            Err(_) => {
+                Err(No::Behind { node, because: "copying the Raft log timed out".to_owned() })
+            }
         }
     }
 

@@ -72,7 +72,7 @@ impl<M: Machine> Node<M> {
     async fn answer(&self, envelope: AskEnvelope<M>, blob: Vec<u8>) -> Reply<M> {
         let AskEnvelope { to, store, ask, .. } = envelope;
         if to != self.me {
-            let because = format!("this is {}, not {to}", self.me);
+            let because = format!("the node that answered is {}, not {to}", self.me);
             return Reply::No(No::NotAccepted { because });
         }
         if let Some(joined) = store
@@ -139,7 +139,7 @@ impl<M: Machine> Node<M> {
             {
                 Reply::No(No::NotLeader)
             }
-            Err(RaftError::APIError(_)) => unknown("the leader was replaced meanwhile"),
+            Err(RaftError::APIError(_)) => unknown("the Raft leader changed meanwhile"),
             Err(RaftError::Fatal(fatal)) => unknown(&format!("the leader stopped: {fatal}")),
         }
     }

@@ -49,7 +49,7 @@ pub(crate) fn open<M: Machine, N: Id>(path: &Path, me: N) -> Result<Opened<M, N>
     if owner != me {
         return Err(Error::Foreign {
             path: path.to_owned(),
-            because: format!("it belongs to node {owner}, and this is node {me}"),
+            because: format!("it belongs to node {owner}, not to this node, {me}"),
         });
     }
     let id = required(path, &contents, STORE)?;
@@ -82,7 +82,7 @@ pub(crate) fn decode<T: DeserializeOwned>(
             path: path.to_owned(),
             because: format!("another release of Quorate wrote its {what}: {err}"),
         },
-        false => damaged(path, format!("its {what} cannot be read: {err}")),
+        false => damaged(path, format!("its {what} is unreadable: {err}")),
     })
 }
 

@@ -56,7 +56,7 @@ impl Authority {
         let cluster_id = authority_cluster_id(&cert)?;
         let key = KeyPair::from_pem(key_pem).map_err(cannot("read the authority's key"))?;
         let (_, parsed) = x509_parser::parse_x509_certificate(&cert)
-            .map_err(|e| Error::Certificate(format!("the authority cannot be read: {e}")))?;
+            .map_err(|e| Error::Certificate(format!("cannot read the authority: {e}")))?;
         if parsed.public_key().subject_public_key.data != key.public_key_raw() {
             let reason = "the authority's key does not match its certificate";
             return Err(Error::Certificate(reason.into()));

@@ -41,7 +41,9 @@ pub enum Distrust {
         ours: String,
     },
     /// It names this cluster, but this cluster's authority did not sign it.
-    #[error("claims to belong to this cluster, but its authority did not sign the certificate")]
+    #[error(
+        "claims to belong to this cluster, but the cluster's authority did not sign the certificate"
+    )]
     OtherAuthority,
     /// It is valid, but for another node than the one that was called.
     #[error("is {found}, not {wanted}")]
@@ -64,7 +66,7 @@ pub enum Distrust {
     #[error("belongs to a cluster that the join token does not name")]
     OtherFingerprint,
     /// Not a certificate of ours at all, or a broken one.
-    #[error("has a certificate that cannot be used: {0}")]
+    #[error("has an unusable certificate: {0}")]
     Unusable(String),
 }
 
@@ -160,7 +162,7 @@ pub enum Error {
     #[error("{0}")]
     Certificate(String),
     /// A join token was mistyped or cut.
-    #[error("this is not a join token: {0}")]
+    #[error("the text is not a join token: {0}")]
     BadToken(String),
     /// A message is longer than its reader allows.
     #[error("a message of {bytes} bytes exceeds the limit of {max}")]
@@ -213,7 +215,7 @@ impl Error {
         match self {
             Error::UnknownPeer(_) => "check that the node has joined and the name is right",
             Error::Unreachable { .. } => {
-                "check that Quorate runs there and that the link port is open"
+                "check that Quorate runs on that node and that the link port is open"
             }
             Error::TimedOut { .. } => "check the network between the two hosts",
             Error::Distrusted { why, .. } => why.hint(),

@@ -53,9 +53,9 @@ impl Identity {
     /// Dates are not checked: an expired identity can be read, too.
     pub fn new(cert_pem: &str, key_pem: &str, ca_pem: &str) -> Result<Self, Error> {
         let leaf = CertificateDer::from_pem_slice(cert_pem.as_bytes())
-            .map_err(|e| Error::Certificate(format!("the certificate cannot be read: {e}")))?;
+            .map_err(|e| Error::Certificate(format!("cannot read the certificate: {e}")))?;
         let ca = CertificateDer::from_pem_slice(ca_pem.as_bytes())
-            .map_err(|e| Error::Certificate(format!("the authority cannot be read: {e}")))?;
+            .map_err(|e| Error::Certificate(format!("cannot read the authority: {e}")))?;
         let (node, cluster_id) = trust::name(&leaf)
             .ok_or_else(|| Error::Certificate("the certificate does not name a node".into()))?;
         if authority_cluster_id(&ca)? != cluster_id {
@@ -116,7 +116,7 @@ impl Identity {
             Ok(text) => text,
             Err(e) if e.kind() == ErrorKind::NotFound => return Err(Error::NoIdentity(path)),
             Err(e) if e.kind() == ErrorKind::InvalidData => {
-                return Err(Error::DamagedIdentity { path, reason: "it is not text".into() });
+                return Err(Error::DamagedIdentity { path, reason: "the file is not text".into() });
             }
             Err(source) => return Err(Error::File { doing: "read", path, source }),
         };
@@ -125,7 +125,7 @@ impl Identity {
 
     pub(crate) fn authority(&self) -> Result<CertificateDer<'static>, Error> {
         CertificateDer::from_pem_slice(self.ca_pem.as_bytes())
-            .map_err(|e| Error::Certificate(format!("the authority cannot be read: {e}")))
+            .map_err(|e| Error::Certificate(format!("cannot read the authority: {e}")))
     }
 
     fn check_signature(&self, leaf: &CertificateDer<'_>) -> Result<(), Error> {

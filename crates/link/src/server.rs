@@ -213,7 +213,7 @@ fn unfinished(from: SocketAddr, err: std::io::Error) -> Refusal {
                 .into(),
         ),
         Some(A::BadCertificate) => {
-            (Cause::Distrusting, "was looking for another node than this one".into())
+            (Cause::Distrusting, "expected a different node at this address".into())
         }
         Some(A::CertificateExpired) => {
             (Cause::Distrusting, "reports that this node's certificate is not valid today".into())

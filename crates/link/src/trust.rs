@@ -377,7 +377,7 @@ fn certified_key(cert_pem: &str, key_pem: &str) -> Result<CertifiedKey, Error> {
 
 fn private_key(pem: &str) -> Result<PrivateKeyDer<'static>, Error> {
     // The parser's own words could quote the input, which is a secret.
-    PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| unusable("the key cannot be read"))
+    PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| unusable("cannot read the key"))
 }
 
 fn server_name(node: NodeId, cluster_id: &str) -> Result<ServerName<'static>, &'static str> {

@@ -37,7 +37,7 @@ pub enum Error {
         tag: u8,
     },
     /// The other side closed the stream.
-    #[error("{doing}: the connection was closed")]
+    #[error("{doing}: the other side closed the connection")]
     Closed {
         /// What was being done.
         doing: &'static str,
@@ -77,7 +77,7 @@ impl Error {
             Error::Unexpected { .. } => "check that the socket belongs to PostgreSQL 15 or newer",
             Error::Server { .. } => {
                 "check that role quorate exists with LOGIN and REPLICATION, that pg_hba.conf \
-                 accepts it on the local socket, and that max_wal_senders is large enough"
+                 accepts the role locally, and that max_wal_senders is large enough"
             }
         }
     }

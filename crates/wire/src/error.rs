@@ -18,7 +18,7 @@ pub enum Error {
         what: &'static str,
     },
     /// A message is longer than its receiver accepts.
-    #[error("{what} has {length} bytes, more than the {max} that are accepted")]
+    #[error("{what} has {length} bytes, more than the limit of {max}")]
     TooLong {
         /// Which message.
         what: &'static str,
@@ -28,7 +28,7 @@ pub enum Error {
         max: usize,
     },
     /// A field has an invalid value.
-    #[error("{what} cannot be read")]
+    #[error("cannot read {what}")]
     Invalid {
         /// Which field.
         what: &'static str,

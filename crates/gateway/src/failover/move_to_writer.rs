@@ -67,7 +67,7 @@ pub(crate) async fn goes_on(
         }
         Ok(Some(again)) => reopen_on_writer(worker, client, &again).await,
         Ok(None) => Err(Box::new(
-            Report::error("25006", "a transaction on a replica cannot do this")
+            Report::error("25006", "a transaction on a replica cannot run this statement")
                 .detail("The statement would leave state in the session, and so on the replica.")
                 .hint(
                     "Put the statement first in the transaction, or run it outside of READ ONLY \
@@ -181,7 +181,7 @@ async fn roll_back(
 
 /// The error for a client whose session on a replica has state that cannot move.
 pub(crate) fn stays(client: &Client) -> Report {
-    let words = client.handle.pin.get().map_or("it left state there", Pin::words);
+    let words = client.handle.pin.get().map_or("a read left session state there", Pin::words);
     Report::fatal("25006", format!("this session cannot move away from its replica: {words}"))
         .detail("A read on the replica left session state that the gateway could not foresee.")
         .hint(

@@ -170,9 +170,9 @@ pub(crate) async fn lost(
     // A session on another server would lack these.
     let sets = !block.settings.is_empty() || block.reset_all || block.discarded;
     let made = if sets {
-        "a setting had just been changed"
+        "the session had just changed a setting"
     } else {
-        "it had just run code that may have left state in the session"
+        "the session had just run code that may have left state behind"
     };
     if !server.exchange.owes_client() {
         return match (pinned, in_block) {
@@ -420,7 +420,7 @@ fn session_and_work_lost(outcome: &Outcome, why: &str, because: &str) -> Report 
         ),
     };
     Report::fatal(code, format!("{what}, and the session was lost with its server: {why}"))
-        .detail(format!("The session could not be moved because {because}."))
+        .detail(format!("The gateway could not move the session: {because}."))
         .hint(format!("Reconnect and set the session up again. {then}"))
 }
 
@@ -428,6 +428,6 @@ fn session_lost(why: &str, because: &str, in_block: bool) -> Report {
     let report = Report::fatal("57P01", format!("the session was lost with its server: {why}"));
     let rolled_back = if in_block { " The session's transaction was rolled back." } else { "" };
     report
-        .detail(format!("The session could not be moved because {because}.{rolled_back}"))
+        .detail(format!("The gateway could not move the session: {because}.{rolled_back}"))
         .hint("Reconnect and set the session up again.")
 }

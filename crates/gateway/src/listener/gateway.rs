@@ -491,7 +491,7 @@ fn reject_connection(tcp: TcpStream) {
         Ok(())
     });
     if let Err(error) = said {
-        tracing::debug!(%error, "a client was rejected, but did not get the error");
+        tracing::debug!(%error, "could not send the error to a rejected client");
     }
 }
 

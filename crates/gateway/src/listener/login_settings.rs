@@ -117,7 +117,8 @@ async fn made(
             // The idle connection had died. The loop ends, since a pool has only so many.
             Err(_) if server.pooled => {}
             Err(gone) => {
-                let message = format!("the server was lost during the login: {}", gone.sentence());
+                let message =
+                    format!("the gateway lost the server during login: {}", gone.sentence());
                 return Err(Report::fatal("57P03", message).hint("Try again in a moment.").into());
             }
         }

@@ -72,7 +72,7 @@ pub(crate) async fn server(
     match made {
         Ok(()) => {}
         Err(Unset::Gone(gone)) if server.pooled || retries < limits::RETRIES_MAX => {
-            tracing::debug!("a server was lost before it was used: {}", gone.sentence());
+            tracing::debug!("lost a server connection before its use: {}", gone.sentence());
             return Err(unused(&server));
         }
         // The replica may lack a recent change, or have something left in its session. Another

@@ -89,8 +89,8 @@ pub(crate) async fn open(
             // high enough.
             tracing::info!(
                 user = %account.user, database = %account.database,
-                "synchronous_commit is set below gateway.synchronous_commit_floor for this role \
-                 or database; raised to {}", floor.as_str()
+                "this role or database has synchronous_commit below \
+                 gateway.synchronous_commit_floor; the gateway raises it to {}", floor.as_str()
             );
             drop(server);
             server = log_in(worker, account, (node, here), part, Some(floor)).await?;

@@ -73,7 +73,7 @@ pub(crate) async fn settled(end: &mut End, in_use: impl AsyncFn() -> usize) {
         if looks == limits::PAUSE_TOLD {
             let message = format!("PAUSE waits for server connections in use: {left}");
             let hint = "SHOW CLIENTS lists the clients that use server connections. A pinned \
-                        client keeps its connection until it ends what pins it, or disconnects.";
+                        client keeps its connection until it drops its state or disconnects.";
             end.out.extend_from_slice(&Report::warning("01000", message).hint(hint).encode());
             if end.drain().await.is_err() {
                 return;

@@ -106,7 +106,7 @@ impl Relay<'_> {
         let (most, mb) = (limits::NAMED_MAX, limits::NAMED_BYTES_MAX >> 20);
         let message = "this connection has too many prepared statements";
         let detail = format!("The limits are {most} statements and {mb} MB of their texts.");
-        let hint = "Close statements that are not needed any more, or let the driver keep fewer.";
+        let hint = "Close statements that you no longer need, or let the driver keep fewer.";
         self.fail(&Report::error("54000", message).detail(detail).hint(hint));
     }
 

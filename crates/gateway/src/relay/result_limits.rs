@@ -107,8 +107,8 @@ impl Cap {
         let fields = Fields::parse(error?).ok()?;
         let report = Report::error("57014", "the statement took longer than its pool allows")
             .detail(format!(
-                "The limit is {limit} (statement_timeout_ms), whatever the session sets. The statement \
-                 was cancelled."
+                "The limit is {limit} (statement_timeout_ms), whatever the session sets. \
+                 The gateway cancelled the statement."
             ))
             .hint("Split the work, or raise the limit in the [[gateway.pools]] rule.");
         (fields.code() == report.code).then(|| report.encode().freeze())
@@ -142,11 +142,11 @@ impl Cap {
             format!("The result has more than {} bytes of rows (bytes_max).", self.bytes_max)
         };
         let became = match (late, in_block) {
-            (false, _) => "The statement was cancelled.",
-            (true, true) => "The transaction cannot be committed any more.",
+            (false, _) => "The gateway cancelled the statement.",
+            (true, true) => "The transaction can no longer commit.",
             (true, false) => {
-                "The statement took effect before it could be cancelled. Other statements in the \
-                 same message may have taken effect, too."
+                "The statement took effect before the gateway could cancel it. Other statements \
+                 in the same message may have taken effect, too."
             }
         };
         Report::error("54000", "the result is larger than its pool allows")

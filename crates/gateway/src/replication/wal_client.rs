@@ -48,7 +48,7 @@ pub(crate) fn asked(startup: &Startup) -> Result<Option<Kind>, Report> {
     let (Some(value), None) = (all.next(), all.next()) else {
         return match startup.get("replication") {
             None => Ok(None),
-            Some(_) => Err(wrong("it is given more than once")),
+            Some(_) => Err(wrong("the client sent the parameter more than once")),
         };
     };
     let word = String::from_utf8_lossy(value).to_ascii_lowercase();
@@ -58,7 +58,7 @@ pub(crate) fn asked(startup: &Startup) -> Result<Option<Kind>, Report> {
         (_, "t" | "tr" | "tru" | "true" | "y" | "ye" | "yes" | "on" | "1") => {
             Ok(Some(Kind::Physical))
         }
-        _ => Err(wrong("it is neither a boolean nor \"database\"")),
+        _ => Err(wrong("the value is neither a boolean nor \"database\"")),
     }
 }
 
@@ -255,7 +255,7 @@ async fn attempt(
     worker.follow_reins(&reins, Part::Writer(writer.term), (writer.node, writer.here));
     let again = |why: String| Report::fatal("57P03", why).hint("Try again in a moment.");
     let mut server = stream(worker, writer).await.map_err(again)?;
-    let lost = |_: std::io::Error| gone("the server was lost");
+    let lost = |_: std::io::Error| gone("the gateway lost the server");
     server.write_all(packet).await.map_err(lost)?;
     server.flush().await.map_err(lost)?;
     let greeted = timeout(limits::REPLICATION_LOGIN_WAIT, greeting(&mut server, key)).await;
@@ -414,7 +414,7 @@ async fn splice(
     });
     let why = tokio::select! {
         biased;
-        () = down => "the server was lost, or the writer changed",
+        () = down => "the gateway lost the server, or the writer changed",
         () = up => return None,
         () = cut => CUT,
     };

@@ -255,7 +255,7 @@ fn no_replica(client: &Client, view: &View, group: &Group) -> Report {
         Err(report) => *report,
         Ok(()) if view.writer.is_none() => no_writer(view, None),
         Ok(()) => {
-            no_suitable_replica(client).detail("No connection can be opened to a suitable replica.")
+            no_suitable_replica(client).detail("The gateway cannot connect to a suitable replica.")
         }
     }
 }

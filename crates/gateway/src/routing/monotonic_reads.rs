@@ -57,7 +57,7 @@ fn xid(answer: &Answer, row: usize, column: usize) -> Option<Xid> {
 pub(crate) const HISTORY_LOST: &str = "QR010";
 /// The hint for such a session.
 pub(crate) const HINT_CONTINUES: &str =
-    "Nothing was executed. The session now continues with the data that was kept.";
+    "Nothing was executed. The session now continues with the data that survived the failover.";
 
 /// Converts a token to the present term. Fails if the present history lacks its position.
 pub(crate) fn present(token: Token, view: &View) -> Result<Token, Report> {
@@ -201,7 +201,7 @@ pub(crate) async fn find_position(
     }
     Err(Box::new(
         Report::error("57P03", "the writer did not report the end of its WAL")
-            .detail("This session's reads must include what it wrote or saw on a lost server.")
+            .detail("This session must read all that it wrote or saw on a lost server.")
             .hint("Nothing was executed. Try again in a moment."),
     ))
 }
@@ -225,7 +225,7 @@ pub(crate) fn accept_loss(worker: &Worker, client: &mut Client, told: &Report) {
 fn replica_and_writer_lost() -> Report {
     let message = "history lost: a failover may have lost data that this session had seen";
     Report::error(HISTORY_LOST, message)
-        .detail("The session's replica was lost before it reported its position.")
+        .detail("The gateway lost the session's replica before learning its WAL position.")
         .hint(HINT_CONTINUES)
 }
 
@@ -272,7 +272,7 @@ pub(crate) async fn writer(worker: &Rc<Worker>, client: &Client, group: &Group) 
                 Some(_) => "A replica has shown a commit that too few standbys have acknowledged.",
                 None => {
                     "A replica may have shown the commit of a transaction that still runs on the \
-                     writer, and no replica can confirm this now."
+                     writer, and no replica can confirm the commit now."
                 }
             };
             return Err(Box::new(

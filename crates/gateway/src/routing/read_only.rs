@@ -91,13 +91,13 @@ pub(crate) fn allows_writer(client: &Client, group: &Group) -> Result<(), Box<Re
         .hint(only_reads.to_string());
     Err(Box::new(match client.is_kept_off_writer() {
         true => report,
-        false => report.detail("On the writer, only reads outside of transactions are allowed."),
+        false => report.detail("On the writer, this session may only read outside transactions."),
     }))
 }
 
 /// The error for a statement that would pin a read-only client.
 pub(crate) fn keeps_nothing(only_reads: &str) -> Report {
-    Report::error("25006", "a read-only session cannot do this")
+    Report::error("25006", "a read-only session cannot run this statement")
         .detail("The statement would pin the session to one server; later ones may need another.")
         .hint(only_reads)
 }

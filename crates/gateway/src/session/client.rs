@@ -101,18 +101,18 @@ impl Pin {
     pub(crate) fn words(self) -> &'static str {
         match self {
             Pin::Session => "the pool is in session mode",
-            Pin::Temporary => "it has a temporary table",
-            Pin::Advisory => "it holds a session-level advisory lock",
-            Pin::Listen => "it uses LISTEN",
-            Pin::Cursor => "it has a cursor WITH HOLD",
-            Pin::Prepared => "it prepared a statement with PREPARE",
+            Pin::Temporary => "the session has a temporary table",
+            Pin::Advisory => "the session holds a session-level advisory lock",
+            Pin::Listen => "the session uses LISTEN",
+            Pin::Cursor => "the session has a cursor WITH HOLD",
+            Pin::Prepared => "the session prepared a statement with PREPARE",
             Pin::Lasting => {
-                "it loaded a library, or has a backup, a replication origin or a temporary slot"
+                "the session has a loaded library, backup, replication origin or temporary slot"
             }
-            Pin::Setting => "it changed a setting that cannot move with it",
-            Pin::Code => "it ran code that may have left state in the session",
-            Pin::Long => "it prepared a very long statement",
-            Pin::Replication => "it is a replication connection",
+            Pin::Setting => "the session changed a setting that cannot move with it",
+            Pin::Code => "the session ran code that may have left state behind",
+            Pin::Long => "the session prepared a very long statement",
+            Pin::Replication => "the client uses a replication connection",
         }
     }
 }

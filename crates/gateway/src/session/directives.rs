@@ -196,7 +196,7 @@ pub(crate) fn keeps_sight(script: &Script, sql: &[u8]) -> bool {
 /// The error for a session that asks for its token while the end of its last write is unknown.
 pub(crate) fn no_token() -> Report {
     Report::error("55000", "the session's token is not known now")
-        .detail("The server was lost before it reported the end of this session's writes.")
+        .detail("The gateway lost the server before learning where this session's writes end.")
         .hint("Ask again outside of a transaction block: the gateway then asks the writer first.")
 }
 

@@ -183,13 +183,13 @@ impl Unset {
     pub(crate) fn told(self, client: &mut Client) -> Report {
         match self {
             Unset::Gone(_) => {
-                Report::error("57P03", "the server was lost before the statement was sent")
+                Report::error("57P03", "the gateway lost the server before sending the statement")
                     .hint("Nothing was executed. Try again in a moment.")
             }
             Unset::Wrong(why) => {
                 client.settings = Rc::clone(&client.startup);
                 client.read_settings();
-                let message = format!("the session's settings cannot be restored: {why}");
+                let message = format!("cannot restore the session's settings: {why}");
                 Report::error("55000", message)
                     .detail(
                         "The session has the settings of its login again. Nothing was executed.",

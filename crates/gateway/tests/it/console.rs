@@ -40,7 +40,10 @@ async fn the_console_shows_pools_servers_and_clients(mode: Mode) -> Result<()> {
     let clients = console.ask("show clients").await?.ok();
     assert_eq!(clients.rows.len(), 2);
     let client = clients.rows.iter().find(|r| r[2] == door.database).unwrap();
-    assert_eq!((&client[4], &client[7], &client[11]), ("127.0.0.1", "seen", "it uses LISTEN"));
+    assert_eq!(
+        (&client[4], &client[7], &client[11]),
+        ("127.0.0.1", "seen", "the session uses LISTEN")
+    );
     assert_eq!((&client[3], &client[9]), ("idle", ""), "no transaction is under way");
     // A pinned client counts as active, too.
     raw.say(Say::new().query("SELECT pg_sleep(60)")).await?;

@@ -439,7 +439,7 @@ async fn replication_connections_are_counted_and_shown(mode: Mode) -> Result<()>
     let clients = console.ask("SHOW CLIENTS").await?.ok();
     let shown = clients.rows.iter().filter(|r| &r[3] == "replicating");
     assert_eq!(shown.clone().count(), 8);
-    assert!(shown.clone().all(|r| &r[11] == "it is a replication connection"));
+    assert!(shown.clone().all(|r| &r[11] == "the client uses a replication connection"));
     let servers = console.ask("SHOW SERVERS").await?.ok();
     assert_eq!(servers.rows.iter().filter(|r| &r[3] == "replication").count(), 8);
     let id = shown.clone().next().unwrap()[0].to_owned();

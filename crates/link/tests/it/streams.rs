@@ -163,7 +163,7 @@ async fn the_wrong_node_at_an_address_is_refused() {
     let err = caller.links.dial(node("n2"), Kind::Control).await.unwrap_err();
     assert_eq!(err.to_string(), format!("n2 at {} is n3, not n2", host.address));
     let refusal = host.refusal().await;
-    assert!(refusal.because.contains("looking for another node"), "{refusal:?}");
+    assert!(refusal.because.contains("expected a different node"), "{refusal:?}");
     let err = caller.links.dial(node("n9"), Kind::Control).await.unwrap_err();
     assert!(matches!(err, Error::UnknownPeer(_)), "{err}");
 }

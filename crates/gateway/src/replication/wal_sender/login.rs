@@ -45,8 +45,8 @@ pub(super) async fn open(
         return Err(io::ErrorKind::InvalidInput.into());
     };
     tracing::info!(
-        "synchronous_commit is set below gateway.synchronous_commit_floor for a replication \
-         client; raised to {}",
+        "a replication client has synchronous_commit below gateway.synchronous_commit_floor; \
+         the gateway raises it to {}",
         floor.as_str()
     );
     startup.set("synchronous_commit", floor.as_str());

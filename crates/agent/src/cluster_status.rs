@@ -163,8 +163,7 @@ pub fn warnings(status: &ClusterStatus, fault: Option<&str>) -> Vec<String> {
         ));
     }
     if status.leader.is_none() {
-        warnings
-            .push("no leader of consensus is known: a majority of voters must be up".to_owned());
+        warnings.push("this node knows no coordinator: a majority of voters must be up".to_owned());
     }
     warnings.extend(waiting(status));
     for (name, member) in &status.nodes {

@@ -332,7 +332,7 @@ impl Database {
         let settings = self.at_least_the_writers(settings, &control);
         let retired = self.retired.lock().await;
         if *retired {
-            return Err(Error::NotRunning("it was released by `quorate standalone`".to_owned()));
+            return Err(Error::NotRunning("`quorate standalone` released the server".to_owned()));
         }
         self.write(&settings, Part::Standby)?;
         if self.died_with_mark() {

@@ -510,7 +510,7 @@ pub async fn drop_by_person(node: &Node, name: &str) -> Result<String, String> {
         Err(e) => return Err(format!("{e}. {}", e.hint())),
     }
     match timeout(SLOT_END_WAIT, database.admin.end_slot(name)).await {
-        Ok(Ok(SlotEnded::Dropped)) => Ok(format!("slot {name} on {me} is dropped")),
+        Ok(Ok(SlotEnded::Dropped)) => Ok(format!("{me} dropped slot {name}")),
         Ok(Ok(SlotEnded::NotThere)) => Err(format!("slot {name} was gone already")),
         Ok(Err(e)) => Err(format!("cannot drop slot {name}: {e}. {}", e.hint())),
         Err(_) => Err(format!(

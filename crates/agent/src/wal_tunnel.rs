@@ -132,7 +132,7 @@ async fn admit_below(node: &Node, term: Term, end: &Report) -> Result<(), String
         if begun.elapsed() > HELLO_WAIT {
             return Err(match own {
                 Some(own) => {
-                    format!("{me} lacks WAL that this node has: its own ends at {}", own.lsn)
+                    format!("{me} lacks WAL that this node has: {me}'s WAL ends at {}", own.lsn)
                 }
                 None => format!("{me} receives no WAL itself"),
             });
@@ -186,7 +186,7 @@ async fn judge(
                 if !database.is_some_and(|d| d.has_log(from, *timeline, forks)) {
                     tracing::warn!(
                         %peer, %from,
-                        "a standby needs WAL that is gone: it has to copy the whole database"
+                        "a standby needs WAL that is gone, and must copy the whole database"
                     );
                     return (Answer::LogGone, None);
                 }

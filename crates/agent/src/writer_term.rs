@@ -265,7 +265,7 @@ async fn drain(node: &Node, target: Option<NodeId>, over: &Over) -> Result<(), S
         }
     };
     if tokio::time::timeout(QUIET_WAIT, quiet).await.is_err() {
-        tracing::info!("statements still run: clients get no confirmation if these commit");
+        tracing::info!("statements still run: clients get no confirmation of their commits");
     }
     let end = database.admin.current_flush_lsn().await.map_err(|e| e.to_string())?;
     let caught_up = async {

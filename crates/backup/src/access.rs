@@ -60,7 +60,7 @@ fn read(path: &Path) -> Result<Variables, StoreError> {
     };
     let mode = file.metadata().map_err(|e| wrong(e.to_string()))?.permissions().mode() & 0o777;
     if mode & 0o077 != 0 {
-        return Err(wrong(format!("its mode {mode:04o} opens it to other users")));
+        return Err(wrong(format!("mode {mode:04o} opens the file to other users")));
     }
     parse(&text(file).map_err(wrong)?).map_err(wrong)
 }
@@ -70,7 +70,7 @@ pub(crate) fn text(file: File) -> Result<String, String> {
     let mut text = String::new();
     file.take(ENV_FILE_MAX + 1).read_to_string(&mut text).map_err(|e| e.to_string())?;
     if text.len() as u64 > ENV_FILE_MAX {
-        return Err(format!("it is longer than {ENV_FILE_MAX} bytes"));
+        return Err(format!("the file is longer than {ENV_FILE_MAX} bytes"));
     }
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }

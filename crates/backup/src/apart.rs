@@ -20,6 +20,6 @@ pub async fn apart<T: Send + 'static>(
     let run = move || drop(done.send(work()));
     let thread = std::thread::Builder::new().name("archive".to_owned()).spawn(run);
     thread.map_err(Error::io("start a thread for", Path::new("the archive")))?;
-    let ended = |_| io::Error::other("its thread ended");
+    let ended = |_| io::Error::other("the worker thread ended");
     result.await.map_err(ended).map_err(Error::io("use", Path::new("the archive")))?
 }

@@ -87,7 +87,7 @@ impl Cloud {
     fn wait<T>(&self, Pending { client, answer }: Pending<T>) -> io::Result<T> {
         let answer = answer.recv().map_err(|_| Remote {
             cause: Cause::Rejected,
-            words: "the request could not be built".to_owned(),
+            words: "Quorate could not build the request".to_owned(),
         })?;
         answer.map_err(|error| {
             let remote = failure::describe(&error, &client.secrets);

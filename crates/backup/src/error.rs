@@ -11,7 +11,7 @@ use quorate_wire::Retry;
 #[non_exhaustive]
 pub enum StoreError {
     /// `archive.to` names no store that can be used.
-    #[error("the archive {to} cannot be used: {problem}")]
+    #[error("cannot use the archive {to}: {problem}")]
     Unusable {
         /// The value of `archive.to`.
         to: String,
@@ -37,7 +37,7 @@ pub enum StoreError {
         place: String,
     },
     /// This program was built without a cargo feature.
-    #[error("{place} needs the feature {feature}, and this program was built without it")]
+    #[error("{place} needs the feature {feature}, which this build of Quorate lacks")]
     NotBuilt {
         /// The archive or object.
         place: String,
@@ -140,7 +140,7 @@ pub enum Error {
     #[error(transparent)]
     Server(#[from] quorate_replication::Error),
     /// The archive is another cluster's.
-    #[error("the archive {place} belongs to {theirs}, and this is {ours}")]
+    #[error("the archive {place} belongs to {theirs}, not to {ours}")]
     Foreign {
         /// The archive's folder.
         place: String,
@@ -247,7 +247,7 @@ impl Remote {
                  then try again. Archiving continues by itself."
             }
             Cause::Failing | Cause::Exists => {
-                "Try again later, and check the store if this lasts. Archiving continues by itself."
+                "Try again later; check the store if errors last. Archiving continues by itself."
             }
             Cause::Denied => {
                 "Check the host's clock and the credentials in archive.env, which must allow \
@@ -321,7 +321,7 @@ impl StoreError {
                  archive.env, then try again."
             }
             Self::Missing { .. } => {
-                "Mount the shared file system there, or create the directory in it."
+                "Mount the shared file system, or create the directory on that file system."
             }
             Self::NotMounted { .. } => {
                 "Mount the file system on that node: Quorate goes on by itself."
@@ -335,7 +335,7 @@ impl StoreError {
                 "Give every node the same mount or endpoint, then apply the document again."
             }
             Self::Io { source, .. } if is_full(source) => {
-                "Free space there, or set backup.keep_days lower: Quorate goes on by itself."
+                "Free space in the archive, or lower backup.keep_days: Quorate goes on by itself."
             }
             Self::Io { .. } => {
                 "Check that the file system is mounted, and that Quorate's user may write to it."
@@ -377,8 +377,8 @@ impl Error {
             Self::Server(error) => error.hint(),
             Self::Foreign { .. } => "Set archive.to to another directory.",
             Self::Overtaken { .. } => {
-                "Stop any copy of this cluster that writes there, such as a cloned virtual \
-                 machine. Then set archive.to to another directory."
+                "Stop any copy of this cluster that writes to the archive, such as a cloned \
+                 virtual machine. Then set archive.to to another directory."
             }
             Self::Damaged { .. } => {
                 "Use another backup, take a new full one now, and check the archive's disk or bucket."
@@ -388,7 +388,7 @@ impl Error {
                  minutes."
             }
             Self::Abandoned { .. } => "Take another backup.",
-            Self::NoWal { .. } => "Check that this is the pg_wal directory of the running server.",
+            Self::NoWal { .. } => "Check that the directory is the running server's pg_wal.",
             Self::ChainBroken { .. } => {
                 "Use a backup that `quorate backup list` shows as restorable."
             }
@@ -397,7 +397,9 @@ impl Error {
                  try again."
             }
             Self::Occupied { .. } => "Name a directory that does not exist yet.",
-            Self::Io { source, .. } if is_full(source) => "Free space there, or use another disk.",
+            Self::Io { source, .. } if is_full(source) => {
+                "Free space on that disk, or use another."
+            }
             Self::Io { .. } => "Check the directory's owner and permissions.",
         }
     }

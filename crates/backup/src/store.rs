@@ -177,13 +177,13 @@ pub fn probe(store: &dyn Store, mine: &str, others: &[String]) -> Result<(), Sto
         StoreError::Io { action: "read", place, source }
     })?;
     if text != mine {
-        return unusable("it returns other bytes than were written");
+        return unusable("the store returns other bytes than Quorate wrote");
     }
     // Two clusters that share an archive by accident are noticed by this alone.
     match store.create(&name, b"another") {
         Err(StoreError::Conflict { .. }) => {}
         Err(error) => return Err(error),
-        Ok(()) => return unusable("it replaces files that must stay as they are"),
+        Ok(()) => return unusable("the store overwrites files that must not change"),
     }
     let found = store.names("test")?;
     match others.iter().find(|other| !found.contains(other)) {

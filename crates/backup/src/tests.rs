@@ -452,7 +452,7 @@ fn a_full_disk_is_named_and_waited_for() {
     let mut archiver = world.archiver();
     let error = archiver.advance(end).unwrap_err();
     assert!(error.to_string().starts_with("cannot write ") && error.retry() == Retry::Backoff);
-    assert!(error.hint().starts_with("Free space there"), "{}", error.hint());
+    assert!(error.hint().starts_with("Free space in the archive"), "{}", error.hint());
     assert_eq!((archiver.stored(), world.names().len()), (at(2, 0), 0));
     full.1.store(false, std::sync::atomic::Ordering::Relaxed);
     assert_eq!(archiver.advance(end).unwrap().stored, end);

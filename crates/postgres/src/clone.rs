@@ -54,7 +54,7 @@ pub async fn clone_from(
     let staging = Staging::begin(&options.data_dir, "cloning", options.run_as.as_ref())?;
     let restarted = staging.restarted;
     if restarted {
-        tracing::info!("an earlier clone was interrupted, starting over");
+        tracing::info!("an earlier copy did not finish, starting over");
     }
     let places = tablespaces::within(options, tablespaces::of_server(conn_dir).await?);
     let _shared = tablespaces::share(&places)?;
@@ -152,7 +152,7 @@ pub async fn try_rewind(options: &ServerOptions, conn_dir: &Path) -> Result<(), 
             // This data will be replaced by a copy of the writer's, so the writer must still
             // answer.
             checkpointed_timeline(conn_dir).await?;
-            let output = format!("replay of its own WAL failed: {}", outcome.output);
+            let output = format!("replay of the local WAL failed: {}", outcome.output);
             return Err(Error::RewindFailed { status: outcome.status.to_string(), output });
         }
     }

@@ -356,10 +356,10 @@ fn check_parameter(name: &str, value: &str, owned: &[&str]) -> Result<(), Error>
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '$');
     if !name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_') || !name.chars().all(plain)
     {
-        return refuse("this is not a valid parameter name");
+        return refuse("the parameter name is not valid");
     }
     if name.to_ascii_lowercase().starts_with("include") {
-        return refuse("files cannot be included here");
+        return refuse("Quorate does not allow include directives");
     }
     if owned.iter().any(|o| o.eq_ignore_ascii_case(name)) {
         return refuse("Quorate sets this parameter itself");

@@ -27,7 +27,7 @@ const FORMER: &str = "quorate.reserve";
 /// Quorate did not create.
 pub fn room(options: &ServerOptions) -> Result<Disk, Error> {
     if options.data_dir.exists() && !is_ours(&options.data_dir) {
-        let reason = "was not made by Quorate".to_owned();
+        let reason = "is not a directory that Quorate created".to_owned();
         return Err(Error::Directory { path: options.data_dir.clone(), reason });
     }
     room_at(&wal(options))

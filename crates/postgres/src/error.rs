@@ -19,7 +19,7 @@ pub enum Error {
     },
     /// The installed PostgreSQL has an unsupported version.
     #[error(
-        "PostgreSQL {version} in {} is not supported: Quorate runs versions \
+        "Quorate does not support PostgreSQL {version} in {}, only versions \
          {VERSION_MIN} to {VERSION_MAX}",
         bin_dir.display()
     )]
@@ -72,7 +72,7 @@ pub enum Error {
         by: String,
     },
     /// A data directory holds another cluster's database, or one that Quorate did not create.
-    #[error("{} holds {what}; Quorate did not change it", path.display())]
+    #[error("{} holds {what}; Quorate changed nothing", path.display())]
     Foreign {
         /// The directory.
         path: PathBuf,
@@ -176,7 +176,7 @@ pub enum Error {
     #[error("the PostgreSQL server is already running with pid {0}")]
     Running(i32),
     /// A PostgreSQL process of an earlier run could not be ended.
-    #[error("process {pid} of an earlier run is still there: {reason}")]
+    #[error("process {pid} of an earlier run still exists: {reason}")]
     Leftover {
         /// The process.
         pid: i32,

@@ -59,7 +59,7 @@ impl User {
         let bad = |reason: &str| Error::RunAs { name: name.to_owned(), reason: reason.to_owned() };
         let user = Self::by_field(0, name).ok_or_else(|| bad("there is no such user"))?;
         if user.uid == 0 {
-            return Err(bad("it is root"));
+            return Err(bad("that user is root"));
         }
         Ok(Some(user))
     }

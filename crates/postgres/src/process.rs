@@ -160,7 +160,9 @@ impl Server {
     async fn start_as(&self, how: Start) -> Result<i32, Error> {
         let (tx, rx) = oneshot::channel();
         self.order(Order::Start(how, tx));
-        rx.await.map_err(|_| Error::NotRunning("its thread ended".to_owned()))?
+        rx.await.map_err(|_| {
+            Error::NotRunning("the thread that supervises the server ended".to_owned())
+        })?
     }
 
     /// Stops the server and waits until none of its processes is left. Returns how it ended.
@@ -327,7 +329,7 @@ impl Supervisor {
                 tracing::warn!(
                     pid = postmaster.pid(),
                     ?mode,
-                    "postgresql did not stop in time: ending it by force"
+                    "PostgreSQL did not stop in time: ending it by force"
                 );
                 match mode {
                     Mode::Fast => postmaster.stop(Mode::Immediate),
@@ -348,7 +350,7 @@ impl Supervisor {
         #[cfg(feature = "sabotage")]
         linger();
         if let Err(pid) = kill_all_in(postmaster.dir, None) {
-            tracing::error!(pid, "a process of postgresql cannot be killed");
+            tracing::error!(pid, "cannot kill a PostgreSQL process");
         }
         remove_locks(&self.options);
         let mut last_exit = how.to_owned();
@@ -408,7 +410,7 @@ fn kill_all_in(dir: DirId, limit: Option<Duration>) -> Result<usize, i32> {
         }
         if begin.elapsed() > warned {
             warned += ORPHAN_WARN_EVERY;
-            tracing::warn!(pid, "a killed process of postgresql still exists: its disk may hang");
+            tracing::warn!(pid, "a killed PostgreSQL process still exists: its disk may hang");
         }
         std::thread::sleep(pause);
         pause = (pause * 2).min(ORPHAN_POLL_MAX);
@@ -462,7 +464,7 @@ fn prepare(options: &ServerOptions, how: Start) -> Result<(), Error> {
     let found = fs::read_to_string(&version).map_err(Error::io("read", &version))?;
     if found.trim() != options.install.major.to_string() {
         let reason = format!(
-            "was created by PostgreSQL {}, but the installed programs have version {}",
+            "holds data of PostgreSQL {}, but the installed programs have version {}",
             found.trim(),
             options.install.version
         );

@@ -176,8 +176,8 @@ pub async fn check_beside(
     }
     Err(Error::Past {
         reason: format!(
-            "the tablespace in {} was created after this backup, and a restore on this host would write \
-             into it",
+            "the tablespace in {} is newer than this backup, and a restore on this host would \
+             write into it",
             place.display()
         ),
         hint: "Restore on a host that has no node of this cluster.",

@@ -62,14 +62,14 @@ pub(crate) fn provide(options: &ServerOptions, place: &Path) -> Result<bool, Err
         Err(Error::Place { path: place.to_owned(), owner: user.name.clone(), reason })
     };
     let made = match fs::metadata(place) {
-        Ok(found) if !found.is_dir() => return refuse("it is not a directory".to_owned()),
+        Ok(found) if !found.is_dir() => return refuse("that path is not a directory".to_owned()),
         Ok(found) if found.uid() == user.uid => return Ok(false),
         Ok(found) => {
             // Only a directory of root may be given away. Another user's may be in use even while
             // it is empty.
             let ours = rustix::process::geteuid().is_root() && found.uid() == 0;
             if !(ours && is_empty(place) && is_for_data(place)) {
-                return refuse("it belongs to another user".to_owned());
+                return refuse("another user owns the directory".to_owned());
             }
             give(place, &user)
         }
@@ -85,7 +85,7 @@ pub(crate) fn provide(options: &ServerOptions, place: &Path) -> Result<bool, Err
         Ok(()) => {
             tracing::warn!(
                 place = %place.display(),
-                "created the directory of a tablespace: mount a disk there if it needs its own"
+                "created the directory of a tablespace: mount a disk on it if necessary"
             );
             Ok(true)
         }

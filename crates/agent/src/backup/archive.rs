@@ -224,7 +224,7 @@ impl super::Backups {
         let before = std::mem::replace(&mut archiving.stored, archiver.stored());
         if archiving.stored > before && archiving.error.take().is_some() {
             archiving.cause = None;
-            tracing::info!(up_to = %archiving.stored, "WAL is archived again");
+            tracing::info!(up_to = %archiving.stored, "this node archives WAL again");
         }
     }
 
@@ -234,14 +234,17 @@ impl super::Backups {
         let Some(archiving) = archiving.as_mut() else { return };
         if archiving.cause.as_deref() != Some(&failure.cause) {
             let error = &failure.text;
-            tracing::warn!(error, "cannot archive WAL: this node keeps it and tries again");
+            tracing::warn!(error, "cannot archive WAL: this node keeps the WAL and tries again");
             archiving.cause = Some(failure.cause.clone());
         }
         archiving.error = Some(failure.text.clone());
     }
 
     fn lacks(&self, gap: Gap) {
-        tracing::warn!(from = %gap.from, to = %gap.to, "WAL was removed before it was archived");
+        tracing::warn!(
+            from = %gap.from, to = %gap.to,
+            "PostgreSQL removed WAL before this node archived it"
+        );
         if let Some(archiving) = lock(&self.archiving).as_mut() {
             archiving.gap = Some(gap);
         }

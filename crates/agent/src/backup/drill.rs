@@ -63,7 +63,7 @@ impl RestoreDrill {
     /// The step that failed, and what to do.
     pub async fn run(&self) -> Result<Findings, String> {
         let (store, listing, lag) = self.unless_aborted(self.archived()).await?;
-        (self.note)(format!("the archive had the row {} after its commit", seconds(lag)));
+        (self.note)(format!("the test row reached the archive {} after the commit", seconds(lag)));
         let (past, restored) = self.restore(store, listing).await?;
         let restored = Restored { archive_lag_ms: lag.as_millis() as u64, ..restored };
         self.unless_aborted(self.check(past, restored)).await

@@ -94,7 +94,7 @@ fn earliest(node: &Node) -> WallMillis {
 /// Why the archive cannot be used, and what to do.
 pub async fn expire_for_operator(node: &Node, dry_run: bool) -> Result<Expired, String> {
     if let Some(why) = in_use(node).filter(|_| !dry_run) {
-        return Err(format!("{why}: try again when it has ended"));
+        return Err(format!("{why}: try again afterwards"));
     }
     let expired = timeout(ARCHIVE_ANSWER_WAIT, expire(node, dry_run)).await;
     expired.unwrap_or_else(|_| {
@@ -132,7 +132,7 @@ async fn expire(node: &Node, dry_run: bool) -> Result<Expired, String> {
         for removed in &expired.removed {
             tracing::info!("removed from the archive: {}", removed.because.sentence);
         }
-        let text = format!("removed {objects} files from the archive that no restore needs");
+        let text = format!("removed {objects} files from the archive: no restore needs them");
         let because = Because::new("retention", text);
         record(node, Change::Note { kind: "expired".to_owned(), because }).await;
     }

@@ -79,8 +79,8 @@ async fn run_one(node: Arc<Node>, database: Arc<Database>, backup: BackupId, wan
     let text = match &taken {
         Ok(Taken { record, why_full }) => {
             let kind = match (record.parent, why_full) {
-                (Some(parent), _) => format!("; it builds on backup {parent}"),
-                (None, Some(why)) => format!("; it is a full backup: {why}"),
+                (Some(parent), _) => format!("; the backup builds on backup {parent}"),
+                (None, Some(why)) => format!("; the backup is a full one: {why}"),
                 (None, None) => String::new(),
             };
             let (size, stored) = (bytes(record.bytes), bytes(record.stored));
@@ -324,7 +324,7 @@ impl Memory {
         let open = gap.filter(|gap| !is_covered(gap)).or_else(|| unrestorable(&listing));
         match open {
             Some(Gap { from, to }) => {
-                Ok(Some(format!("nothing from {from} to {to} can be restored")))
+                Ok(Some(format!("the archive cannot restore anything from {from} to {to}")))
             }
             None => {
                 self.covered = gap.or(self.covered);

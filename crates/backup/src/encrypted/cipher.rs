@@ -74,10 +74,10 @@ fn keys(access: &Access) -> Result<(PathBuf, Vec<Identity>), String> {
         }
     };
     if path.to_string_lossy().contains("AGE-SECRET-KEY-") {
-        return Err("a secret key was given instead of the key file's path".to_owned());
+        return Err("you gave a secret key instead of the key file's path".to_owned());
     }
     let text = File::open(&path).map_err(|e| e.to_string()).and_then(access::text);
-    let text = text.map_err(|why| format!("{} cannot be read: {why}", path.display()))?;
+    let text = text.map_err(|why| format!("Quorate cannot read {}: {why}", path.display()))?;
     let keys: Vec<Identity> = text.lines().filter_map(|line| line.trim().parse().ok()).collect();
     if keys.is_empty() {
         return Err(format!("{} contains no key from age-keygen", path.display()));

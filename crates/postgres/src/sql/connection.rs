@@ -221,7 +221,7 @@ impl Pool {
             }
         }
         // Most queries need no special rights.
-        let none = || Error::NotRunning("no login was tried".to_owned());
+        let none = || Error::NotRunning("Quorate tried no login".to_owned());
         limited.ok_or_else(|| first_error.unwrap_or_else(none))
     }
 

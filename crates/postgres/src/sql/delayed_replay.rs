@@ -77,7 +77,7 @@ impl Admin {
              (SELECT sum(pg_database_size(oid)) FROM pg_database) \
              FROM ({seen}) AS v(time, passed, to_come)"
         );
-        let asked = self.questions.row("compare a moment with what is replayed", &sql).await;
+        let asked = self.questions.row("compare the target with its replay position", &sql).await;
         let row = asked.map_err(|error| match (&error, target) {
             (Error::Sql { source, .. }, Target::Time(text))
                 if source.code().is_some_and(|code| code.code().starts_with("22")) =>
@@ -115,7 +115,7 @@ impl Admin {
     pub(crate) async fn past_state(&self) -> Result<PastState, Error> {
         let sql = "SELECT pg_last_wal_replay_lsn(), NOT pg_is_in_recovery(), \
                    pg_last_xact_replay_timestamp()::text";
-        let row = self.questions.row("see how far replay is", sql).await?;
+        let row = self.questions.row("report its replay position", sql).await?;
         Ok(PastState {
             replayed: need(&row, 0, "a position")?,
             ended: is_true(&row, 1),

@@ -76,15 +76,15 @@ impl Admin {
             return Ok(StandbyPosition::NotYet("the server is not a standby"));
         }
         if connected {
-            return Ok(StandbyPosition::NotYet("its walreceiver is still connected"));
+            return Ok(StandbyPosition::NotYet("the walreceiver is still connected"));
         }
         let received: Option<Lsn> = field(&row, 1, "the received position")?;
         let replayed: Option<Lsn> = field(&row, 2, "the replayed position")?;
         if received.is_none() && !exhausted {
-            return Ok(StandbyPosition::NotYet("it is still replaying its own WAL"));
+            return Ok(StandbyPosition::NotYet("the server still replays its own WAL"));
         }
         let Some(lsn) = received.max(replayed) else {
-            return Ok(StandbyPosition::NotYet("it has replayed nothing yet"));
+            return Ok(StandbyPosition::NotYet("the server has replayed nothing yet"));
         };
         let segment_bytes = need(&row, 3, "the segment size")?;
         let dir = self.options.data_dir.clone();

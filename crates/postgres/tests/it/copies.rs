@@ -54,7 +54,7 @@ async fn clone_stream_freeze_take_over_rewind() {
     wait_flushed(&b, flushed).await;
     assert!(matches!(
         b.admin.standby_position().await.unwrap(),
-        StandbyPosition::NotYet("its walreceiver is still connected")
+        StandbyPosition::NotYet("the walreceiver is still connected")
     ));
     // Replay is paused: received WAL counts all the same.
     b.sql("SELECT pg_wal_replay_pause()").await;

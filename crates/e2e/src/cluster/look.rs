@@ -188,7 +188,7 @@ impl Cluster {
 
 /// Errors that a node must log after a long time without a majority.
 const ALONE: [&str; 2] = [
-    "no other alert is sent, unless those nodes elect a leader",
+    "Quorate sends no other alert, unless those nodes elect a leader",
     "hears all voters, but they have no leader",
 ];
 

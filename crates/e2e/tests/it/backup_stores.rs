@@ -165,7 +165,7 @@ fn a_chain_of_incremental_backups_is_restored() -> Result<()> {
     for (node, answer) in [("n1", 43), ("n2", 44), ("n3", 45)] {
         apply(&format!("[backup]\nfrom = \"{node}\"\n"))?;
         write(&cluster, &format!("INSERT INTO precious VALUES ({answer})"))?;
-        expect("incremental", "it builds on backup")?;
+        expect("incremental", "the backup builds on backup")?;
     }
     write(&cluster, "INSERT INTO precious VALUES (46)")?;
     let verified = command(&cluster, "n2", &["backup", "verify"])?;

@@ -205,7 +205,7 @@ fn a_stream_goes_on_when_the_writer_is_lost() -> Result<()> {
         // A rewind leaves no slots. Otherwise the node still has the slot from its time as the
         // writer.
         let log = cluster.node(&old)?.log();
-        let anew = log.contains("created again: it is from an earlier term");
+        let anew = log.contains("creates it again: the slot is from an earlier term");
         let rewound = log.contains("rewinding to=");
         scenario.step(format!("{old} was rewound: {rewound}; made its slot anew: {anew}"));
         ensure!(anew || rewound, "{old} goes on with the slot that it had");

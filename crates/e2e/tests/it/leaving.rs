@@ -24,7 +24,7 @@ fn a_token_admits_one_node_and_a_name_belongs_to_one() -> Result<()> {
     };
     let token = cluster.token("n1")?;
     cluster.join_as("n1", &token, "n2")?;
-    refused(&cluster, &token, "n3", "it was used before")?;
+    refused(&cluster, &token, "n3", "a node has used it")?;
     let token = cluster.token("n1")?;
     refused(&cluster, &token, "n1", "has a node named n1 already")?;
     // A rejected join does not use up the token.

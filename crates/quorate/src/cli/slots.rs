@@ -309,7 +309,7 @@ mod tests {
         };
         let told = |to: &str| after_switchover(&report, Some(NodeId::new(to).unwrap())).join("; ");
         assert_eq!(told("n2"), "logical slot cdc (of data team) continues on n2");
-        assert!(told("n3").contains("On n3, the slot is not ready yet: it begins at 0/9"));
+        assert!(told("n3").contains("On n3, the slot is not ready yet: the slot begins at 0/9"));
         assert!(told("n4").ends_with("breaks: n4 does not synchronize it"));
         assert!(
             after_switchover(&report, None)[0].contains(

@@ -27,7 +27,7 @@ const STEPS_OF_SOAK: usize = 150;
 
 /// The error for a transaction that cannot leave its replica any more, and would leave state there.
 /// A private connection never gets this error, nor a standby's errors for such a transaction.
-const NOT_THERE: &str = "a transaction on a replica cannot do this";
+const NOT_THERE: &str = "a transaction on a replica cannot run this statement";
 
 /// Steps to show before the one that failed.
 const BEFORE: usize = 8;

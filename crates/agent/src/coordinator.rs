@@ -141,9 +141,9 @@ impl Membership {
 
 fn log_change(node: NodeId, what: &str, result: Result<(), quorate_consensus::Error>) {
     match result {
-        Ok(()) => tracing::info!(%node, what, "the members of consensus changed"),
+        Ok(()) => tracing::info!(%node, what, "the Raft membership changed"),
         Err(e) => {
-            tracing::warn!(%node, what, error = %e, "cannot change the members of consensus yet");
+            tracing::warn!(%node, what, error = %e, "cannot change the Raft membership yet");
         }
     }
 }

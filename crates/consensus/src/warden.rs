@@ -175,9 +175,9 @@ fn finish_change<M: Machine>(node: &Arc<Node<M>>, metrics: &Metrics) {
     tokio::spawn(async move {
         let nobody = ChangeMembers::AddVoterIds(Default::default());
         match raft.change_membership(nobody, false).await {
-            Ok(_) => tracing::info!("completed an interrupted change of the members of consensus"),
+            Ok(_) => tracing::info!("completed an interrupted Raft membership change"),
             Err(err) => {
-                tracing::warn!(error = %err, "could not complete an interrupted change of the members of consensus")
+                tracing::warn!(error = %err, "could not complete an interrupted Raft membership change")
             }
         }
         drop(changing);

@@ -308,7 +308,7 @@ fn vitals(node: NodeId, status: &NodeStatus, at: WallMillis, found: &mut Found) 
         };
         if let Some(severity) = severity {
             let megabytes = space.free / (1024 * 1024);
-            let sentence = format!("only {free} % of the node's disk are free ({megabytes} MB)");
+            let sentence = format!("only {free} % of the node's disk is free ({megabytes} MB)");
             found.add(Rule::Disk, node, severity, sentence);
         }
     }

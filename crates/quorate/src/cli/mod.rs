@@ -555,9 +555,12 @@ pub struct PlanArgs {
     /// WAL of a writing transaction: 2kB.
     #[arg(long, value_name = "SIZE", value_parser = plan::words::size)]
     pub write_bytes: Option<u64>,
-    /// Data that reads must see: strong (everything), fresh (their session's writes), stale:5s
-    /// (nothing older) or reporting (reports on separate nodes).
-    #[arg(long, value_parser = plan::words::kind)]
+    /// Data that reads must see:
+    ///   strong     every commit
+    ///   fresh      the session's own writes
+    ///   stale:5s   every commit older than 5 s
+    ///   reporting  any data, on separate nodes
+    #[arg(long, verbatim_doc_comment, value_parser = plan::words::kind)]
     pub kind: Option<Reads>,
     /// Names of the regions, the writer's first: eu,us,ap. Or the number of regions: 3.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = plan::words::region)]

@@ -20,10 +20,15 @@ HARMLESS = {
         "/api/openapi.json", "/api/status", "/api/events", "/api/review", "/api/lag", "/metrics",
         "/api/metrics", "/api/pools", "/api/alerts", "/api/alerts/rules", "/api/slots",
         "/api/slots/lag", "/api/drills", "/api/drill/plan", "/api/drill/progress",
+        "/api/backups/progress",
     ],
     "do not affect the health of the cluster": [
         "/api/token", "/api/alerts/silence", "/api/alerts/unsilence", "/api/slots/drop",
-        "/api/slots/ack", "/api/validate",
+        "/api/slots/ack", "/api/validate", "/api/drill/canary",
+    ],
+    "do nothing without an archive": [
+        "/api/backups", "/api/backups/flush", "/api/backups/point", "/api/backups/expire",
+        "/api/backups/replace", "/api/backups/keep",
     ],
     "do nothing unless a drill is running": [
         "/api/drill/abort", "/api/drill/fault", "/api/drill/heal", "/api/drill/stage",
@@ -44,7 +49,7 @@ DISTURBING = [
     "/api/switchover", "/api/failover", "/api/pause", "/api/resume", "/api/restart", "/api/rebuild",
 ]
 # Not tested: the cluster would connect to random hosts.
-SKIPPED = ["/api/address"]
+SKIPPED = ["/api/address", "/api/backups/probe"]
 # Last, because removed nodes do not come back.
 LAST = ["/api/remove", "/api/standalone"]
 

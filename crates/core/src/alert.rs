@@ -151,7 +151,7 @@ impl Alerts {
 
     pub(crate) fn fire(&mut self, alert: &Alert) -> Result<(), String> {
         if self.get(&alert.key).is_some() {
-            return Err(format!("{} fires already", alert.key));
+            return Err(format!("{} is already firing", alert.key));
         }
         self.firing.push(alert.clone());
         Ok(())
@@ -159,7 +159,7 @@ impl Alerts {
 
     pub(crate) fn resolve(&mut self, key: &Key) -> Result<Alert, String> {
         let at = self.firing.iter().position(|a| a.key == *key);
-        at.map(|at| self.firing.remove(at)).ok_or_else(|| format!("{key} does not fire"))
+        at.map(|at| self.firing.remove(at)).ok_or_else(|| format!("{key} is not firing"))
     }
 
     pub(crate) fn silence(&mut self, silence: &Silence, now: WallMillis) -> Result<(), String> {

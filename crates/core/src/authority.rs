@@ -220,7 +220,7 @@ impl Authority {
         // its PostgreSQL by hand (R9).
         let newest = reports.get(&node).map_or(self.timeline_max, |r| r.timeline);
         let next = self.timeline_max.max(newest).0.checked_add(1);
-        self.timeline_max = TimelineId(next.ok_or("no timeline is left")?);
+        self.timeline_max = TimelineId(next.ok_or("no timeline ID is left")?);
         self.reigns.push(Reign {
             term,
             node,
@@ -366,7 +366,7 @@ pub fn judge(
     for rule in &authority.rules {
         if !one_has_all && !rule.election_satisfied(&reporters) {
             if reporters.is_disjoint(&rule.cohort) {
-                return Err(format!("waiting for reports of {}", list(&rule.cohort)));
+                return Err(format!("waiting for reports from {}", list(&rule.cohort)));
             }
             return Err(format!(
                 "too few reports: {} reported, and a commit could exist only on {}",

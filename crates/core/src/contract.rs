@@ -96,8 +96,8 @@ impl ContractSpec {
             Role::Read => ("serves reads", SECOND * 10, Action::RouteToWriter),
             Role::Reporting => ("serves reports", SECOND * 15 * 60, Action::WarnReader),
             Role::Analytics => ("serves analyses", SECOND * 6 * 60 * 60, Action::WarnReader),
-            Role::Delayed => ("shows the past", SECOND * 10 * 60, Action::None),
-            Role::Dr => ("survives the loss of all others", SECOND * 60, Action::Page),
+            Role::Delayed => ("replays WAL with a delay", SECOND * 10 * 60, Action::None),
+            Role::Dr => ("survives the loss of all other nodes", SECOND * 60, Action::Page),
         };
         let zero_is_none = |n: &u64| *n != 0;
         let max_lag = match self.max_lag_ms {

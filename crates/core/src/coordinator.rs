@@ -208,7 +208,7 @@ impl Memory {
         }
         let soon = last.is_some_and(|(_, at)| view.now.since(at) < FLAP_DELAY);
         if self.failovers.len() >= FLAP_MAX && soon {
-            let text = format!("{why}; too many failovers in a row, the next one waits");
+            let text = format!("{why}; too many failovers in a row: the next one waits");
             return Some(wait("flap", text));
         }
         self.failovers.push((term, view.now));
@@ -223,7 +223,7 @@ impl Memory {
 fn serving(view: &ClusterView<'_>, memory: &mut Memory) -> Verdict {
     let authority = &view.state.authority;
     let Some(writer) = authority.writer else {
-        return wait("R1", "the record names no writer for this term");
+        return wait("R1", "the Raft record names no writer for this term");
     };
     if let Some(verdict) = lost_writer(view, memory, writer) {
         return verdict;
@@ -257,7 +257,8 @@ fn lost_writer(view: &ClusterView<'_>, memory: &mut Memory, writer: NodeId) -> O
                 return None;
             }
             if deaf.len() <= view.voters.len() / 2 {
-                let text = format!("{} cannot hear the writer {writer}, others may", list(&deaf));
+                let text =
+                    format!("{} cannot hear the writer {writer}; other nodes may", list(&deaf));
                 return Some(wait("suspect", text));
             }
             format!("{} cannot hear the writer {writer}", list(&deaf))
@@ -310,7 +311,7 @@ fn electing(view: &ClusterView<'_>, since: Duration) -> Verdict {
     let patience = if alone || lossy(authority) { LOSSY_WAIT } else { BETTER_CANDIDATE_WAIT };
     let preferred = authority.preferred.is_some_and(|n| late.contains(&n));
     if freezing && since < patience || preferred && since < PREFERRED_WAIT {
-        return wait("R5", format!("term {term}: waiting for reports of {}", list(&late)));
+        return wait("R5", format!("term {term}: waiting for reports from {}", list(&late)));
     }
     if lossy(authority) && since < ASYNC_WRITER_WAIT && writer_may_report(view, &late) {
         return wait("R5", "waiting for the former writer, which is starting: its WAL is complete");
@@ -330,7 +331,7 @@ fn electing(view: &ClusterView<'_>, since: Duration) -> Verdict {
     match election.lost_bytes {
         Some(0) => {}
         Some(bytes) => text += &format!("; {bytes} bytes of the former writer's WAL are lost"),
-        None => text += "; nobody knows how much of the former writer's WAL is lost",
+        None => text += "; an unknown amount of the former writer's WAL is lost",
     }
     let because = match authority.pending_replacement() {
         Some(_) => Because::new("R17", format!("{node} has installed the restored database")),
@@ -413,7 +414,7 @@ fn granted(view: &ClusterView<'_>, memory: &mut Memory, since: Duration) -> Verd
     let authority = &view.state.authority;
     let term = authority.term;
     let Some(node) = authority.writer else {
-        return wait("R1", "the record names no writer for this term");
+        return wait("R1", "the Raft record names no writer for this term");
     };
     if let Some(verdict) = lost_writer(view, memory, node) {
         return verdict;

@@ -399,18 +399,18 @@ impl Document {
                 let problem = format!("is unknown: use one of {}", ATTESTABLE.join(", "));
                 bad(&format!("attested.{name}"), problem);
             } else if words.trim().is_empty() {
-                bad(&format!("attested.{name}"), "name the person who attests this".to_owned());
+                bad(&format!("attested.{name}"), "name the person who attests the item".to_owned());
             }
         }
         for (name, spec) in &self.nodes {
             let field = format!("nodes.{name}.follow");
             if let Some(circle) = upstream::circle(self, *name) {
                 let of = list(&circle);
-                let problem = format!("a circle of {of} would get no WAL from the writer");
+                let problem = format!("a cycle of {of} would get no WAL from the writer");
                 problems.push(Invalid { field, problem });
             } else if spec.follow.is_some() && spec.may_write() {
-                let problem = "a node that may become the writer follows the writer: give it \
-                               another role, or promotable = false";
+                let problem = "a node that may become the writer must follow the writer: give \
+                               the node another role, or set promotable = false";
                 problems.push(Invalid { field, problem: problem.to_owned() });
             }
             spec.validate(&format!("nodes.{name}"), &mut problems);

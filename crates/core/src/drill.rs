@@ -371,7 +371,7 @@ pub fn judge(drill: Drill, measures: &Measures, course: &Course, targets: &Targe
             "sessions see their own writes",
             m.stale == 0,
             format!(
-                "{} of {} reads missed some; replicas answered {}",
+                "{} of {} reads missed a write; replicas answered {}",
                 m.stale, m.reads, m.replica_reads
             ),
         ),
@@ -399,7 +399,7 @@ pub fn judge(drill: Drill, measures: &Measures, course: &Course, targets: &Targe
             "no client gets an error",
             m.refused + m.unknown + m.logins_failed == 0,
             format!(
-                "{} refused, {} with an unknown outcome, {} logins failed",
+                "{} statements failed, {} had an unknown outcome, {} logins failed",
                 m.refused, m.unknown, m.logins_failed
             ),
         )),
@@ -412,11 +412,11 @@ pub fn judge(drill: Drill, measures: &Measures, course: &Course, targets: &Targe
     }
     if drill == Drill::ConsensusLeaderLoss {
         checks.push(check(
-            "consensus gets another leader, and the writer stays",
+            "Raft elects another leader, and the writer stays",
             course.led_anew && !course.replaced,
             match (course.led_anew, course.replaced) {
                 (true, false) => "yes".to_owned(),
-                (false, _) => "there was no other leader".to_owned(),
+                (false, _) => "Raft elected no other leader".to_owned(),
                 (true, true) => "another node became the writer".to_owned(),
             },
         ));

@@ -97,7 +97,7 @@ impl Watch {
         let first = *self.writers.entry(term).or_insert(node);
         prune(&mut self.writers);
         let other = [Some(first), granted].into_iter().flatten().find(|n| *n != node)?;
-        let seen = format!("{node} reports to serve in term {term}, whose writer is {other}");
+        let seen = format!("{node} reports serving in term {term}, whose writer is {other}");
         self.count(Invariant::OneWriterPerTerm, seen)
     }
 
@@ -221,7 +221,7 @@ mod tests {
         let record = authority(Policy::Copies(2), &[FIRST]);
         assert_eq!(watch.hear(&says("a", 1, 9), &record), None);
         let breach = watch.hear(&says("b", 1, 9), &record).unwrap();
-        assert_eq!(breach.seen, "b reports to serve in term 1, whose writer is a");
+        assert_eq!(breach.seen, "b reports serving in term 1, whose writer is a");
         assert_eq!(watch.hear(&says("b", 1, 9), &record), None);
         assert!(watch.hear(&says("c", 1, 9), &record).is_some());
         assert_eq!(watch.breaches()[0].times, 2);

@@ -277,8 +277,8 @@ pub fn decide(view: &NodeView<'_>) -> Decision {
 }
 
 fn amnesia() -> Decision {
-    let text = "the promise file is lost or damaged, so this node joins no election; it returns by \
-                itself once the commit rule excludes it";
+    let text = "the promise file is lost or damaged, so this node joins no election; the node \
+                returns by itself once the commit rule excludes it";
     act(vec![Action::Fence, Action::CloseFeed, Action::StopServer], Doing::Broken, "R2", text)
 }
 
@@ -373,7 +373,7 @@ fn electing(view: &NodeView<'_>) -> Decision {
             vec![Action::CloseFeed, Action::Freeze { term }],
             Doing::Freezing,
             "R3",
-            format!("for term {term}: cutting the WAL stream, then reading the end of local WAL"),
+            format!("for term {term}: stopping streaming, then reading the end of local WAL"),
         ),
     }
 }
@@ -381,7 +381,7 @@ fn electing(view: &NodeView<'_>) -> Decision {
 /// A former writer's PostgreSQL recovers and checkpoints when it starts. On a disk that it shares
 /// with the next writer, this would delay the promotion.
 fn yielding() -> Decision {
-    idle(Doing::Recovering, "rejoin", "waiting a moment, so that the next writer has the disk")
+    idle(Doing::Recovering, "rejoin", "waiting a moment, to leave disk I/O to the next writer")
 }
 
 /// Whether the other members' reports are enough for the election.

@@ -96,10 +96,10 @@ pub fn no_majority(view: &ClusterView<'_>) -> Condition {
     let silent: Vec<NodeId> = view.voters.iter().copied().filter(|n| !heard(n)).collect();
     let me = view.me;
     let sentence = match silent.is_empty() {
-        true => format!("{me} hears all voters, but they have no leader"),
+        true => format!("{me} hears all voters, but they have no Raft leader"),
         false => format!(
             "{me} does not hear {}: no client can write, and Quorate sends no other alert, unless \
-             those nodes elect a leader",
+             those nodes elect a Raft leader",
             list(&silent)
         ),
     };
@@ -163,7 +163,7 @@ fn authority(
         .filter(|version| !version.is_empty())
         .collect();
     if versions.len() > 1 {
-        let sentence = format!("nodes run the versions {}", list(&versions));
+        let sentence = format!("nodes run versions {}", list(&versions));
         found.of_cluster(Rule::VersionSkew, Severity::Warning, sentence);
     }
 }

@@ -53,7 +53,7 @@ pub fn is_due<'a>(
 pub fn judge(found: &Result<Findings, String>, targets: &Targets) -> Vec<Check> {
     let check =
         |claim: &str, held: bool, seen: String| Check { claim: claim.to_owned(), held, seen };
-    let runs = "the newest backup and the WAL after it make a running server";
+    let runs = "the newest backup and the WAL after it restore to a running server";
     let Findings { restored, has_canary, integrity, validations } = match found {
         Ok(found) => found,
         Err(why) => return vec![check(runs, false, why.clone())],

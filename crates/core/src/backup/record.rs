@@ -116,7 +116,7 @@ fn segment_bytes<'de, D: Deserializer<'de>>(d: D) -> Result<u64, D::Error> {
         return Ok(bytes);
     }
     Err(serde::de::Error::custom(format!(
-        "segments of WAL never have {bytes} bytes: the file is damaged"
+        "WAL segments never have {bytes} bytes: the file is damaged"
     )))
 }
 

@@ -53,12 +53,12 @@ impl Lineage {
             let ancestor = words.next().and_then(|w| w.parse().ok()).map(TimelineId);
             let end = words.next().and_then(|w| w.parse().ok());
             let (Some(ancestor), Some(end)) = (ancestor, end) else {
-                return Err(format!("the history of timeline {timeline} has the line {line:?}"));
+                return Err(format!("timeline {timeline} has a bad history line: {line:?}"));
             };
             forks.push((ancestor, end));
         }
         if forks.is_empty() && timeline.0 > 1 {
-            return Err(format!("the history of timeline {timeline} names no ancestor"));
+            return Err(format!("the history file of timeline {timeline} names no parent"));
         }
         // An ancestor may be listed to end after its child: the next promotion then came before the
         // child wrote anything.

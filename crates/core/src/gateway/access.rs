@@ -175,7 +175,7 @@ impl AccessRules {
         // PostgreSQL cuts longer names. A rule could not match the name that PostgreSQL then uses.
         if asking.role.len().max(asking.database.len()) > limits::PG_NAME_MAX {
             let message = "a role or database name has more than 63 bytes".to_owned();
-            let because = format!("no role or database has a name so long: {asking}");
+            let because = format!("no role or database has such a long name: {asking}");
             return Decision::reject(None, message, HINT_NAME, because);
         }
         if self.rules.is_empty() {
@@ -193,7 +193,8 @@ impl AccessRules {
         let because = match self.near_miss(asking) {
             Some((at, need)) => {
                 format!(
-                    "no rule of gateway.access matches {asking}; gateway.access[{at}] would {need}"
+                    "no rule of gateway.access matches {asking}; \
+                     gateway.access[{at}] would match {need}"
                 )
             }
             None => format!("no rule of gateway.access matches {asking}"),

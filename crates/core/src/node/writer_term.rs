@@ -101,7 +101,7 @@ fn writing(view: &NodeView<'_>) -> Decision {
     let authority = &view.state.authority;
     let term = authority.term;
     let Some(rule) = authority.rule() else {
-        return idle(Doing::Broken, "R6", "the record has no commit rule");
+        return idle(Doing::Broken, "R6", "the Raft record has no commit rule");
     };
     let Some(own) = view.reign.filter(|r| r.term == term) else {
         return act(
@@ -152,7 +152,7 @@ fn open(view: &NodeView<'_>, mut actions: Vec<Action>) -> Decision {
         return act(actions, Doing::Opening, "R13", text);
     }
     if authority.phase != Phase::Serving {
-        return act(actions, Doing::Opening, "R10", "ready; recording the promotion in consensus");
+        return act(actions, Doing::Opening, "R10", "ready; recording the promotion in Raft");
     }
     actions.push(Action::Open { term: authority.term });
     act(actions, Doing::Writing, "R10", format!("serving clients in term {}", authority.term))

@@ -23,7 +23,7 @@ pub(super) fn cannot(
     list.extend(recovery_cannot(needs, recovery));
     list.extend(reads_cannot(needs, layout));
     list.push(
-        "More writes with more replicas: one machine does all writes. Every replica replays all \
+        "More writes with more replicas: only the writer takes writes. Every replica replays all \
          writes, so measure its reads under this load."
             .to_owned(),
     );
@@ -68,7 +68,7 @@ fn commits_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
     if degraded && matches!(commits.timing, Timing::Quorum | Timing::Sync) {
         list.push(format!(
             "Survival of a second loss: after the loss of {}, new commits are only on the \
-             remaining nodes, and lost with them. Data in {} would prevent such a loss.",
+             remaining nodes, and are lost with them. Data in {} would prevent such a loss.",
             many_of(needs.losses, needs.survive),
             many_of(2 * needs.losses + 1, needs.survive),
         ));
@@ -123,7 +123,7 @@ fn regions_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
     let slow = needs.trips.known.iter().find(|(_, time)| **time >= HEARTBEAT_EVERY);
     if let Some(((a, b), time)) = slow {
         list.push(format!(
-            "Stable leases between {a} and {b}: the round-trip takes {}, but the limits assume \
+            "Stable leases between {a} and {b}: the round trip takes {}, but the limits assume \
              less than the heartbeat interval ({}).",
             time_words(*time),
             time_words(HEARTBEAT_EVERY),
@@ -147,7 +147,7 @@ fn recovery_cannot(needs: &Needs, recovery: &[Recovery]) -> Vec<String> {
     if let Some(wanted) = needs.recover_within {
         for slow in recovery.iter().filter(|r| r.at_most > wanted) {
             list.push(format!(
-                "A pause of at most {} if {}: it can take {}.",
+                "A pause of at most {} if {}: the pause can last {}.",
                 time_words(wanted),
                 slow.fault,
                 time_words(slow.at_most),

@@ -254,10 +254,10 @@ pub fn of_slots(status: &ClusterStatus, state: &State) -> Vec<String> {
         let Some(disk) = disk.filter(|d| d.level > DiskLevel::Fine) else { continue };
         let sentence = &disk.because.sentence;
         warnings.push(match status.writer == Some(*name) {
-            true => format!("{name}, the writer, is short of disk: {sentence}"),
+            true => format!("{name}, the writer, is low on disk space: {sentence}"),
             // Quorate stops writes only for the writer's disk. PostgreSQL ends on a full standby.
             false => {
-                format!("{name} is short of disk, and only its PostgreSQL may stop: {sentence}")
+                format!("{name} is low on disk space; only its PostgreSQL may stop: {sentence}")
             }
         });
     }
@@ -277,6 +277,6 @@ pub fn of_slots(status: &ClusterStatus, state: &State) -> Vec<String> {
 /// Warnings about validation queries that failed when they last ran.
 pub fn of_validations(state: &State) -> impl Iterator<Item = String> {
     validation::failed(state).into_iter().map(|(name, failure)| {
-        format!("validation {name} failed: {failure}; once repaired, run `quorate validate {name}`")
+        format!("validation {name} failed: {failure}; fix that, then run `quorate validate {name}`")
     })
 }

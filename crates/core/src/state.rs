@@ -335,7 +335,7 @@ impl State {
             Change::Silence { silence } => {
                 self.alerts.silence(silence, at)?;
                 let about = silence_words(silence.rule, silence.subject.as_deref());
-                let text = format!("{about} are silenced: {}", silence.because);
+                let text = format!("an operator silenced {about}: {}", silence.because);
                 self.note(at, "alerts-silenced", Because::new("op-silence", text));
                 Ok(())
             }
@@ -507,7 +507,7 @@ impl State {
             return Err("a switchover is under way already".to_owned());
         }
         if target.is_some() && target == authority.writer {
-            return Err("that node is the writer already".to_owned());
+            return Err("the target is the writer already".to_owned());
         }
         let holds = |n: &NodeId| authority.rule().is_some_and(|r| r.cohort.contains(n));
         if let Some(target) = target.filter(|t| !holds(t)) {

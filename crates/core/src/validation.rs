@@ -64,7 +64,7 @@ impl ValidationSpec {
             if name.is_empty() {
                 bad(field, "is missing, and has no default");
             } else if name.len() > PG_NAME_MAX || name.contains(char::is_control) {
-                bad(field, &format!("use a name of PostgreSQL, with at most {PG_NAME_MAX} bytes"));
+                bad(field, &format!("use a PostgreSQL name of at most {PG_NAME_MAX} bytes"));
             }
         }
         if self.role.starts_with("quorate") || self.role == "postgres" {
@@ -103,7 +103,7 @@ pub(crate) fn validate(specs: &BTreeMap<String, ValidationSpec>, problems: &mut 
         if name.is_empty() || name.len() > VALIDATION_NAME_MAX || !name.chars().all(plain) {
             let most = VALIDATION_NAME_MAX;
             let problem =
-                format!("use 1 to {most} lower-case letters, digits, '-' and '_' as name");
+                format!("use a name of 1 to {most} lower-case letters, digits, '-' and '_'");
             problems.push(Invalid { field: path.clone(), problem });
         }
         spec.validate(&path, problems);

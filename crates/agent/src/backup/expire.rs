@@ -72,8 +72,8 @@ pub(super) async fn run(node: Arc<Node>) {
 fn in_use(node: &Node) -> Option<String> {
     let drill = node.parts.consensus.state().drill.clone();
     let drill = drill.filter(|d| d.drill == Drill::Restore && d.until > wall_millis());
-    let restores = drill.map(|drill| format!("{} runs the restore drill", drill.conductor));
-    restores.or_else(|| copier(node).map(|(name, _)| format!("{name} takes a backup")))
+    let restores = drill.map(|drill| format!("{} is running the restore drill", drill.conductor));
+    restores.or_else(|| copier(node).map(|(name, _)| format!("{name} is taking a backup")))
 }
 
 /// The time by the clock that is furthest behind: backups must not look old because one clock is fast.

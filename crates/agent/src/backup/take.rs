@@ -46,7 +46,7 @@ pub fn begin(node: &Arc<Node>, wanted: Kind) -> Result<Progress, String> {
     let database = database.ok_or_else(|| format!("{me} is a witness: it has no database"))?;
     super::Place::of(node)?;
     if let Some((other, copying)) = copier(node) {
-        return Err(format!("{other} takes backup {} now: wait until it ends", copying.backup));
+        return Err(format!("{other} is taking backup {}: wait until it ends", copying.backup));
     }
     let backup = BackupId::at(wall_millis() / 1000);
     let begun =
@@ -55,7 +55,7 @@ pub fn begin(node: &Arc<Node>, wanted: Kind) -> Result<Progress, String> {
         let mut taken = lock(&node.backups.taken);
         // The reports that nodes exchange are a moment old.
         if let Some(taken) = taken.as_ref().filter(|taken| !taken.step.is_last()) {
-            return Err(format!("{me} takes backup {} now: wait until it ends", taken.backup));
+            return Err(format!("{me} is taking backup {}: wait until it ends", taken.backup));
         }
         *taken = Some(begun.clone());
     }
@@ -237,9 +237,9 @@ async fn checkpoint_of(
     let links = node.parts.links.clone();
     relay.set_target(Some(Arc::new(Copy { writer, term: state.authority.term, links })));
     match timeout(BACKUP_CHECKPOINT_WAIT, checkpoint_end(&dir)).await {
-        Ok(end) => end.map_err(|e| format!("{writer} could not make a checkpoint: {e}")),
+        Ok(end) => end.map_err(|e| format!("{writer} could not run a checkpoint: {e}")),
         Err(_) => Err(format!(
-            "{writer} did not make a checkpoint within {}",
+            "{writer} did not complete a checkpoint within {}",
             seconds(BACKUP_CHECKPOINT_WAIT)
         )),
     }

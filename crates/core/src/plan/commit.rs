@@ -99,15 +99,15 @@ fn lossless(needs: &Needs, layout: &Layout) -> CommitRule {
         let region = needs.must_hold.as_deref().unwrap_or_default();
         because += &format!(" {region} must hold every commit, so {named} is in `sync_nodes`.");
         if beside > 0 {
-            because += " With one more copy, the others can elect a writer without that node.";
+            because += " With one more copy, the cluster can elect a writer without that node.";
         }
     }
     let left = ha - worst;
     let remain = if left == 1 { "remains" } else { "remain" };
     because += &format!(" After the loss, {left} of {ha} `ha` nodes {remain}");
     because += match left >= copies {
-        true => ", enough for as many copies.",
-        false => ". Commits then continue with fewer copies until the others are back.",
+        true => ", enough for all copies of a commit.",
+        false => ". Commits then continue with fewer copies until the lost nodes are back.",
     };
     let timing = if named.is_some() { Timing::Sync } else { Timing::Quorum };
     let least = copies.min(left) as u8;
@@ -324,7 +324,7 @@ fn wait_words(
         time_words(added_now),
     );
     if after_loss > added_now {
-        text += &format!("; {} while the nearest is lost", time_words(after_loss));
+        text += &format!("; {} if the nearest standby is lost", time_words(after_loss));
     }
     text + "."
 }
@@ -359,8 +359,9 @@ fn writes_words(needs: &Needs, layout: &Layout, home: Option<&CommitCost>) -> St
         false => format!("; a pool of {pool} connections is enough"),
     };
     text += &format!(
-        ". One session can commit at most {one_by_one:.0} times a second. Sessions can update one \
-         row as often, because each holds the row's lock until the writer acknowledges the commit.",
+        ". One session can commit at most {one_by_one:.0} times a second. The same limit applies \
+         to updates of one row, because each update locks the row until the writer acknowledges \
+         the commit.",
     );
     let standbys = layout.count(|n| n.purpose.has_data()) - 1;
     text += &match needs.write_capacity {

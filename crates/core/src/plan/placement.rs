@@ -120,7 +120,7 @@ impl Layout {
         if self.nodes.len() <= NODES_MAX {
             return Ok(());
         }
-        let problem = format!("{why} needs more than the {NODES_MAX} nodes of a cluster");
+        let problem = format!("{why} needs more than the maximum of {NODES_MAX} nodes");
         Err(Contradiction::new(problem, change))
     }
 }

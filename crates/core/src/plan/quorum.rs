@@ -241,7 +241,7 @@ fn overlap(q: &Quorum) -> String {
     format!(
         "Eventual: R + W = {read} + {write} = {sum} ≤ N = {nodes}. A read may ask only nodes \
          without the newest write: {miss} of {all} possible reads do, until the other nodes have \
-         it.",
+         that write.",
     )
 }
 
@@ -249,15 +249,15 @@ fn conflict(q: &Quorum) -> String {
     let (write, nodes) = (q.write, q.nodes);
     if q.writes_can_miss() {
         return format!(
-            "Two writes can miss each other: 2 × W = {} ≤ N = {nodes}. Both writes may be \
-             acknowledged although no node has both. Only versions (siblings) or a later merge \
+            "Write quorums need not overlap: 2 × W = {} ≤ N = {nodes}. Two writes may succeed \
+             although no node has both. Only versions (siblings) or a later merge \
              detect the conflict.",
             2 * write,
         );
     }
     let both = 2 * write - nodes;
     format!(
-        "Two writes meet: 2 × W = {} > N = {nodes}, so at least {} both and can detect the \
+        "Write quorums overlap: 2 × W = {} > N = {nodes}, so at least {} both writes of a \
          conflict. Versions, not quorums, decide which write wins.",
         2 * write,
         if both == 1 { "1 node sees".to_owned() } else { format!("{both} nodes see") },
@@ -314,11 +314,14 @@ fn down(q: &Quorum, with: WithDown) -> String {
         text += &match with.spare {
             0 => ". The next loss stops reads or writes".to_owned(),
             spare => {
-                format!(". Both survive the loss of {}", many(usize::from(spare), "more node"))
+                format!(
+                    ". Reads and writes survive the loss of {}",
+                    many(usize::from(spare), "more node")
+                )
             }
         };
     }
-    text + ". Replace the lost nodes: until then, the rules still count with the old N."
+    text + ". Replace the lost nodes: until then, the quorums still depend on the old N."
 }
 
 /// Strong choices that survive the loss of one node, or of as many as are down, if N allows it.
@@ -344,7 +347,7 @@ fn advice(q: &Quorum) -> Vec<Advice> {
     let mut writes =
         format!("R={nodes} W=1 needs one node for a write, but the first loss stops reads.");
     if 2 * least <= nodes {
-        writes += " Two writes can miss each other.";
+        writes += " Write quorums need not overlap.";
     }
     vec![
         one("read-heavy", least, most, reads),

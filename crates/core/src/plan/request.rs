@@ -177,7 +177,7 @@ impl Needs {
             assumed::SHARE_PERCENT
         });
         let write_bytes = request.write_bytes.unwrap_or_else(|| {
-            assumed.push("a write makes 2 kB of WAL (--write-bytes)".to_owned());
+            assumed.push("a write generates 2 kB of WAL (--write-bytes)".to_owned());
             assumed::WRITE_BYTES
         });
         let mut needs = Self {

@@ -264,8 +264,8 @@ fn lacks(spec: &SlotSpec, confirmed: Option<Lsn>, resumes: Option<Lsn>) -> Strin
              begins, at {from} or later"
         ),
         None => format!(
-            "nobody knows which changes {consumer} ({owner}) had confirmed, and a new slot begins \
-             at {from} or later"
+            "Quorate does not know which changes {consumer} ({owner}) had confirmed, and a new \
+             slot begins at {from} or later"
         ),
     };
     format!("{lacks}. Copy the tables again, then run `quorate slots ack`")
@@ -285,9 +285,9 @@ impl Gap {
         let retained = slot.restart.map_or(0, |at| end.bytes_since(at));
         let (kept, budget) = (bytes(retained), bytes(spec.max_bytes));
         let (rule, who) = match cause {
-            Cause::Person => ("op-slots", "an operator drops it".to_owned()),
+            Cause::Person => ("op-slots", "an operator drops the slot".to_owned()),
             Cause::Budget | Cause::Moved | Cause::LeftBehind | Cause::Unready => {
-                ("slot-05", "Quorate drops it by its policy `auto`".to_owned())
+                ("slot-05", "Quorate drops the slot under the policy `auto`".to_owned())
             }
         };
         let confirmed = before.map_or(slot.confirmed.or(slot.restart), |gap| gap.confirmed);

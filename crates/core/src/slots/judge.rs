@@ -220,11 +220,11 @@ fn over(standing: &mut SlotStanding, waited: bool, paused: bool) -> bool {
             standing.is("slot-04", Level::Over, Next::Approve, text)
         }
         DropPolicy::Auto if paused => {
-            let text = format!("{more}: Quorate would drop it, but automation is paused");
+            let text = format!("{more}: Quorate would drop the slot, but automation is paused");
             standing.is("slot-05", Level::Over, Next::Approve, text)
         }
         DropPolicy::Auto => {
-            let text = format!("{more}: Quorate drops it by its policy `auto`. Then {loses}");
+            let text = format!("{more}: Quorate drops the slot (policy `auto`). Then {loses}");
             standing.is("slot-05", Level::Over, Next::Drop, text);
             waited
         }
@@ -263,8 +263,8 @@ fn within(standing: &mut SlotStanding, budget: Budget) -> bool {
 
 fn passing(standing: &mut SlotStanding) -> bool {
     let why = match standing.slot.temporary {
-        true => "it ends with its session",
-        false => "PostgreSQL synchronizes it from the writer",
+        true => "the slot ends with its session",
+        false => "PostgreSQL synchronizes the slot from the writer",
     };
     let text = format!("{}: {why}", standing.keeps());
     standing.is("slot-09", Level::Fine, Next::Nothing, text)
@@ -286,7 +286,7 @@ fn unknown(standing: &mut SlotStanding, short: bool) -> bool {
     let name = &standing.slot.name;
     let read = if standing.slot.active_pid.is_some() { "a client reads it" } else { "unread" };
     let grows = until(standing.disk_ms)
-        .map_or_else(String::new, |t| format!("; it alone fills the disk in {t}"));
+        .map_or_else(String::new, |t| format!("; this slot alone fills the disk in {t}"));
     let text = format!(
         "{}, and has no owner ({read}){grows}. Run `quorate slots adopt {name}` or `quorate slots \
          drop {name}`. Quorate does not drop the slot by itself",

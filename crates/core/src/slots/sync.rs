@@ -114,7 +114,7 @@ impl Carried {
         match self.stage {
             Stage::Ready => "ready".to_owned(),
             Stage::Made => format!(
-                "not ready yet: the slot begins at {}, its consumer is at {}",
+                "not ready yet: the slot begins at {}, but its consumer is at {}",
                 at(self.at),
                 at(consumer)
             ),
@@ -312,7 +312,7 @@ fn of_standby(
             again(slot.invalid.as_deref().unwrap_or("WAL that the slot needs is gone"))
         }
         Some(note) if Origin::of(slot).as_ref() != Some(origin) || note.origin != *origin => {
-            again("the writer's slot has another plugin, database or kind")
+            again("the writer's slot has another plugin, database or type")
         }
         Some(_) if view.full => (
             Some(ends(name, "this node's disk has too little space")),
@@ -356,19 +356,19 @@ pub(super) fn goes_on(
 ) -> Result<(), String> {
     if !is_whole(slot) {
         let why = slot.invalid.as_deref().unwrap_or("WAL that the slot needs is gone");
-        return Err(format!("PostgreSQL invalidated it ({why})"));
+        return Err(format!("PostgreSQL invalidated the slot ({why})"));
     }
     if Origin::of(slot).as_ref() != Some(&note.origin) {
-        return Err("it is not the slot that this node created".to_owned());
+        return Err("the slot there is not the one that this node created".to_owned());
     }
     let Some(at) = slot.confirmed else { return Err("this node was still creating it".to_owned()) };
     if !note.ready || consumer.is_some_and(|c| c < at) {
-        return Err(format!("it was not ready, and begins at {at}"));
+        return Err(format!("the slot was not ready, and begins at {at}"));
     }
     // If WAL was lost, the consumer may have confirmed a position beyond the new writer's first
     // one, and would skip new changes.
     if since.iter().any(|r| r.lossy || r.lost_bytes > 0) {
-        return Err("WAL that its consumer may have read can be lost".to_owned());
+        return Err("a failover may have lost WAL that the consumer had read".to_owned());
     }
     Ok(())
 }

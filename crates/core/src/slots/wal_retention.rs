@@ -193,8 +193,8 @@ impl Budget {
         };
         let Some(node) = node else {
             return format!(
-                "the archive lacks {behind} of WAL, and {why}. Nothing after the gap can be \
-                 restored until the next backup has ended"
+                "the archive lacks {behind} of WAL, and {why}. You can restore nothing after the \
+                 gap until the next backup has ended"
             );
         };
         format!(
@@ -352,7 +352,7 @@ mod tests {
         let (keep, told) = world.at(20_000);
         assert_eq!(keep, 512);
         let expected = "the archive lacks 18.6 GB of WAL, and Quorate keeps at most 10.0 GB for \
-                        the archive. Nothing after the gap can be restored until the next backup \
+                        the archive. You can restore nothing after the gap until the next backup \
                         has ended";
         assert_eq!(told, [expected]);
         assert_eq!(world.at(20_001), (512, vec![]), "reported once");

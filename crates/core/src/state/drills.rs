@@ -26,13 +26,13 @@ impl State {
     pub fn may_drill(&self, at: WallMillis) -> Result<(), String> {
         if let Some(other) = self.drill.as_ref().filter(|d| d.until > at) {
             return Err(format!(
-                "{} conducts a drill already ({}): wait until it has ended, or `quorate drill \
+                "{} conducts a drill already ({}): wait for its end, or run `quorate drill \
                  abort`",
                 other.conductor, other.drill
             ));
         }
         if self.paused {
-            return Err("automation is paused: `quorate resume` first".to_owned());
+            return Err("automation is paused: run `quorate resume` first".to_owned());
         }
         if self.authority.phase != Phase::Serving || self.authority.switchover.is_some() {
             return Err("the writer is changing: try again when the new one serves".to_owned());

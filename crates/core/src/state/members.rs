@@ -96,12 +96,12 @@ impl State {
             needs("sync_nodes".to_owned(), format!("remove {name}"));
         }
         if document.backup.from == Some(name) {
-            let problem = format!("name another node than {name}, or remove the line");
+            let problem = format!("name a node other than {name}, or remove the line");
             needs("backup.from".to_owned(), problem);
         }
         for (other, spec) in document.nodes.iter().filter(|(other, _)| **other != name) {
             if spec.follow == Some(name) {
-                let problem = format!("name another node than {name}, or remove the line");
+                let problem = format!("name a node other than {name}, or remove the line");
                 needs(format!("nodes.{other}.follow"), problem);
             }
         }

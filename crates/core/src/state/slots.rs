@@ -46,7 +46,7 @@ impl State {
             SlotChange::Gone { name, term } => {
                 self.check_slot(name, *term, None)?;
                 if self.slots.remove(name).is_none() {
-                    return Err(format!("slot {name} is not recorded"));
+                    return Err(format!("Quorate has no record of slot {name}"));
                 }
                 let text = format!("somebody dropped slot {name} without Quorate");
                 self.note(at, "slot-gone", Because::new("slot-11", text));

@@ -199,7 +199,7 @@ fn take_in(node: &Arc<Node>, memory: &mut Memory, messages: &mpsc::Sender<Messag
     if memory.job.as_ref().is_some_and(stale)
         && let Some(running) = memory.job.take()
     {
-        tracing::info!(job = ?running.job, "cancelled a job, as another term began");
+        tracing::info!(job = ?running.job, "cancelled a job because another term began");
         running.cancel();
         memory.data = perform::data_of(node);
     }
@@ -262,8 +262,8 @@ fn identify(
     match state.system_id {
         Some(theirs) if theirs != ours => {
             memory.data = Data::Refused(format!(
-                "the data directory holds another database ({ours}) than the cluster's ({theirs}): \
-                 move it away and restart Quorate, which then copies the cluster's database"
+                "the data directory holds another database ({ours}), not the cluster's ({theirs}). \
+                 Move the directory away and restart Quorate to copy the cluster's database"
             ));
         }
         Some(_) => {}

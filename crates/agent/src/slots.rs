@@ -482,7 +482,7 @@ pub async fn drop_by_person(node: &Node, name: &str) -> Result<String, String> {
     let slot = seen.slots.iter().find(|s| s.name == name);
     let slot = slot.ok_or_else(|| format!("there is no slot {name} on {me}"))?;
     if slot.temporary {
-        return Err(format!("slot {name} is temporary: PostgreSQL drops it with its session"));
+        return Err(format!("slot {name} is temporary: PostgreSQL drops it at session end"));
     }
     let state = node.parts.consensus.state();
     let document = state.document();

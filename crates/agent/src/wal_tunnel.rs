@@ -72,7 +72,7 @@ pub async fn serve(node: Arc<Node>, peer: NodeId, mut stream: LinkStream) {
         Ok(Ended::FalseFeedback { claimed, possible }) => {
             tracing::error!(
                 %peer, %claimed, %possible,
-                "a standby claimed WAL that it cannot have: rebuild that node, and report this"
+                "a standby claimed WAL that it cannot have: rebuild that node, and report a bug"
             );
         }
         Ok(ended) => tracing::debug!(%peer, ?ended, "a tunnel ended"),
@@ -174,7 +174,7 @@ async fn judge(
         Ok(Err(_)) | Err(_) => None,
     };
     let Some(reign) = reign.filter(|r| r.term == term) else {
-        return refuse(format!("{} does not write in term {term}", node.parts.me));
+        return refuse(format!("{} is not the writer of term {term}", node.parts.me));
     };
     match end {
         None => (Answer::Welcome { timelines: Vec::new() }, Some((reign, Lsn(0)))),
@@ -196,7 +196,7 @@ async fn judge(
             Err(fork) => {
                 tracing::warn!(
                     %peer, end = %end.lsn, %fork,
-                    "refused a diverged standby: it has to rewind first"
+                    "rejected a diverged standby, which must rewind first"
                 );
                 (Answer::Diverged { fork }, None)
             }

@@ -163,7 +163,7 @@ pub async fn serve_stream(router: Router, stream: LinkStream) {
 }
 
 async fn not_found(uri: Uri) -> Problem {
-    let text = format!("there is no route {}: /api/openapi.json lists all", uri.path());
+    let text = format!("there is no route {}: /api/openapi.json lists all routes", uri.path());
     Problem(StatusCode::NOT_FOUND, text)
 }
 
@@ -419,10 +419,10 @@ async fn order(
     match tokio::time::timeout(wait, rx).await {
         Ok(Ok(Ok(()))) => Ok(()),
         Ok(Ok(Err(because))) => Err(refused(because)),
-        Ok(Err(_)) => Err(refused("a later request replaced this one")),
+        Ok(Err(_)) => Err(refused("a later request replaced this request")),
         Err(_) => Err(Problem(
             StatusCode::GATEWAY_TIMEOUT,
-            format!("not done after {} s: see `quorate status`", wait.as_secs()),
+            format!("the request is not done after {} s: see `quorate status`", wait.as_secs()),
         )),
     }
 }
@@ -506,7 +506,7 @@ async fn remove_node(api: &Api, name: NodeId, wait: Duration) -> Reply {
     if !needed.is_empty() {
         let lines: Vec<String> = needed.iter().map(ToString::to_string).collect();
         return Err(refused(format!(
-            "the cluster document needs {name}: first change it with `quorate config edit`\n{}",
+            "the cluster document needs {name}: first run `quorate config edit`\n{}",
             lines.join("\n")
         )));
     }
@@ -520,8 +520,8 @@ async fn remove_node(api: &Api, name: NodeId, wait: Duration) -> Reply {
             return Err(Problem(
                 StatusCode::GATEWAY_TIMEOUT,
                 format!(
-                    "{name} is marked as leaving, but commits still need it, because there are too \
-                     few other standbys: see `quorate status`"
+                    "{name} is marked as leaving, but commits still need that node: too \
+                     few other standbys exist. See `quorate status`"
                 ),
             ));
         }

@@ -144,8 +144,8 @@ pub(super) async fn remove_entry(api: &Api, name: NodeId) {
         let expect_version = state.document_version();
         if propose(api, Change::SetDocument { expect_version, document }).await.is_ok() {
             let text = format!(
-                "version {} of the cluster document has no nodes.{name} any more: {name} was \
-                 removed",
+                "version {} of the cluster document has no nodes.{name} any more: {name} left \
+                 the cluster",
                 expect_version + 1
             );
             let because = Because::new("op-remove", text);
@@ -153,7 +153,7 @@ pub(super) async fn remove_entry(api: &Api, name: NodeId) {
             return;
         }
     }
-    tracing::warn!(%name, "this node's config entry stays until the next config change");
+    tracing::warn!(%name, "the removed node stays in the cluster document until the next edit");
 }
 
 /// A note for each node with a new role: the role's benefits and costs.

@@ -137,8 +137,8 @@ pub async fn report(api: &Api, id: u64) -> Result<Report, Problem> {
     let report = progress.filter(|p| p.id == id).and_then(|p| p.report);
     report.map(|r| *r).ok_or_else(|| {
         refused(format!(
-            "{conductor} does not have this report any more: a node keeps only the report of its \
-             last drill, until it restarts. Open the file that `quorate drill` wrote"
+            "{conductor} does not have this report any more: a node keeps only its last \
+             report, and only until a restart. Open the file that `quorate drill` wrote"
         ))
     })
 }
@@ -173,7 +173,7 @@ pub async fn abort_drill(api: &Api, node: Option<NodeId>) -> Reply {
     match api.conductor.abort().await {
         true => Ok(Json(json!({ "conductor": api.node.parts.me }))),
         false => Err(refused(
-            "this node conducts no drill any more. A drill's failures on other nodes end by \
+            "this node no longer conducts a drill. A drill's failures on other nodes end by \
              themselves within a minute",
         )),
     }

@@ -18,7 +18,7 @@ use crate::http::Ask;
 #[derive(Debug, Clone, clap::Args)]
 pub struct ArchiveArgs {
     /// The archive: archive.to and the cluster's id, such as /mnt/backups/01e708636741a49d or
-    /// s3://acme/shop/01e708636741a49d. Default: that of the cluster that this host belongs to.
+    /// s3://acme/shop/01e708636741a49d. Default: the archive of this host's cluster.
     #[arg(long, value_name = "DIR|URL")]
     pub archive: Option<PathBuf>,
     /// The file with the secret age key of an encrypted archive. Default: the file that

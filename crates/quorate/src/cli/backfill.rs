@@ -39,10 +39,10 @@ pub struct BackfillArgs {
     /// gateway. The password comes from PGPASSWORD.
     #[arg(long, default_value = "")]
     pub dsn: String,
-    /// Rows of the first portion. The command sizes later portions to take about 0.25 s.
+    /// Rows in the first portion. The command sizes later portions to take about 0.25 s.
     #[arg(long, default_value_t = 1000)]
     pub first: u64,
-    /// Most rows of a portion.
+    /// Maximum number of rows in a portion.
     #[arg(long, default_value_t = PORTION_MAX)]
     pub most: u64,
     /// Wait while a standby has used this percentage of its contract's replication lag.

@@ -55,7 +55,7 @@ pub enum BackupCommand {
         /// The reason, which `list` shows.
         #[arg(long)]
         because: String,
-        /// Until when: 2028-01-01. Default: until `quorate backup release`.
+        /// End date, such as 2028-01-01. Default: until `quorate backup release`.
         #[arg(long, value_parser = time)]
         until: Option<WallMillis>,
     },
@@ -88,7 +88,7 @@ pub async fn backup(global: &Global, command: Option<BackupCommand>, full: bool)
             let ask = Ask::post("/api/backups/point", json!({ "name": name }));
             let answer = api_client::call(global, ask).await?;
             let at = answer["position"].as_str().unwrap_or_default();
-            print_answer(global, &answer, &format!("{name} is at {at}, and the archive has it"));
+            print_answer(global, &answer, &format!("the archive has restore point {name} at {at}"));
             Ok(())
         }
         Some(BackupCommand::Expire { dry_run }) => {
@@ -254,7 +254,7 @@ fn picture(report: &BackupsReport, now: WallMillis) -> String {
         let _ = writeln!(out, "can be restored: any moment from {} to {until}", clock(span.since));
     }
     for gap in &report.restorable.gaps {
-        let _ = writeln!(out, "cannot be restored: positions {} to {}", gap.from, gap.to);
+        let _ = writeln!(out, "cannot be restored: WAL positions {} to {}", gap.from, gap.to);
     }
     if let Some(error) = archived.and_then(|archived| archived.error.as_ref()) {
         let _ = writeln!(out, "Quorate cannot archive new WAL now: {error}");

@@ -72,7 +72,7 @@ pub fn private_dir(path: &Path) -> Result<()> {
         .recursive(true)
         .mode(0o700)
         .create(path)
-        .with_context(|| format!("cannot make {}", path.display()))
+        .with_context(|| format!("cannot create {}", path.display()))
 }
 
 /// Writes a file that only its owner can read.
@@ -113,7 +113,7 @@ fn new_file(args: &NodeArgs, witness: bool) -> Result<ConfigFile> {
         None => {
             let host = host_name()?.to_lowercase();
             let short = host.split('.').next().unwrap_or_default().to_owned();
-            NodeId::new(&short).context("the host's name is no valid node name: set --name")?
+            NodeId::new(&short).context("the host's name is not a valid node name: set --name")?
         }
     };
     let advertise = match &args.advertise {
@@ -231,7 +231,7 @@ fn read_token() -> Result<String> {
         eprint!("token, as printed by quorate token: ");
     }
     let mut line = String::new();
-    std::io::stdin().read_line(&mut line).context("reading the token")?;
+    std::io::stdin().read_line(&mut line).context("cannot read the token")?;
     Ok(line)
 }
 

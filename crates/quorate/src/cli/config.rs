@@ -127,7 +127,7 @@ async fn edit(global: &Global) -> Result<()> {
     let edited = std::fs::read_to_string(&path)?;
     if !status.success() || edited.trim().is_empty() {
         std::fs::remove_file(&path)?;
-        bail!("nothing was changed");
+        bail!("Quorate changed nothing");
     }
     match apply(global, &now, &edited, false).await {
         Ok(()) => Ok(std::fs::remove_file(&path)?),

@@ -17,8 +17,8 @@ use crate::config::{Config, with_hint};
 #[derive(Debug, Clone, clap::Subcommand)]
 pub enum DelayedCommand {
     /// Start a separate copy of a delayed node's data that shows the database at an earlier moment,
-    /// so that you can read or dump lost data. Run this on the host of a `delayed` node. The
-    /// node itself does not change, so that you can try other moments.
+    /// so that you can read or dump lost data. Run the command on the host of a `delayed` node.
+    /// The node itself does not change, so that you can try other moments.
     RollForward(RollForwardArgs),
 }
 
@@ -132,7 +132,7 @@ fn report(global: &Global, past: &Past) -> Result<()> {
         );
     } else if past.all {
         println!(
-            "Nothing was committed at or after the moment that you chose: the copy is complete."
+            "No transaction committed at or after the moment that you chose: the copy is complete."
         );
     }
     let (data, socket) = (data.display(), socket.display());

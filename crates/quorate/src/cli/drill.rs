@@ -120,7 +120,7 @@ async fn run_when_possible(global: &Global, drill: Drill, args: &DrillArgs) -> R
 async fn run_one(global: &Global, drill: Drill, args: &DrillArgs) -> Result<Report> {
     let body = json!({ "drill": drill, "wait_seconds": args.wait });
     let began = api_client::call(global, Ask::post("/api/drill", body)).await?;
-    let id = began["id"].as_u64().context("the node's answer has no number")?;
+    let id = began["id"].as_u64().context("the node's answer has no drill number")?;
     let node = json!({ "node": began["conductor"] });
     let mut printed = 0;
     let mut last_answer = Instant::now();
@@ -140,7 +140,7 @@ async fn run_one(global: &Global, drill: Drill, args: &DrillArgs) -> Result<Repo
         };
         last_answer = Instant::now();
         if progress.id != id {
-            bail!("the conducting node has forgotten drill {id}: see `quorate drill list`");
+            bail!("the conducting node no longer has drill {id}: see `quorate drill list`");
         }
         for line in progress.course.iter().skip(printed).filter(|_| !global.json) {
             println!("  {:>6.1} s  {}", line.ms as f64 / 1000.0, line.text);

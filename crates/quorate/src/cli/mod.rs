@@ -39,14 +39,22 @@ use quorate_core::slots::DropPolicy;
 
 /// Replication, failover and one address for ordinary PostgreSQL servers.
 ///
-/// Each host runs one process. `quorate init` creates a cluster, `quorate join` adds a host,
-/// `quorate run` runs a node, and `quorate demo` shows a whole cluster on this machine.
+/// Each host runs one process. Start with these commands:
+///   quorate init  creates a cluster
+///   quorate join  adds a host
+///   quorate run   runs a node
+///   quorate demo  shows a whole cluster on this machine
+///
 /// The commands use each node's HTTP API, which its web port describes at `/api/openapi.json`.
 ///
-/// Exit codes: 0 done; 1 failed; 2 wrong usage; 3 refused, with the reason;
-/// 4 no node reached, or a node was not done in time.
+/// Exit codes:
+///   0  done
+///   1  failed
+///   2  wrong usage
+///   3  refused, with the reason
+///   4  no node reached, or a node was not done in time
 #[derive(Debug, Parser)]
-#[command(name = "quorate", version, max_term_width = 100)]
+#[command(name = "quorate", version, verbatim_doc_comment, max_term_width = 100)]
 pub struct Cli {
     #[command(flatten)]
     pub global: Global,
@@ -65,7 +73,7 @@ pub struct Global {
     #[arg(long, global = true, env = "QUORATE_URL")]
     pub url: Option<String>,
     /// For https: file with the CA certificate that verifies the web port. `quorate ca` prints the
-    /// cluster's [default: that of the node in --dir].
+    /// cluster's certificate [default: the CA certificate of the node in --dir].
     #[arg(long, global = true, env = "QUORATE_CA")]
     pub ca: Option<PathBuf>,
     /// Admin token for changes through a web port: the content of that node's `admin.token` file.
@@ -108,8 +116,8 @@ pub enum Command {
         #[arg(long)]
         once: bool,
     },
-    /// Explain the cluster in plain words: where writes go, when a commit is acknowledged, what
-    /// reads see, and what happens if the writer fails.
+    /// Explain the cluster in plain words: where writes go, when PostgreSQL acknowledges a commit,
+    /// what reads see, and what happens if the writer fails.
     Explain {
         /// Add risks that an administrator should know.
         #[arg(long)]
@@ -117,7 +125,7 @@ pub enum Command {
     },
     /// Show the cluster's event history, with the reason for each event.
     Events {
-        /// Number of events, the newest ones.
+        /// Number of recent events to show.
         #[arg(long, default_value_t = 30)]
         last: usize,
         /// Wait for new events until Ctrl-C.
@@ -145,8 +153,7 @@ pub enum Command {
     },
     /// Print the node's metrics, or files that make Prometheus and Grafana use them.
     Metrics {
-        /// `show`: the node's metrics; `rules`: a rule file for Prometheus; `dashboard`: a
-        /// dashboard for Grafana.
+        /// The output to print.
         #[arg(value_enum, default_value_t = MetricsWord::Show)]
         what: MetricsWord,
         /// With `rules`: address of a node's web page, such as https://db.example.org:6434, for
@@ -224,8 +231,8 @@ pub enum Command {
         #[command(subcommand)]
         command: ConfigCommand,
     },
-    /// Repeat a statement in small portions until it changes no row, and wait while standbys are
-    /// late. You can interrupt and repeat the command.
+    /// Repeat a statement in small portions until it changes no row, and wait while standbys
+    /// lag. You can interrupt and repeat the command.
     Backfill(backfill::BackfillArgs),
     /// Take a backup now. The cluster needs an archive: archive.to in the cluster document.
     Backup {
@@ -250,10 +257,10 @@ pub enum Command {
     /// Rehearse a failure on the running cluster. The drill measures how long writes pause, checks
     /// that no acknowledged write is lost, restores everything and writes a report.
     Drill(DrillArgs),
-    /// Show replication slots with their owners and the WAL that they keep; adopt or drop slots.
+    /// Show each replication slot's owner and retained WAL; adopt or drop slots.
     Slots(SlotsArgs),
     /// Plan a cluster: how many nodes, where, which commit timing, and what the plan cannot
-    /// promise. Contacts no cluster.
+    /// promise. The command contacts no cluster.
     #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
     Plan(Box<PlanArgs>),
     /// Print the cluster's CA certificate, with which applications verify gateways (`sslrootcert`).
@@ -280,9 +287,9 @@ pub enum Command {
 /// `quorate ddl …`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum DdlCommand {
-    /// Report for each statement in a file its locks, its work, its effect on replicas and
-    /// subscribers, and a better way. Runs nothing. Exit code 3 if a statement blocks others for
-    /// long or is unknown.
+    /// Report the locks and work of each statement in a file, its effect on replicas and
+    /// subscribers, and a better way. The command runs no statement. Exit code 3 if a statement
+    /// blocks other sessions for long or is unknown.
     Check {
         /// The file (`-`: standard input).
         file: String,
@@ -332,7 +339,7 @@ pub struct NodeArgs {
 pub struct InitArgs {
     #[command(flatten)]
     pub node: NodeArgs,
-    /// When a commit is acknowledged: quorum, sync, semi_sync or async.
+    /// When PostgreSQL acknowledges a commit: quorum, sync, semi_sync or async.
     #[arg(long, value_parser = timing, default_value = "quorum")]
     pub timing: Timing,
     /// File with the password for the superuser `postgres`. Default: a random password.
@@ -355,7 +362,7 @@ pub struct JoinArgs {
     #[arg(long)]
     pub witness: bool,
     /// Join even if the cluster cannot reach this host yet: because you will open a firewall later,
-    /// or because the other nodes have `routes` to it in their quorate.toml.
+    /// or because the other nodes have `routes` to this host in their quorate.toml.
     #[arg(long)]
     pub no_check: bool,
 }
@@ -380,9 +387,12 @@ pub struct DemoArgs {
 /// `quorate drill`.
 #[derive(Debug, Clone, Args)]
 pub struct DrillArgs {
-    /// A drill: switchover, replica-lag, slot-pile-up, consensus-leader-loss, writer-crash,
-    /// host-loss, partition or restore. `all` runs every possible drill, `list` shows past drills,
-    /// `abort` ends the current one.
+    /// A drill: switchover, replica-lag, slot-pile-up, consensus-leader-loss,
+    /// writer-crash, host-loss, partition or restore. Or one of these actions:
+    ///   all    run every possible drill
+    ///   list   show past drills
+    ///   abort  end the current drill
+    #[arg(verbatim_doc_comment)]
     pub what: DrillWord,
     /// Do not ask for confirmation.
     #[arg(long)]
@@ -453,15 +463,17 @@ pub enum SlotsCommand {
         /// The system that reads the slot, and loses changes if the slot is dropped.
         #[arg(long)]
         consumer: Option<String>,
-        /// Most WAL that the slot may keep on the writer: 20GB.
+        /// Maximum WAL that the slot may keep on the writer, such as 20GB.
         #[arg(long, value_name = "SIZE", value_parser = plan::words::size)]
         max_bytes: Option<u64>,
-        /// Greatest lag of the consumer: 15m.
+        /// Maximum replication lag of the consumer, such as 15m.
         #[arg(long, value_name = "TIME", value_parser = plan::words::time)]
         max_lag: Option<Duration>,
-        /// Above --max-bytes: auto (Quorate drops the slot), approval (you decide) or never (the
-        /// slot stays, and writes stop when the disk is almost full).
-        #[arg(long, value_parser = policy)]
+        /// Action when the slot exceeds --max-bytes:
+        ///   auto      Quorate drops the slot
+        ///   approval  you decide
+        ///   never     the slot stays; writes stop when the disk is almost full
+        #[arg(long, verbatim_doc_comment, value_parser = policy)]
         drop: Option<DropPolicy>,
         /// Whether standbys synchronize a logical slot, so that its consumer continues after
         /// a change of writer: true or false. Default: true from PostgreSQL 16 on.
@@ -473,7 +485,8 @@ pub enum SlotsCommand {
         /// The slot.
         name: String,
     },
-    /// Drop any slot. Its reader loses the connection, and must restart from a copy of the tables.
+    /// Drop any slot. The slot's consumer loses its connection, and must restart from a copy of
+    /// the tables.
     Drop {
         /// The slot.
         name: String,
@@ -485,7 +498,7 @@ pub enum SlotsCommand {
         yes: bool,
     },
     /// Close the gap of a lost or dropped slot, once its consumer has started again or is about to.
-    /// Gateways then let readers use a new slot of that name.
+    /// Gateways then let consumers use a new slot of that name.
     Ack {
         /// The slot.
         name: String,
@@ -537,22 +550,22 @@ pub enum ConfigCommand {
 pub struct PlanArgs {
     #[command(subcommand)]
     pub command: Option<PlanCommand>,
-    /// Reads a second of all applications: 12000 or 12k.
+    /// Reads per second of all applications: 12000 or 12k.
     #[arg(long, value_name = "RATE", value_parser = plan::words::rate)]
     pub reads: Option<u64>,
-    /// Writing transactions a second.
+    /// Write transactions per second.
     #[arg(long, value_name = "RATE", value_parser = plan::words::rate)]
     pub writes: Option<u64>,
-    /// Most reads a second that one replica serves while it replays the writes, as measured.
+    /// Measured maximum of reads per second that one replica serves while it replays WAL.
     #[arg(long, value_name = "RATE", value_parser = plan::words::rate)]
     pub capacity: Option<u64>,
     /// Part of --capacity and --write-capacity to use, in per cent.
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(1..=100))]
     pub share: Option<u8>,
-    /// Most writing transactions a second that one machine can do, as measured.
+    /// Measured maximum of write transactions per second on one host.
     #[arg(long, value_name = "RATE", value_parser = plan::words::rate)]
     pub write_capacity: Option<u64>,
-    /// WAL of a writing transaction: 2kB.
+    /// WAL per write transaction, such as 2kB.
     #[arg(long, value_name = "SIZE", value_parser = plan::words::size)]
     pub write_bytes: Option<u64>,
     /// Data that reads must see:
@@ -571,29 +584,33 @@ pub struct PlanArgs {
     /// Another place, for a witness: a small host that votes and holds no data.
     #[arg(long, value_name = "PLACE", value_parser = plan::words::place)]
     pub witness_in: Option<String>,
-    /// Round-trip between two regions, or within one: eu:us=85ms, eu:eu=0.4ms. Or an address in the
-    /// second region, to measure it from this host: eu:us=10.2.0.1:6432. Can be repeated.
+    /// Round-trip time between two regions, or within one: eu:us=85ms, eu:eu=0.4ms. Or an address
+    /// in the second region, to measure the time from this host: eu:us=10.2.0.1:6432. You can
+    /// repeat this option.
     #[arg(long, value_name = "A:B=TIME|HOST:PORT", value_parser = plan::words::round_trip)]
     pub rtt: Vec<(String, String, plan::measure::Trip)>,
     /// Time of a flush to disk: 0.5ms.
     #[arg(long, value_name = "TIME", value_parser = plan::words::time)]
     pub flush: Option<Duration>,
-    /// Data that a failover may lose: none, 5s (of writes) or 1MB (of WAL).
-    #[arg(long, value_name = "LOSS", value_parser = plan::words::loss)]
+    /// Data that a failover may lose:
+    ///   none  no acknowledged commit
+    ///   5s    the writes of that time
+    ///   1MB   that amount of WAL
+    #[arg(long, verbatim_doc_comment, value_name = "LOSS", value_parser = plan::words::loss)]
     pub rpo: Option<Loss>,
-    /// Longest pause of writes after the loss of a process, or of what --survive names: 5s.
+    /// Longest pause of writes after the loss of a process, host, zone or region (--survive): 5s.
     #[arg(long, value_name = "TIME", value_parser = plan::words::time)]
     pub rto: Option<Duration>,
     /// Loss that the cluster must survive: host, zone or region.
     #[arg(long, value_parser = plan::words::domain)]
     pub survive: Option<Domain>,
-    /// Number of such losses at once.
+    /// Number of hosts, zones or regions (see --survive) that may fail at once.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=3))]
     pub losses: Option<u8>,
-    /// Another region that must hold each commit before it is acknowledged.
+    /// Another region that must hold each commit before PostgreSQL acknowledges the commit.
     #[arg(long, value_name = "REGION", value_parser = plan::words::place)]
     pub must_hold: Option<String>,
-    /// Most time that replication may add to a commit: 10ms.
+    /// Maximum time that replication may add to a commit, such as 10ms.
     #[arg(long, value_name = "TIME", value_parser = plan::words::time)]
     pub commit_max: Option<Duration>,
 }
@@ -617,7 +634,7 @@ pub enum PlanCommand {
         /// R: nodes that must answer a read.
         #[arg(long, value_name = "R")]
         read: u8,
-        /// W: nodes that must have a write before it is acknowledged.
+        /// W: nodes that must have a write before the store acknowledges the write.
         #[arg(long, value_name = "W")]
         write: u8,
         /// D: nodes that are lost for good and not replaced.

@@ -224,7 +224,7 @@ pub fn host_and_port(host: &str, port: u16) -> String {
 /// to its own directory, but only the owner can list the content.
 pub fn passable_dir(dir: &Path) -> Result<()> {
     let made: Vec<&Path> = dir.ancestors().take_while(|d| !d.exists()).collect();
-    std::fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
+    std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     for dir in made.into_iter().chain([dir]).filter(|d| !d.as_os_str().is_empty()) {
         std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o711))?;
     }

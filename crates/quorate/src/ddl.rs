@@ -322,8 +322,8 @@ fn effect(words: &Words) -> Effect {
         "update" | "delete" | "insert" | "merge" | "copy" => Effect {
             lock: Lock::Rows,
             weight: Weight::Moment,
-            work: "writes one row for each row that it changes",
-            instead: "portions, if there are many rows",
+            work: "writes one row for each changed row",
+            instead: "several small transactions, if there are many rows",
             ..Effect::HARMLESS
         },
         "set" | "reset" | "begin" | "start" | "commit" | "end" | "rollback" | "select"
@@ -386,8 +386,8 @@ fn create(words: &Words) -> Effect {
         return match (fills, refers, words.has("unlogged")) {
             (_, _, true) => Effect {
                 weight: Weight::Moment,
-                instead: "a logged table: unlogged ones are empty after a failover, and replicas \
-                          cannot read them",
+                instead: "a logged table: unlogged tables are empty after a failover, and \
+                          replicas cannot read them",
                 ..Effect::HARMLESS
             },
             (true, _, _) => Effect { log: true, weight: Weight::Moment, ..Effect::HARMLESS },

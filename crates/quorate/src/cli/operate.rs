@@ -24,13 +24,13 @@ pub fn confirm(question: &str, yes: bool) -> Result<()> {
         return Ok(());
     }
     if !std::io::stdin().is_terminal() {
-        bail!("{question}\nnothing was done: without a terminal, confirm with --yes");
+        bail!("{question}\nnothing changed: without a terminal, confirm with --yes");
     }
     print!("{question}\nType yes to go on: ");
     std::io::stdout().flush()?;
     let mut answer = String::new();
     std::io::stdin().lock().read_line(&mut answer)?;
-    if answer.trim() == "yes" { Ok(()) } else { bail!("nothing was done") }
+    if answer.trim() == "yes" { Ok(()) } else { bail!("nothing changed") }
 }
 
 pub(super) async fn fetch_status(global: &Global) -> Result<ClusterStatus> {
@@ -145,8 +145,8 @@ pub async fn failover(
     let lost = reign.map_or(0, |r| r.lost_bytes);
     let loss = match lost {
         0 if allow_loss == Some(u64::MAX) => "`quorate events` shows the loss".to_owned(),
-        0 => "nothing was lost".to_owned(),
-        _ => format!("{lost} bytes of WAL were lost"),
+        0 => "the failover lost nothing".to_owned(),
+        _ => format!("the failover lost {lost} bytes of WAL"),
     };
     let text = format!("{writer} writes now (term {term}); {loss}");
     print_result(global, &text, json!({ "writer": writer, "term": term, "lost_bytes": lost }));
@@ -186,7 +186,7 @@ pub async fn restart(
     }
     let status = fetch_status(global).await?;
     let writer = serving(&status).ok_or_else(|| {
-        Failure::Refused("there is no writer now: try again when there is one".to_owned())
+        Failure::Refused("there is no writer now: try again after the election".to_owned())
     })?;
     let data = |kind: NodeKind| kind == NodeKind::Data;
     let standbys: Vec<NodeId> = status
@@ -249,20 +249,20 @@ async fn wait_following(global: &Global, node: NodeId, wait: u64) -> Result<()> 
 pub async fn rebuild(global: &Global, node: NodeId, yes: bool) -> Result<()> {
     let question = format!(
         "{node} will delete its data and copy the writer's data again. Meanwhile, the \
-         cluster has one standby less."
+         cluster has one standby fewer."
     );
     confirm(&question, yes)?;
     let answer =
         api_client::call(global, Ask::post("/api/rebuild", json!({ "node": node }))).await?;
-    print_result(global, &format!("{node} is being rebuilt: see `quorate status --watch`"), answer);
+    print_result(global, &format!("Quorate rebuilds {node}: see `quorate status --watch`"), answer);
     Ok(())
 }
 
 /// `quorate remove`.
 pub async fn remove(global: &Global, node: NodeId, yes: bool, wait: u64) -> Result<()> {
     let question = format!(
-        "{node} will leave the cluster, and keep its data on its disk. The node needs a new token \
-         to join again."
+        "{node} will leave the cluster, and keep its data on its disk. The node needs a new join \
+         token to return."
     );
     confirm(&question, yes)?;
     let body = json!({ "node": node, "wait_seconds": wait });
@@ -296,7 +296,7 @@ pub async fn address(
     let body = json!({ "node": node, "host": host, "link_port": link_port });
     let answer = api_client::call(global, Ask::post("/api/address", body)).await?;
     let link = answer["link"].as_str().unwrap_or_default().to_owned();
-    print_result(global, &format!("the other nodes look for {node} at {link}"), answer);
+    print_result(global, &format!("the other nodes connect to {node} at {link}"), answer);
     Ok(())
 }
 
@@ -312,7 +312,7 @@ pub async fn token(global: &Global, minutes: u64) -> Result<()> {
     println!("{token}");
     if std::io::stdout().is_terminal() {
         let link = answer["link"].as_str().unwrap_or("host:6433");
-        eprintln!("\nThis token admits one node within {minutes} minutes. On the new host:");
+        eprintln!("\nThis join token admits one node within {minutes} minutes. On the new host:");
         eprintln!("  quorate join {link}     (asks for the token)");
         eprintln!("  quorate run");
     }

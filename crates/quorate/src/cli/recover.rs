@@ -21,7 +21,7 @@ pub async fn release(node: &Node) -> Result<Json<Value>> {
     let text = format!(
         "this node left the cluster. The data in {dir} is an ordinary database now: stop Quorate \
          here, then start the database with `pg_ctl -D {dir} start`. The file postgresql.conf \
-         there sets the listening address."
+         in that directory sets the listening address."
     );
     Ok(Json(json!({ "text": text, "data_dir": dir })))
 }
@@ -30,7 +30,7 @@ pub async fn release(node: &Node) -> Result<Json<Value>> {
 pub async fn recover(global: &Global, args: RecoverArgs) -> Result<()> {
     let config = Config::load(global.dir())?;
     if tokio::net::UnixStream::connect(config.control()).await.is_ok() {
-        bail!("node {} is running: stop it first", config.file.name);
+        bail!("node {} is running: stop the node first", config.file.name);
     }
     // The node must not start while the question below waits for its answer.
     let _lock = super::lock::take(&config.dir)?;
@@ -39,7 +39,7 @@ pub async fn recover(global: &Global, args: RecoverArgs) -> Result<()> {
     let others: Vec<_> = before.nodes.keys().filter(|n| **n != config.file.name).collect();
     let position = crate::cli::run::local_wal_end(&config).await;
     let question = format!(
-        "This makes {me} the only member of cluster {id} and starts a new epoch.\n\
+        "This command makes {me} the only member of cluster {id} and starts a new epoch.\n\
          The cluster removes {others}. A removed node that still runs can be a second writer \
          (split brain): make sure that removed nodes never come back.\n\
          {me} knows of term {term} (writer {writer}); its WAL ends at {position}. Commits beyond \

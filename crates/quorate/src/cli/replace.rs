@@ -31,7 +31,7 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
         bail!("--replace gives up commits, and asks first: without a terminal, confirm with --yes");
     }
     if global.url.is_some() {
-        bail!("--replace works with this host's node: run it there, without --url");
+        bail!("--replace needs a local node: run the command on a node's host, without --url");
     }
     let status = operate::fetch_status(global).await?;
     let document = config::current(global).await?.document;
@@ -82,7 +82,7 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
         return Ok(());
     }
     println!(
-        "{writer} writes the restored database (term {term}). The standbys now copy the data."
+        "{writer} serves the restored database (term {term}). The standbys now copy the data."
     );
     if former.exists() {
         println!("The former database is in {}: remove it when you are sure.", former.display());
@@ -106,7 +106,7 @@ fn check(
         bail!("{me} is installing a restored database now: see `quorate status`");
     }
     if source.listing.record.cluster != status.cluster_id {
-        bail!("the archive belongs to another cluster: restore it with --into");
+        bail!("the archive belongs to another cluster: restore with --into");
     }
     if !source.backup.tablespaces.is_empty() {
         bail!("--replace supports no tablespaces: restore with --into, then use pg_dump");

@@ -29,27 +29,30 @@ use crate::config::{Config, with_hint};
 pub struct RestoreArgs {
     /// Restore the commits before this moment. Default: everything in the archive.
     ///
-    /// A moment is a time ("2026-12-21 14:05:00+01", in UTC without an offset), a transaction (730), a
-    /// WAL position (0/9A4B1C8) or a restore point. Write name:… if a name is not a plain word.
-    #[arg(long, value_parser = target)]
+    ///   "2026-12-21 14:05:00+01"  a time (UTC if you give no offset)
+    ///   730                       a transaction ID
+    ///   0/9A4B1C8                 a WAL position
+    ///   before_upgrade            a restore point
+    ///   "name:before upgrade"     a restore point whose name is not a plain word
+    #[arg(long, verbatim_doc_comment, value_parser = target)]
     pub to: Option<Target>,
     /// A new directory for the restored server, on a disk with room for the whole database.
     #[arg(long, value_name = "DIR", required_unless_present = "replace")]
     pub into: Option<PathBuf>,
-    /// Replace the cluster's database with the restored one, and give up all later commits. Shows the
-    /// restored data and asks first. This host's node becomes the writer.
+    /// Replace the cluster's database with the restored one, and give up all later commits. The
+    /// command shows the restored data and asks first. This host's node becomes the writer.
     #[arg(long, conflicts_with_all = ["into", "postgres_bin"])]
     pub replace: bool,
-    /// With --replace: do not ask.
+    /// With --replace: do not ask for confirmation.
     #[arg(long, requires = "replace", conflicts_with = "into")]
     pub yes: bool,
-    /// Follow this timeline, such as one that --replace has given up. Default: the newest one.
+    /// Follow this timeline, such as one that --replace has given up. Default: the newest.
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     pub timeline: Option<u32>,
     #[command(flatten)]
     pub archive: archive::ArchiveArgs,
-    /// Directory of PostgreSQL's programs, which must be of the backup's major version. Default: those of the
-    /// node on this host, or installed ones.
+    /// Directory of PostgreSQL's programs, which must be of the backup's major version.
+    /// Default: the programs of this host's node, or the installed programs.
     #[arg(long)]
     pub postgres_bin: Option<PathBuf>,
 }
@@ -65,7 +68,7 @@ fn target(text: &str) -> Result<Target, String> {
     }
 }
 
-/// A time as it was written, to the microsecond, in UTC unless it has an offset.
+/// Parses a time to the microsecond. A time without an offset is in UTC.
 fn with_offset(text: &str) -> String {
     let (day, clock) = text.trim().split_once(['T', ' ']).unwrap_or((text.trim(), "00:00"));
     let offset = if clock.contains(['+', '-', 'Z']) { "" } else { "+00" };
@@ -124,7 +127,7 @@ pub(super) struct Shown {
     /// The time to unpack the backup.
     copied: Duration,
     pub(super) past: Past,
-    /// Why the server shows another moment than the target.
+    /// The reason why the restore missed its target.
     pub(super) missed: Option<String>,
     /// Whether a gap in the archive ended the replay.
     pub(super) is_cut: bool,
@@ -180,7 +183,7 @@ impl Source {
             ran = restore.run(report) => ran,
             _ = tokio::signal::ctrl_c() => {
                 let _ = kill_leftovers(&options);
-                Err(format!("stopped: run the same command to begin anew, or remove {}", into.display()))
+                Err(format!("stopped: repeat the command, or remove {}", into.display()))
             }
         };
         show(global, "");
@@ -194,12 +197,12 @@ impl Source {
     }
 }
 
-/// An error of the server, with what to do.
+/// An error of the server, with its hint.
 pub(super) fn hinted(error: quorate_postgres::Error) -> anyhow::Error {
     with_hint(&error, error.hint())
 }
 
-/// Prepares the directory of a restore. No other restore uses it while the returned file is open.
+/// Prepares the directory of a restore. The returned file locks out other restores while open.
 fn claim(options: &ServerOptions, into: &Path, size: u64) -> Result<File> {
     let marker = into.join(RESTORING);
     if lock::is_held(&marker) {
@@ -209,7 +212,7 @@ fn claim(options: &ServerOptions, into: &Path, size: u64) -> Result<File> {
         );
     }
     if begin_restore(options, into, size).map_err(hinted)? {
-        eprintln!("an earlier restore into {} was interrupted: beginning anew", into.display());
+        eprintln!("an earlier restore into {} did not finish: starting again", into.display());
     }
     let marker = File::open(&marker)?;
     // Some file systems have no locks.
@@ -295,8 +298,8 @@ fn server(
     Ok(home(install, run_as, into))
 }
 
-/// Why the target was not reached. The server then shows everything after the backup, up to the
-/// first gap.
+/// The reason why the restore missed its target. The server then shows everything after the
+/// backup, up to the first gap.
 fn missed(target: Option<&Target>, gap: Option<Gap>, past: &Past) -> Option<String> {
     if let Some(Gap { from, to }) = gap.filter(|_| past.all) {
         return Some(format!(

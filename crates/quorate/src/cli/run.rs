@@ -139,7 +139,7 @@ fn lock_node(config: &Config) -> Result<Lock> {
     let runs = || format!("node {} is running already", config.file.name);
     let lock = lock::take(&config.dir).with_context(runs)?;
     if lock::is_held(&config.store()) {
-        bail!("{}: {} is in use; stop that process first", runs(), config.store().display());
+        bail!("{}: a process uses {}; stop that process", runs(), config.store().display());
     }
     Ok(lock)
 }
@@ -197,7 +197,7 @@ async fn build_node(config: &Config) -> Result<(Arc<Node>, mpsc::Receiver<Order>
 /// The cluster's ID as the number that the promise file contains.
 fn cluster_number(dir: &std::path::Path, identity: &Identity) -> Result<u64> {
     u64::from_str_radix(&identity.cluster_id, 16)
-        .with_context(|| format!("the certificate in {} contains no cluster ID", dir.display()))
+        .with_context(|| format!("the certificate in {} contains no cluster id", dir.display()))
 }
 
 /// Paths and user of the node's PostgreSQL. Changes nothing: the node may be running.
@@ -209,8 +209,8 @@ pub(super) fn server_options(config: &Config) -> Result<ServerOptions> {
     let home = config.postgres_dir();
     if released_mark(&home).exists() {
         bail!(
-            "`quorate standalone` released the database in {}, and Quorate does not touch it any \
-             more. To use this host again, choose another --dir",
+            "`quorate standalone` released the database in {}, and Quorate no longer manages \
+             that database. To use this host again, choose another --dir",
             home.display()
         );
     }
@@ -263,7 +263,7 @@ fn gateway(config: &Config, world: &Arc<Cluster>, tls: Arc<TlsSource>) -> Result
     let listen = &config.file.listen;
     let mut ports = vec![Port::new(bind(listen.gateway, "applications")?)];
     if let Some(at) = listen.read_only {
-        let listener = bind(at, "applications that only read")?;
+        let listener = bind(at, "read-only applications")?;
         ports.push(Port { listener, writes_at: Some(config.node().gateway.into()) });
     }
     let world = Arc::clone(world) as Arc<dyn quorate_gateway::World>;
@@ -305,7 +305,7 @@ async fn listen(
     let path = config.control();
     let _ = std::fs::remove_file(&path);
     let control = UnixListener::bind(&path)
-        .with_context(|| format!("cannot make the control socket {}", path.display()))?;
+        .with_context(|| format!("cannot create the control socket {}", path.display()))?;
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))?;
     let api = api.clone();
     tasks.spawn(async move {

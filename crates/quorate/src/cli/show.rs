@@ -114,7 +114,7 @@ fn not_heard_yet(me: NodeId) -> String {
 
 fn rule_words(status: &ClusterStatus) -> String {
     let rules: Vec<String> = status.authority.rules.iter().map(explain::rule_words).collect();
-    format!("a commit is acknowledged when held by {}", rules.join(", and by "))
+    format!("PostgreSQL acknowledges commits held by {}", rules.join(", and by "))
 }
 
 fn rows(status: &ClusterStatus) -> Vec<Vec<String>> {

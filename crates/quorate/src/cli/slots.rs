@@ -54,7 +54,7 @@ pub async fn slots(global: &Global, args: SlotsArgs) -> Result<()> {
             let answer = api_client::call(global, Ask::post("/api/slots/ack", body)).await?;
             print_result(
                 global,
-                &format!("the gap is closed: readers can use a new slot {name}"),
+                &format!("the gap is closed: consumers can use a new slot {name}"),
                 answer,
             );
             Ok(())
@@ -151,10 +151,10 @@ fn after_switchover(report: &SlotsReport, to: Option<NodeId>) -> Vec<String> {
                     let lacks = carried.words(carriers.consumer);
                     format!("{slot} breaks. On {to}, the slot is {lacks}")
                 }
-                None => format!("{slot} breaks: {to} does not synchronize it"),
+                None => format!("{slot} breaks: {to} does not synchronize the slot"),
             },
             None if carriers.nodes.is_empty() => {
-                format!("{slot} breaks: no standby synchronizes it")
+                format!("{slot} breaks: no standby synchronizes the slot")
             }
             None => format!("{slot} continues where it is ready: {}", carriers.sentence(name)),
         }
@@ -310,7 +310,7 @@ mod tests {
         let told = |to: &str| after_switchover(&report, Some(NodeId::new(to).unwrap())).join("; ");
         assert_eq!(told("n2"), "logical slot cdc (of data team) continues on n2");
         assert!(told("n3").contains("On n3, the slot is not ready yet: the slot begins at 0/9"));
-        assert!(told("n4").ends_with("breaks: n4 does not synchronize it"));
+        assert!(told("n4").ends_with("breaks: n4 does not synchronize the slot"));
         assert!(
             after_switchover(&report, None)[0].contains(
                 "continues where it is ready: slot cdc is synchronized to n2 (ready), n3"

@@ -33,7 +33,7 @@ impl Terminal {
                 let before = tcgetattr(&stdin)?;
                 let mut now = before.clone();
                 now.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO | LocalModes::ISIG);
-                #[expect(deprecated, reason = "what replaces it is unsafe")]
+                #[expect(deprecated, reason = "the replacement is unsafe")]
                 let keys = AsyncFd::new(stdin)?;
                 tcsetattr(keys.get_ref(), OptionalActions::Now, &now)?;
                 Some((keys, before))

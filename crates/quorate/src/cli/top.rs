@@ -160,7 +160,7 @@ fn pools(me: NodeId, traffic: &Traffic) -> String {
     let more = traffic.more + traffic.pools.len().saturating_sub(POOLS);
     if more > 0 {
         let _ =
-            writeln!(out, "{more} more pools with less use: SHOW POOLS in the gateway's console");
+            writeln!(out, "{more} less busy pools: run SHOW POOLS in the gateway's console");
     }
     out
 }

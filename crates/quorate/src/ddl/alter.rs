@@ -19,7 +19,7 @@ pub(super) fn effect(words: &Words) -> Effect {
     if words.begins(&["alter", "system"]) {
         return Effect {
             weight: Weight::Heavy,
-            instead: "`quorate config edit`, [postgresql]: sets every node, and can be undone",
+            instead: "`quorate config edit`, [postgresql]: a reversible change on every node",
             ..Effect::HARMLESS
         };
     }
@@ -120,7 +120,7 @@ fn action(part: &Part<'_>) -> Effect {
         return Effect::heavy(
             Lock::Shape,
             "reads the whole partition and blocks all use of it, unless a valid constraint proves \
-             its bounds",
+             the partition bounds",
             "first prove the bounds: ADD CONSTRAINT … CHECK (…) NOT VALID, then VALIDATE",
         );
     }
@@ -157,7 +157,7 @@ fn constraint(part: &Part<'_>) -> Effect {
             true => Effect::moment(Lock::WritesAndSelf),
             false => Effect::heavy(
                 Lock::WritesAndSelf,
-                "reads both tables; writes of both wait",
+                "reads both tables; writes to both wait",
                 "ADD CONSTRAINT … NOT VALID, then VALIDATE CONSTRAINT",
             ),
         };
@@ -192,7 +192,7 @@ fn column(part: &Part<'_>) -> Effect {
             Lock::All,
             "rewrites the table, because each row gets its own value",
             "add the column without a default, SET DEFAULT for new rows, then fill old rows in \
-             portions",
+             small transactions",
         );
     }
     if part.has("unique") || part.has_run(&["primary", "key"]) {
@@ -221,7 +221,7 @@ fn altered_column(part: &Part<'_>) -> Effect {
             Lock::All,
             "rewrites the table and its indexes, unless the new type only has more room (varchar, \
              numeric)",
-            "a new column beside the old one, filled in portions",
+            "a new column beside the old one, filled in small transactions",
         )
         .subscribers("a subscriber's column keeps its type: change the type there first");
     }

@@ -12,13 +12,16 @@ const GRID_MAX: u8 = 9;
 pub fn picture(verdict: &Verdict) -> String {
     let quorum = &verdict.quorum;
     let strong = if verdict.strong { "strong" } else { "EVENTUAL" };
-    let writes =
-        if verdict.writes_can_miss { "two writes can miss each other" } else { "two writes meet" };
+    let writes = if verdict.writes_can_miss {
+        "write quorums need not overlap"
+    } else {
+        "write quorums overlap"
+    };
     let mut out = format!("{quorum} · {strong} · {writes}");
     if let Some(with) = verdict.with_down {
         let works = |works: bool| if works { "go on" } else { "END" };
         out += &format!(
-            " · with {} down reads {}, writes {}",
+            " · with {} down, reads {}, writes {}",
             quorum.down,
             works(with.reads),
             works(with.writes)
@@ -31,8 +34,9 @@ pub fn picture(verdict: &Verdict) -> String {
         for line in show::table(&grid(verdict)).lines() {
             out += &format!("  {line}\n");
         }
-        out += "\n  S strong, two writes meet · s strong, two writes can miss each other\n  \
-                · eventual · [ ] this choice\n";
+        out += "\n  S   strong, write quorums overlap\n  \
+                s   strong, write quorums need not overlap\n  \
+                ·   eventual\n  [ ] this choice\n";
     }
     let advice: Vec<String> = verdict
         .advice

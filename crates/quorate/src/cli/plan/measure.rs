@@ -48,8 +48,8 @@ impl Measured {
         let place = if a == b { format!("within {a}") } else { format!("between {a} and {b}") };
         let words = |ms: f64| time_words(Duration::from_secs_f64(ms / 1000.0));
         format!(
-            "a round-trip of {} {place}: the median of {} connections from this host to {}, which \
-             took {} to {}",
+            "a round-trip of {} {place}: the median of {} connections from this host to {}. The \
+             connections took {} to {}",
             words(self.median_ms),
             self.connections,
             self.address,

@@ -106,11 +106,11 @@ fn copies(status: &ClusterStatus, document: &Document) -> String {
     let rules: Vec<String> = status.authority.rules.iter().map(rule_words).collect();
     let alone = status.authority.rules.iter().any(|r| r.policy == Policy::WriterOnly);
     let enough = if alone {
-        "A commit is acknowledged once the writer has it on disk, so a failover can lose commits \
-         that no standby has."
+        "PostgreSQL acknowledges a commit once the writer has it on disk, so a failover can lose \
+         commits that no standby has."
             .to_owned()
     } else {
-        format!("A commit is acknowledged once {} {what}.", rules.join(", and "))
+        format!("PostgreSQL acknowledges a commit once {} {what}.", rules.join(", and "))
     };
     let Some(writer) = operate::writes(status) else {
         return format!("Without a writer, no standby receives WAL now. {enough}");
@@ -125,7 +125,7 @@ fn copies(status: &ClusterStatus, document: &Document) -> String {
     }
     let more = late.len().saturating_sub(LATE_MAX);
     let mut late: Vec<String> = late.into_iter().take(LATE_MAX).map(|(_, told)| told).collect();
-    late.extend((more > 0).then(|| format!("Other late standbys: {more}")));
+    late.extend((more > 0).then(|| format!("Other lagging standbys: {more}")));
     let late = if late.is_empty() { String::new() } else { format!(". {}", late.join(". ")) };
     let mut cascaded: BTreeMap<NodeId, Vec<NodeId>> = BTreeMap::new();
     for (name, member) in &status.nodes {
@@ -208,7 +208,7 @@ fn reads(status: &ClusterStatus, document: &Document) -> String {
         0 => String::new(),
         _ => format!(" Only reads that request the role go to {}.", short_list(special)),
     };
-    let free = "Sessions can choose another level: SET quorate.consistency.";
+    let free = "Sessions can choose another consistency level: SET quorate.consistency.";
     if !gateway.split {
         return "All reads go to the writer: gateway.split is off.".to_owned();
     }
@@ -221,18 +221,18 @@ fn reads(status: &ClusterStatus, document: &Document) -> String {
     };
     if gateway.read_from == ReadFrom::Writer || level == Consistency::Strong && replicas.is_empty()
     {
-        return format!("Reads go to the writer and see every commit acknowledged before. {free}");
+        return format!("Reads go to the writer and see all commits acknowledged so far. {free}");
     }
     if level == Consistency::Strong {
         return format!(
-            "Reads go to the writer and see every commit acknowledged before. {} can answer reads \
+            "Reads go to the writer and see all commits acknowledged so far. {} can answer reads \
              that may miss the latest writes of other sessions. SET quorate.consistency = \
              read_your_writes allows such reads for a session, role or database.",
             name_list(replicas)
         );
     }
     if replicas.is_empty() {
-        let go = if spares_writer { "are refused" } else { "go to the writer" };
+        let go = if spares_writer { "fail" } else { "go to the writer" };
         return format!("Reads {go}, because no replica can answer now.{late}{special} {free}");
     }
     let they_have = if replicas.len() == 1 { "it has" } else { "they have" };
@@ -245,7 +245,8 @@ fn reads(status: &ClusterStatus, document: &Document) -> String {
         }
         Consistency::Causal => {
             format!(
-                ", if {they_have} everything that the session has written, seen or got a token for"
+                ", if {they_have} everything that the session has written, seen or requested by \
+                 token"
             )
         }
         Consistency::Bounded => {
@@ -276,7 +277,7 @@ fn failure(status: &ClusterStatus) -> String {
     if status.paused {
         return format!(
             "No other node takes over if {writer} fails, because automation is paused: `quorate \
-             resume` turns it on."
+             resume` turns automation on."
         );
     }
     let lease = seconds(LeaseTiming::default().length);
@@ -448,14 +449,14 @@ mod tests {
         );
         assert_eq!(
             told.copies,
-            "n1 streams WAL to n2 and n3. A commit is acknowledged once 2 of n1, n2 and n3 have it \
-             on disk."
+            "n1 streams WAL to n2 and n3. PostgreSQL acknowledges a commit once 2 of n1, n2 and n3 \
+             have it on disk."
         );
         assert_eq!(
             told.reads,
             "Reads go to n2 and n3, if they have the session's own writes. Otherwise the writer \
              answers. A replica more than 10 s behind gets no reads. Sessions can choose another \
-             level: SET quorate.consistency."
+             consistency level: SET quorate.consistency."
         );
         assert_eq!(
             told.failure,
@@ -489,7 +490,7 @@ mod tests {
         let copies = "n1 streams WAL to n2, n3, n4, n5, n6, n12, n14, n15 and 26 more, and through \
                       n2 to n8, n9, n10, n38 and n44. n17 ";
         assert!(told.copies.starts_with(copies), "{}", told.copies);
-        assert!(told.copies.contains(". Other late standbys: "), "{}", told.copies);
+        assert!(told.copies.contains(". Other lagging standbys: "), "{}", told.copies);
         let all = told.writes.len() + told.copies.len() + told.reads.len() + told.failure.len();
         assert!(all < 2000, "{all} bytes");
     }
@@ -512,8 +513,8 @@ mod tests {
         let told = explain(&degraded(), &careful());
         assert_eq!(
             told.copies,
-            "n1 streams WAL to n2. n2 is 3.0 MB behind, shows data from 2.3 s ago, busy. A commit \
-             is acknowledged once 2 of n1, n2 and n3 have it on disk."
+            "n1 streams WAL to n2. n2 is 3.0 MB behind, shows data from 2.3 s ago, busy. \
+             PostgreSQL acknowledges a commit once 2 of n1, n2 and n3 have it on disk."
         );
         assert!(told.reads.starts_with("Reads go to n2, if it has"), "{}", told.reads);
         assert_eq!(
@@ -530,7 +531,7 @@ mod tests {
         assert_eq!(
             explain(&paused, &careful()).failure,
             "No other node takes over if n1 fails, because automation is paused: `quorate resume` \
-             turns it on."
+             turns automation on."
         );
     }
 

@@ -95,7 +95,7 @@ fn serve_stream(
     // A removed node still has a valid certificate, so check the membership. If this node knows no
     // members yet, it has just joined and must accept the cluster's streams.
     if !state.nodes.is_empty() && !state.nodes.contains_key(&peer) {
-        tracing::debug!(%peer, kind = ?incoming.kind, "rejected a stream: not from a member");
+        tracing::debug!(%peer, kind = ?incoming.kind, "rejected a stream from a non-member");
         return;
     }
     match incoming.kind {
@@ -108,7 +108,7 @@ fn serve_stream(
             let consensus = node.parts.consensus.clone();
             tokio::spawn(async move {
                 if let Err(e) = consensus.serve(incoming.stream).await {
-                    tracing::debug!(%peer, error = %e, "a consensus stream ended");
+                    tracing::debug!(%peer, error = %e, "a Raft stream ended");
                 }
             });
         }

@@ -178,7 +178,7 @@ impl Snapshot {
         out.one(
             &gauge(
                 "quorate_last_reign_lost_bytes",
-                "Bytes of WAL that the last change of writer lost, as far as known.",
+                "Bytes of WAL that the last change of writer lost, as far as Quorate knows.",
             ),
             lost,
         )?;
@@ -264,7 +264,10 @@ impl Snapshot {
         )?;
         self.per_node(
             out,
-            &gauge("quorate_disk_write_seconds", "Time of a small synchronous write to that disk."),
+            &gauge(
+                "quorate_disk_write_seconds",
+                "Duration of a small synchronous write to the disk that holds the WAL.",
+            ),
             |_, m| m.status.as_ref()?.disk_ms.map(seconds),
         )?;
         self.per_node(
@@ -299,8 +302,8 @@ impl Snapshot {
         out.all(
             &gauge(
                 "quorate_lag_seconds",
-                "Age of the oldest WAL that a standby has not received (arrival), not flushed \
-                 (disk) or not replayed (replay).",
+                "Replication lag: age of the oldest WAL that has not passed the stage (arrival, \
+                 disk or replay) on a standby.",
             ),
             lags.flatten(),
         )?;
@@ -341,7 +344,7 @@ impl Snapshot {
         out.one(
             &gauge(
                 "quorate_commit_copies",
-                "Copies that must hold a commit before it is acknowledged.",
+                "Nodes that must hold a commit before the writer acknowledges it.",
             ),
             f64::from(copies),
         )
@@ -438,7 +441,7 @@ impl Snapshot {
         out.all(
             &gauge(
                 "quorate_gateway_connections",
-                "Server connections (idle, busy), and clients that wait for one (waiting).",
+                "Server connections, and clients that wait for one, by state.",
             ),
             connections,
         )?;

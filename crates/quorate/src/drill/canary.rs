@@ -455,7 +455,7 @@ impl CanaryClient {
                     Failed { open, answered: !client.is_closed() && !code.starts_with("57P0") }
                 }
                 None => {
-                    self.log.reason("the other side closed the connection");
+                    self.log.reason("the gateway closed the connection");
                     Failed { open: true, answered: false }
                 }
             },

@@ -289,8 +289,8 @@ impl HealthyCluster<'_> {
                 format!(
                     "Writes pause until there is a new writer, usually for a few seconds (target: \
                      {pause}). Open transactions fail with 40001, a few perhaps with 08007. The \
-                     cluster has one data node less until {victim} is back.{clients} At the end {} \
-                     becomes the writer again, with another short pause.",
+                     cluster has one data node fewer until {victim} is back.{clients} At the end \
+                     {} becomes the writer again, with another short pause.",
                     self.writer
                 )
             }
@@ -299,7 +299,7 @@ impl HealthyCluster<'_> {
                  other replicas serve those reads."
             ),
             Drill::SlotPileUp => {
-                format!("{victim} keeps all WAL of about {} s on its disk.", IDLE.as_secs())
+                format!("{victim} keeps about {} s of WAL on its disk.", IDLE.as_secs())
             }
             Drill::ConsensusLeaderLoss => "Usually none. During the drill, Quorate would react a \
                                            little later to another failure."
@@ -316,17 +316,17 @@ fn no_standby() -> String {
 pub(super) fn intent(drill: Drill) -> &'static str {
     match drill {
         Drill::Switchover => {
-            "The next standby becomes the writer, then the former writer again. Clients wait a \
-             moment, and no statement fails or is lost."
+            "The next standby becomes the writer, then the former writer takes over again. Clients \
+             wait a moment, and no statement fails or is lost."
         }
         Drill::WriterCrash => {
             "The drill kills the writer's PostgreSQL. Soon there is a writer again, with every \
              acknowledged write."
         }
         Drill::HostLoss => {
-            "The writer's host seems lost: the drill kills its PostgreSQL, and silences its links \
-             and gateway. Another node takes over with every acknowledged write. Later the lost \
-             node returns as a standby."
+            "The writer's host seems lost: the drill kills that host's PostgreSQL, and silences \
+             its links and gateway. Another node takes over with every acknowledged write. Later \
+             the lost node returns as a standby."
         }
         Drill::Partition => {
             "The writer runs, but reaches no other node. The writer stops answering before another \

@@ -191,7 +191,7 @@ impl RestoreRun {
 /// Begins the drill on this node when it is due. Runs until the process ends.
 pub async fn schedule(node: Arc<Node>, conductor: Arc<Conductor>) {
     if let Err(why) = backup::clear_drill(&node).await {
-        tracing::warn!(why, "cannot remove what an interrupted restore drill left");
+        tracing::warn!(why, "cannot remove the files of an interrupted restore drill");
     }
     let (me, mut orphan) = (node.parts.me, None);
     loop {
@@ -215,7 +215,7 @@ pub async fn schedule(node: Arc<Node>, conductor: Arc<Conductor>) {
         {
             match conductor.begin(plan, WAIT).await {
                 Ok(id) => tracing::info!(id, "the scheduled restore drill has begun"),
-                Err(why) => tracing::debug!(why, "the scheduled restore drill does not begin"),
+                Err(why) => tracing::debug!(why, "the scheduled restore drill cannot begin"),
             }
         }
     }

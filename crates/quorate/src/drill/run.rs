@@ -144,7 +144,7 @@ impl Run {
         let seconds = lasts(self.wait).as_secs();
         let body = json!({ "number": self.id, "verifier": verifier, "seconds": seconds });
         let staged = self.request(self.plan.writer, "/api/drill/stage", body).await?;
-        let role = staged["role"].as_str().context("the answer names no role")?.to_owned();
+        let role = staged["role"].as_str().context("the writer returned no role")?.to_owned();
         let state = self.node.parts.consensus.state();
         let gateways = state.nodes.values().map(|n| n.gateway.clone()).collect();
         Ok(Credentials { role, password, gateways })
@@ -216,7 +216,8 @@ impl Run {
                     match self.holds(condition, canary) {
                         Ok(()) => break,
                         Err(why) if Instant::now() > deadline => {
-                            let words = format!("{step}: not within {} s: {why}", limit.as_secs());
+                            let words =
+                                format!("{step}: timed out after {} s: {why}", limit.as_secs());
                             return Err(Stop::Trouble(words));
                         }
                         Err(_) => self.rest(LOOK).await?,

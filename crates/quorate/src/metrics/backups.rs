@@ -17,17 +17,17 @@ pub(super) fn encode(status: &ClusterStatus, out: &mut Out<'_>) -> fmt::Result {
         ),
         (
             "quorate_restorable_since_timestamp_seconds",
-            "Oldest moment from which any later one can be restored, in seconds since 1970.",
+            "Start of the unbroken period that Quorate can restore, in seconds since 1970.",
             coverage.and_then(|coverage| coverage.since).map(seconds),
         ),
         (
             "quorate_backups",
-            "Backups in the archive that can be restored.",
+            "Restorable backups in the archive.",
             coverage.map(|coverage| f64::from(coverage.backups)),
         ),
         (
             "quorate_backup_newest_timestamp_seconds",
-            "Start of the newest backup that can be restored, in seconds since 1970.",
+            "Start of the newest restorable backup, in seconds since 1970.",
             coverage.and_then(|coverage| coverage.newest).map(|id| id.unix_seconds() as f64),
         ),
         (

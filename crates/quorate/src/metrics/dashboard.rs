@@ -127,7 +127,7 @@ const PANELS: &[Panel] = &[
         &[("max by (node, slot) (quorate_slot_lag_seconds)", "{{slot}} on {{node}}")],
     ),
     lines(
-        "Time of a disk write",
+        "Duration of a disk write",
         "s",
         &[("max by (node) (quorate_disk_write_seconds)", "{{node}}")],
     ),

@@ -55,9 +55,9 @@ impl Address {
         let tls = match uri.scheme_str() {
             Some("http") => false,
             Some("https") => true,
-            Some(_) | None => bail!("an address must begin with http:// or https://"),
+            Some(_) | None => bail!("the URL must begin with http:// or https://"),
         };
-        let Some(host) = uri.host() else { bail!("the address names no host") };
+        let Some(host) = uri.host() else { bail!("the URL names no host") };
         let port = uri.port_u16().unwrap_or(if tls { 443 } else { 80 });
         let path = uri.path_and_query().map_or("/", |p| p.as_str()).to_owned();
         Ok(Self { tls, host: host.trim_matches(['[', ']']).to_owned(), port, path })

@@ -236,7 +236,7 @@ fn switchover(to: Option<NodeId>, picture: &Picture) -> Result<Consequence, Stri
             .candidates
             .iter()
             .find(|c| c.eligible)
-            .ok_or("no standby could take over now: Next in line shows why")?,
+            .ok_or("no standby could take over now: see Next in line for the reasons")?,
         Some(to) => match status.candidates.iter().find(|c| c.node == to) {
             None => return Err(format!("{to} cannot write: it holds no data")),
             Some(c) if !c.eligible => return Err(format!("{to} cannot write now: {}", c.because)),
@@ -279,7 +279,7 @@ fn rebuild(node: NodeId, status: &ClusterStatus) -> Result<Consequence, String> 
         return Err(format!("{node} is a witness: it has no data"));
     }
     let writer = operate::writes(status)
-        .ok_or("a rebuild copies from the writer, and none serves now: try again when one does")?;
+        .ok_or("a rebuild copies from the writer, and no writer serves now: try again later")?;
     if writer == node {
         return Err(format!("{node} is the writer: switch over first"));
     }
@@ -294,7 +294,7 @@ fn rebuild(node: NodeId, status: &ClusterStatus) -> Result<Consequence, String> 
         if left.len() == 1 { "One data node is left" } else { "These data nodes are left" };
     let mut points = vec![
         format!("{node} deletes all its data, and copies the data again from {writer}."),
-        format!("Until then {node} serves no clients. {copies}: {}.", list(&left)),
+        format!("Meanwhile {node} serves no clients. {copies}: {}.", list(&left)),
     ];
     if status.authority.rule().is_some_and(|rule| !rule.is_commit_set(&left)) {
         points.push(format!(
@@ -316,7 +316,7 @@ pub fn ask(consequence: &Consequence, again: bool) -> Markup {
         section.ask.critical[consequence.grave] {
             @if again {
                 p.bad role="alert" {
-                    "Nothing was done, because the cluster has changed. Read this page again."
+                    "Quorate did nothing, because the cluster has changed. Read this page again."
                 }
             }
             h1 { (consequence.question) }
@@ -339,7 +339,7 @@ pub fn ask(consequence: &Consequence, again: bool) -> Markup {
 /// Reports that an action was not performed, and why.
 pub fn cannot(because: &str) -> Markup {
     html! {
-        section.ask { h1 { "Nothing was done" } p { (prose(because)) } p { (leave("Back")) } }
+        section.ask { h1 { "Quorate did nothing" } p { (prose(because)) } p { (leave("Back")) } }
     }
 }
 

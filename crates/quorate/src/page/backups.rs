@@ -26,7 +26,7 @@ pub fn backups(status: &ClusterStatus, document: &Document) -> Markup {
                 (moment(newest.unix_seconds() * 1000)) " and unpacks to " (bytes(coverage.bytes)) "." }
         }
         @if let Some((node, copying)) = copying {
-            p { (tag(Level::Notice, "running")) " " (node) " takes a backup: "
+            p { (tag(Level::Notice, "running")) " " (node) " is taking a backup: "
                 (bytes(copying.done)) " of " (bytes(copying.total.max(copying.done))) "." }
         }
         p { @match &standing.drill {

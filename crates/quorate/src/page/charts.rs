@@ -57,8 +57,8 @@ pub fn charts(
                 } } }
         }
         p.soft {
-            "The highest lag of each interval, on a logarithmic scale, as recorded by " (status.me)
-            ". The dashed line is the limit of the standby's contract."
+            "The highest replication lag of each interval, on a logarithmic scale, as recorded by "
+            (status.me) ". The dashed line is the limit of the standby's contract."
         }
     }
 }

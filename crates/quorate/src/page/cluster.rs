@@ -90,7 +90,7 @@ fn writer_card(status: &ClusterStatus, name: NodeId, member: &Member) -> Markup 
 fn coordinator(status: &ClusterStatus, name: NodeId) -> Markup {
     html! {
         @if status.leader == Some(name) {
-            span.tag title="Leads consensus and runs elections" { "coordinator" }
+            span.tag title="The Raft leader, which runs elections" { "coordinator" }
         }
     }
 }
@@ -204,7 +204,7 @@ fn hop(status: &ClusterStatus, name: NodeId, member: &Member) -> Markup {
                         @if lag.bytes > 0 { ", " (bytes(lag.bytes)) span.more { " to replay" } }
                     }
                 } @else if let Some(missing) = missing {
-                    span title="WAL that is not yet on its disk" { (bytes(missing)) " behind" }
+                    span title="WAL the standby has not flushed" { (bytes(missing)) " behind" }
                 }
             }
         }

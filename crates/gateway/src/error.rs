@@ -52,9 +52,9 @@ impl Error {
     pub fn hint(&self) -> &'static str {
         match self {
             Error::Io { .. } => {
-                "check the network to the client and that the local PostgreSQL runs"
+                "check the network to the client, and check that the local PostgreSQL runs"
             }
-            Error::TimedOut { .. } => "check the network to the client and its load",
+            Error::TimedOut { .. } => "check the network to the client, and the client's load",
             Error::Wire { source, .. } => source.hint(),
         }
     }

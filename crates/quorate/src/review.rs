@@ -241,11 +241,11 @@ fn lowered(facts: &Facts<'_>) -> Found {
     match altered.is_empty() {
         true => proved_if_all_report(
             facts,
-            "no role or database lowers the setting, and gateways raise it for their clients",
+            "no role or database lowers synchronous_commit, and gateways raise it for clients",
         ),
         false => unknown(
             format!("ALTER SYSTEM has set synchronous_commit on {}", list(&altered)),
-            "run ALTER SYSTEM RESET synchronous_commit there",
+            "run ALTER SYSTEM RESET synchronous_commit on each of these nodes",
         ),
     }
 }
@@ -312,7 +312,7 @@ fn capacity(facts: &Facts<'_>) -> Found {
     match (smaller.is_empty(), silent.is_empty()) {
         (false, _) => refuted(
             format!("{writer} has {has}. Smaller standbys: {}", smaller.join(", ")),
-            "use larger hosts, or set promotable = false for the small ones",
+            "use larger hosts, or set promotable = false for the small standbys",
         ),
         (true, false) => {
             unknown(format!("{} did not report processors and memory", list(&silent)), "")
@@ -376,7 +376,7 @@ fn separated(facts: &Facts<'_>) -> Found {
             proved("by default, reads go to the writer, because their consistency is strong")
         }
         ReadFrom::Read | ReadFrom::Reporting | ReadFrom::Analytics | ReadFrom::Dr => {
-            proved("by default, reads go to standbys with another role")
+            proved("by default, reads go to standbys with a role other than ha")
         }
         ReadFrom::Replica | ReadFrom::Prefer | ReadFrom::Nearest | ReadFrom::Ha => unknown(
             "standbys with role ha also serve reads",
@@ -395,7 +395,7 @@ fn contracts(facts: &Facts<'_>) -> Found {
     let silent = these(&|m| m.lag.is_none() || recent_report(m).is_none());
     if !broken.is_empty() {
         let todo = "`quorate alerts runbook lag-over-contract`";
-        return refuted(format!("{} too late now", list_with_verb(&broken)), todo);
+        return refuted(format!("{} over the lag limit now", list_with_verb(&broken)), todo);
     }
     if !unlimited.is_empty() {
         let said = format!("{} without a lag limit", list_with_verb(&unlimited));
@@ -405,7 +405,7 @@ fn contracts(facts: &Facts<'_>) -> Found {
         [] if standbys(facts).next().is_none() => no_standby(),
         [] => proved("each standby has a lag limit, and is within it now"),
         silent => unknown(
-            format!("the lag of {} is unknown", list(silent)),
+            format!("the replication lag of {} is unknown", list(silent)),
             "see `quorate status`, and review again when all standbys follow the writer",
         ),
     }
@@ -489,7 +489,7 @@ fn within_budget(slots: &SlotsWord) -> Found {
         (false, _) => refuted(over.join("; "), "`quorate alerts runbook slot-over-budget`"),
         (true, 0) => proved("all slots are within their budget"),
         (true, n) => unknown(
-            format!("{n} slots have no budget, because they are not adopted"),
+            format!("{n} slots have no budget, because nobody has adopted them"),
             "adopt the slots: `quorate slots adopt NAME --max-bytes …`",
         ),
     }
@@ -515,7 +515,7 @@ fn add_attested(facts: &Facts<'_>, items: &mut Vec<Item>) {
         (
             "idempotency",
             "applications can repeat failed transactions safely",
-            "a transaction that fails with 40001 did not happen, but one with 08007 may have",
+            "a transaction that fails with 40001 did not commit, but one with 08007 may have",
             "give each request its own key, so that a repeat finds the first attempt. Then set \
              [attested] idempotency",
         ),

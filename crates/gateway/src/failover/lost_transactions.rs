@@ -64,7 +64,7 @@ pub(crate) async fn after_loss(
             "25P02",
             "current transaction is aborted, commands ignored until end of transaction block",
         )
-        .hint("End the block with a ROLLBACK on its own.");
+        .hint("End the transaction block with a ROLLBACK on its own.");
         client.lost = Some(Lost::Told);
         refuse(client, group, &report, Status::Failed);
         return Ok(());

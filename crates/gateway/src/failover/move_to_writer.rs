@@ -68,7 +68,7 @@ pub(crate) async fn goes_on(
         Ok(Some(again)) => reopen_on_writer(worker, client, &again).await,
         Ok(None) => Err(Box::new(
             Report::error("25006", "a transaction on a replica cannot run this statement")
-                .detail("The statement would leave state in the session, and so on the replica.")
+                .detail("The statement would leave state in the session on the replica.")
                 .hint(
                     "Put the statement first in the transaction, or run it outside of READ ONLY \
                      transactions. Or SET quorate.read_from = 'writer'.",
@@ -151,7 +151,7 @@ async fn roll_back(
         // On the writer, the transaction must see all that it has read so far.
         let seen = match cleanup::sees(client, &block) {
             true => {
-                let silent = || Gone::Lost("the replica did not report what it has shown".into());
+                let silent = || Gone::Lost("the replica did not report its WAL position".into());
                 Some(monotonic_reads::shown(&mut server).await?.ok_or_else(silent)?)
             }
             false => None,

@@ -287,7 +287,7 @@ async fn committed(
     };
     let transaction = Transaction { xid, term, pid: server.key.pid };
     let fate = worker.world.fate(transaction).await;
-    tracing::info!(xid, %term, ?fate, "the answer to a COMMIT was lost; looked up the outcome");
+    tracing::info!(xid, %term, ?fate, "looked up the outcome of a COMMIT whose response was lost");
     count(&client.account.counters.fates[fate as usize]);
     match fate {
         Fate::Committed => Outcome::Done(COMMITTED),
@@ -397,7 +397,7 @@ pub(crate) fn ready(client: &mut Client, status: Status) {
 
 pub(crate) fn undone(why: &str) -> Report {
     Report::error("40001", format!("the transaction was rolled back: {why}"))
-        .hint("It is safe to run the transaction again, on this connection.")
+        .hint("You can safely run the transaction again on this connection.")
 }
 
 fn unknown(why: &str) -> Report {

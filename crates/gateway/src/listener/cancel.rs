@@ -69,7 +69,7 @@ fn sent(worker: &Rc<Worker>, linked: &Rc<Linked>) -> impl Future<Output = ()> + 
     async move {
         let done = timeout(limits::CANCEL_WAIT, forward(&worker, &linked)).await;
         if !done.unwrap_or(false) {
-            tracing::debug!("a cancel request may still be under way: dropping its connection");
+            tracing::debug!("closing a server connection: a cancel request may still reach it");
             linked.reins.cancel_lost.set(true);
         }
         linked.reins.cancels.set(linked.reins.cancels.get() - 1);

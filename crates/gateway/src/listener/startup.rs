@@ -153,7 +153,7 @@ pub(crate) async fn say(end: &mut End, report: &Report) {
         std::io::Result::Ok(())
     };
     if !matches!(timeout(limits::GOODBYE_WAIT, said).await, Ok(Ok(()))) {
-        tracing::debug!(code = report.code, "a client disconnected before it got its last error");
+        tracing::debug!(code = report.code, "a client disconnected before getting its last error");
     }
 }
 

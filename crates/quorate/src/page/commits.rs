@@ -51,7 +51,7 @@ fn waits(status: &ClusterStatus, document: &Document) -> Markup {
             th scope="row" data-label="Node" { (copy.node) }
             td data-label="For commits" { @match copy.part {
                 Part::Apart => { (tag(Level::Warning, "does not count")) " gets no WAL" }
-                Part::Needed => (tag(Level::Notice, "every commit needs it")),
+                Part::Needed => (tag(Level::Notice, "needed for every commit")),
                 Part::Counts => (plain("counts")),
             } }
             td.n data-label="Missing WAL" { (or_dash(copy.missing.map(bytes))) }
@@ -80,7 +80,7 @@ pub fn gateway(status: &ClusterStatus, traffic: Option<&Traffic>) -> Markup {
         @if !traffic.pools.is_empty() { (wide("Pools", &pools(&traffic.pools))) }
         @if traffic.more > 0 {
             p.soft {
-                (traffic.more) " less used pools do not fit here: see " code { "SHOW POOLS" }
+                (traffic.more) " less busy pools do not fit here: see " code { "SHOW POOLS" }
                 " in the console."
             }
         }
@@ -109,14 +109,14 @@ fn routes(routes: &[RouteLine]) -> Markup {
 /// Why the gateway chose the writer, from the label of a metric.
 fn reason(label: &str) -> &str {
     match label {
-        "writes" => "because they may write",
-        "asked" => "because the session or the settings send reads there",
-        "strong" => "because of the consistency level strong",
+        "writes" => "because the transactions may write",
+        "asked" => "because the session or the settings send reads to the writer",
+        "strong" => "because the consistency level was strong",
         "no_replica" => "because there was no replica",
-        "not_replayed" => "because no replica had replayed what the session wrote or saw",
+        "not_replayed" => "because no replica had replayed the data that the session wrote or saw",
         "lag" => "because all replicas lagged too much",
         "refused" => "because a replica had rejected the statement",
-        "serializable" => "because they were serializable",
+        "serializable" => "because the transactions were serializable",
         other => other,
     }
 }

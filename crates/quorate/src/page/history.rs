@@ -27,7 +27,7 @@ pub fn events(events: &[Event]) -> Markup {
                 ol.timeline { @for line in folded { (line) } } }
         }
         p.soft {
-            "Times are in UTC. Each event ends with the id of the rule behind it. All events: "
+            "Times are in UTC. Each event ends with its rule id. All events: "
             a href="/api/events" { "/api/events" } " or " code { "quorate events" } "."
         }
     }

@@ -56,7 +56,7 @@ pub fn slots(status: &ClusterStatus, report: Option<&SlotsReport>) -> Markup {
 fn by_heartbeat(status: &ClusterStatus) -> Markup {
     let report = status.writer.and_then(|w| status.nodes.get(&w)?.status.as_ref()?.writer.as_ref());
     html! { @match report {
-        None => p { "Without a writer, this node knows no slots." },
+        None => p { "This node cannot list slots without a writer." },
         Some(report) => {
             p { "The writer's node did not answer in time. The last heartbeat reported "
                 b { (report.slots.count) } " slots; " b { (report.slots.troubled) }

@@ -148,7 +148,7 @@ fn nobody_writes(status: &ClusterStatus, next: Option<NodeId>) -> String {
     match (report, status.writer) {
         (Some((n, report)), _) => {
             let (state, why) = (doing_word(report.doing), &report.because.sentence);
-            format!("{n} becomes the writer of term {}, and is {state}: {why}", status.term)
+            format!("{n} is becoming the writer of term {}, and is {state}: {why}", status.term)
         }
         // The coordinator still reports that this writer serves: it has not noticed the loss yet.
         (None, Some(writer)) if status.because.rule == "serving" => {
@@ -426,7 +426,7 @@ mod tests {
         let verdict = verdict(&picture);
         assert_eq!(verdict.sentence, "No node takes writes: n1 is taking over.");
         let texts: Vec<&str> = verdict.troubles.iter().map(|t| t.text.as_str()).collect();
-        let progress = "n1 becomes the writer of term 3, and is opening: waiting until enough \
+        let progress = "n1 is becoming the writer of term 3, and is opening: waiting until enough \
                         standbys hold the term's first commit";
         assert_eq!(texts, [progress], "reported once");
     }

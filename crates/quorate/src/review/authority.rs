@@ -26,7 +26,7 @@ pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
         several => proved(format!("{} can take over", list(several))),
     };
     items.add("next-in-line", "several standbys can take over", next);
-    items.add("voters", "there are at least three voters, and an odd number", voters(facts));
+    items.add("voters", "the number of voters is odd and at least three", voters(facts));
     let automation = match (facts.status.paused, facts.status.leader) {
         (true, _) => refuted("automation is paused", "`quorate resume`"),
         (false, None) => refuted(
@@ -92,7 +92,7 @@ fn voters(facts: &Facts<'_>) -> Found {
     if count < 3 {
         let few = if count == 1 { "1 voter".to_owned() } else { format!("{count} voters") };
         return refuted(
-            format!("{few}: no node can take over if one fails"),
+            format!("{few}: no node can take over if a voter fails"),
             "use at least three hosts; one can be a witness",
         );
     }

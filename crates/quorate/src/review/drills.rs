@@ -27,13 +27,13 @@ pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
             targets.lost_writes
         )),
     };
-    items.add("targets", "targets are set (RPO and RTO)", set);
+    items.add("targets", "the cluster has targets (RPO and RTO)", set);
     // In the other drills the old writer is dead.
     let fencing = rehearsed(facts, &[Drill::Partition]);
     items.add("fencing", "a former writer that still runs cannot write", fencing);
     items.add("switchover", "a switchover works", rehearsed(facts, &[Drill::Switchover]));
     let lag = rehearsed(facts, &[Drill::ReplicaLag]);
-    items.add("lag-drill", "sessions see their writes while a replica is late", lag);
+    items.add("lag-drill", "sessions see their writes while a replica lags", lag);
     let slots = rehearsed(facts, &[Drill::SlotPileUp]);
     items.add("slot-drill", "an unread slot does not disturb clients", slots);
     backups::add(facts, items);

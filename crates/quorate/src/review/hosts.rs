@@ -190,15 +190,15 @@ fn settings(facts: &Facts<'_>) -> Found {
     let version = facts.status.document_version;
     match (behind.as_slice(), silent.as_slice()) {
         ([], []) => proved(format!(
-            "each server runs with version {version} of the document, needs no restart, and has no \
-             ALTER SYSTEM settings"
+            "each server runs with version {version} of the cluster document, needs no restart, \
+             and has no ALTER SYSTEM settings"
         )),
         ([], silent) => unknown(
             format!("{} did not report settings", list(silent)),
             "see `quorate status`, and review again when all servers run",
         ),
         (behind, _) => unknown(
-            format!("{} not at version {version} of the document yet", list_with_verb(behind)),
+            format!("{} not at cluster document version {version} yet", list_with_verb(behind)),
             "review again in a moment. Read the node's journal if nothing changes",
         ),
     }
@@ -223,7 +223,8 @@ fn clocks_synchronized(facts: &Facts<'_>) -> Found {
                 "the clocks agree now, but {} cannot check the synchronization",
                 list(&silent)
             ),
-            "run `chronyc tracking` on the host itself, and attest it: [attested] clocks = \"…\"",
+            "run `chronyc tracking` on the host itself, and attest the result: \
+             [attested] clocks = \"…\"",
         ),
         (true, true) => proved("the clocks agree, and all are synchronized"),
     }

@@ -54,7 +54,7 @@ pub(crate) fn read(
         }
         let begins = address(&buf[..n]) == Some(segment.begin(segment_bytes));
         if at == 0 && n >= 16 && !begins {
-            return Err(content.damaged("its WAL does not match its name"));
+            return Err(content.damaged("the WAL does not match the file name"));
         }
         at += n as u64;
         if at > to {
@@ -64,7 +64,7 @@ pub(crate) fn read(
     }
     if at != to {
         let (has, wants) = (at - from, to - from);
-        return Err(content.damaged(format!("it has {has} bytes or more instead of {wants}")));
+        return Err(content.damaged(format!("expected {wants} bytes, found {has} or more")));
     }
     Ok(to - from)
 }

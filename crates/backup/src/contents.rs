@@ -174,7 +174,7 @@ impl<'a, 'b, S: FnMut(u64, u64)> Contents<'a, 'b, S> {
             (self.progress)(self.counted.bytes, self.backup.bytes);
         }
         if bytes != size || checksum.is_some_and(|checksum| checksum != sum) {
-            let reason = format!("{} is not what PostgreSQL's manifest lists", full.display());
+            let reason = format!("{} does not match PostgreSQL's manifest", full.display());
             return Err(self.damaged(archive, reason));
         }
         self.counted.files += 1;

@@ -81,7 +81,7 @@ pub enum StoreError {
         place: String,
     },
     /// Another node's test object is not there.
-    #[error("{place} does not show what {node} wrote there")]
+    #[error("{place} lacks the test file that {node} wrote there")]
     NotShared {
         /// The archive's folder.
         place: String,
@@ -168,7 +168,7 @@ pub enum Error {
         reason: String,
     },
     /// The archive lacks WAL that a backup needs.
-    #[error("the archive has no WAL from {from} on, and the backup needs it up to {to}")]
+    #[error("the archive has no WAL from {from} on, and the backup needs WAL up to {to}")]
     WalMissing {
         /// The first position that is missing.
         from: Lsn,
@@ -247,7 +247,7 @@ impl Remote {
                  then try again. Archiving continues by itself."
             }
             Cause::Failing | Cause::Exists => {
-                "Try again later; check the store if errors last. Archiving continues by itself."
+                "Try again later; check the store if errors persist. Archiving continues by itself."
             }
             Cause::Denied => {
                 "Check the host's clock and the credentials in archive.env, which must allow \
@@ -332,7 +332,8 @@ impl StoreError {
                  the same archive."
             }
             Self::NotShared { .. } => {
-                "Give every node the same mount or endpoint, then apply the document again."
+                "Give every node the same mount or endpoint, then apply the cluster document \
+                 again."
             }
             Self::Io { source, .. } if is_full(source) => {
                 "Free space in the archive, or lower backup.keep_days: Quorate goes on by itself."

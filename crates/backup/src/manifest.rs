@@ -96,7 +96,7 @@ impl Manifest {
             let read = (&mut self.lines).take(MANIFEST_LINE_MAX).read_until(b'\n', &mut line);
             read.map_err(|e| Error::reading(&self.lines.get_ref().place, e))?;
             if !line.ends_with(b"\n") {
-                return Err(self.damaged("it ends before its checksum"));
+                return Err(self.damaged("the manifest ends before its checksum"));
             }
             if let Some((path, copy)) = &mut self.copy {
                 copy.write_all(&line).map_err(Error::io("write", path))?;
@@ -110,7 +110,7 @@ impl Manifest {
                 let text = text.strip_suffix(b",").unwrap_or(text);
                 let parsed = serde_json::from_slice(text).ok().and_then(Listed::of);
                 return parsed.map(Some).ok_or_else(|| {
-                    self.damaged(format!("it has the line {}", String::from_utf8_lossy(text)))
+                    self.damaged(format!("invalid line {}", String::from_utf8_lossy(text)))
                 });
             }
         }
@@ -122,7 +122,7 @@ impl Manifest {
         let object = [b"{", line].concat();
         match serde_json::from_slice::<End>(&object) {
             Ok(end) if end.checksum == sum => {}
-            _ => return Err(self.damaged("its checksum is wrong")),
+            _ => return Err(self.damaged("the checksum is wrong")),
         }
         // The object's own checksum follows the manifest's.
         let rest = std::io::copy(&mut self.lines, &mut std::io::sink());

@@ -177,7 +177,7 @@ pub fn probe(store: &dyn Store, mine: &str, others: &[String]) -> Result<(), Sto
         StoreError::Io { action: "read", place, source }
     })?;
     if text != mine {
-        return unusable("the store returns other bytes than Quorate wrote");
+        return unusable("the store did not return the bytes Quorate wrote");
     }
     // Two clusters that share an archive by accident are noticed by this alone.
     match store.create(&name, b"another") {

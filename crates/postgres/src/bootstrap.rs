@@ -90,7 +90,7 @@ pub fn examine(options: &ServerOptions) -> Result<Directory, Error> {
     match fs::read_to_string(dir.join("PG_VERSION")) {
         Ok(version) if !is_ours(dir) => {
             let what =
-                format!("a database of PostgreSQL {} that Quorate did not make", version.trim());
+                format!("a database of PostgreSQL {} that Quorate did not create", version.trim());
             Err(Error::Foreign { path: dir.clone(), what })
         }
         Ok(version) if version.trim() == options.install.major.to_string() => {
@@ -130,7 +130,7 @@ pub async fn bootstrap(
     let owner = options.run_as.as_ref();
     let staging = Staging::begin(&options.data_dir, "bootstrapping", owner)?;
     if staging.restarted {
-        tracing::info!("an earlier bootstrap did not finish, starting over");
+        tracing::info!("an earlier bootstrap did not finish; starting over");
     }
     private_dir(&options.run_dir, owner)?;
     let password = PasswordFile::write(options, &chosen.superuser_password)?;
@@ -209,7 +209,7 @@ impl Drop for PasswordFile {
         if let Err(err) = remove(&self.0) {
             tracing::error!(
                 error = %err,
-                "cannot remove the file with the superuser's password: remove it yourself"
+                "cannot remove the file with the superuser's password: remove the file yourself"
             );
         }
     }

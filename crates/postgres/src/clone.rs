@@ -54,7 +54,7 @@ pub async fn clone_from(
     let staging = Staging::begin(&options.data_dir, "cloning", options.run_as.as_ref())?;
     let restarted = staging.restarted;
     if restarted {
-        tracing::info!("an earlier copy did not finish, starting over");
+        tracing::info!("an earlier copy did not finish; starting over");
     }
     let places = tablespaces::within(options, tablespaces::of_server(conn_dir).await?);
     let _shared = tablespaces::share(&places)?;
@@ -270,12 +270,12 @@ pub async fn rewind_from(
     match saved.and_then(|saved| saved.restore(&options.data_dir)) {
         Ok(0) => {}
         Ok(files) => {
-            tracing::info!(files, "restored WAL that replay needs: the rewind had removed it")
+            tracing::info!(files, "restored WAL that the rewind removed and replay needs")
         }
         Err(e) => {
             tracing::warn!(
                 error = %e,
-                "cannot restore WAL that the rewind removed: replay needs it from the writer"
+                "cannot restore WAL that the rewind removed: replay needs that WAL from the writer"
             )
         }
     }

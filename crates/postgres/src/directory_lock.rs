@@ -63,7 +63,7 @@ fn lock(options: &ServerOptions, dir: &Path) -> Result<Option<File>, Error> {
         tracing::warn!(
             path = %path.display(),
             %error,
-            "cannot lock a directory: make sure that no other server uses it"
+            "cannot lock a directory: make sure that no other server uses the directory"
         );
         Ok(None)
     };

@@ -47,7 +47,7 @@ pub enum Error {
     },
     /// A unix socket path is too long for the kernel.
     #[error(
-        "the socket path {} has {} bytes, the kernel allows {SOCKET_PATH_MAX}",
+        "the socket path {} has {} bytes, but the kernel allows {SOCKET_PATH_MAX}",
         path.display(),
         path.as_os_str().len()
     )]
@@ -81,7 +81,7 @@ pub enum Error {
     },
     /// A data directory is on a timeline that the cluster's record does not contain.
     #[error(
-        "{} is on timeline {timeline}, which is not in this cluster's record",
+        "{} is on timeline {timeline}, which is not in this cluster's timeline history",
         path.display()
     )]
     Ahead {
@@ -142,7 +142,7 @@ pub enum Error {
         output: String,
     },
     /// `pg_rewind` failed, perhaps after it began to write: the directory may be unusable.
-    #[error("pg_rewind failed, the data directory may be unusable ({status}): {output}")]
+    #[error("pg_rewind failed, so the data directory may be unusable ({status}): {output}")]
     RewindFailed {
         /// How it ended.
         status: String,
@@ -267,7 +267,7 @@ impl Error {
                  the configuration."
             }
             Self::SocketPath { .. } => "Choose a directory with a shorter path.",
-            Self::Directory { .. } => "Choose another directory, or move its files away yourself.",
+            Self::Directory { .. } => "Move the files away yourself, or use another directory.",
             Self::Occupied { .. } => "Stop that process first, or choose another directory.",
             Self::Foreign { .. } => {
                 "Move the directory away and restart Quorate, which then copies the cluster's \

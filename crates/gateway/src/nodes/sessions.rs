@@ -24,7 +24,7 @@ use crate::replication::wal_sender;
 use crate::stream::{BoxFuture, Stream};
 use crate::{Error, limits};
 
-/// How a stream of another gateway ended.
+/// How a stream from another gateway ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ended {
     /// The other gateway closed it.
@@ -85,7 +85,7 @@ impl Sessions {
 
     /// Serves one stream: reads what it is for, and does it.
     pub async fn serve<S: Stream>(&self, mut stream: S) -> Result<Ended, Error> {
-        let doing = "waiting for the first frame of a stream of another gateway";
+        let doing = "waiting for the first frame of a stream from another gateway";
         let read = timeout(limits::STARTUP_WAIT, stream_header::read(&mut stream));
         let answer = match read.await.map_err(|_| Error::TimedOut { doing })?? {
             Opening::Session { part, packet } => {

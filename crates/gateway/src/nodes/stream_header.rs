@@ -21,7 +21,7 @@ const FATE: u8 = 6;
 const REPLICATION: u8 = 7;
 const SETTLED: u8 = 8;
 const EVICT: u8 = 9;
-const DOING: &str = "reading the first frame of a stream of another gateway";
+const DOING: &str = "reading the first frame of a stream from another gateway";
 
 /// What a stream is for.
 pub(crate) enum Opening {

@@ -90,7 +90,8 @@ pub(crate) async fn open(
             tracing::info!(
                 user = %account.user, database = %account.database,
                 "this role or database has synchronous_commit below \
-                 gateway.synchronous_commit_floor; the gateway raises it to {}", floor.as_str()
+                 gateway.synchronous_commit_floor; the gateway raises the setting to {}",
+                floor.as_str()
             );
             drop(server);
             server = log_in(worker, account, (node, here), part, Some(floor)).await?;
@@ -186,7 +187,7 @@ async fn log_in(
             );
             let answer = server.ask_catalog(sql.as_bytes()).await?;
             if answer.column(0, 1).is_some_and(|role| !account.rights.is_of(role)) {
-                let why = format!("{node} lags behind: it still has an older role of this name");
+                let why = format!("{node} lags behind and still has an older role of this name");
                 return Err(Gone::Lost(why));
             }
             let text = answer.column(0, 0).and_then(|v| std::str::from_utf8(v).ok());

@@ -43,7 +43,7 @@ pub(crate) async fn resumed(worker: &Worker, account: &Account) -> Result<(), Bo
     let wanted = worker.view().wanted.clone();
     let until = worker.now() + wanted.hold_ms;
     let Some(_held) = worker.hold(wanted.held_max as usize) else {
-        let report = Report::error("53300", "too many transactions wait for the end of a pause");
+        let report = Report::error("53300", "too many transactions are waiting for a pause to end");
         return Err(Box::new(report.hint("Try again in a moment.")));
     };
     while account.paused.get() {

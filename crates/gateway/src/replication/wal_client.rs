@@ -159,7 +159,7 @@ pub(crate) async fn serve(
     let account = &handle.account;
     let Some(_place) = shared.replicating.take(account) else {
         let max = limits::REPLICATION_ACCOUNT_MAX;
-        let message = "too many replication connections of this role";
+        let message = "too many replication connections for this role";
         let hint = format!(
             "The limit for a role and database on each gateway is {max}. End a connection."
         );

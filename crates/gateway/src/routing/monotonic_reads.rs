@@ -201,7 +201,7 @@ pub(crate) async fn find_position(
     }
     Err(Box::new(
         Report::error("57P03", "the writer did not report the end of its WAL")
-            .detail("This session must read all that it wrote or saw on a lost server.")
+            .detail("This session must read all data that it wrote or saw on a lost server.")
             .hint("Nothing was executed. Try again in a moment."),
     ))
 }
@@ -276,7 +276,7 @@ pub(crate) async fn writer(worker: &Rc<Worker>, client: &Client, group: &Group) 
                 }
             };
             return Err(Box::new(
-                Report::error("57P03", "the writer does not show yet what this session has seen")
+                Report::error("57P03", "the writer does not yet show data this session has seen")
                     .detail(detail)
                     .hint("Nothing was executed. Try again in a moment."),
             ));

@@ -75,7 +75,7 @@ pub(crate) async fn some_replica(worker: &Worker) -> Result<Rc<View>, Box<Report
 pub(crate) fn held<'a>(worker: &'a Worker, view: &View) -> Result<Held<'a>, Box<Report>> {
     worker.hold(view.wanted.held_max as usize).ok_or_else(|| {
         Box::new(
-            Report::error("53300", "too many transactions wait for a replica")
+            Report::error("53300", "too many transactions are waiting for a replica")
                 .hint("Try again in a moment."),
         )
     })
@@ -98,7 +98,7 @@ pub(crate) fn allows_writer(client: &Client, group: &Group) -> Result<(), Box<Re
 /// The error for a statement that would pin a read-only client.
 pub(crate) fn keeps_nothing(only_reads: &str) -> Report {
     Report::error("25006", "a read-only session cannot run this statement")
-        .detail("The statement would pin the session to one server; later ones may need another.")
+        .detail("The statement would pin the session, but later statements may run elsewhere.")
         .hint(only_reads)
 }
 

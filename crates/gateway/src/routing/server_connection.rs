@@ -77,7 +77,7 @@ async fn wait_for_server(
         }
         let Some(_held) = worker.hold(view.wanted.held_max as usize) else {
             return Err(Box::new(
-                Report::error("53300", "too many transactions wait for a writer")
+                Report::error("53300", "too many transactions are waiting for a writer")
                     .hint("Try again in a moment."),
             ));
         };

@@ -398,7 +398,7 @@ async fn keep_floor(
     tracing::info!(
         user = %client.account.user, database = %client.account.database,
         "a client's code set synchronous_commit to {}, below gateway.synchronous_commit_floor; \
-         the gateway raises it to that floor", String::from_utf8_lossy(value)
+         the gateway raises the setting to that floor", String::from_utf8_lossy(value)
     );
     let to = floor.as_str();
     let sql = format!("SELECT pg_catalog.set_config('synchronous_commit', '{to}', false)");

@@ -479,7 +479,7 @@ pub(crate) fn release(worker: &Worker, client: &Client, mut server: Box<Server>)
 }
 
 /// The reason that clients get when the gateway has cut their server connection.
-pub(crate) const CUT: &str = "the writer changed, or the server cannot be reached";
+pub(crate) const CUT: &str = "the writer changed, or the server is unreachable";
 
 /// Waits until the lease is renewed, or its term is over.
 async fn hold(relay: &Relay<'_>) {

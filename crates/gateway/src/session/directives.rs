@@ -96,10 +96,10 @@ impl Directive {
     /// The error for unknown words: ignoring them could give the client less than it asked for.
     pub(crate) fn trouble(self) -> Option<Report> {
         let message = "unknown word in a comment for the gateway";
-        let hint = "After \"quorate:\" use a level (strong, read_your_writes, monotonic, causal, \
-                    bounded, eventual), a target or a limit (max_staleness=2s). Targets are \
-                    writer, replica, prefer, nearest, and the roles ha, read, reporting, analytics \
-                    and dr.";
+        let hint = "After \"quorate:\" use a consistency level, a target or a limit \
+                    (max_staleness=2s). Consistency levels are strong, read_your_writes, \
+                    monotonic, causal, bounded and eventual. Targets are writer, replica, prefer, \
+                    nearest, and the node roles ha, read, reporting, analytics and dr.";
         self.wrong.then(|| Report::error("22023", message).hint(hint))
     }
 }
@@ -195,7 +195,7 @@ pub(crate) fn keeps_sight(script: &Script, sql: &[u8]) -> bool {
 
 /// The error for a session that asks for its token while the end of its last write is unknown.
 pub(crate) fn no_token() -> Report {
-    Report::error("55000", "the session's token is not known now")
+    Report::error("55000", "the gateway does not know the session's token now")
         .detail("The gateway lost the server before learning where this session's writes end.")
         .hint("Ask again outside of a transaction block: the gateway then asks the writer first.")
 }
@@ -231,7 +231,8 @@ pub(crate) fn wrong_value(name: &[u8], value: &[u8], worker: &Worker) -> Option<
         ),
         "quorate.read_from" => (
             ReadFrom::from_word(value).is_some(),
-            "Use writer, replica, prefer, nearest, or a role: ha, read, reporting, analytics, dr.",
+            "Use writer, replica, prefer, nearest, or a node role: ha, read, reporting, \
+             analytics, dr.",
         ),
         "quorate.max_staleness" => {
             (milliseconds(value).is_some(), "Use a time such as 500ms, 2s or 1min.")

@@ -239,7 +239,7 @@ pub(crate) fn has_lost(client: &Client) -> bool {
 /// The error for a client that asks for a sequence value when no connection has it any more.
 /// PostgreSQL would return another client's.
 pub(crate) fn forgotten(client: &Client) -> Report {
-    let message = "this session's last sequence values are not known any more";
+    let message = "the gateway no longer has this session's last sequence values";
     let detail = "The server connection with these values has ended, or serves other clients now.";
     let hint = match client.account.functions().gives_ahead {
         true => HINT_WITH_CACHE,

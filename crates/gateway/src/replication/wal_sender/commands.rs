@@ -230,7 +230,7 @@ impl<W: AsyncWrite + Unpin> Commands<'_, W> {
             let to = floor.as_str();
             tracing::info!(
                 "a replication client has synchronous_commit at {}, below \
-                 gateway.synchronous_commit_floor; the gateway raises it to {to}",
+                 gateway.synchronous_commit_floor; the gateway raises the setting to {to}",
                 String::from_utf8_lossy(&value)
             );
             let raise =
@@ -295,7 +295,7 @@ fn broken(sql: &[u8], view: &View) -> Option<Report> {
     if view.unjudged_slots.contains(&name) {
         let report =
             Report::error("55000", format!("replication slot \"{name}\" is not ready yet"));
-        let detail = "The new writer has not found out yet whether the slot lacks changes.";
+        let detail = "The new writer has not yet determined whether the slot lacks changes.";
         return Some(report.detail(detail).hint("Reconnect in a moment."));
     }
     let lacks = view.broken_slots.get(&name)?;

@@ -46,7 +46,7 @@ pub(super) async fn open(
     };
     tracing::info!(
         "a replication client has synchronous_commit below gateway.synchronous_commit_floor; \
-         the gateway raises it to {}",
+         the gateway raises the setting to {}",
         floor.as_str()
     );
     startup.set("synchronous_commit", floor.as_str());

@@ -171,7 +171,7 @@ impl Disk {
         let mut state = self
             .state
             .lock()
-            .map_err(|_| io::Error::other("an earlier write of the store panicked"))?;
+            .map_err(|_| io::Error::other("an earlier write to the store panicked"))?;
         let database = state.database(&self.path)?;
         let done = write(database).map_err(of_writing);
         // After any other error, the content of the disk is unknown, and redb rejects all later
@@ -371,7 +371,7 @@ fn guarded<T>(path: &Path, read: impl FnOnce() -> Result<T, Error>) -> Result<T,
                 .map(String::as_str)
                 .or_else(|| panic.downcast_ref::<&str>().copied())
                 .unwrap_or("no reason given");
-            Err(damaged(path, format!("reading it failed an assertion: {text}")))
+            Err(damaged(path, format!("an assertion failed during a read: {text}")))
         }
     }
 }

@@ -44,7 +44,7 @@ pub enum Error {
         node: NodeId,
     },
     /// A peer answered with another store than the one it joined with.
-    #[error("{node} has another store than the one it joined with: {because}")]
+    #[error("{node} no longer has its original consensus store: {because}")]
     Replaced {
         /// The node.
         node: NodeId,
@@ -165,12 +165,12 @@ impl Error {
     pub fn hint(&self) -> &'static str {
         match self.kind() {
             Kind::NotAccepted => {
-                "wait until a majority of the voting nodes is up and can reach each other, \
+                "wait until a majority of the voting nodes are up and can reach each other, \
                  then try again"
             }
-            Kind::Unknown => "look at the state before trying again: the change may have happened",
+            Kind::Unknown => "check the cluster before retrying: the change may have happened",
             Kind::TooLarge => "split the change into smaller ones",
-            Kind::Behind => "check the link to the node, then add it again",
+            Kind::Behind => "check the link to the node, then add the node again",
             Kind::LastVoter => "add another node first",
             Kind::Replaced => "remove the node from the cluster and join it again",
             Kind::Damaged => {
@@ -178,8 +178,8 @@ impl Error {
                  then move the store away on this node, and join again"
             }
             Kind::Foreign => {
-                "check the configured directory and node name; a file of a newer program needs \
-                 that program"
+                "check the configured directory and node name; a store from a newer release needs \
+                 that release"
             }
             Kind::InUse => "stop the other process, or give each process its own directory",
             Kind::Io => {

@@ -159,7 +159,7 @@ impl<M: Machine> Log<M> {
         let ask = |within| Ask::Propose { command: command.clone(), within };
         match self.0.ask_leader(ask, self.0.patience).await? {
             Reply::Proposed(answer) => Ok(answer),
-            _ => Err(Error::unknown("the leader sent an unexpected answer")),
+            _ => Err(Error::unknown("the Raft leader sent an unexpected answer")),
         }
     }
 
@@ -170,7 +170,7 @@ impl<M: Machine> Log<M> {
         let ask = |within| Ask::ReadIndex { within };
         let index = match node.ask_leader(ask, node.patience).await? {
             Reply::ReadIndex(index) => index,
-            _ => return Err(Error::not_accepted("the leader sent an unexpected answer")),
+            _ => return Err(Error::not_accepted("the Raft leader sent an unexpected answer")),
         };
         let mut applied = node.indexes.clone();
         let reached = applied.wait_for(|applied| *applied >= index);
@@ -421,15 +421,15 @@ impl<M: Machine> Node<M> {
             match self.peers.ask(leader, store, ask, Vec::new(), within).await {
                 Ok(reply) => reply,
                 Err(Lost::NotSent(err)) => {
-                    return Attempt::NotDone(format!("cannot reach the leader {leader}: {err}"));
+                    return Attempt::NotDone(format!("cannot reach Raft leader {leader}: {err}"));
                 }
                 Err(Lost::NoAnswer(err)) => {
-                    return Attempt::Unknown(format!("the leader {leader} did not answer: {err}"));
+                    return Attempt::Unknown(format!("Raft leader {leader} did not answer: {err}"));
                 }
             }
         };
         match reply {
-            Reply::No(No::NotLeader) => Attempt::NotDone(format!("{leader} no longer leads")),
+            Reply::No(No::NotLeader) => Attempt::NotDone(format!("{leader} lost Raft leadership")),
             Reply::No(No::NotAccepted { because }) => Attempt::NotDone(because),
             Reply::No(No::Unknown { because }) => Attempt::Unknown(because),
             Reply::No(No::Replaced { node, because }) => {

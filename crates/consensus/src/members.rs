@@ -66,7 +66,7 @@ impl<M: Machine> Node<M> {
         }
         timeout_at(until, self.changing.clone().lock_owned())
             .await
-            .map_err(|_| not_accepted("another change of members is under way".to_owned()))
+            .map_err(|_| not_accepted("another Raft membership change is under way".to_owned()))
     }
 
     pub(crate) fn membership(&self) -> openraft::Membership<Name, Member> {
@@ -208,7 +208,7 @@ fn not_accepted(because: String) -> No {
 
 /// The refusal to treat a new store as the old one.
 pub(crate) fn replaced(node: NodeId, joined: StoreId, now: StoreId) -> No {
-    let because = format!("it joined with store {joined} and now has store {now}");
+    let because = format!("the node joined with store {joined} and now has store {now}");
     No::Replaced { node, because }
 }
 

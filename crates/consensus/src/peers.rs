@@ -75,7 +75,7 @@ impl<M: Machine> Peers<M> {
         let job = Job { store, ask, blob, due, answer };
         if let Err(err) = self.link(peer).try_send(job) {
             let text = match err {
-                mpsc::error::TrySendError::Full(_) => "too many requests wait for the peer",
+                mpsc::error::TrySendError::Full(_) => "too many requests are waiting for the peer",
                 mpsc::error::TrySendError::Closed(_) => "the task that sends to the peer has ended",
             };
             return Err(Lost::NotSent(io::Error::other(text)));

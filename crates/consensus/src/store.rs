@@ -95,7 +95,7 @@ fn optional<T: DeserializeOwned>(
 }
 
 fn required<T: DeserializeOwned>(path: &Path, from: &Contents, name: &str) -> Result<T, Error> {
-    optional(path, from, name)?.ok_or_else(|| damaged(path, format!("it has no {name}")))
+    optional(path, from, name)?.ok_or_else(|| damaged(path, format!("it has no field `{name}`")))
 }
 
 /// The log as it is in memory.
@@ -117,7 +117,7 @@ impl<M: Machine, N: Id> Memory<M, N> {
         for (index, bytes) in &contents.entries {
             let entry: Entry<M, N> = decode(path, &format!("Raft log entry {index}"), bytes)?;
             if entry.log_id.index != *index || expected != *index {
-                return Err(damaged(path, format!("its Raft log has a hole before entry {index}")));
+                return Err(damaged(path, format!("its Raft log has a gap before entry {index}")));
             }
             expected = index + 1;
             entries.insert(*index, (entry, bytes.len()));
@@ -136,7 +136,7 @@ impl<M: Machine, N: Id> Memory<M, N> {
         let applied = snapshot.map_or(0, |id| id.index + 1);
         let first = self.purged.map_or(0, |id| id.index + 1);
         if first > applied {
-            return Err(damaged(path, format!("entries {applied} to {first} are missing")));
+            return Err(damaged(path, format!("Raft log entries {applied} to {first} are missing")));
         }
         Ok(())
     }
@@ -529,7 +529,7 @@ mod tests {
         opened.log.close();
         let err = open::<State, Number>(&path, Number(1)).err().unwrap();
         assert!(matches!(&err, Error::Foreign { .. }), "{err}");
-        assert!(err.hint().contains("newer program"), "{}", err.hint());
+        assert!(err.hint().contains("newer release"), "{}", err.hint());
     }
 
     #[test]

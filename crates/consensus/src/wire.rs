@@ -202,7 +202,7 @@ async fn read_bytes(from: &mut (impl AsyncRead + Unpin), length: usize) -> io::R
 }
 
 fn too_large(json: usize, blob: usize) -> io::Error {
-    let text = format!("a consensus message of {json} and {blob} bytes is over the limit");
+    let text = format!("a consensus message is too large: {json} JSON bytes, {blob} binary bytes");
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 

@@ -37,7 +37,7 @@ impl Authority {
 
     /// A new authority that claims a cluster id.
     pub(crate) fn of_cluster(cluster_name: &str, cluster_id: &str) -> Result<Self, Error> {
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(cannot("make a key"))?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(cannot("generate a key"))?;
         let mut params = params(
             &encode_authority(cluster_id),
             &format!("Quorate {cluster_name} {cluster_id}"),
@@ -45,20 +45,20 @@ impl Authority {
         )?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let cert = params.self_signed(&key).map_err(cannot("sign the authority"))?;
+        let cert = params.self_signed(&key).map_err(cannot("sign the CA certificate"))?;
         Self::from_pem(&cert.pem(), &key.serialize_pem())
     }
 
     /// The authority that `cert_pem()` and `key_pem()` describe.
     pub fn from_pem(cert_pem: &str, key_pem: &str) -> Result<Self, Error> {
         let cert = CertificateDer::from_pem_slice(cert_pem.as_bytes())
-            .map_err(|e| Error::Certificate(format!("the authority is not a certificate: {e}")))?;
+            .map_err(|e| Error::Certificate(format!("the CA certificate is invalid: {e}")))?;
         let cluster_id = authority_cluster_id(&cert)?;
-        let key = KeyPair::from_pem(key_pem).map_err(cannot("read the authority's key"))?;
+        let key = KeyPair::from_pem(key_pem).map_err(cannot("read the CA key"))?;
         let (_, parsed) = x509_parser::parse_x509_certificate(&cert)
-            .map_err(|e| Error::Certificate(format!("cannot read the authority: {e}")))?;
+            .map_err(|e| Error::Certificate(format!("cannot read the CA certificate: {e}")))?;
         if parsed.public_key().subject_public_key.data != key.public_key_raw() {
-            let reason = "the authority's key does not match its certificate";
+            let reason = "the CA key does not match the CA certificate";
             return Err(Error::Certificate(reason.into()));
         }
         Ok(Self {
@@ -98,9 +98,9 @@ impl Authority {
         }
         let request = CertificateSigningRequestParams::from_pem(csr_pem)
             .map_err(cannot("read the certificate request"))?;
-        let key = KeyPair::from_pem(&self.key_pem).map_err(cannot("read the authority's key"))?;
+        let key = KeyPair::from_pem(&self.key_pem).map_err(cannot("read the CA key"))?;
         let issuer = Issuer::from_ca_cert_pem(&self.cert_pem, key)
-            .map_err(cannot("read the authority's certificate"))?;
+            .map_err(cannot("read the CA certificate"))?;
         let mut params = params(&encode(node, &self.cluster_id), node.as_str(), validity)?;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -120,15 +120,15 @@ impl Authority {
         hosts: &[String],
         validity: Duration,
     ) -> Result<(String, String), Error> {
-        let own = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(cannot("make a key"))?;
-        let key = KeyPair::from_pem(&self.key_pem).map_err(cannot("read the authority's key"))?;
+        let own = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(cannot("generate a key"))?;
+        let key = KeyPair::from_pem(&self.key_pem).map_err(cannot("read the CA key"))?;
         let issuer = Issuer::from_ca_cert_pem(&self.cert_pem, key)
-            .map_err(cannot("read the authority's certificate"))?;
+            .map_err(cannot("read the CA certificate"))?;
         let name = hosts.first().map_or("quorate", String::as_str);
         let mut params = params(name, name, validity)?;
         // Host names, and addresses in their own form.
         params.subject_alt_names = CertificateParams::new(hosts.to_vec())
-            .map_err(cannot("name the certificate"))?
+            .map_err(cannot("set the certificate's names"))?
             .subject_alt_names;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -153,12 +153,12 @@ pub(crate) fn fingerprint(cert: &CertificateDer<'_>) -> [u8; 32] {
 pub(crate) fn authority_cluster_id(cert: &CertificateDer<'_>) -> Result<String, Error> {
     trust::dns_name(cert)
         .and_then(|name| decode_authority(&name))
-        .ok_or_else(|| Error::Certificate("the certificate is not a cluster's authority".into()))
+        .ok_or_else(|| Error::Certificate("the certificate is not that of a cluster's CA".into()))
 }
 
 fn params(dns: &str, common_name: &str, validity: Duration) -> Result<CertificateParams, Error> {
     let mut params =
-        CertificateParams::new([dns.to_owned()]).map_err(cannot("name the certificate"))?;
+        CertificateParams::new([dns.to_owned()]).map_err(cannot("set the certificate's names"))?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
     let now = clock::wall();

@@ -42,7 +42,7 @@ pub enum Distrust {
     },
     /// It names this cluster, but this cluster's authority did not sign it.
     #[error(
-        "claims to belong to this cluster, but the cluster's authority did not sign the certificate"
+        "claims to belong to this cluster, but the cluster's CA did not sign the certificate"
     )]
     OtherAuthority,
     /// It is valid, but for another node than the one that was called.
@@ -60,7 +60,7 @@ pub enum Distrust {
     #[error("has a certificate that is not valid yet")]
     NotYetValid,
     /// There is none.
-    #[error("has shown no certificate")]
+    #[error("presented no certificate")]
     Missing,
     /// The cluster's authority is not the one that the join token names.
     #[error("belongs to a cluster that the join token does not name")]
@@ -87,7 +87,7 @@ pub enum Retry {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// This node's address is not known.
-    #[error("the address of {0} is not known")]
+    #[error("this node has no address for {0}")]
     UnknownPeer(NodeId),
     /// No TCP connection to it.
     #[error("cannot connect to {far}")]
@@ -244,7 +244,7 @@ impl Distrust {
             }
             Distrust::OtherNode { .. } => "correct the node's address in the cluster document",
             Distrust::Expired | Distrust::NotYetValid => {
-                "check the clocks of both hosts; join the node again if they are right"
+                "check the clocks of both hosts; join the node again if the clocks are right"
             }
             Distrust::OtherFingerprint => {
                 "check the address and that the token is from this cluster before trying again"

@@ -40,7 +40,7 @@ impl Identity {
     /// A new key, and the request that asks the cluster to certify it. The key never leaves
     /// the node.
     pub fn request(node: NodeId) -> Result<(String, String), Error> {
-        let bad = |e: rcgen::Error| Error::Certificate(format!("cannot make a request: {e}"));
+        let bad = |e: rcgen::Error| Error::Certificate(format!("cannot create a CSR: {e}"));
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(bad)?;
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
@@ -55,11 +55,11 @@ impl Identity {
         let leaf = CertificateDer::from_pem_slice(cert_pem.as_bytes())
             .map_err(|e| Error::Certificate(format!("cannot read the certificate: {e}")))?;
         let ca = CertificateDer::from_pem_slice(ca_pem.as_bytes())
-            .map_err(|e| Error::Certificate(format!("cannot read the authority: {e}")))?;
+            .map_err(|e| Error::Certificate(format!("cannot read the CA certificate: {e}")))?;
         let (node, cluster_id) = trust::name(&leaf)
             .ok_or_else(|| Error::Certificate("the certificate does not name a node".into()))?;
         if authority_cluster_id(&ca)? != cluster_id {
-            return Err(Error::Certificate("the authority is another cluster's".into()));
+            return Err(Error::Certificate("the CA belongs to another cluster".into()));
         }
         trust::check_key(&leaf, key_pem)?;
         let (not_before, not_after) = trust::dates(&leaf)?;
@@ -125,19 +125,19 @@ impl Identity {
 
     pub(crate) fn authority(&self) -> Result<CertificateDer<'static>, Error> {
         CertificateDer::from_pem_slice(self.ca_pem.as_bytes())
-            .map_err(|e| Error::Certificate(format!("cannot read the authority: {e}")))
+            .map_err(|e| Error::Certificate(format!("cannot read the CA certificate: {e}")))
     }
 
     fn check_signature(&self, leaf: &CertificateDer<'_>) -> Result<(), Error> {
         let roots = trust::roots(self.authority()?)?;
         // Checked at a moment inside the certificate's life: this is about the signature only.
         trust::check_chain(leaf, &roots, self.not_after - Duration::from_secs(1)).map_err(|e| {
-            Error::Certificate(format!("the authority did not sign the certificate: {e}"))
+            Error::Certificate(format!("the CA did not sign the certificate: {e}"))
         })
     }
 
     fn from_text(text: &str) -> Result<Self, Error> {
-        let missing = |what| Error::Certificate(format!("{what} is missing or cut"));
+        let missing = |what| Error::Certificate(format!("{what} is missing or truncated"));
         let certs: Vec<_> = text.match_indices(BEGIN).map(|(at, _)| &text[at..]).collect();
         let (&cert, &ca) = match certs.as_slice() {
             [cert, ca] => (cert, ca),

@@ -60,7 +60,7 @@ impl Links {
         let old = self.tls();
         if (new.node, &new.cluster_id) != (old.node, &old.cluster_id) {
             return Err(Error::Certificate(format!(
-                "a renewed identity must be of {} in cluster {}",
+                "a renewed identity must belong to {} in cluster {}",
                 old.node, old.cluster_id
             )));
         }

@@ -81,7 +81,7 @@ impl FromStr for Token {
         token.fingerprint.copy_from_slice(&bytes[..FINGERPRINT]);
         token.secret.copy_from_slice(&bytes[FINGERPRINT..FINGERPRINT + SECRET]);
         if token.checksum() != bytes[FINGERPRINT + SECRET..] {
-            return Err(Error::BadToken("a character in it is wrong".into()));
+            return Err(Error::BadToken("one of its characters is wrong".into()));
         }
         Ok(token)
     }
@@ -131,7 +131,7 @@ fn decode(text: &str) -> Result<[u8; BYTES], Error> {
         }
     }
     if acc & ((1 << bits) - 1) != 0 {
-        return Err(Error::BadToken("a character in it is wrong".into()));
+        return Err(Error::BadToken("one of its characters is wrong".into()));
     }
     Ok(out)
 }

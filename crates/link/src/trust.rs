@@ -364,7 +364,7 @@ pub fn expires_at(cert: &CertificateDer<'_>) -> Option<SystemTime> {
 pub(crate) fn check_key(leaf: &CertificateDer<'_>, key_pem: &str) -> Result<(), Error> {
     let key = private_key(key_pem)?;
     CertifiedKey::from_der(vec![leaf.clone().into_owned()], key, &PROVIDER)
-        .map_err(|e| unusable(format!("the key is not the certificate's: {e}")))?;
+        .map_err(|e| unusable(format!("the key does not match the certificate: {e}")))?;
     Ok(())
 }
 
@@ -382,7 +382,7 @@ fn private_key(pem: &str) -> Result<PrivateKeyDer<'static>, Error> {
 
 fn server_name(node: NodeId, cluster_id: &str) -> Result<ServerName<'static>, &'static str> {
     ServerName::try_from(names::encode(node, cluster_id))
-        .map_err(|_| "the node's name does not make a DNS name")
+        .map_err(|_| "the node's name does not form a valid DNS name")
 }
 
 fn verifier(roots: &Arc<RootCertStore>) -> Result<Arc<WebPkiServerVerifier>, Error> {

@@ -121,7 +121,7 @@ impl ServerOptions {
     pub fn check(&self) -> Result<(), Error> {
         for dir in [&self.data_dir, &self.run_dir, &self.relay_dir, &self.log_file] {
             if !dir.is_absolute() || dir.to_str().is_none_or(|p| p.contains(['\n', '\r'])) {
-                let reason = "must be an absolute path of plain text".to_owned();
+                let reason = "must be an absolute UTF-8 path without line breaks".to_owned();
                 return Err(Error::Directory { path: dir.clone(), reason });
             }
         }

@@ -182,7 +182,7 @@ fn restore_histories(restore: &str) -> String {
 fn quoted(dir: &Path) -> Result<String, Error> {
     let text = dir.to_string_lossy();
     if text.contains(['"', '\'', '\\', '$', '`', '%']) {
-        let reason = "has a character in its name that is special in a shell".to_owned();
+        let reason = "has a shell metacharacter in its name".to_owned();
         return Err(Error::Directory { path: dir.to_owned(), reason });
     }
     Ok(format!("\"{text}\""))

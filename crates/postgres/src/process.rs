@@ -94,7 +94,7 @@ impl Server {
     pub fn new(options: Arc<ServerOptions>) -> Result<Self, Error> {
         options.check()?;
         let wake = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)
-            .map_err(|e| Error::io("make an event for", &options.data_dir)(e.into()))?;
+            .map_err(|e| Error::io("create an eventfd for", &options.data_dir)(e.into()))?;
         let wake = Arc::new(wake);
         let (orders, inbox) = channel();
         let (tx, status) = watch::channel(Status::NotRunning { last_exit: None });
@@ -329,7 +329,7 @@ impl Supervisor {
                 tracing::warn!(
                     pid = postmaster.pid(),
                     ?mode,
-                    "PostgreSQL did not stop in time: ending it by force"
+                    "PostgreSQL did not stop in time: killing its processes"
                 );
                 match mode {
                     Mode::Fast => postmaster.stop(Mode::Immediate),
@@ -410,7 +410,7 @@ fn kill_all_in(dir: DirId, limit: Option<Duration>) -> Result<usize, i32> {
         }
         if begin.elapsed() > warned {
             warned += ORPHAN_WARN_EVERY;
-            tracing::warn!(pid, "a killed PostgreSQL process still exists: its disk may hang");
+            tracing::warn!(pid, "a killed PostgreSQL process still exists: its disk may be stuck");
         }
         std::thread::sleep(pause);
         pause = (pause * 2).min(ORPHAN_POLL_MAX);

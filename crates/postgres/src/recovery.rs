@@ -57,7 +57,7 @@ impl FromStr for Target {
             let is_name = (1..=RESTORE_POINT_MAX).contains(&name.len());
             return match is_name && !name.contains(char::is_control) {
                 true => Ok(Self::Name(name.to_owned())),
-                false => Err(format!("a restore point has 1 to {RESTORE_POINT_MAX} characters")),
+                false => Err(format!("a restore point name has 1 to {RESTORE_POINT_MAX} bytes")),
             };
         }
         if let Ok(lsn) = text.parse() {
@@ -75,7 +75,7 @@ impl FromStr for Target {
         if !text.is_empty() && text.chars().all(plain) {
             return Ok(Self::Time(text.to_owned()));
         }
-        Err("use a time (2026-11-30 14:05:00+01), a transaction (730), a position (0/16B3748) or the \
+        Err("use a time (2026-11-30 14:05:00+01), a transaction (730), an LSN (0/16B3748) or the \
              name of a restore point"
             .to_owned())
     }
@@ -177,7 +177,7 @@ pub async fn check_beside(
     Err(Error::Past {
         reason: format!(
             "the tablespace in {} is newer than this backup, and a restore on this host would \
-             write into it",
+             write into that tablespace",
             place.display()
         ),
         hint: "Restore on a host that has no node of this cluster.",

@@ -126,7 +126,7 @@ pub(crate) async fn claim(options: &ServerOptions, sources: &[Tablespace]) -> Re
     for place in links(&options.data_dir) {
         match lock(&place, FlockOperation::NonBlockingLockExclusive) {
             Ok(lock) => locks.extend(lock),
-            Err(_) => return refused(&place, "receives a copy for another server"),
+            Err(_) => return refused(&place, "is receiving a copy for another server"),
         }
         if !entries(&place, COPY).is_empty() {
             return refused(&place, "contains copies of other servers");
@@ -205,7 +205,7 @@ pub(crate) async fn hold(options: &ServerOptions, places: &[Place]) {
             if let Err(e) = run(options, "mkdir", made.chain([held.as_os_str()])).await {
                 tracing::warn!(
                     error = %e,
-                    "cannot reserve the original place of a tablespace: create no other one there"
+                    "cannot reserve a tablespace's location: create no other tablespace there"
                 );
             }
         }

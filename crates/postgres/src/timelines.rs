@@ -130,7 +130,7 @@ fn parse_history(text: &str) -> Result<Vec<(TimelineId, Lsn)>, Error> {
 /// [`Error::Promote`] when `target` is too high, [`Error::Io`].
 pub fn reserve(options: &ServerOptions, target: TimelineId) -> Result<usize, Error> {
     if target.0 > TIMELINES_RESERVED_MAX {
-        let reason = format!("more than {TIMELINES_RESERVED_MAX} timelines");
+        let reason = format!("the limit is {TIMELINES_RESERVED_MAX} timelines");
         return Err(Error::Promote { target: target.0, reason });
     }
     let newest = newest(&options.data_dir)?;

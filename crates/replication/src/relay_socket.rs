@@ -75,7 +75,7 @@ impl std::fmt::Debug for Aim {
 impl RelaySocket {
     /// Makes the socket and starts to hold connections. Must run inside a tokio runtime.
     pub fn bind(options: &RelayOptions) -> Result<Self, Error> {
-        let doing = "making the socket that the local walreceiver connects to";
+        let doing = "creating the socket that the local walreceiver connects to";
         let (listener, path) = listen(options).map_err(Error::io(doing))?;
         let aim = watch::Sender::new(Aim::default());
         let (live, held) = (watch::Sender::new(0), watch::Sender::new(0));

@@ -199,7 +199,7 @@ fn refusal(startup: &Startup, peer: NodeId, purpose: &Purpose) -> Option<&'stati
         (_, Some(b"true")) => None,
         (Purpose::Clone, None) => None,
         (Purpose::Follow { .. } | Purpose::Uncounted, _) => {
-            Some("a standby's tunnel is for physical replication")
+            Some("a standby's WAL tunnel allows only physical replication")
         }
         (Purpose::Clone, Some(_)) => Some("logical replication does not pass through a WAL tunnel"),
     }

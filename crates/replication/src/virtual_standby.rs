@@ -101,7 +101,7 @@ impl VirtualStandby {
     async fn start(&self) -> Result<Connection, Error> {
         let mut connection =
             Connection::replication(&self.pg_socket, &self.user, VIRTUAL_STANDBY).await?;
-        let row = connection.query_row("IDENTIFY_SYSTEM", "asking for the end of WAL").await?;
+        let row = connection.query_row("IDENTIFY_SYSTEM", "asking for the end of the WAL").await?;
         let SystemIdentity { timeline, flushed, .. } = SystemIdentity::parse(&row)?;
         const DOING: &str = "starting replication for the virtual standby";
         let sql = format!("START_REPLICATION PHYSICAL {flushed} TIMELINE {timeline}");

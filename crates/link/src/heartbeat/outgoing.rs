@@ -150,7 +150,7 @@ impl Outgoing {
         let deadline = clock::now() + limits::BEAT_CONNECT_TIMEOUT;
         let mut addresses = self.lookup.addresses(&self.address);
         if addresses.is_empty() {
-            let source = io::Error::new(ErrorKind::NotFound, "the name has no address yet");
+            let source = io::Error::new(ErrorKind::NotFound, "the host name has not resolved yet");
             return Err(Failure::Lost(Error::Unreachable { far: self.far(), source }));
         }
         // A silent address uses up the whole limit: begin with another one each time.

@@ -65,11 +65,11 @@ impl Admin {
     /// # Errors
     /// [`Error::Connect`], [`Error::Sql`].
     pub async fn keep_access(&self) -> Result<Option<&'static str>, Error> {
-        let row = self.questions.row("report the rights of role quorate", STATE).await?;
+        let row = self.questions.row("list privileges of role quorate", STATE).await?;
         let [role, database, open, named] = [0, 1, 2, 3].map(|column| is_true(&row, column));
         let state = State { role, database, open, named };
         // If a superuser had to log in to another database, that has no such table.
-        let rights = match self.questions.ask("report the rights of role quorate", HAS_RIGHTS).await
+        let rights = match self.questions.ask("list privileges of role quorate", HAS_RIGHTS).await
         {
             Ok(answer) => answer.rows.iter().any(|row| is_true(row, 0)),
             Err(Error::Sql { source, .. }) if source.as_db_error().is_some() => false,
@@ -87,7 +87,7 @@ impl Admin {
         // The transaction of a term's marker locks the table while it waits for standbys.
         superuser.ask("limit the wait for locks", "SET lock_timeout = '2s'").await?;
         for statement in ENTRY.iter().chain(RIGHTS.iter().filter(|_| !rights)) {
-            superuser.ask("restore the rights of role quorate", statement).await?;
+            superuser.ask("restore the privileges of role quorate", statement).await?;
         }
         for pool in [&self.questions, &self.marker, &self.slow, &self.logins] {
             pool.renew();
@@ -97,7 +97,7 @@ impl Admin {
             (_, false, _) => Some(
                 "the database postgres accepted no connections: Quorate opened it for its own role",
             ),
-            (.., false) => Some("role quorate lacked rights: Quorate restored them"),
+            (.., false) => Some("role quorate lacked privileges: Quorate restored them"),
             // Earlier releases did not grant `CONNECT` explicitly.
             (true, true, true) => None,
         })

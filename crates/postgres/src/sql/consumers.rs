@@ -118,7 +118,7 @@ impl Admin {
              AND s.active_pid IS NOT NULL AND NOT EXISTS (SELECT FROM pg_stat_activity AS a \
              WHERE a.pid = s.active_pid AND a.wait_event = 'SyncRep')"
         );
-        superuser.ask("end the reader of a slot", &reader).await?;
+        superuser.ask("terminate a slot's consumer", &reader).await?;
         let sql = format!(
             "SELECT pg_drop_replication_slot(s.slot_name) FROM pg_replication_slots AS s \
              WHERE s.slot_name = {name}"

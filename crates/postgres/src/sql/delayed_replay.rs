@@ -41,7 +41,7 @@ impl Admin {
                    OR pg_get_wal_replay_pause_state() = 'pause requested' AND EXISTS \
                    (SELECT FROM pg_stat_activity WHERE backend_type = 'startup' \
                    AND wait_event = 'RecoveryApplyDelay')";
-        Ok(is_true(&self.questions.row("see whether replay is paused", sql).await?, 0))
+        Ok(is_true(&self.questions.row("report whether replay is paused", sql).await?, 0))
     }
 
     /// Where this standby is, seen from a moment.

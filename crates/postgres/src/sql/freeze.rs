@@ -81,7 +81,7 @@ impl Admin {
         let received: Option<Lsn> = field(&row, 1, "the received position")?;
         let replayed: Option<Lsn> = field(&row, 2, "the replayed position")?;
         if received.is_none() && !exhausted {
-            return Ok(StandbyPosition::NotYet("the server still replays its own WAL"));
+            return Ok(StandbyPosition::NotYet("the server is still replaying its own WAL"));
         }
         let Some(lsn) = received.max(replayed) else {
             return Ok(StandbyPosition::NotYet("the server has replayed nothing yet"));

@@ -92,7 +92,7 @@ impl Admin {
         // this is a second query.
         let next = "SELECT pg_snapshot_xmax(pg_current_snapshot())";
         loop {
-            let row = self.questions.row("report whether it is promoted", sql).await?;
+            let row = self.questions.row("report whether its promotion has finished", sql).await?;
             if let Some(file) = field::<String>(&row, 0, "a WAL file name")? {
                 let bad = || Error::Unreadable { what: "a WAL file name", value: file.clone() };
                 let tli = timelines::of_file_name(&file).ok_or_else(bad)?;

@@ -68,7 +68,7 @@ async function rejected(cluster, tab) {
   const [foreign] = await ask("/page/act", { cookie: login, origin: "http://elsewhere.example" }, form({ deed: "pause" }));
   must(foreign === 403, "a foreign page cannot use the login");
   const [unread, , again] = await ask("/page/act", { cookie: login, origin }, form({ deed: "pause", read: "something else" }));
-  must(unread === 409 && again.includes("Nothing was done"), "a confirmation of other consequences leads to a new question");
+  must(unread === 409 && again.includes("Quorate did nothing"), "a confirmation of other consequences leads to a new question");
   const [status, events] = [await cluster.get(HERE, "/api/status"), await cluster.get(HERE, "/api/events")];
   must(!status.paused && !events.some((e) => e.kind === "operator"), "none of these requests had an effect");
 }

@@ -136,7 +136,10 @@ impl<M: Machine, N: Id> Memory<M, N> {
         let applied = snapshot.map_or(0, |id| id.index + 1);
         let first = self.purged.map_or(0, |id| id.index + 1);
         if first > applied {
-            return Err(damaged(path, format!("Raft log entries {applied} to {first} are missing")));
+            return Err(damaged(
+                path,
+                format!("Raft log entries {applied} to {first} are missing"),
+            ));
         }
         Ok(())
     }

@@ -37,7 +37,8 @@ impl Authority {
 
     /// A new authority that claims a cluster id.
     pub(crate) fn of_cluster(cluster_name: &str, cluster_id: &str) -> Result<Self, Error> {
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(cannot("generate a key"))?;
+        let key =
+            KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(cannot("generate a key"))?;
         let mut params = params(
             &encode_authority(cluster_id),
             &format!("Quorate {cluster_name} {cluster_id}"),
@@ -120,7 +121,8 @@ impl Authority {
         hosts: &[String],
         validity: Duration,
     ) -> Result<(String, String), Error> {
-        let own = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(cannot("generate a key"))?;
+        let own =
+            KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(cannot("generate a key"))?;
         let key = KeyPair::from_pem(&self.key_pem).map_err(cannot("read the CA key"))?;
         let issuer = Issuer::from_ca_cert_pem(&self.cert_pem, key)
             .map_err(cannot("read the CA certificate"))?;

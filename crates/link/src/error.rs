@@ -41,9 +41,7 @@ pub enum Distrust {
         ours: String,
     },
     /// It names this cluster, but this cluster's authority did not sign it.
-    #[error(
-        "claims to belong to this cluster, but the cluster's CA did not sign the certificate"
-    )]
+    #[error("claims to belong to this cluster, but the cluster's CA did not sign the certificate")]
     OtherAuthority,
     /// It is valid, but for another node than the one that was called.
     #[error("is {found}, not {wanted}")]

@@ -131,9 +131,8 @@ impl Identity {
     fn check_signature(&self, leaf: &CertificateDer<'_>) -> Result<(), Error> {
         let roots = trust::roots(self.authority()?)?;
         // Checked at a moment inside the certificate's life: this is about the signature only.
-        trust::check_chain(leaf, &roots, self.not_after - Duration::from_secs(1)).map_err(|e| {
-            Error::Certificate(format!("the CA did not sign the certificate: {e}"))
-        })
+        trust::check_chain(leaf, &roots, self.not_after - Duration::from_secs(1))
+            .map_err(|e| Error::Certificate(format!("the CA did not sign the certificate: {e}")))
     }
 
     fn from_text(text: &str) -> Result<Self, Error> {

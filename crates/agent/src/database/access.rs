@@ -28,9 +28,9 @@ impl Database {
                 Ok(Ok(Some(changed))) => tracing::warn!("{changed}"),
                 Ok(Ok(None)) => {}
                 Ok(Err(error)) => {
-                    tracing::warn!(%error, "cannot check the rights of role quorate, trying again");
+                    tracing::warn!(%error, "cannot check the privileges of role quorate, trying again");
                 }
-                Err(_) => tracing::debug!("checking the rights of role quorate takes too long"),
+                Err(_) => tracing::debug!("checking the privileges of role quorate takes too long"),
             }
         });
     }

@@ -198,7 +198,7 @@ fn files_that_differ_from_the_manifest_are_named() {
     let mut changed = BASE;
     changed[4].1 = Some(b"databasex");
     backup.put("base.tar.zst", &tar(&changed, &[]));
-    assert!(backup.refused().contains("base.tar.zst is damaged: global/1262 is not what"));
+    assert!(backup.refused().contains("base.tar.zst is damaged: global/1262 does not match"));
     backup.put("base.tar.zst", &tar(&BASE[1..], &[]));
     assert!(backup.refused().contains("global/1262 is not where the manifest lists it"));
     backup.put("base.tar.zst", &tar(&BASE[..5], &[]));
@@ -215,9 +215,9 @@ fn files_that_differ_from_the_manifest_are_named() {
     backup.put_raw("base.tar.zst", &whole);
     let text = manifest(&[("pg_tblspc/16401/", &SPACE), ("", &BASE)]);
     backup.put("backup_manifest.zst", text.replace("GMT", "CET").as_bytes());
-    assert!(backup.refused().contains("backup_manifest.zst is damaged: its checksum is wrong"));
+    assert!(backup.refused().contains("backup_manifest.zst is damaged: the checksum is wrong"));
     backup.put("backup_manifest.zst", &text.as_bytes()[..text.len() - 90]);
-    assert!(backup.refused().contains("it ends before its checksum"));
+    assert!(backup.refused().contains("the manifest ends before its checksum"));
 }
 
 #[test]

@@ -32,7 +32,7 @@ fn all_problems_of_a_query_are_reported_at_once() {
     assert_eq!(
         problems("Orders", ValidationSpec { timeout_ms: 99, ..ValidationSpec::default() }),
         [
-            "validation.Orders: use 1 to 63 lower-case letters, digits, '-' and '_' as name",
+            "validation.Orders: use a name of 1 to 63 lower-case letters, digits, '-' and '_'",
             "validation.Orders.database: is missing, and has no default",
             "validation.Orders.role: is missing, and has no default",
             "validation.Orders.sql: use one statement that begins with SELECT or WITH",

@@ -530,7 +530,7 @@ fn an_operator_must_allow_an_unknown_loss() {
     seen.state.authority.allow_loss = Some(u64::MAX);
     let verdict = seen.decide();
     assert!(granted(&verdict).is_some(), "{}", verdict.because);
-    assert!(verdict.because.sentence.contains("nobody knows how much"), "{}", verdict.because);
+    assert!(verdict.because.sentence.contains("an unknown amount of"), "{}", verdict.because);
     // The writer itself returns.
     seen.state.authority.allow_loss = None;
     seen.returns("a");

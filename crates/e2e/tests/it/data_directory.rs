@@ -99,7 +99,7 @@ fn data_of_others_is_left_as_it_is() -> Result<()> {
     let mut initdb = program("initdb")?;
     let made = initdb.arg("-D").arg(&data).args(["-A", "trust"]).status()?;
     ensure!(made.success(), "initdb");
-    refused(&mut cluster, "that Quorate did not make")?;
+    refused(&mut cluster, "that Quorate did not create")?;
     scenario.step("another PostgreSQL's is refused");
 
     std::fs::remove_dir_all(&data)?;

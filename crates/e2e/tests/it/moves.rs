@@ -382,7 +382,7 @@ fn commits_that_are_cut_off_get_a_true_answer() -> Result<()> {
 fn found(cluster: &Cluster) -> u64 {
     let lines = |log: String| {
         let known =
-            |l: &&str| l.contains("the answer to a COMMIT was lost") && !l.contains("fate=Unknown");
+            |l: &&str| l.contains("COMMIT whose response was lost") && !l.contains("fate=Unknown");
         log.lines().filter(known).count() as u64
     };
     cluster.nodes().iter().map(|n| lines(n.log())).sum()

@@ -178,7 +178,7 @@ async fn lost_values_are_reported_as_lost(mode: Mode) -> Result<()> {
     door.heard().await;
     let told = raw.ask("SELECT lastval()").await?;
     assert_eq!(told.code(), "55000");
-    assert!(told.errors[0].message.contains("not known any more"), "{told:?}");
+    assert!(told.errors[0].message.contains("no longer has"), "{told:?}");
     asks(&mut raw, "next").await
 }
 

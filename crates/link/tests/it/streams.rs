@@ -124,9 +124,9 @@ async fn a_client_without_a_certificate_is_refused_except_to_join() {
     let mut host = Host::start(&ours, "n2").await;
     for kind in Kind::ALL.into_iter().filter(|k| *k != Kind::Join) {
         let greeting = StrangeClient::naked(&ours).call(host.address, kind).await;
-        assert!(greeting.contains("has shown no certificate"), "{greeting}");
+        assert!(greeting.contains("presented no certificate"), "{greeting}");
         let refusal = host.refusal().await;
-        assert!(refusal.because.contains("has shown no certificate"), "{refusal:?}");
+        assert!(refusal.because.contains("presented no certificate"), "{refusal:?}");
     }
 }
 

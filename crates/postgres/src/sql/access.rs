@@ -69,8 +69,7 @@ impl Admin {
         let [role, database, open, named] = [0, 1, 2, 3].map(|column| is_true(&row, column));
         let state = State { role, database, open, named };
         // If a superuser had to log in to another database, that has no such table.
-        let rights = match self.questions.ask("list privileges of role quorate", HAS_RIGHTS).await
-        {
+        let rights = match self.questions.ask("list privileges of role quorate", HAS_RIGHTS).await {
             Ok(answer) => answer.rows.iter().any(|row| is_true(row, 0)),
             Err(Error::Sql { source, .. }) if source.as_db_error().is_some() => false,
             Err(error) => return Err(error),

@@ -160,7 +160,7 @@ fn framed(api: &Api, viewer: Viewer, title: &str, content: &Markup) -> Markup {
 
 fn refusal(api: &Api, because: &str) -> Response {
     let page =
-        framed(api, Viewer::Operator, "Nothing was done · Quorate", &actions::cannot(because));
+        framed(api, Viewer::Operator, "No action taken · Quorate", &actions::cannot(because));
     answer(StatusCode::CONFLICT, page)
 }
 

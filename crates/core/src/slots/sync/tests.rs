@@ -155,7 +155,7 @@ fn a_missing_slot_is_created_and_waits_for_its_consumer() {
     let early = Standby::carrying(160, false);
     assert_eq!((early.does().as_str(), early.stage()), ("nothing", Some(Stage::Made)));
     let words = early.plan().1["cdc"].words(Some(Lsn(150)));
-    assert_eq!(words, "not ready yet: the slot begins at 0/A0, its consumer is at 0/96");
+    assert_eq!(words, "not ready yet: the slot begins at 0/A0, but its consumer is at 0/96");
     let there = Standby::carrying(150, false);
     assert_eq!((there.does().as_str(), there.stage()), ("ready", Some(Stage::Made)));
     let noted = Standby::carrying(150, true);

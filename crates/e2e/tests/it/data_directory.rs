@@ -104,7 +104,7 @@ fn data_of_others_is_left_as_it_is() -> Result<()> {
 
     std::fs::remove_dir_all(&data)?;
     std::fs::rename(stranger.node("n1")?.data_dir(), &data)?;
-    refused(&mut cluster, "than the cluster's")?;
+    refused(&mut cluster, "not the cluster's")?;
     scenario.step("another cluster's is refused");
 
     std::fs::remove_dir_all(&data)?;

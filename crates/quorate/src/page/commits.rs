@@ -24,7 +24,7 @@ pub fn commits(status: &ClusterStatus, document: &Document, traffic: Option<&Tra
     let changing = status.authority.rules.len() > 1;
     let writes = traffic.and_then(|t| t.routes.iter().find(|r| r.because == "writes"));
     html! {
-        p { "A commit is acknowledged once " b { (rules.join(", and ")) } " " (done) "."
+        p { "PostgreSQL acknowledges a commit once " b { (rules.join(", and ")) } " " (done) "."
             @if changing { " " (tag(Level::Notice, "the commit rule is changing")) } }
         (waits(status, document))
         @if let Some(writes) = writes {

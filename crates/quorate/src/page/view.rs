@@ -300,7 +300,7 @@ mod tests {
             "All is well: n1 writes, n2 and n3 follow.",
             "Zone b",
             "takes over when the writer fails",
-            "A commit is acknowledged once",
+            "PostgreSQL acknowledges a commit once",
             "read-only",
         ] {
             assert!(page.contains(words), "{words}");

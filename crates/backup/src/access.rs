@@ -120,7 +120,7 @@ mod tests {
             "\u{feff}export A=1\r\n\r\n# note\r\n b = \"x y#=\" # why\r\nC='q\"'\nD=k#ey== # z\n";
         fs::write(&path, text).unwrap();
         fs::set_permissions(&path, Permissions::from_mode(0o640)).unwrap();
-        assert!(read(&path).unwrap_err().to_string().contains("its mode 0640 opens it"));
+        assert!(read(&path).unwrap_err().to_string().contains("mode 0640 opens the file"));
         fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
         let expected = pairs(&[("A", "1"), ("B", "x y#="), ("C", "q\""), ("D", "k#ey==")]);
         assert_eq!(read(&path).unwrap(), expected);

@@ -549,6 +549,6 @@ mod tests {
         opened.log.disk.write(&write).unwrap();
         opened.log.close();
         let err = open::<State, Number>(&path, Number(1)).err().unwrap();
-        assert!(err.to_string().contains("hole before entry 2"), "{err}");
+        assert!(err.to_string().contains("gap before entry 2"), "{err}");
     }
 }

@@ -40,7 +40,8 @@ fn what_a_server_writes_by_itself_does_not_fill_the_disk() -> Result<()> {
     }
     let cluster = Cluster::of(2).disks(1000).start()?;
     let writer = cluster.wait_healthy()?.writer.context("no writer")?;
-    for node in ["n1", "n2"] {
+    // The standby first: a standby that still has space would become the writer.
+    for node in cluster.others(&writer).iter().chain([&writer]) {
         let reserve = cluster.node(node)?.data_dir().with_extension("reserve");
         let there = || reserve.exists().then_some(());
         cluster.wait_until(limits::RECOVER, "there is a reserve", there)?;

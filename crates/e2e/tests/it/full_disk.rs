@@ -69,7 +69,7 @@ fn what_a_server_writes_by_itself_does_not_fill_the_disk() -> Result<()> {
         std::fs::remove_file(cluster.node(node)?.dir().join("ballast"))?;
     }
     cluster.wait_until(limits::RECOVER, "writes go on", || {
-        client.simple("CREATE TABLE t ()").ok()?.ok().ok()
+        client.simple("CREATE TABLE later ()").ok()?.ok().ok()
     })?;
     cluster.wait_healthy()?;
     Ok(())

@@ -254,7 +254,8 @@ async fn claim(writer: &Writer, verified: Lsn, claimed: impl Fn(Lsn) -> Lsn) -> 
     stream.write_all(&out).await?;
     // Until the tunnel drops us; an honest claim is followed by our leaving.
     let _ = tokio::time::timeout(HELD, stream.read_to_end(&mut Vec::new())).await;
-    drop(stream);
+    // Only our direction closes: WAL that is still on its way would meet a broken pipe.
+    let _ = stream.shutdown().await;
     let handle = target.ended.lock().unwrap().pop().unwrap();
     Ok(tokio::time::timeout(DEADLINE, handle).await???)
 }

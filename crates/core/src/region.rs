@@ -16,6 +16,8 @@ pub use report::{PeerReport, RegionReport, RegionStage, Removal};
 pub use rule::{Merge, Resolution, TableRule, Writes};
 pub use summary::RegionSummary;
 pub(crate) use summary::stream_words;
+#[cfg(test)]
+pub(crate) use summary::with_peer;
 
 const NAME_FORM: &str = "use 1 to 31 lower-case letters, digits or '-', first a letter";
 

@@ -20,3 +20,4 @@ pub use error::Error;
 pub use login::{Login, TEXT_SETTINGS};
 pub use pipeline::{Pipeline, Statement};
 pub use stream::{Event, Stream};
+pub use tls::unverified_tls;

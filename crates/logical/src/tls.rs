@@ -12,7 +12,7 @@ use quorate_wire::binding::Binding;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
+use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme, SupportedProtocolVersion};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -30,19 +30,28 @@ pub(crate) async fn connect(address: &str) -> Result<(TlsStream<TcpStream>, Bind
     if tcp.read_u8().await? != b'S' {
         return Err(Error::Unproven);
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier = Arc::new(HoldsItsKey(provider.signature_verification_algorithms));
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(io::Error::other)?
-        .dangerous()
-        .with_custom_certificate_verifier(verifier)
-        .with_no_client_auth();
+    let config = unverified_tls(&[&rustls::version::TLS13])?;
     let name = ServerName::from(tcp.peer_addr()?.ip());
     let tls = TlsConnector::from(Arc::new(config)).connect(name, tcp).await?;
     let certificate = tls.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     let binding = certificate.and_then(|der| Binding::of_certificate(der));
     Ok((tls, binding.ok_or(Error::Unproven)?))
+}
+
+/// A client configuration that accepts any certificate. The caller must check the server's identity
+/// by other means, or send no secrets.
+///
+/// # Errors
+/// When rustls supports none of the versions.
+pub fn unverified_tls(versions: &[&'static SupportedProtocolVersion]) -> io::Result<ClientConfig> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let verifier = Arc::new(HoldsItsKey(provider.signature_verification_algorithms));
+    Ok(ClientConfig::builder_with_provider(provider)
+        .with_protocol_versions(versions)
+        .map_err(io::Error::other)?
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
+        .with_no_client_auth())
 }
 
 /// Checks only that the server has the private key of its certificate.

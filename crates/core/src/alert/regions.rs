@@ -70,14 +70,7 @@ impl RegionSummary {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::region::{PeerReport, RegionReport};
-
-    fn with_peer(change: impl FnOnce(&mut PeerReport)) -> RegionSummary {
-        let mut peer = PeerReport { lag_ms: Some(700), ..PeerReport::default() };
-        change(&mut peer);
-        let (name, peers) = ("us".to_owned(), [("eu".to_owned(), peer)].into());
-        RegionSummary { name, peers, stage: RegionStage::Active, ..RegionSummary::default() }
-    }
+    use crate::region::{RegionReport, with_peer};
 
     fn problems(summary: &RegionSummary) -> Vec<String> {
         let words = |p: RegionProblem| format!("{}/{}: {}", p.rule, p.subject, p.sentence);

@@ -122,16 +122,18 @@ fn shorten(text: &str) -> String {
     kept.replace(char::is_control, " ") + end
 }
 
+/// The summary of an active region with one healthy peer, after a change of that peer's report.
+#[cfg(test)]
+pub(crate) fn with_peer(change: impl FnOnce(&mut PeerReport)) -> RegionSummary {
+    let mut peer = PeerReport { lag_ms: Some(700), ..PeerReport::default() };
+    change(&mut peer);
+    let (name, peers) = ("us".to_owned(), [("eu".to_owned(), peer)].into());
+    RegionSummary { name, peers, stage: RegionStage::Active, ..RegionSummary::default() }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn with_peer(change: impl FnOnce(&mut PeerReport)) -> RegionSummary {
-        let mut peer = PeerReport { lag_ms: Some(700), ..PeerReport::default() };
-        change(&mut peer);
-        let (name, peers) = ("us".to_owned(), [("eu".to_owned(), peer)].into());
-        RegionSummary { name, peers, stage: RegionStage::Active, ..RegionSummary::default() }
-    }
 
     #[test]
     fn a_short_stop_is_shown_but_is_no_problem() {

@@ -106,7 +106,7 @@ BEGIN
     END IF;
 END $$;
 
--- What a peer asks each second. With `frees_slot`, this ends the peer's former stream, whose
+-- Answers a peer each second. With `frees_slot`, this ends the peer's former stream, whose
 -- connection may be dead.
 CREATE FUNCTION quorate.hello(frees_slot boolean) RETURNS jsonb
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
@@ -131,10 +131,12 @@ LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 RETURN (SELECT quorate.rules() FROM quorate.caller());
 
 -- The state of each key after `after`, up to `last`: its row or tombstone, and its version. Ends
--- after `most` keys or `bytes` bytes. Rows that must stay are left out.
+-- after `most` keys or `bytes` bytes. Rows that must stay are left out. A generic plan would read
+-- the table from its beginning for each chunk.
 CREATE FUNCTION quorate.states(exchanged text, after jsonb, last jsonb, horizon bigint, most int, bytes int)
 RETURNS TABLE (key text, at bigint, region text, literal text, parked text, parts text)
-LANGUAGE plpgsql SET enable_seqscan = off SET enable_hashjoin = off SET enable_mergejoin = off SET jit = off AS $$
+LANGUAGE plpgsql SET enable_seqscan = off SET enable_hashjoin = off SET enable_mergejoin = off SET jit = off
+SET plan_cache_mode = force_custom_plan AS $$
 DECLARE
     query text := (SELECT states_sql FROM quorate.exchanged e WHERE e.name = exchanged);
 BEGIN

@@ -14,7 +14,7 @@ use crate::limits::{
     FORGET_EVERY, FORGET_ROWS, HORIZON_MARGIN, KEYS_AT_ONCE, LOCK_WAIT, TICK, TOMBSTONE_KEEP,
 };
 use crate::region::{micros, rest};
-use crate::schema::{Key, Table, key_json};
+use crate::schema::{Key, Table};
 use crate::{Error, Region};
 
 mod compare;
@@ -152,31 +152,29 @@ async fn settle(region: &Region) -> Result<Infallible, Error> {
 /// Settles the keys of one table in their order, so that the smaller key is placed first.
 async fn settle_table(db: &mut Connection, table: &Table) -> Result<(), Error> {
     let names = table.key_names();
-    let sql = format!(
-        "SELECT {names} FROM {} k WHERE kind IN ('parked', 'missing')
-             AND (kind = 'parked' OR EXISTS (SELECT FROM ONLY {} t WHERE {}))
-             AND ($1::jsonb IS NULL OR ({names}) > ({})) ORDER BY {names} LIMIT {KEYS_AT_ONCE}",
-        table.keys(),
-        table.sql,
-        table.each_key(" AND ", |k, _, column| format!("t.{} = k.key{k}", column.sql())),
-        table.each_key(", ", |k, _, column| format!(
-            "($1::jsonb ->> {})::{}",
-            k - 1,
-            column.type_name
-        )),
-    );
-    let mut after = None;
+    let sql = |from: &str| {
+        format!(
+            "SELECT {names} FROM {} k WHERE kind IN ('parked', 'missing') AND {from}
+                 AND (kind = 'parked' OR EXISTS (SELECT FROM ONLY {} t WHERE {}))
+             ORDER BY {names} LIMIT {KEYS_AT_ONCE}",
+            table.keys(),
+            table.sql,
+            table.each_key(" AND ", |k, _, column| format!("t.{} = k.key{k}", column.sql())),
+        )
+    };
+    let bound = table.each_key(", ", |k, _, column| format!("${k}::{}", column.type_name));
+    let mut rows = db.query(&sql("true"), &[]).await?;
     loop {
-        let rows = db.query(&sql, &[after.as_deref()]).await?;
         let keys: Vec<Key> =
             rows.into_iter().map(|row| row.into_iter().flatten().collect()).collect();
-        let Some(last) = keys.last() else { return Ok(()) };
-        after = Some(key_json(last));
+        let Some(last) = keys.last().cloned() else { return Ok(()) };
         begin_now(db, LOCK_WAIT).await?;
         for key in keys {
             Locked::new(db, table, key).await?.settle(db).await?;
         }
         db.batch("COMMIT").await?;
+        let last: Vec<_> = last.iter().map(|value| Some(value.as_str())).collect();
+        rows = db.query(&sql(&format!("({names}) > ({bound})")), &last).await?;
     }
 }
 

@@ -17,6 +17,8 @@ pub const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(10);
 pub const SPOOL_MEMORY: usize = 1 << 20;
 /// Most transactions that the applier sends in one round trip.
 pub const BATCH_TRANSACTIONS: usize = 512;
+/// Shortest interval between two batches that are not full. Each batch costs round trips.
+pub const BATCH_EVERY: Duration = Duration::from_millis(10);
 /// Time after which the applier pauses between two transactions, for feedback and for other sessions.
 pub const APPLY_SLICE: Duration = Duration::from_millis(250);
 /// Most transactions that skip the fast path after a conflict.

@@ -14,7 +14,7 @@ use crate::limits::{BACKGROUND_PAUSE, TICK};
 use crate::peers::{self, Member};
 use crate::{Error, Home, upkeep};
 
-/// What a region needs to know of its cluster.
+/// The state of the region's cluster.
 pub trait Cluster: Send + Sync {
     /// `[regions]` of the cluster document.
     fn spec(&self) -> RegionsSpec;
@@ -48,7 +48,7 @@ pub(crate) struct Shared {
     problems: BTreeMap<String, String>,
 }
 
-/// What the streams need to know of this region's database.
+/// The state of this region's database, for the streams.
 #[derive(Clone, Default)]
 pub(crate) struct Own {
     pub(crate) stage: RegionStage,

@@ -37,6 +37,10 @@ const HEARD: &str = "
         complete = CASE WHEN EXISTS (SELECT FROM quorate.copy WHERE region = $1) THEN complete ELSE $2 END
     WHERE region = $1";
 
+/// The transaction ID makes PostgreSQL record the progress even if no row changes.
+const SETUP: &str =
+    "SELECT pg_current_xact_id(), pg_replication_origin_xact_setup($1, quorate.moment($2))";
+
 /// The false condition keeps the row of this statement out of the next one's answer.
 const SETUP_SLOW: &str = "
     SELECT WHERE num_nulls(pg_replication_origin_xact_setup($1, quorate.moment($2)),
@@ -80,13 +84,8 @@ pub(crate) struct Applier {
 impl Applier {
     pub(crate) async fn open(home: &Home, peer: &str, rules: KnownRules) -> Result<Self, Error> {
         let mut db = home.session_with(&format!("quorate_{peer}")).await?;
-        // The transaction ID makes PostgreSQL record the progress even if no row changes.
-        let setup = format!(
-            "SELECT pg_advisory_xact_lock_shared({TURN}), pg_current_xact_id(),
-                 pg_replication_origin_xact_setup($1, quorate.moment($2))"
-        );
         let mut this = Self {
-            setup: db.prepare(&setup).await?,
+            setup: db.prepare(SETUP).await?,
             chain: db.prepare("COMMIT AND CHAIN").await?,
             db,
             home: home.region.clone(),
@@ -158,7 +157,9 @@ impl Applier {
         let (mut next, until) = (0, Instant::now() + APPLY_SLICE);
         while next < all.len() && Instant::now() < until {
             let end = all.len().min(next + self.window);
+            self.lock_turn("pg_advisory_lock_shared").await?;
             let done = self.apply_fast(&all[next..end]).await?;
+            self.unlock_turn("pg_advisory_unlock_shared").await?;
             next += done;
             if next == end {
                 (self.window, self.streak) = (BATCH_TRANSACTIONS.min(self.window * 2), 1);
@@ -182,18 +183,27 @@ impl Applier {
 
     /// Takes the turn for several transactions. Otherwise each would wait for a whole repair.
     async fn take_turn(&mut self) -> Result<(), Error> {
-        let sql = format!("SELECT set_config('lock_timeout', '0', true), pg_advisory_lock({TURN})");
-        Ok(self.db.query(&sql, &[]).await.map(drop)?)
+        self.lock_turn("pg_advisory_lock").await
     }
 
     async fn end_turn(&mut self) -> Result<(), Error> {
-        Ok(self.db.query(&format!("SELECT pg_advisory_unlock({TURN})"), &[]).await.map(drop)?)
+        self.unlock_turn("pg_advisory_unlock").await
+    }
+
+    async fn lock_turn(&mut self, function: &str) -> Result<(), Error> {
+        let sql = format!("SELECT set_config('lock_timeout', '0', true), {function}({TURN})");
+        Ok(self.db.query(&sql, &[]).await.map(drop)?)
+    }
+
+    async fn unlock_turn(&mut self, function: &str) -> Result<(), Error> {
+        Ok(self.db.query(&format!("SELECT {function}({TURN})"), &[]).await.map(drop)?)
     }
 
     /// Applies the first transactions in one round trip, as long as they meet no conflict. Returns
     /// their number.
     async fn apply_fast(&mut self, all: &[Transaction]) -> Result<usize, Error> {
         let (mut pipeline, mut ends, mut before) = (Pipeline::default(), Vec::new(), self.applied);
+        self.statements.begin();
         pipeline.push(self.db.prepare("BEGIN").await?, []);
         for one in all {
             let Some((piece, received)) = self.plain(one)? else { break };
@@ -347,6 +357,7 @@ impl Applier {
     /// Returns `false` and changes nothing if the piece meets a conflict.
     async fn try_piece(&mut self, piece: &Piece, at: &str) -> Result<bool, Error> {
         let mut pipeline = Pipeline::default();
+        self.statements.begin();
         pipeline.push(self.db.prepare("SAVEPOINT piece").await?, []);
         piece.encode(at, &mut self.db, &mut self.statements, &mut pipeline).await?;
         pipeline.push(self.db.prepare("RELEASE piece").await?, []);

@@ -23,9 +23,23 @@ pub(crate) struct Piece {
     bytes: usize,
 }
 
-/// The prepared statements of one session, by table, operation, and whether they take arrays.
+/// The prepared statements of one session.
 #[derive(Default)]
-pub(crate) struct Statements(HashMap<(u32, Operation, bool), (Statement, Option<Statement>)>);
+pub(crate) struct Statements {
+    prepared: HashMap<(u32, Form), (Statement, Option<Statement>)>,
+    /// Whether a table has parked rows, or tombstones of missing rows. Only the session with the
+    /// turn adds those.
+    is_unsettled: HashMap<u32, bool>,
+}
+
+/// One of a table's statements.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct Form {
+    operation: Operation,
+    as_arrays: bool,
+    /// Whether the statement looks for a parked row or a tombstone beside the visible row.
+    reads_keys: bool,
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Operation {
@@ -83,7 +97,8 @@ impl Piece {
         self.runs.iter().flat_map(|(table, run)| run.iter().map(move |change| (&**table, change)))
     }
 
-    /// Adds the statements for changes with the commit timestamp `at`.
+    /// Adds the statements for changes with the commit timestamp `at`. For updates and deletes, the
+    /// session must have or share the turn from [`Statements::begin`] until the pipeline has run.
     pub(crate) async fn encode(
         &self,
         at: &str,
@@ -121,9 +136,14 @@ fn values(change: &Change) -> impl Iterator<Item = Option<&str>> {
 }
 
 impl Statements {
+    /// Begins a new pipeline.
+    pub(crate) fn begin(&mut self) {
+        self.is_unsettled.clear();
+    }
+
     /// Forgets a table whose columns may have changed.
     pub(crate) fn forget(&mut self, table: &Table) {
-        self.0.retain(|(id, ..), _| *id != table.id);
+        self.prepared.retain(|(id, _), _| *id != table.id);
     }
 
     async fn get(
@@ -133,16 +153,29 @@ impl Statements {
         operation: Operation,
         as_arrays: bool,
     ) -> Result<(Statement, Option<Statement>), Error> {
-        if let Some(prepared) = self.0.get(&(table.id, operation, as_arrays)) {
+        let reads_keys = operation != Operation::Insert && self.is_unsettled(db, table).await?;
+        let form = Form { operation, as_arrays, reads_keys };
+        if let Some(prepared) = self.prepared.get(&(table.id, form)) {
             return Ok(*prepared);
         }
-        let write = db.prepare(&write(table, operation, as_arrays)).await?;
+        let write = db.prepare(&write(table, form)).await?;
         let check = match operation {
             Operation::Insert => Some(db.prepare(&unbury(table, as_arrays)).await?),
             Operation::Update | Operation::Delete => None,
         };
-        self.0.insert((table.id, operation, as_arrays), (write, check));
+        self.prepared.insert((table.id, form), (write, check));
         Ok((write, check))
+    }
+
+    async fn is_unsettled(&mut self, db: &mut Connection, table: &Table) -> Result<bool, Error> {
+        if let Some(known) = self.is_unsettled.get(&table.id) {
+            return Ok(*known);
+        }
+        let sql =
+            format!("SELECT FROM {} WHERE kind IN ('parked', 'missing') LIMIT 1", table.keys());
+        let is_unsettled = !db.query(&sql, &[]).await?.is_empty();
+        self.is_unsettled.insert(table.id, is_unsettled);
+        Ok(is_unsettled)
     }
 }
 
@@ -155,17 +188,14 @@ fn source(columns: &[&Column], as_arrays: bool) -> (String, &'static str) {
     if !as_arrays {
         return (format!("(SELECT {}) c", each(&|n, of| format!("${n}::{of} AS v{n}"))), "1");
     }
-    let rows = format!(
-        "(SELECT {} FROM unnest({}) u ({})) c",
-        each(&|n, of| format!("u.v{n}::{of} AS v{n}")),
-        each(&|n, _| format!("${n}::text[]")),
-        each(&|n, _| format!("v{n}"))
-    );
+    // In the select list, `unnest` stores no rows.
+    let rows =
+        format!("(SELECT {}) c", each(&|n, of| format!("unnest(${n}::text[])::{of} AS v{n}")));
     (rows, "cardinality($1::text[])")
 }
 
 /// The statement that changes rows. Parameters: the old row, the new row, the commit timestamp.
-fn write(table: &Table, operation: Operation, as_arrays: bool) -> String {
+fn write(table: &Table, Form { operation, as_arrays, reads_keys }: Form) -> String {
     let (sql, width) = (&table.sql, table.columns.len());
     let rows = if operation == Operation::Update { 2 } else { 1 };
     let columns: Vec<_> = table.columns.iter().cycle().take(rows * width).collect();
@@ -173,16 +203,21 @@ fn write(table: &Table, operation: Operation, as_arrays: bool) -> String {
     let at = format!("${}::bigint", columns.len() + 1);
     let first_row = table.each(|n, _| format!("c.v{n}"));
     // A commit timestamp is null for very old rows, and for rows of this transaction.
-    let is_expected = format!(
+    let mut is_expected = format!(
         "{} AND {} AND record_image_eq(ROW({}), ROW({first_row}))
-         AND (pg_xact_commit_timestamp(t.xmin) < quorate.moment({at})) IS NOT FALSE
-         AND NOT EXISTS (SELECT FROM {} k WHERE {} AND (kind = 'parked' OR kind = 'missing' AND k.at >= {at}))",
+         AND (pg_xact_commit_timestamp(t.xmin) < quorate.moment({at})) IS NOT FALSE",
         table.each_key(" AND ", |_, n, column| format!("t.{} = c.v{n}", column.sql())),
         table.is_unchanged(),
         table.each(|_, column| format!("t.{}", column.sql())),
-        table.keys(),
-        table.each_key(" AND ", |k, n, _| format!("k.key{k} = c.v{n}")),
     );
+    if reads_keys {
+        is_expected += &format!(
+            " AND NOT EXISTS (SELECT FROM {} k
+                 WHERE {} AND (kind = 'parked' OR kind = 'missing' AND k.at >= {at}))",
+            table.keys(),
+            table.each_key(" AND ", |k, n, _| format!("k.key{k} = c.v{n}")),
+        );
+    }
     let assignments = table.assignments(|n, _| format!("c.v{}", width + n));
     let done = match operation {
         Operation::Insert => {

@@ -26,7 +26,7 @@ enum Target {
     Nothing,
 }
 
-/// What a message asks for.
+/// The local effect of a message.
 pub(super) enum Step {
     Change(Arc<Table>, Change),
     Part(KeyPart),

@@ -7,12 +7,12 @@ use quorate_core::Lsn;
 use quorate_core::region::RegionStage;
 use quorate_logical::pgoutput::Message;
 use quorate_logical::{Event, Stream};
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 
 use super::applier::{Applier, Transaction};
 use super::spool::Spool;
 use super::steps::parse;
-use crate::limits::{BATCH_TRANSACTIONS, FEEDBACK_EVERY, PIECE_BYTES, SILENCE_MAX};
+use crate::limits::{BATCH_EVERY, BATCH_TRANSACTIONS, FEEDBACK_EVERY, PIECE_BYTES, SILENCE_MAX};
 use crate::{Error, Region};
 
 /// Applies a peer's changes until something fails.
@@ -23,8 +23,8 @@ pub(crate) async fn receive(
     address: &str,
 ) -> Result<Infallible, Error> {
     let failed = Error::peer(address);
-    let (mut inbox, mut feedback, mut heard) =
-        (Inbox::default(), Feedback::default(), Instant::now());
+    let (mut inbox, mut feedback, begun) = (Inbox::default(), Feedback::default(), Instant::now());
+    let (mut heard, mut next_batch) = (begun, begun);
     let mut ticks = interval(FEEDBACK_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -46,13 +46,31 @@ pub(crate) async fn receive(
             event = stream.receive(), if !inbox.is_full() => {
                 inbox.add(event.map_err(&failed)?, &region.home.spool_dir)?;
             }
-            () = std::future::ready(()), if !inbox.whole.is_empty() => {
+            () = sleep_until(next_batch), if !inbox.whole.is_empty() => {
+                next_batch = Instant::now() + BATCH_EVERY;
                 let is_joining = region.own().stage == RegionStage::Joining;
-                let done = applier.apply(&mut inbox.whole, is_joining).await?;
+                let applying = applier.apply(&mut inbox.whole, is_joining);
+                let done = keep_alive(&mut stream, feedback.confirmed, applying).await?;
                 inbox.remove(done);
             }
         }
         heard = Instant::now();
+        if inbox.is_full() {
+            next_batch = begun;
+        }
+    }
+}
+
+/// Repeats the last feedback during long work. Otherwise the peer would end the stream after its
+/// `wal_sender_timeout`, and decode a large transaction again.
+async fn keep_alive<T>(stream: &mut Stream, confirmed: Lsn, work: impl Future<Output = T>) -> T {
+    let mut work = Box::pin(work);
+    loop {
+        match timeout(FEEDBACK_EVERY, &mut work).await {
+            Ok(done) => return done,
+            // The work needs no stream, and the next read reports the failure.
+            Err(_) => drop(stream.confirm(confirmed).await),
+        }
     }
 }
 
@@ -108,7 +126,7 @@ impl Inbox {
     }
 }
 
-/// What the peer may forget: only changes that a failover in this region cannot lose.
+/// The position that the peer may forget. A failover in this region loses no earlier change.
 #[derive(Debug, Default)]
 struct Feedback {
     confirmed: Lsn,

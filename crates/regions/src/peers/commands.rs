@@ -1,4 +1,4 @@
-//! What operators and the cluster do with peers: slots, removals, comparisons and drills.
+//! Commands about peers: slots, removals, comparisons and drills.
 
 use std::time::Duration;
 

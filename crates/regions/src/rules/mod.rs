@@ -24,7 +24,7 @@ pub struct Version {
     pub region: String,
 }
 
-/// What a key holds.
+/// A key's row or tombstone, with its version.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct State {
     /// The version.

@@ -158,7 +158,7 @@ RETURN (
     WHERE c.oid = $1
 );
 
--- What a schema change must keep.
+-- The properties of a table that a schema change must keep.
 CREATE FUNCTION quorate.shape(exchanged regclass, used text[]) RETURNS text LANGUAGE sql STABLE
 RETURN (
     SELECT concat_ws('; ', exchanged::text, relreplident, quorate.key(exchanged),

@@ -61,7 +61,7 @@ impl Column {
         escape_identifier(&self.name)
     }
 
-    /// What makes all regions sort the column alike, whatever their locales are.
+    /// The clause that makes all regions sort the column alike, whatever their locales are.
     pub(crate) fn collate(&self) -> &'static str {
         if self.is_collatable { " COLLATE \"C\"" } else { "" }
     }

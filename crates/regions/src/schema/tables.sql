@@ -60,7 +60,7 @@ CREATE TABLE quorate.region (
     done_at bigint
 );
 
--- What this region has from each peer. `heard` is the time of the last applied heartbeat. This
+-- The progress of each peer's stream. `heard` is the time of the last applied heartbeat. This
 -- region has all changes before `complete`. The peer has all regions' changes before `reported`.
 -- The next comparison begins at `compare_at`.
 CREATE TABLE quorate.progress (

@@ -48,27 +48,30 @@ impl Table {
     /// Creates the triggers, for every session except those of appliers. PostgreSQL fires triggers by
     /// name: users' triggers change a row before it is merged, and write further rows afterwards.
     pub(super) fn create_triggers(&self) -> String {
+        // PostgreSQL parses each condition again for every statement, so the conditions are short.
+        let is_application = format!("session_user <> '{APPLIER}'::text");
         let judge = escape_literal(&application_name(JUDGE));
-        let is_local =
-            format!("session_user <> '{APPLIER}' OR current_setting('application_name') = {judge}");
+        let is_local = format!("{is_application} OR current_setting('application_name') = {judge}");
         let trigger = |name: &str, events: &str, each: &str, function: &str| {
             format!(
-                "CREATE TRIGGER {name} {events} ON {0} FOR EACH {each} WHEN ({is_local})
+                "CREATE TRIGGER {name} {events} ON {0} FOR EACH {each}
                      EXECUTE FUNCTION quorate.{function}();
                  ALTER TABLE {0} ENABLE ALWAYS TRIGGER {name};",
                 self.sql
             )
         };
+        let (row, statement) =
+            (format!("ROW WHEN ({is_local})"), format!("STATEMENT WHEN ({is_application})"));
         let written = format!("written_{}", self.id);
         let mut sql = self.function(&written, &self.after_write());
-        sql += &trigger("aa_quorate_row", "AFTER INSERT OR UPDATE OR DELETE", "ROW", &written);
+        sql += &trigger("aa_quorate_row", "AFTER INSERT OR UPDATE OR DELETE", &row, &written);
         let all = "BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE";
-        sql += &trigger("aa_quorate_statement", all, "STATEMENT", "check_write");
+        sql += &trigger("aa_quorate_statement", all, &statement, "check_write");
         let before = self.before_write();
         if !before.is_empty() {
             let merging = format!("merging_{}", self.id);
             sql += &self.function(&merging, &format!("BEGIN {before} RETURN NEW; END"));
-            sql += &trigger("zz_quorate_merge", "BEFORE INSERT OR UPDATE", "ROW", &merging);
+            sql += &trigger("zz_quorate_merge", "BEFORE INSERT OR UPDATE", &row, &merging);
         }
         sql
     }
@@ -107,7 +110,8 @@ impl Table {
         self.merged().map(assignment).collect()
     }
 
-    /// Waits for the clock, checks the owner, and writes tombstones and parts.
+    /// Waits for the clock, checks the owner, and writes tombstones and parts. Most keys have no
+    /// record, and the first query finds that out cheaply.
     fn after_write(&self) -> String {
         let has_key = |row: &str| {
             self.each_key(" AND ", |k, _, column| format!("k.key{k} = {row}.{}", column.sql()))
@@ -134,8 +138,13 @@ impl Table {
                      RAISE 'a subscription cannot write %: other regions would not receive the change',
                          TG_RELID::regclass USING ERRCODE = 'feature_not_supported';
                  END IF;
-                 SELECT max(coalesce(k.at, quorate.committed(k.xmin))), bool_or(k.kind = 'parked')
-                 INTO quorate_newest, quorate_is_parked FROM {keys} k WHERE {old} OR {new};
+                 IF TG_OP <> 'DELETE' THEN
+                     PERFORM FROM {keys} k WHERE {new};
+                 END IF;
+                 IF FOUND OR quorate_is_gone THEN
+                     SELECT max(coalesce(k.at, quorate.committed(k.xmin))), bool_or(k.kind = 'parked')
+                     INTO quorate_newest, quorate_is_parked FROM {keys} k WHERE {old} OR {new};
+                 END IF;
                  IF TG_OP <> 'INSERT' THEN
                      quorate_newest := greatest(quorate_newest, quorate.committed(OLD.xmin));
                  END IF;

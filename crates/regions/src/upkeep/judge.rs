@@ -235,6 +235,11 @@ pub async fn resolve(home: &Home, id: i64, keep: Keep) -> Result<(), Error> {
         )));
     };
     if keep == Keep::Loser {
+        if db.query("SELECT FROM quorate.home WHERE stage = 'active'", &[]).await?.is_empty() {
+            return Err(Error::Refused(
+                "this region takes no writes: use --keep current".to_owned(),
+            ));
+        }
         let gone = || {
             Error::Refused(format!("regions do not exchange {name} any more: use --keep current"))
         };

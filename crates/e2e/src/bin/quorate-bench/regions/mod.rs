@@ -204,14 +204,15 @@ fn probe(
     Ok(((updates()? - before) / options.seconds as f64, lags))
 }
 
-/// Updates single rows through the private socket, without the gateway.
+/// Updates single rows through the private socket, without the gateway. Fewer clients would wait for
+/// the disk, and miss the rate.
 fn pgbench(region: &Region, table: &str, options: &Options) -> Result<Child> {
     let (script, rows) = (region.cluster.dir().join("load.sql"), options.thousands * 1000);
     let update =
         format!("\\set id random(1, {rows})\nUPDATE {table} SET n = n + 1 WHERE id = :id\n");
     std::fs::write(&script, update)?;
     let mut command = postgres::program("pgbench")?;
-    command.args(["-n", "-M", "prepared", "-c", "4", "-U", "postgres", "-p", "5432", "-h"]);
+    command.args(["-n", "-M", "prepared", "-c", "16", "-U", "postgres", "-p", "5432", "-h"]);
     command.arg(region.cluster.nodes()[0].socket_dir()).arg("-f").arg(script);
     command.args(["-R", &options.rate.to_string(), "-T", &options.seconds.to_string(), DATABASE]);
     command.spawn().context("cannot run pgbench")

@@ -90,7 +90,7 @@ pub struct Member {
     /// Its entry in the cluster's state.
     #[serde(flatten)]
     pub node: Node,
-    /// What its copy is for. Means nothing for a witness.
+    /// The node role. Meaningless for a witness.
     pub role: Role,
     /// How late the copy may be, and what Quorate does beyond that. Means nothing for a witness.
     pub contract: Contract,

@@ -108,7 +108,7 @@ impl Health {
         self.change(|t, now| ((), t.set_status(status, now))).1
     }
 
-    /// What is known of every member, this node included.
+    /// The last heartbeat time and status of every member, this node included.
     pub fn peers(&self) -> BTreeMap<NodeId, Peer> {
         self.look(Table::peers)
     }

@@ -1,4 +1,4 @@
-//! What the parts of a node share.
+//! The state and services that a node's tasks share.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -32,7 +32,7 @@ use crate::slots::sync::Carry;
 use crate::validation::Turn;
 use crate::writer_term::Reigning;
 
-/// What a node is made of.
+/// The identity and services from which a [`Node`] is built.
 pub struct Parts {
     /// Its name.
     pub me: NodeId,
@@ -75,7 +75,7 @@ pub enum Order {
 
 /// A running node. Shared by its loop, its coordinator, its ports and its API.
 pub struct Node {
-    /// What it is made of.
+    /// The node's identity and services.
     pub parts: Parts,
     /// The term in which this node is the writer, `None` while it is not.
     pub reigning: watch::Sender<Option<Reigning>>,

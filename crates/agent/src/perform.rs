@@ -63,7 +63,7 @@ pub enum Outcome {
 pub struct Running {
     /// Its number.
     pub id: u64,
-    /// What it does.
+    /// The kind of job.
     pub job: Job,
     /// The term it was decided in.
     pub term: Term,

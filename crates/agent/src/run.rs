@@ -26,7 +26,7 @@ mod status;
 /// A timeline's history: where each ancestor ended, oldest first.
 pub type Forks = Vec<(TimelineId, Lsn)>;
 
-/// What the loop remembers between its cycles.
+/// State that the node's loop keeps between cycles.
 pub struct Memory {
     /// The promise file's content.
     pub promise: Promise,
@@ -62,7 +62,7 @@ pub struct Memory {
     pub reign: Option<Reign>,
     /// Proposals under way.
     pub proposing: BTreeSet<&'static str>,
-    /// What the data directory holds.
+    /// The state of the data directory.
     pub data: Data,
     /// The last restore in place that `data` was compared with.
     replacement: Option<Replacement>,

@@ -61,7 +61,7 @@ pub enum Answer {
     NotServing { because: String },
 }
 
-/// What the WAL stream reports to the node's loop.
+/// An event that the WAL stream reports to the node's loop.
 #[derive(Debug)]
 pub enum FeedNews {
     /// The writer of this term rejected this node's timeline history.

@@ -23,7 +23,7 @@ use crate::node::Node;
 use crate::perform::Message;
 use crate::wal_feed::Lineage;
 
-/// What WAL tunnels and sessions need to know while this node is the writer.
+/// The writer's state that WAL tunnels and sessions need during its term.
 #[derive(Debug, Clone)]
 pub struct Reigning {
     /// The term.

@@ -394,7 +394,7 @@ fn refusal(path: &Path, err: DatabaseError) -> Error {
         DatabaseError::Storage(redb::StorageError::Io(source))
             if !matches!(
                 source.kind(),
-                // What redb makes of a wrong magic number and of a file that ends too early.
+                // redb reports a wrong magic number or a truncated file as these kinds.
                 io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof
             ) =>
         {

@@ -1,4 +1,4 @@
-//! What can go wrong, and what to do about it.
+//! Errors of consensus, each with a hint for the operator.
 
 use std::io;
 use std::path::PathBuf;
@@ -161,7 +161,7 @@ impl Error {
         }
     }
 
-    /// What a person should do.
+    /// Advice for the operator.
     pub fn hint(&self) -> &'static str {
         match self.kind() {
             Kind::NotAccepted => {

@@ -38,7 +38,7 @@ impl<M: Machine> Clone for Log<M> {
     }
 }
 
-/// What a node knows of the log and its members.
+/// One node's view of the Raft log and its members.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Status {
     /// This node.
@@ -214,7 +214,7 @@ impl<M: Machine> Log<M> {
         self.0.ask_leader(|within| Ask::Remove { node, within }, within).await.map(drop)
     }
 
-    /// What this node knows of the log and its members.
+    /// This node's view of the Raft log and its members.
     pub fn status(&self) -> Status {
         let node = &self.0;
         let metrics = node.raft.metrics();

@@ -1,4 +1,4 @@
-//! What is replicated: the one thing this crate needs to know of the state.
+//! The replicated state machine: this crate's only interface to the state.
 
 use std::fmt::Debug;
 
@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 pub trait Machine: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static {
     /// A change.
     type Command: Clone + Debug + Serialize + DeserializeOwned + Send + Sync + 'static;
-    /// What the change did.
+    /// The result of a change.
     type Answer: Clone + Debug + Serialize + DeserializeOwned + Send + Sync + 'static;
 
     /// Applies one change. Must be deterministic and quick: it runs between two messages.

@@ -1,4 +1,4 @@
-//! What a node of the log is started with.
+//! Startup options of a Raft node.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -21,7 +21,7 @@ pub(crate) type Vote<N> = openraft::Vote<N>;
 /// The library's type configuration. `N` is a node's id; only the store's tests use another.
 pub(crate) struct Types<M, N = Name>(PhantomData<fn() -> (M, N)>);
 
-/// What an id must be for the Raft library.
+/// The bounds that the Raft library requires of a node ID.
 pub(crate) trait Id: openraft::NodeId + Copy {}
 impl<T: openraft::NodeId + Copy> Id for T {}
 

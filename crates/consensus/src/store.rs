@@ -33,7 +33,7 @@ const VOTE: &str = "vote";
 const COMMITTED: &str = "committed";
 const PURGED: &str = "purged";
 
-/// What opening a store gives.
+/// An open store: the Raft log, the state machine and the store's ID.
 pub(crate) struct Opened<M: Machine, N: Id> {
     pub(crate) log: LogStore<M, N>,
     pub(crate) machine: MachineStore<M, N>,

@@ -37,7 +37,7 @@ pub(crate) fn believed(
     (age <= fresh).then_some(leader)
 }
 
-/// What [`stance`] looks at.
+/// The input of [`stance`].
 #[derive(Debug, Clone, Copy)]
 struct View {
     /// Whether this node should rather not lead.

@@ -43,7 +43,7 @@ pub use spec::{Archived, BackupSpec, DrillSchedule};
 pub use time::{parse as parse_time, utc};
 pub use wal::{Gap, Lineage, Wal};
 
-/// What lies in an archive, read at one moment.
+/// The contents of an archive at one moment.
 #[derive(Debug, Clone)]
 pub struct Listing {
     /// Whose archive it is.

@@ -172,7 +172,8 @@ pub fn in_use(state: &State) -> u32 {
 /// Checks that a host that wants to join can read the state, all of which it gets.
 ///
 /// # Errors
-/// What it does not know, and what to do.
+/// If the host's version lacks a feature that the state uses. The message names the feature and the
+/// remedy.
 pub fn check_joining(
     state: &State,
     features: &[Feature],

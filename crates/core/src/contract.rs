@@ -12,7 +12,8 @@ use crate::human_readable::seconds;
 use crate::lag::Behind;
 use crate::role::Role;
 
-/// What happens while a copy is later than its contract allows. An alert is raised in any case.
+/// Quorate's action while a standby's replication lag exceeds its contract. An alert is raised in
+/// any case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
@@ -58,7 +59,7 @@ pub struct ContractSpec {
     /// Greatest number of bytes of WAL not yet replayed. 0: no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_lag_bytes: Option<u64>,
-    /// What happens beyond these limits.
+    /// The action when replication lag exceeds these limits.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub action: Option<Action>,
     /// Milliseconds within the limits until a broken contract counts as kept again.
@@ -77,7 +78,7 @@ pub struct Contract {
     pub max_lag: Option<Duration>,
     /// Greatest number of bytes of WAL not yet replayed. `None`: no limit.
     pub max_bytes: Option<u64>,
-    /// What happens beyond these limits.
+    /// The action when replication lag exceeds these limits.
     pub action: Action,
     /// Time within the limits until a broken contract counts as kept again.
     pub recover: Duration,

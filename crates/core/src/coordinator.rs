@@ -20,7 +20,7 @@ use crate::state::{Change, State};
 use crate::status::{Doing, NodeStatus};
 use crate::{Lsn, Moment, NodeId, Policy, Term};
 
-/// What this node knows of another node.
+/// This node's view of another node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Peer {
     /// Time of its last heartbeat. `None`: there was none.
@@ -42,12 +42,12 @@ pub struct ClusterView<'a> {
     pub state: &'a State,
     /// Voters of consensus.
     pub voters: &'a BTreeSet<NodeId>,
-    /// What is known of each member, this node included.
+    /// The last heartbeat time and status of each member, this node included.
     pub peers: &'a BTreeMap<NodeId, Peer>,
 }
 
-/// What a coordinator remembers between decisions. A new coordinator begins without it, and only
-/// needs more time.
+/// State that a coordinator keeps between decisions. A new coordinator starts without this state,
+/// which only delays its decisions.
 #[derive(Debug, Clone, Default)]
 pub struct Memory {
     /// The term and phase last seen, and since when.

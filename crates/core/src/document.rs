@@ -45,7 +45,8 @@ pub enum Tier {
     Standard,
 }
 
-/// What a standby must have done with a commit to hold it, as in PostgreSQL's `synchronous_commit`.
+/// The stage at which a standby counts as holding a commit, as in PostgreSQL's
+/// `synchronous_commit`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Level {
@@ -242,7 +243,7 @@ pub struct Document {
     pub tier: Option<Tier>,
     /// When a commit is acknowledged. Changes live.
     pub timing: Timing,
-    /// What a standby must have done with a commit for it to count. Changes live.
+    /// The stage at which a standby counts as holding a commit. Changes live.
     pub level: Level,
     /// Copies of a commit before it is acknowledged, the writer's included. Changes live.
     pub copies: u8,
@@ -348,7 +349,7 @@ fn is_one(zones: &u8) -> bool {
 pub struct Invalid {
     /// The path of the field.
     pub field: String,
-    /// What is wrong, and what to write instead.
+    /// The problem and its correction.
     pub problem: String,
 }
 

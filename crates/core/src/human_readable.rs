@@ -29,7 +29,7 @@ pub fn bytes(n: u64) -> String {
 }
 
 impl Job {
-    /// What the node is doing, for people.
+    /// A description of the running job, for operators.
     pub fn words(self) -> &'static str {
         match self {
             Self::Bootstrap => "creating the first database",

@@ -105,7 +105,7 @@ pub struct Plan {
     pub votes: Votes,
     /// Pauses of writes after failures.
     pub recovery: Recoveries,
-    /// What the plan cannot promise.
+    /// Guarantees that the plan cannot give.
     pub cannot: Vec<String>,
     /// Assumptions about requirements that were not given.
     pub assumed: Vec<String>,

@@ -46,7 +46,7 @@ pub use sync::{
 };
 pub use wal_retention::{CopyEnd, KeepView, Keeper, LogBounds};
 
-/// What Quorate does with a slot above its budget.
+/// Quorate's policy for a slot that exceeds its budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DropPolicy {
@@ -83,7 +83,7 @@ pub struct SlotSpec {
     pub max_lag_ms: Option<u64>,
     /// Bytes of WAL that it may keep on the writer.
     pub max_bytes: u64,
-    /// What happens above this budget.
+    /// The policy when the slot exceeds this budget.
     pub drop: DropPolicy,
     /// Whether standbys carry it, so that a logical consumer can continue after a change of writer.
     /// Unset: yes, from PostgreSQL 16 on.
@@ -239,7 +239,7 @@ impl Level {
     }
 }
 
-/// What happens next with a slot.
+/// The next action for a slot.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -292,7 +292,7 @@ pub struct SlotStanding {
     pub disk_ms: Option<u64>,
     /// Its state.
     pub level: Level,
-    /// What happens next.
+    /// The next action for the slot.
     pub next: Next,
     /// The reason, and the consequences for its consumer.
     pub because: Because,
@@ -326,7 +326,7 @@ pub struct Trouble {
     pub slot: String,
     /// Its state.
     pub level: Level,
-    /// What happens next.
+    /// The next action for the slot.
     pub next: Next,
     /// The reason, and the consequences for its consumer.
     pub because: Because,

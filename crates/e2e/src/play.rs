@@ -34,7 +34,7 @@ struct Play {
 /// Plays a scenario.
 ///
 /// # Errors
-/// What was not as the scenario says, and what the checks at the end found.
+/// If the cluster does not behave as the scenario expects, or a final check fails.
 pub fn play(text: &str) -> Result<()> {
     let text: Text = text.parse()?;
     let scenario = Scenario::new(&text.intent);

@@ -80,7 +80,7 @@ pub struct Usage {
     pub resident: u64,
 }
 
-/// What a process has used.
+/// The processor time and resident memory of a process.
 pub fn usage(pid: Pid) -> Result<Usage> {
     let fields = stat_fields(pid).context("the process is gone")?;
     let number = |i: usize| fields.get(i).and_then(|f| f.parse::<u64>().ok()).unwrap_or_default();

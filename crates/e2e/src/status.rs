@@ -23,7 +23,7 @@ pub struct Status {
     pub writer: Option<String>,
     /// The leader of consensus.
     pub leader: Option<String>,
-    /// Who votes in consensus.
+    /// The nodes that vote in Raft.
     pub voters: BTreeSet<String>,
     /// Whether automation is paused.
     pub paused: bool,

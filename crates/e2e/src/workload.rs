@@ -199,7 +199,7 @@ impl Workload {
         Self { shared, tasks }
     }
 
-    /// What was done so far.
+    /// A copy of the ledger of all writes so far.
     pub fn snapshot(&self) -> Ledger {
         self.shared.ledger().clone()
     }

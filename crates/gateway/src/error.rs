@@ -10,7 +10,7 @@ pub enum Error {
     /// A socket or stream failed.
     #[error("{doing}")]
     Io {
-        /// What the gateway was doing.
+        /// The operation that failed.
         doing: &'static str,
         /// The failure.
         source: io::Error,
@@ -18,15 +18,15 @@ pub enum Error {
     /// The other side does not speak the protocol.
     #[error("{doing}")]
     Wire {
-        /// What the gateway was doing.
+        /// The operation that failed.
         doing: &'static str,
-        /// What is wrong with the message.
+        /// The protocol violation.
         source: quorate_wire::Error,
     },
     /// The other side took too long.
     #[error("timed out while {doing}")]
     TimedOut {
-        /// What the gateway was doing.
+        /// The operation that timed out.
         doing: &'static str,
     },
 }
@@ -48,7 +48,7 @@ impl Error {
         }
     }
 
-    /// What a person should do.
+    /// Advice for the operator.
     pub fn hint(&self) -> &'static str {
         match self {
             Error::Io { .. } => {

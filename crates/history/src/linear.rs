@@ -30,7 +30,7 @@ pub enum Action {
     Read {
         /// Key.
         key: i64,
-        /// What was read.
+        /// The value that was read.
         value: i64,
     },
     /// Replaces one value by another if the register holds it. Otherwise the operation fails.

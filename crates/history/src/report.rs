@@ -97,7 +97,7 @@ pub struct Found {
 pub struct Example {
     /// Its operations, by their indexes in the history.
     pub operations: Vec<usize>,
-    /// What happened.
+    /// A description of the anomaly.
     pub words: String,
 }
 

@@ -1,7 +1,7 @@
 //! The cluster's certificate authority: a key pair that the cluster stores, and what it signs.
 //!
-//! Whoever has the key can create nodes, so only the node that grants a join or a renewal uses it.
-//! The *cluster* decides which node a certificate names: names in the request are ignored.
+//! Any holder of the key can create nodes, so only the node that grants a join or a renewal uses
+//! the key. The *cluster* decides which node a certificate names: names in the request are ignored.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

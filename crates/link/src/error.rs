@@ -68,7 +68,7 @@ pub enum Distrust {
     Unusable(String),
 }
 
-/// What a caller may do about an error without a person.
+/// When a caller may retry after an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Retry {
     /// At once.
@@ -143,7 +143,7 @@ pub enum Error {
     DamagedIdentity {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the damage.
         reason: String,
     },
     /// The identity file cannot be read or written.
@@ -185,7 +185,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// What a caller may do without a person.
+    /// When the caller may retry.
     pub fn retry(&self) -> Retry {
         match self {
             Error::UnknownPeer(_)
@@ -208,7 +208,7 @@ impl Error {
         }
     }
 
-    /// What a person should do.
+    /// Advice for the operator.
     pub fn hint(&self) -> &'static str {
         match self {
             Error::UnknownPeer(_) => "check that the node has joined and the name is right",

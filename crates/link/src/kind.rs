@@ -1,4 +1,4 @@
-//! What a stream is for. One TCP and TLS connection per stream; ALPN names the kind.
+//! The kinds of stream. Each stream has its own TCP and TLS connection; ALPN names the kind.
 
 use std::fmt;
 

@@ -164,7 +164,7 @@ async fn open(call: &Call, far: &Far, kind: Kind, outage: &Outage) -> Result<Lin
     Ok(LinkStream::new(tls, peer, kind, outage.clone()))
 }
 
-/// What a failed handshake means, from the caller's side.
+/// Classifies a failed TLS handshake on the calling side.
 pub(crate) fn handshake_error(call: &Call, far: &Far, source: io::Error) -> Error {
     let far = Box::new(far.clone());
     if let Some(why) = call.distrust() {

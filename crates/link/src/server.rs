@@ -28,7 +28,7 @@ use crate::{Error, Kind, LinkStream, Links, Outage, limits};
 pub struct Incoming {
     /// The node, by its certificate.
     pub peer: NodeId,
-    /// What the stream is for; never `Join`.
+    /// The kind of stream; never `Join`.
     pub kind: Kind,
     /// The stream, past its greeting.
     pub stream: LinkStream,

@@ -60,7 +60,7 @@ pub enum Error {
     Directory {
         /// The directory.
         path: PathBuf,
-        /// What is wrong with it, as the end of a sentence.
+        /// The problem, worded to follow the directory's path in the message.
         reason: String,
     },
     /// Another process uses a data directory.
@@ -101,7 +101,7 @@ pub enum Error {
         path: PathBuf,
         /// PostgreSQL's user.
         owner: String,
-        /// What is wrong, as the end of a sentence.
+        /// The problem, worded to follow "but" in the message.
         reason: String,
     },
     /// The standby cannot show the requested moment.
@@ -109,7 +109,7 @@ pub enum Error {
     Past {
         /// Why not.
         reason: String,
-        /// What to do.
+        /// Advice for the operator.
         hint: &'static str,
     },
     /// A setting cannot be used.
@@ -252,7 +252,7 @@ impl Error {
         code == Some(&tokio_postgres::error::SqlState::TOO_MANY_CONNECTIONS)
     }
 
-    /// What an operator should do.
+    /// Advice for the operator.
     pub fn hint(&self) -> &'static str {
         match self {
             Self::NotInstalled { .. } | Self::Unsupported { .. } => {

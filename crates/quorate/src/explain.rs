@@ -39,7 +39,7 @@ pub struct Explanation {
     pub copies: String,
     /// Where reads go, and what they see.
     pub reads: String,
-    /// What happens if the writer fails.
+    /// The consequences of a writer failure.
     pub failure: String,
     /// Which moments can be restored, and what the last restore drill proved.
     pub backups: String,

@@ -54,7 +54,7 @@ pub struct Item {
     pub verdict: Verdict,
     /// The evidence for the verdict.
     pub evidence: String,
-    /// What to do. Empty if there is nothing to do.
+    /// The recommended action. Empty if none is needed.
     pub todo: String,
 }
 

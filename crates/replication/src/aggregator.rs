@@ -36,7 +36,7 @@ impl Positions {
     }
 }
 
-/// What a commit may wait for; PostgreSQL's `remote_write`, `on` and `remote_apply`.
+/// The stage that a commit can wait for: PostgreSQL's `remote_write`, `on` and `remote_apply`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Level {
     /// Written on a commit set.
@@ -361,7 +361,7 @@ impl Drop for LinkGuard {
         if inner.links.get(&self.node).is_some_and(|l| l.token == self.token) {
             let link = inner.links.remove(&self.node);
             inner.left.extend(link.and_then(|l| l.positions).map(|at| (self.node, at)));
-            // What a commit set held stays held; the next position needs the remaining copies.
+            // The released position stays; only the remaining copies can advance it.
             self.aggregator.release(&mut inner);
         }
     }

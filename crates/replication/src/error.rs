@@ -1,4 +1,4 @@
-//! What can fail on the data path.
+//! Errors of replication connections.
 
 use std::io;
 
@@ -10,7 +10,7 @@ pub enum Error {
     /// A socket or stream failed.
     #[error("{doing}")]
     Io {
-        /// What was being done.
+        /// The operation that failed.
         doing: &'static str,
         /// The failure.
         source: io::Error,
@@ -21,7 +21,7 @@ pub enum Error {
     /// The local server refused.
     #[error("{doing}: PostgreSQL reports {message} (SQLSTATE {code})")]
     Server {
-        /// What was being done.
+        /// The operation that failed.
         doing: &'static str,
         /// SQLSTATE.
         code: String,
@@ -31,7 +31,7 @@ pub enum Error {
     /// A message that the protocol does not allow there.
     #[error("{doing}: unexpected message type {tag:#04x}")]
     Unexpected {
-        /// What was being done.
+        /// The operation that failed.
         doing: &'static str,
         /// Its first byte.
         tag: u8,
@@ -39,13 +39,13 @@ pub enum Error {
     /// The other side closed the stream.
     #[error("{doing}: the other side closed the connection")]
     Closed {
-        /// What was being done.
+        /// The operation that failed.
         doing: &'static str,
     },
     /// The other side took too long.
     #[error("{doing}: no answer in time")]
     TimedOut {
-        /// What was being done.
+        /// The operation that timed out.
         doing: &'static str,
     },
 }
@@ -67,7 +67,7 @@ impl Error {
         }
     }
 
-    /// What a person should do.
+    /// Advice for the operator.
     pub fn hint(&self) -> &'static str {
         match self {
             Error::Io { .. } | Error::Closed { .. } | Error::TimedOut { .. } => {

@@ -265,8 +265,8 @@ async fn changed(aim: &mut watch::Receiver<Aim>, generation: u64) {
     let _ = aim.wait_for(|aim| aim.generation != generation).await;
 }
 
-/// Resolves when a waiting client has gone away or sends more than it should. What it sends until
-/// then is kept. Cancel safe.
+/// Resolves when a waiting client disconnects or sends more than `HELD_BYTES_MAX` bytes. The bytes
+/// read until then stay in `early`. Cancel safe.
 async fn left(client: &mut UnixStream, early: &mut Vec<u8>) {
     loop {
         match client.read_buf(early).await {

@@ -34,13 +34,13 @@ pub struct Serve {
     pub pg_socket: PathBuf,
     /// The node at the other end, as the link authenticated it.
     pub peer: NodeId,
-    /// What the tunnel may do.
+    /// The tunnel's permitted use.
     pub purpose: Purpose,
     /// Turns true (or its sender goes away) when the tunnel must end.
     pub closed: watch::Receiver<bool>,
 }
 
-/// What a tunnel may do.
+/// The permitted use of a tunnel.
 #[derive(Debug)]
 pub enum Purpose {
     /// A standby follows this writer; its feedback counts in this term.

@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 use crate::local_connection::Connection;
 use crate::{Aggregator, Error, Quorum, VIRTUAL_STANDBY, limits};
 
-/// What the virtual standby is doing.
+/// The connection state of the virtual standby.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StandbyState {
     /// Connecting to the server.
@@ -63,7 +63,7 @@ impl VirtualStandby {
         Self { tap: Some(tap), ..self }
     }
 
-    /// What it is doing, and each change of that.
+    /// Subscribes to the virtual standby's connection state.
     pub fn state(&self) -> watch::Receiver<StandbyState> {
         self.state.subscribe()
     }

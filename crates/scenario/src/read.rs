@@ -15,7 +15,7 @@ use crate::scenario::{Condition, Expectation, Scenario, Shape, Step};
 pub struct Misread {
     /// The line's number, from 1.
     pub line: usize,
-    /// What is wrong, and how to write it.
+    /// The problem and its correction.
     pub problem: String,
 }
 

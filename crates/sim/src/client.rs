@@ -32,7 +32,7 @@ pub(crate) struct Client {
     transaction: Option<Transaction>,
     /// The answer that waits for the gate: the end of the WAL that was written or seen.
     answer: Option<Point>,
-    /// What the client has seen so far: the term and the end of the WAL.
+    /// The term and the WAL position of the client's last answer.
     seen: Option<(Term, Point)>,
     /// Without an answer, the client asks for the outcome until this time.
     asks_until: Option<At>,

@@ -53,11 +53,11 @@ pub struct Report {
     pub severity: Severity,
     /// SQLSTATE, five characters.
     pub code: &'static str,
-    /// What happened.
+    /// The primary message.
     pub message: String,
     /// More about it.
     pub detail: Option<Box<str>>,
-    /// What the user should do.
+    /// Advice for the user, sent in the hint field.
     pub hint: Option<Box<str>>,
     /// More for the gateway's log, which the client must not see.
     pub log: Option<Box<str>>,

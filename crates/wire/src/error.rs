@@ -54,7 +54,7 @@ impl Error {
         Retry::Never
     }
 
-    /// What an operator should do.
+    /// Advice for the operator.
     pub fn hint(&self) -> &'static str {
         "check that the other side speaks the PostgreSQL protocol, version 3, on this port or socket"
     }

@@ -40,7 +40,7 @@ mod notes;
 #[derive(Debug, Default)]
 pub struct Carry {
     saved: Mutex<SavedNotes>,
-    /// What heartbeats report.
+    /// The state of each synchronized slot, for heartbeats.
     reported: Mutex<BTreeMap<String, Carried>>,
 }
 
@@ -95,7 +95,7 @@ impl Carry {
         lock(&self.saved).notes.clone()
     }
 
-    /// What heartbeats report of each carried slot.
+    /// The state of each synchronized slot, as heartbeats report it.
     pub fn reported(&self) -> BTreeMap<String, Carried> {
         lock(&self.reported).clone()
     }
@@ -162,7 +162,7 @@ fn heard(node: &Node) -> impl Iterator<Item = (NodeId, Option<BTreeMap<String, C
     })
 }
 
-/// What the writer of the present term reported last about its slots.
+/// The writer's last summary of its slots. A summary from another term is ignored.
 fn writer_slots(node: &Node, state: &State) -> Option<SlotsWord> {
     let writer = state.authority.writer?;
     let status = node.parts.health.status_of(writer)?.writer?;

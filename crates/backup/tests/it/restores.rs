@@ -1,4 +1,4 @@
-//! What is archived while clients write comes back, with Quorate's means and without.
+//! Data archived while clients write can be restored, with Quorate and without.
 
 use std::fs;
 use std::io::Write;
@@ -51,7 +51,7 @@ fn command(node: &Node, program: impl AsRef<std::ffi::OsStr>) -> Command {
     if let Some((uid, gid)) = owner(node) {
         command.uid(uid).gid(gid);
     }
-    // What it prints would stand within the lines of test results.
+    // The program's output would mix with the test results.
     command.current_dir("/").stdout(Stdio::null());
     command
 }

@@ -111,7 +111,7 @@ async fn a_node_that_was_away_for_long_comes_back_through_a_snapshot() {
     cluster.agree(0..100).await;
     let status = cluster.node(3).status();
     assert!(status.snapshot_index > Some(before), "{status:?}");
-    // What came through the snapshot is on disk.
+    // The state from the snapshot must survive a restart.
     cluster.stop(id(3)).await;
     cluster.start(3).await.unwrap();
     cluster.agree(0..100).await;

@@ -1,4 +1,4 @@
-//! What a proposal costs with real files: printed, and only roughly asserted.
+//! The latency of proposals with real files. The test prints it and checks only a loose bound.
 
 use std::time::{Duration, Instant};
 

@@ -379,7 +379,7 @@ fn unarchived(status: &NodeStatus) -> Option<String> {
     Some(format!("{waits} for {}; {why}", seconds(oldest)))
 }
 
-/// What the cluster's own archive lacks, beyond the time for which WAL is to wait.
+/// The alert text if the cluster's own archive lags by more than its interval plus `ARCHIVE_LATE`.
 fn lacks_wal(status: &NodeStatus, document: &Document) -> Option<String> {
     let archived = status.writer.as_ref()?.archived.as_ref()?;
     let late = Duration::from_millis(archived.since_ms);

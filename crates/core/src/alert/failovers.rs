@@ -13,7 +13,7 @@ pub(super) struct Failover {
     pub(super) term: Term,
     /// Whether another node is the writer than before.
     pub(super) moved: bool,
-    /// What happened, and why, as one sentence.
+    /// The failover and its cause, as one sentence.
     pub(super) sentence: String,
 }
 

@@ -17,11 +17,11 @@ pub struct Rule {
     pub generation: u64,
     /// The nodes whose copies count and whose reports elect.
     pub cohort: BTreeSet<NodeId>,
-    /// What makes a set of copies a commit set.
+    /// The condition that a commit set must meet.
     pub policy: Policy,
 }
 
-/// What makes a set of cohort members a commit set.
+/// The condition under which a set of cohort members is a commit set.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Policy {

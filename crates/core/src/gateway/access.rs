@@ -37,7 +37,7 @@ pub struct AccessRule {
     /// Encryption that a connection must have to match. Default: any.
     #[serde(default)]
     pub tls: TlsNeed,
-    /// What happens to matching connections.
+    /// The authentication method for matching connections, or their rejection.
     pub action: Action,
     /// The reason for the rule, for the log file. Clients never see it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -57,7 +57,7 @@ pub enum TlsNeed {
     Certificate,
 }
 
-/// What happens to a connection.
+/// The authentication method for a connection, or its rejection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {

@@ -115,7 +115,7 @@ pub enum DiskLevel {
     Full,
 }
 
-/// What to do with the reserve.
+/// An action on the disk's reserve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reserve {
     /// Nothing.

@@ -42,7 +42,7 @@ pub struct Judge {
     slots: BTreeMap<String, Memory>,
 }
 
-/// What the judge remembers of a slot.
+/// State that the judge keeps for each slot between checks.
 #[derive(Debug, Default)]
 struct Memory {
     pace: Pace,

@@ -29,7 +29,7 @@ impl Clock {
     }
 }
 
-/// What all clients of a round share.
+/// State that all clients of a round share.
 #[derive(Debug, Clone)]
 pub struct Scene {
     /// Gateways to try in turn.

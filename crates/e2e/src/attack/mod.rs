@@ -31,7 +31,7 @@ pub use round::{Outcome, Plan};
 pub use verdict::Verdict;
 pub use workloads::Kind;
 
-/// What to attack, how, and for how long.
+/// The options of an attack: workloads, faults, clusters and duration.
 #[derive(Debug, Clone)]
 pub struct Attack {
     /// The seed of all choices.

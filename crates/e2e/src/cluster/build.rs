@@ -14,7 +14,7 @@ use crate::cable::Cable;
 use crate::limits;
 use crate::workload::{self, Login};
 
-/// What a cluster should look like.
+/// The options of a test cluster.
 #[derive(Debug, Clone, Default)]
 pub struct Builder {
     data_nodes: usize,

@@ -1,4 +1,4 @@
-//! What restores need: an archive without gaps, and a delayed copy that still has old data.
+//! Restores need an archive without gaps, or a delayed standby that still has the old data.
 
 use std::path::PathBuf;
 

@@ -21,7 +21,7 @@ use crate::session::effects::contains;
 /// The setting.
 pub(crate) const NAME: &[u8] = b"client_min_messages";
 
-/// What a relay knows about the warnings of its server's session.
+/// A relay's state for detecting cancelled commit waits in a session that gets no warnings.
 pub(crate) struct Unheard {
     /// The session gets no warnings.
     pub(crate) hides: bool,

@@ -1,4 +1,4 @@
-//! What happens to clients when their server is lost, fenced or cut off.
+//! Handling of clients whose server is lost, fenced or cut off.
 
 pub(crate) mod cancelled_sync_wait;
 pub(crate) mod cut_off;

@@ -24,7 +24,7 @@ use crate::session::client::{Block, Client, Ending, Lost, Pin};
 use crate::session::client_loop::End;
 use crate::session::sequences;
 
-/// What to do with a group after its server answered, or was lost.
+/// The next step for a message group after its server answered or was lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum After {
     /// Nothing: the client has its answer.

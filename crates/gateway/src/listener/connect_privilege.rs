@@ -1,8 +1,8 @@
-//! What PostgreSQL checks only when a connection is opened: the right to connect, and the settings
-//! of the role and the database. Clients here get connections that are open already.
+//! Checks the `CONNECT` privilege and the settings of the role and the database at login.
+//! PostgreSQL reads these only for a new connection, but clients get pooled connections.
 //!
-//! So the gateway asks the writer when a client logs in, at most once per [`limits::ROLE_AGE_MS`].
-//! Queries never wait for this.
+//! The gateway asks the writer when a client logs in, at most once per [`limits::ROLE_AGE_MS`].
+//! Queries never wait for this check.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -19,7 +19,7 @@ use crate::routing::server_connection;
 use crate::session::settings::Settings;
 use crate::{console, limits};
 
-/// What is known of an account's rights and settings.
+/// An account's cached privileges and settings.
 #[derive(Default)]
 pub(crate) struct Rights {
     /// When they were last read, by the clock of the worker.

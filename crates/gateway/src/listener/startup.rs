@@ -44,7 +44,7 @@ pub(crate) struct Hello {
     pub(crate) by_port: Option<Arc<str>>,
 }
 
-/// What logged in.
+/// A connection that has logged in, by kind.
 pub(crate) enum Visitor {
     Client(Box<Client>),
     Console(Box<(End, Rc<Handle>)>),
@@ -272,7 +272,7 @@ async fn handshake(
     Ok((End::new(Io::Tls(Box::new(stream))), client_cn))
 }
 
-/// What a client was admitted as.
+/// The kind of connection that a client was admitted for, with its account.
 enum Admitted {
     Client(Rc<Account>, Rc<Known>),
     Replication(Rc<Account>, BytesMut),

@@ -15,7 +15,7 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// `binding` is what clients that bind their login to the certificate must have seen.
+    /// `binding` is the certificate's channel binding data.
     ///
     /// Records are no longer than what libpq reads at once. Otherwise a program that waits for its
     /// socket (`pgbench`, psycopg, ruby-pg) would wait for ever: libpq has the rest already.
@@ -24,12 +24,12 @@ impl Tls {
         Self { config: Arc::new(config), binding }
     }
 
-    /// What handshakes are made with.
+    /// The server configuration for TLS handshakes.
     pub fn config(&self) -> &Arc<ServerConfig> {
         &self.config
     }
 
-    /// What clients that bind their login to the certificate must have seen.
+    /// The certificate's channel binding data, which a client that uses channel binding must match.
     pub fn binding(&self) -> Option<&Binding> {
         self.binding.as_ref()
     }

@@ -29,7 +29,7 @@ use crate::pool::thread_share::Share;
 use crate::session::client::{Handle, State};
 use crate::session::prepared_statements::Statements;
 
-/// What was found out about a role, and when.
+/// A cached role lookup and its time.
 type Looked = (Found, u64);
 
 /// A connection that is cut when its server's role in the cluster changes.
@@ -121,7 +121,7 @@ impl Worker {
         })
     }
 
-    /// What is known of the cluster.
+    /// This worker's current view of the cluster.
     pub(crate) fn view(&self) -> Rc<View> {
         Rc::clone(&self.view.borrow())
     }

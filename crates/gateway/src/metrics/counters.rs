@@ -137,7 +137,7 @@ impl Times {
     }
 }
 
-/// What a gateway has counted and measured since it started.
+/// A gateway's counters and timings since it started.
 #[derive(Debug, Clone, Default)]
 pub struct Metrics {
     /// Clients that are connected.
@@ -148,7 +148,7 @@ pub struct Metrics {
     pub gone: Vec<AccountMetrics>,
 }
 
-/// The same for one role in one database.
+/// The counters and timings of one role in one database.
 #[derive(Debug, Clone, Default)]
 pub struct AccountMetrics {
     /// The database; `replication` for physical replication.

@@ -1,4 +1,4 @@
-//! What a gateway counts, and how long things take.
+//! The gateway's counters and timings.
 
 pub(crate) mod counters;
 pub(crate) mod latency;

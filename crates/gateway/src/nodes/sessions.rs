@@ -44,7 +44,7 @@ pub enum Ended {
     },
 }
 
-/// What the gateways of other nodes ask of this node's gateway.
+/// A request from another node's gateway to this node's gateway.
 #[derive(Debug, Clone)]
 pub enum Asked {
     /// To cancel a client's statement, if this is the key of one of its clients.

@@ -23,7 +23,7 @@ const SETTLED: u8 = 8;
 const EVICT: u8 = 9;
 const DOING: &str = "reading the first frame of a stream from another gateway";
 
-/// What a stream is for.
+/// The request that opens a stream and determines its purpose.
 pub(crate) enum Opening {
     /// A server connection for clients of the other node's gateway. `part` is the role in which
     /// that gateway expects the server here.

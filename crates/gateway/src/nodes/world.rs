@@ -1,4 +1,4 @@
-//! What a gateway knows of the cluster, and what it asks of it.
+//! The gateway's interface to the cluster: its view of the nodes, and its requests to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -104,7 +104,7 @@ pub struct Replica {
     pub behind_ms: u64,
     /// How far away it is.
     pub distance: Distance,
-    /// What it is for.
+    /// The replica's node role.
     pub role: quorate_core::role::Role,
     /// Its share of the reads, in proportion to others.
     pub weight: u8,
@@ -126,7 +126,7 @@ pub enum Distance {
 /// A replica that is later than its contract allows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Broken {
-    /// What is done about it.
+    /// The action that the contract prescribes.
     pub action: Action,
     /// Its replication lag, in milliseconds.
     pub late_ms: u64,
@@ -194,7 +194,7 @@ pub struct Local {
     pub senders: Arc<Semaphore>,
 }
 
-/// What PostgreSQL knows of a role.
+/// A role's attributes in PostgreSQL.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Role {
     /// `pg_authid.rolpassword`.
@@ -207,7 +207,7 @@ pub struct Role {
     pub superuser: bool,
 }
 
-/// What was found out about a role.
+/// The result of a role lookup.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Found {
     /// `None` when there is no such role.

@@ -94,7 +94,7 @@ impl Drop for Place {
     }
 }
 
-/// What a client gets from a pool.
+/// The result of a client's request for a pooled connection.
 pub(crate) enum Had {
     /// A connection that is ready.
     Server(Box<Server>),
@@ -148,7 +148,8 @@ impl Pool {
         }
     }
 
-    /// What a client can get without waiting. `first`: it is at the head of the queue.
+    /// Takes a connection, or a place for a new one, without waiting. `first`: the client is at the
+    /// head of the queue.
     fn now(self: &Rc<Self>, part: Part, settings: &Rc<Settings>, first: bool) -> Option<Had> {
         if let Some(server) = self.ready(part, settings, first) {
             return Some(Had::Server(server));

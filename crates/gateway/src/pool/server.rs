@@ -121,7 +121,7 @@ pub(crate) struct Server {
     pub(crate) key: CancelKey,
     /// The same parts for the client that uses it.
     pub(crate) linked: Rc<Linked>,
-    /// What the server sent unasked, such as notifications, during a query of the gateway's own.
+    /// Asynchronous messages, such as notifications, that arrived during the gateway's own query.
     pub(crate) unasked: BytesMut,
     pub(crate) prepared: Prepared,
     /// The unnamed statement, as far as it is known.
@@ -141,7 +141,7 @@ pub(crate) struct Server {
     pub(crate) lasting: bool,
     /// Whose sequence values its session has.
     pub(crate) drawn: Drawn,
-    /// Who may use it while it is idle.
+    /// The clients that may use the connection while it is idle.
     pub(crate) kept: Kept,
     /// The gateway has made its transactions read-only for now. No client has asked for that.
     pub(crate) forced: bool,

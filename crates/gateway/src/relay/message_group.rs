@@ -70,7 +70,7 @@ pub(crate) struct Group {
     pub(crate) recalls_too: bool,
     /// A hash of its statements, to recognize those that a standby rejected.
     pub(crate) fingerprint: u64,
-    /// What its comments ask of the gateway.
+    /// The `quorate:` directive in the group's SQL comments.
     pub(crate) directive: Option<Directive>,
 }
 

@@ -88,7 +88,7 @@ pub(crate) enum Whose {
     Named(Box<[u8]>),
 }
 
-/// What to correct if a request was not executed.
+/// The correction to the gateway's records if the server did not execute a request.
 #[derive(Debug)]
 pub(crate) enum Undo {
     Nothing,
@@ -131,7 +131,7 @@ pub(crate) enum Stop {
     Refused([u8; 5]),
 }
 
-/// What happened since the relay last looked.
+/// Events in the server's answers that the relay has not handled yet.
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
     /// The client got a ReadyForQuery.
@@ -148,7 +148,7 @@ pub(crate) struct Seen {
     pub(crate) parameters: Vec<Wish>,
     /// Rows that answer requests of the gateway.
     pub(crate) rows: Vec<Bytes>,
-    /// What to correct.
+    /// Corrections for requests that the server did not execute.
     pub(crate) undo: Vec<Undo>,
     /// Descriptions of statements.
     pub(crate) told: Vec<Told>,

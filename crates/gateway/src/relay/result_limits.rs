@@ -50,7 +50,7 @@ pub(crate) enum Stage {
     Failing,
 }
 
-/// What to do about a result above the limit.
+/// The action when a result exceeds the limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TooLarge {
     /// Cancel the running statement.

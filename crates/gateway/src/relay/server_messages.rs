@@ -27,7 +27,6 @@ pub(crate) struct Scan {
 pub(crate) struct Stretch {
     /// Bytes from the front of the buffer.
     pub(crate) len: usize,
-    /// What comes next.
     pub(crate) then: Then,
 }
 

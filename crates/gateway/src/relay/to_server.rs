@@ -28,7 +28,7 @@ pub(crate) const XID_QUERY: &[u8] = b"SELECT pg_catalog.pg_current_xact_id_if_as
 pub(crate) enum Up {
     /// It needs more bytes, or what comes next has to wait.
     More,
-    /// What comes next has to wait for answers, whatever follows it.
+    /// The next message must wait for the server's answers, even if the client sends more.
     Waits,
     /// The client sent a Terminate.
     Left,

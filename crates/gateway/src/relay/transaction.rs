@@ -77,7 +77,7 @@ pub(crate) struct Relay<'a> {
     pub(crate) consumed: usize,
     /// The current statement may want copy data, so nothing may be sent behind it.
     pub(crate) copies: bool,
-    /// What the server got of the first group on the fast path.
+    /// The bytes of the first group that the fast path has already sent to the server.
     pub(crate) ahead: BytesMut,
     /// The client's next messages wait for answers, whatever else it sends.
     waits: bool,

@@ -183,7 +183,7 @@ struct Down<'a, W> {
     answers: mpsc::Sender<Answer>,
 }
 
-/// What was found in a chunk from the server.
+/// The message boundaries and findings in a chunk from the server.
 #[derive(Debug)]
 struct Parsed {
     /// Where the message ends that had begun before.
@@ -195,7 +195,7 @@ struct Parsed {
     found: Found,
 }
 
-/// What the messages of a chunk say.
+/// Findings from the messages of a chunk.
 #[derive(Debug, Default)]
 struct Found {
     /// A message begins that may depend on new WAL.

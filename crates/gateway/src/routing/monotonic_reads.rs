@@ -26,7 +26,7 @@ use crate::session::client::{Block, Client};
 /// The id of a transaction, with its epoch.
 pub(crate) type Xid = u64;
 
-/// What a replica has shown at a moment.
+/// Upper bounds of the data that a replica has shown at one moment.
 pub(crate) struct Shown {
     /// It has shown no WAL behind this position.
     pub(crate) lsn: Lsn,
@@ -34,7 +34,7 @@ pub(crate) struct Shown {
     pub(crate) below: Xid,
 }
 
-/// What a replica shows now; `None` when the question failed.
+/// Reads a replica's replay position and snapshot `xmax`. Returns `None` if the query fails.
 pub(crate) async fn shown(server: &mut Server) -> Result<Option<Shown>, Gone> {
     let sql = b"SELECT pg_catalog.pg_last_wal_replay_lsn(), \
                 pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())";
@@ -105,7 +105,8 @@ pub(crate) enum Unsure {
 
 /// Notes how far the writes of a session may reach: to where everything is acknowledged now. That
 /// may be inside of an incomplete WAL record, which the next writer lacks although nothing was
-/// lost. What a replica has shown is noted separately, because the next writer must have all of it.
+/// lost. The position that a replica has shown is recorded separately, because the next writer must
+/// have all WAL up to that position.
 /// If history is lost already, that stays noted, and the next read reports it.
 pub(crate) fn moves(worker: &Worker, client: &mut Client, server: &Server, block: &Block) {
     if position(client, &worker.view()).is_ok() {

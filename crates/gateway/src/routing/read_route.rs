@@ -10,7 +10,7 @@ use quorate_core::gateway::{Consistency, ReadFrom};
 
 use crate::nodes::world::{Distance, Replica, Token, View};
 
-/// What a session asks of its reads.
+/// A session's requirements for its reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Asked {
     pub(crate) consistency: Consistency,

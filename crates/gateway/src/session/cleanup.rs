@@ -18,7 +18,7 @@ use crate::session::commit_floor;
 use crate::session::sequences::{self, Drawn};
 use crate::session::settings::put_literal;
 
-/// What happens to the connection.
+/// The use of the server connection after cleanup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Next {
     /// Any client may get it.
@@ -94,7 +94,7 @@ async fn tidy_up(
     let frees =
         (block.frees || block.defined) && client.is_pinned() && !client.handle.holds_on.get();
     if frees {
-        // What still pins the client is found below.
+        // `look` below pins the client again if session state remains.
         client.unpin();
     }
     if block.prepared {

@@ -45,7 +45,7 @@ pub(crate) enum Pin {
     Cursor,
     /// A statement that SQL `PREPARE` made.
     Prepared,
-    /// What only the end of the server's session removes: a library, a replication origin, a
+    /// State that only the end of the server's session removes: a library, a replication origin, a
     /// backup, a temporary slot.
     Lasting,
     /// A setting that cannot be made again on another server.
@@ -148,7 +148,7 @@ pub(crate) struct Handle {
     pub(crate) bell: Bell,
 }
 
-/// What a client is doing.
+/// A client's current activity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum State {
     Idle,
@@ -177,7 +177,7 @@ pub(crate) enum Ending {
     Other,
 }
 
-/// What is known about the current transaction.
+/// The gateway's record of the current transaction.
 #[derive(Default)]
 pub(crate) struct Block {
     /// Whether the first statement sent began a transaction block.
@@ -203,7 +203,7 @@ pub(crate) struct Block {
     pub(crate) untold: bool,
     /// For a block on a replica: how to repeat it on the writer.
     pub(crate) story: Story,
-    /// What the block's `quorate.` settings ask of reads, if it changed any.
+    /// The requirements for reads, if the block changed any `quorate.` setting.
     pub(crate) asked: Option<Asked>,
     /// Whether the replica satisfies `asked` is still to be checked.
     pub(crate) asks: bool,
@@ -314,12 +314,12 @@ pub(crate) struct Client {
     /// The statement without a name, and how many of these the client has prepared.
     pub(crate) unnamed: Option<Rc<Statement>>,
     pub(crate) unnamed_count: u64,
-    /// What the client was told about that statement.
+    /// The description of the unnamed statement that the client received.
     unnamed_told: Option<Rc<Described>>,
     pub(crate) settings: Rc<Settings>,
     /// The settings of its login, to which `RESET` returns.
     pub(crate) startup: Rc<Settings>,
-    /// What it was told at login.
+    /// The settings and the parameters reported to the client at login.
     pub(crate) greeted: Rc<Known>,
     pub(crate) block: Block,
     /// The last WAL position that it saw on replicas, or got as a token.
@@ -332,8 +332,8 @@ pub(crate) struct Client {
     /// Set if its reads must see more than `token` and `reach`: a server was lost before it
     /// reported how far the session's work went.
     pub(crate) unsure: Option<Unsure>,
-    /// The term whose writer the session's last replica was known to follow. What the replica
-    /// showed belongs to the history of this term.
+    /// The term whose writer the session's last replica was known to follow. The data that the
+    /// replica showed belongs to the history of this term.
     pub(crate) history: Cell<Term>,
     pub(crate) asked: Asked,
     /// Its settings name a consistency level.
@@ -368,7 +368,7 @@ pub(crate) struct Client {
     pub(crate) lost: Option<Lost>,
     /// Answers kept back while the request may still be repeated elsewhere.
     pub(crate) held: BytesMut,
-    /// What is known about the current group.
+    /// Cached findings about the current message group.
     pub(crate) peeked: Peeked,
     /// The current group, in case it must be repeated.
     pub(crate) replay: BytesMut,
@@ -518,7 +518,7 @@ impl Client {
         }
     }
 
-    /// What it was told about its statement of this name.
+    /// The description that the client received of its prepared statement `name`.
     pub(crate) fn takes(&self, name: &[u8]) -> Option<&Rc<Described>> {
         match name {
             b"" => self.unnamed_told.as_ref(),

@@ -295,7 +295,7 @@ async fn once(
     after
 }
 
-/// What to do when a server is lost before anything was sent to it.
+/// The next step when a server is lost before anything was sent to it.
 pub(crate) fn unused(server: &Server) -> After {
     if server.pooled { After::Stale } else { After::Again }
 }
@@ -450,7 +450,7 @@ pub(crate) async fn linked(
                     relay.rewind();
                     return Ok(unused(&server));
                 }
-                // What looked like a read may have written on a writer.
+                // On a writer, a statement classified as a read may still have written.
                 let wrote = on_writer && relay.client.block.wrote;
                 if relay.guarded && repeatable && !wrote {
                     // A new request may have met a connection that had ended before.
@@ -533,8 +533,8 @@ async fn clear(server: &mut Server) -> Result<bool, Gone> {
 async fn leave(worker: &Rc<Worker>, client: &mut Client, mut server: Box<Server>) {
     if !server.exchange.is_quiet() || client.left > 0 {
         if !server.end.out.is_empty() {
-            // What the client sent before it left still runs. Its answers are read, or the server
-            // would block.
+            // Statements that the client sent before it disconnected still run. Read their answers,
+            // or the server would block.
             let _ = tokio::time::timeout(limits::FINISH_WAIT, server.settle()).await;
         }
         let exchange = &server.exchange;

@@ -133,7 +133,7 @@ fn may_set(script: &Script) -> bool {
             )
 }
 
-/// What a text assigns after the name.
+/// The value that SQL text assigns after the setting's name.
 enum Assigned {
     Nothing,
     Value(SynchronousCommit),

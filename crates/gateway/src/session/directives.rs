@@ -1,4 +1,4 @@
-//! What clients ask of the gateway itself: in comments, and with settings whose names begin with
+//! Directives from clients to the gateway itself: SQL comments, and settings whose names begin with
 //! `quorate.`.
 
 use quorate_core::gateway::{Consistency, ReadFrom};
@@ -16,7 +16,7 @@ use crate::session::cleanup::TOKEN;
 use crate::session::client::{Client, consistency, milliseconds};
 use crate::session::effects::contains;
 
-/// What a comment such as `/* quorate: strong */` asks for.
+/// The read options in a comment such as `/* quorate: strong */`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Directive {
     consistency: Option<Consistency>,
@@ -45,8 +45,8 @@ impl Directive {
         found
     }
 
-    /// What a `quorate.` setting asks for. An unknown level or limit, such as `DEFAULT`, counts as
-    /// the strictest.
+    /// The directive equivalent to a `quorate.` setting. An unknown level or limit, such as
+    /// `DEFAULT`, counts as the strictest.
     fn of_setting(name: &[u8], value: &str) -> Self {
         let none = Self::default();
         match name {
@@ -257,7 +257,7 @@ pub(crate) fn wrong_value(name: &[u8], value: &[u8], worker: &Worker) -> Option<
     Some(Report::error("22023", message).hint(hint))
 }
 
-/// What the client's next text does, if it is a single statement.
+/// The verb of the client's next SQL text, if that text is a single statement.
 pub(crate) fn first_verb(client: &Client) -> Option<Verb> {
     let (_, script) = first_text(client)?;
     (script.statements == 1).then_some(script.first)

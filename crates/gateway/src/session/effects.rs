@@ -390,7 +390,7 @@ const STAYS: Leaves = Leaves::ADVISORY
     .with(Leaves::LASTING)
     .with(Leaves::UNKNOWN_SETTING);
 
-/// What may remove the state for which a client keeps its connection.
+/// Effects that may remove the session state that pins a client to its connection.
 const CLEARS: Leaves = Leaves::CLEARS_TEMP
     .with(Leaves::CLEARS_PREPARED)
     .with(Leaves::CLEARS_LISTEN_OR_HOLD)

@@ -1,4 +1,4 @@
-//! What the gateway knows about the functions of a database, read from its catalog.
+//! The gateway's cache of a database's functions, read from the system catalogs.
 
 use foldhash::{HashMap, HashSet};
 use quorate_wire::sql::{Functions, Knowledge};

@@ -28,7 +28,7 @@ pub(crate) struct Statement {
     pub(crate) noisy: Cell<bool>,
     /// Some server has prepared it.
     pub(crate) proved: Cell<bool>,
-    /// What its text does.
+    /// The analysis of the statement's SQL text.
     pub(crate) script: Script,
     /// It has a constant such as `'now'`, which is computed when it is prepared. So it is not
     /// shared.

@@ -50,7 +50,7 @@ impl Drawn {
     }
 }
 
-/// Who may use an idle connection.
+/// The clients that may use an idle connection.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Kept {
     #[default]
@@ -106,7 +106,7 @@ impl Habits {
     }
 }
 
-/// What a client is expected to do after a transaction.
+/// A prediction of whether a client asks for its sequence values after a transaction.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Next {
     #[default]
@@ -117,14 +117,14 @@ enum Next {
     AsksAgain,
 }
 
-/// What is known of a client's sequence values.
+/// Tracks the origin of a client's sequence values.
 #[derive(Debug, Default)]
 pub(crate) struct Values {
     /// The transaction that may have drawn the last ones.
     drawn_in: Option<u64>,
     /// The current transaction.
     in_progress: u64,
-    /// What the client is expected to do after it.
+    /// The client's predicted request after the current transaction.
     next: Next,
     /// A server connection is kept for the client.
     pub(crate) keeps: bool,

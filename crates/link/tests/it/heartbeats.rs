@@ -17,7 +17,7 @@ use crate::support::{SOON, authority, node, peers};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// What a node has heard from one other node.
+/// A node's record of the heartbeats, answers and refusals from one peer.
 #[derive(Clone, Default, Debug)]
 struct Heard {
     beats: u64,

@@ -1,4 +1,4 @@
-//! What a delayed standby has replayed, and what it could.
+//! A delayed standby's replay position, and the WAL that it can still replay.
 
 use quorate_core::Lsn;
 
@@ -9,7 +9,7 @@ use crate::recovery::Target;
 /// Where a standby is, seen from a moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PastSpan {
-    /// What it shows.
+    /// The end of the WAL that the standby has replayed.
     pub(crate) replayed: Lsn,
     /// The end of the WAL that it has.
     pub(crate) received: Lsn,

@@ -27,7 +27,7 @@ pub struct Probe {
     pub timeline: Option<TimelineId>,
     /// The process that streams from the upstream.
     pub walreceiver: Option<WalReceiver>,
-    /// What the startup process of a standby waits for.
+    /// On a standby: the wait event of the startup process.
     pub startup_wait: Option<String>,
     /// On a standby: what replay waits for.
     pub replay: Replay,

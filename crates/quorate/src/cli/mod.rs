@@ -302,7 +302,7 @@ pub enum DdlCommand {
     },
 }
 
-/// What `quorate metrics` prints.
+/// The output of `quorate metrics`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum MetricsWord {
     /// The node's metrics.

@@ -48,7 +48,7 @@ pub struct Lag {
 pub struct Screen {
     /// The cluster's status.
     pub status: ClusterStatus,
-    /// What a copy must have done with a commit before it counts.
+    /// The stage at which a standby counts as holding a commit.
     pub level: Level,
     /// The lag of each standby over time.
     pub lags: BTreeMap<NodeId, Lag>,

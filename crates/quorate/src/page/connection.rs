@@ -192,7 +192,7 @@ impl Default for Timeouts {
     }
 }
 
-/// What this node waits for.
+/// The input that this node awaits from the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Awaited {
     /// The first byte of the next request.

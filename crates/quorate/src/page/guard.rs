@@ -43,7 +43,7 @@ struct Wrong {
     times: u32,
 }
 
-/// What a request may do.
+/// A request's permission, or the reason for its rejection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
     /// It may act: it has the token, or a login and comes from this node's own page.
@@ -79,7 +79,7 @@ impl Guard {
         self.me
     }
 
-    /// What a request with these headers may do.
+    /// Determines a request's permission from its bearer token or its login.
     pub fn access(&self, headers: &HeaderMap, from: Option<IpAddr>, now: Instant) -> Access {
         let bearer = headers.get(header::AUTHORIZATION).and_then(|v| v.to_str().ok());
         if let Some(bearer) = bearer.and_then(|v| v.strip_prefix("Bearer ")) {
@@ -101,7 +101,7 @@ impl Guard {
         }
     }
 
-    /// What the page offers to this request, which only reads.
+    /// The viewer for a read-only request: an operator if logged in, otherwise a reader.
     pub fn viewer(&self, headers: &HeaderMap, now: Instant) -> Viewer {
         let logged_in = self.login_of(headers).is_some_and(|l| self.is_logged_in(&l, now));
         if logged_in { Viewer::Operator } else { Viewer::Reader }

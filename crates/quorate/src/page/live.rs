@@ -39,7 +39,7 @@ struct Rendered {
 pub struct Watcher {
     /// The period of its charts.
     pub period: Period,
-    /// What its person may do.
+    /// The user's permission.
     pub viewer: Viewer,
 }
 
@@ -53,7 +53,7 @@ impl Rendered {
     }
 }
 
-/// What the pages of all browsers share.
+/// State that the pages of all browsers share.
 #[derive(Debug)]
 pub struct Live {
     rendered: watch::Sender<Arc<Rendered>>,

@@ -37,7 +37,7 @@ impl Section {
     }
 }
 
-/// What the person at the browser may do.
+/// The permission of the page's user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Viewer {
     /// May only read.
@@ -224,7 +224,7 @@ pub struct Frame<'a> {
     pub me: NodeId,
     /// The cluster's id, or empty.
     pub cluster: &'a str,
-    /// What the person may do.
+    /// The user's permission.
     pub viewer: Viewer,
 }
 

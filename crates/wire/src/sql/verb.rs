@@ -166,7 +166,7 @@ pub enum Isolation {
     Serializable,
 }
 
-/// What `DISCARD` discards.
+/// The target of `DISCARD`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Discard {
     /// Everything.
@@ -179,7 +179,7 @@ pub enum Discard {
     Temp,
 }
 
-/// What `DEALLOCATE` names.
+/// The target of `DEALLOCATE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Deallocate {
     /// All prepared statements.
@@ -188,7 +188,7 @@ pub enum Deallocate {
     One(Name),
 }
 
-/// What `CLOSE` names.
+/// The target of `CLOSE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Close {
     /// All cursors.

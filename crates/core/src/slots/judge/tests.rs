@@ -184,8 +184,8 @@ fn any_policy() -> impl Strategy<Value = Option<DropPolicy>> {
 }
 
 proptest! {
-    /// Whatever happens, only adopted slots with the policy `auto` and above their budget are
-    /// dropped.
+    /// In every history, a slot is dropped only if it is adopted, has the policy `auto` and exceeds
+    /// its budget.
     #[test]
     fn no_other_slot_is_ever_dropped(
         policies in proptest::collection::vec((any_policy(), 1u64..500), 1..6),

@@ -25,7 +25,7 @@ struct Cli {
     bench: Bench,
 }
 
-/// What to measure.
+/// The benchmark to run.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Bench {
     /// Write gap and lost rows for each fault, time to the first row, idle cost.

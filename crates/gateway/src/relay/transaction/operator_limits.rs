@@ -1,10 +1,9 @@
-//! What an operator can impose on clients at work: to stop, or to wait while the writer changes;
-//! and how much a statement may return, and how long it may take (`statement_timeout_ms` of a
-//! pool).
+//! Limits that an operator can impose on active clients: a stop, a wait while the writer changes, a
+//! maximum result size, and a pool's `statement_timeout_ms`.
 //!
-//! PostgreSQL gets the last limit when a connection is opened, and usually ends the statement
-//! first. But sessions can lift PostgreSQL's limit. The gateway checks its own once per tick of the
-//! worker, which wakes the relay for this.
+//! PostgreSQL gets the timeout when a connection is opened, and usually ends the statement first.
+//! But a session can lift PostgreSQL's timeout, so the gateway also checks the time. The worker
+//! wakes the relay for that check once per tick.
 
 use quorate_wire::frame::put;
 

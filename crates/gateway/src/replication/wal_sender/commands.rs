@@ -2,8 +2,8 @@
 //!
 //! A text that would go below the floor is rejected by the same rules as in any session
 //! ([`crate::session::commit_floor`]): the server gets a statement that fails in its place, and the
-//! client gets the reason. What a text does not show is found before the next transaction begins,
-//! and raised again.
+//! client gets the reason. If a text lowers the setting in a way that the gateway cannot see, the
+//! gateway raises the setting again before the next transaction begins.
 
 use std::sync::Arc;
 

@@ -512,7 +512,7 @@ fn routes_read_the_queries_that_are_described() {
     assert_eq!(names::<slots::SlotLagAsk>(), query("/api/slots/lag"));
 }
 
-/// What a value has that its description does not allow, or does not mention.
+/// Lists the parts of a value that its schema forbids or does not mention.
 fn fits(description: &Value, schema: &Value, value: &Value, at: &str) -> Vec<String> {
     if let Some(to) = schema["$ref"].as_str() {
         let named = description.pointer(to.trim_start_matches('#')).unwrap();

@@ -1,4 +1,4 @@
-//! What `quorate region` prints.
+//! The text output of `quorate region`.
 
 use std::time::Duration;
 
@@ -74,7 +74,7 @@ fn stream(name: &str, peer: &PeerReport) -> String {
     format!("from {name}: {}", facts.join(", "))
 }
 
-/// What `quorate region remove` asks.
+/// The confirmation prompt of `quorate region remove`.
 pub fn removal_question(name: &str, heir: &str, peer: &PeerReport) -> String {
     let missing = match (&peer.problem, peer.lag_ms) {
         (None, _) => format!("WARNING: {name} still answers. Stop its applications first."),

@@ -11,7 +11,7 @@ pub(crate) struct Case {
     pub(crate) args: &'static [&'static str],
     /// Clients at once.
     pub(crate) clients: usize,
-    /// What pgbench counts as a transaction.
+    /// The unit of work that pgbench counts as one transaction.
     pub(crate) unit: &'static str,
     /// Whether it changes the tables.
     pub(crate) writes: bool,

@@ -13,7 +13,7 @@ use super::rig::{PASSWORD, Rig, Route, USER};
 /// Time that a run may take beyond its planned duration.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What pgbench reports.
+/// The results of one pgbench run.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub(crate) struct Outcome {
     /// Transactions done.

@@ -113,6 +113,15 @@ fn two_regions_end_equal_after_a_partition() -> Result<()> {
         &format!("SELECT count(*) || ' ' || count(big) FROM {TABLE} WHERE id >= 100"),
         "3000 1",
     )?;
+
+    scenario.step("a late chunk of a comparison reads only its own keys");
+    let read = r#"SELECT pg_stat_get_xact_tuples_returned('"a''b_pkey"'::regclass)"#;
+    local.simple("BEGIN; SET LOCAL plan_cache_mode = force_generic_plan")?.ok()?;
+    let before: u64 = local.value(read)?.parse()?;
+    local.simple(r#"SELECT quorate.states('public.a''b', '["3000"]', NULL, 0, 10, 9999)"#)?.ok()?;
+    let keys = local.value(read)?.parse::<u64>()? - before;
+    ensure!((10..500).contains(&keys), "a chunk of 10 keys has read {keys} index entries");
+    local.simple("COMMIT")?.ok()?;
     regions.check(TABLE)
 }
 

@@ -90,6 +90,14 @@ fn two_regions_end_equal_after_a_partition() -> Result<()> {
         "{listed}"
     );
 
+    scenario.step("a row that returns to its former value still has a newer version");
+    regions.cut_off("eu");
+    set(us, 3, "early")?;
+    ["other", "late"].into_iter().try_for_each(|text| set(eu, 3, text))?;
+    regions.heal();
+    regions.wait_streams()?;
+    regions.wait_for(ROWS, "1late 3late 6e 8late 15e")?;
+
     scenario.step("a change that waits for a local transaction");
     // The applier must read the version that the local transaction has committed meanwhile. Its
     // rollbacks must not count as progress.

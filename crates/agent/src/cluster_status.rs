@@ -193,8 +193,8 @@ pub fn warnings(status: &ClusterStatus, fault: Option<&str>) -> Vec<String> {
         if !server.kept.is_empty() && status.writer != Some(*name) {
             let names = server.kept.join(", ");
             warnings.push(format!(
-                "{name} keeps its writer's higher {names}: `quorate restart --rolling` lowers \
-                 them on all nodes"
+                "{name} keeps its writer's higher {names}: `quorate restart --rolling` lowers the \
+                 values on all nodes"
             ));
         }
     }
@@ -223,8 +223,8 @@ fn altered(status: &ClusterStatus) -> Option<String> {
     let set = set.collect::<Vec<_>>().join(", ");
     (!set.is_empty()).then(|| {
         format!(
-            "ALTER SYSTEM has set {set}, which another writer may lack: set it in the cluster \
-             document ([postgresql]), then run ALTER SYSTEM RESET on these nodes"
+            "ALTER SYSTEM has set {set}, which the next writer may lack. Move each setting to the \
+             cluster document ([postgresql]), then run ALTER SYSTEM RESET on each named node"
         )
     })
 }
@@ -254,7 +254,7 @@ pub fn too_few_zones(status: &ClusterStatus, document: &Document) -> Option<Stri
     (there < wanted).then(|| {
         format!(
             "a commit may reach only {there} of {wanted} zones (copy_zones): start a standby in \
-             another zone, or correct `zone` in its quorate.toml"
+             another zone, or correct `zone` in a node's quorate.toml"
         )
     })
 }

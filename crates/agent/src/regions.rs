@@ -102,7 +102,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             Ok::<_, std::io::Error>(())
         });
         if let Err(error) = worked.await.map_err(std::io::Error::other).flatten() {
-            tracing::error!(%error, "the work of this region has ended: starting it again");
+            tracing::error!(%error, "replication between regions failed, trying again");
             sleep(REGION_LOOK).await;
         }
         *node.regions.lock() = None;

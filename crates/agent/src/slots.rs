@@ -536,7 +536,7 @@ pub async fn acknowledge(node: &Node, name: &str) -> Result<(), String> {
     let old = |s: &Slot| s.name == name && s.restart < gap.resumes;
     if found.iter().any(old) {
         return Err(format!(
-            "slot {name} on {me} is still the old one, which lacks changes: drop it first \
+            "slot {name} on {me} predates the gap and lacks changes: drop the slot first \
              (`quorate slots drop {name}`)"
         ));
     }

@@ -116,7 +116,9 @@ impl Target for Follow {
                 }
                 (Answer::Diverged { fork }, _) => {
                     let _ = self.news.send(FeedNews::Diverged { term: self.term, fork }).await;
-                    Err(io::Error::other(format!("the WAL left the writer's history at {fork}")))
+                    Err(io::Error::other(format!(
+                        "local WAL diverged from the writer's WAL at {fork}"
+                    )))
                 }
                 (Answer::LogGone, _) => {
                     let _ = self.news.send(FeedNews::LogGone { term: self.term }).await;
@@ -257,7 +259,8 @@ impl Memory {
                 if !lately && matches!(self.feed, Feed::Open { term: t, .. } if t == term) {
                     tracing::warn!(
                         %term, %timeline,
-                        "PostgreSQL waits for a timeline that the writer never had: restarting it"
+                        "PostgreSQL waits for a timeline that the writer never had: restarting \
+                         PostgreSQL"
                     );
                     self.astray = Some(now);
                     self.feed = Feed::Astray { term };

@@ -165,7 +165,7 @@ impl Error {
     pub fn hint(&self) -> &'static str {
         match self.kind() {
             Kind::NotAccepted => {
-                "wait until a majority of the voting nodes are up and can reach each other, \
+                "wait until a majority of the voters are up and can reach each other, \
                  then try again"
             }
             Kind::Unknown => "check the cluster before retrying: the change may have happened",
@@ -174,8 +174,8 @@ impl Error {
             Kind::LastVoter => "add another node first",
             Kind::Replaced => "remove the node from the cluster and join it again",
             Kind::Damaged => {
-                "Quorate changed nothing; on a healthy node, remove this node from the cluster; \
-                 then move the store away on this node, and join again"
+                "Quorate changed nothing. Use a healthy node to remove this node from the cluster. \
+                 Then move this node's store away, and join again"
             }
             Kind::Foreign => {
                 "check the configured directory and node name; a store from a newer release needs \

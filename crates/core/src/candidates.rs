@@ -84,7 +84,7 @@ fn prospects(view: &ClusterView<'_>, node: NodeId) -> (bool, Lsn, String) {
         return no("the cluster document forbids promotion (promotable = false)");
     }
     if !spec.counts(document.timing) {
-        return no("commits do not wait for the node (sync = false), so it may lack some");
+        return no("commits do not wait for the node (sync = false), so the node may lack commits");
     }
     if state.leaving.contains(&node) {
         return no("the node is leaving the cluster");

@@ -182,8 +182,8 @@ pub fn check_joining(
 ) -> Result<(), String> {
     match needed(&Change::Adopt { state: Box::new(state.clone()) }, features) {
         Some(feature) if feature.format > format => Err(format!(
-            "{name} runs an older Quorate, which does not know {}: install the other nodes' version \
-             there, then join again with the same token",
+            "{name} runs an older Quorate, which does not know {}. Install the other nodes' \
+             version on {name}, then join again with the same token",
             feature.name
         )),
         Some(_) | None => Ok(()),
@@ -243,7 +243,7 @@ mod tests {
         assert_eq!(check_joining(&state, FEATURES, n4, 2), Ok(()));
         let refused = check_joining(&state, FEATURES, n4, 1).unwrap_err();
         let expected = "n4 runs an older Quorate, which does not know `archive` and `backup` in the \
-                        cluster document: install the other nodes' version there, then join again \
+                        cluster document. Install the other nodes' version on n4, then join again \
                         with the same token";
         assert_eq!(refused, expected);
     }

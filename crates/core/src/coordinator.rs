@@ -257,8 +257,10 @@ fn lost_writer(view: &ClusterView<'_>, memory: &mut Memory, writer: NodeId) -> O
                 return None;
             }
             if deaf.len() <= view.voters.len() / 2 {
-                let text =
-                    format!("{} cannot hear the writer {writer}; other nodes may", list(&deaf));
+                let text = format!(
+                    "{} cannot hear the writer {writer}; other nodes may still hear {writer}",
+                    list(&deaf)
+                );
                 return Some(wait("suspect", text));
             }
             format!("{} cannot hear the writer {writer}", list(&deaf))
@@ -274,7 +276,7 @@ fn lost_writer(view: &ClusterView<'_>, memory: &mut Memory, writer: NodeId) -> O
         return Some(wait(
             "R5",
             format!(
-                "{why}; no election yet: {} can report, and a commit could exist only on {}",
+                "{why}. No election yet: {} can report, and a commit could exist only on {}",
                 list(&could),
                 list(rule.cohort.difference(&could)),
             ),
@@ -322,8 +324,8 @@ fn electing(view: &ClusterView<'_>, since: Duration) -> Verdict {
     };
     if !has_room(view, node) {
         let text = format!(
-            "term {term}: {node} has the most advanced WAL, but its disk is full: free some space \
-             there, and {node} becomes the writer"
+            "term {term}: {node} has the most advanced WAL, but its disk is full. Free disk space \
+             on {node} so that {node} can become the writer"
         );
         return wait("disk-06", text);
     }

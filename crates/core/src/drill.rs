@@ -453,7 +453,8 @@ fn judge_region(measured: Option<Reconnected>) -> [Check; 2] {
         Check {
             claim: "the streams from all other regions catch up".to_owned(),
             held: measured.is_some(),
-            seen: caught_up.unwrap_or_else(|| "the drill did not see that".to_owned()),
+            seen: caught_up
+                .unwrap_or_else(|| "the drill did not see the streams catch up".to_owned()),
         },
         Check {
             claim: "this region has the other regions' rows".to_owned(),

@@ -258,15 +258,18 @@ pub fn decide(view: &NodeView<'_>) -> Decision {
         Promise::Lost if !view.current => idle(
             Doing::Starting,
             "R2",
-            "has no promise file: asking a majority for the cluster's present state",
+            "this node has no promise file: asking a majority for the cluster's present state",
         ),
-        Promise::Lost => promise(term, "has no promise file, and no commit depends on this node"),
+        Promise::Lost => {
+            promise(term, "this node has no promise file, and no commit depends on this node")
+        }
         Promise::Kept(promised) if promised < term => promise(term, format!("term {term} began")),
         Promise::Kept(promised) if promised > term => idle(
             Doing::Frozen,
             "R2",
             format!(
-                "promised term {promised}, but knows only term {term}: waiting for newer state"
+                "this node promised term {promised}, but knows only term {term}: waiting for newer \
+                 state"
             ),
         ),
         Promise::Kept(_) if view.kind == NodeKind::Witness => {
@@ -277,8 +280,8 @@ pub fn decide(view: &NodeView<'_>) -> Decision {
 }
 
 fn amnesia() -> Decision {
-    let text = "the promise file is lost or damaged, so this node joins no election; the node \
-                returns by itself once the commit rule excludes it";
+    let text = "the promise file is lost or damaged, so this node joins no election. This node \
+                rejoins automatically once it has left the commit rule";
     act(vec![Action::Fence, Action::CloseFeed, Action::StopServer], Doing::Broken, "R2", text)
 }
 
@@ -297,7 +300,11 @@ fn data_node(view: &NodeView<'_>) -> Decision {
         Phase::Electing => electing(view),
         Phase::Granted | Phase::Serving if mine => match authority.reign() {
             Some(reign) => reigning(view, reign),
-            None => idle(Doing::Broken, "R1", "elected, but the term has no recorded timeline"),
+            None => idle(
+                Doing::Broken,
+                "R1",
+                "this node was elected, but the term has no recorded timeline",
+            ),
         },
         Phase::Granted | Phase::Serving => following(view),
     }
@@ -346,7 +353,7 @@ fn electing(view: &NodeView<'_>) -> Decision {
             "stopping PostgreSQL, which cannot answer queries before it gets more WAL",
         ),
         (Data::Missing | Data::Spoilt | Data::Refused(_), _) => {
-            idle(Doing::Frozen, "R3", "has no database to report: waiting for a writer")
+            idle(Doing::Frozen, "R3", "this node has no database to report: waiting for a writer")
         }
         (Data::Ready, Server::Down) if view.yields && others_suffice(view) => yielding(),
         (Data::Ready, Server::Down) => {
@@ -357,7 +364,7 @@ fn electing(view: &NodeView<'_>) -> Decision {
             idle(Doing::Recovering, "R3", "replaying local WAL, before reporting its end")
         }
         (Data::Ready, Server::Writer(_) | Server::Hung) => {
-            let text = format!("term {term} began: stopping PostgreSQL, the writer until now");
+            let text = format!("term {term} began: stopping the former writer's PostgreSQL");
             act(vec![Action::Fence, Action::StopServer], Doing::Fenced, "R3", text)
         }
         (Data::Ready, Server::Standby) if view.starved => act(
@@ -410,7 +417,7 @@ fn following(view: &NodeView<'_>) -> Decision {
     };
     if matches!(view.server, Server::Writer(_)) {
         let text =
-            format!("{writer} writes in term {term}: stopping PostgreSQL, the former writer");
+            format!("{writer} writes in term {term}: stopping the former writer's PostgreSQL");
         return act(vec![Action::Fence, Action::StopServer], Doing::Fenced, "R2", text);
     }
     if let Some(job) = view.job {
@@ -431,7 +438,7 @@ fn following(view: &NodeView<'_>) -> Decision {
             vec![Action::CloseFeed, Action::Follow { from: writer, term }, Action::StartServer],
             Doing::Recovering,
             "R14",
-            format!("local data needs WAL: starting PostgreSQL, to get it from {writer}"),
+            format!("local data needs WAL: starting PostgreSQL to get WAL from {writer}"),
         ),
         (Data::Incomplete | Data::Mute, _) if view.feed == (Feed::Open { from: writer, term }) => {
             idle(Doing::Recovering, "R14", "replaying the writer's WAL, which local data needs")
@@ -442,7 +449,7 @@ fn following(view: &NodeView<'_>) -> Decision {
             vec![Action::ShutServer],
             Doing::Recovering,
             "R14",
-            format!("local data needs WAL: restarting PostgreSQL, to get it from {writer}"),
+            format!("local data needs WAL: restarting PostgreSQL to get WAL from {writer}"),
         ),
         (Data::Missing | Data::Spoilt | Data::Replaced | Data::Incomplete | Data::Mute, _)
             if view.writer_open =>
@@ -465,7 +472,7 @@ fn following(view: &NodeView<'_>) -> Decision {
         ) => idle(
             Doing::Detached,
             "rejoin",
-            format!("waiting for the promotion of {writer}, to copy the database from it"),
+            format!("waiting for the promotion of {writer} before copying {writer}'s database"),
         ),
         (Data::Ready, Server::Down) if view.yields => yielding(),
         // The WAL stream is opened later: the server must answer first where its WAL ends.
@@ -516,7 +523,9 @@ fn standby(view: &NodeView<'_>, writer: NodeId) -> Decision {
             vec![Action::CloseFeed, Action::Clone { from: writer, term }],
             Doing::Cloning,
             "rejoin",
-            format!("{writer} lacks standbys: copying the database from it, beside the old data"),
+            format!(
+                "{writer} lacks standbys: copying {writer}'s database beside this node's old data"
+            ),
         ),
         Feed::Diverged { term: t } if t == term => {
             let text = format!("local WAL has diverged: waiting until {writer} serves clients");
@@ -531,14 +540,18 @@ fn standby(view: &NodeView<'_>, writer: NodeId) -> Decision {
             )
         }
         Feed::LogGone { term: t } if t == term => {
-            let text = format!("too far behind: waiting until {writer} serves clients");
+            let text = format!(
+                "{writer} lacks WAL that this node needs: waiting until {writer} serves clients"
+            );
             idle(Doing::Detached, "rejoin", text)
         }
         Feed::Astray { term: t } if t == term => act(
             vec![Action::CloseFeed, Action::ShutServer],
             Doing::Recovering,
             "rejoin",
-            format!("PostgreSQL waits for a timeline that {writer} never had: restarting it"),
+            format!(
+                "PostgreSQL waits for a timeline that {writer} never had: restarting PostgreSQL"
+            ),
         ),
         Feed::Closed
         | Feed::Open { .. }

@@ -103,7 +103,9 @@ impl RestoreDrill {
         };
         timeout(wait, look).await.unwrap_or_else(|_| {
             let wait = seconds(wait);
-            Err(format!("the archive lacks a commit after {wait}: see `quorate backup list`"))
+            Err(format!(
+                "the test row did not reach the archive in {wait}: see `quorate backup list`"
+            ))
         })
     }
 

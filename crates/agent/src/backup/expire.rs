@@ -98,7 +98,8 @@ pub async fn expire_for_operator(node: &Node, dry_run: bool) -> Result<Expired, 
     }
     let expired = timeout(ARCHIVE_ANSWER_WAIT, expire(node, dry_run)).await;
     expired.unwrap_or_else(|_| {
-        Err("the archive is slow: a removal that has begun goes on, so try again later".to_owned())
+        Err("the archive is slow: any removal continues in the background; try again later"
+            .to_owned())
     })
 }
 

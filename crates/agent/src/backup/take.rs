@@ -158,7 +158,10 @@ async fn take(
             Err(why) => (why, BACKUP_WAL_LOOK),
         };
         if clock::now() > deadline {
-            return Err(format!("the archive lacks WAL up to {to} after {}: {why}", seconds(wait)));
+            return Err(format!(
+                "WAL up to {to} did not reach the archive in {}: {why}",
+                seconds(wait)
+            ));
         }
         sleep(pause).await;
     }
@@ -305,7 +308,9 @@ impl Memory {
             if is_late(&spec, newest) {
                 let at = spec.at.unwrap_or_default();
                 return Ok(Some(match newest {
-                    Some(newest) => format!("{at} has passed, and the newest backup is {newest}"),
+                    Some(newest) => {
+                        format!("the {at} backup is due, and the newest backup is {newest}")
+                    }
                     None => "the archive has no backup yet".to_owned(),
                 }));
             }

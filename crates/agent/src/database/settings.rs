@@ -153,7 +153,8 @@ impl Database {
             tracing::info!(
                 name,
                 least,
-                "keeping the writer's value until the writer has a lower one"
+                "this standby keeps a setting at the writer's higher value until the writer lowers \
+                 the setting"
             );
             settings.parameters.insert((*name).to_owned(), least.to_string());
         }

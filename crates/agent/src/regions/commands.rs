@@ -49,8 +49,8 @@ pub async fn join(node: &Node, name: &str, address: &str, token: &str) -> Result
         (node.parts.consensus.state().document().regions.tables, invitation.rules());
     if let Some(table) = ours.keys().find(|table| ours.get(*table) != theirs.get(*table)) {
         return Err(Error::Refused(format!(
-            "the regions have a different rule for {table}: remove [regions.tables] here, and the join \
-             adopts their rules"
+            "the other regions have a different rule for {table}: remove [regions.tables] from \
+             this cluster's document to adopt their rules"
         )));
     }
     invitation.check(&home).await?;

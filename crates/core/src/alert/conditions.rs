@@ -100,8 +100,8 @@ pub fn no_majority(view: &ClusterView<'_>) -> Condition {
     let sentence = match silent.is_empty() {
         true => format!("{me} hears all voters, but they have no Raft leader"),
         false => format!(
-            "{me} does not hear {}: no client can write, and Quorate sends no other alert, unless \
-             those nodes elect a Raft leader",
+            "{me} does not hear {}. No client can write, and Quorate sends no other alert, unless \
+             the unreachable voters elect a Raft leader",
             list(&silent)
         ),
     };
@@ -210,7 +210,7 @@ fn copies(
         Policy::WriterOnly => 1,
     };
     if there < wanted {
-        let sentence = format!("commits need {there} of {wanted} configured copies");
+        let sentence = format!("commits now need only {there} of the {wanted} configured copies");
         found.of_cluster(Rule::ClusterDegraded, Severity::Warning, sentence);
     }
     // A lost node has its own alert. Its lag matters only if the contract asks for a critical
@@ -329,7 +329,7 @@ fn vitals(node: NodeId, status: &NodeStatus, at: WallMillis, found: &mut Found) 
 /// Checks a node's certificates. The one that expires first decides the severity.
 fn certificates(node: NodeId, vitals: &Vitals, at: WallMillis, found: &mut Found) {
     let known = [
-        ("the certificate that applications see", vitals.front_until),
+        ("the certificate for applications", vitals.front_until),
         ("the node's certificate for other nodes", vitals.certificate_until),
     ];
     let left = known.into_iter().filter_map(|(which, until)| {

@@ -163,7 +163,7 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     world.peers.remove(&node("n3"));
     let condition = world.with_view(no_majority);
     assert!(
-        condition.sentence.starts_with("n2 does not hear n1 and n3: "),
+        condition.sentence.starts_with("n2 does not hear n1 and n3. "),
         "{}",
         condition.sentence
     );
@@ -296,7 +296,7 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     world.status("n1").vitals.front_until = Some(AT - 1);
     let found = world.found().into_values().next().unwrap();
     assert_eq!(found.severity, Severity::Critical);
-    let words = "the certificate that applications see has expired; \
+    let words = "the certificate for applications has expired; \
                  the node's certificate for other nodes expires in 312 h";
     assert_eq!(found.sentence, words);
 

@@ -30,12 +30,10 @@ pub fn choose_node(
     };
     if let Some(named) = spec.from {
         return match named == writer || follows(view, named) {
-            true => {
-                chosen(named, format!("{named} takes the backup: the cluster document names it"))
-            }
+            true => chosen(named, format!("{named} takes the backup: backup.from names {named}")),
             false => refused(format!(
                 "{named} takes backups (backup.from), but does not follow the writer now: \
-                 start it, or remove the setting"
+                 start {named}, or remove the setting"
             )),
         };
     }
@@ -49,7 +47,10 @@ pub fn choose_node(
     match best {
         Some(node) => {
             let role = document.node(node).role;
-            chosen(node, format!("{node} takes the backup, which disturbs role {role} least"))
+            chosen(
+                node,
+                format!("{node} takes the backup: backups disturb its role, {role}, least"),
+            )
         }
         None => chosen(writer, format!("the writer {writer} takes the backup: no standby can")),
     }

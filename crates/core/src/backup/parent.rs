@@ -40,7 +40,7 @@ pub fn choose_parent<'a>(
     let why = if parent.major() != Some(major) {
         format!("backup {} comes from PostgreSQL {}", parent.id, parent.postgresql)
     } else if parent.id.unix_seconds() >= now / 1000 {
-        format!("backup {} began later than this node's clock shows", parent.id)
+        format!("backup {} began in the future, according to this node's clock", parent.id)
     } else if chain.len() >= CHAIN_MAX {
         format!("the chain of backup {} has {CHAIN_MAX} backups", full.id)
     } else if full.began + u64::from(days) * DAY_MS <= now + EARLY_MS {

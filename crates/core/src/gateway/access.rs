@@ -318,8 +318,9 @@ pub(crate) fn validate(rules: &[AccessRule], tls: Tls) -> Vec<Invalid> {
 
 /// An error, because a document cannot have warnings, and other rules serve every legitimate
 /// purpose.
-const TRUST_FROM_AFAR: &str = "\"trust\" needs no password for any matching role: use it only with \
-    address = [\"local\"] or tls = \"certificate\", or use \"password\" or \"certificate\"";
+const TRUST_FROM_AFAR: &str = "\"trust\" needs no password for any matching role. Use \"trust\" \
+    only with address = [\"local\"] or tls = \"certificate\", or use \"password\" or \
+    \"certificate\"";
 
 #[cfg(test)]
 mod tests;

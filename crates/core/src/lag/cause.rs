@@ -144,7 +144,7 @@ fn busy(
             Kind::Transaction,
             format!(
                 "Process {pid} on the writer writes in a transaction that has been open for {}. \
-                 With smaller transactions and pauses, standbys keep up",
+                 Use smaller transactions with pauses, so that standbys keep up",
                 seconds(open)
             ),
         ),
@@ -244,8 +244,8 @@ mod tests {
         assert_eq!(
             long.evidence,
             "990 bytes are flushed but not replayed, and replay waits for nothing. Process 812 \
-             on the writer writes in a transaction that has been open for 95 s. With smaller \
-             transactions and pauses, standbys keep up"
+             on the writer writes in a transaction that has been open for 95 s. Use smaller \
+             transactions with pauses, so that standbys keep up"
         );
         assert_eq!(found(2, "", 9_999).kind, Kind::Replay, "a normal transaction");
         assert_eq!(found(120, "", 95_000).kind, Kind::Replay, "it began after the replayed WAL");

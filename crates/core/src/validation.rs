@@ -68,8 +68,8 @@ impl ValidationSpec {
             }
         }
         if self.role.starts_with("quorate") || self.role == "postgres" {
-            let problem = "use no superuser and no role of Quorate, but a role that may only read \
-                           the data of the query";
+            let problem = "use a role that may only read the data of the query, not a superuser \
+                           or a role of Quorate";
             bad("role", problem);
         }
         if self.sql.len() > VALIDATION_SQL_BYTES_MAX || self.sql.contains('\0') {

@@ -245,7 +245,7 @@ impl Distrust {
                 "check the clocks of both hosts; join the node again if the clocks are right"
             }
             Distrust::OtherFingerprint => {
-                "check the address and that the token is from this cluster before trying again"
+                "check the address, and check that the token is from this cluster; then try again"
             }
             Distrust::Missing | Distrust::Unusable(_) => {
                 "check that the address is the link port of a node of this cluster"

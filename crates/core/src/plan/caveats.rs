@@ -24,7 +24,7 @@ pub(super) fn cannot(
     list.extend(reads_cannot(needs, layout));
     list.push(
         "More writes with more replicas: only the writer takes writes. Every replica replays all \
-         writes, so measure its reads under this load."
+         writes, so measure its read capacity during writes."
             .to_owned(),
     );
     list.push(
@@ -67,8 +67,8 @@ fn commits_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
         commits.min_copies.map_or(needs.losses + 1 == ha, |least| least < commits.copies);
     if degraded && matches!(commits.timing, Timing::Quorum | Timing::Sync) {
         list.push(format!(
-            "Survival of a second loss: after the loss of {}, new commits are only on the \
-             remaining nodes, and are lost with them. Data in {} would prevent such a loss.",
+            "Survival of a second loss: only the remaining nodes hold new commits after the loss \
+             of {}. Data in {} would protect new commits from a second loss.",
             many_of(needs.losses, needs.survive),
             many_of(2 * needs.losses + 1, needs.survive),
         ));
@@ -97,8 +97,8 @@ fn regions_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
         let other = layout.nodes.iter().find(|n| n.region != *home && n.purpose.has_data());
         list.push(match other {
             None => format!(
-                "Survival of the loss of {home}: all data is there. For a standby elsewhere, add a \
-                 region to --regions."
+                "Survival of the loss of {home}: all data is there. Add a region to --regions to \
+                 get a standby elsewhere."
             ),
             Some(node) if commits.sync_nodes.contains(&node.name) => format!(
                 "Automatic recovery from the loss of {home}: no commit is lost, but the majority \
@@ -135,10 +135,10 @@ fn regions_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
 fn third_place(needs: &Needs) -> String {
     let places = needs.regions.len() + usize::from(needs.witness_in.is_some());
     match places {
-        0..=2 => " For automatic recovery, add a third place that votes (--witness-in, --survive \
+        0..=2 => " Automatic recovery needs a third place that votes (--witness-in, --survive \
                   region)."
             .to_owned(),
-        _ => " For automatic recovery, use --survive region.".to_owned(),
+        _ => " Use --survive region for automatic recovery.".to_owned(),
     }
 }
 
@@ -155,9 +155,8 @@ fn recovery_cannot(needs: &Needs, recovery: &[Recovery]) -> Vec<String> {
         }
     }
     list.push(
-        "These recovery times in every case: they are longer if a standby has WAL left to replay, \
-         a disk is slow or applications reconnect slowly. `quorate switchover` measures a real \
-         pause."
+        "The planned recovery times in every case: WAL left to replay, slow disks and slowly \
+         reconnecting applications add time. `quorate switchover` measures a real pause."
             .to_owned(),
     );
     list
@@ -181,9 +180,9 @@ fn reads_cannot(needs: &Needs, layout: &Layout) -> Vec<String> {
             time_words(age),
         )),
         Reads::Reporting => list.push(
-            "Separation of reports by the gateway: for reports, connect as the database role \
-             `reporting` to the gateways of the reporting nodes. Other reads may still go to those \
-             nodes."
+            "Separation of reports by the gateway: other reads may still go to the reporting \
+             nodes. Send reports to the gateways of the reporting nodes, as the database role \
+             `reporting`."
                 .to_owned(),
         ),
     }
@@ -208,8 +207,8 @@ fn reads_cannot(needs: &Needs, layout: &Layout) -> Vec<String> {
 
 fn list_role(to: &mut Vec<String>, names: &[crate::NodeId]) {
     to.push(format!(
-        "Separate roles for {}: the plan gives {} the role `read`. To keep other reads away, use \
-         `reporting` or `dr`.",
+        "Separate roles for {}: the plan gives {} the role `read`. Use `reporting` or `dr` to \
+         keep other reads away.",
         list(names),
         if names.len() == 1 { "it" } else { "them" },
     ));

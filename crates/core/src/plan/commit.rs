@@ -99,7 +99,8 @@ fn lossless(needs: &Needs, layout: &Layout) -> CommitRule {
         let region = needs.must_hold.as_deref().unwrap_or_default();
         because += &format!(" {region} must hold every commit, so {named} is in `sync_nodes`.");
         if beside > 0 {
-            because += " With one more copy, the cluster can elect a writer without that node.";
+            because +=
+                " One more copy lets the cluster elect a writer without the node in `sync_nodes`.";
         }
     }
     let left = ha - worst;
@@ -148,9 +149,9 @@ fn lossy(needs: &mut Needs, layout: &Layout) -> CommitRule {
     }
     if nearest <= limit {
         let because = format!(
-            "A failover may lose {loss}. Waiting for the nearest standby adds {nearest_words}, of \
-             {limit_words} allowed, and loses nothing while a standby follows. After {} without a \
-             standby, commits need only the writer's copy.",
+            "A failover may lose {loss}. Waiting for the nearest standby adds {nearest_words} \
+             (limit {limit_words}), and loses nothing while a standby follows. After {} without \
+             a standby, commits need only the writer's copy.",
             time_words(Duration::from_millis(Document::default().semi_sync_timeout_ms)),
         );
         return rule(Timing::SemiSync, because);
@@ -191,8 +192,8 @@ fn check_wait(needs: &Needs, layout: &Layout, rule: &CommitRule) -> Result<(), C
                 time_words(added),
                 time_words(limit),
             ),
-            "Use nearer regions (--rtt), or allow some loss (--rpo 5s) or more time \
-             (--commit-max). Or keep all `ha` nodes in one region (--survive zone or host)",
+            "Allow more time (--commit-max) or some loss (--rpo 5s). Nearer regions (--rtt) also \
+             help, as does one region for all `ha` nodes (--survive zone)",
         ));
     }
     let nearest = nearest(layout, writer, &needs.trips);
@@ -200,8 +201,8 @@ fn check_wait(needs: &Needs, layout: &Layout, rule: &CommitRule) -> Result<(), C
     if rule.timing == Timing::Async && on_the_way > needs.loss_bytes() {
         return Err(Contradiction::new(
             format!(
-                "A failover may lose {}, but with {} writes/s of {}, about {} are always on the \
-                 way to the nearest standby",
+                "A failover may lose only {}. But {} writes/s of {} always leave about {} of WAL \
+                 on the way to the nearest standby",
                 needs.loss_words(),
                 needs.writes,
                 byte_words(needs.write_bytes),
@@ -317,14 +318,14 @@ fn wait_words(
         (_, copies) => format!("the {}", ordinal(usize::from(copies) - 1)),
     };
     let mut text = format!(
-        "Writer in {region}: a commit waits for {whom}{nth} of the round-trips {}, and for a flush \
-         of {}. The wait adds {}",
+        "Writer in {region}: a commit waits for {whom}{nth} of the round-trips {}. A flush of {} \
+         follows. The wait adds {}",
         list(trips.iter().map(|t| time_words(*t))),
         time_words(needs.flush),
         time_words(added_now),
     );
     if after_loss > added_now {
-        text += &format!("; {} if the nearest standby is lost", time_words(after_loss));
+        text += &format!(", or {} if the nearest standby is lost", time_words(after_loss));
     }
     text + "."
 }

@@ -51,7 +51,7 @@ impl Quorum {
             if count > nodes {
                 return no(
                     format!("A {name} cannot need {count} of {nodes} nodes"),
-                    "Use no more than --nodes, or more nodes",
+                    "Use a number up to --nodes, or raise --nodes",
                 );
             }
         }
@@ -239,9 +239,8 @@ fn overlap(q: &Quorum) -> String {
     }
     let (miss, all) = q.missing_reads();
     format!(
-        "Eventual: R + W = {read} + {write} = {sum} ≤ N = {nodes}. A read may ask only nodes \
-         without the newest write: {miss} of {all} possible reads do, until the other nodes have \
-         that write.",
+        "Eventual: R + W = {read} + {write} = {sum} ≤ N = {nodes}. Reads can miss the newest \
+         write until it reaches the other nodes: {miss} of {all} possible reads do.",
     )
 }
 

@@ -66,7 +66,7 @@ pub(super) fn all(
         )
     };
     let problem = format!(
-        "Writes may pause for at most {}, but the pause is longer if {}: up to {}",
+        "Writes may pause for at most {}. The pause is longer if {}: up to {}",
         time_words(wanted),
         slow.fault,
         time_words(slow.at_most),
@@ -130,9 +130,9 @@ fn silent(needs: &Needs, election: Duration, round: Duration) -> Recovery {
         domain => format!("{} are lost, the writer's included", many_of(needs.losses, domain)),
     };
     let because = format!(
-        "After {} of silence, the other nodes report the loss with a heartbeat ({}), and an \
-         election follows. Meanwhile, the writer's lease of {} expires. Noticing the expiry takes \
-         up to {}.",
+        "The other nodes report the loss after {} of silence, in their next heartbeat (within \
+         {}). An election follows. Meanwhile, the writer's lease of {} expires. Noticing the \
+         expiry takes up to {}.",
         time_words(suspect_after()),
         time_words(beat),
         time_words(lease),

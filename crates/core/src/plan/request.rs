@@ -213,8 +213,8 @@ impl Needs {
         needs.check(request)?;
         let promotion = time_words(PROMOTION);
         needs.assumed.push(format!(
-            "freezing the standbys, promoting one and writing its marker take {promotion}, with no \
-             WAL left to replay"
+            "freezing the standbys, promoting one and writing the term's first commit take \
+             {promotion}, with no WAL left to replay"
         ));
         Ok(needs)
     }
@@ -223,7 +223,7 @@ impl Needs {
         let no = |problem: &str, change: &str| Err(Contradiction::new(problem, change));
         if self.capacity == 0 || !(1..=100).contains(&self.share_percent) || self.usable() == 0 {
             return no(
-                "With --capacity and --share, a replica would serve no reads",
+                "A replica would serve no reads with this --capacity and --share",
                 "Give the most reads/s that one replica can serve (--capacity 8000), and use 1 to \
                  100 per cent of it (--share 70)",
             );
@@ -231,7 +231,7 @@ impl Needs {
         if !(1..=LOSSES_MAX).contains(&request.losses.unwrap_or(1)) {
             return no(
                 "A plan can survive 1 to 3 losses at once",
-                "For larger losses, use --survive zone or --survive region",
+                "Use --survive zone or --survive region for larger losses",
             );
         }
         let far = |place: &String| *place != self.regions[0] && self.regions.contains(place);

@@ -242,7 +242,7 @@ fn sentence(level: DiskLevel, disk: Disk, limits: DiskLimits, full_ms: Option<u6
     let (stop, resume) = (bytes(limits.stop), bytes(limits.resume));
     let until = full_ms.map_or_else(String::new, |ms| {
         let in_time = seconds(Duration::from_millis(ms));
-        format!(". At the present growth, the disk is full in {in_time}")
+        format!(". The disk is full in {in_time} at the present growth")
     });
     match level {
         DiskLevel::Fine => Because::new("disk-01", format!("{free} of {total} are free{until}")),

@@ -165,7 +165,7 @@ impl SlotStanding {
                 "{} ({}) must start again from a copy of the tables",
                 spec.consumer, spec.owner
             ),
-            (None, Some(_)) => "the slot's current reader must start again".to_owned(),
+            (None, Some(_)) => "the slot's connected consumer must start again".to_owned(),
             (None, None) => "the slot's consumer, not connected now, must start again".to_owned(),
         };
         match self.frees {
@@ -206,8 +206,8 @@ fn over(standing: &mut SlotStanding, waited: bool, paused: bool) -> bool {
     match spec.drop {
         DropPolicy::Never => {
             let text = format!(
-                "{more}. With the policy `never`, writes stop when the disk is almost full, unless \
-                 {} ({}) catches up",
+                "{more}. Quorate keeps the slot (policy `never`). Writes stop when the disk is \
+                 almost full, unless {} ({}) catches up",
                 spec.consumer, spec.owner
             );
             standing.is("slot-06", Level::Over, Next::Page, text)
@@ -237,9 +237,9 @@ fn within(standing: &mut SlotStanding, budget: Budget) -> bool {
     let full = until(standing.budget_ms).map_or_else(String::new, |t| format!(", full in {t}"));
     if matches!(budget, Budget::Near | Budget::Over { .. }) {
         let then = match spec.drop {
-            DropPolicy::Never => "Above its budget, the slot keeps even more WAL",
-            DropPolicy::Approval => "Above the budget, you decide whether to drop the slot",
-            DropPolicy::Auto => "Above the budget, Quorate drops the slot",
+            DropPolicy::Never => "Quorate keeps the slot even above its budget",
+            DropPolicy::Approval => "You decide whether to drop the slot if it exceeds its budget",
+            DropPolicy::Auto => "Quorate drops the slot if it exceeds its budget",
         };
         let text = format!("{of}{full}; {} ({}) reads it. {then}", spec.consumer, spec.owner);
         return standing.is("slot-03", Level::Near, Next::Warn, text);

@@ -359,9 +359,11 @@ pub(super) fn goes_on(
         return Err(format!("PostgreSQL invalidated the slot ({why})"));
     }
     if Origin::of(slot).as_ref() != Some(&note.origin) {
-        return Err("the slot there is not the one that this node created".to_owned());
+        return Err("another slot with the same name has replaced it".to_owned());
     }
-    let Some(at) = slot.confirmed else { return Err("this node was still creating it".to_owned()) };
+    let Some(at) = slot.confirmed else {
+        return Err("this node was still creating the slot".to_owned());
+    };
     if !note.ready || consumer.is_some_and(|c| c < at) {
         return Err(format!("the slot was not ready, and begins at {at}"));
     }

@@ -31,7 +31,7 @@ impl State {
             None => {
                 return Err(
                     "the token is not known: a node has used it, or it belongs to another \
-                            cluster; create a new one with `quorate token`"
+                     cluster. Create a new token with `quorate token`"
                         .to_owned(),
                 );
             }

@@ -79,7 +79,7 @@ fn a_new_writer_is_asked_what_its_owners_asked_for() -> Result<()> {
 
     let root = QUERIES.replace("\"checker\"", "\"postgres\"");
     let refused = cluster.apply(&first, &root).err().map(|e| format!("{e:#}"));
-    ensure!(refused.as_ref().is_some_and(|e| e.contains("no superuser")), "{refused:?}");
+    ensure!(refused.as_ref().is_some_and(|e| e.contains("not a superuser")), "{refused:?}");
     cluster.apply(&first, QUERIES)?;
     scenario.step("new queries are run at once");
     ran(&cluster, &third, "validation-passed", 2)?;

@@ -55,7 +55,7 @@ pub(crate) async fn goes_on(
         Err(gone) => Err(Box::new(server_lost::undone(&gone.sentence()))),
         Ok(again) if lacks && (reads_only || again.is_none()) => Err(Box::new(
             Report::error("25001", "this transaction needs newer data than its replica may have")
-                .detail("After BEGIN, a setting or a comment required newer data.")
+                .detail("A setting or a comment after BEGIN required newer data.")
                 .hint(
                     "Require newer data before the transaction, or at its beginning: BEGIN READ \
                      ONLY /* quorate: strong */.",

@@ -176,7 +176,7 @@ fn warn(worker: &Worker, client: &mut Client) {
         Some(limits) => report.detail(limits),
         None => report,
     };
-    let hint = "For newer data, SET quorate.read_from = writer, or quorate.consistency = strong.";
+    let hint = "SET quorate.read_from = writer or quorate.consistency = strong to get newer data.";
     client.end.out.extend_from_slice(&report.hint(hint).encode());
 }
 

@@ -71,7 +71,8 @@ pub(crate) async fn settled(end: &mut End, in_use: impl AsyncFn() -> usize) {
         }
         looks += 1;
         if looks == limits::PAUSE_TOLD {
-            let message = format!("PAUSE waits for server connections in use: {left}");
+            let message =
+                format!("PAUSE waits until no server connection is in use ({left} still in use)");
             let hint = "SHOW CLIENTS lists the clients that use server connections. A pinned \
                         client keeps its connection until it drops its state or disconnects.";
             end.out.extend_from_slice(&Report::warning("01000", message).hint(hint).encode());

@@ -273,7 +273,7 @@ pub(crate) async fn writer(worker: &Rc<Worker>, client: &Client, group: &Group) 
                 Some(_) => "A replica has shown a commit that too few standbys have acknowledged.",
                 None => {
                     "A replica may have shown the commit of a transaction that still runs on the \
-                     writer, and no replica can confirm the commit now."
+                     writer. No replica can confirm the commit now."
                 }
             };
             return Err(Box::new(

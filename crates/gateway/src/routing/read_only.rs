@@ -91,7 +91,9 @@ pub(crate) fn allows_writer(client: &Client, group: &Group) -> Result<(), Box<Re
         .hint(only_reads.to_string());
     Err(Box::new(match client.is_kept_off_writer() {
         true => report,
-        false => report.detail("On the writer, this session may only read outside transactions."),
+        false => {
+            report.detail("This session may use the writer only for reads outside of transactions.")
+        }
     }))
 }
 

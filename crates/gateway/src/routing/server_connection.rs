@@ -102,9 +102,9 @@ pub(super) fn no_writer(view: &View, refused: Option<String>) -> Report {
 
 fn no_connection(because: String) -> Report {
     Report::error("53300", "PostgreSQL accepts no more connections").detail(because).hint(
-        "Nothing was executed. All pools of all gateways together must stay below max_connections \
-         and the CONNECTION LIMIT of the role or database. Lower gateway.pool.size, or raise these \
-         limits.",
+        "Nothing was executed. All pools of all gateways together must stay below \
+         max_connections and the CONNECTION LIMIT of the role or database. Lower \
+         gateway.pool.size, or raise the limit in PostgreSQL.",
     )
 }
 

@@ -95,11 +95,11 @@ impl Directive {
 
     /// The error for unknown words: ignoring them could give the client less than it asked for.
     pub(crate) fn trouble(self) -> Option<Report> {
-        let message = "unknown word in a comment for the gateway";
-        let hint = "After \"quorate:\" use a consistency level, a target or a limit \
-                    (max_staleness=2s). Consistency levels are strong, read_your_writes, \
-                    monotonic, causal, bounded and eventual. Targets are writer, replica, prefer, \
-                    nearest, and the node roles ha, read, reporting, analytics and dr.";
+        let message = "unknown option in a comment for the gateway";
+        let hint = "Use a consistency level, a target or a limit (max_staleness=2s) after \
+                    \"quorate:\". Consistency levels are strong, read_your_writes, monotonic, \
+                    causal, bounded and eventual. Targets are writer, replica, prefer, nearest, \
+                    and the node roles ha, read, reporting, analytics and dr.";
         self.wrong.then(|| Report::error("22023", message).hint(hint))
     }
 }
@@ -197,7 +197,10 @@ pub(crate) fn keeps_sight(script: &Script, sql: &[u8]) -> bool {
 pub(crate) fn no_token() -> Report {
     Report::error("55000", "the gateway does not know the session's token now")
         .detail("The gateway lost the server before learning where this session's writes end.")
-        .hint("Ask again outside of a transaction block: the gateway then asks the writer first.")
+        .hint(
+            "Repeat the statement outside of a transaction block: the gateway then gets the \
+             token from the writer.",
+        )
 }
 
 /// The error for a text that would give a `quorate.` setting an invalid value.

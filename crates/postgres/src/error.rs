@@ -263,12 +263,14 @@ impl Error {
                 "Install the server package (postgresql-15 or newer), not only the client."
             }
             Self::RunAs { .. } => {
-                "PostgreSQL refuses to run as root: create the user postgres, or name another in \
-                 the configuration."
+                "PostgreSQL refuses to run as root: create the user postgres, or name another user \
+                 in the configuration."
             }
             Self::SocketPath { .. } => "Choose a directory with a shorter path.",
             Self::Directory { .. } => "Move the files away yourself, or use another directory.",
-            Self::Occupied { .. } => "Stop that process first, or choose another directory.",
+            Self::Occupied { .. } => {
+                "Stop the process that uses the directory, or choose another directory."
+            }
             Self::Foreign { .. } => {
                 "Move the directory away and restart Quorate, which then copies the cluster's \
                  database. Load the old data through a gateway, with pg_dump or a subscription."
@@ -278,7 +280,7 @@ impl Error {
                  message stays for minutes: move the directory away and restart Quorate."
             }
             Self::Place { .. } => {
-                "Run that command on this host; PostgreSQL then starts by itself."
+                "Run the `install` command on this host; PostgreSQL then starts by itself."
             }
             Self::Past { hint, .. } => hint,
             Self::Setting { .. } => "Correct the parameter, or remove it.",
@@ -291,7 +293,9 @@ impl Error {
                 "Read PostgreSQL's log file on this node."
             }
             Self::Running(_) => "Stop the server first.",
-            Self::Leftover { .. } => "End that process, then start Quorate again.",
+            Self::Leftover { .. } => {
+                "End the process of the earlier run, then start Quorate again."
+            }
             Self::Promote { .. } => "Do nothing: the cluster holds another election.",
             Self::Unreadable { .. } => "Report this error with your version of PostgreSQL.",
         }

@@ -52,8 +52,7 @@ impl Staging {
         };
         let ours = opened.join(MARKER).exists() || is_empty(&opened.join(""))?;
         if !ours {
-            let reason = "is in the way: Quorate needs that path and did not create the directory"
-                .to_owned();
+            let reason = "was not created by Quorate, but Quorate needs the path".to_owned();
             return Err(Error::Directory { path: root, reason });
         }
         // The marker is removed last, so that an interrupted removal can continue.

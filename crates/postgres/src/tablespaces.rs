@@ -189,7 +189,8 @@ pub(crate) async fn remove_of(options: &ServerOptions, old: &Path) {
     for place in others {
         tracing::warn!(
             place = %place.display(),
-            "an old copy of a tablespace remains: remove it if no other server of this host uses it"
+            "an old copy of a tablespace remains: remove the copy if no other server of this host \
+             uses it"
         );
     }
     remove_all(options, ours).await;

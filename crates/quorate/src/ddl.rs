@@ -252,8 +252,8 @@ fn conflicts(document: Option<&Document>) -> String {
     };
     let each: Vec<String> = document.nodes.keys().map(of).collect();
     format!(
-        "Replicas replay the lock. {}. On other replicas, the limit is a second. PostgreSQL \
-         cancels queries that exceed a limit",
+        "Replicas replay the lock. {}. On other replicas, queries can delay replay for a second. \
+         PostgreSQL cancels queries that delay replay for longer",
         each.join(". ")
     )
 }
@@ -432,7 +432,7 @@ fn drop_effect(words: &Words) -> Effect {
     }
     if words.begins(&["drop", "table"]) {
         return Effect {
-            instead: "make a backup first. A delayed standby keeps the table for its delay",
+            instead: "make a backup first. A delayed standby keeps the table until its delay ends",
             ..Effect::moment(Lock::All)
         }
         .subscribers("a subscriber keeps its table");

@@ -115,7 +115,8 @@ fn a_new_writer_is_asked_what_its_owners_asked_for() -> Result<()> {
 
     scenario.step("a person runs them: still wrong, then mended one by one");
     let wrong = cluster.command(&third, &["validate"]).err().map(|e| format!("{e:#}"));
-    ensure!(wrong.as_ref().is_some_and(|e| e.contains("2 of 2 failed")), "{wrong:?}");
+    let expected = "2 of 2 validation queries failed";
+    ensure!(wrong.as_ref().is_some_and(|e| e.contains(expected)), "{wrong:?}");
     session.simple("DELETE FROM shop.orders WHERE card = 'more'")?.ok()?;
     let answer = cluster.command(&third, &["validate", "orders"])?;
     ensure!(answer["ran"][0]["passed"] == Value::Bool(true), "{answer}");

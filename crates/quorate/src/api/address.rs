@@ -57,7 +57,7 @@ async fn address(State(api): State<Api>, Body(ask): Body<AddressAsk>) -> Reply {
     if name != api.node.parts.me && !is_heard(&api, name, asked).await {
         let text = format!(
             "the other nodes now connect to {name} at {link}, but have received nothing for {} s. \
-             Start Quorate there, and open that port in the firewall",
+             Start Quorate on {name}, and allow connections to {link} in the firewall",
             HEARD_WAIT.as_secs()
         );
         return Err(Problem(StatusCode::GATEWAY_TIMEOUT, text));

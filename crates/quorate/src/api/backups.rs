@@ -238,7 +238,7 @@ pub(super) async fn check_archive(
         match ask(node, &done, false).await {
             Ok(_) => done.push(node),
             Err(Problem(StatusCode::SERVICE_UNAVAILABLE, _)) => notes.push(format!(
-                "{node} does not answer: when {node} is back, check that it can reach {to}"
+                "{node} does not answer: check that {node} can reach {to} when the node is back"
             )),
             Err(Problem(status, why)) => {
                 // This node may have written its file before it failed.

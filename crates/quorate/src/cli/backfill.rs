@@ -140,7 +140,9 @@ async fn wait_for_copies(
             return Ok(());
         }
         if let (false, false, Some((used, node))) = (told, global.json, tightest) {
-            eprintln!("waiting for {node}: it has used {used} % of its contract's replication lag");
+            eprintln!(
+                "waiting for {node}: its replication lag is {used} % of its contract's limit"
+            );
             told = true;
         }
         tokio::time::sleep(LOOK).await;

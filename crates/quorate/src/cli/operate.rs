@@ -117,8 +117,8 @@ pub async fn switchover(global: &Global, to: Option<NodeId>, wait: u64) -> Resul
     let (writer, term) = new_writer(global, term, since, wait).await?;
     if to.is_some_and(|t| t != writer) {
         let text = format!(
-            "{writer} writes now (term {term}), not {}: {writer} had more WAL. To try again, \
-             repeat the command",
+            "{writer} writes now (term {term}), not {}: {writer} had more WAL. Repeat the command \
+             to try again",
             to.map_or_else(String::new, |t| t.to_string())
         );
         return Err(Failure::Refused(text).into());
@@ -254,7 +254,11 @@ pub async fn rebuild(global: &Global, node: NodeId, yes: bool) -> Result<()> {
     confirm(&question, yes)?;
     let answer =
         api_client::call(global, Ask::post("/api/rebuild", json!({ "node": node }))).await?;
-    print_result(global, &format!("Quorate rebuilds {node}: see `quorate status --watch`"), answer);
+    print_result(
+        global,
+        &format!("Quorate is rebuilding {node}: see `quorate status --watch`"),
+        answer,
+    );
     Ok(())
 }
 

@@ -20,8 +20,8 @@ pub async fn release(node: &Node) -> Result<Json<Value>> {
     let dir = database.options.data_dir.display().to_string();
     let text = format!(
         "this node left the cluster. The data in {dir} is an ordinary database now: stop Quorate \
-         here, then start the database with `pg_ctl -D {dir} start`. The file postgresql.conf \
-         in that directory sets the listening address."
+         here, then start the database with `pg_ctl -D {dir} start`. The file \
+         {dir}/postgresql.conf sets the listening address."
     );
     Ok(Json(json!({ "text": text, "data_dir": dir })))
 }
@@ -42,8 +42,8 @@ pub async fn recover(global: &Global, args: RecoverArgs) -> Result<()> {
         "This command makes {me} the only member of cluster {id} and starts a new epoch.\n\
          The cluster removes {others}. A removed node that still runs can be a second writer \
          (split brain): make sure that removed nodes never come back.\n\
-         {me} knows of term {term} (writer {writer}); its WAL ends at {position}. Commits beyond \
-         that point are lost for good.",
+         {me} knows of term {term} (writer {writer}); its WAL ends at {position}. Later commits \
+         are lost for good.",
         me = config.file.name,
         id = before.cluster_id,
         others = quorate_core::because::list(others),

@@ -28,7 +28,10 @@ const WRITER_WAIT: u64 = 300;
 /// Runs `quorate restore --replace`.
 pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
     if !args.yes && !std::io::stdin().is_terminal() {
-        bail!("--replace gives up commits, and asks first: without a terminal, confirm with --yes");
+        bail!(
+            "--replace gives up commits, and has no terminal to ask for confirmation: confirm with \
+             --yes"
+        );
     }
     if global.url.is_some() {
         bail!("--replace needs a local node: run the command on a node's host, without --url");
@@ -85,7 +88,10 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
         "{writer} serves the restored database (term {term}). The standbys now copy the data."
     );
     if former.exists() {
-        println!("The former database is in {}: remove it when you are sure.", former.display());
+        println!(
+            "The former database is in {}: remove it after you have checked the restored data.",
+            former.display()
+        );
     }
     Ok(())
 }

@@ -477,7 +477,7 @@ pub async fn force_epoch(config: &Config, before: State, position: &str) -> Resu
     let consensus = Consensus::start(options, Arc::new(NoPeers)).await?;
     consensus.found().await?;
     let text = format!(
-        "an operator started a new epoch with {} alone; its WAL ends at {position}; the old \
+        "an operator started a new epoch with {} alone, whose WAL ends at {position}. The old \
          consensus store is in {}",
         config.file.name,
         kept.display()

@@ -156,7 +156,9 @@ fn after_switchover(report: &SlotsReport, to: Option<NodeId>) -> Vec<String> {
             None if carriers.nodes.is_empty() => {
                 format!("{slot} breaks: no standby synchronizes the slot")
             }
-            None => format!("{slot} continues where it is ready: {}", carriers.sentence(name)),
+            None => {
+                format!("{slot} continues only on a ready standby: {}", carriers.sentence(name))
+            }
         }
     };
     report.slots.iter().filter(logical).map(line).collect()
@@ -311,11 +313,9 @@ mod tests {
         assert_eq!(told("n2"), "logical slot cdc (of data team) continues on n2");
         assert!(told("n3").contains("On n3, the slot is not ready yet: the slot begins at 0/9"));
         assert!(told("n4").ends_with("breaks: n4 does not synchronize the slot"));
-        assert!(
-            after_switchover(&report, None)[0].contains(
-                "continues where it is ready: slot cdc is synchronized to n2 (ready), n3"
-            )
-        );
+        assert!(after_switchover(&report, None)[0].contains(
+            "continues only on a ready standby: slot cdc is synchronized to n2 (ready), n3"
+        ));
         let text = picture(&report);
         assert!(
             text.contains("slot cdc is synchronized to n2 (ready), n3 (not ready yet"),

@@ -27,7 +27,10 @@ pub async fn validate(global: &Global, name: Option<String>) -> Result<()> {
     let failed = ran.iter().filter(|r| !r.ran.judged.passed).count();
     match failed {
         0 => Ok(()),
-        n => bail!("{n} of {} failed: see `quorate alerts runbook validation-failed`", ran.len()),
+        n => bail!(
+            "{n} of {} validation queries failed: see `quorate alerts runbook validation-failed`",
+            ran.len()
+        ),
     }
 }
 

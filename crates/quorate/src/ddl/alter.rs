@@ -223,7 +223,9 @@ fn altered_column(part: &Part<'_>) -> Effect {
              numeric)",
             "a new column beside the old one, filled in small transactions",
         )
-        .subscribers("a subscriber's column keeps its type: change the type there first");
+        .subscribers(
+            "a subscriber's column keeps its type: change the type on the subscriber first",
+        );
     }
     if part.has_run(&["set", "not", "null"]) {
         return Effect::heavy(

@@ -99,7 +99,8 @@ fn the_effect_on_replicas_depends_on_their_roles() {
         finding.replicas,
         "Replicas replay the lock. On n3 (reporting), queries on the table can delay replay for \
          10 min. On n4 (analytics), queries on the table delay replay until they end. On other \
-         replicas, the limit is a second. PostgreSQL cancels queries that exceed a limit"
+         replicas, queries can delay replay for a second. PostgreSQL cancels queries that delay \
+         replay for longer"
     );
     assert_eq!(check("SELECT 'x", None), Err(Unreadable::Unended));
 }

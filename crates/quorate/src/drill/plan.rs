@@ -195,8 +195,8 @@ impl HealthyCluster<'_> {
                 }
                 if voters < 3 {
                     return Err(format!(
-                        "{voters} voters cannot replace a lost node: add a node or a witness \
-                         (`quorate join --witness`)"
+                        "{voters} voters cannot elect a writer after losing a node: add a node or \
+                         a witness (`quorate join --witness`)"
                     ));
                 }
                 if data - 1 < least {
@@ -211,7 +211,7 @@ impl HealthyCluster<'_> {
                 if self.document.level == Level::Applied && data - 1 < least.max(2) {
                     return Err(format!(
                         "commits wait until a standby has replayed them (level = \"applied\"), and \
-                         {victim} is the only standby: writes would stop during the drill"
+                         {victim} is the only standby. Writes would stop during the drill"
                     ));
                 }
             }
@@ -327,8 +327,8 @@ impl HealthyCluster<'_> {
                 )
             }
             Drill::ReplicaLag => format!(
-                "{victim} serves no reads that need fresh data while it lags. The writer and \
-                 other replicas serve those reads."
+                "Reads that need fresh data go to the writer and other replicas while {victim} \
+                 lags."
             ),
             Drill::SlotPileUp => {
                 format!("{victim} keeps about {} s of WAL on its disk.", IDLE.as_secs())
@@ -388,7 +388,7 @@ pub(super) fn intent(drill: Drill) -> &'static str {
         }
         Drill::Restore => {
             "One node restores the newest backup and the WAL after it, beside its own database. \
-             The node checks the result, and removes it."
+             The node checks the restored server, then removes it."
         }
     }
 }

@@ -66,7 +66,7 @@ pub fn plan(status: &ClusterStatus) -> Result<Plan, String> {
         intent: intent(Drill::Restore).to_owned(),
         cost: format!(
             "{conductor} reads and writes about {} on the disk of its database. Clients notice \
-             nothing but this load.",
+             nothing but the load on the disk.",
             bytes(coverage.bytes)
         ),
         conductor,

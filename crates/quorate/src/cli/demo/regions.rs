@@ -64,7 +64,9 @@ pub(super) async fn run(demo: &mut Demo) -> Result<()> {
     show_conflicts(demo).await?;
     let rows = show_rows(&clients).await?;
     ensure!(rows.iter().all(|row| *row == rows[0]), "the regions have different rows");
-    print_now(&format!("\nall {count} regions are equal, {seconds:.1} s after the partition"));
+    print_now(&format!(
+        "\nall {count} regions have the same rows, {seconds:.1} s after the partition ended"
+    ));
     Ok(())
 }
 

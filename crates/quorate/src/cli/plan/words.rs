@@ -125,8 +125,8 @@ pub fn regions(given: &[String]) -> Vec<String> {
 /// The value of `--rtt`: `eu:us=85ms`, or `eu:us=HOST:PORT` to measure it.
 pub fn round_trip(text: &str) -> Parsed<(String, String, Trip)> {
     let usage = || {
-        "use two regions and a time (eu:us=85ms), or an address and port in the second region, to \
-         measure the time (eu:us=10.2.0.1:6432)"
+        "use two regions and a time (eu:us=85ms). Quorate measures the time if you give an address \
+         and port in the second region (eu:us=10.2.0.1:6432)"
             .to_owned()
     };
     let (pair, trip) = text.split_once('=').ok_or_else(usage)?;

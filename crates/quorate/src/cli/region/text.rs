@@ -77,7 +77,9 @@ fn stream(name: &str, peer: &PeerReport) -> String {
 /// The confirmation prompt of `quorate region remove`.
 pub fn removal_question(name: &str, heir: &str, peer: &PeerReport) -> String {
     let missing = match (&peer.problem, peer.lag_ms) {
-        (None, _) => format!("WARNING: {name} still answers. Stop its applications first."),
+        (None, _) => {
+            format!("WARNING: {name} still answers. Stop the applications of {name} first.")
+        }
         (Some(_), None) => format!("All commits of {name} may be lost."),
         (Some(_), Some(ms)) => {
             format!(

@@ -175,17 +175,14 @@ pub fn by_number(name: NodeId) -> impl Ord {
 fn late(status: &ClusterStatus, node: NodeId) -> Option<(u64, String)> {
     let member = status.nodes.get(&node)?;
     let lag = member.lag?;
-    let mut words = Vec::new();
-    if lag.bytes > CURRENT_BYTES {
-        words.push(format!("is {} behind", bytes(lag.bytes)));
+    if lag.bytes <= CURRENT_BYTES && lag.replay_ms < LATE_MS {
+        return None;
     }
-    if lag.replay_ms >= LATE_MS {
-        let more = if lag.or_more { " or more" } else { "" };
-        words.push(format!("shows data from {}{more} ago", time(lag.replay_ms)));
-    }
-    let because = member.late_because.as_ref().filter(|_| !words.is_empty());
-    words.extend(because.map(|b| b.evidence.clone()));
-    (!words.is_empty()).then(|| (lag.replay_ms, format!("{node} {}", words.join(", "))))
+    let (age, size) = (time(lag.replay_ms), bytes(lag.bytes));
+    let more = if lag.or_more { " or more" } else { "" };
+    let why =
+        member.late_because.as_ref().map_or(String::new(), |c| format!(". Cause: {}", c.evidence));
+    Some((lag.replay_ms, format!("{node} has a replication lag of {age}{more} ({size}){why}")))
 }
 
 fn reads(status: &ClusterStatus, document: &Document) -> String {
@@ -320,13 +317,17 @@ fn no_majority_without(status: &ClusterStatus, writer: NodeId) -> Option<String>
         status.voters.iter().partition(|v| status.nodes.get(v).is_some_and(operate::is_heard));
     let left = there.iter().filter(|v| **v != writer).count();
     let majority = status.voters.len() / 2 + 1;
-    let (now, back) = match missing.is_empty() {
-        true => ("", format!("{writer} is back")),
-        false => (" now", format!("{writer} or {} is back", list(&missing))),
+    let now = if missing.is_empty() { "" } else { " now" };
+    let away: Vec<NodeId> =
+        status.voters.iter().copied().filter(|v| *v == writer || missing.contains(v)).collect();
+    let back = match (away.len(), majority.saturating_sub(left)) {
+        (1, _) => format!("{} is back", list(&away)),
+        (_, 1) => format!("one of {} is back", list(&away)),
+        (_, needed) => format!("{needed} of {} are back", list(&away)),
     };
     (left < majority).then(|| {
         format!(
-            "A failure of {writer}{now} leaves no writer until {back}: an election needs \
+            "A failure of {writer}{now} leaves no writer until {back}. An election needs \
              {majority} of {}.",
             list(&status.voters)
         )
@@ -359,17 +360,14 @@ fn worries(status: &ClusterStatus, document: &Document) -> Vec<String> {
             .filter(|n| *n != writer && !rule.is_commit_set(&without(n)))
             .collect();
         if rule.is_commit_set(&held) && !needed.is_empty() {
-            let (each, one) = match needed.len() {
-                1 => ("is", "it"),
-                _ => ("are all", "one"),
-            };
+            let one = if needed.len() == 1 { "that node" } else { "one of them" };
             let fewer = document.least_copies(data.len()) < document.copies;
             let until = match fewer && document.timing != Timing::Sync {
                 true => ", until Quorate lowers the number of copies",
                 false => "",
             };
             worries.push(format!(
-                "{} {each} needed for every commit: commits wait if {one} fails{until}",
+                "every commit needs {}: commits wait if {one} fails{until}",
                 list(&needed)
             ));
         }
@@ -396,7 +394,10 @@ fn worries(status: &ClusterStatus, document: &Document) -> Vec<String> {
         }
         worries.push(format!(
             "{name} breaks its contract ({limits}): its replication lag is {late}{}",
-            member.late_because.as_ref().map_or(String::new(), |c| format!("; {}", c.evidence)),
+            member
+                .late_because
+                .as_ref()
+                .map_or(String::new(), |c| format!(". Cause: {}", c.evidence)),
         ));
     }
     worries.extend(lost_updates(&document.regions));
@@ -520,18 +521,18 @@ mod tests {
         let told = explain(&degraded(), &careful());
         assert_eq!(
             told.copies,
-            "n1 streams WAL to n2. n2 is 3.0 MB behind, shows data from 2.3 s ago, busy. \
+            "n1 streams WAL to n2. n2 has a replication lag of 2.3 s (3.0 MB). Cause: busy. \
              PostgreSQL acknowledges a commit once 2 of n1, n2 and n3 have it on disk."
         );
         assert!(told.reads.starts_with("Reads go to n2, if it has"), "{}", told.reads);
         assert_eq!(
             told.failure,
-            "A failure of n1 now leaves no writer until n1 or n3 is back: an election needs 2 of \
-             n1, n2 and n3."
+            "A failure of n1 now leaves no writer until one of n1 and n3 is back. An election \
+             needs 2 of n1, n2 and n3."
         );
         assert_eq!(
             told.worries,
-            ["n2 is needed for every commit: commits wait if it fails"].map(str::to_owned)
+            ["every commit needs n2: commits wait if that node fails"].map(str::to_owned)
         );
         let mut paused = degraded();
         paused.paused = true;
@@ -551,7 +552,7 @@ mod tests {
         status.voters.retain(|v| *v != third);
         assert_eq!(
             explain(&status, &careful()).failure,
-            "A failure of n1 leaves no writer until n1 is back: an election needs 2 of n1 and n2."
+            "A failure of n1 leaves no writer until n1 is back. An election needs 2 of n1 and n2."
         );
     }
 

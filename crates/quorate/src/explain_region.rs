@@ -22,12 +22,12 @@ pub fn explain(region: &RegionSummary, spec: &RegionsSpec) -> String {
     let lacks = latest.map_or_else(String::new, |(peer, stream)| {
         let last = stream.lag_ms.map(|ms| format!("'s commits of the last {}", time(ms)));
         let last = last.unwrap_or_else(|| "'s commits".to_owned());
-        format!(" If {peer} is lost now, {name} may lack {peer}{last}.")
+        format!(" Region {name} may lack {peer}{last} if {peer} is lost now.")
     });
     format!(
         "This cluster is region {name}, and exchanges {tables} with {}. Commits do not wait for \
-         other regions. If all of {name} is lost, the other regions lack its unsent commits and \
-         its other tables.{lacks}",
+         other regions. Losing the whole region {name} loses its unsent commits and the tables \
+         that it does not exchange.{lacks}",
         list(region.peers.keys())
     )
 }
@@ -54,9 +54,9 @@ mod tests {
         assert_eq!(
             explain(&region(), &regions_spec()),
             "This cluster is region us, and exchanges public.orders and public.profiles with ap \
-             and eu. Commits do not wait for other regions. If all of us is lost, the other \
-             regions lack its unsent commits and its other tables. If ap is lost now, us may lack \
-             ap's commits of the last 1.2 s."
+             and eu. Commits do not wait for other regions. Losing the whole region us loses its \
+             unsent commits and the tables that it does not exchange. Region us may lack ap's \
+             commits of the last 1.2 s if ap is lost now."
         );
         assert_eq!(
             lost_updates(&regions_spec()).unwrap(),

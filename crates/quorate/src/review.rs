@@ -85,7 +85,7 @@ pub fn review(facts: &Facts<'_>) -> Vec<Item> {
     authority::add(facts, &mut items);
     copies(facts, &mut items);
     drills::add(facts, &mut items);
-    let title = "a new writer answers as the data's owners expect";
+    let title = "the writer passes the validation queries";
     items.add("validation", title, validated(facts));
     reads(facts, &mut items);
     slots(facts, &mut items);
@@ -247,7 +247,7 @@ fn lowered(facts: &Facts<'_>) -> Found {
         ),
         false => unknown(
             format!("ALTER SYSTEM has set synchronous_commit on {}", list(&altered)),
-            "run ALTER SYSTEM RESET synchronous_commit on each of these nodes",
+            format!("run ALTER SYSTEM RESET synchronous_commit on {}", list(&altered)),
         ),
     }
 }
@@ -382,8 +382,8 @@ fn separated(facts: &Facts<'_>) -> Found {
         }
         ReadFrom::Replica | ReadFrom::Prefer | ReadFrom::Nearest | ReadFrom::Ha => unknown(
             "standbys with role ha also serve reads",
-            "to keep long queries away from these standbys, add standbys with role read and set \
-             gateway.read_from = \"read\"",
+            "add standbys with role read and set gateway.read_from = \"read\", so that long \
+             queries avoid the ha standbys",
         ),
     }
 }

@@ -35,7 +35,7 @@ impl FromStr for Scenario {
         }
         let mut steps = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
         let (at, first) = steps.next().ok_or_else(|| {
-            misread(intent.len() + 1, "after an empty line, write `cluster 3`".to_owned())
+            misread(intent.len() + 1, "write `cluster 3` after an empty line".to_owned())
         })?;
         Ok(Self {
             intent: intent.join("\n"),
@@ -105,8 +105,7 @@ fn condition(words: &[&str]) -> Result<Condition, Problem> {
             .collect::<Result<_, _>>()
             .map(Condition::Writer),
         _ => Err(format!(
-            "`{}` is not a condition: write `n1 is writer`, `n1 or n2 is writer`, \
-             `a writer serves`, `n2 follows` or `the cluster is whole`",
+            "`{}` is not a condition: docs/scenarios.md lists all conditions",
             words.join(" ")
         )),
     }
@@ -258,7 +257,7 @@ mod tests {
     fn an_error_names_its_line() {
         let error = |text: &str| text.parse::<Scenario>().unwrap_err().to_string();
         assert!(error("").starts_with("line 1: begin with a sentence"));
-        assert!(error("Nothing.\n").starts_with("line 2: after an empty line"));
+        assert!(error("Nothing.\n").starts_with("line 2: write `cluster 3` after an empty line"));
         assert!(error("Nothing.\n\nkill n1\n").starts_with("line 3: write `cluster 3`"));
         assert!(error("Nothing.\n\ncluster 9\n").contains("1 to 7 nodes"));
         let step = |line: &str| error(&format!("Nothing.\n\ncluster 3\n{line}\n"));

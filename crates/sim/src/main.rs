@@ -95,8 +95,8 @@ impl Sum {
         let hours = |time: Duration| time.as_secs_f64() / 3600.0;
         let busy = hours(self.busy);
         println!(
-            "{} histories, {:.1} cluster-hours in {:.3} CPU-hours: {:.0} for one; {:.1} histories \
-             per CPU-second, {} events",
+            "{} histories, {:.1} cluster-hours in {:.3} CPU-hours: {:.0} per CPU-hour; {:.1} \
+             histories per CPU-second, {} events",
             self.histories,
             hours(self.length),
             busy,
@@ -150,9 +150,9 @@ fn main() -> ExitCode {
     for (recipe, failure) in sum.failures.iter().take(20) {
         println!("  seed {}: {failure}", recipe.seed);
     }
-    println!("\nthe shortest one, seed {}, without unnecessary steps:\n", recipe.seed);
+    println!("\nthe shortest failed history, seed {}, without unnecessary steps:\n", recipe.seed);
     print!("{}", recipe.shrink().scenario(failure));
-    println!("\nto see its events: quorate-sim --trace {}", recipe.seed);
+    println!("\n`quorate-sim --trace {}` shows the events of this history", recipe.seed);
     ExitCode::FAILURE
 }
 

@@ -354,8 +354,8 @@ pub fn offers(viewer: Viewer, picture: &Picture) -> Markup {
     if viewer == Viewer::Reader {
         return html! {
             p {
-                "You can read everything here. To change something, " a href=(LOGIN) { "log in" }
-                " with this node's admin token."
+                "You can read everything here, or " a href=(LOGIN) { "log in" }
+                " with this node's admin token to make changes."
             }
         };
     }

@@ -330,7 +330,8 @@ fn broken_contract(name: NodeId, member: &Member) -> Option<(Level, String)> {
     let level =
         if member.contract.action == Action::Page { Level::Critical } else { Level::Warning };
     let more = if lag.or_more { " or more" } else { "" };
-    let why = member.late_because.as_ref().map_or(String::new(), |c| format!("; {}", c.evidence));
+    let why =
+        member.late_because.as_ref().map_or(String::new(), |c| format!(". Cause: {}", c.evidence));
     let (limits, late) = (member.contract.words(), about(lag.replay_ms));
     let recovers = member.contract.recovers(Duration::from_millis(lag.replay_ms), lag.bytes);
     let text = match recovers {

@@ -80,9 +80,10 @@ fn split_brain(facts: &Facts<'_>) -> Found {
     });
     match broken {
         Some(broken) => refuted(broken, todo),
-        None => {
-            proved_if_all_report(facts, "no node has seen a violated safety rule since it started")
-        }
+        None => proved_if_all_report(
+            facts,
+            "no node has seen a violated safety rule since its process started",
+        ),
     }
 }
 
@@ -98,7 +99,7 @@ fn voters(facts: &Facts<'_>) -> Found {
     }
     if count.is_multiple_of(2) {
         return refuted(
-            format!("{count} voters survive no more failures than {}", count - 1),
+            format!("{count} voters survive no more failures than {} voters", count - 1),
             "add a node or a witness (`quorate join --witness`)",
         );
     }

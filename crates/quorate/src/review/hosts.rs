@@ -214,7 +214,10 @@ fn clocks_synchronized(facts: &Facts<'_>) -> Found {
     match (free.is_empty(), silent.is_empty()) {
         (false, _) => refuted(
             format!("the clocks agree now, but nothing synchronizes the clock of {}", list(&free)),
-            "install chrony or systemd-timesyncd on that host, and check with `timedatectl`",
+            format!(
+                "install chrony or systemd-timesyncd on {}, and check with `timedatectl`",
+                list(&free)
+            ),
         ),
         (true, false) => attested_or(
             facts,

@@ -88,7 +88,7 @@ fn equal(region: &RegionSummary, now: u64) -> Found {
 
 fn conflicts(facts: &Facts<'_>) -> Found {
     let Some(risk) = lost_updates(&facts.document.regions) else {
-        return proved("no table has the rule latest or region");
+        return proved("no table has conflict = \"latest\" or \"region\"");
     };
     let todo = "use writes = \"owner\" or conflict = \"merge\", or accept the loss: [attested] \
                 region-conflicts = \"…\"";

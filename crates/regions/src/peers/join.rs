@@ -67,8 +67,8 @@ impl Admin {
             "SELECT to_json(name) FROM quorate.home WHERE EXISTS (SELECT FROM quorate.region)";
         if let Some(name) = self.json::<Option<String>>(former, &[]).await? {
             return Err(Error::Refused(format!(
-                "the database is region {name}, or a copy of it: to start again, run DROP SCHEMA \
-                 quorate CASCADE in it"
+                "the database is region {name}, or a copy of that region. Run DROP SCHEMA quorate \
+                 CASCADE in this cluster's database if you want to start again"
             )));
         }
         let password = password()?;

@@ -123,8 +123,8 @@ async fn read(region: &Region, admin: &Admin) -> Result<Stored, Error> {
         .is_none_or(|me| (&me.name, &me.cluster) != (&home.region, &home.cluster))
     {
         return refused(
-            "the database is a copy of another region: run DROP SCHEMA quorate CASCADE in it, then \
-             create or join a region",
+            "the database is a copy of another region. Run DROP SCHEMA quorate CASCADE in this \
+             cluster's database, then create or join a region",
         );
     }
     Ok(stored)

@@ -98,7 +98,7 @@ impl Admin {
         if !ended.is_empty() {
             if next.is_some_and(|next| !next.merge.is_empty()) {
                 return Err(Error::Refused(format!(
-                    "table {name} merges {}: change to conflict = \"latest\" first",
+                    "cannot change how table {name} merges {}: set conflict = \"latest\" first",
                     quorate_core::because::list(ended)
                 )));
             }

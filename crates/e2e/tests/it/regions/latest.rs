@@ -90,10 +90,12 @@ fn two_regions_end_equal_after_a_partition() -> Result<()> {
         "{listed}"
     );
 
-    scenario.step("a row that returns to its former value still has a newer version");
+    scenario.step("keys that return to their former states still have newer versions");
     regions.cut_off("eu");
     set(us, 3, "early")?;
     ["other", "late"].into_iter().try_for_each(|text| set(eu, 3, text))?;
+    insert(us, 10, "early")?;
+    insert(eu, 10, "late").and_then(|()| delete(eu, 10))?;
     regions.heal();
     regions.wait_streams()?;
     regions.wait_for(ROWS, "1late 3late 6e 8late 15e")?;

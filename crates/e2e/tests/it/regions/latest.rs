@@ -94,6 +94,10 @@ fn two_regions_end_equal_after_a_partition() -> Result<()> {
     regions.cut_off("eu");
     set(us, 3, "early")?;
     ["other", "late"].into_iter().try_for_each(|text| set(eu, 3, text))?;
+    regions.heal();
+    // A change that follows a conflict at once would skip the fast path.
+    regions.wait_streams()?;
+    regions.cut_off("eu");
     insert(us, 10, "early")?;
     insert(eu, 10, "late").and_then(|()| delete(eu, 10))?;
     regions.heal();

@@ -72,7 +72,7 @@ pub(crate) async fn run(
         let _ = ended_tx.send(status);
     };
     std::thread::Builder::new().name("pg-tool".to_owned()).spawn(body).map_err(&io)?;
-    let lost = || std::io::Error::other("the thread that runs the program ended");
+    let lost = || std::io::Error::other("the thread that supervises the program has exited");
     let mut guard = started.await.map_err(|_| io(lost()))?.map_err(&io)?;
     let mut tail = VecDeque::new();
     while let Some(line) = lines.recv().await {

@@ -466,7 +466,7 @@ impl quorate_gateway::World for Cluster {
             let sure = writer.is_some_and(|w| w.here);
             if !state.document().node(self.node.parts.me).role.serves() {
                 return Err(
-                    "this node is delayed on purpose, so its passwords may be old".to_owned()
+                    "this node is a delayed standby, so its passwords may be old".to_owned()
                 );
             }
             let database = self.node.parts.database.as_ref();

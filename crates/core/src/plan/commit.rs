@@ -91,7 +91,7 @@ fn lossless(needs: &Needs, layout: &Layout) -> CommitRule {
     let copies = worst + 1 + beside;
     let lost = many_of(needs.losses, needs.survive);
     let mut because = format!(
-        "The loss of {lost} takes at most {}, so commits need one copy more, the writer's \
+        "The loss of {lost} destroys at most {}, so commits need one copy more, the writer's \
          included.",
         many(worst, "copy"),
     );

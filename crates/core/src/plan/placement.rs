@@ -204,7 +204,7 @@ pub(super) fn votes(needs: &Needs, layout: &mut Layout) -> Result<Votes, Contrad
     if needs.survive != Domain::Host {
         let worst = layout.worst_loss(|_| true);
         let lost = many_of(needs.losses, needs.survive);
-        because += &format!("; the loss of {lost} takes at most {}", many(worst, "vote"));
+        because += &format!("; the loss of {lost} removes at most {}", many(worst, "vote"));
     }
     because.push('.');
     Ok(Votes { voters, witnesses, majority, may_lose, because })

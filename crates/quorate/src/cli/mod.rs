@@ -667,6 +667,6 @@ fn timing(text: &str) -> Result<Timing, String> {
 fn loss(text: &str) -> Result<u64, String> {
     match text {
         "any" => Ok(u64::MAX),
-        _ => text.parse().map_err(|_| "use a number of bytes, or any".to_owned()),
+        _ => text.parse().map_err(|_| "use a number of bytes, or `any` for any loss".to_owned()),
     }
 }

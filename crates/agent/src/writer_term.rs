@@ -201,7 +201,7 @@ async fn marker_held(node: &Node, term: Term, timeline: TimelineId) -> bool {
         Ok(Marker::Held) => {}
         Ok(Marker::LocalOnly) => return false,
         Ok(Marker::Outdated) => {
-            tracing::error!(%term, "the database names a later term than the one granted");
+            tracing::error!(%term, "the database records a later term than this node's");
             return false;
         }
         Err(e) => {

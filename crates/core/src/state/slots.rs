@@ -75,7 +75,8 @@ impl State {
         };
         // A new slot begins after this position. So the old slot cannot be mistaken for a new one.
         record.since = Some(gap.resumes.or(gap.confirmed).unwrap_or_default());
-        let text = format!("the gap of slot {name} is acknowledged: consumers may read a new slot");
+        let text =
+            format!("an operator acknowledged the gap of slot {name}: consumers may continue");
         self.note(at, "slot-acknowledged", Because::new("op-slots", text));
         Ok(())
     }

@@ -161,7 +161,7 @@ pub(crate) async fn serve(
         let max = limits::REPLICATION_ACCOUNT_MAX;
         let message = "too many replication connections for this role";
         let hint = format!(
-            "The limit for a role and database on each gateway is {max}. End a connection."
+            "Each gateway allows {max} for a role and database. End a replication connection."
         );
         return Some(Report::fatal("53300", message).hint(hint));
     };

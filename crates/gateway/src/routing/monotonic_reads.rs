@@ -67,7 +67,7 @@ pub(crate) fn present(token: Token, view: &View) -> Result<Token, Report> {
     }
     match end_of(&view.ends, token.term) {
         Some(end) if token.lsn > end => {
-            let message = "history lost: a failover lost data that this session had seen";
+            let message = "history lost: a failover lost commits that this session had seen";
             Err(Report::error(HISTORY_LOST, message)
                 .detail(format!(
                     "The session had reached {} in term {}, but this term ended at {end}.",

@@ -315,7 +315,9 @@ fn missed(target: Option<&Target>, gap: Option<Gap>, past: &Past) -> Option<Stri
             "the WAL after the backup has no commit of transaction {xid}: the restore ends \
              with the archive"
         ),
-        Target::Lsn(lsn) => format!("the archive ends before {lsn}: the restore stops there"),
+        Target::Lsn(lsn) => {
+            format!("the archive ends before {lsn}: the restore ends with the archive")
+        }
         Target::Name(name) => format!(
             "the WAL after the backup has no restore point {name}: the restore ends \
              with the archive"

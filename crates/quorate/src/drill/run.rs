@@ -91,7 +91,7 @@ impl Run {
             trouble = self.stopped(stop);
         }
         if trouble.is_some() {
-            self.note("the drill stops here and restores everything", false);
+            self.note("the drill stops here and undoes its changes", false);
         }
         let seen = eyes.seen();
         let back = self.put_back().await;

@@ -144,7 +144,7 @@ async fn connect(gateways: &[String], login: &Login) -> Result<(String, Connecti
     }
     Err(match failures.pop_first() {
         Some(((_, address), source)) => Error::Peer { address, source },
-        None => Error::Refused("no gateway is known: name one in [regions.addresses]".to_owned()),
+        None => Error::Refused("the peer has no address: add it to [regions.addresses]".to_owned()),
     })
 }
 

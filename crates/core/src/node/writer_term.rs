@@ -148,7 +148,7 @@ fn doing(own: &OwnReign) -> Doing {
 fn open(view: &NodeView<'_>, mut actions: Vec<Action>) -> Decision {
     let authority = &view.state.authority;
     if !view.lease_clear {
-        let text = "ready; waiting until the old writer's lease has ended";
+        let text = "ready; waiting until the former writer's lease has ended";
         return act(actions, Doing::Opening, "R13", text);
     }
     if authority.phase != Phase::Serving {

@@ -224,7 +224,7 @@ pub(crate) fn accept_loss(worker: &Worker, client: &mut Client, told: &Report) {
 /// The error for a session that read from a replica, after the loss of this replica and then of the
 /// writer: nobody knows whether the data was kept.
 fn replica_and_writer_lost() -> Report {
-    let message = "history lost: a failover may have lost data that this session had seen";
+    let message = "history lost: a failover may have lost commits that this session had seen";
     Report::error(HISTORY_LOST, message)
         .detail("The gateway lost the session's replica before learning its WAL position.")
         .hint(HINT_CONTINUES)

@@ -128,7 +128,7 @@ async fn run_one(global: &Global, drill: Drill, args: &DrillArgs) -> Result<Repo
         tokio::select! {
             () = tokio::time::sleep(LOOK) => {}
             _ = tokio::signal::ctrl_c() => {
-                eprintln!("aborting: the drill first restores everything");
+                eprintln!("aborting: the drill first undoes its changes");
                 let _ = api_client::call(global, Ask::post("/api/drill/abort", node.clone())).await;
             }
         }
@@ -279,7 +279,7 @@ async fn abort(global: &Global) -> Result<()> {
     if global.json {
         println!("{answer}");
     } else {
-        println!("the drill is ending and restores everything: see `quorate drill list`");
+        println!("the drill is ending and undoes its changes: see `quorate drill list`");
     }
     Ok(())
 }

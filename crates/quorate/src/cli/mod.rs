@@ -256,7 +256,7 @@ pub enum Command {
         command: DdlCommand,
     },
     /// Rehearse a failure on the running cluster. The drill measures how long writes pause, checks
-    /// that no acknowledged write is lost, restores everything and writes a report.
+    /// that no acknowledged write is lost, undoes its changes and writes a report.
     Drill(DrillArgs),
     /// Show each replication slot's owner and retained WAL; adopt or drop slots.
     Slots(SlotsArgs),

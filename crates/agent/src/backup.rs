@@ -239,7 +239,7 @@ async fn asked<T: Send + 'static>(
     let me = node.parts.me;
     let silent = || {
         format!(
-            "the archive does not answer on {me}: check its mount or network there, then try again"
+            "the archive does not answer on {me}: check {me}'s mount or network, then try again"
         )
     };
     let ask = Arc::clone(&node.backups.asks);

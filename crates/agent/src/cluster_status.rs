@@ -153,8 +153,8 @@ fn nobody_writes(status: &ClusterStatus) -> Option<String> {
 pub fn warnings(status: &ClusterStatus, fault: Option<&str>) -> Vec<String> {
     let breach = |b: &Breach| {
         format!(
-            "SAFETY RULE VIOLATED, seen {} times ({}): {}; save all log files, and follow \
-             `quorate alerts runbook two-writers`",
+            "SAFETY RULE VIOLATED, seen {} times ({}): {}. Save all log files, and follow `quorate \
+             alerts runbook two-writers`",
             b.times,
             b.invariant.sentence(),
             b.seen
@@ -184,7 +184,8 @@ pub fn warnings(status: &ClusterStatus, fault: Option<&str>) -> Vec<String> {
         {
             let names = server.pending_restart.join(", ");
             warnings.push(format!(
-                "{name}: {names} take effect at the next restart (`quorate restart --rolling`)"
+                "{name}: changes to {names} take effect at the next restart (`quorate restart \
+                 --rolling`)"
             ));
         }
     }
@@ -193,8 +194,8 @@ pub fn warnings(status: &ClusterStatus, fault: Option<&str>) -> Vec<String> {
         if !server.kept.is_empty() && status.writer != Some(*name) {
             let names = server.kept.join(", ");
             warnings.push(format!(
-                "{name} keeps its writer's higher {names}: `quorate restart --rolling` lowers the \
-                 values on all nodes"
+                "{name} keeps the writer's higher values of {names}. `quorate restart --rolling` \
+                 lowers the values on all nodes"
             ));
         }
     }
@@ -237,7 +238,7 @@ fn waiting(status: &ClusterStatus) -> Option<String> {
     let holders: BTreeSet<NodeId> = word.standbys.keys().copied().chain([writer]).collect();
     (!rule.is_commit_set(&holders)).then(|| {
         format!(
-            "commits wait: new WAL reaches only {}, and the commit rule needs more of {}",
+            "commits wait: new WAL reaches only {}, and the commit rule needs more copies among {}",
             list(holders.intersection(&rule.cohort)),
             list(&rule.cohort),
         )
@@ -253,7 +254,7 @@ pub fn too_few_zones(status: &ClusterStatus, document: &Document) -> Option<Stri
     };
     (there < wanted).then(|| {
         format!(
-            "a commit may reach only {there} of {wanted} zones (copy_zones): start a standby in \
+            "a commit may reach only {there} of {wanted} zones (copy_zones). Start a standby in \
              another zone, or correct `zone` in a node's quorate.toml"
         )
     })
@@ -290,6 +291,8 @@ pub fn of_slots(status: &ClusterStatus, state: &State) -> Vec<String> {
 /// Warnings about validation queries that failed when they last ran.
 pub fn of_validations(state: &State) -> impl Iterator<Item = String> {
     validation::failed(state).into_iter().map(|(name, failure)| {
-        format!("validation {name} failed: {failure}; fix that, then run `quorate validate {name}`")
+        format!(
+            "validation {name} failed: {failure}. Fix the cause, then run `quorate validate {name}`"
+        )
     })
 }

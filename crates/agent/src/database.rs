@@ -192,8 +192,8 @@ impl Database {
         };
         if lacks && !self.lacks_resources.swap(lacks, Ordering::Relaxed) {
             tracing::warn!(
-                "replay has paused, as the writer has a higher max_connections or similar setting: \
-                 restarting PostgreSQL with the writer's value"
+                "restarting PostgreSQL with the writer's higher max_connections or similar \
+                 setting: the lower value has paused replay"
             );
         }
         self.lacks_resources.store(lacks, Ordering::Relaxed);

@@ -263,8 +263,9 @@ fn identify(
     match state.system_id {
         Some(theirs) if theirs != ours => {
             memory.data = Data::Refused(format!(
-                "the data directory holds another database ({ours}), not the cluster's ({theirs}). \
-                 Move the directory away and restart Quorate to copy the cluster's database"
+                "the data directory holds another database (system identifier {ours}), not the \
+                 cluster's ({theirs}). Move the directory away and restart Quorate to copy the \
+                 cluster's database"
             ));
         }
         Some(_) => {}
@@ -431,7 +432,9 @@ impl Memory {
                 perform::surrender(node, self, term, SurrenderReason::BadPromotion);
             }
             Outcome::Failed { .. } => {}
-            Outcome::Spoilt { why } => tracing::warn!(why, "the rewind failed: copying all data"),
+            Outcome::Spoilt { why } => {
+                tracing::warn!(why, "the rewind failed: copying the whole database")
+            }
         }
     }
 

@@ -53,11 +53,11 @@ async fn look(node: &Node, database: &Database, term: Term) {
             match node.propose(change).await {
                 Ok(Answer::Done) => break,
                 Ok(Answer::Refused { because }) => {
-                    tracing::debug!(because, "the cluster's state rejected a query's result");
+                    tracing::debug!(because, "the cluster's state rejected a validation result");
                     break;
                 }
                 Err(e) => {
-                    tracing::debug!(error = %e, "cannot record a query's result, trying again");
+                    tracing::debug!(error = %e, "cannot record a validation result, trying again");
                     tokio::time::sleep(VALIDATE_RETRY).await;
                 }
             }

@@ -232,7 +232,8 @@ async fn drain(node: &Node, target: Option<NodeId>, over: &Over) -> Result<(), S
     let behind = target_position(node, target).map_or(u64::MAX, |at| end.bytes_since(at));
     if behind > limit {
         return Err(format!(
-            "the target lacks {behind} bytes of WAL, more than {limit}: try again later"
+            "the target lacks {behind} bytes of WAL, and the limit is {limit} bytes: try again \
+             later"
         ));
     }
     match tokio::time::timeout(CHECKPOINT_WAIT, database.admin.checkpoint()).await {

@@ -31,7 +31,7 @@ pub enum StoreError {
         place: String,
     },
     /// The archive's folder in a bucket has no objects, although some were written there.
-    #[error("{place} is empty, although the cluster has written there")]
+    #[error("{place} is empty, although the cluster has written to this folder")]
     Empty {
         /// The folder.
         place: String,
@@ -81,7 +81,7 @@ pub enum StoreError {
         place: String,
     },
     /// Another node's test object is not there.
-    #[error("{place} lacks the test file that {node} wrote there")]
+    #[error("{place} lacks the test file that {node} wrote")]
     NotShared {
         /// The archive's folder.
         place: String,
@@ -140,7 +140,7 @@ pub enum Error {
     #[error(transparent)]
     Server(#[from] quorate_replication::Error),
     /// The archive is another cluster's.
-    #[error("the archive {place} belongs to {theirs}, not to {ours}")]
+    #[error("the archive {place} belongs to {theirs}. This node belongs to {ours}")]
     Foreign {
         /// The archive's folder.
         place: String,
@@ -176,9 +176,7 @@ pub enum Error {
         to: Lsn,
     },
     /// A backup ends in WAL that the next writer did not have.
-    #[error(
-        "the backup needs WAL of timeline {timeline} up to {to}, which was lost with its writer"
-    )]
+    #[error("the backup needs WAL of timeline {timeline} up to {to}, but a failover lost that WAL")]
     Abandoned {
         /// The lost writer's timeline.
         timeline: TimelineId,
@@ -251,7 +249,8 @@ impl Remote {
             }
             Cause::Denied => {
                 "Check the host's clock and the credentials in archive.env, which must allow \
-                 reading, writing, listing and deleting. A change needs no restart."
+                 reading, writing, listing and deleting. Quorate rereads archive.env without a \
+                 restart."
             }
             Cause::Absent => {
                 "Create the bucket, or correct its name or the endpoint in archive.env."
@@ -309,22 +308,22 @@ impl StoreError {
             }
             Self::NotBuilt { .. } => "Use a build of Quorate with the default features.",
             Self::EnvFile { .. } => {
-                "Use only NAME=value lines. Give the file mode 0600 and Quorate's user as its \
-                 owner, then try again."
+                "Use only NAME=value lines. Set the file's mode to 0600 and its owner to Quorate's \
+                 user, then try again."
             }
             Self::Credentials { .. } => {
                 "Set the credentials in archive.env in the node's directory, or in the environment, \
                  then try again."
             }
             Self::Key { .. } => {
-                "Name the file with the secret key by --key-file, or by QUORATE_ARCHIVE_KEY_FILE in \
+                "Name the secret key's file with --key-file, or with QUORATE_ARCHIVE_KEY_FILE in \
                  archive.env, then try again."
             }
             Self::Missing { .. } => {
                 "Mount the shared file system, or create the directory on that file system."
             }
             Self::NotMounted { .. } => {
-                "Mount the file system on that node: Quorate goes on by itself."
+                "Mount the file system on the affected node: Quorate then continues by itself."
             }
             Self::NotFound { .. } => "Check the archive's path, and that no files are missing.",
             Self::Conflict { .. } => {
@@ -336,7 +335,8 @@ impl StoreError {
                  again."
             }
             Self::Io { source, .. } if is_full(source) => {
-                "Free space in the archive, or lower backup.keep_days: Quorate goes on by itself."
+                "Free space in the archive, or lower backup.keep_days: Quorate continues by \
+                 itself."
             }
             Self::Io { .. } => {
                 "Check that the file system is mounted, and that Quorate's user may write to it."

@@ -338,7 +338,7 @@ fn nodes_prove_that_they_share_a_directory() {
     }
     probe(first, "n2", &others).unwrap();
     let error = probe(second, "n2", &others).unwrap_err();
-    assert_eq!(error.to_string(), format!("{two}/c1 lacks the test file that n1 wrote there"));
+    assert_eq!(error.to_string(), format!("{two}/c1 lacks the test file that n1 wrote"));
     end_probe(second, "n2").unwrap();
     assert_eq!(fs::read_dir(two).unwrap().count(), 0, "nothing stays of a test that failed");
     end_probe(first, "n1").unwrap();

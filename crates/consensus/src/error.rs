@@ -38,7 +38,7 @@ pub enum Error {
         because: String,
     },
     /// A cluster without voters could never decide anything again.
-    #[error("{node} is the last voter and cannot be removed")]
+    #[error("cannot remove {node}: it is the last voter")]
     LastVoter {
         /// The node.
         node: NodeId,
@@ -60,7 +60,7 @@ pub enum Error {
         because: String,
     },
     /// The store file belongs to another node, or to a newer program.
-    #[error("the consensus store {path} cannot be used: {because}", path = path.display())]
+    #[error("cannot use the consensus store {path}: {because}", path = path.display())]
     Foreign {
         /// The file.
         path: PathBuf,

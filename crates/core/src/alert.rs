@@ -169,15 +169,13 @@ impl Alerts {
             return Err("a silence needs a reason: add --because".to_owned());
         }
         if silence.until <= now || silence.until > now + SILENCE_MS_MAX {
-            return Err(
-                "a silence lasts at most 30 days, and must not have ended already".to_owned()
-            );
+            return Err("a silence must end in the future, at most 30 days from now".to_owned());
         }
         self.silences.retain(|s| s.until > now);
         // A new silence replaces an equal one.
         self.silences.retain(|s| s.rule != silence.rule || s.subject != silence.subject);
         if self.silences.len() >= SILENCES_MAX {
-            return Err(format!("there are {SILENCES_MAX} silences already: end some first"));
+            return Err(format!("the cluster has {SILENCES_MAX} silences already: end one first"));
         }
         self.silences.push(silence.clone());
         Ok(())

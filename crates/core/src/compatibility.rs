@@ -152,12 +152,12 @@ pub fn check<'a>(
     match others.find(|(_, status)| !status.is_some_and(reads)) {
         None => Ok(()),
         Some((node, Some(status))) => Err(format!(
-            "{node} runs Quorate {}, which does not know {name}: upgrade {node}, then try again",
+            "{node} runs Quorate {}, which does not know {name}. Upgrade {node}, then try again",
             status.version
         )),
         Some((node, None)) => Err(format!(
-            "{node} has not reported its version, and may not know {name}: start {node} or remove \
-             it, then try again"
+            "{node} has not reported its version, and may not know {name}. Start or remove {node}, \
+             then try again"
         )),
     }
 }
@@ -216,7 +216,7 @@ mod tests {
         let pause = Change::Pause { paused: true, because: Because::default() };
         let refused = asked(&pause, &[node("n1", 2), node("n2", 1)]).unwrap_err();
         let expected =
-            "n2 runs Quorate 0.1.0, which does not know `pause`: upgrade n2, then try again";
+            "n2 runs Quorate 0.1.0, which does not know `pause`. Upgrade n2, then try again";
         assert_eq!(refused, expected);
         assert_eq!(asked(&pause, &[node("n1", 2), node("n2", 3)]), Ok(()));
         assert_eq!(asked(&Change::Noop, &[node("n1", 1)]), Ok(()));

@@ -126,11 +126,11 @@ impl ContractSpec {
             problems.push(Invalid { field: format!("{path}.{field}"), problem });
         };
         if self.max_lag_ms.is_some_and(|ms| ms != 0 && !LAG_MS.contains(&ms)) {
-            let problem = format!("use 50 to {} (30 days), or 0 for no limit", LAG_MS.end());
+            let problem = format!("use 50 to {} ms (30 days), or 0 for no limit", LAG_MS.end());
             bad("max_lag_ms", problem);
         }
         if self.recover_ms.is_some_and(|ms| ms > RECOVER_MS_MAX) {
-            bad("recover_ms", format!("use {RECOVER_MS_MAX} (an hour) or less"));
+            bad("recover_ms", format!("use {RECOVER_MS_MAX} ms (an hour) or less"));
         }
         let serves = matches!(self.action, Some(Action::RouteToWriter | Action::WarnReader));
         if serves && !role.serves() {
@@ -153,7 +153,7 @@ impl Contract {
         }
         let max = self.max_bytes.filter(|max| replay.bytes > *max)?;
         let bytes = replay.bytes;
-        Some(format!("{bytes} bytes of WAL wait for replay, and the contract allows {max}"))
+        Some(format!("{bytes} bytes of WAL wait for replay, and the contract allows {max} bytes"))
     }
 
     /// For a broken contract whose copy is within the limits again: the time that must still pass,

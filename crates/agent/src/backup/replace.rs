@@ -18,7 +18,7 @@ pub async fn check_restored(node: &Node, timeline: TimelineId) -> Result<Lsn, St
     if replacement::sealed(&database.options) != Some(timeline) {
         return Err(format!(
             "{me} has no restored database of timeline {timeline}: run `quorate restore --replace` \
-             on its host"
+             on {me}'s host"
         ));
     }
     // Such a node joins no election, and the next one has no other candidate.
@@ -28,7 +28,7 @@ pub async fn check_restored(node: &Node, timeline: TimelineId) -> Result<Lsn, St
     let restored = replacement::server(&database.options);
     let control = quorate_postgres::read_control_data(&restored).await.map_err(explain)?;
     if state.system_id != Some(control.system_id) {
-        return Err("the backup belongs to another cluster: restore it with --into".to_owned());
+        return Err("the backup belongs to another cluster: use --into instead".to_owned());
     }
     let forks = quorate_postgres::history(&restored, timeline).map_err(explain)?;
     Ok(forks.last().map(|(_, at)| *at).unwrap_or_default())

@@ -220,7 +220,8 @@ async fn checkpoint(node: &Node, database: &Database, state: &State) -> Result<(
         }
     };
     if timeout(BACKUP_CHECKPOINT_WAIT, replayed).await.is_err() {
-        tracing::info!(%end, "this standby has not replayed the writer's checkpoint yet: the backup begins at an earlier one");
+        tracing::info!(%end, "this standby has not replayed the writer's checkpoint yet: the backup \
+                              begins at an earlier checkpoint");
     }
     Ok(())
 }

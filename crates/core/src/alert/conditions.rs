@@ -192,7 +192,7 @@ fn copies(
     let holders: BTreeSet<NodeId> = word.standbys.keys().copied().chain([writer]).collect();
     if !rule.is_commit_set(&holders) {
         let sentence = format!(
-            "new WAL reaches only {}, and the commit rule needs more of {}",
+            "new WAL reaches only {}, and the commit rule needs more copies among {}",
             list(holders.intersection(&rule.cohort)),
             list(&rule.cohort)
         );
@@ -353,8 +353,8 @@ fn endangered(status: &NodeStatus) -> Option<String> {
     let settings = status.server.as_ref().map(|server| &server.unsafe_settings)?;
     let sentence = || {
         format!(
-            "PostgreSQL runs with an unsafe value of {}, so acknowledged commits may be lost: \
-             restart Quorate on that node",
+            "PostgreSQL runs with an unsafe value of {}, so acknowledged commits may be lost. \
+             Restart Quorate on the affected node",
             list(settings)
         )
     };

@@ -47,10 +47,7 @@ pub fn choose_node(
     match best {
         Some(node) => {
             let role = document.node(node).role;
-            chosen(
-                node,
-                format!("{node} takes the backup: backups disturb its role, {role}, least"),
-            )
+            chosen(node, format!("{node} takes the backup: its role, {role}, suffers least"))
         }
         None => chosen(writer, format!("the writer {writer} takes the backup: no standby can")),
     }

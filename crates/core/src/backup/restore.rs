@@ -153,9 +153,7 @@ fn before<'a>(
     let ended = |by: WallMillis| usable.iter().rfind(|b| b.record.ended <= by);
     let Some(nearest) = ended(at) else {
         let since = usable.first().map_or(String::new(), |b| utc(b.record.ended));
-        return Err(format!(
-            "the oldest backup that can be restored ended at {since}: use a later time than that"
-        ));
+        return Err(format!("the oldest restorable backup ended at {since}: use a later time"));
     };
     let safe = ended(at.saturating_sub(BACKUP_CLOCKS_APART_MS));
     let Usable { record, until } =
@@ -166,8 +164,8 @@ fn before<'a>(
         Some(next) if is_alone && record.ended + BACKUP_CLOCKS_APART_MS < at => {
             let (id, to, since) = (record.id, record.to, utc(next.record.ended));
             Err(format!(
-                "the archive has no WAL between backup {id} and {since}: use a later time than that, or \
-                 {to} for the backup itself"
+                "the archive has no WAL between backup {id} and {since}: use a later time, or \
+                 position {to} for the backup itself"
             ))
         }
         Some(_) | None => Ok(record),
@@ -179,8 +177,8 @@ fn none(listing: &Listing) -> String {
     match listing.backups.last() {
         None => "the archive has no backup yet: `quorate backup` takes one".to_owned(),
         Some(newest) => format!(
-            "no backup can be restored: the newest one, {}, is not on the history of timeline {timeline}, \
-             or lacks WAL. Run `quorate backup`",
+            "no backup can be restored. The newest backup, {}, lacks WAL or does not lead to \
+             timeline {timeline}. Run `quorate backup`",
             newest.id
         ),
     }

@@ -314,7 +314,7 @@ fn a_kept_backup_stays_with_its_own_wal_only() {
     assert_eq!(chosen(RecoveryTarget::Position(to)), Ok(kept));
     assert_eq!(chosen(RecoveryTarget::Time(2 * HOUR - HOUR / 2)), Ok(kept));
     let refused = chosen(RecoveryTarget::Time(9 * DAY)).unwrap_err();
-    assert!(refused.contains(&format!("or {to} for the backup itself")), "{refused}");
+    assert!(refused.contains(&format!("position {to} for the backup itself")), "{refused}");
 
     archive.kept.get_mut(&kept).unwrap().until = Some(archive.now - 1);
     assert!(archive.clean(7) > 0);

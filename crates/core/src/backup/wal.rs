@@ -53,7 +53,7 @@ impl Lineage {
             let ancestor = words.next().and_then(|w| w.parse().ok()).map(TimelineId);
             let end = words.next().and_then(|w| w.parse().ok());
             let (Some(ancestor), Some(end)) = (ancestor, end) else {
-                return Err(format!("timeline {timeline} has a bad history line: {line:?}"));
+                return Err(format!("timeline {timeline}'s history file has a bad line: {line:?}"));
             };
             forks.push((ancestor, end));
         }

@@ -368,7 +368,7 @@ pub fn judge(drill: Drill, measures: &Measures, course: &Course, targets: &Targe
         |claim: &str, held: bool, seen: String| Check { claim: claim.to_owned(), held, seen };
     let mut checks = vec![
         check(
-            "all steps succeeded, and everything is restored",
+            "all steps succeeded, and the drill undid its changes",
             course.trouble.is_none(),
             course.trouble.clone().unwrap_or_else(|| "yes".to_owned()),
         ),
@@ -389,7 +389,7 @@ pub fn judge(drill: Drill, measures: &Measures, course: &Course, targets: &Targe
             "sessions see their own writes",
             m.stale == 0,
             format!(
-                "{} of {} reads missed a write; replicas answered {}",
+                "{} of {} reads missed a write; replicas answered {} reads",
                 m.stale, m.reads, m.replica_reads
             ),
         ),
@@ -555,7 +555,7 @@ mod tests {
             (|m, _| m.first_write_ms = None, "clients could write before and after the failure"),
             (
                 |_, c| c.trouble = Some("n2 did not come back".to_owned()),
-                "all steps succeeded, and everything is restored",
+                "all steps succeeded, and the drill undid its changes",
             ),
         ];
         for (fault, claim) in faults {

@@ -352,9 +352,11 @@ fn electing(view: &NodeView<'_>) -> Decision {
             "R3",
             "stopping PostgreSQL, which cannot answer queries before it gets more WAL",
         ),
-        (Data::Missing | Data::Spoilt | Data::Refused(_), _) => {
-            idle(Doing::Frozen, "R3", "this node has no database to report: waiting for a writer")
-        }
+        (Data::Missing | Data::Spoilt | Data::Refused(_), _) => idle(
+            Doing::Frozen,
+            "R3",
+            "this node has no usable data directory: waiting for a writer",
+        ),
         (Data::Ready, Server::Down) if view.yields && others_suffice(view) => yielding(),
         (Data::Ready, Server::Down) => {
             let text = "starting PostgreSQL, to report the end of local WAL";
@@ -423,7 +425,7 @@ fn following(view: &NodeView<'_>) -> Decision {
     if let Some(job) = view.job {
         let (what, why) = match job {
             Job::Clone => (Doing::Cloning, format!("copying the database from {writer}")),
-            Job::Rewind => (Doing::Rewinding, format!("rewinding to {writer}'s history")),
+            Job::Rewind => (Doing::Rewinding, format!("rewinding to {writer}'s timeline")),
             Job::Freeze => (Doing::Freezing, job.words().to_owned()),
             Job::Bootstrap | Job::Start | Job::Stop | Job::Promote | Job::Install => {
                 (Doing::Recovering, job.words().to_owned())
@@ -472,7 +474,7 @@ fn following(view: &NodeView<'_>) -> Decision {
         ) => idle(
             Doing::Detached,
             "rejoin",
-            format!("waiting for the promotion of {writer} before copying {writer}'s database"),
+            format!("waiting for the promotion of {writer} before copying its data directory"),
         ),
         (Data::Ready, Server::Down) if view.yields => yielding(),
         // The WAL stream is opened later: the server must answer first where its WAL ends.
@@ -524,7 +526,8 @@ fn standby(view: &NodeView<'_>, writer: NodeId) -> Decision {
             Doing::Cloning,
             "rejoin",
             format!(
-                "{writer} lacks standbys: copying {writer}'s database beside this node's old data"
+                "{writer} lacks standbys: copying {writer}'s data directory beside this node's old \
+                 one"
             ),
         ),
         Feed::Diverged { term: t } if t == term => {

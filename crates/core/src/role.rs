@@ -93,8 +93,8 @@ impl Role {
                 feedback: false,
                 conflict_delay_ms: Some(10 * 60 * SECOND),
                 statement_timeout_ms: 60 * 60 * SECOND,
-                trade_off: "a report may delay replay, and so new data, by ten minutes; statements \
-                            end after an hour; the writer keeps no dead rows",
+                trade_off: "a report may delay replay, and so new data, by ten minutes. Statements \
+                            end after an hour. The writer keeps no dead rows",
             },
             Self::Analytics => Preset {
                 feedback: false,
@@ -107,15 +107,16 @@ impl Role {
                 feedback: false,
                 conflict_delay_ms: None,
                 statement_timeout_ms: 0,
-                trade_off: "replays WAL late on purpose, so gateways send no reads here; the \
-                            node's disk must hold the WAL of the whole delay",
+                trade_off: "replays WAL late on purpose, so gateways send no reads to this node. \
+                            The node's disk must hold the WAL of the whole delay",
             },
             Self::Dr => Preset {
                 feedback: false,
                 conflict_delay_ms: Some(30 * SECOND),
                 statement_timeout_ms: 0,
-                trade_off: "commits never wait for this standby, so it can lack the newest ones; \
-                            it becomes the writer only through `quorate recover`",
+                trade_off: "commits never wait for this standby, which can therefore lack the \
+                            newest commits. The standby becomes the writer only through `quorate \
+                            recover`",
             },
         }
     }

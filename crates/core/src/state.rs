@@ -528,7 +528,8 @@ impl State {
     fn set_document(&mut self, at: WallMillis, expect: u64, document: &Document) -> Applied {
         if self.document_version() != expect {
             return Err(format!(
-                "the document is at version {} now, not {expect}: read that version and try again",
+                "the cluster document is at version {} now, not {expect}: read the current version \
+                 and try again",
                 self.document_version()
             ));
         }

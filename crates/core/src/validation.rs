@@ -219,8 +219,8 @@ pub fn judge(spec: &ValidationSpec, finding: &Finding) -> Judged {
         Finding::Refused { sqlstate, message: None } => (
             "validation-06",
             format!(
-                "error {sqlstate} while the query ran: run it by hand, as the message may quote \
-                 rows"
+                "error {sqlstate} while the query ran: run the query by hand, as PostgreSQL's \
+                 message may quote rows"
             ),
         ),
         Finding::Unreachable(why) => {

@@ -98,7 +98,7 @@ pub fn cause(
     });
     match wait.split_once(':').unwrap_or((wait, "")) {
         (_, "RecoveryApplyDelay") => {
-            of(Kind::Delay, "the node replays late on purpose (delay_ms)".to_owned())
+            of(Kind::Delay, "the standby delays replay on purpose (delay_ms)".to_owned())
         }
         (_, "RecoveryPause") => of(
             Kind::Paused,
@@ -115,8 +115,8 @@ pub fn cause(
             match replay.and_then(|r| r.holder) {
                 Some(OpenTransaction { pid, ms }) => format!(
                     "replay waits for a lock ({event}) of process {pid}. That process's \
-                     transaction has been open for {}: end it with pg_terminate_backend({pid}) on \
-                     the standby",
+                     transaction has been open for {}: end the process with \
+                     pg_terminate_backend({pid}) on the standby",
                     seconds(Duration::from_millis(ms))
                 ),
                 None => format!("replay waits for a lock ({event}) of a session on the standby"),
@@ -224,7 +224,8 @@ mod tests {
         assert_eq!(
             found(late, 2, "Lock:relation", Some(holder), None).unwrap().evidence,
             "replay waits for a lock (relation) of process 812. That process's transaction has \
-             been open for 30 s: end it with pg_terminate_backend(812) on the standby"
+             been open for 30 s: end the process with \
+             pg_terminate_backend(812) on the standby"
         );
         assert_eq!(
             found(late, 2, "Lock:relation", None, None).unwrap().evidence,

@@ -58,7 +58,7 @@ fn commits_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
     }
     for node in &commits.sync_nodes {
         list.push(format!(
-            "Writes without {node}: all commits wait while it is away. Bring the node back, or \
+            "Writes without {node}: all commits wait while {node} is away. Bring the node back, or \
              name another node in `sync_nodes`."
         ));
     }
@@ -97,8 +97,8 @@ fn regions_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
         let other = layout.nodes.iter().find(|n| n.region != *home && n.purpose.has_data());
         list.push(match other {
             None => format!(
-                "Survival of the loss of {home}: all data is there. Add a region to --regions to \
-                 get a standby elsewhere."
+                "Survival of the loss of {home}: all data is in {home}. Add a region to --regions \
+                 to get a standby elsewhere."
             ),
             Some(node) if commits.sync_nodes.contains(&node.name) => format!(
                 "Automatic recovery from the loss of {home}: no commit is lost, but the majority \
@@ -170,8 +170,8 @@ fn reads_cannot(needs: &Needs, layout: &Layout) -> Vec<String> {
         ),
         Reads::Fresh => list.push(
             "Reads from replicas right after a write: the session's reads go to the writer until a \
-             replica has replayed that write. The plan does not count these reads. Sessions that \
-             write all the time always read from the writer."
+             replica has replayed that write. The plan does not count those reads on the writer. \
+             Sessions that write all the time always read from the writer."
                 .to_owned(),
         ),
         Reads::Stale(age) => list.push(format!(

@@ -91,8 +91,8 @@ fn lossless(needs: &Needs, layout: &Layout) -> CommitRule {
     let copies = worst + 1 + beside;
     let lost = many_of(needs.losses, needs.survive);
     let mut because = format!(
-        "The loss of {lost} destroys at most {}, so commits need one copy more, the writer's \
-         included.",
+        "The loss of {lost} destroys at most {}, so commits need one copy more. The writer counts \
+         as a copy.",
         many(worst, "copy"),
     );
     if let Some(named) = named {
@@ -357,7 +357,7 @@ fn writes_words(needs: &Needs, layout: &Layout, home: Option<&CommitCost>) -> St
              max_connections above the sum of all pools",
             (under_way * 1.5).ceil()
         ),
-        false => format!("; a pool of {pool} connections is enough"),
+        false => format!(". A pool of {pool} connections is enough"),
     };
     text += &format!(
         ". One session can commit at most {one_by_one:.0} times a second. The same limit applies \

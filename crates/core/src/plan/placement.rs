@@ -199,12 +199,12 @@ pub(super) fn votes(needs: &Needs, layout: &mut Layout) -> Result<Votes, Contrad
     );
     if witnesses > 0 {
         let names = list(layout.nodes.iter().filter(|n| !n.purpose.has_data()).map(|n| n.name));
-        because += &format!("; {names} only {}", if witnesses == 1 { "votes" } else { "vote" });
+        because += &format!(". {names} only {}", if witnesses == 1 { "votes" } else { "vote" });
     }
     if needs.survive != Domain::Host {
         let worst = layout.worst_loss(|_| true);
         let lost = many_of(needs.losses, needs.survive);
-        because += &format!("; the loss of {lost} removes at most {}", many(worst, "vote"));
+        because += &format!(". The loss of {lost} removes at most {}", many(worst, "vote"));
     }
     because.push('.');
     Ok(Votes { voters, witnesses, majority, may_lose, because })

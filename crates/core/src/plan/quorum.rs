@@ -239,8 +239,8 @@ fn overlap(q: &Quorum) -> String {
     }
     let (miss, all) = q.missing_reads();
     format!(
-        "Eventual: R + W = {read} + {write} = {sum} ≤ N = {nodes}. Reads can miss the newest \
-         write until it reaches the other nodes: {miss} of {all} possible reads do.",
+        "Eventual: R + W = {read} + {write} = {sum} ≤ N = {nodes}. Reads can miss the newest write \
+         until that write reaches the other nodes: {miss} of {all} possible reads miss the write.",
     )
 }
 

@@ -49,7 +49,7 @@ pub(super) fn place(needs: &Needs, layout: &mut Layout) -> Result<ReadCapacity, 
         layout.add(purpose, &sites[at]);
         layout.check_size(
             &format!(
-                "Serving {} reads/s, at {usable} for each replica and after the loss of {},",
+                "A replica serves {usable} reads/s. Serving {} reads/s after the loss of {}",
                 needs.reads,
                 lost(needs)
             ),
@@ -87,16 +87,16 @@ fn on_the_writer(needs: &Needs, usable: u64) -> Result<ReadCapacity, Contradicti
     if rate > usable {
         return Err(Contradiction::new(
             format!(
-                "Only the writer answers strong reads, and {rate}/s are more than the {usable}/s \
-                 planned for one machine"
+                "Only the writer answers strong reads, and {rate} reads/s are more than the \
+                 {usable} reads/s planned for one machine"
             ),
             "Use weaker reads (--kind fresh still shows a session's own writes), a larger machine \
              (--capacity), or several clusters",
         ));
     }
     let because = format!(
-        "Strong reads see every acknowledged commit, so the writer answers all of them: {rate} of \
-         {usable} reads/s ({} % of {}). Replicas do not help.",
+        "Strong reads see every acknowledged commit, so the writer answers all such reads. The \
+         load is {rate} of {usable} reads/s ({} % of {}). Replicas do not help.",
         needs.share_percent, needs.capacity,
     );
     Ok(ReadCapacity { rate, usable, needed: 0, replicas: 0, after_loss: 0, because })

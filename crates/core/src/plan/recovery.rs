@@ -87,8 +87,8 @@ fn recoveries(needs: &Needs, layout: &Layout, timing: Timing) -> Recoveries {
     let promotion = PROMOTION + round * ROUNDS;
     let election = COORDINATE_EVERY + late + promotion;
     let words = format!(
-        "An election takes up to {}. The coordinator checks within {}, and waits {} for late \
-         reports. The promotion takes {}, plus {ROUNDS} round-trips of {} to a majority of \
+        "An election takes up to {}. The coordinator checks the writer within {}, and waits {} for \
+         late reports. The promotion takes {}, plus {ROUNDS} round-trips of {} to a majority of \
          voters.",
         time_words(election),
         time_words(COORDINATE_EVERY),

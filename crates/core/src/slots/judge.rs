@@ -181,7 +181,7 @@ fn until(ms: Option<u64>) -> Option<String> {
 
 fn lost(standing: &mut SlotStanding) -> bool {
     let name = &standing.slot.name;
-    let why = standing.slot.invalid.as_deref().unwrap_or("the WAL that it needs is gone");
+    let why = standing.slot.invalid.as_deref().unwrap_or("WAL that the slot needs is gone");
     let text = match &standing.spec {
         Some(spec) => format!(
             "slot {name} is no longer usable ({why}): drop it with `quorate slots drop {name}`. \
@@ -214,13 +214,13 @@ fn over(standing: &mut SlotStanding, waited: bool, paused: bool) -> bool {
         }
         DropPolicy::Approval => {
             let text = format!(
-                "{more}. Decide whether to drop the slot (`quorate slots drop {name}`). Then \
-                 {loses}"
+                "{more}. Decide whether to drop the slot (`quorate slots drop {name}`). After a \
+                 drop, {loses}"
             );
             standing.is("slot-04", Level::Over, Next::Approve, text)
         }
         DropPolicy::Auto if paused => {
-            let text = format!("{more}: Quorate would drop the slot, but automation is paused");
+            let text = format!("{more}. Quorate would drop the slot, but automation is paused");
             standing.is("slot-05", Level::Over, Next::Approve, text)
         }
         DropPolicy::Auto => {
@@ -249,7 +249,8 @@ fn within(standing: &mut SlotStanding, budget: Budget) -> bool {
     {
         let (late, max) = (until(Some(lag)), until(Some(max)));
         let text = format!(
-            "slot {}: {} ({}) is {} late, and max_lag_ms allows {}. The {of}{full}",
+            "slot {}: {} ({}) has a replication lag of {}, and max_lag_ms allows {}. The \
+             {of}{full}",
             standing.slot.name,
             spec.consumer,
             spec.owner,
@@ -286,7 +287,7 @@ fn unknown(standing: &mut SlotStanding, short: bool) -> bool {
     let name = &standing.slot.name;
     let read = if standing.slot.active_pid.is_some() { "a client reads it" } else { "unread" };
     let grows = until(standing.disk_ms)
-        .map_or_else(String::new, |t| format!("; this slot alone fills the disk in {t}"));
+        .map_or_else(String::new, |t| format!(". This slot alone fills the disk in {t}"));
     let text = format!(
         "{}, and has no owner ({read}){grows}. Run `quorate slots adopt {name}` or `quorate slots \
          drop {name}`. Quorate does not drop the slot by itself",

@@ -359,7 +359,7 @@ pub(super) fn goes_on(
         return Err(format!("PostgreSQL invalidated the slot ({why})"));
     }
     if Origin::of(slot).as_ref() != Some(&note.origin) {
-        return Err("another slot with the same name has replaced it".to_owned());
+        return Err("another slot with the same name has replaced the synchronized slot".to_owned());
     }
     let Some(at) = slot.confirmed else {
         return Err("this node was still creating the slot".to_owned());

@@ -11,7 +11,7 @@ impl State {
             SlotChange::Seen { name, term, node, confirmed, carried } => {
                 self.check_slot(name, *term, Some(*node))?;
                 if self.slots.get(name).is_some_and(|r| r.gap.is_some()) {
-                    return Err(format!("the gap of slot {name} is not acknowledged yet"));
+                    return Err(format!("no operator has acknowledged the gap of slot {name} yet"));
                 }
                 let record = SlotRecord {
                     term: *term,

@@ -16,7 +16,10 @@ impl State {
         let authority = &self.authority;
         let serves = authority.phase == Phase::Serving && authority.writer == Some(ran.node);
         if authority.term != ran.term || !serves {
-            return Err(format!("only the writer of term {} reports queries", authority.term));
+            return Err(format!(
+                "only the writer of term {} reports query results",
+                authority.term
+            ));
         }
         let Some(now) = self.query(name, self.document_version()) else {
             return Err(format!("the cluster document has no query {name}"));

@@ -86,8 +86,8 @@ fn only_true_passes_and_each_result_has_its_rule_and_sentence() {
         (refused(Some("there is no x")), "42P01: there is no x (validation-06)"),
         (
             refused(None),
-            "error 42P01 while the query ran: run it by hand, as the message may quote rows \
-             (validation-06)",
+            "error 42P01 while the query ran: run the query by hand, as PostgreSQL's message \
+             may quote rows (validation-06)",
         ),
         (
             Finding::Unreachable("it is gone".to_owned()),

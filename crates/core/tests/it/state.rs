@@ -347,7 +347,7 @@ fn a_gap_stays_until_it_is_acknowledged() {
     assert!(refused(&mut s, acknowledge("cdc")).contains("no gap to acknowledge"));
     done(&mut s, lost("cdc", 4, GapCause::Moved));
     assert_eq!(s.events.back().unwrap().kind, "slot-lost");
-    assert!(refused(&mut s, seen("cdc", 4, "a")).contains("not acknowledged"));
+    assert!(refused(&mut s, seen("cdc", 4, "a")).contains("no operator has acknowledged"));
     done(&mut s, acknowledge("cdc"));
     assert_eq!(s.slots["cdc"].since, Some(Lsn(30)), "an older slot does not count as new");
     done(&mut s, seen("cdc", 4, "a"));

@@ -181,7 +181,8 @@ async fn roll_back(
 
 /// The error for a client whose session on a replica has state that cannot move.
 pub(crate) fn stays(client: &Client) -> Report {
-    let words = client.handle.pin.get().map_or("a read left session state there", Pin::words);
+    let words =
+        client.handle.pin.get().map_or("a read left session state on the replica", Pin::words);
     Report::fatal("25006", format!("this session cannot move away from its replica: {words}"))
         .detail("A read on the replica left session state that the gateway could not foresee.")
         .hint(

@@ -186,7 +186,7 @@ pub(crate) fn huge() -> Picture {
     }
     for (name, doing, sentence) in [
         ("n7", Doing::Cloning, "copying the database from n1"),
-        ("n11", Doing::Rewinding, "rewinding to n1's history"),
+        ("n11", Doing::Rewinding, "rewinding to n1's timeline"),
         ("n19", Doing::Recovering, "PostgreSQL replays its WAL"),
         ("n23", Doing::Detached, "requesting WAL from n1"),
         ("n31", Doing::Broken, "its data directory holds another cluster's database"),

@@ -163,7 +163,7 @@ pub enum Error {
     #[error("the text is not a join token: {0}")]
     BadToken(String),
     /// A message is longer than its reader allows.
-    #[error("a message of {bytes} bytes exceeds the limit of {max}")]
+    #[error("a message of {bytes} bytes exceeds the limit of {max} bytes")]
     TooLong {
         /// Its length.
         bytes: u64,
@@ -213,13 +213,13 @@ impl Error {
         match self {
             Error::UnknownPeer(_) => "check that the node has joined and the name is right",
             Error::Unreachable { .. } => {
-                "check that Quorate runs on that node and that the link port is open"
+                "check that Quorate runs on the other node and that the link port is open"
             }
             Error::TimedOut { .. } => "check the network between the two hosts",
             Error::Distrusted { why, .. } => why.hint(),
             Error::Refused { .. } => "check the certificates and addresses of both nodes",
             Error::Handshake { .. } => "check that both nodes run the same version of Quorate",
-            Error::Listen { .. } => "check the link address in the configuration and free the port",
+            Error::Listen { .. } => "check the link address in quorate.toml and free the port",
             Error::NoIdentity(_) => "run `quorate join`, or `quorate init` for a new cluster",
             Error::DamagedIdentity { .. } => "restore the file, or join the node again",
             Error::File { .. } => "check the owner and permissions of the directory, and its disk",

@@ -209,7 +209,8 @@ fn unfinished(from: SocketAddr, err: std::io::Error) -> Refusal {
     let (cause, why) = match alert {
         Some(A::UnknownCA | A::DecryptError) => (
             Cause::Distrusting,
-            "does not know this cluster: its certificate or join token is from another cluster"
+            "does not know this cluster: the caller's certificate or join token is from another \
+             cluster"
                 .into(),
         ),
         Some(A::BadCertificate) => {

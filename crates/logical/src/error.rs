@@ -17,7 +17,7 @@ pub enum Error {
     /// The server offers no login that proves its identity.
     #[error(
         "the gateway offers no password login over TLS: check the address, and gateway.tls and \
-         gateway.access of that cluster"
+         gateway.access of the gateway's cluster"
     )]
     Unproven,
     /// The server returned an error.

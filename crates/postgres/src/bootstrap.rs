@@ -89,8 +89,7 @@ pub fn examine(options: &ServerOptions) -> Result<Directory, Error> {
     let foreign = |reason: String| Err(Error::Directory { path: dir.clone(), reason });
     match fs::read_to_string(dir.join("PG_VERSION")) {
         Ok(version) if !is_ours(dir) => {
-            let what =
-                format!("a database of PostgreSQL {} that Quorate did not create", version.trim());
+            let what = format!("data of PostgreSQL {} that Quorate did not create", version.trim());
             Err(Error::Foreign { path: dir.clone(), what })
         }
         Ok(version) if version.trim() == options.install.major.to_string() => {
@@ -120,7 +119,7 @@ pub async fn bootstrap(
 ) -> Result<(), Error> {
     options.check()?;
     if examine(options)? == Directory::Present {
-        let reason = "holds a database already".to_owned();
+        let reason = "is a PostgreSQL data directory already".to_owned();
         return Err(Error::Directory { path: options.data_dir.clone(), reason });
     }
     if chosen.superuser_password.is_empty() || chosen.superuser_password.contains(['\n', '\r']) {

@@ -54,7 +54,7 @@ pub async fn clone_from(
     let staging = Staging::begin(&options.data_dir, "cloning", options.run_as.as_ref())?;
     let restarted = staging.restarted;
     if restarted {
-        tracing::info!("an earlier copy did not finish; starting over");
+        tracing::info!("an earlier copy of the data directory did not finish; starting over");
     }
     let places = tablespaces::within(options, tablespaces::of_server(conn_dir).await?);
     let _shared = tablespaces::share(&places)?;

@@ -92,7 +92,7 @@ pub enum Error {
     },
     /// Replay needs a directory for a tablespace.
     #[error(
-        "a tablespace needs the directory {place}, but {reason}: run \
+        "a tablespace needs the directory {place}, but {reason}. Run \
          `install -d -m 700 -o {owner} {place}`",
         place = path.display()
     )]
@@ -256,15 +256,15 @@ impl Error {
     pub fn hint(&self) -> &'static str {
         match self {
             Self::NotInstalled { .. } | Self::Unsupported { .. } => {
-                "Install the package postgresql-15 or newer, or name its bin directory in the \
-                 configuration."
+                "Install the package postgresql-15 or newer, or set postgres.bin in quorate.toml \
+                 (--postgres-bin) to the directory of PostgreSQL's programs."
             }
             Self::MissingTool { .. } => {
                 "Install the server package (postgresql-15 or newer), not only the client."
             }
             Self::RunAs { .. } => {
-                "PostgreSQL refuses to run as root: create the user postgres, or name another user \
-                 in the configuration."
+                "PostgreSQL refuses to run as root: create the user postgres, or set \
+                 postgres.user in quorate.toml to another user."
             }
             Self::SocketPath { .. } => "Choose a directory with a shorter path.",
             Self::Directory { .. } => "Move the files away yourself, or use another directory.",
@@ -272,12 +272,13 @@ impl Error {
                 "Stop the process that uses the directory, or choose another directory."
             }
             Self::Foreign { .. } => {
-                "Move the directory away and restart Quorate, which then copies the cluster's \
-                 database. Load the old data through a gateway, with pg_dump or a subscription."
+                "Move the directory away and restart Quorate, which then copies the writer's data \
+                 directory. Load the old data through a gateway, with pg_dump or a subscription."
             }
             Self::Ahead { .. } => {
                 "Quorate checks again by itself. The data belongs to another cluster if this \
-                 message stays for minutes: move the directory away and restart Quorate."
+                 message stays for minutes. In that case, move the directory away and restart \
+                 Quorate."
             }
             Self::Place { .. } => {
                 "Run the `install` command on this host; PostgreSQL then starts by itself."
@@ -287,7 +288,7 @@ impl Error {
             Self::Io { .. } => "Check the directory's owner, permissions and free space.",
             Self::Tool { .. } => "Read the program's message. Quorate tries again by itself.",
             Self::RewindFailed { .. } => {
-                "Do nothing: Quorate copies the writer's database to this node again."
+                "Do nothing: Quorate copies the writer's data directory to this node again."
             }
             Self::Connect(_) | Self::Sql { .. } | Self::Timeout { .. } | Self::NotRunning(_) => {
                 "Read PostgreSQL's log file on this node."

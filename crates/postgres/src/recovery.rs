@@ -57,7 +57,9 @@ impl FromStr for Target {
             let is_name = (1..=RESTORE_POINT_MAX).contains(&name.len());
             return match is_name && !name.contains(char::is_control) {
                 true => Ok(Self::Name(name.to_owned())),
-                false => Err(format!("a restore point name has 1 to {RESTORE_POINT_MAX} bytes")),
+                false => {
+                    Err(format!("a restore point name must have 1 to {RESTORE_POINT_MAX} bytes"))
+                }
             };
         }
         if let Ok(lsn) = text.parse() {
@@ -126,7 +128,7 @@ pub(crate) fn settle(options: &ServerOptions, into: &Path, size: u64) -> Result<
     if size > free {
         let (size, free) = (bytes(size), bytes(free));
         return Err(Error::Past {
-            reason: format!("a copy takes {size}, and {} has {free} free", there.display()),
+            reason: format!("the data needs {size}, but {} has only {free} free", there.display()),
             hint: "Name a directory on another disk.",
         });
     }

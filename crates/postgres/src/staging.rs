@@ -52,7 +52,8 @@ impl Staging {
         };
         let ours = opened.join(MARKER).exists() || is_empty(&opened.join(""))?;
         if !ours {
-            let reason = "was not created by Quorate, but Quorate needs the path".to_owned();
+            let reason =
+                "holds files that Quorate did not create, but Quorate needs this path".to_owned();
             return Err(Error::Directory { path: root, reason });
         }
         // The marker is removed last, so that an interrupted removal can continue.
@@ -102,7 +103,7 @@ fn move_aside(target: &Path) -> Result<Option<PathBuf>, Error> {
     }
     let name = |n| with_suffix(target, &format!(".before-{n}"));
     let Some(old) = (1..=BEFORE_DIRS_MAX).map(name).find(|dir| !dir.exists()) else {
-        let reason = "has too many older copies beside it".to_owned();
+        let reason = "cannot be moved aside: too many .before-N directories exist".to_owned();
         return Err(Error::Directory { path: target.to_owned(), reason });
     };
     fs::rename(target, &old).map_err(Error::io("move away", target))?;

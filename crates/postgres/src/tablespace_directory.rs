@@ -85,7 +85,7 @@ pub(crate) fn provide(options: &ServerOptions, place: &Path) -> Result<bool, Err
         Ok(()) => {
             tracing::warn!(
                 place = %place.display(),
-                "created the directory of a tablespace: mount a disk on it if necessary"
+                "created the directory of a tablespace: mount a disk on the directory if necessary"
             );
             Ok(true)
         }

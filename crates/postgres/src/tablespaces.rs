@@ -206,7 +206,8 @@ pub(crate) async fn hold(options: &ServerOptions, places: &[Place]) {
             if let Err(e) = run(options, "mkdir", made.chain([held.as_os_str()])).await {
                 tracing::warn!(
                     error = %e,
-                    "cannot reserve a tablespace's location: create no other tablespace there"
+                    "cannot reserve a tablespace's location: create no other tablespace in that \
+                     location"
                 );
             }
         }

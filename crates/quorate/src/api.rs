@@ -483,7 +483,8 @@ pub async fn rebuild_node(api: &Api, node: Option<NodeId>) -> Reply {
     let serving = operate::writes(&status).is_some_and(|writer| writer != status.me);
     if !serving {
         return Err(refused(
-            "no other node is the writer: Quorate does not delete what may be the last copy",
+            "no other node is the writer: Quorate does not delete what may be the last data \
+             directory",
         ));
     }
     order(api, Duration::from_secs(30), Order::Rebuild).await?;
@@ -539,7 +540,7 @@ async fn remove_node(api: &Api, name: NodeId, wait: Duration) -> Reply {
 async fn standalone(State(api): State<Api>) -> Reply {
     let me = api.node.parts.me;
     if api.node.parts.database.is_none() {
-        return Err(refused(format!("{me} is a witness: it has no database")));
+        return Err(refused(format!("{me} is a witness: it has no data directory")));
     }
     let status = api.node.status();
     if status.writer == Some(me) {

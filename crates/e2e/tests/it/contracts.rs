@@ -195,7 +195,10 @@ fn readers_of_a_late_report_copy_are_warned() -> Result<()> {
     let [warning] = &reads.warnings[..] else {
         anyhow::bail!("warned {} times: {:?}", reads.warnings.len(), reads.warnings);
     };
-    ensure!(warning.starts_with("01000 the replica ") && warning.contains("behind"), "{warning}");
+    ensure!(
+        warning.starts_with("01000 the replica ") && warning.contains("replication lag"),
+        "{warning}"
+    );
     scenario.step(format!("its readers hear: {warning}"));
     local::resume_replay(&socket)?;
     settle(&scenario, &cluster, workload)

@@ -171,7 +171,7 @@ fn warn(worker: &Worker, client: &mut Client) {
         Some(format!("The replica's contract: {}.", broken.limits))
     });
     let report =
-        Report::warning("01000", format!("the replica {node} is {late} behind the writer"));
+        Report::warning("01000", format!("the replica {node} has {late} of replication lag"));
     let report = match limits {
         Some(limits) => report.detail(limits),
         None => report,

@@ -187,7 +187,9 @@ async fn log_in(
             );
             let answer = server.ask_catalog(sql.as_bytes()).await?;
             if answer.column(0, 1).is_some_and(|role| !account.rights.is_of(role)) {
-                let why = format!("{node} lags behind and still has an older role of this name");
+                let why = format!(
+                    "{node} still has a former role of this name because of replication lag"
+                );
                 return Err(Gone::Lost(why));
             }
             let text = answer.column(0, 0).and_then(|v| std::str::from_utf8(v).ok());
@@ -251,8 +253,8 @@ pub(crate) async fn learn_functions(
         }
         Some(why) => tracing::warn!(
             database = %account.database,
-            "cannot read the functions of a database; statements that call them go to the writer: \
-             {why}"
+            "cannot read the functions of a database; statements that call functions go to the \
+             writer: {why}"
         ),
     }
     Ok(())

@@ -105,7 +105,7 @@ impl Relay<'_> {
     pub(crate) fn too_many_statements(&mut self) {
         let (most, mb) = (limits::NAMED_MAX, limits::NAMED_BYTES_MAX >> 20);
         let message = "this connection has too many prepared statements";
-        let detail = format!("The limits are {most} statements and {mb} MB of their texts.");
+        let detail = format!("The limits are {most} statements and {mb} MB of statement text.");
         let hint = "Close statements that you no longer need, or let the driver keep fewer.";
         self.fail(&Report::error("54000", message).detail(detail).hint(hint));
     }

@@ -161,7 +161,8 @@ pub(crate) async fn serve(
         let max = limits::REPLICATION_ACCOUNT_MAX;
         let message = "too many replication connections for this role";
         let hint = format!(
-            "Each gateway allows {max} for a role and database. End a replication connection."
+            "Each gateway allows {max} replication connections for a role and database. End an \
+             unused connection."
         );
         return Some(Report::fatal("53300", message).hint(hint));
     };

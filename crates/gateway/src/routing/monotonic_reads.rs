@@ -57,7 +57,7 @@ fn xid(answer: &Answer, row: usize, column: usize) -> Option<Xid> {
 pub(crate) const HISTORY_LOST: &str = "QR010";
 /// The hint for such a session.
 pub(crate) const HINT_CONTINUES: &str =
-    "Nothing was executed. The session now continues with the data that survived the failover.";
+    "Nothing was executed. The session now continues with the commits that survived the failover.";
 
 /// Converts a token to the present term. Fails if the present history lacks its position.
 pub(crate) fn present(token: Token, view: &View) -> Result<Token, Report> {
@@ -70,7 +70,8 @@ pub(crate) fn present(token: Token, view: &View) -> Result<Token, Report> {
             let message = "history lost: a failover lost commits that this session had seen";
             Err(Report::error(HISTORY_LOST, message)
                 .detail(format!(
-                    "The session had reached {} in term {}, but this term ended at {end}.",
+                    "The session had reached WAL position {} in term {}, but that term ended at \
+                     {end}.",
                     token.lsn, token.term
                 ))
                 .hint(HINT_CONTINUES))
@@ -202,7 +203,7 @@ pub(crate) async fn find_position(
     }
     Err(Box::new(
         Report::error("57P03", "the writer did not report the end of its WAL")
-            .detail("This session must read all data that it wrote or saw on a lost server.")
+            .detail("This session must see all commits that it made or saw on a lost server.")
             .hint("Nothing was executed. Try again in a moment."),
     ))
 }
@@ -226,7 +227,9 @@ pub(crate) fn accept_loss(worker: &Worker, client: &mut Client, told: &Report) {
 fn replica_and_writer_lost() -> Report {
     let message = "history lost: a failover may have lost commits that this session had seen";
     Report::error(HISTORY_LOST, message)
-        .detail("The gateway lost the session's replica before learning its WAL position.")
+        .detail(
+            "The gateway lost the session's replica before learning the replica's WAL position.",
+        )
         .hint(HINT_CONTINUES)
 }
 

@@ -177,8 +177,10 @@ pub(super) fn pool_full(account: &Account, full: Full) -> Report {
                 ))
                 .hint("Nothing was executed. Raise gateway.pool.size, or shorten transactions.")
         }
-        Full::Crowded => Report::error("53300", "too many clients wait for a server connection")
-            .hint("Nothing was executed. Raise gateway.pool.size or gateway.pool.waiting_max."),
+        Full::Crowded => {
+            Report::error("53300", "too many clients are waiting for a server connection")
+                .hint("Nothing was executed. Raise gateway.pool.size or gateway.pool.waiting_max.")
+        }
     }
 }
 

@@ -109,7 +109,7 @@ impl Pin {
             Pin::Lasting => {
                 "the session has a loaded library, backup, replication origin or temporary slot"
             }
-            Pin::Setting => "the session changed a setting that cannot move with it",
+            Pin::Setting => "the session changed a setting that cannot move to another server",
             Pin::Code => "the session ran code that may have left state behind",
             Pin::Long => "the session prepared a very long statement",
             Pin::Replication => "the client uses a replication connection",

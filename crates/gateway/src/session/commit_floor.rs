@@ -40,7 +40,8 @@ impl Lowers {
                     value.as_str()
                 ))
                 .hint(
-                    "Remove the setting, or ask the operator (gateway.synchronous_commit_floor).",
+                    "Remove the setting, or ask the operator to lower \
+                     gateway.synchronous_commit_floor.",
                 ),
             Lowers::Unseen => report
                 .detail(format!(

@@ -76,7 +76,7 @@ impl Admin {
         }
         let fork = timelines::forks(&self.options.data_dir, tli)?.last().map(|(_, lsn)| *lsn);
         let fork_lsn =
-            fork.ok_or_else(|| refuse("the new timeline's history is empty".to_owned()))?;
+            fork.ok_or_else(|| refuse("the new timeline's history file is empty".to_owned()))?;
         Ok(Promoted { tli, fork_lsn, next_xid })
     }
 

@@ -203,7 +203,7 @@ async fn probe(State(api): State<Api>, Body(ask): Body<ProbeAsk>) -> Reply {
         Ok(done) => done.map_err(refused)?,
         Err(_) => {
             let wait = PROBE_WAIT.as_secs();
-            return Err(refused(format!("the archive does not answer within {wait} s")));
+            return Err(refused(format!("the archive did not answer within {wait} s")));
         }
     }
     Ok(Json(json!({ "node": node })))
@@ -238,7 +238,7 @@ pub(super) async fn check_archive(
         match ask(node, &done, false).await {
             Ok(_) => done.push(node),
             Err(Problem(StatusCode::SERVICE_UNAVAILABLE, _)) => notes.push(format!(
-                "{node} does not answer: check that {node} can reach {to} when the node is back"
+                "{node} does not answer. When {node} is back, check that it can reach {to}"
             )),
             Err(Problem(status, why)) => {
                 // This node may have written its file before it failed.

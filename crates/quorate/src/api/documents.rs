@@ -128,7 +128,7 @@ fn unknown_nodes(state: &ClusterState, document: &Document) -> Vec<Invalid> {
         |name: &&NodeId| state.nodes.get(*name).is_some_and(|n| n.kind == NodeKind::Witness);
     let witness = document.backup.from.iter().filter(has_none).map(|name| Invalid {
         field: "backup.from".to_owned(),
-        problem: format!("{name} is a witness, which has no database: name another node"),
+        problem: format!("{name} is a witness, which has no data directory: name another node"),
     });
     parts.chain(named).chain(copies).chain(witness).collect()
 }
@@ -177,8 +177,8 @@ fn check_version(now: u64, expected: u64) -> Result<(), Problem> {
         return Ok(());
     }
     Err(refused(format!(
-        "the document has changed: its version is {now}, not {expected}. Look at the document and \
-         try again"
+        "the cluster document has changed: its version is {now}, not {expected}. Read the current \
+         version and try again"
     )))
 }
 

@@ -94,7 +94,7 @@ async fn begin_asked(api: &Api, ask: DrillAsk) -> Reply {
     let conductor = ask.conductor.unwrap_or(plan.conductor);
     if conductor == plan.victim && ask.drill != Drill::Restore {
         return Err(refused(format!(
-            "{conductor} cannot conduct this drill: it is the node that fails"
+            "{conductor} cannot conduct this drill: the drill makes {conductor} fail"
         )));
     }
     plan.conductor = conductor;

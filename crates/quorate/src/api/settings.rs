@@ -29,7 +29,7 @@ pub(super) async fn check(
     }
     let Some(database) = &api.node.parts.database else {
         return Err(refused(
-            "a witness cannot check PostgreSQL settings: run the command on a node with a database",
+            "a witness cannot check PostgreSQL settings: run the command on a data node",
         ));
     };
     let me = api.node.parts.me;
@@ -111,8 +111,8 @@ async fn check_together(
     let note = |(node, there)| {
         let (memory, there) = (bytes(memory), bytes(there));
         format!(
-            "no server would start on {node}: PostgreSQL would need {memory} of shared memory, and \
-             that host has {there}"
+            "no server would start on {node}: PostgreSQL would need {memory} of shared memory, \
+             but the host of {node} has {there} of memory"
         )
     };
     Ok(small.filter(|(_, there)| *there < memory).map(note).collect())
@@ -127,7 +127,7 @@ async fn check_start(trial: &Trial, settings: &Settings) -> Result<u64, String> 
     let memory = trial.start(settings).await.map_err(|e| message(&e))?;
     match host_memory() {
         Some(host) if host < memory => Err(format!(
-            "PostgreSQL would need {} of shared memory, and this host has {} with swap",
+            "PostgreSQL would need {} of shared memory, and this host has {}, swap included",
             bytes(memory),
             bytes(host)
         )),

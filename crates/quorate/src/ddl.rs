@@ -115,7 +115,7 @@ impl Effect {
         Self {
             weight: Weight::Moment,
             lock,
-            instead: "SET lock_timeout = '2s' first, and try again if it expires",
+            instead: "SET lock_timeout = '2s' first, and try again after a timeout",
             ..Self::HARMLESS
         }
     }

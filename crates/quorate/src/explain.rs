@@ -199,8 +199,14 @@ fn reads(status: &ClusterStatus, document: &Document) -> String {
     let late: Vec<NodeId> = late.map(|(n, _)| *n).collect();
     let late = match late.len() {
         0 => String::new(),
-        1 => format!(" {} gets no reads, because its contract is broken.", name_list(late)),
-        _ => format!(" {} get no reads, because their contracts are broken.", name_list(late)),
+        1 => format!(
+            " {} gets no reads, because its replication lag breaks its contract.",
+            name_list(late)
+        ),
+        _ => format!(
+            " {} get no reads, because their replication lag breaks their contracts.",
+            name_list(late)
+        ),
     };
     let special = status.nodes.iter().filter(serving).filter(|(_, m)| !m.role.serves_anybody());
     let special: Vec<String> = special
@@ -209,7 +215,7 @@ fn reads(status: &ClusterStatus, document: &Document) -> String {
         .collect();
     let special = match special.len() {
         0 => String::new(),
-        _ => format!(" Only reads that request the role go to {}.", short_list(special)),
+        _ => format!(" Reads go to {} only if they request that node role.", short_list(special)),
     };
     let free = "Sessions can choose another consistency level: SET quorate.consistency.";
     if !gateway.split {
@@ -253,14 +259,14 @@ fn reads(status: &ClusterStatus, document: &Document) -> String {
             )
         }
         Consistency::Bounded => {
-            format!(", if at most {} behind", time(gateway.max_staleness_ms))
+            format!(", if the replication lag is at most {}", time(gateway.max_staleness_ms))
         }
         Consistency::Eventual => ", if one is available".to_owned(),
     };
     let otherwise =
         if spares_writer { "Otherwise reads fail." } else { "Otherwise the writer answers." };
     format!(
-        "Reads go to {}{fresh}. {otherwise} A replica more than {} behind gets no \
+        "Reads go to {}{fresh}. {otherwise} A replica with a replication lag over {} gets no \
          reads.{late}{special} {free}",
         name_list(replicas),
         time(gateway.max_lag_ms)
@@ -373,7 +379,7 @@ fn worries(status: &ClusterStatus, document: &Document) -> Vec<String> {
         }
         if rule.is_commit_set(&[writer].into()) {
             worries.push(format!(
-                "commits need only {writer}'s copy: losing that host for good can lose commits"
+                "commits wait for no standby: losing {writer}'s host for good can lose commits"
             ));
         }
     }
@@ -463,8 +469,8 @@ mod tests {
         assert_eq!(
             told.reads,
             "Reads go to n2 and n3, if they have the session's own writes. Otherwise the writer \
-             answers. A replica more than 10 s behind gets no reads. Sessions can choose another \
-             consistency level: SET quorate.consistency."
+             answers. A replica with a replication lag over 10 s gets no reads. Sessions can \
+             choose another consistency level: SET quorate.consistency."
         );
         assert_eq!(
             told.failure,

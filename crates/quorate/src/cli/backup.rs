@@ -188,7 +188,10 @@ async fn take(global: &Global, full: bool) -> Result<()> {
         };
         heard = Instant::now();
         if progress.backup != begun.backup {
-            bail!("{} restarted, which ended the backup: run `quorate backup` again", begun.node);
+            bail!(
+                "the backup stopped because {} restarted: run `quorate backup` again",
+                begun.node
+            );
         }
         if progress.step.is_last() {
             break progress;

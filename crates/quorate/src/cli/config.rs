@@ -53,13 +53,16 @@ async fn versions(global: &Global, before: u64, most: u64) -> Result<Vec<Documen
 
 /// The current version.
 pub(super) async fn current(global: &Global) -> Result<DocumentVersion> {
-    versions(global, u64::MAX, 1).await?.pop().context("the cluster has no document yet")
+    versions(global, u64::MAX, 1).await?.pop().context("the cluster has no cluster document yet")
 }
 
 async fn find(global: &Global, version: u64) -> Result<DocumentVersion> {
     let newest = versions(global, version.saturating_add(1), 1).await?.pop();
     newest.filter(|v| v.version == version).ok_or_else(|| {
-        let text = format!("version {version} is not stored: see `quorate config history`");
+        let text = format!(
+            "version {version} of the cluster document is not stored: see `quorate config \
+             history`"
+        );
         Failure::Refused(text).into()
     })
 }
@@ -150,7 +153,10 @@ async fn apply(global: &Global, now: &DocumentVersion, text: &str, dry_run: bool
         if global.json {
             println!("{}", json!({ "version": now.version, "notes": [] }));
         } else {
-            println!("nothing to change: version {} is the same", now.version);
+            println!(
+                "nothing to change: version {} of the cluster document already has these settings",
+                now.version
+            );
         }
         return Ok(());
     }

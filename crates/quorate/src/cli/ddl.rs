@@ -24,8 +24,8 @@ pub async fn check(global: &Global, file: &str) -> Result<()> {
     }
     let worst = findings.iter().map(|f| f.weight).max();
     if worst >= Some(Weight::Unknown) {
-        let text = "some statements block other sessions for long, or Quorate cannot judge \
-                    them: see above";
+        let text = "some statements block other sessions for a long time, or are unknown to \
+                    Quorate: see above";
         return Err(Failure::Refused(text.to_owned()).into());
     }
     Ok(())

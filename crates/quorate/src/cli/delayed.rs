@@ -132,7 +132,8 @@ fn report(global: &Global, past: &Past) -> Result<()> {
         );
     } else if past.all {
         println!(
-            "No transaction committed at or after the moment that you chose: the copy is complete."
+            "No transaction committed at or after the moment that you chose: the copy contains \
+             all commits that this node has."
         );
     }
     let (data, socket) = (data.display(), socket.display());
@@ -140,6 +141,6 @@ fn report(global: &Global, past: &Past) -> Result<()> {
     println!("Read:   psql -h {socket} -U postgres");
     println!("Copy:   pg_dump -h {socket} -U postgres -t <table> <database> | psql <the cluster>");
     println!("Write:  SET default_transaction_read_only = off (changes stay in this copy)");
-    println!("Remove: {bin}/pg_ctl stop -m fast -D {data}, then delete its directory");
+    println!("Remove: {bin}/pg_ctl stop -m fast -D {data}, then delete the copy's directory");
     Ok(())
 }

@@ -65,7 +65,7 @@ fn locked(file: &File) -> bool {
             Err(TryLockError::Error(error)) => {
                 // Some file systems have no locks. The consensus store also rejects a second
                 // process.
-                tracing::warn!(%error, "cannot lock the node's directory: going on without a lock");
+                tracing::warn!(%error, "cannot lock the node's directory: running without a lock");
                 return true;
             }
         }

@@ -107,7 +107,8 @@ pub async fn region(global: &Global, command: RegionCommand) -> Result<()> {
             let answer =
                 post(global, "create", json!({ "name": name, "database": database })).await?;
             restart_if_asked(global, &answer).await?;
-            let next = "name its tables in [regions.tables], then run `quorate region token`";
+            let next =
+                "list the tables to exchange in [regions.tables], then run `quorate region token`";
             (format!("this cluster is region {name}: {next}"), json!({ "region": name }))
         }
         RegionCommand::Token { minutes } => {

@@ -29,7 +29,7 @@ const WRITER_WAIT: u64 = 300;
 pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
     if !args.yes && !std::io::stdin().is_terminal() {
         bail!(
-            "--replace gives up commits, and has no terminal to ask for confirmation: confirm with \
+            "--replace discards commits and needs confirmation: without a terminal, confirm with \
              --yes"
         );
     }
@@ -89,7 +89,8 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
     );
     if former.exists() {
         println!(
-            "The former database is in {}: remove it after you have checked the restored data.",
+            "The former data directory is now {}: remove that directory after you have checked \
+             the restored data.",
             former.display()
         );
     }
@@ -156,9 +157,9 @@ async fn decide(
         shown.sudo()
     ));
     print(format!(
-        "\nThe cluster will give up all later commits: {} of WAL until now.\n\
+        "\nThe cluster will discard all commits after the restored moment: {} of WAL so far.\n\
          {me} becomes the writer, and open transactions fail.\n\
-         New commits are on {me} alone until a standby has copied the database.",
+         New commits are on {me} alone until a standby has copied the data directory.",
         bytes(lost_bytes)
     ));
     eprint!("Type the cluster's id, {id}, to go on: ");

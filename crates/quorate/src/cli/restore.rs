@@ -140,7 +140,8 @@ impl Source {
         if let Some(timeline) = args.timeline.map(TimelineId) {
             if listing.wal.newest(timeline).is_none() {
                 bail!(
-                    "the archive has no WAL of timeline {timeline}: `quorate events` names timelines"
+                    "the archive has no WAL of timeline {timeline}: `quorate events` shows the \
+                     cluster's timelines"
                 );
             }
             let read = move |store: &Arc<dyn Store>| quorate_backup::lineage(&**store, timeline);
@@ -183,7 +184,10 @@ impl Source {
             ran = restore.run(report) => ran,
             _ = tokio::signal::ctrl_c() => {
                 let _ = kill_leftovers(&options);
-                Err(format!("stopped: repeat the command, or remove {}", into.display()))
+                Err(format!(
+                    "the restore was interrupted: repeat the command, or remove {}",
+                    into.display()
+                ))
             }
         };
         show(global, "");
@@ -309,18 +313,21 @@ fn missed(target: Option<&Target>, gap: Option<Gap>, past: &Past) -> Option<Stri
     let target = target.filter(|_| past.all)?;
     Some(match target {
         Target::Time(at) => {
-            format!("the archive has no commit from {at} on: the restore ends with the archive")
+            format!(
+                "the archive has no commit at or after {at}: the restore stops at the end of the \
+                 archive"
+            )
         }
         Target::Xid(xid) => format!(
-            "the WAL after the backup has no commit of transaction {xid}: the restore ends \
-             with the archive"
+            "the WAL after the backup has no commit of transaction {xid}: the restore stops at \
+             the end of the archive"
         ),
         Target::Lsn(lsn) => {
-            format!("the archive ends before {lsn}: the restore ends with the archive")
+            format!("the archive ends before {lsn}: the restore stops at the end of the archive")
         }
         Target::Name(name) => format!(
-            "the WAL after the backup has no restore point {name}: the restore ends \
-             with the archive"
+            "the WAL after the backup has no restore point {name}: the restore stops at the end \
+             of the archive"
         ),
     })
 }
@@ -338,7 +345,7 @@ mod tests {
         let past = Past { options, replayed: Lsn(5), last_commit: None, all: true, lacks: None };
         let (time, gap) = (target("2026-12-21 13:05").unwrap(), Gap { from: Lsn(5), to: Lsn(9) });
         let told = |target, gap, past: &Past| missed(target, gap, past).unwrap_or_default();
-        assert!(told(Some(&time), None, &past).contains("ends with the archive"));
+        assert!(told(Some(&time), None, &past).contains("stops at the end of the archive"));
         for target in [Some(&time), None] {
             assert!(told(target, Some(gap), &past).contains("lacks the WAL from 0/5 to 0/9"));
         }

@@ -54,7 +54,7 @@ pub async fn slots(global: &Global, args: SlotsArgs) -> Result<()> {
             let answer = api_client::call(global, Ask::post("/api/slots/ack", body)).await?;
             print_result(
                 global,
-                &format!("the gap is closed: consumers can use a new slot {name}"),
+                &format!("you acknowledged the gap: consumers can use a new slot named {name}"),
                 answer,
             );
             Ok(())
@@ -93,7 +93,8 @@ async fn edit(
     change: impl FnOnce(&mut Document) -> Result<()>,
 ) -> Result<()> {
     let versions: Vec<DocumentVersion> = api_client::get(global, "/api/config?most=1").await?;
-    let now = versions.into_iter().next_back().context("the cluster has no document yet")?;
+    let now =
+        versions.into_iter().next_back().context("the cluster has no cluster document yet")?;
     let mut document = now.document;
     change(&mut document)?;
     let problems: Vec<String> = document.validate().iter().map(ToString::to_string).collect();

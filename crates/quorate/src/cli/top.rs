@@ -159,7 +159,10 @@ fn pools(me: NodeId, traffic: &Traffic) -> String {
     out += &table(&rows);
     let more = traffic.more + traffic.pools.len().saturating_sub(POOLS);
     if more > 0 {
-        let _ = writeln!(out, "{more} less busy pools: run SHOW POOLS in the gateway's console");
+        let _ = writeln!(
+            out,
+            "{more} less busy pools are not shown: run SHOW POOLS in the gateway's console"
+        );
     }
     out
 }

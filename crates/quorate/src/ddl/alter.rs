@@ -73,8 +73,8 @@ fn table(words: &Words) -> Effect {
 }
 
 fn action(part: &Part<'_>) -> Effect {
-    const SENT: &str =
-        "subscribers get no column changes: add a column there first, and drop it there last";
+    const SENT: &str = "replication omits column changes: add a column on subscribers first, \
+                        and drop a column on subscribers last";
     const CONSTRAINT: [&str; 6] =
         ["constraint", "primary", "unique", "check", "foreign", "exclude"];
     let adds_constraint = CONSTRAINT.iter().any(|word| part.begins(&["add", word]));

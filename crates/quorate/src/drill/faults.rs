@@ -126,7 +126,10 @@ impl Faults {
         if done.cut_region
             && let Err(error) = self.cut_region(Duration::ZERO).await
         {
-            tracing::warn!(%error, "cannot end the drill's cut: the cut ends by itself in a minute");
+            tracing::warn!(
+                %error,
+                "cannot reconnect this region after the drill: the streams resume in a minute"
+            );
         }
         let Some(database) = self.node.parts.database.as_ref().filter(|_| done.paused_replay)
         else {
@@ -151,8 +154,7 @@ impl Faults {
         let end = tokio::spawn(async move {
             tokio::time::sleep(after).await;
             tracing::warn!(
-                "no node ended the drill's failure on this node in time: this node ends the \
-                 failure now"
+                "the drill did not undo its failure in time: this node undoes the failure now"
             );
             this.undo().await;
         });

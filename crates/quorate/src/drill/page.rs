@@ -150,7 +150,8 @@ fn figures(record: &Record) -> Vec<(String, &'static str)> {
     figures.extend(m.kept_bytes.map(|b| (bytes(b), "WAL that the slot kept")));
     let caught_up = time(m.region.map(|region| region.catch_up_ms));
     figures.extend(
-        caught_up.map(|value| (value, "from the end of the cut until all streams had caught up")),
+        caught_up
+            .map(|value| (value, "from reconnecting the region until all streams had caught up")),
     );
     figures
 }
@@ -198,8 +199,8 @@ fn picture(report: &Report) -> Markup {
         }
         p.soft {
             "Blue: acknowledged writes of all clients together. The highest bar is "
-            (format!("{:.0}", f64::from(top) * per_second)) " per second. Red: failed statements \
-            and logins."
+            (format!("{:.0}", f64::from(top) * per_second)) " writes per second. Red: failed \
+            statements and logins."
         }
     }
 }

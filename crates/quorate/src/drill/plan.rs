@@ -101,9 +101,9 @@ pub fn connected_region(status: &ClusterStatus) -> Result<(), String> {
 
 fn region_steps() -> Vec<String> {
     vec![
-        "cut this region off from all other regions".to_owned(),
+        "disconnect this region from all other regions".to_owned(),
         Step::Wait(CUT).to_string(),
-        "end the cut".to_owned(),
+        "reconnect this region".to_owned(),
         "wait until all streams have caught up".to_owned(),
         "compare all tables with each other region".to_owned(),
     ]
@@ -180,7 +180,7 @@ impl HealthyCluster<'_> {
     fn conductor(&self, victim: NodeId) -> Result<NodeId, String> {
         let others = || self.status.nodes.keys().copied().filter(|n| *n != victim);
         let best = others().find(|n| *n != self.writer).or_else(|| others().next());
-        best.ok_or_else(|| "a drill needs a second node, which conducts it".to_owned())
+        best.ok_or_else(|| "a drill needs a second node as its conductor".to_owned())
     }
 
     /// Fails if writes would stop for the whole drill, because the cluster needs the victim.
@@ -319,28 +319,32 @@ impl HealthyCluster<'_> {
                     _ => String::new(),
                 };
                 format!(
-                    "Writes pause until there is a new writer, usually for a few seconds (target: \
-                     {pause}). Open transactions fail with 40001, a few perhaps with 08007. The \
-                     cluster has one data node fewer until {victim} is back.{clients} At the end \
-                     {} becomes the writer again, with another short pause.",
+                    "Writes pause until there is a new writer, usually for a few seconds \
+                     (target: {pause}). Open transactions fail with SQLSTATE 40001, or 08007 if \
+                     their outcome is unknown. The cluster has one data node fewer until {victim} \
+                     is back.{clients} At the end {} becomes the writer again, with another short \
+                     pause.",
                     self.writer
                 )
             }
             Drill::ReplicaLag => format!(
-                "Reads that need fresh data go to the writer and other replicas while {victim} \
-                 lags."
+                "Reads that need recent commits go to the writer and other replicas while \
+                 {victim} lags."
             ),
             Drill::SlotPileUp => {
-                format!("{victim} keeps about {} s of WAL on its disk.", IDLE.as_secs())
+                format!(
+                    "{victim} keeps the WAL of about {} s of writes on its disk.",
+                    IDLE.as_secs()
+                )
             }
             Drill::ConsensusLeaderLoss => "Usually none. During the drill, Quorate would react a \
                                            little later to another failure."
                 .to_owned(),
             Drill::Restore => String::new(),
             Drill::RegionCut => format!(
-                "This region and the others miss each other's changes for about {} s, so \
-                 conflicts become more likely. The comparison reads all exchanged tables in every \
-                 region.",
+                "This region and the others receive no changes from each other for about {} s, \
+                 so conflicts become more likely. The comparison reads all exchanged tables in \
+                 every region.",
                 CUT.as_secs()
             ),
         }
@@ -387,8 +391,8 @@ pub(super) fn intent(drill: Drill) -> &'static str {
              Afterwards the streams catch up, and no row differs."
         }
         Drill::Restore => {
-            "One node restores the newest backup and the WAL after it, beside its own database. \
-             The node checks the restored server, then removes it."
+            "One node restores the newest backup and all later WAL into a separate data \
+             directory. The node checks and then removes the restored server."
         }
     }
 }

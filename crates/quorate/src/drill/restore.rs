@@ -65,8 +65,8 @@ pub fn plan(status: &ClusterStatus) -> Result<Plan, String> {
         drill: Drill::Restore,
         intent: intent(Drill::Restore).to_owned(),
         cost: format!(
-            "{conductor} reads and writes about {} on the disk of its database. Clients notice \
-             nothing but the load on the disk.",
+            "{conductor} reads and writes about {} on the disk of its data directory. Clients \
+             notice nothing but the load on the disk.",
             bytes(coverage.bytes)
         ),
         conductor,
@@ -74,8 +74,8 @@ pub fn plan(status: &ClusterStatus) -> Result<Plan, String> {
         victim: conductor,
         cohort: status.authority.cohort(),
         steps: vec![
-            format!("commit a row on {writer}, and wait until the archive has it"),
-            format!("restore backup {backup} and the WAL after it on {conductor}"),
+            format!("commit a row on {writer}, and wait until the archive has that commit"),
+            format!("restore backup {backup} and all later WAL on {conductor}"),
             "look for the row, and run the validation queries and pg_amcheck".to_owned(),
             "remove the restored server".to_owned(),
         ],

@@ -339,7 +339,9 @@ impl Run {
     async fn put_back(&mut self) -> Result<()> {
         let deadline = Instant::now() + self.wait;
         let late = |why: &str| {
-            anyhow::anyhow!("the drill did not restore everything: {why}. See `quorate status`.")
+            anyhow::anyhow!(
+                "the drill could not undo all its changes: {why}. See `quorate status`."
+            )
         };
         // An unreachable node ends its failure by itself.
         while let Err(error) = self.heal().await {
@@ -360,7 +362,7 @@ impl Run {
                 tokio::time::sleep(BACK_PAUSE).await;
             }
             if let Err(error) = self.switch_over(Some(self.plan.writer)).await {
-                tracing::debug!(%error, "the drill could not switch back");
+                tracing::debug!(%error, "the drill could not switch back to the former writer");
                 continue;
             }
             self.wait_moved(deadline).await;

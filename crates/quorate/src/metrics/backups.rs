@@ -42,7 +42,7 @@ pub(super) fn encode(status: &ClusterStatus, out: &mut Out<'_>) -> fmt::Result {
         ),
         (
             "quorate_restore_drill_seconds",
-            "Time that the last restore drill needed until its server answered.",
+            "Time that the last restore drill needed until the restored server answered.",
             drill.and_then(|drill| drill.took_ms).map(seconds),
         ),
     ];

@@ -61,7 +61,7 @@ fn rows(plan: &Plan) -> Vec<Vec<String>> {
             Purpose::Ha if at == 0 => "is the first writer",
             Purpose::Ha => "counts for commits, can become the writer, answers reads",
             Purpose::Read => "answers reads",
-            Purpose::Reporting => "answers reports",
+            Purpose::Reporting => "answers reporting queries",
             Purpose::Dr => "survives the loss of all other nodes",
             Purpose::Witness => "votes, holds no data",
         };

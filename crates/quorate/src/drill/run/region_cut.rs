@@ -15,7 +15,7 @@ impl Run {
     pub(super) async fn cut_region(&mut self) -> Result<(), Stop> {
         let writer = self.plan.writer;
         let failed = |error: anyhow::Error| Stop::Trouble(format!("{error:#}"));
-        self.note("cut this region off", true);
+        self.note("disconnect this region", true);
         self.hurt = Some(Instant::now());
         self.hurt_nodes.insert(writer);
         let fault = json!({ "fault": Fault::CutRegion });
@@ -24,7 +24,7 @@ impl Run {
         self.note("all streams are stopped", false);
         self.rest(CUT).await?;
 
-        self.note("end the cut", true);
+        self.note("reconnect this region", true);
         self.heal().await.map_err(failed)?;
         let healed = Instant::now();
         let deadline = healed + self.wait;
@@ -62,7 +62,10 @@ impl Run {
 fn all_stopped(region: &RegionSummary) -> Result<(), String> {
     match !region.peers.is_empty() && region.peers.values().all(|peer| peer.problem.is_some()) {
         true => Ok(()),
-        false => Err(format!("the cut has not stopped all streams: {}", region.line())),
+        false => Err(format!(
+            "some streams still run although the drill disconnected this region: {}",
+            region.line()
+        )),
     }
 }
 

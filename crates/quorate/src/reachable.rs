@@ -65,7 +65,7 @@ pub async fn check(address: &str, word: &str) -> Result<(), String> {
         let mut heard = vec![0; word.len().min(WORD_BYTES_MAX)];
         match stream.read_exact(&mut heard).await {
             Ok(_) if heard == word.as_bytes() => Ok(()),
-            Ok(_) | Err(_) => Err("another program or host answers there".to_owned()),
+            Ok(_) | Err(_) => Err("another program or host answers at that address".to_owned()),
         }
     };
     let late = |_| format!("no answer within {} s", ANSWER_WAIT.as_secs());

@@ -102,7 +102,7 @@ pub fn review(facts: &Facts<'_>) -> Vec<Item> {
 fn make_unknown(item: &mut Item, me: NodeId) {
     if item.verdict == Verdict::Proved {
         item.verdict = Verdict::Unknown;
-        item.evidence = format!("{me} hears no majority now. Before that: {}", item.evidence);
+        item.evidence = format!("{me} hears no majority now. Last known state: {}", item.evidence);
         item.todo = "try on another node, or see `quorate alerts runbook no-majority`".to_owned();
     }
 }
@@ -195,10 +195,13 @@ fn copies(facts: &Facts<'_>, items: &mut Vec<Item>) {
         Timing::SemiSync => "semi_sync",
         Timing::Async => "async",
     };
-    let said = format!("timing {timing}: acknowledged when {at} on {}", words.join(", and on "));
+    let said = format!(
+        "timing {timing}: PostgreSQL acknowledges a commit once it is {at} on {}",
+        words.join(", and on ")
+    );
     let short = [Rule::CommitsWait, Rule::ClusterDegraded].map(|rule| (rule, firing(facts, rule)));
     let timing = match short.into_iter().find_map(|(rule, told)| Some((rule, told?))) {
-        Some((rule, told)) => refuted(format!("{said}; {told}"), todo(rule)),
+        Some((rule, told)) => refuted(format!("{said}. Alert: {told}"), todo(rule)),
         None => proved(said),
     };
     items.add("timing", "commits wait for copies as configured", timing);
@@ -228,9 +231,9 @@ fn lowered(facts: &Facts<'_>) -> Found {
     };
     if !lowered.is_empty() {
         return refuted(
-            format!("PostgreSQL has lower values for {}", lowered.join(", ")),
-            "ALTER ROLE … RESET synchronous_commit: gateways raise the value for their clients, \
-             but programs on the host can connect without a gateway",
+            format!("PostgreSQL has a lower synchronous_commit for {}", lowered.join(", ")),
+            "run ALTER ROLE … RESET synchronous_commit. Gateways raise the value for their \
+             clients, but programs on the host can connect without a gateway",
         );
     }
     // Roles and databases are the same on every copy, but each server has its own ALTER SYSTEM
@@ -276,9 +279,9 @@ fn zones(facts: &Facts<'_>) -> Found {
             format!("a commit may reach only {sure} zone, and copy_zones requires {wanted}"),
             "start a standby in another zone: see `quorate status`",
         ),
-        (n, _) if sure > 1 => {
-            proved(format!("there are data nodes in {n} zones, and each commit reaches {sure}"))
-        }
+        (n, _) if sure > 1 => proved(format!(
+            "there are data nodes in {n} zones, and each commit reaches {sure} zones"
+        )),
         (n, _) => unknown(
             format!("there are data nodes in {n} zones, but a commit may reach only one"),
             "set copy_zones = 2, so that each commit reaches two zones",
@@ -362,7 +365,7 @@ fn level(facts: &Facts<'_>) -> Found {
         false => unknown(
             "reads on replicas can miss the latest writes of the application's other connections",
             "set gateway.consistency = \"strong\" in the cluster document. Lower the level only \
-             for roles whose applications expect old data (SET quorate.consistency)",
+             for roles whose applications may miss commits (SET quorate.consistency)",
         ),
     }
 }
@@ -517,7 +520,8 @@ fn add_attested(facts: &Facts<'_>, items: &mut Vec<Item>) {
         (
             "idempotency",
             "applications can repeat failed transactions safely",
-            "a transaction that fails with 40001 did not commit, but one with 08007 may have",
+            "a transaction that fails with error 40001 did not commit. After error 08007, the \
+             outcome is unknown",
             "give each request its own key, so that a repeat finds the first attempt. Then set \
              [attested] idempotency",
         ),

@@ -98,7 +98,10 @@ pub fn overrides(before: &Document, after: &Document) -> Vec<String> {
         let name =
             setting.section.map_or(setting.key.to_owned(), |s| format!("{s}.{}", setting.key));
         (own != *tiers).then(|| {
-            format!("{name} = {own} overrides the tier: remove this setting to get {tiers}")
+            format!(
+                "{name} = {own} overrides the tier: remove this setting to get the tier's \
+                 value, {tiers}"
+            )
         })
     };
     settings().into_iter().filter_map(note).collect()
@@ -136,7 +139,10 @@ mod tests {
         assert_eq!((document.copy_zones, document.backup.keep_days), (1, 35));
         assert_eq!(read(spelled_out(&document)), document);
         let notes = overrides(&Document::default(), &document);
-        assert_eq!(notes, ["copy_zones = 1 overrides the tier: remove this setting to get 2"]);
+        assert_eq!(
+            notes,
+            ["copy_zones = 1 overrides the tier: remove this setting to get the tier's value, 2"]
+        );
         assert_eq!(overrides(&document, &document), [""; 0]);
     }
 

@@ -105,9 +105,9 @@ impl Sum {
             self.events,
         );
         println!(
-            "{} writes acknowledged, {} reads; writes without an answer: {} reported committed, {} \
-             aborted, {} unknown; {} writers opened, {} messages lost; slowest recovery {:.1} s, \
-             {} need an operator",
+            "{} writes acknowledged, {} reads. Writes without an answer: {} reported committed, {} \
+             aborted, {} unknown. {} writers opened, {} messages lost. Slowest recovery {:.1} s, \
+             {} histories need an operator",
             self.acks,
             self.reads,
             self.reported_committed,

@@ -147,7 +147,7 @@ impl World {
         }
         let end = host.disk.data.end.as_mut().and_then(|end| self.tree.append(end, id));
         let Some(end) = end else {
-            self.checks.fail(self.now, "a record was written over another one");
+            self.checks.fail(self.now, "a server overwrote a WAL record");
             return None;
         };
         self.flush_later(node, end);

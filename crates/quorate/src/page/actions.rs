@@ -195,14 +195,14 @@ pub fn consequence(action: Action, picture: &Picture) -> Result<Consequence, Str
         Action::Rebuild(node) => rebuild(node, &picture.status),
         Action::Drill(drill) => {
             let plan = plan::plan(drill, &picture.status, &picture.document)?;
-            let steps = plan.steps.join("; ");
+            let steps = plan.steps.join(". Next step: ");
             Ok(Consequence {
                 action,
                 question: format!("Run the drill {drill} on this live cluster?"),
                 points: vec![
                     plan.intent,
                     format!("Possible impact: {}", plan.cost),
-                    format!("{} conducts the drill, in these steps: {steps}.", plan.conductor),
+                    format!("{} conducts the drill. First step: {steps}.", plan.conductor),
                     "At the end the drill undoes its changes, even if it fails.".to_owned(),
                 ],
                 button: format!("Run the drill {drill}"),
@@ -227,7 +227,7 @@ pub fn consequence(action: Action, picture: &Picture) -> Result<Consequence, Str
 fn switchover(to: Option<NodeId>, picture: &Picture) -> Result<Consequence, String> {
     let status = &picture.status;
     let writer = operate::writes(status)
-        .ok_or("a switchover needs a writer that serves clients: try again when there is one")?;
+        .ok_or("cannot switch over while no writer serves clients: try again later")?;
     if to == Some(writer) {
         return Err(format!("{writer} is the writer already"));
     }
@@ -238,7 +238,7 @@ fn switchover(to: Option<NodeId>, picture: &Picture) -> Result<Consequence, Stri
             .find(|c| c.eligible)
             .ok_or("no standby could take over now: see Next in line for the reasons")?,
         Some(to) => match status.candidates.iter().find(|c| c.node == to) {
-            None => return Err(format!("{to} cannot write: it holds no data")),
+            None => return Err(format!("{to} cannot become the writer: it holds no data")),
             Some(c) if !c.eligible => return Err(format!("{to} cannot write now: {}", c.because)),
             Some(c) => c,
         },
@@ -279,7 +279,7 @@ fn rebuild(node: NodeId, status: &ClusterStatus) -> Result<Consequence, String> 
         return Err(format!("{node} is a witness: it has no data"));
     }
     let writer = operate::writes(status)
-        .ok_or("a rebuild copies from the writer, and no writer serves now: try again later")?;
+        .ok_or("cannot rebuild a node while no writer serves clients: try again later")?;
     if writer == node {
         return Err(format!("{node} is the writer: switch over first"));
     }

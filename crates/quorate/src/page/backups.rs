@@ -12,7 +12,7 @@ use super::verdict::Level;
 /// Shows the restorable moments, the newest backup, and the last restore drill.
 pub fn backups(status: &ClusterStatus, document: &Document) -> Markup {
     let Some(standing) = &status.backups else {
-        let text = "The cluster has no archive. Set `archive.to` to restore deleted data later.";
+        let text = "The cluster has no archive. Set `archive.to` to make restores possible.";
         return html! { p { (prose(text)) } };
     };
     let copying = status.nodes.iter().find_map(|(n, m)| Some((n, m.status.as_ref()?.copying?)));

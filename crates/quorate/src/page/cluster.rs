@@ -192,7 +192,7 @@ fn hop(status: &ClusterStatus, name: NodeId, member: &Member) -> Markup {
             span {
                 @if let Some((by, missing)) = behind_upstream(status, name) {
                     span.tag title={ "Gets its WAL from " (by) ", not from the writer" } {
-                        "via " (by) @if missing > 0 { ", " (bytes(missing)) " behind it" }
+                        "via " (by) @if missing > 0 { ", " (bytes(missing)) " behind " (by) }
                         @if let Some(hop) = member.lag.and_then(|l| l.hop_ms).filter(|ms| *ms > 0) {
                             ", " (ms(hop)) " later"
                         }

@@ -113,8 +113,10 @@ fn reason(label: &str) -> &str {
         "asked" => "because the session or the settings send reads to the writer",
         "strong" => "because the consistency level was strong",
         "no_replica" => "because there was no replica",
-        "not_replayed" => "because no replica had replayed the data that the session wrote or saw",
-        "lag" => "because all replicas lagged too much",
+        "not_replayed" => {
+            "because no replica had replayed the commits that the session wrote or saw"
+        }
+        "lag" => "because all replicas had too much replication lag",
         "refused" => "because a replica had rejected the statement",
         "serializable" => "because the transactions were serializable",
         other => other,

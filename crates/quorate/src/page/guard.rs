@@ -228,7 +228,7 @@ pub async fn check(guard: Arc<Guard>, mut request: Request, next: Next) -> Respo
         }
         Access::Read if by_page => Redirect::to(LOGIN).into_response(),
         Access::Read | Access::WrongToken => Problem::unauthorized(
-            "this action needs the node's admin token: pass the content of its file admin.token \
+            "this action needs the node's admin token: pass the content of the file admin.token \
              with --admin-token or as `Authorization: Bearer TOKEN`",
         )
         .into_response(),

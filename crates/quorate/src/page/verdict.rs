@@ -151,7 +151,7 @@ fn nobody_writes(status: &ClusterStatus, next: Option<NodeId>) -> String {
     match (report, status.writer) {
         (Some((n, report)), _) => {
             let (state, why) = (doing_word(report.doing), &report.because.sentence);
-            format!("{n} is becoming the writer of term {}, and is {state}: {why}", status.term)
+            format!("{n} is becoming the writer of term {}. {n} is {state}: {why}", status.term)
         }
         // The coordinator still reports that this writer serves: it has not noticed the loss yet.
         (None, Some(writer)) if status.because.rule == "serving" => {
@@ -293,7 +293,7 @@ fn member_trouble(name: NodeId, member: &Member) -> Option<(Level, String)> {
     }
     let status = member.status.as_ref();
     let text = match (member.gone, member.heard_ms) {
-        (true, _) => format!("{name} is gone: its host answers, but Quorate does not run there"),
+        (true, _) => format!("{name} is gone: its host answers, but Quorate is not running"),
         (_, None) => format!("{name} has never reported to this node"),
         (_, Some(ms)) if ms > SILENT_MS => {
             format!("{name} has been silent for {}", about(ms))
@@ -390,7 +390,7 @@ mod tests {
         assert_eq!(verdict.sentence, "n1 writes, but there are 2 warnings.");
         assert_eq!(
             verdict.troubles[0].text,
-            "n3 is gone: its host answers, but Quorate does not run there"
+            "n3 is gone: its host answers, but Quorate is not running"
         );
     }
 
@@ -433,7 +433,7 @@ mod tests {
         let verdict = verdict(&picture);
         assert_eq!(verdict.sentence, "No node takes writes: n1 is taking over.");
         let texts: Vec<&str> = verdict.troubles.iter().map(|t| t.text.as_str()).collect();
-        let progress = "n1 is becoming the writer of term 3, and is opening: waiting until enough \
+        let progress = "n1 is becoming the writer of term 3. n1 is opening: waiting until enough \
                         standbys hold the term's first commit";
         assert_eq!(texts, [progress], "reported once");
     }

@@ -107,7 +107,7 @@ fn voters(facts: &Facts<'_>) -> Found {
     let lost: Vec<NodeId> = voters.iter().filter(lost).copied().collect();
     let may_fail = (count - 1) / 2;
     match lost.as_slice() {
-        [] => proved(format!("all {count} voters work, and {may_fail} can fail")),
+        [] => proved(format!("all {count} voters work, and {may_fail} of them can fail")),
         lost => refuted(
             format!(
                 "{} silent: of {count} voters, {} more can fail",

@@ -61,7 +61,8 @@ fn in_time(facts: &Facts<'_>) -> Found {
         return unknown("no drill has measured a restore yet", "`quorate drill restore`");
     };
     let evidence = format!(
-        "drill {id} restored in {} (allowed: {}). A commit reached the archive in {} (allowed: {})",
+        "drill {id} restored a backup in {} (allowed: {}). A commit reached the archive in {} \
+         (allowed: {})",
         Millis(restored.took_ms()),
         Millis(most),
         Millis(restored.archive_lag_ms),

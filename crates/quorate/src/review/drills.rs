@@ -78,8 +78,8 @@ fn recovery(facts: &Facts<'_>) -> Found {
     let time = |ms| seconds(Duration::from_millis(ms));
     refuted(
         format!(
-            "drill {} ({}) lost {} writes and paused writing for {}. The targets now allow {} and \
-             {}",
+            "drill {} ({}) lost {} writes and paused writing for {}. The targets now allow {} lost \
+             writes and a pause of {}",
             record.id,
             record.drill,
             cost.lost,

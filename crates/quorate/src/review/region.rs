@@ -82,7 +82,8 @@ fn equal(region: &RegionSummary, now: u64) -> Found {
         return unknown(format!("no comparison with region {name} has ended yet"), compare);
     };
     let ago = seconds(Duration::from_millis(age));
-    let evidence = format!("no rows differed from {}, {ago} ago", list(region.peers.keys()));
+    let evidence =
+        format!("comparisons with {} found no differences {ago} ago", list(region.peers.keys()));
     if age <= COMPARISON_FRESH_MS { proved(evidence) } else { unknown(evidence, compare) }
 }
 

@@ -354,7 +354,10 @@ fn drills_prove_only_what_they_rehearsed() {
     drills[0].measures.write_gap_ms = 12_000;
     let (verdict, evidence) = look(&drills, "recovery-target");
     assert_eq!(verdict, Verdict::Refuted);
-    assert!(evidence.ends_with("for 12 s. The targets now allow 0 and 9 s"), "{evidence}");
+    assert!(
+        evidence.ends_with("for 12 s. The targets now allow 0 lost writes and a pause of 9 s"),
+        "{evidence}"
+    );
 }
 
 #[test]

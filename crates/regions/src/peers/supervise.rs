@@ -251,7 +251,7 @@ async fn learn(
     };
     if let Some(other) = stored.members.iter().find(clashes) {
         let why = format!(
-            "{} and {name} joined at the same time: remove one, and join it with a new name",
+            "{} and {name} joined at the same time: remove one, and rejoin it under a new name",
             other.name
         );
         region.note("add a region", Some(&Error::Refused(why)));
@@ -266,7 +266,7 @@ async fn learn(
         (Some(_), Some(_)) if *name == region.home.region => {
             let sql = "UPDATE quorate.home SET stage = 'removed', unsent_after = $1";
             db.execute(sql, &[&told.complete_until]).await?;
-            tracing::warn!("the other regions have removed this region: it rejects writes");
+            tracing::warn!("this region rejects writes: the other regions have removed it");
         }
         (Some(known), Some(record)) if removal::adopts(known.removal(), record) => {
             let sql = "UPDATE quorate.region SET heir = $2, removal = coalesce(removal, 'announced') WHERE name = $1";

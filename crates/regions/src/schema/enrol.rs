@@ -147,7 +147,8 @@ impl Admin {
         );
         self.0.execute(&publish, &[]).await.map_err(|error| match Error::from(error) {
             Error::Sql { message, .. } => Error::Refused(format!(
-                "table {name} cannot use stays: {message}. Use only its columns and built-in operators"
+                "table {name} cannot use the condition in stays: {message}. Use only the table's \
+                 columns and built-in operators"
             )),
             other => other,
         })?;

@@ -64,11 +64,11 @@ BEGIN
     IF other = peer THEN
         RAISE 'the name % belongs or belonged to another region: join with another name', peer;
     ELSIF other IS NOT NULL THEN
-        RAISE 'this cluster is region % already: remove that region first', other;
+        RAISE 'the joining cluster is region % already: remove that region first', other;
     ELSIF (SELECT stage FROM quorate.home) <> 'active' THEN
         RAISE 'this region takes no writes: get a token from another region';
     ELSIF (SELECT count(*) FILTER (WHERE origin IS NOT NULL) >= 7 OR max(number) >= 63 FROM quorate.region) THEN
-        RAISE 'Quorate supports 8 regions, and 64 including removed ones: this join would exceed a limit';
+        RAISE 'this join would exceed a limit: Quorate supports 8 regions at once, and 64 including removed ones';
     END IF;
     RETURN (SELECT coalesce(jsonb_object_agg(name, jsonb_build_object('rule', rule,
                 'definition', quorate.full_definition(relid))), '{}') FROM quorate.exchanged);

@@ -52,7 +52,7 @@ BEGIN
         RAISE 'cannot write %: the other regions have removed region %', TG_RELID::regclass, home.name
             USING ERRCODE = 'QR021', HINT = 'Write in another region.';
     ELSIF home.stage = 'joining' OR home.lacks_rows THEN
-        RAISE 'cannot write % yet: region % is copying it', TG_RELID::regclass, home.name
+        RAISE 'cannot write % yet: region % is copying the table', TG_RELID::regclass, home.name
             USING ERRCODE = 'QR021', HINT = 'Try again later. `quorate region status` shows the progress.';
     END IF;
     RETURN NULL;

@@ -66,6 +66,7 @@ pub fn explain(status: &ClusterStatus, document: &Document) -> Explanation {
 /// The copies that a commit needs by one rule: `2 of n1, n2 and n3`.
 pub fn rule_words(rule: &Rule) -> String {
     match &rule.policy {
+        Policy::Copies(1) if rule.cohort.len() == 1 => list(&rule.cohort),
         Policy::Copies(n) => format!("{n} of {}", list(&rule.cohort)),
         Policy::Named { copies, all_of } => {
             format!("{copies} of {}, among them {}", list(&rule.cohort), list(all_of))
@@ -103,12 +104,21 @@ fn writes(status: &ClusterStatus, document: &Document) -> String {
     }
 }
 
+/// The end of "PostgreSQL acknowledges a commit once 2 of n1, n2 and n3 …".
+pub fn level_words(rules: &[Rule], level: Level) -> &'static str {
+    let is_one = matches!(rules, [Rule { policy: Policy::Copies(1) | Policy::WriterOnly, .. }]);
+    match (level, is_one) {
+        (Level::Received, true) => "has it in memory",
+        (Level::Received, false) => "have it in memory",
+        (Level::Flushed, true) => "has it on disk",
+        (Level::Flushed, false) => "have it on disk",
+        (Level::Applied, true) => "shows it to readers",
+        (Level::Applied, false) => "show it to readers",
+    }
+}
+
 fn copies(status: &ClusterStatus, document: &Document) -> String {
-    let what = match document.level {
-        Level::Received => "have it in memory",
-        Level::Flushed => "have it on disk",
-        Level::Applied => "show it to readers",
-    };
+    let what = level_words(&status.authority.rules, document.level);
     let rules: Vec<String> = status.authority.rules.iter().map(rule_words).collect();
     let alone = status.authority.rules.iter().any(|r| r.policy == Policy::WriterOnly);
     let enough = if alone {
@@ -589,6 +599,15 @@ mod tests {
              gateways for up to 10 s."
         );
         assert_eq!(told.failure, "An election is under way: term 4: not enough promises.");
+    }
+
+    #[test]
+    fn a_single_node_is_named_in_the_singular() {
+        let mut status = good();
+        let rule = &mut status.authority.rules[0];
+        (rule.policy, rule.cohort) = (Policy::Copies(1), status.writer.into_iter().collect());
+        let copies = explain(&status, &careful()).copies;
+        assert!(copies.ends_with("once n1 has it on disk."), "{copies}");
     }
 
     #[test]

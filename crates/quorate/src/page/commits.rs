@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use quorate_agent::cluster_status::ClusterStatus;
-use quorate_core::document::{Document, Level as Wanted};
+use quorate_core::document::Document;
 
 use super::charts::trend;
 use super::parts::Head::{Explained, Figure, Text};
@@ -10,16 +10,12 @@ use super::parts::{count, head, ms, or_dash, plain, tag, us, wide};
 use super::picture::{PoolLine, RouteLine, Traffic};
 use super::verdict::Level;
 use crate::commit_waits::{self, Part};
-use crate::explain::rule_words;
+use crate::explain::{level_words, rule_words};
 use quorate_core::human_readable::bytes;
 
 /// The commit rule, its copies, and the duration of writing transactions.
 pub fn commits(status: &ClusterStatus, document: &Document, traffic: Option<&Traffic>) -> Markup {
-    let done = match document.level {
-        Wanted::Received => "have it in memory",
-        Wanted::Flushed => "have it on disk",
-        Wanted::Applied => "show it to readers",
-    };
+    let done = level_words(&status.authority.rules, document.level);
     let rules: Vec<String> = status.authority.rules.iter().map(rule_words).collect();
     let changing = status.authority.rules.len() > 1;
     let writes = traffic.and_then(|t| t.routes.iter().find(|r| r.because == "writes"));

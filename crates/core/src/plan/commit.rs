@@ -311,15 +311,15 @@ fn wait_words(
     let named: Vec<&NodeId> = rule.sync_nodes.iter().filter(|n| **n != writer.name).collect();
     let whom = match named.is_empty() {
         true => String::new(),
-        false => format!("the slower of {} and ", list(named)),
+        false => format!("{}, and for ", list(named)),
     };
     let nth = match (rule.timing, rule.copies) {
         (Timing::SemiSync, _) | (_, 2) => "the nearest".to_owned(),
         (_, copies) => format!("the {}", ordinal(usize::from(copies) - 1)),
     };
     let mut text = format!(
-        "Writer in {region}: a commit waits for {whom}{nth} of the round-trips {}. A flush of {} \
-         follows. The wait adds {}",
+        "Writer in {region}: a commit waits for {whom}{nth} standby. The round-trips take {}. A \
+         flush of {} follows. The wait adds {}",
         list(trips.iter().map(|t| time_words(*t))),
         time_words(needs.flush),
         time_words(added_now),
@@ -333,9 +333,9 @@ fn wait_words(
 fn ordinal(n: usize) -> String {
     match n {
         1 => "nearest".to_owned(),
-        2 => "second".to_owned(),
-        3 => "third".to_owned(),
-        n => format!("{n}th"),
+        2 => "second nearest".to_owned(),
+        3 => "third nearest".to_owned(),
+        n => format!("{n}th nearest"),
     }
 }
 

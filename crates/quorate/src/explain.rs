@@ -629,7 +629,8 @@ mod tests {
             "No other node can take over now if n1 fails. n2: follows. n3: follows."
         );
         let worries = told.worries.join("\n");
-        for worry in ["only n1's copy", "no node has a `zone`", "without TLS", "synchronous_commit"]
+        for worry in
+            ["wait for no standby", "no node has a `zone`", "without TLS", "synchronous_commit"]
         {
             assert!(worries.contains(worry), "{worry}: {worries}");
         }

@@ -510,8 +510,8 @@ pub async fn drop_by_person(node: &Node, name: &str) -> Result<String, String> {
         Err(e) => return Err(format!("{e}. {}", e.hint())),
     }
     match timeout(SLOT_END_WAIT, database.admin.end_slot(name)).await {
-        Ok(Ok(SlotEnded::Dropped)) => Ok(format!("{me} dropped slot {name}")),
-        Ok(Ok(SlotEnded::NotThere)) => Err(format!("slot {name} was gone already")),
+        // The node's regular check drops a slot with a recorded gap, too, and may be faster.
+        Ok(Ok(SlotEnded::Dropped | SlotEnded::NotThere)) => Ok(format!("{me} dropped slot {name}")),
         Ok(Err(e)) => Err(format!("cannot drop slot {name}: {e}. {}", e.hint())),
         Err(_) => Err(format!(
             "cannot drop slot {name}: its consumer does not disconnect. Stop the consumer, then \

@@ -28,8 +28,13 @@ const MODELS: &str = "core::it";
 const END_TO_END: &str = "e2e::it";
 /// The end-to-end tests that need the released program. They run last, when it is built.
 const UPGRADES: &str = "upgrade::";
-/// End-to-end tests with several clusters under load. Each needs the machine for itself.
-const ALONE: [&str; 3] = ["regions::faults::", "regions::lost::", "regions::monitoring::"];
+/// End-to-end tests whose load must meet time limits. Each needs the machine for itself.
+const ALONE: [&str; 4] = [
+    "moves::a_switchover_under_pgbench_",
+    "regions::faults::",
+    "regions::lost::",
+    "regions::monitoring::",
+];
 /// The highest nice value.
 const LOWEST_PRIORITY: i32 = 19;
 

@@ -135,7 +135,7 @@ fn nobody_writes(status: &ClusterStatus) -> Option<String> {
         Some((name, None)) => {
             let member = status.nodes.get(&name);
             match member.filter(|m| !m.gone).map(|m| m.heard_ms) {
-                None => format!("no Quorate runs on the host of the writer {name}"),
+                None => format!("Quorate is not running on the host of the writer {name}"),
                 Some(None) => format!("the writer {name} has not sent a heartbeat yet"),
                 Some(Some(ms)) => {
                     let silence = seconds(Duration::from_millis(ms));
@@ -143,7 +143,7 @@ fn nobody_writes(status: &ClusterStatus) -> Option<String> {
                 }
             }
         }
-        None if status.is_cut_off() => format!("{} hears no majority of the voters", status.me),
+        None if status.is_cut_off() => format!("{} cannot reach a majority of the voters", status.me),
         None => status.because.sentence.clone(),
     };
     Some(format!("{NOBODY_WRITES}{why}"))
@@ -271,7 +271,8 @@ pub fn of_slots(status: &ClusterStatus, state: &State) -> Vec<String> {
             true => format!("{name}, the writer, is low on disk space: {sentence}"),
             // Quorate stops writes only for the writer's disk. PostgreSQL ends on a full standby.
             false => {
-                format!("{name} is low on disk space; only its PostgreSQL may stop: {sentence}")
+                format!("{name} is low on disk space; its PostgreSQL may stop, but the writer keeps \
+                     running: {sentence}")
             }
         });
     }

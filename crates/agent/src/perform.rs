@@ -266,7 +266,7 @@ fn follow(node: &Arc<Node>, memory: &mut Memory, from: NodeId, term: Term) {
 
 pub fn surrender(node: &Arc<Node>, memory: &mut Memory, term: Term, reason: SurrenderReason) {
     fence(node, memory);
-    tracing::warn!(%term, reason = reason.words(), "this node gave up being the writer");
+    tracing::warn!(%term, reason = reason.words(), "this node resigned as the writer");
     memory.surrender = Some(Surrender { term, reason, released: true });
     memory.stepped_down = Some(quorate_link::clock::now());
 }
@@ -280,7 +280,7 @@ fn propose_opened(
     let Some(reign) = &memory.reign else { return };
     let promoted = &reign.promoted;
     let text =
-        format!("{} writes on timeline {} from {}", node.parts.me, promoted.tli, promoted.fork_lsn);
+        format!("{} is the writer on timeline {}, starting at {}", node.parts.me, promoted.tli, promoted.fork_lsn);
     let change = Change::Opened {
         term,
         fork: promoted.fork_lsn,

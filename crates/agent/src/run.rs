@@ -220,7 +220,7 @@ fn take_in(node: &Arc<Node>, memory: &mut Memory, messages: &mpsc::Sender<Messag
                 }
             }
             (Some(_), Some(why)) => {
-                let text = format!("the writer gave up the switchover: {why}");
+                let text = format!("the writer aborted the switchover: {why}");
                 let because = Because::new("op-switchover", text);
                 let change = Change::DropSwitchover { term: reign.own.term, because };
                 spawn_proposal(node, memory, messages, "drop-switchover", change);
@@ -387,7 +387,7 @@ impl Memory {
             reign.own.drained = true;
             return;
         };
-        tracing::warn!(%term, why, "this node gave up the switchover and serves clients again");
+        tracing::warn!(%term, why, "this node aborted the switchover and is serving clients again");
         reign.gave_up = Some(why);
         reign.resume(node);
     }

@@ -497,7 +497,7 @@ pub async fn drop_by_person(node: &Node, name: &str) -> Result<String, String> {
         }
         (_, spec) => {
             let owner = spec.map_or("not adopted".to_owned(), |s| format!("owner: {}", s.owner));
-            let text = format!("an operator drops slot {name} on {me} ({owner})");
+            let text = format!("an operator is dropping slot {name} on {me} ({owner})");
             Change::Note {
                 kind: "slot-dropped".to_owned(),
                 because: Because::new("op-slots", text),

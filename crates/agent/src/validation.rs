@@ -115,7 +115,8 @@ pub async fn run_for_person(node: &Node, name: Option<&str>) -> Result<Vec<Ran>,
         specs.retain(|known, _| known == name);
         if specs.is_empty() {
             return Err(format!(
-                "there is no query {name}: define it in the cluster document ([validation.{name}])"
+                "there is no validation query {name}: define it in the cluster document \
+                 ([validation.{name}])"
             ));
         }
     }

@@ -72,7 +72,8 @@ pub async fn serve(node: Arc<Node>, peer: NodeId, mut stream: LinkStream) {
         Ok(Ended::FalseFeedback { claimed, possible }) => {
             tracing::error!(
                 %peer, %claimed, %possible,
-                "a standby claimed WAL that it cannot have: rebuild the standby, and report a bug"
+                "a standby reported an impossible WAL position: rebuild the standby, and report a \
+                 bug"
             );
         }
         Ok(ended) => tracing::debug!(%peer, ?ended, "a tunnel ended"),
@@ -132,7 +133,7 @@ async fn admit_below(node: &Node, term: Term, end: &Report) -> Result<(), String
         if begun.elapsed() > HELLO_WAIT {
             return Err(match own {
                 Some(own) => {
-                    format!("{me}'s WAL ends at {}, before the requesting standby's WAL", own.lsn)
+                    format!("{me}'s WAL ends at {}, behind the requesting standby", own.lsn)
                 }
                 None => format!("{me} receives no WAL itself"),
             });

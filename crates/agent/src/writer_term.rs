@@ -205,7 +205,7 @@ async fn marker_held(node: &Node, term: Term, timeline: TimelineId) -> bool {
             return false;
         }
         Err(e) => {
-            tracing::debug!(error = %e, "cannot write the marker");
+            tracing::debug!(error = %e, "cannot write the new writer's marker row to quorate.term");
             return false;
         }
     }
@@ -256,7 +256,7 @@ async fn drain(node: &Node, target: Option<NodeId>, over: &Over) -> Result<(), S
     step(|gate| gate.drain(true))?;
     node.wake.notify_one();
     if tokio::time::timeout(CALM_WAIT, calm(database)).await.is_err() {
-        tracing::info!("transactions still run: ending their sessions for the switchover");
+        tracing::info!("transactions are still running: ending their sessions for the switchover");
     }
     step(Gate::close)?;
     // Sessions end at once, but a running statement continues, and may commit.
@@ -266,7 +266,7 @@ async fn drain(node: &Node, target: Option<NodeId>, over: &Over) -> Result<(), S
         }
     };
     if tokio::time::timeout(QUIET_WAIT, quiet).await.is_err() {
-        tracing::info!("statements still run: clients get no confirmation of their commits");
+        tracing::info!("statements are still running: clients get no confirmation of their commits");
     }
     let end = database.admin.current_flush_lsn().await.map_err(|e| e.to_string())?;
     let caught_up = async {

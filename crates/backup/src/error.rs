@@ -372,8 +372,8 @@ impl Error {
                 "Take another backup: a standby's backup ends when that standby becomes the writer."
             }
             Self::Server(quorate_replication::Error::Server { code, .. }) if code == "XX001" => {
-                "Find the damaged page in PostgreSQL's log file, then copy the writer's \
-                 database to this node again."
+                "Find the damaged page in PostgreSQL's log file, then rebuild this node from the \
+                 writer."
             }
             Self::Server(error) => error.hint(),
             Self::Foreign { .. } => "Set archive.to to another directory.",
@@ -385,8 +385,8 @@ impl Error {
                 "Use another backup, take a new full one now, and check the archive's disk or bucket."
             }
             Self::WalMissing { .. } => {
-                "Use another backup or take a new one if the archive does not catch up within \
-                 minutes."
+                "If the archive does not catch up within minutes, use another backup or take a new \
+                 one."
             }
             Self::Abandoned { .. } => "Take another backup.",
             Self::NoWal { .. } => "Check that the directory is the running server's pg_wal.",

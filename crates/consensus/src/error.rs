@@ -22,7 +22,7 @@ pub enum Error {
         because: String,
     },
     /// The command is too large for the log.
-    #[error("a change of the cluster's state has {bytes} bytes: the limit is {max} bytes")]
+    #[error("a change to the cluster's state is {bytes} bytes long: the limit is {max} bytes")]
     TooLarge {
         /// Its size as JSON.
         bytes: usize,
@@ -185,7 +185,7 @@ impl Error {
             Kind::Io => {
                 "check the disk (space, permissions, the kernel's messages), then restart Quorate"
             }
-            Kind::Timing => "correct the timing in the configuration",
+            Kind::Timing => "correct the Raft timeouts in the configuration",
             Kind::Stopped => "find the cause in Quorate's log file, then restart Quorate",
         }
     }

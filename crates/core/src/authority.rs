@@ -285,7 +285,7 @@ impl Authority {
         }
         // All commits acknowledged under older rules lie before the marker, so they are safe.
         match self.rules.iter().position(|r| r.generation == generation) {
-            None | Some(0) => Err(format!("the change to commit rule {generation} is not open")),
+            None | Some(0) => Err(format!("no change to commit rule {generation} is in progress")),
             Some(older) => {
                 self.rules.drain(..older);
                 Ok(())

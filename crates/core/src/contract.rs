@@ -169,10 +169,10 @@ impl Contract {
     pub fn words(&self) -> String {
         match (self.max_lag, self.max_bytes) {
             (None, None) => "no lag limit".to_owned(),
-            (Some(lag), None) => format!("at most {} late", seconds(lag)),
+            (Some(lag), None) => format!("lag of at most {}", seconds(lag)),
             (None, Some(bytes)) => format!("at most {bytes} bytes behind"),
             (Some(lag), Some(bytes)) => {
-                format!("at most {} late and {bytes} bytes behind", seconds(lag))
+                format!("lag of at most {} and {bytes} bytes", seconds(lag))
             }
         }
     }

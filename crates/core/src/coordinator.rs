@@ -249,7 +249,7 @@ fn lost_writer(view: &ClusterView<'_>, memory: &mut Memory, writer: NodeId) -> O
     let planned = surrender.is_some_and(|r| !r.is_failure());
     let broken = view.status(writer).filter(|s| s.term == term && s.doing == Doing::Broken);
     let why = match (surrender, broken) {
-        (Some(reason), _) => format!("{writer} gave up: {}", reason.words()),
+        (Some(reason), _) => format!("{writer} resigned: {}", reason.words()),
         (None, Some(status)) => format!("{writer} is broken: {}", status.because.sentence),
         (None, None) => {
             let deaf = view.deaf_to(writer);
@@ -329,7 +329,7 @@ fn electing(view: &ClusterView<'_>, since: Duration) -> Verdict {
         );
         return wait("disk-06", text);
     }
-    let mut text = format!("{node} has the most advanced WAL of {}", list(reports.keys()));
+    let mut text = format!("{node} has the most advanced WAL among {}", list(reports.keys()));
     match election.lost_bytes {
         Some(0) => {}
         Some(bytes) => text += &format!("; {bytes} bytes of the former writer's WAL are lost"),

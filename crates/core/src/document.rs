@@ -361,16 +361,16 @@ impl Document {
             problems.push(Invalid { field: field.to_owned(), problem });
         };
         if !(1..=7).contains(&self.copies) {
-            bad("copies", format!("{} is outside 1 to 7", self.copies));
+            bad("copies", format!("{} is not between 1 and 7", self.copies));
         }
         if let Some(least) = self.min_copies
             && (least == 0 || least > self.copies)
         {
-            bad("min_copies", format!("{least} is outside 1 to copies ({})", self.copies));
+            bad("min_copies", format!("{least} is not between 1 and copies ({})", self.copies));
         }
         if self.copy_zones == 0 || self.copy_zones > self.copies {
             let zones = self.copy_zones;
-            bad("copy_zones", format!("{zones} is outside 1 to copies ({})", self.copies));
+            bad("copy_zones", format!("{zones} is not between 1 and copies ({})", self.copies));
         } else if self.copy_zones > 1 && self.timing != Timing::Quorum {
             bad("copy_zones", "only timing = \"quorum\" counts zones: use 1".to_owned());
         }
@@ -378,7 +378,7 @@ impl Document {
             && (least == 0 || least > self.copy_zones)
         {
             let most = self.copy_zones;
-            bad("min_copy_zones", format!("{least} is outside 1 to copy_zones ({most})"));
+            bad("min_copy_zones", format!("{least} is not between 1 and copy_zones ({most})"));
         }
         if self.timing == Timing::Sync && self.sync_nodes.is_empty() {
             bad("sync_nodes", "timing = \"sync\" needs at least one node name here".to_owned());
@@ -387,7 +387,7 @@ impl Document {
             if !self.node(*node).counts(self.timing) {
                 bad(
                     "sync_nodes",
-                    format!("by its role or settings, {node} never counts for commits"),
+                    format!("commits never wait for {node}, because of its role or settings"),
                 );
             }
         }
@@ -419,7 +419,7 @@ impl Document {
             let field = format!("nodes.{name}.follow");
             if let Some(circle) = upstream::circle(self, *name) {
                 let of = list(&circle);
-                let problem = format!("a cycle of {of} would get no WAL from the writer");
+                let problem = format!("the follow settings of {of} form a cycle that gets no WAL from the writer");
                 problems.push(Invalid { field, problem });
             } else if spec.follow.is_some() && spec.may_write() {
                 let problem = "a node that may become the writer must follow the writer: give \

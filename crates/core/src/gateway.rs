@@ -358,7 +358,7 @@ type Range<'a> = (&'a str, u64, u64, u64);
 fn check_ranges(path: &str, ranges: &[Range<'_>], problems: &mut Vec<Invalid>) {
     for (field, value, least, most) in ranges {
         if value < least || value > most {
-            let problem = format!("{value} is outside {least} to {most}");
+            let problem = format!("{value} is not between {least} and {most}");
             problems.push(Invalid { field: format!("{path}.{field}"), problem });
         }
     }

@@ -129,7 +129,7 @@ impl Watch {
             && kept(term)
         {
             let seen = format!(
-                "{begins}, but enough nodes for a commit held WAL up to {lsn} of term {term}"
+                "{begins}, but a commit quorum held WAL up to {lsn} of term {term}"
             );
             return self.count(Invariant::AcknowledgedKept, seen);
         }

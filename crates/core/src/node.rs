@@ -280,8 +280,8 @@ pub fn decide(view: &NodeView<'_>) -> Decision {
 }
 
 fn amnesia() -> Decision {
-    let text = "the promise file is lost or damaged, so this node joins no election. This node \
-                rejoins automatically once it has left the commit rule";
+    let text = "the promise file is lost or damaged, so this node cannot take part in elections. This \
+         node rejoins automatically once it has left the commit rule";
     act(vec![Action::Fence, Action::CloseFeed, Action::StopServer], Doing::Broken, "R2", text)
 }
 
@@ -526,8 +526,8 @@ fn standby(view: &NodeView<'_>, writer: NodeId) -> Decision {
             Doing::Cloning,
             "rejoin",
             format!(
-                "{writer} lacks standbys: copying {writer}'s data directory beside this node's old \
-                 one"
+                "{writer} has too few standbys: copying {writer}'s data directory, and keeping the \
+                 old local one until the copy is complete"
             ),
         ),
         Feed::Diverged { term: t } if t == term => {

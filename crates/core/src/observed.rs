@@ -76,7 +76,7 @@ fn unfed(view: &ClusterView<'_>, status: &NodeStatus) -> Option<String> {
     if !is_heard(view, feeder) {
         let gone = view.peers.get(&feeder).is_some_and(|peer| peer.gone);
         return Some(match (gone, silence(view, feeder)) {
-            (true, _) => format!("gets no WAL: no Quorate runs on the host of {feeder}"),
+            (true, _) => format!("gets no WAL: Quorate is not running on the host of {feeder}"),
             (false, None) => format!("gets no WAL: {feeder} has not sent a heartbeat yet"),
             (false, Some(s)) => {
                 format!("gets no WAL: the last heartbeat of {feeder} was {} ago", seconds(s))
@@ -189,7 +189,7 @@ mod tests {
         assert_eq!(world.shown("n3"), (Doing::Detached, lost.to_owned()));
         assert_eq!(world.shown("n1").0, Doing::Writing, "its last status, shown with its age");
         world.peers.get_mut(&node("n1")).unwrap().gone = true;
-        assert_eq!(world.shown("n3").1, "gets no WAL: no Quorate runs on the host of n1");
+        assert_eq!(world.shown("n3").1, "gets no WAL: Quorate is not running on the host of n1");
         assert_eq!(world.view("n2", |view| writer(view, false)), None);
     }
 

@@ -19,7 +19,7 @@ pub(crate) use summary::stream_words;
 #[cfg(test)]
 pub(crate) use summary::with_peer;
 
-const NAME_FORM: &str = "use 1 to 31 lower-case letters, digits or '-', first a letter";
+const NAME_FORM: &str = "use 1 to 31 lower-case letters, digits or '-', starting with a letter";
 
 /// The setting that makes PostgreSQL record commit timestamps, which are the versions of rows.
 pub const COMMIT_TIMESTAMPS: &str = "track_commit_timestamp";
@@ -111,7 +111,7 @@ pub(crate) fn validate(document: &Document, problems: &mut Vec<Invalid>) {
     for table in spec.tables.keys().filter(|t| !t.contains('.') || t.contains(char::is_control)) {
         bad(
             &format!("regions.tables.{table:?}"),
-            "write schema and table, such as \"public.orders\"",
+            "use a schema-qualified table name, such as \"public.orders\"",
         );
     }
     for (table, rule) in &spec.tables {

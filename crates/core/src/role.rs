@@ -93,15 +93,15 @@ impl Role {
                 feedback: false,
                 conflict_delay_ms: Some(10 * 60 * SECOND),
                 statement_timeout_ms: 60 * 60 * SECOND,
-                trade_off: "a report may delay replay, and so new data, by ten minutes. Statements \
-                            end after an hour. The writer keeps no dead rows",
+                trade_off: "a report may delay replay by ten minutes, which makes reads stale. Statements \
+                     end after an hour. The writer keeps no dead rows",
             },
             Self::Analytics => Preset {
                 feedback: false,
                 conflict_delay_ms: None,
                 statement_timeout_ms: 0,
-                trade_off: "replay cancels no query, so reads can show data as old as \
-                            the longest query; the writer keeps no dead rows",
+                trade_off: "replay cancels no query, so replication lag can equal the longest query's run \
+                     time; the writer keeps no dead rows",
             },
             Self::Delayed => Preset {
                 feedback: false,

@@ -379,7 +379,7 @@ impl State {
     /// Why not, and what to do.
     pub fn may_replace(&self, node: NodeId) -> Result<(), String> {
         if !self.document().regions.peers.is_empty() {
-            return Err("the other regions would keep the later commits: use --into".to_owned());
+            return Err("the other regions would keep the commits that this restore discards: use --into".to_owned());
         }
         let is_member = self.data_nodes().any(|n| n == node) && !self.leaving.contains(&node);
         match is_member && self.document().node(node).may_write() {
@@ -504,7 +504,7 @@ impl State {
     fn plan_switchover(&mut self, term: Term, target: Option<NodeId>) -> Applied {
         let authority = &mut self.authority;
         if authority.term != term || authority.phase != Phase::Serving {
-            return Err("no writer serves now: try again after the election".to_owned());
+            return Err("the cluster has no active writer: try again after the election".to_owned());
         }
         if authority.switchover.is_some() {
             return Err("a switchover is under way already".to_owned());

@@ -73,7 +73,7 @@ impl ValidationSpec {
             bad("role", problem);
         }
         if self.sql.len() > VALIDATION_SQL_BYTES_MAX || self.sql.contains('\0') {
-            bad("sql", &format!("use a text of at most {VALIDATION_SQL_BYTES_MAX} bytes"));
+            bad("sql", &format!("use a query of at most {VALIDATION_SQL_BYTES_MAX} bytes"));
         } else if !is_select(&self.sql) {
             bad("sql", "use one statement that begins with SELECT or WITH");
         }
@@ -219,8 +219,8 @@ pub fn judge(spec: &ValidationSpec, finding: &Finding) -> Judged {
         Finding::Refused { sqlstate, message: None } => (
             "validation-06",
             format!(
-                "error {sqlstate} while the query ran: run the query by hand, as PostgreSQL's \
-                 message may quote rows"
+                "the query failed with error {sqlstate}. Quorate hides PostgreSQL's message, which \
+                 may quote rows: run the query by hand"
             ),
         ),
         Finding::Unreachable(why) => {

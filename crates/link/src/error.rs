@@ -180,7 +180,7 @@ pub enum Error {
     #[error("the stream broke")]
     Stream(#[source] io::Error),
     /// There is no thread or file descriptor left.
-    #[error("the operating system refused a resource")]
+    #[error("the operating system could not allocate a resource")]
     System(#[source] io::Error),
 }
 

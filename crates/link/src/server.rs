@@ -144,7 +144,7 @@ async fn handshake(
     let connection = stream.get_ref().1;
     // A caller without ALPN passes TLS, but is no node.
     let Some(kind) = connection.alpn_protocol().and_then(Kind::from_alpn) else {
-        let because = format!("{from} named no stream type");
+        let because = format!("{from} did not specify a stream type");
         return Err(Refusal { from, cause: Cause::Noise, because });
     };
     // Only the handshake shows the kind of the stream.

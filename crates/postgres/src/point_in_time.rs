@@ -87,7 +87,7 @@ pub async fn roll_forward(
         None => Later::default(),
     };
     if !streams && end.is_none() {
-        later.lacks = Some("no writer reports where its WAL ends".to_owned());
+        later.lacks = Some("no writer is available to report its current WAL position".to_owned());
     }
     // WAL that was not fetched is read from the standby's directory.
     let log = |done, total| progress(Stage::Copying(done, total));

@@ -318,7 +318,7 @@ impl Supervisor {
         let pidfd = opened.map_err(|errno| {
             let _ = child.kill().and_then(|()| child.wait());
             procfs::forget(child.id().cast_signed());
-            Error::io("watch the server of", &options.data_dir)(errno.into())
+            Error::io("monitor the PostgreSQL process for", &options.data_dir)(errno.into())
         })?;
         Ok(Postmaster { child, pidfd, dir, log_from, stopping: None })
     }
@@ -477,7 +477,7 @@ fn prepare(options: &ServerOptions, how: Start) -> Result<(), Error> {
     remove(&options.data_dir.join("promote"))?;
     let dropped = timelines::drop_dangling(&options.data_dir)?;
     if dropped > 0 {
-        tracing::info!(dropped, "removed reserved timelines of a promotion that did not happen");
+        tracing::info!(dropped, "removed placeholder timeline history files left by a promotion that did not happen");
     }
     match how {
         Start::Standby => {

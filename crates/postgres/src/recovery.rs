@@ -129,7 +129,7 @@ pub(crate) fn settle(options: &ServerOptions, into: &Path, size: u64) -> Result<
         let (size, free) = (bytes(size), bytes(free));
         return Err(Error::Past {
             reason: format!("the data needs {size}, but {} has only {free} free", there.display()),
-            hint: "Name a directory on another disk.",
+            hint: "Choose a directory on another disk.",
         });
     }
     enter(options, into)?;
@@ -152,7 +152,7 @@ fn enter(options: &ServerOptions, into: &Path) -> Result<(), Error> {
     match look.status() {
         Err(e) if e.kind() == ErrorKind::PermissionDenied => Err(Error::Past {
             reason: format!("PostgreSQL's user cannot enter {}", into.display()),
-            hint: "Name a directory outside of home directories, such as /srv/look.",
+            hint: "Choose a directory outside of home directories, such as /srv/look.",
         }),
         // Any other fault of the program is reported when the program is needed.
         Ok(_) | Err(_) => Ok(()),

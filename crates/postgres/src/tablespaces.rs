@@ -126,14 +126,14 @@ pub(crate) async fn claim(options: &ServerOptions, sources: &[Tablespace]) -> Re
     for place in links(&options.data_dir) {
         match lock(&place, FlockOperation::NonBlockingLockExclusive) {
             Ok(lock) => locks.extend(lock),
-            Err(_) => return refused(&place, "is receiving a copy for another server"),
+            Err(_) => return refused(&place, "is receiving a tablespace copy for another server"),
         }
         if !entries(&place, COPY).is_empty() {
-            return refused(&place, "contains copies of other servers");
+            return refused(&place, "contains tablespace copies of other servers");
         }
     }
     if let Some(source) = sources.iter().find(|source| source.shared) {
-        return refused(&source.place, "contains copies of other servers, on the source's host");
+        return refused(&source.place, "contains tablespace copies of other servers, on the source's host");
     }
     for source in sources {
         let link = options.data_dir.join("pg_tblspc").join(&source.link);

@@ -94,7 +94,7 @@ impl Lock {
             Self::Writes => "blocks writes to the table (SHARE)",
             Self::WritesAndSelf => "blocks writes to the table (SHARE ROW EXCLUSIVE)",
             Self::AllButReads => "blocks everything except reads of the table (EXCLUSIVE)",
-            Self::All => "blocks all use of the table, also reads (ACCESS EXCLUSIVE)",
+            Self::All => "blocks all use of the table, including reads (ACCESS EXCLUSIVE)",
             Self::Unknown => "locks are unknown",
         }
     }
@@ -139,7 +139,7 @@ impl Effect {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unreadable {
     /// PostgreSQL would reject the text.
-    #[error("a string, a quoted name or a comment has no end: PostgreSQL would reject this text")]
+    #[error("a string, quoted identifier or comment is unterminated: PostgreSQL would reject this text")]
     Unended,
 }
 

@@ -98,7 +98,7 @@ fn writes(status: &ClusterStatus, document: &Document) -> String {
             status.term
         ),
         (None, None) if status.is_cut_off() => {
-            format!("The writer is unknown here: {} hears no majority of the voters.", status.me)
+            format!("The writer is unknown here: {} cannot reach a majority of the voters.", status.me)
         }
         (None, None) => format!("No node takes writes: {}. {held}", status.because.sentence),
     }
@@ -225,7 +225,7 @@ fn reads(status: &ClusterStatus, document: &Document) -> String {
         .collect();
     let special = match special.len() {
         0 => String::new(),
-        _ => format!(" Reads go to {} only if they request that node role.", short_list(special)),
+        _ => format!(" Reads go to {} only if the session requests that node role.", short_list(special)),
     };
     let free = "Sessions can choose another consistency level: SET quorate.consistency.";
     if !gateway.split {
@@ -312,9 +312,9 @@ fn failure(status: &ClusterStatus) -> String {
                 _ => format!("the standby with the most WAL, now {},", next.node),
             };
             format!(
-                "The next writer is {next} if {writer} fails. The election needs a majority of \
-                 {}. The new writer answers clients when {writer} has surely stopped: its process \
-                 is gone, or its lease of {lease} is over.",
+                "The next writer is {next} if {writer} fails. The election needs a majority of {}. \
+                 The new writer answers clients only after {writer} has stopped: its process is \
+                 gone, or its lease of {lease} has expired.",
                 list(&status.voters)
             )
         }
@@ -389,7 +389,8 @@ fn worries(status: &ClusterStatus, document: &Document) -> Vec<String> {
         }
         if rule.is_commit_set(&[writer].into()) {
             worries.push(format!(
-                "commits wait for no standby: losing {writer}'s host for good can lose commits"
+                "commits do not wait for a standby: a permanent loss of {writer}'s host can lose \
+                 commits"
             ));
         }
     }
@@ -485,8 +486,8 @@ mod tests {
         assert_eq!(
             told.failure,
             "The next writer is the standby with the most WAL, now n2, if n1 fails. The election \
-             needs a majority of n1, n2 and n3. The new writer answers clients when n1 has surely \
-             stopped: its process is gone, or its lease of 1.5 s is over."
+             needs a majority of n1, n2 and n3. The new writer answers clients only after n1 has \
+             stopped: its process is gone, or its lease of 1.5 s has expired."
         );
         assert_eq!(told.worries, Vec::<String>::new());
     }
@@ -630,7 +631,7 @@ mod tests {
         );
         let worries = told.worries.join("\n");
         for worry in
-            ["wait for no standby", "no node has a `zone`", "without TLS", "synchronous_commit"]
+            ["do not wait for a standby", "no node has a `zone`", "without TLS", "synchronous_commit"]
         {
             assert!(worries.contains(worry), "{worry}: {worries}");
         }

@@ -206,9 +206,9 @@ async fn decide_join(node: &Arc<Node>, ask: &JoinRequest) -> anyhow::Result<Join
 /// The error if the cluster cannot reach a joining host. The token is still valid.
 fn unreachable(me: NodeId, name: NodeId, link: &str, why: &str) -> String {
     format!(
-        "{me} does not reach {name} at {link}: {why}. Set --advertise to an address and --link to \
-         a port that the other hosts reach, and join again. The token is still valid. --no-check \
-         skips this check"
+        "{me} cannot reach {name} at {link}: {why}. Set --advertise (address) and --link (port) so \
+         that the other hosts can connect, and join again. The token is still valid. --no-check \
+         skips the connection test"
     )
 }
 

@@ -102,7 +102,7 @@ pub fn review(facts: &Facts<'_>) -> Vec<Item> {
 fn make_unknown(item: &mut Item, me: NodeId) {
     if item.verdict == Verdict::Proved {
         item.verdict = Verdict::Unknown;
-        item.evidence = format!("{me} hears no majority now. Last known state: {}", item.evidence);
+        item.evidence = format!("{me} cannot reach a majority of the voters now. Last known state: {}", item.evidence);
         item.todo = "try on another node, or see `quorate alerts runbook no-majority`".to_owned();
     }
 }
@@ -226,7 +226,7 @@ fn lowered(facts: &Facts<'_>) -> Found {
     let Some(lowered) = &facts.lowered else {
         return unknown(
             "this node could not read PostgreSQL's roles",
-            "try on a node with a database",
+            "try on a data node",
         );
     };
     if !lowered.is_empty() {
@@ -519,16 +519,16 @@ fn add_attested(facts: &Facts<'_>, items: &mut Vec<Item>) {
         ),
         (
             "idempotency",
-            "applications can repeat failed transactions safely",
+            "applications can retry failed transactions safely",
             "a transaction that fails with error 40001 did not commit. After error 08007, the \
              outcome is unknown",
-            "give each request its own key, so that a repeat finds the first attempt. Then set \
-             [attested] idempotency",
+            "give each request its own key, so that a retry can detect a committed first attempt. \
+             Then set [attested] idempotency",
         ),
         (
             "schema-changes",
             "schema changes do not block replicas",
-            "every standby replays the writer's locks and rewrites",
+            "every standby replays the writer's locks and table rewrites",
             "use lock_timeout and small steps, and check migrations with `quorate ddl check`. Then \
              set [attested] schema-changes",
         ),

@@ -37,7 +37,7 @@ pub enum Error {
         source: Wire,
     },
     /// A server's answer or stream cannot be read.
-    #[error("cannot read {0}: check that all regions run the same release")]
+    #[error("cannot read {0}: check that all regions run the same Quorate version")]
     Unreadable(String),
     /// The file for a large transaction failed. Another attempt may work.
     #[error("cannot store a large transaction in the node's directory: {0}")]

@@ -62,7 +62,7 @@ impl FromStr for Shape {
         };
         match data.parse() {
             Ok(data @ 1..=7) => Ok(Self { data, witness }),
-            Ok(_) | Err(_) => Err(format!("a cluster has 1 to 7 nodes with data, not {data}")),
+            Ok(_) | Err(_) => Err(format!("a cluster has 1 to 7 data nodes, not {data}")),
         }
     }
 }
@@ -160,7 +160,7 @@ fn partition(words: &[&str]) -> Result<Vec<BTreeSet<NodeId>>, Problem> {
     let members: usize = sides.iter().map(BTreeSet::len).sum();
     let all: BTreeSet<&NodeId> = sides.iter().flatten().collect();
     match sides.iter().any(BTreeSet::is_empty) || all.len() != members {
-        true => Err("write the sides like `n1 | n2 n3`, with each node once".to_owned()),
+        true => Err("write the sides of the network partition as `n1 | n2 n3`, with each node once".to_owned()),
         false => Ok(sides),
     }
 }

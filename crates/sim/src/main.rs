@@ -17,10 +17,10 @@ struct Cli {
     /// Number of histories.
     #[arg(long, default_value_t = 1000)]
     seeds: u64,
-    /// Seed of the first history; the others count up from it.
+    /// Seed of the first history; later histories use consecutive seeds.
     #[arg(long, default_value_t = 1)]
     first: u64,
-    /// Stop after so many minutes, even if histories are left.
+    /// Stop after this many minutes, even if histories are left.
     #[arg(long)]
     minutes: Option<u64>,
     /// Number of histories that run at the same time.
@@ -106,8 +106,8 @@ impl Sum {
         );
         println!(
             "{} writes acknowledged, {} reads. Writes without an answer: {} reported committed, {} \
-             aborted, {} unknown. {} writers opened, {} messages lost. Slowest recovery {:.1} s, \
-             {} histories need an operator",
+             aborted, {} unknown. {} writers began serving, {} messages lost. Slowest recovery \
+             {:.1} s, {} histories need an operator",
             self.acks,
             self.reads,
             self.reported_committed,

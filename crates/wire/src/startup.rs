@@ -156,7 +156,7 @@ impl Startup {
             }
             let value = take_cstr(&mut body, WHAT)?;
             if parameters.len() == limits::STARTUP_PARAMETERS_MAX {
-                return Err(Error::Invalid { what: "a startup packet with so many parameters" });
+                return Err(Error::Invalid { what: "a startup packet with too many parameters" });
             }
             parameters.push((Bytes::copy_from_slice(name), Bytes::copy_from_slice(value)));
         }

@@ -128,7 +128,7 @@ mod tests {
         let alone = Alone::read(path.clone());
         assert_eq!(alone.get(), None);
         let key = Key { rule: Rule::NoMajority, subject: "n1".to_owned() };
-        let sentence = "n1 does not hear n2 and n3".to_owned();
+        let sentence = "n1 cannot reach n2 and n3".to_owned();
         let alert = Alert { key, severity: Severity::Critical, since: 7, sentence };
         alone.set(Some(alert.clone()));
         alone.save();

@@ -28,7 +28,7 @@ pub struct Canary {
 pub async fn canary(node: &Node) -> Result<Canary, String> {
     let admin = &writer(node)?.admin;
     let value = timeout(CANARY_WAIT, admin.write_canary()).await;
-    let value = value.map_err(|_| "commits wait for standbys: see `quorate status`")?;
+    let value = value.map_err(|_| "commits are waiting for standbys: see `quorate status`")?;
     Ok(Canary {
         value: value.map_err(explain)?,
         end: admin.current_flush_lsn().await.map_err(explain)?,

@@ -199,7 +199,7 @@ fn archived_up_to(node: &Node) -> Result<Lsn, String> {
     let writer = node.parts.consensus.state().authority.writer;
     let status = writer.and_then(|writer| node.parts.health.peers().remove(&writer)?.status);
     let archived = status.and_then(|status| status.writer?.archived);
-    let archived = archived.ok_or("no writer archives WAL now")?;
+    let archived = archived.ok_or("no writer is archiving WAL")?;
     match archived.error {
         Some(error) => Err(error),
         None => Ok(archived.end),
@@ -287,7 +287,7 @@ pub(super) async fn run(node: Arc<Node>) {
                 tracing::info!("a backup begins: {why}");
                 memory.tried = Some(clock::now());
                 if let Err(why) = begin(&node, Kind::Incremental) {
-                    tracing::info!(why, "the backup does not begin");
+                    tracing::info!(why, "cannot start the backup");
                 }
             }
             // The writer's archiver reports the same.

@@ -161,7 +161,7 @@ impl Upload for Multipart {
         let theirs = match cloud.read(name) {
             // S3 also reports a conflict while another request for the name is under way.
             Err(StoreError::NotFound { .. }) => {
-                let words = "another request writes the same object".to_owned();
+                let words = "another request is writing the same object".to_owned();
                 Err(Remote { cause: Cause::Failing, words }.into())
             }
             theirs => Fingerprint::of(theirs?),

@@ -98,10 +98,10 @@ pub fn no_majority(view: &ClusterView<'_>) -> Condition {
     let silent: Vec<NodeId> = view.voters.iter().copied().filter(|n| !heard(n)).collect();
     let me = view.me;
     let sentence = match silent.is_empty() {
-        true => format!("{me} hears all voters, but they have no Raft leader"),
+        true => format!("{me} can reach all voters, but they have no Raft leader"),
         false => format!(
-            "{me} does not hear {}. No client can write, and Quorate sends no other alert, unless \
-             the unreachable voters elect a Raft leader",
+            "{me} cannot reach {}. Unless the unreachable voters elect a Raft leader, no client \
+             can write and Quorate sends no other alert",
             list(&silent)
         ),
     };
@@ -125,7 +125,7 @@ fn is_heard(view: &ClusterView<'_>, node: NodeId, peer: &Peer) -> bool {
 
 fn silence(view: &ClusterView<'_>, peer: &Peer) -> String {
     match (peer.gone, peer.heard) {
-        (true, _) => "the node's host is up, but no Quorate runs there".to_owned(),
+        (true, _) => "the node's host is up, but Quorate is not running there".to_owned(),
         (false, None) => "the node has not sent a heartbeat yet".to_owned(),
         (false, Some(heard)) => {
             format!("the node's last heartbeat was {} ago", seconds(view.now.since(heard)))
@@ -154,7 +154,7 @@ fn authority(
         found.of_cluster(Rule::EvenVoters, Severity::Warning, sentence);
     }
     if view.state.paused {
-        let sentence = "Quorate replaces no failed writer until `quorate resume`";
+        let sentence = "Quorate will not replace a failed writer until you run `quorate resume`";
         found.of_cluster(Rule::AutomationPaused, Severity::Warning, sentence);
     }
     let versions: BTreeSet<&str> = view
@@ -280,7 +280,7 @@ fn backups(
         // The backup of a large database takes hours.
         (Some(_), true) => return,
         (Some(_), false) => (Severity::Warning, missing),
-        (None, true) => (Severity::Warning, format!("{missing}; a node takes a backup now")),
+        (None, true) => (Severity::Warning, format!("{missing}; a backup is in progress")),
         (None, false) => (Severity::Critical, missing),
     };
     found.of_cluster(Rule::BackupMissing, severity, sentence);
@@ -370,7 +370,7 @@ fn unarchived(status: &NodeStatus) -> Option<String> {
     }
     let waits = match archive.waiting {
         1 => "a WAL segment has waited to be archived".to_owned(),
-        n => format!("{n} WAL segments wait to be archived, the oldest"),
+        n => format!("{n} WAL segments are waiting to be archived, the oldest"),
     };
     let why = match archive.failing {
         true => "the last attempt failed",

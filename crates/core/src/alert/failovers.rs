@@ -114,9 +114,9 @@ pub(super) mod tests {
         let mut state = State::default();
         comes_to_write(&mut state, (1, "n1"), None, AT);
         assert_eq!(found(&state, AT), [], "the first writer");
-        let lost = || Some(("election", Because::new("R1", "n1 gave up: its PostgreSQL ended")));
+        let lost = || Some(("election", Because::new("R1", "n1 resigned: its PostgreSQL ended")));
         comes_to_write(&mut state, (2, "n2"), lost(), AT);
-        let planned = Because::new("R1", "n2 gave up: planned switchover");
+        let planned = Because::new("R1", "n2 resigned: planned switchover");
         comes_to_write(&mut state, (3, "n3"), Some(("hand-over", planned)), AT);
         let asked = Because::new("op-failover", "somebody asked for it");
         comes_to_write(&mut state, (4, "n1"), Some(("election", asked)), AT);
@@ -126,7 +126,7 @@ pub(super) mod tests {
         let late = Because::new("R1", "n2 did not finish its promotion in 5 s");
         comes_to_write(&mut state, (6, "n3"), Some(("election", late)), AT);
         state.authority.reigns.last_mut().unwrap().lost_bytes = 2048;
-        let first = "n2 took over from n1 (n1 gave up: its PostgreSQL ended)".to_owned();
+        let first = "n2 took over from n1 (n1 resigned: its PostgreSQL ended)".to_owned();
         let second = "n3 took over from n1 (n2 and n3 cannot hear n1); 2.0 kB of n1's WAL are lost";
         assert_eq!(found(&state, AT), [(6, true, second.to_owned()), (2, true, first)]);
         assert_eq!(found(&state, AT + FAILOVER_SHOWN_MS), [], "long ago");
@@ -136,9 +136,9 @@ pub(super) mod tests {
     fn a_writer_that_returns_took_over_from_nobody() {
         let mut state = State::default();
         comes_to_write(&mut state, (1, "n1"), None, AT);
-        let because = Because::new("R1", "n1 gave up: its PostgreSQL ended");
+        let because = Because::new("R1", "n1 resigned: its PostgreSQL ended");
         comes_to_write(&mut state, (2, "n1"), Some(("election", because)), AT);
-        let sentence = "n1 writes again after an interruption (n1 gave up: its PostgreSQL ended)";
+        let sentence = "n1 writes again after an interruption (n1 resigned: its PostgreSQL ended)";
         assert_eq!(found(&state, AT), [(2, false, sentence.to_owned())]);
     }
 

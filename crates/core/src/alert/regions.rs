@@ -56,7 +56,7 @@ impl RegionSummary {
             ("conflicts", self.conflicts_open, "open conflicts", "conflicts --open"),
             ("parked", self.parked, "parked rows", "conflicts"),
             ("foreign-keys", self.orphans, "rows that violate a foreign key", "status"),
-            ("rules", self.rules_refused, "rules that are not in force", "status"),
+            ("rules", self.rules_refused, "table rules that are not in force", "status"),
         ] {
             if count > 0 {
                 let sentence = format!("{what}: {count} (`quorate region {command}`)");

@@ -163,7 +163,7 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     world.peers.remove(&node("n3"));
     let condition = world.with_view(no_majority);
     assert!(
-        condition.sentence.starts_with("n2 does not hear n1 and n3. "),
+        condition.sentence.starts_with("n2 cannot reach n1 and n3. "),
         "{}",
         condition.sentence
     );
@@ -214,8 +214,8 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     let condition = world.found().into_values().next().unwrap();
     assert_eq!(
         condition.sentence,
-        "replication lag is 12 s (9 B), more than the standby's contract allows (at most 10 s \
-         late). Reads go elsewhere"
+        "replication lag is 12 s (9 B), more than the standby's contract allows (lag of at most 10 \
+         s). Reads go elsewhere"
     );
     let lag = Lag { replay_ms: 160, ..lag };
     world.word().lags.insert(node("n2"), lag);
@@ -223,7 +223,7 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     assert_eq!(
         condition.sentence,
         "replication lag is 160 ms (9 B). The standby must stay within its contract for 3 s to \
-         recover (at most 10 s late). Reads go elsewhere until then"
+         recover (lag of at most 10 s). Reads go elsewhere until then"
     );
     seen.extend(world.found().keys().map(|k| k.rule));
 
@@ -353,7 +353,7 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     let condition = world.found().into_values().next().unwrap();
     assert_eq!(
         condition.sentence,
-        "7 WAL segments wait to be archived, the oldest for 61 s; the last attempt failed"
+        "7 WAL segments are waiting to be archived, the oldest for 61 s; the last attempt failed"
     );
     seen.extend(world.found().keys().map(|k| k.rule));
 

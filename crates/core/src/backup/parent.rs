@@ -42,7 +42,7 @@ pub fn choose_parent<'a>(
     } else if parent.id.unix_seconds() >= now / 1000 {
         format!("backup {} began in the future, according to this node's clock", parent.id)
     } else if chain.len() >= CHAIN_MAX {
-        format!("the chain of backup {} has {CHAIN_MAX} backups", full.id)
+        format!("the chain of backup {} has reached the limit of {CHAIN_MAX} backups", full.id)
     } else if full.began + u64::from(days) * DAY_MS <= now + EARLY_MS {
         format!("the full backup {} is due for renewal after {days} d", full.id)
     } else if reaches != newest {

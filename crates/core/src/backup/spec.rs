@@ -109,7 +109,7 @@ pub(crate) fn validate(document: &Document, problems: &mut Vec<Invalid>) {
     archive.validate(&mut bad);
     match &backup.at {
         _ if document.tier.is_some() && archive.to.is_none() => {
-            bad("tier", "each tier takes backups: set archive.to, too".to_owned());
+            bad("tier", "every tier requires backups: set archive.to, too".to_owned());
         }
         Some(at) if time::minutes(at).is_none() => {
             bad("backup.at", "use hours and minutes in UTC, such as 02:30".to_owned());

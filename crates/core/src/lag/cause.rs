@@ -108,18 +108,18 @@ pub fn cause(
             of(Kind::Query, format!("replay waits for a query ({event}){query}"))
         }
         ("BufferPin", _) => {
-            of(Kind::Query, format!("replay waits for a query's page (BufferPin){query}"))
+            of(Kind::Query, format!("replay waits for a buffer that a query has pinned (BufferPin){query}"))
         }
         ("Lock", event) => of(
             Kind::Lock,
             match replay.and_then(|r| r.holder) {
                 Some(OpenTransaction { pid, ms }) => format!(
-                    "replay waits for a lock ({event}) of process {pid}. That process's \
-                     transaction has been open for {}: end the process with \
-                     pg_terminate_backend({pid}) on the standby",
+                    "replay waits for a lock ({event}) held by process {pid}, whose transaction \
+                     has been open for {}. End the process with pg_terminate_backend({pid}) on the \
+                     standby",
                     seconds(Duration::from_millis(ms))
                 ),
-                None => format!("replay waits for a lock ({event}) of a session on the standby"),
+                None => format!("replay waits for a lock ({event}) held by a session on the standby"),
             },
         ),
         ("IO", event) => {
@@ -223,13 +223,12 @@ mod tests {
         let holder = OpenTransaction { pid: 812, ms: 30_000 };
         assert_eq!(
             found(late, 2, "Lock:relation", Some(holder), None).unwrap().evidence,
-            "replay waits for a lock (relation) of process 812. That process's transaction has \
-             been open for 30 s: end the process with \
-             pg_terminate_backend(812) on the standby"
+            "replay waits for a lock (relation) held by process 812, whose transaction has been \
+             open for 30 s. End the process with pg_terminate_backend(812) on the standby"
         );
         assert_eq!(
             found(late, 2, "Lock:relation", None, None).unwrap().evidence,
-            "replay waits for a lock (relation) of a session on the standby"
+            "replay waits for a lock (relation) held by a session on the standby"
         );
     }
 

@@ -89,7 +89,7 @@ fn give_up(term: Term, reason: SurrenderReason) -> Decision {
 }
 
 fn surrendered(view: &NodeView<'_>, surrender: &Surrender) -> Decision {
-    let text = format!("gave up term {}: {}", surrender.term, surrender.reason.words());
+    let text = format!("resigned from term {}: {}", surrender.term, surrender.reason.words());
     let mut actions = vec![Action::Fence];
     if view.server != Server::Down && view.job.is_none() {
         actions.push(Action::StopServer);

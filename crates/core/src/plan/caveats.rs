@@ -51,15 +51,15 @@ fn commits_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
         )),
         Timing::Quorum | Timing::Sync => list.push(format!(
             "Commits that survive the destruction of all {} that hold them. The loss of {} \
-             destroys no such commit.",
+             destroys no acknowledged commit.",
             many(usize::from(commits.copies), "node"),
             many_of(needs.losses, needs.survive),
         )),
     }
     for node in &commits.sync_nodes {
         list.push(format!(
-            "Writes without {node}: all commits wait while {node} is away. Bring the node back, or \
-             name another node in `sync_nodes`."
+            "Writes without {node}: all commits wait while {node} is unavailable. Bring the node \
+             back, or name another node in `sync_nodes`."
         ));
     }
     let ha = layout.ha().count();
@@ -102,12 +102,13 @@ fn regions_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
             ),
             Some(node) if commits.sync_nodes.contains(&node.name) => format!(
                 "Automatic recovery from the loss of {home}: no commit is lost, but the majority \
-                 of votes is. An operator must decide (`quorate recover --force-new-epoch` on {}).",
+                 of the voters is. An operator must decide (`quorate recover --force-new-epoch` on \
+                 {}).",
                 node.name
             ) + &third_place(needs),
             Some(node) => format!(
                 "Survival of the loss of {home}: the standby in {} lacks commits that the writer \
-                 has not sent yet. The majority of votes is lost, so an operator must decide \
+                 has not sent yet. The majority of the voters is lost, so an operator must decide \
                  (`quorate recover --force-new-epoch` on {}).",
                 node.region, node.name
             ) + &third_place(needs),
@@ -135,7 +136,7 @@ fn regions_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
 fn third_place(needs: &Needs) -> String {
     let places = needs.regions.len() + usize::from(needs.witness_in.is_some());
     match places {
-        0..=2 => " Automatic recovery needs a third place that votes (--witness-in, --survive \
+        0..=2 => " Automatic recovery needs a voter in a third location (--witness-in, --survive \
                   region)."
             .to_owned(),
         _ => " Use --survive region for automatic recovery.".to_owned(),
@@ -170,8 +171,8 @@ fn reads_cannot(needs: &Needs, layout: &Layout) -> Vec<String> {
         ),
         Reads::Fresh => list.push(
             "Reads from replicas right after a write: the session's reads go to the writer until a \
-             replica has replayed that write. The plan does not count those reads on the writer. \
-             Sessions that write all the time always read from the writer."
+             replica has replayed that write. The plan omits the writer's load from redirected \
+             reads. Sessions that write all the time always read from the writer."
                 .to_owned(),
         ),
         Reads::Stale(age) => list.push(format!(

@@ -201,8 +201,8 @@ fn check_wait(needs: &Needs, layout: &Layout, rule: &CommitRule) -> Result<(), C
     if rule.timing == Timing::Async && on_the_way > needs.loss_bytes() {
         return Err(Contradiction::new(
             format!(
-                "A failover may lose only {}. But {} writes/s of {} always leave about {} of WAL \
-                 on the way to the nearest standby",
+                "A failover may lose only {}. But {} writes/s of {} each always keep about {} of \
+                 WAL in transit to the nearest standby",
                 needs.loss_words(),
                 needs.writes,
                 byte_words(needs.write_bytes),
@@ -303,7 +303,7 @@ fn wait_words(
 ) -> String {
     let region = &writer.region;
     if rule.timing == Timing::Async {
-        return format!("Writer in {region}: commits wait for no standby, which adds 0 ms.");
+        return format!("Writer in {region}: commits do not wait for a standby, so replication adds 0 ms.");
     }
     let others = layout.ha().filter(|n| n.name != writer.name);
     let mut trips: Vec<Duration> = others.map(|n| needs.trips.of(region, &n.region)).collect();

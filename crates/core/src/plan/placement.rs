@@ -228,13 +228,13 @@ fn enough_places(needs: &Needs, layout: &Layout, sites: &[Site]) -> Result<(), C
     };
     Err(Contradiction::new(
         format!(
-            "Keeping a majority of votes after the loss of {} needs {least} places, and the plan \
-             has {places}",
+            "Keeping a majority of votes after the loss of {} needs {least} failure domains, and \
+             the plan has {places}",
             many_of(needs.losses, domain),
         ),
         format!(
             "Name a place for a small host that only votes (--witness-in PLACE), or {more}. Or use \
-             --survive host, and decide yourself when a {domain} is lost"
+             --survive host, and recover manually if a {domain} is lost"
         ),
     ))
 }

@@ -265,8 +265,8 @@ fn conflict(q: &Quorum) -> String {
 
 fn losses(q: &Quorum) -> String {
     format!(
-        "Reads survive the loss of {} (N − R), writes that of {} (N − W). An acknowledged write \
-         survives the destruction of {} (W − 1).",
+        "Reads survive the loss of {} (N − R). Writes survive the loss of {} (N − W). An \
+         acknowledged write survives the destruction of {} (W − 1).",
         many(usize::from(q.reads_survive()), "node"),
         q.writes_survive(),
         many(usize::from(q.write - 1), "disk"),
@@ -335,14 +335,14 @@ fn advice(q: &Quorum) -> Vec<Advice> {
         read,
         write,
         because: format!(
-            "Reads survive the loss of {}, writes that of {}. {but}",
+            "Reads survive the loss of {}. Writes survive the loss of {}. {but}",
             many(usize::from(nodes - read), "node"),
             nodes - write
         ),
     };
     let reads =
         format!("R=1 W={nodes} needs one node for a read, but the first loss stops writes.");
-    let even = "Reads and writes need equally few nodes.".to_owned();
+    let even = "Reads and writes need about the same number of nodes.".to_owned();
     let mut writes =
         format!("R={nodes} W=1 needs one node for a write, but the first loss stops reads.");
     if 2 * least <= nodes {

@@ -116,7 +116,7 @@ fn summary(needs: &Needs, layout: &Layout, usable: u64, needed: usize) -> ReadCa
     let remain = if after_loss == 1 { "remains" } else { "remain" };
     let whose = match kind {
         Reads::Reporting => "reporting nodes",
-        Reads::Fresh | Reads::Stale(_) | Reads::Strong => "nodes that do not write",
+        Reads::Fresh | Reads::Stale(_) | Reads::Strong => "replicas",
     };
     let mut because = format!(
         "{rate} reads/s ÷ {usable} for each replica ({} % of {}) = {}. After the loss of {}, \

@@ -66,7 +66,7 @@ pub(super) fn all(
         )
     };
     let problem = format!(
-        "Writes may pause for at most {}. The pause is longer if {}: up to {}",
+        "--rto allows writes to pause for at most {}. The pause is longer if {}: up to {}",
         time_words(wanted),
         slow.fault,
         time_words(slow.at_most),
@@ -115,7 +115,7 @@ fn ended(election: Duration, returning: Option<Duration>) -> Recovery {
         );
     }
     Recovery {
-        fault: "the writer's PostgreSQL or Quorate ends".to_owned(),
+        fault: "the writer's PostgreSQL or Quorate process exits".to_owned(),
         at_most: HEARTBEAT_EVERY + wait + election,
         because: because + ".",
     }

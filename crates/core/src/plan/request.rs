@@ -213,8 +213,8 @@ impl Needs {
         needs.check(request)?;
         let promotion = time_words(PROMOTION);
         needs.assumed.push(format!(
-            "freezing the standbys, promoting one and writing the term's first commit take \
-             {promotion}, with no WAL left to replay"
+            "stopping WAL streaming on the standbys, promoting one and writing the term's first \
+             commit take {promotion}, with no WAL left to replay"
         ));
         Ok(needs)
     }
@@ -296,7 +296,7 @@ impl Needs {
             Loss::Bytes(bytes) => byte_words(bytes),
             Loss::Time(time) => {
                 let bytes = byte_words(self.loss_bytes());
-                format!("the writes of {} ({bytes} of WAL)", time_words(time))
+                format!("{} of writes ({bytes} of WAL)", time_words(time))
             }
         }
     }

@@ -56,7 +56,7 @@ impl RegionSummary {
     pub fn stage_words(&self) -> &'static str {
         match self.stage {
             RegionStage::Starting => "has no report from a writer yet",
-            RegionStage::Joining => "copies the rows, and takes no writes yet",
+            RegionStage::Joining => "is still copying tables, and takes no writes yet",
             RegionStage::Active => "takes writes",
             RegionStage::Removed => "is REMOVED, and takes no writes",
         }
@@ -91,7 +91,7 @@ impl RegionSummary {
                 return Err(stream_words(name, peer));
             }
             if peer.tables_to_copy > 0 {
-                return Err(format!("this region still copies tables from region {name}"));
+                return Err(format!("this region is still copying tables from region {name}"));
             }
         }
         Ok(())

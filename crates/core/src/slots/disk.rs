@@ -242,7 +242,7 @@ fn sentence(level: DiskLevel, disk: Disk, limits: DiskLimits, full_ms: Option<u6
     let (stop, resume) = (bytes(limits.stop), bytes(limits.resume));
     let until = full_ms.map_or_else(String::new, |ms| {
         let in_time = seconds(Duration::from_millis(ms));
-        format!(". The disk is full in {in_time} at the present growth")
+        format!(". The disk will be full in {in_time} at the current growth rate")
     });
     match level {
         DiskLevel::Fine => Because::new("disk-01", format!("{free} of {total} are free{until}")),
@@ -253,7 +253,7 @@ fn sentence(level: DiskLevel, disk: Disk, limits: DiskLimits, full_ms: Option<u6
         DiskLevel::Full => Because::new(
             "disk-03",
             format!(
-                "{free} of {total} are free, less than {stop}: writes stop. The stop keeps \
+                "{free} of {total} are free, less than {stop}: Quorate stops writes to keep \
                  PostgreSQL running. Writes continue when {resume} are free"
             ),
         ),

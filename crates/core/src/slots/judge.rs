@@ -276,7 +276,7 @@ fn for_later(standing: &mut SlotStanding, carried: Option<&Carried>) -> bool {
     let how = match stage {
         CarryStage::Ready => "The consumer continues here if this node becomes the writer",
         CarryStage::Made | CarryStage::Making | CarryStage::Missing => {
-            "The consumer could not continue here yet"
+            "The consumer cannot continue on this node yet"
         }
     };
     let text = format!("{}, and is synchronized with the writer's slot. {how}", standing.keeps());

@@ -128,11 +128,11 @@ impl Carried {
 pub fn refusal(document: &Document, me: NodeId, major: u32) -> Option<&'static str> {
     let spec = document.node(me);
     if major < CARRY_MAJOR_MIN {
-        Some("PostgreSQL can decode on standbys only from version 16 on")
+        Some("logical decoding on standbys needs PostgreSQL 16 or later")
     } else if document.timing == Timing::Async {
         Some("with timing = \"async\", a failover may lose WAL that a consumer has read")
     } else if !spec.counts(document.timing) {
-        Some("this node cannot become the writer, or does not count for commits")
+        Some("this node cannot become the writer, or does not count toward the commit quorum")
     } else if spec.feedback == Some(false) {
         Some("`feedback` is false for this node, so the writer removes rows that a slot needs")
     } else {
@@ -294,7 +294,7 @@ fn of_standby(
         return match view.failed.get(name) {
             Some(why) => blocked(why),
             None if view.full => blocked("this node's disk has too little space"),
-            None if view.making.is_some() => blocked("this node creates another slot first"),
+            None if view.making.is_some() => blocked("this node is still creating another slot"),
             None => {
                 let make = CarryStep::Make { name: name.to_owned(), origin: origin.clone() };
                 (Some(make), Some(Carried::missing("this node creates the slot next")))
@@ -303,7 +303,7 @@ fn of_standby(
     };
     match stands {
         _ if slot.synced => blocked("PostgreSQL itself synchronizes the slot"),
-        _ if slot.active_pid.is_some() => blocked("a client uses the slot of this name here"),
+        _ if slot.active_pid.is_some() => blocked("a client is using a slot with this name on this node"),
         _ if slot.kind == Kind::Physical || slot.temporary => {
             blocked("another slot here has this name")
         }

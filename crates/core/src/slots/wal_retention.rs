@@ -193,8 +193,8 @@ impl Budget {
         };
         let Some(node) = node else {
             return format!(
-                "the archive lacks {behind} of WAL, and {why}. You can restore nothing after the \
-                 gap until the next backup has ended"
+                "the archive lacks {behind} of WAL, and {why}. You cannot restore to any point \
+                 after the gap until the next backup finishes"
             );
         };
         format!(
@@ -351,9 +351,8 @@ mod tests {
         world.both(20_000);
         let (keep, told) = world.at(20_000);
         assert_eq!(keep, 512);
-        let expected = "the archive lacks 18.6 GB of WAL, and Quorate keeps at most 10.0 GB for \
-                        the archive. You can restore nothing after the gap until the next backup \
-                        has ended";
+        let expected = "the archive lacks 18.6 GB of WAL, and Quorate keeps at most 10.0 GB for the archive. \
+             You cannot restore to any point after the gap until the next backup finishes";
         assert_eq!(told, [expected]);
         assert_eq!(world.at(20_001), (512, vec![]), "reported once");
         world.archive = None;

@@ -26,8 +26,8 @@ impl State {
     pub fn may_drill(&self, at: WallMillis) -> Result<(), String> {
         if let Some(other) = self.drill.as_ref().filter(|d| d.until > at) {
             return Err(format!(
-                "{} conducts a drill already ({}): wait for its end, or run `quorate drill \
-                 abort`",
+                "{} is already running a drill ({}): wait until the drill ends, or run `quorate \
+                 drill abort`",
                 other.conductor, other.drill
             ));
         }
@@ -35,7 +35,7 @@ impl State {
             return Err("automation is paused: run `quorate resume` first".to_owned());
         }
         if self.authority.phase != Phase::Serving || self.authority.switchover.is_some() {
-            return Err("the writer is changing: try again when the new one serves".to_owned());
+            return Err("the writer is changing: try again when the new writer is ready".to_owned());
         }
         Ok(())
     }

@@ -86,8 +86,8 @@ fn only_true_passes_and_each_result_has_its_rule_and_sentence() {
         (refused(Some("there is no x")), "42P01: there is no x (validation-06)"),
         (
             refused(None),
-            "error 42P01 while the query ran: run the query by hand, as PostgreSQL's message \
-             may quote rows (validation-06)",
+            "the query failed with error 42P01. Quorate hides PostgreSQL's message, which may \
+             quote rows: run the query by hand (validation-06)",
         ),
         (
             Finding::Unreachable("it is gone".to_owned()),

@@ -267,7 +267,7 @@ fn rules_open_in_order_and_close_at_their_barrier() {
     let change = open_rule(&s, 2, "a b", Policy::Copies(2));
     done(&mut s, change);
     let wrong = close(&s, 1);
-    assert!(refused(&mut s, wrong).contains("not open"));
+    assert!(refused(&mut s, wrong).contains("no change to commit rule"));
     let change = close(&s, 2);
     done(&mut s, change.clone());
     assert_eq!(s.authority.rules, [rule(2, "a b", Policy::Copies(2))]);

@@ -68,6 +68,6 @@ fn a_replica_follows_another_one_and_the_writer_when_that_is_lost() -> Result<()
     let circle = "[nodes.n3]\nrole = \"read\"\nfollow = \"n4\"\n\
                   [nodes.n4]\nrole = \"reporting\"\nfollow = \"n3\"\n";
     let refused = cluster.apply("n2", circle).unwrap_err().to_string();
-    ensure!(refused.contains("a cycle of n3 and n4"), "{refused}");
+    ensure!(refused.contains("of n3 and n4 form a cycle"), "{refused}");
     settle(&scenario, &cluster, workload)
 }

@@ -58,7 +58,7 @@ fn a_drill_is_aborted() -> Result<()> {
         })?;
         let other = cluster.command(&writer, &["drill", "switchover", "--yes", "--no-html"]);
         let why = format!("{:#}", other.err().context("two drills at once")?);
-        ensure!(why.contains("conducts a drill already"), "{why}");
+        ensure!(why.contains("is already running a drill"), "{why}");
         cluster.wait_until(limits::RECOVER, "another term begins", || {
             (cluster.status_of(&other_node).ok()?.term > 1).then_some(())
         })?;

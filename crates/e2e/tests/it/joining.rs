@@ -52,7 +52,7 @@ fn a_wrong_address_is_told_at_once_and_can_be_corrected() -> Result<()> {
     let token = cluster.token("n1")?;
     let refused = cluster.join_from("127.0.0.2", "n1", &token, "n2", &[]);
     let refused = format!("{:#}", refused.err().context("nobody answers at 127.0.0.2")?);
-    ensure!(refused.contains("n1 does not reach n2 at 127.0.0.2:"), "{refused}");
+    ensure!(refused.contains("n1 cannot reach n2 at 127.0.0.2:"), "{refused}");
     scenario.step(refused.lines().next_back().unwrap_or_default());
     ensure!(!cluster.guest_dir("n2").exists() && cluster.status_of("n1")?.nodes.len() == 1);
     cluster.join_from("127.0.0.2", "n1", &token, "n2", &["--no-check"])?;

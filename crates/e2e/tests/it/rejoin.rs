@@ -201,7 +201,7 @@ fn a_copy_that_needs_log_to_answer_is_asked_first_what_it_has() -> Result<()> {
         cluster.status()?.attached().contains("n5").then_some(())
     })?;
     let log = cluster.node(&new)?.log();
-    ensure!(!log.contains("claims WAL"), "it counted, and claimed what it was never sent");
+    ensure!(!log.contains("acknowledged WAL that this writer never sent"), "it counted, and claimed what it was never sent");
     ensure!(log.contains("rejected a diverged standby"), "its tail was not noticed");
     Ok(())
 }

@@ -295,7 +295,7 @@ fn writes_stop_while_the_disk_is_short_and_go_on_by_themselves() -> Result<()> {
     ensure!(before.simple("INSERT INTO t VALUES (4)")?.code() == "53100", "writes go on");
     let warned = warnings(&cluster, &other)?;
     scenario.step(&warned);
-    ensure!(warned.contains("writes stop"), "{warned}");
+    ensure!(warned.contains("Quorate stops writes"), "{warned}");
     let stopped = format!("writes-stopped/{writer}");
     wait_alert(&cluster, &other, &stopped, true)?;
     cluster.apply(&writer, "")?;
@@ -335,7 +335,7 @@ fn a_standby_whose_disk_is_full_suffers_alone() -> Result<()> {
         (!reserve.exists()).then_some(())
     })?;
     let warned = cluster.wait_until(limits::RECOVER, "people are told", || {
-        warnings(&cluster, &writer).ok().filter(|w| w.contains("only its PostgreSQL may stop"))
+        warnings(&cluster, &writer).ok().filter(|w| w.contains("its PostgreSQL may stop"))
     })?;
     scenario.step(&warned);
     wait_alert(&cluster, &writer, &format!("disk/{standby}"), true)?;

@@ -117,7 +117,7 @@ pub(crate) async fn is_up(worker: &Rc<Worker>, client: &Client, server: &Server)
 /// The error for a client whose read an administrator ended.
 pub(crate) fn dismissed() -> Report {
     Report::error("57014", "an administrator ended this statement (pg_terminate_backend)")
-        .detail("The connection to the gateway continues.")
+        .detail("The connection to the gateway stays open.")
 }
 
 /// Whether a statement that was prepared earlier may fail with this code only because it is

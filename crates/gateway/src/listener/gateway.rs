@@ -481,7 +481,7 @@ async fn accept(
 /// this does not block.
 fn reject_connection(tcp: TcpStream) {
     let report = Report::fatal("53300", "too many connections to this node's gateway")
-        .detail("Connections that have not logged in yet count, too.")
+        .detail("The limit includes connections that have not logged in yet.")
         .hint("Raise gateway.clients_max and the limit of open files, or connect to another node.");
     let said = tcp.into_std().and_then(|mut tcp| {
         tcp.write_all(&report.encode())?;

@@ -215,7 +215,7 @@ fn ended(worker: &Worker, handle: &Handle) -> Option<Report> {
 
 fn gone(why: &str) -> Report {
     Report::fatal("57P01", format!("the replication connection ended: {why}"))
-        .detail("Replication connections lead to the writer, and a slot belongs to one server.")
+        .detail("Replication connections go to the writer, and a slot belongs to one server.")
         .hint("Reconnect. Create your slot again if a new writer lacks it.")
 }
 

@@ -192,7 +192,8 @@ impl Unset {
                 let message = format!("cannot restore the session's settings: {why}");
                 Report::error("55000", message)
                     .detail(
-                        "The session has the settings of its login again. Nothing was executed.",
+                        "The gateway reset the session's settings to their values at login. \
+                         Nothing was executed.",
                     )
                     .hint("Repeat the SET statements that you still need, then go on.")
             }

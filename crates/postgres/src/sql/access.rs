@@ -79,7 +79,7 @@ impl Admin {
         }
         let superuser = self.superuser().await;
         for repair in state.repairs() {
-            superuser.ask("open the database postgres", repair).await?;
+            superuser.ask("make the database postgres accept connections", repair).await?;
         }
         // Log in again: now the best login may work.
         superuser.renew();

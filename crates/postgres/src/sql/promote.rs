@@ -44,7 +44,7 @@ impl Admin {
             .row("begin its promotion", "SELECT pg_is_in_recovery() AND pg_promote(false)")
             .await?;
         if !is_true(&row, 0) {
-            return Err(refuse("the server is already a writer".to_owned()));
+            return Err(refuse("the server is already a primary".to_owned()));
         }
         let (tli, next_xid) = self.wait_promoted(deadline, within).await?;
         self.promoted(target, tli, next_xid)

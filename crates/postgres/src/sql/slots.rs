@@ -103,7 +103,7 @@ impl Admin {
              AND setting NOT IN ('on', 'remote_apply') ORDER BY 1";
         // Only a superuser can read the settings in files.
         let superuser = self.superuser().await;
-        let rows = superuser.ask("list lower values of synchronous_commit", sql).await?.rows;
+        let rows = superuser.ask("list settings that weaken synchronous_commit", sql).await?.rows;
         rows.iter().map(|row| need(row, 0, "a role")).collect()
     }
 

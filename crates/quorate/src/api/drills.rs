@@ -173,8 +173,8 @@ pub async fn abort_drill(api: &Api, node: Option<NodeId>) -> Reply {
     match api.conductor.abort().await {
         true => Ok(Json(json!({ "conductor": api.node.parts.me }))),
         false => Err(refused(
-            "this node no longer conducts a drill. A drill's failures on other nodes end by \
-             themselves within a minute",
+            "this node no longer conducts a drill. Failures that a drill injected on other nodes \
+             end automatically within a minute",
         )),
     }
 }

@@ -97,7 +97,7 @@ async fn check_together(
             // The current settings are wrong too: allow the user to correct one mistake after
             // another.
             Err(_) if !runs => {
-                return Ok(vec![format!("still no server would start on {me}: {why}")]);
+                return Ok(vec![format!("PostgreSQL would still fail to start on {me}: {why}")]);
             }
             // A server runs with the current settings, so the trial itself is unreliable here.
             Err(_) => {

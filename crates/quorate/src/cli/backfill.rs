@@ -45,7 +45,7 @@ pub struct BackfillArgs {
     /// Maximum number of rows in a portion.
     #[arg(long, default_value_t = PORTION_MAX)]
     pub most: u64,
-    /// Wait while a standby has used this percentage of its contract's replication lag.
+    /// Wait while a standby has used this percentage of its contract's replication lag limit.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u8).range(1..=100))]
     pub share: u8,
 }

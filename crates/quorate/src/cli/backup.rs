@@ -266,7 +266,7 @@ fn picture(report: &BackupsReport, now: WallMillis) -> String {
         let _ = writeln!(out, "{}", LastRestore::words(report.drill.as_ref(), now));
     }
     if let Some(node) = report.copies {
-        let _ = writeln!(out, "{node} takes a backup now");
+        let _ = writeln!(out, "{node} is taking a backup");
     }
     if !report.backups.is_empty() {
         let head = ["BACKUP", "KIND", "FROM", "TOOK", "DATA", "STORED", "WAL SINCE", "RESTORABLE"];
@@ -359,7 +359,7 @@ BACKUP            KIND  FROM  TOOK  DATA    STORED    WAL SINCE  RESTORABLE
             "to 2026-12-21 03:20:38.000Z (10 min ago)",
             "positions 0/1 to 0/2",
             "cannot archive new WAL now: no space",
-            "n2 takes a backup now",
+            "n2 is taking a backup",
         ] {
             assert!(text.contains(part), "{part} in {text}");
         }

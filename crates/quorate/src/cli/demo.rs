@@ -327,7 +327,7 @@ async fn wait_until_complete(demo: &Demo) -> Result<()> {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                bail!("the cluster is not complete:\n{}", show::picture(&status));
+                bail!("not all nodes of the cluster became ready in time:\n{}", show::picture(&status));
             }
         }
         tokio::time::sleep(LOOK).await;

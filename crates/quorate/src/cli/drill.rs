@@ -197,7 +197,7 @@ fn result_text(record: &Record) -> String {
         out += &format!("  the slot kept {} of WAL\n", bytes(kept));
     }
     if let Some(lag) = m.lag_bytes {
-        out += &format!("  most WAL that a standby had not replayed: {}\n", bytes(lag));
+        out += &format!("  peak unreplayed WAL on a standby: {}\n", bytes(lag));
     }
     out
 }

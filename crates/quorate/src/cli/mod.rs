@@ -146,8 +146,8 @@ pub enum Command {
         strict: bool,
     },
     /// Run the validation queries of the cluster document ([validation.NAME]) on the writer. Each
-    /// new writer runs these queries too. Each query must return true: otherwise the exit code is
-    /// 1, and the alert validation-failed fires. Quorate records the results.
+    /// new writer also runs the validation queries. Each query must return true: otherwise the exit
+    /// code is 1, and the alert validation-failed fires. Quorate records the results.
     Validate {
         /// Run only this query.
         name: Option<String>,
@@ -278,7 +278,7 @@ pub enum Command {
         node: NodeId,
         /// New name or address of the node's host.
         host: String,
-        /// New port for other nodes, if it changed as well.
+        /// New port that other nodes connect to, if it changed as well.
         #[arg(long)]
         link_port: Option<u16>,
     },
@@ -293,9 +293,9 @@ pub enum Command {
 /// `quorate ddl …`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum DdlCommand {
-    /// Report the locks and work of each statement in a file, its effect on replicas and
-    /// subscribers, and a better way. The command runs no statement. Exit code 3 if a statement
-    /// blocks other sessions for long or is unknown.
+    /// Report the locks and cost of each statement in a file, its effect on replicas and
+    /// subscribers, and a safer alternative. The command runs no statement. Exit code 3 if a
+    /// statement blocks other sessions for long or is unknown to Quorate.
     Check {
         /// The file (`-`: standard input).
         file: String,
@@ -367,8 +367,8 @@ pub struct JoinArgs {
     /// Join as a witness, which votes and holds no data.
     #[arg(long)]
     pub witness: bool,
-    /// Join even if the cluster cannot reach this host yet: because you will open a firewall later,
-    /// or because the other nodes have `routes` to this host in their quorate.toml.
+    /// Join even if the cluster cannot reach this host yet. Use this option if you will open a
+    /// firewall later, or if the other nodes have `routes` to this host in their quorate.toml.
     #[arg(long)]
     pub no_check: bool,
 }
@@ -385,8 +385,8 @@ pub struct DemoArgs {
     /// Kill the writer's PostgreSQL once, to show a failover.
     #[arg(long)]
     pub hurt: bool,
-    /// Show this many regions instead (2 to 4): they all write during a network partition, and end
-    /// equal.
+    /// Show this many regions instead (2 to 4): they all write during a network partition, and then
+    /// converge.
     #[arg(long, value_parser = clap::value_parser!(u8).range(2..=4), conflicts_with_all = ["seconds", "hurt"])]
     pub regions: Option<u8>,
     /// Directory of PostgreSQL's programs.
@@ -416,8 +416,8 @@ pub struct DrillArgs {
     /// Write no HTML report.
     #[arg(long)]
     pub no_html: bool,
-    /// Longest time in seconds to restore everything: a former writer may have to copy the
-    /// database.
+    /// Longest time in seconds for the cluster to return to normal: a former writer may have to
+    /// copy the database.
     #[arg(long, default_value_t = crate::drill::WAIT.as_secs())]
     pub wait: u64,
 }
@@ -495,8 +495,8 @@ pub enum SlotsCommand {
         /// The slot.
         name: String,
     },
-    /// Drop any slot. The slot's consumer loses its connection, and must restart from a copy of
-    /// the tables.
+    /// Drop a slot, adopted or not. The slot's consumer loses its connection, and must restart from
+    /// a copy of the tables.
     Drop {
         /// The slot.
         name: String,
@@ -604,7 +604,7 @@ pub struct PlanArgs {
     pub flush: Option<Duration>,
     /// Data that a failover may lose:
     ///   none  no acknowledged commit
-    ///   5s    the writes of that time
+    ///   5s    the last 5 s of writes
     ///   1MB   that amount of WAL
     #[arg(long, verbatim_doc_comment, value_name = "LOSS", value_parser = plan::words::loss)]
     pub rpo: Option<Loss>,

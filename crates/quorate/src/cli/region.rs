@@ -67,7 +67,8 @@ pub enum RegionCommand {
         #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
         most: u32,
     },
-    /// Decide an open conflict, in its judge region.
+    /// Decide an open conflict. Run this command in the region that decides the table's conflicts
+    /// (the judge).
     Resolve {
         /// The conflict's number.
         id: i64,
@@ -96,7 +97,7 @@ pub enum RegionCommand {
 pub enum Keep {
     /// The row as it is now.
     Current,
-    /// The version that has lost so far.
+    /// The row version that currently loses the conflict.
     Loser,
 }
 

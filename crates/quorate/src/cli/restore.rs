@@ -39,14 +39,14 @@ pub struct RestoreArgs {
     /// A new directory for the restored server, on a disk with room for the whole database.
     #[arg(long, value_name = "DIR", required_unless_present = "replace")]
     pub into: Option<PathBuf>,
-    /// Replace the cluster's database with the restored one, and give up all later commits. The
+    /// Replace the cluster's database with the restored one, and discard all later commits. The
     /// command shows the restored data and asks first. This host's node becomes the writer.
     #[arg(long, conflicts_with_all = ["into", "postgres_bin"])]
     pub replace: bool,
     /// With --replace: do not ask for confirmation.
     #[arg(long, requires = "replace", conflicts_with = "into")]
     pub yes: bool,
-    /// Follow this timeline, such as one that --replace has given up. Default: the newest.
+    /// Follow this timeline, such as a timeline that --replace abandoned. Default: the newest.
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     pub timeline: Option<u32>,
     #[command(flatten)]

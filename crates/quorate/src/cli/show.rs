@@ -77,7 +77,7 @@ pub fn picture(status: &ClusterStatus) -> String {
     let mut out = String::new();
     let writer = match (status.writer, status.phase) {
         _ if status.is_cut_off() => {
-            format!("writer not known: {} hears no majority of the voters", status.me)
+            format!("writer not known: {} cannot reach a majority of the voters", status.me)
         }
         (Some(w), Phase::Serving) => format!("writer {w}"),
         (Some(w), Phase::Granted) => format!("{w} is becoming the writer"),
@@ -342,7 +342,7 @@ mod tests {
         n1.status.as_mut().unwrap().writer.as_mut().unwrap().serving = false;
         assert!(told(&status)[0].contains("n1 does not serve: "), "{:?}", told(&status));
         (status.writer, status.leader) = (None, None);
-        assert!(told(&status)[0].ends_with("n1 hears no majority of the voters"));
+        assert!(told(&status)[0].ends_with("n1 cannot reach a majority of the voters"));
     }
 
     #[test]
@@ -350,7 +350,7 @@ mod tests {
         let mut status = good();
         (status.writer, status.leader) = (None, None);
         let text = picture(&status);
-        let first = "writer not known: n1 hears no majority of the voters";
+        let first = "writer not known: n1 cannot reach a majority of the voters";
         assert!(text.lines().next().unwrap().ends_with(first), "{text}");
         assert!(!text.contains('*'), "{text}");
     }

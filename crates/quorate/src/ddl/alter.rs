@@ -19,7 +19,8 @@ pub(super) fn effect(words: &Words) -> Effect {
     if words.begins(&["alter", "system"]) {
         return Effect {
             weight: Weight::Heavy,
-            instead: "`quorate config edit`, [postgresql]: a reversible change on every node",
+            instead: "edit [postgresql] with `quorate config edit`: the change reaches every node and \
+                 is reversible",
             ..Effect::HARMLESS
         };
     }
@@ -219,8 +220,8 @@ fn altered_column(part: &Part<'_>) -> Effect {
     if part.has("type") {
         return Effect::rewrite(
             Lock::All,
-            "rewrites the table and its indexes, unless the new type only has more room (varchar, \
-             numeric)",
+            "rewrites the table and its indexes, unless the new type only raises the length or \
+             precision limit (varchar, numeric)",
             "a new column beside the old one, filled in small transactions",
         )
         .subscribers(

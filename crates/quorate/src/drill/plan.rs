@@ -180,7 +180,7 @@ impl HealthyCluster<'_> {
     fn conductor(&self, victim: NodeId) -> Result<NodeId, String> {
         let others = || self.status.nodes.keys().copied().filter(|n| *n != victim);
         let best = others().find(|n| *n != self.writer).or_else(|| others().next());
-        best.ok_or_else(|| "a drill needs a second node as its conductor".to_owned())
+        best.ok_or_else(|| "a drill needs a second node to control the drill's steps".to_owned())
     }
 
     /// Fails if writes would stop for the whole drill, because the cluster needs the victim.
@@ -337,14 +337,14 @@ impl HealthyCluster<'_> {
                     IDLE.as_secs()
                 )
             }
-            Drill::ConsensusLeaderLoss => "Usually none. During the drill, Quorate would react a \
-                                           little later to another failure."
+            Drill::ConsensusLeaderLoss => "Usually none. If a real failure occurs during the drill, Quorate reacts a little \
+                 later."
                 .to_owned(),
             Drill::Restore => String::new(),
             Drill::RegionCut => format!(
-                "This region and the others receive no changes from each other for about {} s, \
-                 so conflicts become more likely. The comparison reads all exchanged tables in \
-                 every region.",
+                "This region and the others receive no changes from each other for about {} s, so \
+                 conflicts become more likely. The drill then reads and compares all exchanged \
+                 tables in every region.",
                 CUT.as_secs()
             ),
         }
@@ -362,13 +362,13 @@ pub(super) fn intent(drill: Drill) -> &'static str {
              wait a moment, and no statement fails or is lost."
         }
         Drill::WriterCrash => {
-            "The drill kills the writer's PostgreSQL. Soon there is a writer again, with every \
-             acknowledged write."
+            "The drill kills the writer's PostgreSQL. Writes soon resume, and no acknowledged \
+             write is lost."
         }
         Drill::HostLoss => {
-            "The writer's host seems lost: the drill kills that host's PostgreSQL, and silences \
-             its links and gateway. Another node takes over with every acknowledged write. Later \
-             the lost node returns as a standby."
+            "The drill simulates losing the writer's host: it kills PostgreSQL there, and cuts the \
+             node off from other nodes and clients. Another node takes over with every \
+             acknowledged write. Later the lost node returns as a standby."
         }
         Drill::Partition => {
             "The writer runs, but reaches no other node. The writer stops answering before another \

@@ -379,7 +379,7 @@ impl Run {
             }
             None => return Err(late("there is no writer")),
         }
-        self.note("the drill restored everything", false);
+        self.note("the drill has undone all its changes", false);
         Ok(())
     }
 
@@ -480,7 +480,7 @@ impl Run {
             }
             "/api/drill/clear" => conductor.clear().await,
             "/api/drill/heal" => Ok(json!({ "kept_bytes": conductor.faults().heal().await })),
-            other => Err(format!("the conducting node cannot fail in its own drill ({other})")),
+            other => Err(format!("a drill cannot inject a failure into the node that conducts it ({other})")),
         }
     }
 }

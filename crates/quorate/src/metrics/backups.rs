@@ -17,7 +17,8 @@ pub(super) fn encode(status: &ClusterStatus, out: &mut Out<'_>) -> fmt::Result {
         ),
         (
             "quorate_restorable_since_timestamp_seconds",
-            "Start of the unbroken period that Quorate can restore, in seconds since 1970.",
+            "Earliest time from which the archive is restorable without a gap, in seconds since \
+             1970.",
             coverage.and_then(|coverage| coverage.since).map(seconds),
         ),
         (

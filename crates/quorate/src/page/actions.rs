@@ -185,8 +185,8 @@ pub fn consequence(action: Action, picture: &Picture) -> Result<Consequence, Str
             action,
             question: "Resume automation?".to_owned(),
             points: vec![
-                "Postponed decisions follow at once: an election if there is no writer, and \
-                 changes of the commit rule."
+                "Quorate at once holds an election if there is no writer, and makes any postponed \
+                 changes to the commit rule."
                     .to_owned(),
             ],
             button: "Resume automation".to_owned(),
@@ -236,7 +236,7 @@ fn switchover(to: Option<NodeId>, picture: &Picture) -> Result<Consequence, Stri
             .candidates
             .iter()
             .find(|c| c.eligible)
-            .ok_or("no standby could take over now: see Next in line for the reasons")?,
+            .ok_or("no standby could take over now: see the section 'Next in line' for the reasons")?,
         Some(to) => match status.candidates.iter().find(|c| c.node == to) {
             None => return Err(format!("{to} cannot become the writer: it holds no data")),
             Some(c) if !c.eligible => return Err(format!("{to} cannot write now: {}", c.because)),
@@ -264,7 +264,8 @@ fn switchover(to: Option<NodeId>, picture: &Picture) -> Result<Consequence, Stri
             format!(
                 "Writes pause, usually for a fraction of a second ({rehearsed}; target: {target})."
             ),
-            "Clients wait and get no error, but transactions that take too long fail with 40001."
+            "Clients wait without an error, but transactions that stay open too long fail with \
+             SQLSTATE 40001."
                 .to_owned(),
             format!("{writer} stays the writer if {next} does not have all WAL in time."),
         ],

@@ -162,8 +162,8 @@ pub fn trend(ticks: &[Tick], now: WallMillis) -> Markup {
                 (rates.picture(&label, RATES, None, &[("curve", rate)], HALF_HOUR))
             }
             figure.chart {
-                figcaption { b { "Writing transactions" } " " span.soft { (duration_text) } }
-                @let label = format!("Duration of writing transactions: {duration_text}");
+                figcaption { b { "Write transactions" } " " span.soft { (duration_text) } }
+                @let label = format!("Duration of write transactions: {duration_text}");
                 @let lines = [("curve", p50), ("upper", p99)];
                 (durations.picture(&label, TIMES, None, &lines, HALF_HOUR))
             }

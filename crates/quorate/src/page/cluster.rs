@@ -39,7 +39,7 @@ pub fn map(status: &ClusterStatus) -> Markup {
                 None => div.card.source.critical {
                     @if status.is_cut_off() {
                         b.name { "Writer unknown" }
-                        p.line.soft { (status.me) " hears no majority of the voters" }
+                        p.line.soft { (status.me) " cannot reach a majority of the voters" }
                     } @else {
                         b.name { "No writer" }
                         p.line.soft { "term " (status.term) " · an election is running" }
@@ -375,7 +375,7 @@ pub fn nodes(status: &ClusterStatus) -> Markup {
     let table = html! { table {
         (head(&[
             Text("Node"), Text("State"), Figure("Timeline"), Figure("WAL end"),
-            Figure("Replayed"), Explained("Promised", "Newest term promised by the node"),
+            Figure("Replayed"), Explained("Promised", "The node has promised to follow no writer of an earlier term"),
             Explained("Disk", "Duration of the node's last test write"), Text("Version"),
             Text("Reason"),
         ]))

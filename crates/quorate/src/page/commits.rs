@@ -25,7 +25,7 @@ pub fn commits(status: &ClusterStatus, document: &Document, traffic: Option<&Tra
         (waits(status, document))
         @if let Some(writes) = writes {
             p {
-                "Writing transactions through this node's gateway took at most "
+                "Write transactions through this node's gateway took at most "
                 b { (us(writes.p50_us)) } " (50 %), " b { (us(writes.p99_us)) } " (99 %) and "
                 b { (us(writes.max_us)) } " (all)."
             }
@@ -76,7 +76,7 @@ pub fn gateway(status: &ClusterStatus, traffic: Option<&Traffic>) -> Markup {
         @if !traffic.pools.is_empty() { (wide("Pools", &pools(&traffic.pools))) }
         @if traffic.more > 0 {
             p.soft {
-                (traffic.more) " less busy pools do not fit here: see " code { "SHOW POOLS" }
+                (traffic.more) " pools with less traffic are not shown: see " code { "SHOW POOLS" }
                 " in the console."
             }
         }

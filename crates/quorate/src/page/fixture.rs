@@ -27,8 +27,8 @@ use crate::review::Item;
 use crate::review::Verdict::{Proved, Refuted, Unknown};
 
 const NOW: u64 = 1_795_226_096_789;
-const LATE: &str = "replication lag is 23 min (3.0 GB), more than its contract allows (at most \
-                    10 s late). Reads go elsewhere";
+const LATE: &str = "replication lag is 23 min (3.0 GB), more than its contract allows (lag of at most 10 s). \
+     Reads go elsewhere";
 const WAITS_FOR_QUERY: &str = "replay waits for a query (RecoveryConflictSnapshot); process 4711 \
                                there has the oldest transaction, open for 24 min";
 
@@ -96,7 +96,7 @@ pub(crate) fn troubled() -> Picture {
     }
     status.alerts = vec![
         alert(Stage::Firing, Rule::LagOverContract, "n3", LATE),
-        alert(Stage::Silenced, Rule::NodeDown, "n2", "its host is up, but no Quorate runs there"),
+        alert(Stage::Silenced, Rule::NodeDown, "n2", "its host is up, but Quorate is not running there"),
     ];
     let n3 = of(status, "n3");
     let lag =
@@ -220,7 +220,7 @@ pub(crate) fn huge() -> Picture {
         let writer = said(status, "n1").status.as_mut().unwrap().writer.as_mut().unwrap();
         writer.standbys.remove(&node(name));
     }
-    let down = "its host is up, but no Quorate runs there";
+    let down = "its host is up, but Quorate is not running there";
     status.alerts = vec![
         alert(Stage::Firing, Rule::LagOverContract, "n5", LATE),
         alert(Stage::Firing, Rule::NodeDown, "n13", down),
@@ -350,9 +350,9 @@ fn alert(stage: Stage, rule: Rule, subject: &str, sentence: &str) -> Told {
 
 fn events(many: u64) -> Vec<Event> {
     let kinds = [
-        ("opened", "n1 writes on timeline 2", "R9"),
-        ("granted", "n1 has the most advanced WAL of n1, n2 and n3", "R5"),
-        ("election", "n2 gave up: its PostgreSQL ended", "R1"),
+        ("opened", "n1 is the writer on timeline 2", "R9"),
+        ("granted", "n1 has the most advanced WAL among n1, n2 and n3", "R5"),
+        ("election", "n2 resigned: its PostgreSQL ended", "R1"),
         ("rule-change", "commits need copies on 2 of n1, n2 and n3", "R7"),
         ("node-joined", "n3 joined the cluster", "op-join"),
     ];

@@ -13,7 +13,7 @@ pub fn region(region: &RegionSummary) -> Markup {
     let table = html! { table {
         (head(&[
             Text("From"), Text("Stream"),
-            Explained("Lag", "Age of the peer's last applied heartbeat"),
+            Explained("Lag", "Age of the last heartbeat applied from the other region"),
             Figure("Clock"), Text("Last comparison"),
         ]))
         tbody { @for (name, peer) in &region.peers { (row(name, peer)) } }

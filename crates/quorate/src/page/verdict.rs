@@ -158,7 +158,7 @@ fn nobody_writes(status: &ClusterStatus, next: Option<NodeId>) -> String {
             format!("the writer {writer} has just stopped reporting")
         }
         (None, None) if status.is_cut_off() => format!(
-            "{} hears no majority of the voters: the other nodes may have a writer",
+            "{} cannot reach a majority of the voters: the other nodes may have a writer",
             status.me
         ),
         (None, _) => status.because.sentence.clone(),
@@ -412,13 +412,13 @@ mod tests {
     fn a_node_that_is_cut_off_names_no_writer() {
         let mut picture = picture();
         (picture.status.writer, picture.status.leader) = (None, None);
-        picture.status.warnings = vec![format!("{NOBODY_WRITES}n1 hears no majority")];
+        picture.status.warnings = vec![format!("{NOBODY_WRITES}n1 cannot reach a majority")];
         let verdict = verdict(&picture);
         assert_eq!(verdict.level, Level::Critical);
         let sentence = "This node is cut off, and does not know which node takes writes.";
         assert_eq!(verdict.sentence, sentence);
         let texts: Vec<&str> = verdict.troubles.iter().map(|t| t.text.as_str()).collect();
-        let why = "n1 hears no majority of the voters: the other nodes may have a writer";
+        let why = "n1 cannot reach a majority of the voters: the other nodes may have a writer";
         assert_eq!(texts, [why], "reported once");
     }
 

@@ -30,7 +30,7 @@ pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
     let automation = match (facts.status.paused, facts.status.leader) {
         (true, _) => refuted("automation is paused", "`quorate resume`"),
         (false, None) => refuted(
-            "there is no coordinator, so no node decides",
+            "there is no coordinator, so no node can start a failover",
             "`quorate alerts runbook no-majority`",
         ),
         (false, Some(leader)) => {

@@ -37,7 +37,7 @@ pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
     let slots = rehearsed(facts, &[Drill::SlotPileUp]);
     items.add("slot-drill", "an unread slot does not disturb clients", slots);
     backups::add(facts, items);
-    let disaster = "you have rehearsed the loss of all other nodes";
+    let disaster = "you have rehearsed the loss of all nodes but one";
     items.add("disaster-drill", disaster, disaster_drill(facts));
 }
 

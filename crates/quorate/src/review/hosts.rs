@@ -73,13 +73,13 @@ fn receivers(facts: &Facts<'_>) -> Found {
     let deaf: Vec<NodeId> = nodes.filter(|(_, m)| told(m) == Some(0)).map(|(n, _)| *n).collect();
     if !deaf.is_empty() {
         return refuted(
-            format!("{} without a receiver of alerts", list_with_verb(&deaf)),
+            format!("{} without an alert receiver", list_with_verb(&deaf)),
             "add the same [[notify]] to quorate.toml on every node",
         );
     }
     proved_if_all_report(
         facts,
-        "each node has a receiver. Run a drill to see whether messages arrive",
+        "each node has an alert receiver. Run a drill to see whether alerts arrive",
     )
 }
 

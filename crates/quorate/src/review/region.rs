@@ -34,7 +34,7 @@ pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
     add("region-attention", "nothing in this region waits for an operator", attention);
     let title = "applications tolerate concurrent changes in two regions";
     items.add("region-conflicts", title, conflicts(facts));
-    let title = "this region writes during a partition, and catches up";
+    let title = "this region takes writes during a network partition, and catches up afterwards";
     items.add("region-drill", title, rehearsed(facts, &[Drill::RegionCut]));
 }
 

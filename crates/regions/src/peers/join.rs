@@ -67,8 +67,9 @@ impl Admin {
             "SELECT to_json(name) FROM quorate.home WHERE EXISTS (SELECT FROM quorate.region)";
         if let Some(name) = self.json::<Option<String>>(former, &[]).await? {
             return Err(Error::Refused(format!(
-                "the database is region {name}, or a copy of that region. Run DROP SCHEMA quorate \
-                 CASCADE in this cluster's database if you want to start again"
+                "the database already belongs to region {name}, or is a copy of that region's \
+                 database. Run DROP SCHEMA quorate CASCADE in this cluster's database if you want \
+                 to start again"
             )));
         }
         let password = password()?;
@@ -229,6 +230,6 @@ impl Invitation {
 fn password() -> Result<String, Error> {
     let mut bytes = [0; PASSWORD_BYTES];
     let filled = SystemRandom::new().fill(&mut bytes);
-    filled.map_err(|_| Error::Refused("the system gave no random bytes: try again".to_owned()))?;
+    filled.map_err(|_| Error::Refused("cannot generate a random password: try again".to_owned()))?;
     Ok(URL_SAFE_NO_PAD.encode(bytes))
 }

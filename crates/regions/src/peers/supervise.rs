@@ -251,7 +251,8 @@ async fn learn(
     };
     if let Some(other) = stored.members.iter().find(clashes) {
         let why = format!(
-            "{} and {name} joined at the same time: remove one, and rejoin it under a new name",
+            "{} and {name} joined at the same time: remove one of the two regions, and rejoin it \
+             under a new name",
             other.name
         );
         region.note("add a region", Some(&Error::Refused(why)));

@@ -114,7 +114,8 @@ impl Admin {
             .is_some()
         {
             return Err(Error::Refused(format!(
-                "table {name} has rows in quorate.parked: remove their cause first"
+                "table {name} has rows in quorate.parked: first fix the conflicts or constraint \
+                 violations that parked the rows"
             )));
         }
         self.0
@@ -147,7 +148,7 @@ impl Admin {
         );
         self.0.execute(&publish, &[]).await.map_err(|error| match Error::from(error) {
             Error::Sql { message, .. } => Error::Refused(format!(
-                "table {name} cannot use the condition in stays: {message}. Use only the table's \
+                "table {name} cannot use its `stays` condition: {message}. Use only the table's \
                  columns and built-in operators"
             )),
             other => other,

@@ -96,7 +96,7 @@ END $$;
 CREATE FUNCTION quorate.caller() RETURNS TABLE (name text, is_removed boolean) LANGUAGE plpgsql AS $$
 BEGIN
     IF pg_is_in_recovery() THEN
-        RAISE 'the gateway has chosen a standby';
+        RAISE 'the gateway routed this connection to a standby instead of the writer';
     ELSIF (SELECT h.cut_until > clock_timestamp() FROM quorate.home h) THEN
         RAISE 'a drill has cut this region off';
     END IF;

@@ -95,10 +95,10 @@ BEGIN
     IF named = (SELECT name FROM quorate.home) THEN
         RETURN;
     ELSIF stays THEN
-        RAISE 'cannot give this row of % to region %: the row matches the condition in stays', exchanged, named
+        RAISE 'cannot hand this row of % over to region %: the row matches the "stays" condition in [regions.tables]', exchanged, named
             USING ERRCODE = 'QR020';
     ELSIF NOT EXISTS (SELECT FROM quorate.region WHERE name = named AND heir IS NULL) THEN
-        RAISE 'cannot give this row of % to region %: there is no such region', exchanged, named
+        RAISE 'cannot hand this row of % over to region %: there is no such region', exchanged, named
             USING ERRCODE = 'QR020';
     END IF;
 END $$;

@@ -112,7 +112,7 @@ async fn decide(db: &mut Connection, name: &str, key: Key) -> Result<(), Error> 
             db,
             &ids,
             "decided",
-            "the latest change stays: the table has no judge any more",
+            "the latest change wins: the table no longer has a judge region",
         )
         .await;
     };
@@ -187,7 +187,7 @@ async fn verdict(
         .as_ref()
         .is_some_and(|row| row.len() != table.columns.len() || table.key_of(row) != locked.key)
     {
-        let message = "the function has returned another primary key".to_owned();
+        let message = "the function returned a row with a different primary key".to_owned();
         return Err(Error::Sql { code: "22000".to_owned(), message });
     }
     write(db, locked, row.as_ref()).await?;
@@ -197,7 +197,7 @@ async fn verdict(
 /// Writes as an application would. The row may have changed since its conflict, so a record keeps it.
 async fn write(db: &mut Connection, locked: Locked<'_>, row: Option<&Row>) -> Result<(), Error> {
     if row != locked.state.row.as_ref() {
-        let because = Because::new(locked.table.rule.id(), "the judge has replaced the row");
+        let because = Because::new(locked.table.rule.id(), "the judge region has replaced the row");
         let verdict = State { row: row.cloned(), ..State::default() };
         let record = Record::new("judged", true, because, &locked.state, &verdict);
         record.insert(db, locked.table, &locked.key).await?;

@@ -42,5 +42,5 @@ fn a_chain_ends_at_a_gap_at_another_version_and_at_seven_backups() {
         assert_eq!(parent(&archive, 17), Ok(last));
         last = archive.back_up(Some(last));
     }
-    assert!(parent(&archive, 17).unwrap_err().ends_with("has 7 backups"));
+    assert!(parent(&archive, 17).unwrap_err().ends_with("the limit of 7 backups"));
 }

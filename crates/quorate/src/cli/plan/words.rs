@@ -68,7 +68,7 @@ pub fn loss(text: &str) -> Parsed<Loss> {
     }
     time(text)
         .map(|t| if t.is_zero() { Loss::Nothing } else { Loss::Time(t) })
-        .map_err(|_| "use none, a time of writes (5s) or a size of WAL (1MB)".to_owned())
+        .map_err(|_| "use none, a duration (5s) or an amount of WAL (1MB)".to_owned())
 }
 
 /// The value of `--kind`: the data that reads must see.

@@ -72,7 +72,7 @@ fn all_stopped(region: &RegionSummary) -> Result<(), String> {
 /// The rows that differed in the comparisons since `begun`, once all of them have ended.
 fn repaired(region: &RegionSummary, begun: u64) -> Result<u64, String> {
     if region.peers.is_empty() {
-        return Err("the writer reports no peers".to_owned());
+        return Err("the writer reports no other regions".to_owned());
     }
     match region.peers.iter().find(|(_, peer)| peer.compared_at < Some(begun)) {
         Some((name, _)) => Err(format!("the comparison with {name} has not ended: raise --wait")),

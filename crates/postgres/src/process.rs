@@ -477,7 +477,10 @@ fn prepare(options: &ServerOptions, how: Start) -> Result<(), Error> {
     remove(&options.data_dir.join("promote"))?;
     let dropped = timelines::drop_dangling(&options.data_dir)?;
     if dropped > 0 {
-        tracing::info!(dropped, "removed placeholder timeline history files left by a promotion that did not happen");
+        tracing::info!(
+            dropped,
+            "removed placeholder timeline history files left by a promotion that did not happen"
+        );
     }
     match how {
         Start::Standby => {

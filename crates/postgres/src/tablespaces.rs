@@ -133,7 +133,10 @@ pub(crate) async fn claim(options: &ServerOptions, sources: &[Tablespace]) -> Re
         }
     }
     if let Some(source) = sources.iter().find(|source| source.shared) {
-        return refused(&source.place, "contains tablespace copies of other servers, on the source's host");
+        return refused(
+            &source.place,
+            "contains tablespace copies of other servers, on the source's host",
+        );
     }
     for source in sources {
         let link = options.data_dir.join("pg_tblspc").join(&source.link);

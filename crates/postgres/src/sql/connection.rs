@@ -83,6 +83,8 @@ pub(super) struct Connection {
     fallback_since: Option<Instant>,
     /// Whether a commit's wait for a standby was cut short.
     local_only: Arc<AtomicBool>,
+    /// The names of its prepared statements.
+    prepared: Vec<&'static str>,
 }
 
 /// The rows of all statements, and whether PostgreSQL reported a commit that no standby may hold.
@@ -182,11 +184,24 @@ impl Pool {
 
     /// Runs the statements of `sql`, as one transaction unless they contain transaction commands.
     pub(super) async fn ask(&self, action: &'static str, sql: &str) -> Result<Answer, Error> {
+        self.ask_on(self.take().await?, action, sql).await
+    }
+
+    /// The idle connection, or a new one.
+    async fn take(&self) -> Result<Connection, Error> {
         let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let connection = match idle.filter(Connection::is_good) {
-            Some(connection) => connection,
-            None => self.open().await?,
-        };
+        match idle.filter(Connection::is_good) {
+            Some(connection) => Ok(connection),
+            None => self.open().await,
+        }
+    }
+
+    async fn ask_on(
+        &self,
+        connection: Connection,
+        action: &'static str,
+        sql: &str,
+    ) -> Result<Answer, Error> {
         // If the caller is cancelled here, the connection is dropped with its unread answer.
         let result = connection.client.simple_query(sql).await;
         let local_only = connection.local_only.swap(false, Ordering::AcqRel);
@@ -267,8 +282,29 @@ impl Pool {
         action: &'static str,
         sql: &str,
     ) -> Result<SimpleQueryRow, Error> {
-        let rows = self.ask(action, sql).await?.rows;
-        rows.into_iter().next().ok_or_else(|| Error::Unreadable {
+        self.ask(action, sql).await?.first_row(action)
+    }
+
+    /// The first row of a frequent query, which each connection plans only once.
+    pub(super) async fn prepared_row(
+        &self,
+        action: &'static str,
+        name: &'static str,
+        query: &str,
+    ) -> Result<SimpleQueryRow, Error> {
+        let (mut connection, mut sql) = (self.take().await?, format!("EXECUTE {name}"));
+        if !connection.prepared.contains(&name) {
+            // After a failure, the connection is not reused.
+            connection.prepared.push(name);
+            sql = format!("PREPARE {name} AS {query}; {sql}");
+        }
+        self.ask_on(connection, action, &sql).await?.first_row(action)
+    }
+}
+
+impl Answer {
+    fn first_row(self, action: &str) -> Result<SimpleQueryRow, Error> {
+        self.rows.into_iter().next().ok_or_else(|| Error::Unreadable {
             what: "PostgreSQL's answer",
             value: format!("no row when asked to {action}"),
         })
@@ -293,7 +329,7 @@ impl Connection {
                 }
             }
         });
-        Ok(Self { client, fallback_since: None, local_only })
+        Ok(Self { client, fallback_since: None, local_only, prepared: Vec::new() })
     }
 
     /// Whether the connection can be reused.

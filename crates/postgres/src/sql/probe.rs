@@ -169,7 +169,7 @@ impl Admin {
     /// # Errors
     /// [`Error::Connect`], [`Error::Sql`], [`Error::Unreadable`].
     pub async fn probe(&self) -> Result<Probe, Error> {
-        let row = self.questions.row("report its state", SQL).await?;
+        let row = self.questions.prepared_row("report its state", "quorate_probe", SQL).await?;
         let holder = match row.get(13) {
             Some("Lock") => self.holder().await?,
             Some(_) | None => None,

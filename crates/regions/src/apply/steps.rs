@@ -81,7 +81,11 @@ impl Relations {
             Some(Target::Table(table, layout)) => (table, layout),
             Some(Target::Own(name, columns)) => return own(name, columns, new, version),
             Some(Target::Nothing) => return Ok(Vec::new()),
-            None => return Err(Error::Unreadable("a row that arrived before its table's definition".into())),
+            None => {
+                return Err(Error::Unreadable(
+                    "a row that arrived before its table's definition".into(),
+                ));
+            }
         };
         let lacking = || Error::Unreadable(format!("a whole row of {}", table.name));
         let old = old.map(|old| old.ok_or_else(lacking)).transpose()?;

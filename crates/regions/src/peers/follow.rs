@@ -123,7 +123,9 @@ fn check_own(region: &Region) -> Result<(), Error> {
         return Err(Error::Refused("a drill has cut this region off".to_owned()));
     }
     if region.cluster.is_disk_full() {
-        return Err(Error::Refused("writes are stopped because the disk is almost full: free up space".to_owned()));
+        return Err(Error::Refused(
+            "writes are stopped because the disk is almost full: free up space".to_owned(),
+        ));
     }
     Ok(())
 }

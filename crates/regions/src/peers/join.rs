@@ -230,6 +230,7 @@ impl Invitation {
 fn password() -> Result<String, Error> {
     let mut bytes = [0; PASSWORD_BYTES];
     let filled = SystemRandom::new().fill(&mut bytes);
-    filled.map_err(|_| Error::Refused("cannot generate a random password: try again".to_owned()))?;
+    filled
+        .map_err(|_| Error::Refused("cannot generate a random password: try again".to_owned()))?;
     Ok(URL_SAFE_NO_PAD.encode(bytes))
 }

@@ -30,6 +30,10 @@ const AS_JSON: &str = "json_build_object('id', id, 'applied', applied, 'old', re
     'local', json_build_array(coalesce(quorate.micros(local_at), 0), coalesce(local_region, ''), local_row),
     'remote', json_build_array(coalesce(quorate.micros(remote_at), 0), coalesce(remote_region, ''), remote_row))";
 
+/// The check that `quorate.check_write` makes for applications. Its trigger skips the applier's role.
+const TAKES_WRITES: &str = "SELECT FROM quorate.home, quorate.exchanged e
+    WHERE e.name = $1 AND stage = 'active' AND (e.is_copied OR NOT e.was_empty)";
+
 const CLOSE: &str =
     "UPDATE quorate.conflict SET state = $2, because = $3 WHERE id = ANY ($1::bigint[])";
 
@@ -197,6 +201,12 @@ async fn verdict(
 /// Writes as an application would. The row may have changed since its conflict, so a record keeps it.
 async fn write(db: &mut Connection, locked: Locked<'_>, row: Option<&Row>) -> Result<(), Error> {
     if row != locked.state.row.as_ref() {
+        let name = &locked.table.name;
+        if db.query(TAKES_WRITES, &[Some(name)]).await?.is_empty() {
+            return Err(Error::Refused(format!(
+                "this region rejects writes to {name} now: see `quorate region status`"
+            )));
+        }
         let because = Because::new(locked.table.rule.id(), "the judge region has replaced the row");
         let verdict = State { row: row.cloned(), ..State::default() };
         let record = Record::new("judged", true, because, &locked.state, &verdict);
@@ -235,11 +245,6 @@ pub async fn resolve(home: &Home, id: i64, keep: Keep) -> Result<(), Error> {
         )));
     };
     if keep == Keep::Loser {
-        if db.query("SELECT FROM quorate.home WHERE stage = 'active'", &[]).await?.is_empty() {
-            return Err(Error::Refused(
-                "this region takes no writes: use --keep current".to_owned(),
-            ));
-        }
         let gone = || {
             Error::Refused(format!("regions do not exchange {name} any more: use --keep current"))
         };

@@ -189,7 +189,8 @@ impl Chunk {
             false => self.asks(state, &locked.state),
         };
         if is_lost {
-            let because = Because::new("repair", "a comparison of regions found two versions of the row");
+            let because =
+                Because::new("repair", "a comparison of regions found two versions of the row");
             let mut record = Record::new("repaired", is_newer, because, &locked.state, state);
             if self.asks(state, &locked.state) {
                 record.state = "open";

@@ -169,6 +169,15 @@ fn ask(regions: &Regions) -> Result<()> {
     rows(regions, "cases", "(1,eu) (2,eu)")?;
     let open = eu.command(&["conflicts", "--open"])?;
     let [first, second] = [0, 1].map(|at| open[at]["id"].to_string());
+    // The judge writes no table that its region is still copying.
+    regions.cut_off("eu");
+    eu.run(
+        "SELECT quorate.need_copy(NULL, 'public.cases');
+         UPDATE quorate.exchanged SET was_empty = true, is_copied = false WHERE name = 'public.cases'",
+    )?;
+    eu.refuses(&["resolve", &first, "--keep", "loser"], "rejects writes to public.cases")?;
+    regions.heal();
+    eu.wait_for("SELECT bool_and(is_copied) FROM quorate.exchanged", "t")?;
     eu.command(&["resolve", &first, "--keep", "loser"])?;
     eu.command(&["resolve", &second, "--keep", "current"])?;
     eu.refuses(&["resolve", &second, "--keep", "loser"], "is not open")?;

@@ -62,7 +62,8 @@ const PAUSE: Duration = Duration::from_millis(10);
 const SETUP: &str = "\
 Each region is one node. The subscription has tables of the same shape that regions do not exchange, \
 with the default REPLICA IDENTITY and `synchronous_commit = off`. Both streams pass the source's \
-gateway and a TCP relay. A backlog is timed from its first to its last applied row.";
+gateway and a TCP relay. A backlog is timed from its first to its last applied row. For the stream \
+alone, pg_recvlogical discards the changes: no applier can be faster.";
 
 type Rows = Vec<Vec<String>>;
 
@@ -105,16 +106,18 @@ fn apply(rig: &Rig, options: &Options) -> Result<Rows> {
         ("1000 updates", batches, 1000, updates, "1.5"),
         ("1000 inserts", batches, 1000, inserts, "1.5"),
     ];
-    let measure = |(what, count, rows, statement, target): (&str, u64, u64, String, &str)| {
-        let speed = |way| -> Result<f64> {
-            Ok((count * rows) as f64 / backlog(rig, way, count, &statement)?.as_secs_f64())
-        };
-        let (ours, theirs) = (speed(Way::Exchanged)?, speed(Way::Native)?);
-        let cells =
-            [format!("{ours:.0} rows/s, {:.2} ×", ours / theirs), format!("{theirs:.0} rows/s")];
-        Ok(row(&format!("{count} transactions of {what}"), cells, &format!("at least {target} ×")))
-    };
-    cases.into_iter().map(measure).collect()
+    let mut table = Rows::new();
+    for (what, count, rows, statement, target) in cases {
+        let speed = |time: Duration| (count * rows) as f64 / time.as_secs_f64();
+        let ours = speed(backlog(rig, Way::Exchanged, count, &statement)?);
+        let (theirs, alone) = rig.stream_again(|| backlog(rig, Way::Native, count, &statement))?;
+        let (theirs, alone) = (speed(theirs), speed(alone));
+        let ratio = |speed: f64| format!("{speed:.0} rows/s, {:.2} ×", speed / theirs);
+        let (cells, target) = ([ratio(ours), format!("{theirs:.0} rows/s")], format!("{target} ×"));
+        table.push(row(&format!("{count} transactions of {what}"), cells, &target));
+        table.push(row("the subscription's stream alone", [String::new(), ratio(alone)], ""));
+    }
+    Ok(table)
 }
 
 /// Commits the statement `count` times while the stream is stopped. Returns the time to apply them.

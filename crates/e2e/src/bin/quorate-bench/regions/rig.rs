@@ -9,7 +9,7 @@ use quorate_e2e::cable::Cable;
 use quorate_e2e::regions::{Region, Regions};
 use quorate_e2e::wire::Session;
 use quorate_e2e::workload::Login;
-use quorate_e2e::{Builder, Cluster};
+use quorate_e2e::{Builder, Cluster, postgres};
 
 use crate::Build;
 
@@ -106,6 +106,28 @@ impl Rig {
         self.regions["us"].run("SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots")
     }
 
+    /// Runs `work`, then receives its changes of `native_us` again without applying them. Returns the
+    /// time of that stream, too.
+    pub(super) fn stream_again<T>(
+        &self,
+        work: impl FnOnce() -> Result<T>,
+    ) -> Result<(T, Duration)> {
+        let us = &self.regions["us"];
+        us.run("SELECT pg_create_logical_replication_slot('alone', 'pgoutput')")?;
+        let done = work()?;
+        let (end, cable) = (us.value("SELECT pg_current_wal_lsn()")?, Cable::new(us.gateways[0])?);
+        let mut command = postgres::program("pg_recvlogical")?;
+        command.args(["-d", &address(us, &cable), "-S", "alone", "--start", "-E", &end]);
+        command.args(["-o", "proto_version=1", "-o", "publication_names=native_us"]);
+        command.args(["--no-loop", "--fsync-interval=0", "-f", "/dev/null"]);
+        let begun = Instant::now();
+        ensure!(command.status()?.success(), "pg_recvlogical has failed");
+        let time = begun.elapsed();
+        wait(us, "SELECT NOT active FROM pg_replication_slots WHERE slot_name = 'alone'")?;
+        us.run("SELECT pg_drop_replication_slot('alone')")?;
+        Ok((done, time))
+    }
+
     /// Waits until all regions have all commits so far.
     pub(super) fn catch_up(&self) -> Result<()> {
         let now = self.regions["us"].value("SELECT quorate.micros(now())")?;
@@ -159,9 +181,7 @@ impl<'a> Subscription<'a> {
         copies: bool,
     ) -> Result<Self> {
         let cable = Cable::new(source.gateways[0])?;
-        let (Login { user, password, database }, port) = (source.login(), cable.addr().port());
-        let address =
-            format!("host=127.0.0.1 port={port} user={user} password={password} dbname={database}");
+        let address = address(source, &cable);
         run_long(
             target,
             &format!(
@@ -191,6 +211,12 @@ impl Drop for Subscription<'_> {
             eprintln!("cannot drop the subscription: {error:#}");
         }
     }
+}
+
+/// The connection string of a region behind a cable.
+fn address(region: &Region, cable: &Cable) -> String {
+    let (Login { user, password, database }, port) = (region.login(), cable.addr().port());
+    format!("host=127.0.0.1 port={port} user={user} password={password} dbname={database}")
 }
 
 /// A session that waits up to [`LIMIT`] for each answer.

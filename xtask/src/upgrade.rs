@@ -52,7 +52,9 @@ pub fn released() -> Result<Option<PathBuf>> {
     fs::write(&package, fs::read_to_string(&package)? + &bin)?;
     let (manifest, into) = (manifest.display().to_string(), target.display().to_string());
     let build = ["cargo", "build", "--locked", "-p", "quorate", "--manifest-path", &manifest];
-    run(&[&build[..], &["--target-dir", &into]].concat(), &[])?;
+    // The two versions cannot share rustls, and optimizing it again would take half a minute.
+    let quick = "profile.dev.package.rustls.opt-level=0";
+    run(&[&build[..], &["--target-dir", &into, "--config", quick]].concat(), &[])?;
     fs::remove_dir_all(&source)?;
     Ok(Some(program))
 }

@@ -143,7 +143,9 @@ fn nobody_writes(status: &ClusterStatus) -> Option<String> {
                 }
             }
         }
-        None if status.is_cut_off() => format!("{} cannot reach a majority of the voters", status.me),
+        None if status.is_cut_off() => {
+            format!("{} cannot reach a majority of the voters", status.me)
+        }
         None => status.because.sentence.clone(),
     };
     Some(format!("{NOBODY_WRITES}{why}"))
@@ -271,8 +273,10 @@ pub fn of_slots(status: &ClusterStatus, state: &State) -> Vec<String> {
             true => format!("{name}, the writer, is low on disk space: {sentence}"),
             // Quorate stops writes only for the writer's disk. PostgreSQL ends on a full standby.
             false => {
-                format!("{name} is low on disk space; its PostgreSQL may stop, but the writer keeps \
-                     running: {sentence}")
+                format!(
+                    "{name} is low on disk space; its PostgreSQL may stop, but the writer keeps \
+                     running: {sentence}"
+                )
             }
         });
     }

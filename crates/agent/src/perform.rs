@@ -279,8 +279,10 @@ fn propose_opened(
 ) {
     let Some(reign) = &memory.reign else { return };
     let promoted = &reign.promoted;
-    let text =
-        format!("{} is the writer on timeline {}, starting at {}", node.parts.me, promoted.tli, promoted.fork_lsn);
+    let text = format!(
+        "{} is the writer on timeline {}, starting at {}",
+        node.parts.me, promoted.tli, promoted.fork_lsn
+    );
     let change = Change::Opened {
         term,
         fork: promoted.fork_lsn,

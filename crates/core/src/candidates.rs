@@ -58,7 +58,9 @@ pub fn candidates(view: &ClusterView<'_>) -> Vec<Candidate> {
                 candidate.because = match (place, behind) {
                     (0, _) => "next in line: the most advanced WAL".to_owned(),
                     (_, 0) if !rank.replayed => "equal WAL, but more WAL to replay".to_owned(),
-                    (_, 0) => "equal WAL, but a lower priority or a name that sorts later".to_owned(),
+                    (_, 0) => {
+                        "equal WAL, but a lower priority or a name that sorts later".to_owned()
+                    }
                     (_, bytes) => format!("{bytes} bytes behind the next in line"),
                 };
             }

@@ -419,7 +419,9 @@ impl Document {
             let field = format!("nodes.{name}.follow");
             if let Some(circle) = upstream::circle(self, *name) {
                 let of = list(&circle);
-                let problem = format!("the follow settings of {of} form a cycle that gets no WAL from the writer");
+                let problem = format!(
+                    "the follow settings of {of} form a cycle that gets no WAL from the writer"
+                );
                 problems.push(Invalid { field, problem });
             } else if spec.follow.is_some() && spec.may_write() {
                 let problem = "a node that may become the writer must follow the writer: give \

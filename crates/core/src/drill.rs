@@ -459,7 +459,8 @@ fn judge_region(measured: Option<Reconnected>) -> [Check; 2] {
         Check {
             claim: "this region has the other regions' rows".to_owned(),
             held: repaired == Some(0),
-            seen: differed.unwrap_or_else(|| "no comparison of the regions' rows finished".to_owned()),
+            seen: differed
+                .unwrap_or_else(|| "no comparison of the regions' rows finished".to_owned()),
         },
     ]
 }

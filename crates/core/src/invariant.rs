@@ -128,9 +128,7 @@ impl Watch {
             && reign.elected_at < (Position { wal_term: term, lsn })
             && kept(term)
         {
-            let seen = format!(
-                "{begins}, but a commit quorum held WAL up to {lsn} of term {term}"
-            );
+            let seen = format!("{begins}, but a commit quorum held WAL up to {lsn} of term {term}");
             return self.count(Invariant::AcknowledgedKept, seen);
         }
         // A writer that serves has shown at least its marker, which a commit set holds (R10).

@@ -379,7 +379,10 @@ impl State {
     /// Why not, and what to do.
     pub fn may_replace(&self, node: NodeId) -> Result<(), String> {
         if !self.document().regions.peers.is_empty() {
-            return Err("the other regions would keep the commits that this restore discards: use --into".to_owned());
+            return Err(
+                "the other regions would keep the commits that this restore discards: use --into"
+                    .to_owned(),
+            );
         }
         let is_member = self.data_nodes().any(|n| n == node) && !self.leaving.contains(&node);
         match is_member && self.document().node(node).may_write() {

@@ -8,6 +8,8 @@ pub const CLUSTERS_AT_ONCE: usize = 2;
 pub const MEMORY_FREE: u64 = 4 * 1024 * 1024 * 1024;
 /// Interval between two checks of a condition. Each check costs a node some milliseconds.
 pub const POLL: Duration = Duration::from_millis(60);
+/// Interval between two checks whether a cluster is healthy. Health lasts, so no check can miss it.
+pub const HEALTH_POLL: Duration = Duration::from_millis(200);
 /// How long a new cluster may take from nothing to healthy.
 pub const START: Duration = Duration::from_secs(90);
 /// How long a cluster may take to serve writes again after a single fault.

@@ -1,5 +1,7 @@
 //! Runs PostgreSQL's own programs as an operator would.
 
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -11,7 +13,7 @@ pub fn bin_dir() -> Result<PathBuf> {
     if let Some(other) = std::env::var_os("QUORATE_E2E_POSTGRES_BIN") {
         return Ok(other.into());
     }
-    let all = std::fs::read_dir("/usr/lib/postgresql")?.flatten();
+    let all = fs::read_dir("/usr/lib/postgresql")?.flatten();
     let newest = all.max_by_key(|e| e.file_name().to_string_lossy().parse::<u32>().unwrap_or(0));
     Ok(newest.context("no PostgreSQL is installed")?.path().join("bin"))
 }
@@ -25,7 +27,7 @@ pub fn program(name: &str) -> Result<Command> {
 pub fn as_postgres(program: &Path) -> Result<Command> {
     let mut command = Command::new(program);
     if rustix::process::getuid().is_root() {
-        let passwd = std::fs::read_to_string("/etc/passwd")?;
+        let passwd = fs::read_to_string("/etc/passwd")?;
         let line =
             passwd.lines().find(|l| l.starts_with("postgres:")).context("no postgres user")?;
         let ids: Vec<u32> = line.split(':').filter_map(|f| f.parse().ok()).collect();
@@ -35,9 +37,31 @@ pub fn as_postgres(program: &Path) -> Result<Command> {
     Ok(command)
 }
 
+/// Fills `dir` with links to the programs in `real`, but replaces one program with a shell script.
+/// The script finds the replaced program in `$real`.
+pub fn replace_program(dir: &Path, real: &Path, name: &str, script: &str) -> Result<()> {
+    fs::create_dir_all(dir)?;
+    fs::set_permissions(dir, Permissions::from_mode(0o755))?;
+    for program in fs::read_dir(real)?.flatten() {
+        let (path, place) = (program.path(), dir.join(program.file_name()));
+        let script = match program.file_name() {
+            own if own == name => script,
+            // Quorate would follow a link to `postgres`, and use the programs beside its target.
+            own if own == "postgres" => r#"exec "$real" "$@""#,
+            _ => {
+                symlink(path, place)?;
+                continue;
+            }
+        };
+        fs::write(&place, format!("#!/bin/sh\nreal='{}'\n{script}\n", path.display()))?;
+        fs::set_permissions(&place, Permissions::from_mode(0o755))?;
+    }
+    Ok(())
+}
+
 /// The newest timeline of the WAL in a data directory.
 pub fn newest_timeline(data: &Path) -> Result<u32> {
-    let names = std::fs::read_dir(data.join("pg_wal"))?.flatten();
+    let names = fs::read_dir(data.join("pg_wal"))?.flatten();
     let segments = names.filter_map(|e| e.file_name().into_string().ok()).filter(|n| n.len() == 24);
     let timelines = segments.filter_map(|n| u32::from_str_radix(n.get(..8)?, 16).ok());
     timelines.max().context("no WAL")

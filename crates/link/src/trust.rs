@@ -307,7 +307,10 @@ impl ClientCertVerifier for ProofOnly {
 
 /// Random bytes from the provider's generator.
 pub(crate) fn random(bytes: &mut [u8]) -> Result<(), Error> {
-    PROVIDER.secure_random.fill(bytes).map_err(|_| unusable("the system's random number generator failed"))
+    PROVIDER
+        .secure_random
+        .fill(bytes)
+        .map_err(|_| unusable("the system's random number generator failed"))
 }
 
 /// A store that trusts one authority.

@@ -139,7 +139,9 @@ impl Effect {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unreadable {
     /// PostgreSQL would reject the text.
-    #[error("a string, quoted identifier or comment is unterminated: PostgreSQL would reject this text")]
+    #[error(
+        "a string, quoted identifier or comment is unterminated: PostgreSQL would reject this text"
+    )]
     Unended,
 }
 

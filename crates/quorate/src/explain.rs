@@ -98,7 +98,10 @@ fn writes(status: &ClusterStatus, document: &Document) -> String {
             status.term
         ),
         (None, None) if status.is_cut_off() => {
-            format!("The writer is unknown here: {} cannot reach a majority of the voters.", status.me)
+            format!(
+                "The writer is unknown here: {} cannot reach a majority of the voters.",
+                status.me
+            )
         }
         (None, None) => format!("No node takes writes: {}. {held}", status.because.sentence),
     }
@@ -225,7 +228,10 @@ fn reads(status: &ClusterStatus, document: &Document) -> String {
         .collect();
     let special = match special.len() {
         0 => String::new(),
-        _ => format!(" Reads go to {} only if the session requests that node role.", short_list(special)),
+        _ => format!(
+            " Reads go to {} only if the session requests that node role.",
+            short_list(special)
+        ),
     };
     let free = "Sessions can choose another consistency level: SET quorate.consistency.";
     if !gateway.split {
@@ -630,9 +636,12 @@ mod tests {
             "No other node can take over now if n1 fails. n2: follows. n3: follows."
         );
         let worries = told.worries.join("\n");
-        for worry in
-            ["do not wait for a standby", "no node has a `zone`", "without TLS", "synchronous_commit"]
-        {
+        for worry in [
+            "do not wait for a standby",
+            "no node has a `zone`",
+            "without TLS",
+            "synchronous_commit",
+        ] {
             assert!(worries.contains(worry), "{worry}: {worries}");
         }
     }

@@ -102,7 +102,10 @@ pub fn review(facts: &Facts<'_>) -> Vec<Item> {
 fn make_unknown(item: &mut Item, me: NodeId) {
     if item.verdict == Verdict::Proved {
         item.verdict = Verdict::Unknown;
-        item.evidence = format!("{me} cannot reach a majority of the voters now. Last known state: {}", item.evidence);
+        item.evidence = format!(
+            "{me} cannot reach a majority of the voters now. Last known state: {}",
+            item.evidence
+        );
         item.todo = "try on another node, or see `quorate alerts runbook no-majority`".to_owned();
     }
 }
@@ -224,10 +227,7 @@ fn lowered(facts: &Facts<'_>) -> Found {
         );
     }
     let Some(lowered) = &facts.lowered else {
-        return unknown(
-            "this node could not read PostgreSQL's roles",
-            "try on a data node",
-        );
+        return unknown("this node could not read PostgreSQL's roles", "try on a data node");
     };
     if !lowered.is_empty() {
         return refuted(

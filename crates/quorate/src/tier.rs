@@ -127,7 +127,10 @@ mod tests {
             assert_eq!(document.timing == Timing::SemiSync, name == "standard");
         }
         let problems = read(json!({ "tier": "standard" })).validate();
-        assert_eq!(problems[0].to_string(), "tier: every tier requires backups: set archive.to, too");
+        assert_eq!(
+            problems[0].to_string(),
+            "tier: every tier requires backups: set archive.to, too"
+        );
         assert_eq!(read(json!({})), Document::default());
     }
 

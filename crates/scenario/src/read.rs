@@ -160,7 +160,10 @@ fn partition(words: &[&str]) -> Result<Vec<BTreeSet<NodeId>>, Problem> {
     let members: usize = sides.iter().map(BTreeSet::len).sum();
     let all: BTreeSet<&NodeId> = sides.iter().flatten().collect();
     match sides.iter().any(BTreeSet::is_empty) || all.len() != members {
-        true => Err("write the sides of the network partition as `n1 | n2 n3`, with each node once".to_owned()),
+        true => {
+            Err("write the sides of the network partition as `n1 | n2 n3`, with each node once"
+                .to_owned())
+        }
         false => Ok(sides),
     }
 }

@@ -189,7 +189,8 @@ impl World {
             return self.receiver_ended(node);
         }
         if !self.tree.continues(end, own) {
-            self.checks.fail(self.now, "a standby accepted WAL that diverges from the standby's own WAL");
+            self.checks
+                .fail(self.now, "a standby accepted WAL that diverges from the standby's own WAL");
         }
         self.hosts[node].disk.data.end = Some(end);
         self.flush_later(node, end);

@@ -417,9 +417,9 @@ fn founded(names: &[NodeId], kind: impl Fn(usize) -> NodeKind, document: Documen
     changes.push(Change::Grant { term, node: names[0], reports, because: because() });
     for change in changes {
         let answer = state.apply(&Command { at: 0, change });
-        debug_assert_eq!(answer, Answer::Done);
+        assert_eq!(answer, Answer::Done);
     }
-    debug_assert_eq!(
+    assert_eq!(
         state.authority.rule(),
         Some(&Rule { generation: 1, cohort: [names[0]].into(), policy: Policy::Copies(1) })
     );

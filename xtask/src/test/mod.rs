@@ -11,20 +11,25 @@ use crate::setup::{build, install, object_stores, on_path, other_version, postgr
 use crate::upgrade::released;
 use jobs::{Ended, Job};
 use suites::Suite;
+use templates::Templates;
 use times::Times;
 
 mod e2e;
 mod jobs;
 mod patience;
 mod suites;
+mod templates;
 mod times;
 
 /// PostgreSQL version for tests that need a newer one than the installed version.
 const NEWER: u32 = 18;
 /// The test program that takes longest. Its tests mostly wait for servers.
 const LONGEST: &str = "gateway::it";
-/// The test program with the model checker. Its crate is built with optimization.
+/// The test program with the model checker. `--soak` builds it again, with optimization.
 const MODELS: &str = "core::it";
+/// Tests that only `--soak` runs: the model checker, and each gateway test's variant in which the
+/// gateway is on the writer's node. The variant with a gateway on another node always runs.
+const SOAK_UNITS: [(&str, &str); 2] = [(MODELS, "model::"), (LONGEST, "::local::")];
 const END_TO_END: &str = "e2e::it";
 /// The end-to-end tests that need the released program. They run last, when it is built.
 const UPGRADES: &str = "upgrade::";
@@ -60,8 +65,9 @@ pub struct Test {
     /// Skip the end-to-end tests.
     #[arg(long)]
     quick: bool,
-    /// Also run long tests: random faults, the simulator's scenarios on real servers, all
-    /// combinations of the gateway's scripts, the fuzzers' seeds, drivers, object stores and encryption.
+    /// Also run long tests: the model checker, random faults, the simulator's scenarios on real
+    /// servers, all variants of the gateway's tests, the fuzzers' seeds, drivers, object stores and
+    /// encryption.
     #[arg(long)]
     soak: bool,
     /// Run only the end-to-end tests whose names contain this.
@@ -115,19 +121,21 @@ fn steps(options: &Test, times: &mut Times) -> Result<()> {
         if options.release { times.step("build the release", |_| build(true))? } else { built()? };
     let end_to_end = suites.iter().find(|s| s.name == END_TO_END);
     let end_to_end = end_to_end.context("cargo built no end-to-end tests")?;
+    let templates = Templates::new()?;
+    let env = [&stores[..], &[("QUORATE_E2E_TEMPLATES", &templates.0)]].concat();
     let jobs =
-        if options.quick { Vec::new() } else { e2e_jobs(options, end_to_end, &program, &stores)? };
+        if options.quick { Vec::new() } else { e2e_jobs(options, end_to_end, &program, &env)? };
     let (upgrades, jobs): (Vec<_>, _) =
         jobs.into_iter().partition(|j| j.name.starts_with(UPGRADES));
     let (alone, jobs): (Vec<_>, _) =
         jobs.into_iter().partition(|j| ALONE.iter().any(|name| j.name.starts_with(name)));
-    let load = options.load();
+    let (load, has_models) = (options.load(), units && options.soak);
     let (released, models) = std::thread::scope(|scope| {
-        let beside = scope.spawn(|| in_idle_time(load, !upgrades.is_empty(), units));
+        let beside = scope.spawn(|| in_idle_time(options, !upgrades.is_empty(), has_models));
         if units {
-            let others = suites.iter().filter(|s| s.name != MODELS && s.name != END_TO_END);
-            let others: Vec<_> = others.cloned().collect();
-            times.step("unit tests", |times| conclude(&run(&others, load, &stores)?, times))?;
+            let is_unit = |s: &&Suite| s.name != END_TO_END && !(has_models && s.name == MODELS);
+            let others: Vec<_> = suites.iter().filter(is_unit).cloned().collect();
+            times.step("unit tests", |times| conclude(&run(&others, options, &stores)?, times))?;
         }
         if !jobs.is_empty() {
             times.step("end-to-end tests", |times| end_to_end_tests(jobs, load, times))?;
@@ -136,7 +144,7 @@ fn steps(options: &Test, times: &mut Times) -> Result<()> {
             beside.join().map_err(|_| anyhow::anyhow!("a build panicked"))?
         })
     })?;
-    if units {
+    if has_models {
         times.step("results of the models", |times| conclude(&models, times))?;
     }
     if let Some(released) = released {
@@ -181,7 +189,7 @@ fn programs(options: &Test) -> Result<Vec<(&'static str, String)>> {
 /// Builds the released program, then builds and runs the models, all at the lowest priority. The
 /// other tests often wait for servers, and leave a quarter of the processor time unused.
 fn in_idle_time(
-    load: &Load,
+    options: &Test,
     upgrades: bool,
     models: bool,
 ) -> Result<(Option<PathBuf>, Vec<Ended>)> {
@@ -190,13 +198,16 @@ fn in_idle_time(
     let released = if upgrades { released()? } else { None };
     let words = ["cargo", "test", "--no-run", "-p", "quorate-core", "--test", "it"];
     let models = if models { suites::build(&words)? } else { Vec::new() };
-    Ok((released, run(&models, load, &[])?))
+    Ok((released, run(&models, options, &[])?))
 }
 
 /// Runs whole test programs.
-fn run(suites: &[Suite], load: &Load, env: &[(&str, &str)]) -> Result<Vec<Ended>> {
+fn run(suites: &[Suite], options: &Test, env: &[(&str, &str)]) -> Result<Vec<Ended>> {
+    let load = options.load();
     let job = |suite: &Suite| {
         let job = Job::new(&suite.name, suite.program.clone(), suite.dir.clone()).env(env);
+        let skipped = SOAK_UNITS.iter().filter(|(name, _)| !options.soak && suite.name == *name);
+        let job = skipped.fold(job, |job, (_, tests)| job.args(&["--skip", tests]));
         job.args(&["--test-threads", load.tests[usize::from(suite.name != LONGEST)]])
     };
     let mut jobs: Vec<_> = suites.iter().map(job).collect();
@@ -210,12 +221,12 @@ fn e2e_jobs(
     options: &Test,
     suite: &Suite,
     program: &Path,
-    stores: &[(&str, &str)],
+    more: &[(&str, &str)],
 ) -> Result<Vec<Job>> {
     // A release has no removable safety mechanisms, so these tests always use the debug build.
     let (program, sabotaged) = (program.display().to_string(), built()?.display().to_string());
     let mut env = vec![("QUORATE_BIN", program.as_str()), ("QUORATE_SABOTAGE_BIN", &sabotaged)];
-    env.extend(stores);
+    env.extend(more);
     let other = options.postgres.map(other_version).transpose()?;
     env.extend(other.as_deref().map(|bin| ("QUORATE_E2E_POSTGRES_BIN", bin)));
     // For tests that need a newer PostgreSQL than the installed one.

@@ -98,7 +98,13 @@ const fn rule(
 pub const RULES: &[AlertRule] = &[
     rule(Rule::WriterDown, Severity::Critical, 10, 3, "no node accepts writes"),
     rule(Rule::FailoverHappened, Severity::Warning, 0, 0, "a failover replaced the writer"),
-    rule(Rule::NoMajority, Severity::Critical, 10, 5, "a node cannot reach a majority of the voters"),
+    rule(
+        Rule::NoMajority,
+        Severity::Critical,
+        10,
+        5,
+        "a node cannot reach a majority of the voters",
+    ),
     rule(Rule::TwoWriters, Severity::Critical, 0, 60, "split brain, or lost commits"),
     rule(Rule::NodeDown, Severity::Warning, 20, 5, "a node sends no heartbeats"),
     rule(Rule::ReplicationBroken, Severity::Warning, 20, 5, "a standby does not follow the writer"),

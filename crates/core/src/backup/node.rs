@@ -47,7 +47,10 @@ pub fn choose_node(
     match best {
         Some(node) => {
             let role = document.node(node).role;
-            chosen(node, format!("{node} takes the backup: a backup affects its role, {role}, the least"))
+            chosen(
+                node,
+                format!("{node} takes the backup: a backup affects its role, {role}, the least"),
+            )
         }
         None => chosen(writer, format!("the writer {writer} takes the backup: no standby can")),
     }

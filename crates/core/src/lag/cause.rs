@@ -107,9 +107,10 @@ pub fn cause(
         (_, event) if event.starts_with("RecoveryConflict") => {
             of(Kind::Query, format!("replay waits for a query ({event}){query}"))
         }
-        ("BufferPin", _) => {
-            of(Kind::Query, format!("replay waits for a buffer that a query has pinned (BufferPin){query}"))
-        }
+        ("BufferPin", _) => of(
+            Kind::Query,
+            format!("replay waits for a buffer that a query has pinned (BufferPin){query}"),
+        ),
         ("Lock", event) => of(
             Kind::Lock,
             match replay.and_then(|r| r.holder) {
@@ -119,7 +120,9 @@ pub fn cause(
                      standby",
                     seconds(Duration::from_millis(ms))
                 ),
-                None => format!("replay waits for a lock ({event}) held by a session on the standby"),
+                None => {
+                    format!("replay waits for a lock ({event}) held by a session on the standby")
+                }
             },
         ),
         ("IO", event) => {

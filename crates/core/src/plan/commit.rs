@@ -303,7 +303,9 @@ fn wait_words(
 ) -> String {
     let region = &writer.region;
     if rule.timing == Timing::Async {
-        return format!("Writer in {region}: commits do not wait for a standby, so replication adds 0 ms.");
+        return format!(
+            "Writer in {region}: commits do not wait for a standby, so replication adds 0 ms."
+        );
     }
     let others = layout.ha().filter(|n| n.name != writer.name);
     let mut trips: Vec<Duration> = others.map(|n| needs.trips.of(region, &n.region)).collect();

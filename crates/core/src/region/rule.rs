@@ -129,7 +129,8 @@ impl TableRule {
             problems.push(("order", format!("name each region once: {NAME_FORM}")));
         }
         if self.function.as_ref().is_some_and(|name| !name.contains('.')) {
-            problems.push(("function", "use a schema-qualified name, such as \"public.merge\"".into()));
+            problems
+                .push(("function", "use a schema-qualified name, such as \"public.merge\"".into()));
         }
         problems
     }

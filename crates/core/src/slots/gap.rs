@@ -181,7 +181,8 @@ fn of_one(view: &GapView<'_>, name: &str, spec: &SlotSpec) -> Option<Step> {
 fn whole(view: &GapView<'_>, record: &SlotRecord, slot: &Slot, note: &Note) -> Result<(), String> {
     let since: Vec<&Reign> = view.reigns.iter().filter(|r| r.term > record.term).collect();
     if view.term.0.saturating_sub(record.term.0) >= FORCED_EPOCH_TERMS {
-        return Err("an operator accepted the loss of WAL that the slot's consumer may have read".to_owned());
+        return Err("an operator accepted the loss of WAL that the slot's consumer may have read"
+            .to_owned());
     }
     sync::goes_on(slot, note, view.remembered.get(&slot.name).copied(), &since)
 }

@@ -303,7 +303,9 @@ fn of_standby(
     };
     match stands {
         _ if slot.synced => blocked("PostgreSQL itself synchronizes the slot"),
-        _ if slot.active_pid.is_some() => blocked("a client is using a slot with this name on this node"),
+        _ if slot.active_pid.is_some() => {
+            blocked("a client is using a slot with this name on this node")
+        }
         _ if slot.kind == Kind::Physical || slot.temporary => {
             blocked("another slot here has this name")
         }

@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 use anyhow::{Context, Result, bail};
 
-use super::{Cluster, Node};
+use super::{Cluster, Node, template};
 use crate::binary::{Binary, Ports};
 use crate::cable::Cable;
-use crate::limits;
 use crate::workload::{self, Login};
+use crate::{limits, postgres};
 
 /// The options of a test cluster.
 #[derive(Debug, Clone, Default)]
@@ -132,7 +132,9 @@ impl Builder {
     }
 
     /// Starts it, and returns when it is healthy and has the workload's table.
-    pub fn start(self) -> Result<Cluster> {
+    pub fn start(mut self) -> Result<Cluster> {
+        let real = self.postgres_bin.get("n1").cloned().map_or_else(postgres::bin_dir, Ok)?;
+        self.postgres_bin.extend(template::programs(&real)?.map(|bin| ("n1".to_owned(), bin)));
         let binary = self.binary.clone().map_or_else(Binary::find, Ok)?;
         let dir = short_dir(self.base.as_deref().unwrap_or(scratch()))?;
         let mut cluster = Cluster {
@@ -283,7 +285,7 @@ fn scratch() -> &'static Path {
 }
 
 /// A directory with a short path, for Unix sockets, that PostgreSQL's user can enter.
-fn short_dir(base: &Path) -> Result<PathBuf> {
+pub(super) fn short_dir(base: &Path) -> Result<PathBuf> {
     let mut seed = u64::from(std::process::id()) << 16;
     for _ in 0..1000 {
         seed += 1;

@@ -87,7 +87,7 @@ impl Cluster {
     /// As [`Cluster::wait_healthy`], with a limit of its own.
     pub fn wait_healthy_within(&self, within: Duration) -> Result<Status> {
         let mut trouble = String::new();
-        let healthy = self.wait_until(within, "the cluster is healthy", || {
+        let healthy = self.poll(limits::HEALTH_POLL, within, "the cluster is healthy", || {
             let status = self.status()?;
             trouble = self.ailment(&status).unwrap_or_default();
             trouble.is_empty().then_some(status)
@@ -128,6 +128,16 @@ impl Cluster {
         &self,
         within: Duration,
         what: &str,
+        condition: impl FnMut() -> Option<T>,
+    ) -> Result<T> {
+        self.poll(limits::POLL, within, what, condition)
+    }
+
+    fn poll<T>(
+        &self,
+        every: Duration,
+        within: Duration,
+        what: &str,
         mut condition: impl FnMut() -> Option<T>,
     ) -> Result<T> {
         let deadline = Instant::now() + within;
@@ -138,7 +148,7 @@ impl Cluster {
             if Instant::now() > deadline {
                 return self.explain(anyhow!("waited {within:?} in vain until {what}"));
             }
-            std::thread::sleep(limits::POLL);
+            std::thread::sleep(every);
         }
     }
 

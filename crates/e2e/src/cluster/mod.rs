@@ -20,6 +20,7 @@ mod faults;
 mod guests;
 mod hosts;
 mod look;
+mod template;
 
 pub use build::Builder;
 pub use look::Watcher;

@@ -166,7 +166,7 @@ fn a_restore_to_any_moment_has_exactly_the_commits_before_it() -> Result<()> {
         child.kill()?;
         child.wait()?;
     }
-    let moments = if std::env::var_os("QUORATE_E2E_SOAK").is_some() { 10 } else { 2 };
+    let moments = if crate::common::is_soak() { 10 } else { 2 };
     let (mut random, part) = (Random::new(26), span.as_micros() as u64 / moments);
     for i in 0..moments {
         // One from each part of the time, so that both writers have their share.

@@ -106,3 +106,8 @@ pub(crate) fn wait_pending(cluster: &Cluster, alert: &str, pending: bool) -> Res
         (alerts(cluster, &leader, "pending").contains(alert) == pending).then_some(())
     })
 }
+
+/// Whether tests run all their repetitions and combinations: `cargo xtask test --soak`.
+pub(crate) fn is_soak() -> bool {
+    std::env::var_os("QUORATE_E2E_SOAK").is_some()
+}

@@ -17,7 +17,8 @@ use rustix::process::Signal;
 use tokio_postgres::{Client, NoTls};
 
 /// Number of COMMITs to interrupt. `QUORATE_E2E_COMMITS` sets a larger one.
-const COMMITS: u64 = 60;
+const COMMITS: u64 = 20;
+const COMMITS_OF_SOAK: u64 = 60;
 /// Number of applications that commit all the time.
 const CLIENTS: usize = 32;
 
@@ -308,7 +309,7 @@ fn commits_that_are_cut_off_get_a_true_answer() -> Result<()> {
          every answer to a COMMIT is compared with the data, and none may be wrong",
     );
     let wanted = std::env::var("QUORATE_E2E_COMMITS").ok().and_then(|v| v.parse().ok());
-    let wanted = wanted.unwrap_or(COMMITS);
+    let wanted = wanted.unwrap_or(if crate::common::is_soak() { COMMITS_OF_SOAK } else { COMMITS });
     let cluster = Cluster::of(3).start()?;
     cluster.wait_healthy()?;
     let gateways = cluster.gateways(&[]);

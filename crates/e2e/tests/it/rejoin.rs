@@ -1,8 +1,7 @@
 //! The return of an old writer: it streams, rewinds, or copies the database again.
 
 use std::collections::BTreeSet;
-use std::os::unix::fs::{PermissionsExt, symlink};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -201,7 +200,10 @@ fn a_copy_that_needs_log_to_answer_is_asked_first_what_it_has() -> Result<()> {
         cluster.status()?.attached().contains("n5").then_some(())
     })?;
     let log = cluster.node(&new)?.log();
-    ensure!(!log.contains("acknowledged WAL that this writer never sent"), "it counted, and claimed what it was never sent");
+    ensure!(
+        !log.contains("acknowledged WAL that this writer never sent"),
+        "it counted, and claimed what it was never sent"
+    );
     ensure!(log.contains("rejected a diverged standby"), "its tail was not noticed");
     Ok(())
 }
@@ -216,31 +218,10 @@ impl Drop for TempBin {
 
 /// PostgreSQL's programs, with a `pg_rewind` that fails.
 fn bin_without_rewind() -> Result<TempBin> {
-    let dir = PathBuf::from(format!("/tmp/qe-bin-{:x}", std::process::id()));
-    std::fs::create_dir_all(&dir)?;
-    let bin = TempBin(dir);
-    std::fs::set_permissions(&bin.0, std::fs::Permissions::from_mode(0o755))?;
-    let installed = postgres::bin_dir()?;
-    for program in std::fs::read_dir(&installed)?.flatten() {
-        if program.file_name() != "pg_rewind" && program.file_name() != "postgres" {
-            symlink(program.path(), bin.0.join(program.file_name()))?;
-        }
-    }
-    // Through a link, PostgreSQL would find the installed directory.
-    let postgres = installed.join("postgres");
-    let text = format!("#!/bin/sh\nexec {} \"$@\"\n", postgres.display());
-    script(&bin.0.join("postgres"), &text)?;
-    script(
-        &bin.0.join("pg_rewind"),
-        "#!/bin/sh\necho 'pg_rewind: error: made to fail' >&2\nexit 1\n",
-    )?;
+    let bin = TempBin(PathBuf::from(format!("/tmp/qe-bin-{:x}", std::process::id())));
+    let script = "echo 'pg_rewind: error: made to fail' >&2; exit 1";
+    postgres::replace_program(&bin.0, &postgres::bin_dir()?, "pg_rewind", script)?;
     Ok(bin)
-}
-
-fn script(path: &Path, text: &str) -> Result<()> {
-    std::fs::write(path, text)?;
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755))?;
-    Ok(())
 }
 
 #[test]

@@ -131,7 +131,10 @@ fn a_new_writer_is_asked_what_its_owners_asked_for() -> Result<()> {
     wait_alert(&cluster, &third, "validation-failed/stock", false)?;
     proved(&cluster, &third)?;
     let unknown = cluster.command(&third, &["validate", "x"]).err().map(|e| format!("{e:#}"));
-    ensure!(unknown.as_ref().is_some_and(|e| e.contains("there is no validation query x")), "{unknown:?}");
+    ensure!(
+        unknown.as_ref().is_some_and(|e| e.contains("there is no validation query x")),
+        "{unknown:?}"
+    );
 
     let history = ask(&cluster, &third, "/api/events").context("no events")?.to_string();
     let logs: String = cluster.nodes().iter().map(|n| n.log()).collect();

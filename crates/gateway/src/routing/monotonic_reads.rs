@@ -273,8 +273,10 @@ pub(crate) async fn writer(worker: &Rc<Worker>, client: &Client, group: &Group) 
         }
         if worker.now() >= *since.get_or_insert_with(|| worker.now()) + view.wanted.hold_ms {
             let detail = match committed {
-                Some(_) => "A replica has returned data from a commit that too few standbys have \
-                     acknowledged.",
+                Some(_) => {
+                    "A replica has returned data from a commit that too few standbys have \
+                     acknowledged."
+                }
                 None => {
                     "A replica may have returned data from a transaction that is still in progress \
                      on the writer. No replica can confirm the commit now."

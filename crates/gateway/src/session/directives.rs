@@ -196,8 +196,10 @@ pub(crate) fn keeps_sight(script: &Script, sql: &[u8]) -> bool {
 /// The error for a session that asks for its token while the end of its last write is unknown.
 pub(crate) fn no_token() -> Report {
     Report::error("55000", "the gateway does not know the session's token now")
-        .detail("The gateway lost the server before learning the WAL position of this session's last \
-             write.")
+        .detail(
+            "The gateway lost the server before learning the WAL position of this session's last \
+             write.",
+        )
         .hint(
             "Repeat the statement outside of a transaction block: the gateway then gets the \
              token from the writer.",

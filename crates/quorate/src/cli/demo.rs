@@ -327,7 +327,10 @@ async fn wait_until_complete(demo: &Demo) -> Result<()> {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                bail!("not all nodes of the cluster became ready in time:\n{}", show::picture(&status));
+                bail!(
+                    "not all nodes of the cluster became ready in time:\n{}",
+                    show::picture(&status)
+                );
             }
         }
         tokio::time::sleep(LOOK).await;

@@ -337,9 +337,11 @@ impl HealthyCluster<'_> {
                     IDLE.as_secs()
                 )
             }
-            Drill::ConsensusLeaderLoss => "Usually none. If a real failure occurs during the drill, Quorate reacts a little \
+            Drill::ConsensusLeaderLoss => {
+                "Usually none. If a real failure occurs during the drill, Quorate reacts a little \
                  later."
-                .to_owned(),
+                    .to_owned()
+            }
             Drill::Restore => String::new(),
             Drill::RegionCut => format!(
                 "This region and the others receive no changes from each other for about {} s, so \

@@ -59,8 +59,10 @@ pub fn plan(status: &ClusterStatus) -> Result<Plan, String> {
     let best = best.max_by_key(|(name, free)| (*name != writer, free >> 30, *name));
     let (conductor, _) = best.ok_or_else(|| {
         let needed = bytes(needed);
-        format!("no node has {needed} of free disk space: free some, or run `quorate restore` on \
-             another host")
+        format!(
+            "no node has {needed} of free disk space: free some, or run `quorate restore` on \
+             another host"
+        )
     })?;
     Ok(Plan {
         drill: Drill::Restore,

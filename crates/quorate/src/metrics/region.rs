@@ -18,9 +18,11 @@ pub(super) fn encode(status: &ClusterStatus, out: &mut Out<'_>) -> fmt::Result {
     of_peers("quorate_region_lag_seconds", "Replication lag from another region.", |peer| {
         peer.lag_ms.map(seconds)
     })?;
-    of_peers("quorate_region_stream_stopped", "1 while the stream from another region is not running.", |peer| {
-        Some(flag(peer.problem.is_some()))
-    })?;
+    of_peers(
+        "quorate_region_stream_stopped",
+        "1 while the stream from another region is not running.",
+        |peer| Some(flag(peer.problem.is_some())),
+    )?;
     let counts = [
         (
             "quorate_region_open_conflicts",

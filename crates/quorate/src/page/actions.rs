@@ -232,11 +232,9 @@ fn switchover(to: Option<NodeId>, picture: &Picture) -> Result<Consequence, Stri
         return Err(format!("{writer} is the writer already"));
     }
     let candidate = match to {
-        None => status
-            .candidates
-            .iter()
-            .find(|c| c.eligible)
-            .ok_or("no standby could take over now: see the section 'Next in line' for the reasons")?,
+        None => status.candidates.iter().find(|c| c.eligible).ok_or(
+            "no standby could take over now: see the section 'Next in line' for the reasons",
+        )?,
         Some(to) => match status.candidates.iter().find(|c| c.node == to) {
             None => return Err(format!("{to} cannot become the writer: it holds no data")),
             Some(c) if !c.eligible => return Err(format!("{to} cannot write now: {}", c.because)),

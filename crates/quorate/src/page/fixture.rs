@@ -96,7 +96,12 @@ pub(crate) fn troubled() -> Picture {
     }
     status.alerts = vec![
         alert(Stage::Firing, Rule::LagOverContract, "n3", LATE),
-        alert(Stage::Silenced, Rule::NodeDown, "n2", "its host is up, but Quorate is not running there"),
+        alert(
+            Stage::Silenced,
+            Rule::NodeDown,
+            "n2",
+            "its host is up, but Quorate is not running there",
+        ),
     ];
     let n3 = of(status, "n3");
     let lag =

@@ -137,7 +137,7 @@ impl World {
         // A promotion writes its own checkpoint record, which nobody waits for.
         let end = self.hosts[node].disk.data.depth();
         self.promote_server(node, timeline);
-        debug_assert_eq!(self.hosts[node].disk.data.depth(), end);
+        assert_eq!(self.hosts[node].disk.data.depth(), end);
         self.probe(node);
         let report = report.unwrap_or_else(|| before.report(term));
         let owner = report.owner();

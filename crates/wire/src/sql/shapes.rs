@@ -39,7 +39,7 @@ impl Shapes {
     /// each call.
     #[inline]
     pub fn classify(&mut self, text: &[u8], options: &Options<'_>) -> Script {
-        debug_assert!(options.standard_strings && options.whole);
+        assert!(options.standard_strings && options.whole);
         if self.places.is_empty() {
             self.places.resize(SHAPES, Place::default());
         }

@@ -13,7 +13,8 @@ use quorate_e2e::random::Random;
 use quorate_e2e::wire::{Answer, Mode, Said, Session};
 use quorate_e2e::workload::Login;
 
-use super::rig::{Rig, is_soak};
+use super::rig::Rig;
+use crate::common::is_soak;
 
 /// Variable with a seed that replaces [`SEED`].
 const SEED_NAME: &str = "QUORATE_E2E_SEED";

@@ -134,16 +134,11 @@ impl Rig {
     }
 }
 
-/// Whether tests run all combinations: `cargo xtask test --soak`.
-pub(crate) fn is_soak() -> bool {
-    std::env::var_os("QUORATE_E2E_SOAK").is_some()
-}
-
 /// Whether a script runs in a mode through a gateway, each given by its number. Each script runs in
 /// a quarter of the combinations, the next one in others. A soak test runs all.
 pub(crate) fn is_on_turn(script: usize, door: usize, mode: usize) -> bool {
     let combination = door * Mode::ALL.len() + mode;
-    is_soak() || (script + combination).is_multiple_of(4)
+    crate::common::is_soak() || (script + combination).is_multiple_of(4)
 }
 
 fn replayed(writer: &std::path::Path, replica: &std::path::Path) -> Result<()> {

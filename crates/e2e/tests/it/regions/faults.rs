@@ -1,9 +1,8 @@
 //! Three regions write under random faults. `QUORATE_E2E_REGION_SECONDS` sets the duration (default
 //! 45), and `QUORATE_E2E_SEED` the seed (default 1). `tools/regions/verdict.sh` gives the verdict.
 
-use std::fs::{self, Permissions};
+use std::fs;
 use std::net::SocketAddr;
-use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
@@ -122,19 +121,9 @@ fn setting(name: &str, default: u64) -> Result<u64> {
 /// empty environment, so `dir` gets a wrapper, and links to the other programs.
 fn clock_ahead(dir: &Path) -> Result<Builder> {
     ensure!(Path::new("/usr/bin/faketime").exists(), "install the package faketime");
-    let real = postgres::bin_dir()?;
-    for program in fs::read_dir(&real)?.flatten().filter(|it| it.file_name() != "postgres") {
-        symlink(program.path(), dir.join(program.file_name()))?;
-    }
-    let wrapper = format!(
-        "#!/bin/sh\nexport LD_PRELOAD='/usr/$LIB/faketime/libfaketime.so.1' FAKETIME=+2 \
-         FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_DISABLE_SHM=1\nexec '{}/postgres' \"$@\"\n",
-        real.display()
-    );
-    fs::write(dir.join("postgres"), wrapper)?;
-    for path in [dir, &dir.join("postgres")] {
-        fs::set_permissions(path, Permissions::from_mode(0o755))?;
-    }
+    let script = "export LD_PRELOAD='/usr/$LIB/faketime/libfaketime.so.1' FAKETIME=+2 \
+                  FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_DISABLE_SHM=1; exec \"$real\" \"$@\"";
+    postgres::replace_program(dir, &postgres::bin_dir()?, "postgres", script)?;
     Ok((1..=3).fold(Cluster::of(3), |builder, n| builder.postgres_bin(&format!("n{n}"), dir)))
 }
 

@@ -267,7 +267,7 @@ async fn drain(node: &Node, target: Option<NodeId>, over: &Over) -> Result<(), S
     };
     if tokio::time::timeout(QUIET_WAIT, quiet).await.is_err() {
         tracing::info!(
-            "statements are still running: clients get no confirmation of their commits"
+            "statements are still running: clients get no acknowledgement of their commits"
         );
     }
     let end = database.admin.current_flush_lsn().await.map_err(|e| e.to_string())?;

@@ -175,7 +175,7 @@ impl Error {
             Kind::Replaced => "remove the node from the cluster and join it again",
             Kind::Damaged => {
                 "Quorate changed nothing. Use a healthy node to remove this node from the cluster. \
-                 Then move this node's store away, and join again"
+                 Then move this node's consensus store aside, and join again"
             }
             Kind::Foreign => {
                 "check the configured directory and node name; a store from a newer release needs \

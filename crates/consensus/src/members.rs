@@ -208,7 +208,7 @@ fn not_accepted(because: String) -> No {
 
 /// The refusal to treat a new store as the old one.
 pub(crate) fn replaced(node: NodeId, joined: StoreId, now: StoreId) -> No {
-    let because = format!("the node joined with store {joined} and now has store {now}");
+    let because = format!("the node joined with consensus store {joined} and now has store {now}");
     No::Replaced { node, because }
 }
 

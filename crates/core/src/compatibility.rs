@@ -152,12 +152,12 @@ pub fn check<'a>(
     match others.find(|(_, status)| !status.is_some_and(reads)) {
         None => Ok(()),
         Some((node, Some(status))) => Err(format!(
-            "{node} runs Quorate {}, which does not know {name}. Upgrade {node}, then try again",
+            "{node} runs Quorate {}, which does not support {name}. Upgrade {node}, then try again",
             status.version
         )),
         Some((node, None)) => Err(format!(
-            "{node} has not reported its version, and may not know {name}. Start or remove {node}, \
-             then try again"
+            "{node} has not reported its version, and may not support {name}. Start or remove \
+             {node}, then try again"
         )),
     }
 }
@@ -182,7 +182,7 @@ pub fn check_joining(
 ) -> Result<(), String> {
     match needed(&Change::Adopt { state: Box::new(state.clone()) }, features) {
         Some(feature) if feature.format > format => Err(format!(
-            "{name} runs an older Quorate, which does not know {}. Install the other nodes' \
+            "{name} runs an older Quorate, which does not support {}. Install the other nodes' \
              version on {name}, then join again with the same token",
             feature.name
         )),
@@ -216,7 +216,7 @@ mod tests {
         let pause = Change::Pause { paused: true, because: Because::default() };
         let refused = asked(&pause, &[node("n1", 2), node("n2", 1)]).unwrap_err();
         let expected =
-            "n2 runs Quorate 0.1.0, which does not know `pause`. Upgrade n2, then try again";
+            "n2 runs Quorate 0.1.0, which does not support `pause`. Upgrade n2, then try again";
         assert_eq!(refused, expected);
         assert_eq!(asked(&pause, &[node("n1", 2), node("n2", 3)]), Ok(()));
         assert_eq!(asked(&Change::Noop, &[node("n1", 1)]), Ok(()));
@@ -242,9 +242,9 @@ mod tests {
         }
         assert_eq!(check_joining(&state, FEATURES, n4, 2), Ok(()));
         let refused = check_joining(&state, FEATURES, n4, 1).unwrap_err();
-        let expected = "n4 runs an older Quorate, which does not know `archive` and `backup` in the \
-                        cluster document. Install the other nodes' version on n4, then join again \
-                        with the same token";
+        let expected = "n4 runs an older Quorate, which does not support `archive` and `backup` in the \
+             cluster document. Install the other nodes' version on n4, then join again with the \
+             same token";
         assert_eq!(refused, expected);
     }
 

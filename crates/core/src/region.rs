@@ -97,7 +97,9 @@ pub(crate) fn validate(document: &Document, problems: &mut Vec<Invalid>) {
     match &spec.name {
         None => bad("regions.name", "is missing: run `quorate region create` first"),
         Some(name) if !is_name(name) => bad("regions.name", NAME_FORM),
-        Some(_) if spec.database.is_none() => bad("regions.database", "is missing: name one"),
+        Some(_) if spec.database.is_none() => {
+            bad("regions.database", "is missing: name the database")
+        }
         Some(_) => {}
     }
     if matches!(document.timing, Timing::Async | Timing::SemiSync) {
@@ -124,7 +126,10 @@ pub(crate) fn validate(document: &Document, problems: &mut Vec<Invalid>) {
     };
     for (peer, addresses) in &spec.addresses {
         if addresses.is_empty() || !addresses.iter().all(has_port) {
-            bad(&format!("regions.addresses.{peer}"), "name gateways, such as [\"db1:6432\"]");
+            bad(
+                &format!("regions.addresses.{peer}"),
+                "list gateway addresses, such as [\"db1:6432\"]",
+            );
         }
     }
 }

@@ -190,7 +190,7 @@ fn refusal(startup: &Startup, peer: NodeId, purpose: &Purpose) -> Option<&'stati
     let replication = startup.all("replication").last();
     // PostgreSQL compares names of standbys without regard to case.
     if peer.as_str().eq_ignore_ascii_case(VIRTUAL_STANDBY) {
-        return Some("a node must not have the name of the virtual standby");
+        return Some("a node must not be named quorate");
     }
     if startup.all("user").any(|user| user != QUORATE_USER.as_bytes()) {
         return Some("only the role quorate may use a WAL tunnel");

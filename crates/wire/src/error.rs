@@ -12,7 +12,7 @@ pub enum Error {
         length: u32,
     },
     /// A message ended before its fields did, or lacks a terminator.
-    #[error("{what} is cut short or not terminated")]
+    #[error("{what} is truncated or lacks a terminator")]
     Truncated {
         /// Which message or field.
         what: &'static str,

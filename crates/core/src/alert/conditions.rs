@@ -385,7 +385,7 @@ fn lacks_wal(status: &NodeStatus, document: &Document) -> Option<String> {
     let late = Duration::from_millis(archived.since_ms);
     let why = archived.error.as_deref().unwrap_or("the archive is too slow, or does not answer");
     (late > ARCHIVE_LATE + Duration::from_millis(document.archive.every_ms))
-        .then(|| format!("the archive lacks the WAL of the last {}: {why}", seconds(late)))
+        .then(|| format!("the archive lacks the last {} of WAL: {why}", seconds(late)))
 }
 
 /// Checks the nodes' wall clocks. The median counts as right, so that one wrong clock is found

@@ -49,7 +49,7 @@ pub fn choose_node(
             let role = document.node(node).role;
             chosen(
                 node,
-                format!("{node} takes the backup: a backup affects its role, {role}, the least"),
+                format!("{node} takes the backup: backups disturb the node role {role} least"),
             )
         }
         None => chosen(writer, format!("the writer {writer} takes the backup: no standby can")),

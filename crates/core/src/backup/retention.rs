@@ -48,7 +48,7 @@ pub fn retain(
     if let Some(id) = listing.unreadable.first() {
         return held(format!(
             "this node cannot read a .json file of backup {id}. Upgrade Quorate if a newer release \
-             wrote the file, or remove that backup's folder"
+             wrote the file, or remove that backup's directory"
         ));
     }
     let Some(newest) = usable.iter().map(|b| b.record.ended).max() else {

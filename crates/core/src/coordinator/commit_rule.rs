@@ -242,7 +242,9 @@ fn explain(current: &Rule, cohort: &BTreeSet<NodeId>, policy: &Policy) -> String
         Policy::Zones { copies, zones, .. } => {
             format!("commits need copies on {copies} of {of}, in {zones} zones")
         }
-        Policy::WriterOnly => format!("commits need the writer's copy only; candidates are {of}"),
+        Policy::WriterOnly => {
+            format!("commits need the writer's copy only; failover candidates are {of}")
+        }
     };
     if !joined.is_empty() {
         text += &format!("; {} caught up and joined the rule", list(joined));

@@ -143,8 +143,8 @@ const REPLICATION: &str = "replication";
 
 const HINT_NO_RULE: &str =
     "Add a matching [[gateway.access]] rule to the cluster document (quorate config edit).";
-const HINT_REJECTED: &str = "The [[gateway.access]] rules of the cluster document decide; the \
-    node's log file names the rule.";
+const HINT_REJECTED: &str = "A [[gateway.access]] rule in the cluster document rejects this login; the node's log file \
+     names the rule.";
 const HINT_CERTIFICATE: &str =
     "Connect over TLS with a client certificate whose common name is the role's name.";
 const HINT_NAME: &str = "Use the name as PostgreSQL stores it, with at most 63 bytes.";

@@ -91,7 +91,7 @@ fn lossless(needs: &Needs, layout: &Layout) -> CommitRule {
     let copies = worst + 1 + beside;
     let lost = many_of(needs.losses, needs.survive);
     let mut because = format!(
-        "The loss of {lost} destroys at most {}, so commits need one copy more. The writer counts \
+        "The loss of {lost} destroys at most {}, so commits need one more copy. The writer counts \
          as a copy.",
         many(worst, "copy"),
     );
@@ -150,8 +150,8 @@ fn lossy(needs: &mut Needs, layout: &Layout) -> CommitRule {
     if nearest <= limit {
         let because = format!(
             "A failover may lose {loss}. Waiting for the nearest standby adds {nearest_words} \
-             (limit {limit_words}), and loses nothing while a standby follows. After {} without \
-             a standby, commits need only the writer's copy.",
+             (limit {limit_words}), and loses nothing while a standby is streaming. After {} \
+             without a standby, commits need only the writer's copy.",
             time_words(Duration::from_millis(Document::default().semi_sync_timeout_ms)),
         );
         return rule(Timing::SemiSync, because);

@@ -233,7 +233,7 @@ fn enough_places(needs: &Needs, layout: &Layout, sites: &[Site]) -> Result<(), C
             many_of(needs.losses, domain),
         ),
         format!(
-            "Name a place for a small host that only votes (--witness-in PLACE), or {more}. Or use \
+            "Name a place for a witness (--witness-in PLACE), or {more}. Or use \
              --survive host, and recover manually if a {domain} is lost"
         ),
     ))

@@ -46,7 +46,7 @@ impl Quorum {
         }
         for (name, count) in [("read", read), ("write", write)] {
             if count == 0 {
-                return no(format!("A {name} must need at least one node"), "Use 1 or more");
+                return no(format!("A {name} quorum needs at least one node"), "Use 1 or more");
             }
             if count > nodes {
                 return no(

@@ -88,9 +88,9 @@ fn on_the_writer(needs: &Needs, usable: u64) -> Result<ReadCapacity, Contradicti
         return Err(Contradiction::new(
             format!(
                 "Only the writer answers strong reads, and {rate} reads/s are more than the \
-                 {usable} reads/s planned for one machine"
+                 {usable} reads/s planned for one host"
             ),
-            "Use weaker reads (--kind fresh still shows a session's own writes), a larger machine \
+            "Use weaker reads (--kind fresh still shows a session's own writes), a larger host \
              (--capacity), or several clusters",
         ));
     }

@@ -130,9 +130,9 @@ fn silent(needs: &Needs, election: Duration, round: Duration) -> Recovery {
         domain => format!("{} are lost, the writer's included", many_of(needs.losses, domain)),
     };
     let because = format!(
-        "The other nodes report the loss after {} of silence, in their next heartbeat (within \
-         {}). An election follows. Meanwhile, the writer's lease of {} expires. Noticing the \
-         expiry takes up to {}.",
+        "The other nodes report the loss after {} of silence, in their next heartbeat (within {}). \
+         An election follows. Meanwhile, the writer's lease of {} expires. The new writer notices \
+         the expiry within {}.",
         time_words(suspect_after()),
         time_words(beat),
         time_words(lease),

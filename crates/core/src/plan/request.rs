@@ -213,8 +213,8 @@ impl Needs {
         needs.check(request)?;
         let promotion = time_words(PROMOTION);
         needs.assumed.push(format!(
-            "stopping WAL streaming on the standbys, promoting one and writing the term's first \
-             commit take {promotion}, with no WAL left to replay"
+            "promotion takes {promotion} with no WAL left to replay, from stopping the standbys' \
+             WAL streaming to writing the term's first commit"
         ));
         Ok(needs)
     }

@@ -254,7 +254,8 @@ fn lost(
 /// The changes that a consumer lacks, and what its owner must do, as text.
 fn lacks(spec: &SlotSpec, confirmed: Option<Lsn>, resumes: Option<Lsn>) -> String {
     let SlotSpec { owner, consumer, .. } = spec;
-    let from = resumes.map_or("a position not known yet".to_owned(), |at| at.to_string());
+    let from =
+        resumes.map_or("the new writer's first WAL position".to_owned(), |at| at.to_string());
     let lacks = match confirmed {
         Some(at) if Some(at) >= resumes => format!(
             "{consumer} ({owner}) had confirmed all earlier changes (up to {at}), but misses \

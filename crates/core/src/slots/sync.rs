@@ -297,7 +297,7 @@ fn of_standby(
             None if view.making.is_some() => blocked("this node is still creating another slot"),
             None => {
                 let make = CarryStep::Make { name: name.to_owned(), origin: origin.clone() };
-                (Some(make), Some(Carried::missing("this node creates the slot next")))
+                (Some(make), Some(Carried::missing("this node is about to create the slot")))
             }
         };
     };

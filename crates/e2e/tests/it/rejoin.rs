@@ -1,6 +1,7 @@
 //! The return of an old writer: it streams, rewinds, or copies the database again.
 
 use std::collections::BTreeSet;
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::time::Duration;
 

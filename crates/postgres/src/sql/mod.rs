@@ -136,7 +136,7 @@ impl Admin {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                return Err(Error::Timeout { what: "the server's start time", after: within });
+                return Err(Error::Timeout { what: "the server's startup", after: within });
             }
             tokio::time::sleep(READY_POLL).await;
         }

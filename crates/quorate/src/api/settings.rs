@@ -67,7 +67,8 @@ pub(super) async fn check(
     }
     if catalog.is_none() {
         notes.push(format!(
-            "no server answers on {me}: `quorate status` shows later which settings need a restart"
+            "no server answers on {me}: run `quorate status` later to see which settings need a \
+             restart"
         ));
     }
     let settings = |document: &Document| {

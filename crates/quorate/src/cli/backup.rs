@@ -32,7 +32,7 @@ pub enum BackupCommand {
     List,
     /// Check every byte of a backup and of the WAL after it. Needs no disk space.
     Verify {
-        /// The backup, as `list` shows it. Default: the newest one.
+        /// The backup, as `list` shows it. Default: the newest backup.
         backup: Option<BackupId>,
         #[command(flatten)]
         archive: archive::ArchiveArgs,
@@ -42,7 +42,7 @@ pub enum BackupCommand {
         /// The restore point's name, such as before-migration.
         name: String,
     },
-    /// Remove the backups and the WAL that no restore needs. Quorate also does this each day.
+    /// Remove the backups and the WAL that no restore needs. Quorate also runs this cleanup daily.
     Expire {
         /// List what the command would remove, and remove nothing.
         #[arg(long)]

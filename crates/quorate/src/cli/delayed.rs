@@ -17,7 +17,7 @@ use crate::config::{Config, with_hint};
 #[derive(Debug, Clone, clap::Subcommand)]
 pub enum DelayedCommand {
     /// Start a separate copy of a delayed node's data that shows the database at an earlier moment,
-    /// so that you can read or dump lost data. Run the command on the host of a `delayed` node.
+    /// to read or dump lost data. Run the command on the host of a `delayed` node.
     /// The node itself does not change, so that you can try other moments.
     RollForward(RollForwardArgs),
 }

@@ -140,7 +140,10 @@ async fn run_one(global: &Global, drill: Drill, args: &DrillArgs) -> Result<Repo
         };
         last_answer = Instant::now();
         if progress.id != id {
-            bail!("the conducting node no longer has drill {id}: see `quorate drill list`");
+            bail!(
+                "the node that ran drill {id} no longer reports its progress: see `quorate drill \
+                 list`"
+            );
         }
         for line in progress.course.iter().skip(printed).filter(|_| !global.json) {
             println!("  {:>6.1} s  {}", line.ms as f64 / 1000.0, line.text);

@@ -95,7 +95,7 @@ impl Global {
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Run a three-node cluster with a workload on this machine, until Ctrl-C. --dir keeps the data
+    /// Run a three-node cluster with a workload on this host, until Ctrl-C. --dir keeps the data
     /// for the next demo; otherwise the data is temporary.
     Demo(DemoArgs),
     /// Create a new cluster with this host as its first node.
@@ -110,8 +110,9 @@ pub enum Command {
         #[arg(long)]
         watch: bool,
     },
-    /// Show the cluster on one screen, updated each second until you press `q`: nodes, alerts,
-    /// the nodes that commits wait for, replication lag over time, slots, pools and events.
+    /// Show the cluster on one screen, updated each second until you press `q`. The screen shows
+    /// nodes, alerts, the nodes that commits wait for, replication lag over time, slots, pools and
+    /// events.
     Top {
         /// Print the screen once.
         #[arg(long)]
@@ -232,7 +233,7 @@ pub enum Command {
         #[command(subcommand)]
         command: ConfigCommand,
     },
-    /// Repeat a statement in small portions until it changes no row, and wait while standbys
+    /// Repeat a statement in small batches until it changes no row, and wait while standbys
     /// lag. You can interrupt and repeat the command.
     Backfill(backfill::BackfillArgs),
     /// Take a backup now. The cluster needs an archive: archive.to in the cluster document.
@@ -243,7 +244,7 @@ pub enum Command {
         #[arg(long)]
         full: bool,
     },
-    /// Restore the database as it was at a moment: beside the cluster, or in its place.
+    /// Restore the database to a point in time: beside the cluster, or in its place.
     Restore(restore::RestoreArgs),
     /// Recover deleted data from a delayed standby.
     Delayed {
@@ -507,7 +508,8 @@ pub enum SlotsCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Close the gap of a lost or dropped slot, once its consumer has started again or is about to.
+    /// Close the gap of a lost or dropped slot, once its consumer has copied the tables again or is
+    /// about to.
     /// Gateways then let consumers use a new slot of that name.
     Ack {
         /// The slot.

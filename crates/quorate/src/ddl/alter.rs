@@ -98,8 +98,8 @@ fn action(part: &Part<'_>) -> Effect {
     }
     if part.begins(&["rename"]) {
         return Effect {
-            instead: "a view with the old name, or a new column beside the old one: applications \
-                      that use the old name fail at once",
+            instead: "a view with the old name, or a new column beside the old one: a rename \
+                 immediately breaks applications that use the old name",
             ..Effect::moment(Lock::All)
         }
         .subscribers("names must match: run this rename on each subscriber at the same time");

@@ -154,7 +154,8 @@ impl Faults {
         let end = tokio::spawn(async move {
             tokio::time::sleep(after).await;
             tracing::warn!(
-                "the drill did not undo its failure in time: this node undoes the failure now"
+                "the drill did not undo the injected failure in time: this node undoes the failure \
+                 now"
             );
             this.undo().await;
         });

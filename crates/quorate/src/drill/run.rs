@@ -481,7 +481,7 @@ impl Run {
             "/api/drill/clear" => conductor.clear().await,
             "/api/drill/heal" => Ok(json!({ "kept_bytes": conductor.faults().heal().await })),
             other => Err(format!(
-                "a drill cannot inject a failure into the node that conducts it ({other})"
+                "a drill cannot inject a failure into the node that runs the drill ({other})"
             )),
         }
     }

@@ -263,7 +263,7 @@ pub fn contracts(status: &ClusterStatus) -> Markup {
         }
         @if !kept.is_empty() {
             details #contracts-kept {
-                summary { (kept.len()) " nodes keep their contracts" } (grouped(&kept))
+                summary { (kept.len()) " nodes meet their contracts" } (grouped(&kept))
             }
         }
     }

@@ -58,7 +58,7 @@ fn by_heartbeat(status: &ClusterStatus) -> Markup {
     html! { @match report {
         None => p { "This node cannot list slots without a writer." },
         Some(report) => {
-            p { "The writer's node did not answer in time. The last heartbeat reported "
+            p { "The writer did not answer in time. The last heartbeat reported "
                 b { (report.slots.count) } " slots; " b { (report.slots.troubled) }
                 " need action." }
             ul { @for trouble in &report.slots.worst { li { (prose(&trouble.because.sentence)) } } }

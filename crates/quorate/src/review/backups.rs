@@ -11,7 +11,7 @@ pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
     let title = "there are backups, and one has passed a restore test";
     let Some(standing) = &facts.status.backups else {
         let evidence = "the cluster has no archive, and standbys do not replace backups: they \
-                        repeat every deletion";
+                        replay every deletion";
         let todo = "set archive.to and backup.at. Or restore a backup with your own backup tool, \
                     and attest the result: [attested] backups = \"…\"";
         return items.add("backups", title, attested_or(facts, "backups", evidence, todo));

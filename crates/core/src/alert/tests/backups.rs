@@ -19,7 +19,7 @@ fn an_archive_that_lacks_a_minute_is_reported_with_the_reason() {
     };
     assert_eq!(late(61_000, None), None, "it may wait for archive.every_ms");
     let told = late(62_000, Some("cannot write /mnt/a: it is full")).unwrap();
-    let expected = "the archive lacks the WAL of the last 62 s: cannot write /mnt/a: it is full";
+    let expected = "the archive lacks the last 62 s of WAL: cannot write /mnt/a: it is full";
     assert_eq!(told.sentence, expected);
 }
 

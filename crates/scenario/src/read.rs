@@ -262,7 +262,7 @@ mod tests {
         assert!(error("").starts_with("line 1: begin with a sentence"));
         assert!(error("Nothing.\n").starts_with("line 2: write `cluster 3` after an empty line"));
         assert!(error("Nothing.\n\nkill n1\n").starts_with("line 3: write `cluster 3`"));
-        assert!(error("Nothing.\n\ncluster 9\n").contains("1 to 7 nodes"));
+        assert!(error("Nothing.\n\ncluster 9\n").contains("1 to 7 data nodes"));
         let step = |line: &str| error(&format!("Nothing.\n\ncluster 3\n{line}\n"));
         assert!(step("kil n1").starts_with("line 4: `kil n1` is not a step"));
         assert!(step("wait 3 m").contains("`3 m` is not a duration"));

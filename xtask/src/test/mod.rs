@@ -29,7 +29,8 @@ const LONGEST: &str = "gateway::it";
 const MODELS: &str = "core::it";
 /// Tests that only `--soak` runs: the model checker, and each gateway test's variant in which the
 /// gateway is on the writer's node. The variant with a gateway on another node always runs.
-const SOAK_UNITS: [(&str, &str); 2] = [(MODELS, "model::"), (LONGEST, "::local::")];
+const SOAK_UNITS: [(&str, &str); 3] =
+    [(MODELS, "model::"), (MODELS, "lease::"), (LONGEST, "::local::")];
 const END_TO_END: &str = "e2e::it";
 /// The end-to-end tests that need the released program. They run last, when it is built.
 const UPGRADES: &str = "upgrade::";

@@ -126,7 +126,7 @@ pub const RULES: &[AlertRule] = &[
     rule(Rule::ArchiveBehind, Severity::Warning, 0, 5, "the archive lacks recent WAL"),
     rule(Rule::BackupMissing, Severity::Critical, 60, 0, "the archive lacks a backup"),
     rule(Rule::RestoreFailed, Severity::Critical, 0, 0, "the last restore drill failed"),
-    rule(Rule::RegionLag, Severity::Warning, 10, 5, "another region's changes are late"),
+    rule(Rule::RegionLag, Severity::Warning, 10, 5, "replication lag from another region"),
     rule(Rule::RegionClock, Severity::Warning, 10, 10, "the clocks of two regions differ"),
     rule(Rule::RegionAttention, Severity::Critical, 30, 5, "this region needs an operator"),
 ];

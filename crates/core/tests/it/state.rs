@@ -173,7 +173,7 @@ fn a_sync_node_cannot_leave() {
     reader
         .nodes
         .insert(node("b"), NodeSpec { role: Role::Read, priority: 1, ..NodeSpec::default() });
-    assert!(refused(&mut s, document(0, reader)).contains("b never counts"));
+    assert!(refused(&mut s, document(0, reader)).contains("never wait for b"));
     done(&mut s, document(0, sync(&["b"])));
     assert!(refused(&mut s, leave("b")).contains("sync_nodes"));
     done(&mut s, document(1, Document::default()));
@@ -212,7 +212,7 @@ fn a_switchover_goes_only_to_a_node_of_the_commit_rule() {
     s.authority.rules = vec![rule(1, "a", Policy::Copies(1))];
     assert!(refused(&mut s, switch(None)).contains("no other node"));
     s.authority.phase = Phase::Electing;
-    assert!(refused(&mut s, switch(None)).contains("no writer serves"));
+    assert!(refused(&mut s, switch(None)).contains("no active writer"));
 }
 
 #[test]
@@ -277,7 +277,7 @@ fn only_one_drill_runs_at_a_time_and_for_a_limited_time() {
     let mut s = serving();
     assert_eq!(at(&mut s, 100, begin("b", 200)), Answer::Done);
     let Answer::Refused { because } = at(&mut s, 199, begin("c", 300)) else { panic!() };
-    assert!(because.contains("b conducts a drill already (host-loss)"), "{because}");
+    assert!(because.contains("b is already running a drill (host-loss)"), "{because}");
     // The conductor did not end the drill in time.
     assert_eq!(at(&mut s, 200, begin("c", 300)), Answer::Done);
     assert_eq!(s.drill.as_ref().map(|d| d.id), Some(2));

@@ -250,6 +250,8 @@ mod tests {
         };
         assert_eq!(chosen([90, 30, 20]), Ok(node("n2")));
         assert_eq!(chosen([90, 14, 14]), Ok(node("n1")), "only the writer has room");
-        assert!(chosen([14, 14, 14]).unwrap_err().contains("no node has 15.0 GB free"));
+        assert!(
+            chosen([14, 14, 14]).unwrap_err().contains("no node has 15.0 GB of free disk space")
+        );
     }
 }

@@ -43,7 +43,7 @@ pub async fn recover(global: &Global, args: RecoverArgs) -> Result<()> {
          The cluster removes {others}. A removed node that still runs can be a second writer \
          (split brain): make sure that removed nodes never come back.\n\
          {me} knows of term {term} (writer {writer}); its WAL ends at {position}. Later commits \
-         are lost for good.",
+         are lost permanently.",
         me = config.file.name,
         id = before.cluster_id,
         others = quorate_core::because::list(others),

@@ -89,7 +89,8 @@ pub fn removal_question(name: &str, heir: &str, peer: &PeerReport) -> String {
         }
     };
     format!(
-        "{missing}\nAll regions stop reading from {name} for good, and {heir} will own the rows of {name}."
+        "{missing}\nAll regions permanently stop replicating from {name}, and {heir} will own the \
+         rows of {name}."
     )
 }
 

@@ -120,7 +120,7 @@ fn action(part: &Part<'_>) -> Effect {
     if part.begins(&["attach", "partition"]) {
         return Effect::heavy(
             Lock::Shape,
-            "reads the whole partition and blocks all use of it, unless a valid constraint proves \
+            "blocks all use of the partition, and reads every row unless a valid constraint proves \
              the partition bounds",
             "first prove the bounds: ADD CONSTRAINT … CHECK (…) NOT VALID, then VALIDATE",
         );

@@ -229,7 +229,8 @@ async fn drain(node: &Node, target: Option<NodeId>, over: &Over) -> Result<(), S
     }
     let limit = quorate_core::limits::SWITCHOVER_LAG;
     let end = database.admin.current_flush_lsn().await.map_err(|e| e.to_string())?;
-    let behind = target_position(node, target).map_or(u64::MAX, |at| end.bytes_since(at));
+    let unknown = "the target has not reported its WAL position: try again later";
+    let behind = end.bytes_since(target_position(node, target).ok_or(unknown)?);
     if behind > limit {
         return Err(format!(
             "the target lacks {behind} bytes of WAL, and the limit is {limit} bytes: try again \

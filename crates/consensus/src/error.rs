@@ -185,7 +185,7 @@ impl Error {
             Kind::Io => {
                 "check the disk (space, permissions, the kernel's messages), then restart Quorate"
             }
-            Kind::Timing => "correct the Raft timeouts in the configuration",
+            Kind::Timing => "report a bug: the built-in Raft timeouts are invalid",
             Kind::Stopped => "find the cause in Quorate's log file, then restart Quorate",
         }
     }

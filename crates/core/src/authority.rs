@@ -369,7 +369,8 @@ pub fn judge(
                 return Err(format!("waiting for reports from {}", list(&rule.cohort)));
             }
             return Err(format!(
-                "too few reports: {} reported, and a commit could exist only on {}",
+                "too few nodes reported their WAL position: {} reported, and a commit could exist \
+                 only on {}",
                 list(reporters.intersection(&rule.cohort)),
                 list(rule.cohort.difference(&reporters)),
             ));

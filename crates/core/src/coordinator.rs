@@ -276,7 +276,8 @@ fn lost_writer(view: &ClusterView<'_>, memory: &mut Memory, writer: NodeId) -> O
         return Some(wait(
             "R5",
             format!(
-                "{why}. No election yet: {} can report, and a commit could exist only on {}",
+                "{why}. No election yet: only {} can report a WAL position, and a commit could \
+                 exist only on {}",
                 list(&could),
                 list(rule.cohort.difference(&could)),
             ),

@@ -98,7 +98,7 @@ pub fn no_majority(view: &ClusterView<'_>) -> Condition {
     let silent: Vec<NodeId> = view.voters.iter().copied().filter(|n| !heard(n)).collect();
     let me = view.me;
     let sentence = match silent.is_empty() {
-        true => format!("{me} can reach all voters, but they have no Raft leader"),
+        true => format!("{me} receives heartbeats from all voters, but they have no Raft leader"),
         false => format!(
             "{me} cannot reach {}. Unless the unreachable voters elect a Raft leader, no client \
              can write and Quorate sends no other alert",

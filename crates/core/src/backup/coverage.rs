@@ -32,7 +32,7 @@ pub struct Coverage {
 /// The state of a cluster's backups, for people and their monitoring.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standing {
-    /// The archive's summary. `None`: no writer has read the archive yet.
+    /// The archive's summary. `None`: the writer has not checked the archive yet.
     pub coverage: Option<Coverage>,
     /// How far the writer's WAL is in the archive. `None`: no writer reports that.
     pub archived: Option<Archived>,
@@ -80,7 +80,7 @@ impl Standing {
                 Some(error) => {
                     format!("the writer cannot use the archive: {}", error.trim_end_matches('.'))
                 }
-                None => "no writer has read the archive yet".to_owned(),
+                None => "the writer has not checked the archive yet".to_owned(),
             };
         };
         let Some(since) = coverage.since else {

@@ -26,9 +26,7 @@ pub fn choose_node(
         |n: &NodeId| view.status(*n).and_then(|s| s.writer.as_ref()).is_some_and(|w| w.serving);
     let writer = state.authority.writer.filter(|_| state.authority.phase == Phase::Serving);
     let Some(writer) = writer.filter(serves) else {
-        return refused(
-            "the cluster has no active writer: try again after the election".to_owned(),
-        );
+        return refused("the cluster has no active writer: try again later".to_owned());
     };
     if let Some(named) = spec.from {
         return match named == writer || follows(view, named) {
@@ -51,7 +49,10 @@ pub fn choose_node(
             let role = document.node(node).role;
             chosen(
                 node,
-                format!("{node} takes the backup: backups disturb the node role {role} least"),
+                format!(
+                    "{node} takes the backup: its node role ({role}) is the least affected by \
+                     backups"
+                ),
             )
         }
         None => chosen(writer, format!("the writer {writer} takes the backup: no standby can")),

@@ -268,7 +268,7 @@ fn losses(q: &Quorum) -> String {
         "Reads survive the loss of {} (N − R). Writes survive the loss of {} (N − W). An \
          acknowledged write survives the destruction of {} (W − 1).",
         many(usize::from(q.reads_survive()), "node"),
-        q.writes_survive(),
+        many(usize::from(q.writes_survive()), "node"),
         many(usize::from(q.write - 1), "disk"),
     )
 }
@@ -337,7 +337,7 @@ fn advice(q: &Quorum) -> Vec<Advice> {
         because: format!(
             "Reads survive the loss of {}. Writes survive the loss of {}. {but}",
             many(usize::from(nodes - read), "node"),
-            nodes - write
+            many(usize::from(nodes - write), "node")
         ),
     };
     let reads =

@@ -253,8 +253,8 @@ fn sentence(level: DiskLevel, disk: Disk, limits: DiskLimits, full_ms: Option<u6
         DiskLevel::Full => Because::new(
             "disk-03",
             format!(
-                "{free} of {total} are free, less than {stop}: Quorate stops writes to keep \
-                 PostgreSQL running. Writes continue when {resume} are free"
+                "{free} of {total} are free, less than {stop}. On the writer, Quorate stops writes \
+                 until {resume} are free"
             ),
         ),
     }

@@ -14,7 +14,7 @@ use serde_json::Value;
 pub fn status(report: &RegionReport) -> String {
     let stage = match report.stage {
         RegionStage::Starting => "starting",
-        RegionStage::Joining => "still copying tables, and takes no writes yet",
+        RegionStage::Joining => "still copying tables, no writes yet",
         RegionStage::Active => "takes writes",
         RegionStage::Removed => "REMOVED by the other regions, takes no writes",
     };

@@ -10,18 +10,25 @@ use super::suites::Suite;
 
 /// Long tests, by name or module, which only `--soak` runs. Shorter tests or the simulator cover
 /// their common cases, except for object stores.
-const SOAK: [&str; 19] = [
+const SOAK: [&str; 28] = [
     "random::random_faults_in_a_row",
     "scenarios::",
     "backup_stores::",
     "archive_outages::",
     "restore_drill::a_tier_takes_a_backup_and_the_drill_runs_by_itself",
+    "attack::a_round_in_which_rows_vanish_is_caught",
+    "backups::old_backups_are_removed",
     "carried::a_slot_that_is_invalidated_is_made_anew_and_a_planned_move_takes_it_along",
+    "carried::a_stream_goes_on_when_the_writer_is_lost",
     "contracts::log_that_nobody_archives_is_told",
     "contracts::the_alerts_of_a_cluster_fire_and_are_over",
     "crashes::a_writer_that_lacks_a_copy_gets_one_that_cannot_answer",
     "documents::no_history_is_too_long_to_be_looked_at",
+    "drills::a_drill_is_aborted",
     "gateway::reads::a_session_sees_what_it_wrote",
+    "moves::a_failover_under_pgbench_",
+    "moves::a_switchover_under_pgbench_",
+    "network::flapping_standby",
     FAKES_A_CLOCK,
     "regions::latest::both_streams_continue_after_a_failover",
     "regions::latest::repairs_replace_a_lost_slot_and_undo_damage",
@@ -30,6 +37,8 @@ const SOAK: [&str; 19] = [
     "regions::refusals::",
     "regions::residency::",
     "regions::schema::",
+    "slots::a_person_decides_where_the_policy_says_so",
+    "timings::a_zone_is_lost",
 ];
 
 /// The test that needs the package `faketime`.

@@ -43,7 +43,7 @@ fn a_grant_needs_reports_of_its_term_from_enough_members() {
     let mut s = state(4, Phase::Electing, None);
     let at = |lsn| report(4, 1, lsn, &[]);
     let one = grant(&s, "a", &[("a", at(9))]);
-    assert!(refused(&mut s, one).contains("too few reports: a reported"));
+    assert!(refused(&mut s, one).contains("their WAL position: a reported"));
     let stale = grant(&s, "a", &[("a", at(9)), ("b", report(3, 1, 9, &[]))]);
     assert!(refused(&mut s, stale).contains("b is for term 3"));
     let worse = grant(&s, "b", &[("a", at(9)), ("b", at(8))]);

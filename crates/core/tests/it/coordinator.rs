@@ -344,7 +344,7 @@ fn an_election_concludes_with_enough_reports() {
     let mut seen = Seen::electing();
     seen.reports("b", 90);
     let verdict = seen.decide();
-    assert!(verdict.because.sentence.contains("too few reports"), "{}", verdict.because);
+    assert!(verdict.because.sentence.contains("too few nodes reported"), "{}", verdict.because);
     seen.reports("c", 80);
     assert_eq!(granted(&seen.decide()), Some(node("b")), "no other node can report");
 }

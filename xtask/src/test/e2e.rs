@@ -10,7 +10,7 @@ use super::suites::Suite;
 
 /// Long tests, by name or module, which only `--soak` runs. Shorter tests or the simulator cover
 /// their common cases, except for object stores.
-const SOAK: [&str; 28] = [
+const SOAK: [&str; 26] = [
     "random::random_faults_in_a_row",
     "scenarios::",
     "backup_stores::",
@@ -24,7 +24,6 @@ const SOAK: [&str; 28] = [
     "contracts::the_alerts_of_a_cluster_fire_and_are_over",
     "crashes::a_writer_that_lacks_a_copy_gets_one_that_cannot_answer",
     "documents::no_history_is_too_long_to_be_looked_at",
-    "drills::a_drill_is_aborted",
     "gateway::reads::a_session_sees_what_it_wrote",
     "moves::a_failover_under_pgbench_",
     "moves::a_switchover_under_pgbench_",
@@ -37,7 +36,6 @@ const SOAK: [&str; 28] = [
     "regions::refusals::",
     "regions::residency::",
     "regions::schema::",
-    "slots::a_person_decides_where_the_policy_says_so",
     "timings::a_zone_is_lost",
 ];
 

@@ -11,6 +11,8 @@ pub struct Templates(pub String);
 impl Templates {
     pub fn new() -> Result<Self> {
         let dir = std::env::temp_dir().join(format!("quorate-templates-{}", std::process::id()));
+        // An interrupted run with the same process ID may have left the directory.
+        let _ = fs::remove_dir_all(&dir);
         fs::create_dir(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
         // If the tests run as root, the user `postgres` writes the templates.
         let mode = if rustix::process::getuid().is_root() { 0o1777 } else { 0o700 };

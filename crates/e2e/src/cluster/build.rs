@@ -11,8 +11,8 @@ use anyhow::{Context, Result, bail};
 use super::{Cluster, Node, template};
 use crate::binary::{Binary, Ports};
 use crate::cable::Cable;
+use crate::limits;
 use crate::workload::{self, Login};
-use crate::{limits, postgres};
 
 /// The options of a test cluster.
 #[derive(Debug, Clone, Default)]
@@ -133,8 +133,9 @@ impl Builder {
 
     /// Starts it, and returns when it is healthy and has the workload's table.
     pub fn start(mut self) -> Result<Cluster> {
-        let real = self.postgres_bin.get("n1").cloned().map_or_else(postgres::bin_dir, Ok)?;
-        self.postgres_bin.extend(template::programs(&real)?.map(|bin| ("n1".to_owned(), bin)));
+        if let Some(bin) = template::programs(self.postgres_bin.get("n1").cloned())? {
+            self.postgres_bin.insert("n1".to_owned(), bin);
+        }
         let binary = self.binary.clone().map_or_else(Binary::find, Ok)?;
         let dir = short_dir(self.base.as_deref().unwrap_or(scratch()))?;
         let mut cluster = Cluster {

@@ -21,15 +21,16 @@ template=${here%/*}/template-$(shift 4; echo "$real $*" | cksum | tr ' ' -)
 cp -a "$2" "$here.new" && mv -T "$here.new" "$template" 2>/dev/null || rm -rf "$here.new"
 "#;
 
-/// Returns PostgreSQL's programs with an `initdb` that copies, if `QUORATE_E2E_TEMPLATES` names a
-/// directory. Copies share their system identifier, so only the first cluster of a process gets one.
-pub(super) fn programs(real: &Path) -> Result<Option<PathBuf>> {
+/// Returns the chosen or default programs with an `initdb` that copies, if `QUORATE_E2E_TEMPLATES`
+/// names a directory. Copies share their system identifier, so only a process's first cluster gets one.
+pub(super) fn programs(chosen: Option<PathBuf>) -> Result<Option<PathBuf>> {
     static IS_USED: AtomicBool = AtomicBool::new(false);
     let Some(templates) = std::env::var_os("QUORATE_E2E_TEMPLATES") else { return Ok(None) };
     if IS_USED.swap(true, Ordering::Relaxed) {
         return Ok(None);
     }
     let dir = short_dir(Path::new(&templates))?;
-    postgres::replace_program(&dir, real, "initdb", INITDB)?;
+    let real = chosen.map_or_else(postgres::bin_dir, Ok)?;
+    postgres::replace_program(&dir, &real, "initdb", INITDB)?;
     Ok(Some(dir))
 }

@@ -323,9 +323,10 @@ fn what_cannot_be_shown_to_be_whole_is_told_as_a_gap() -> Result<()> {
     is_made(&cluster, &old, &new)?;
     let left = slots(&cluster, &new)?;
     ensure!(left == "cdc plain stray", "of the former writer only cdc is made anew: {left}");
-    let anew = events(&cluster, &old, "slot-anew")?;
-    let of_new = |t: &&String| t.starts_with(&new) && t.contains("is from an earlier term");
-    ensure!(anew.iter().filter(of_new).count() == 1, "{anew:?}");
+    // The event may be late, or get lost if the coordinator changes after the switchover.
+    let log = cluster.node(&new)?.log();
+    let anew = log.matches("creates it again: the slot is from an earlier term").count();
+    ensure!(anew == 1, "{new} created its slot again {anew} times");
     cluster.command_until_done(&old, &["switchover", "--to", &new])?;
     flows(&cluster, &workload)?;
     let told = lost(&cluster, &new, 6)?;

@@ -59,11 +59,10 @@ enum Part {
 
 /// Pause between two probes, and between two writes during the join.
 const PAUSE: Duration = Duration::from_millis(10);
-const SETUP: &str = "\
-Each region is one node. The subscription has tables of the same shape that regions do not exchange, \
-with the default REPLICA IDENTITY and `synchronous_commit = off`. Both streams pass the source's \
-gateway and a TCP relay. A backlog is timed from its first to its last applied row. For the stream \
-alone, pg_recvlogical discards the changes: no applier can be faster.";
+const SETUP: &str = "Each region is one node. The subscription has tables of the same shape that regions do not \
+     exchange, with the default REPLICA IDENTITY and `synchronous_commit = off`. Both streams pass \
+     the source's gateway and a TCP relay. A backlog is timed from its first to its last applied \
+     row. For the stream alone, pg_recvlogical discards the changes.";
 
 type Rows = Vec<Vec<String>>;
 

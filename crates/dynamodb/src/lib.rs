@@ -1,0 +1,30 @@
+//! Implements DynamoDB's JSON protocol for quorum tables: values, keys, expressions, requests and
+//! signatures.
+//!
+//! A server verifies a request with [`Signed`] and reads its body with [`parse`]. The server then
+//! fetches items, and passes them to [`Write::apply`] or to a [`Page`].
+//!
+//! This crate is pure: it has no IO, clock, randomness or async. It stores nothing and knows
+//! nothing about replication. Error messages never contain the values of items.
+//!
+//! Two formats are stored on disk and must not change: [`Value`] in postcard, and [`Key`].
+
+mod error;
+mod expression;
+pub mod limits;
+mod operation;
+mod request;
+mod signature;
+mod table;
+mod value;
+
+pub use error::{Error, Kind};
+pub use expression::{Condition, Edit, Projection, Update};
+pub use operation::{Action, Page, Query, Reading, ReturnValues, Span, Write};
+pub use request::{BatchGet, Request, parse};
+pub use signature::{Claim, Signed, sign};
+pub use table::{Description, Key, KeyAttribute, KeyType, Schema, table_arn};
+pub use value::{Binary, Item, Number, Value, check_item, item_bytes, item_json};
+
+/// The body of a response, or a part of it.
+pub type Json = serde_json::Value;

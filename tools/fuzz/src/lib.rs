@@ -1,5 +1,6 @@
 //! The fuzz targets of `cargo xtask fuzz`. Each checks requirements for any input. See README.md.
 
+pub mod dynamodb;
 pub mod frames;
 pub mod login;
 pub mod memory;

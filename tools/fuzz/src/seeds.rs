@@ -240,6 +240,7 @@ mod tests {
     fn the_seeds_meet_all_requirements_and_leak_no_memory() {
         super::frames().iter().for_each(|seed| crate::frames::check(seed));
         super::sql().iter().for_each(|seed| crate::sql::check(seed));
+        crate::dynamodb::seeds().iter().for_each(|seed| crate::dynamodb::check(seed));
         let seeds = super::login();
         let all = || seeds.iter().for_each(|seed| crate::login::check(seed));
         all();

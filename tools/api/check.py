@@ -24,7 +24,8 @@ HARMLESS = {
     ],
     "do not affect the health of the cluster": [
         "/api/token", "/api/alerts/silence", "/api/alerts/unsilence", "/api/slots/drop",
-        "/api/slots/ack", "/api/validate", "/api/drill/canary",
+        "/api/slots/ack", "/api/validate", "/api/drill/canary", "/api/tables", "/api/tables/on",
+        "/api/tables/off", "/api/tables/key/create", "/api/tables/key/revoke",
     ],
     "do nothing without an archive": [
         "/api/backups", "/api/backups/flush", "/api/backups/point", "/api/backups/expire",

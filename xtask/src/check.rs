@@ -9,7 +9,7 @@ use crate::cycles;
 use crate::setup::run;
 
 /// Crates without IO, clock, randomness, async and logging.
-const PURE: [&str; 4] = ["core", "history", "scenario", "wire"];
+const PURE: [&str; 5] = ["core", "dynamodb", "history", "scenario", "wire"];
 /// Words that the sources and manifests of pure crates must not contain.
 const IMPURE: [&str; 9] = [
     "tokio",
@@ -25,8 +25,12 @@ const IMPURE: [&str; 9] = [
 /// Most lines of a source file, without its unit tests and comments.
 const LINES_MAX: usize = 520;
 /// Libraries that only certain crates may use.
-const OWNERS: [(&str, &[&str]); 3] =
-    [("openraft", &["consensus"]), ("redb", &["consensus"]), ("rcgen", &["link"])];
+const OWNERS: [(&str, &[&str]); 4] = [
+    ("fjall", &["tables"]),
+    ("openraft", &["consensus"]),
+    ("redb", &["consensus"]),
+    ("rcgen", &["link"]),
+];
 
 /// Runs every check; changes nothing.
 pub fn check() -> Result<()> {

@@ -2,7 +2,9 @@
 
 use anyhow::Result;
 
-use crate::setup::{build, install, on_path, pgbouncer, postgresql, run, target};
+use crate::setup::{
+    build, dynamodb_programs, install, on_path, pgbouncer, postgresql, run, target,
+};
 
 /// `cargo xtask demo`.
 pub fn demo(args: &[String]) -> Result<()> {
@@ -36,6 +38,11 @@ pub fn bench(args: &[String]) -> Result<()> {
     let mut words =
         vec!["cargo", "run", "--release", "-p", "quorate-e2e", "--bin", "quorate-bench", "--"];
     words.extend(args.iter().map(String::as_str));
+    let dynalite;
+    if args.first().is_some_and(|bench| bench == "tables") {
+        dynalite = format!("--dynalite={}/node_modules/.bin/dynalite", dynamodb_programs()?);
+        words.push(&dynalite);
+    }
     run(&words, &[])
 }
 

@@ -171,26 +171,47 @@ pub fn other_version(major: u32) -> Result<String> {
 pub fn object_stores() -> Result<Vec<(&'static str, String)>> {
     let dir = target()?.join("stores").display().to_string();
     let (venv, azurite) = (format!("{dir}/moto"), format!("{dir}/azurite"));
-    let moto = format!("{venv}/bin/moto_server");
-    if !Path::new(&moto).exists() {
+    // moto[server] would add the libraries of all other services.
+    let moto = python_program(&venv, "moto_server", &[&["moto[s3]==5.2.7"], &FLASK[..]].concat())?;
+    let blob = node_program(&azurite, "azurite-blob", &["azurite@3.35.0"])?;
+    Ok(vec![("QUORATE_TEST_MOTO", moto), ("QUORATE_TEST_AZURITE", blob)])
+}
+
+/// Installs clients and other servers for DynamoDB's protocol below `target/`. Returns their
+/// directory.
+pub fn dynamodb_programs() -> Result<String> {
+    let dir = target()?.join("dynamodb").display().to_string();
+    let packages = [&["moto[dynamodb]==5.2.7", "boto3==1.45.8", "awscli==1.46.3"], &FLASK[..]];
+    python_program(&format!("{dir}/python"), "moto_server", &packages.concat())?;
+    node_program(&dir, "dynalite", &["dynalite@4.0.0", "@aws-sdk/client-dynamodb@3.1189.0"])?;
+    Ok(dir)
+}
+
+/// The packages that moto needs to run as a server.
+const FLASK: [&str; 2] = ["flask==3.1.3", "flask-cors==6.0.5"];
+
+/// Installs Python packages into a virtual environment, unless it has this program. Returns its path.
+fn python_program(venv: &str, program: &str, packages: &[&str]) -> Result<String> {
+    let path = format!("{venv}/bin/{program}");
+    if !Path::new(&path).exists() {
         if !quiet(&["python3", "-c", "import ensurepip"]) {
             install(&["python3-venv"])?;
         }
-        run(&["python3", "-m", "venv", &venv], &[])?;
-        // moto[server] would add the libraries of all other services.
-        let packages = ["moto[s3]==5.2.7", "flask==3.1.3", "flask-cors==6.0.5"];
-        run(&[&[&format!("{venv}/bin/pip"), "install", "-q"], &packages[..]].concat(), &[])?;
+        run(&["python3", "-m", "venv", venv], &[])?;
+        run(&[&[&format!("{venv}/bin/pip"), "install", "-q"], packages].concat(), &[])?;
     }
-    let blob = format!("{azurite}/node_modules/.bin/azurite-blob");
-    if !Path::new(&blob).exists() {
+    Ok(path)
+}
+
+/// The same for packages of npm.
+fn node_program(dir: &str, program: &str, packages: &[&str]) -> Result<String> {
+    let path = format!("{dir}/node_modules/.bin/{program}");
+    if !Path::new(&path).exists() {
         if !on_path("npm") {
             install(&["npm"])?;
         }
         let flags = ["--no-audit", "--no-fund", "--ignore-scripts", "--loglevel=error"];
-        run(
-            &[&["npm", "install", "--prefix", &azurite, "azurite@3.35.0"], &flags[..]].concat(),
-            &[],
-        )?;
+        run(&[&["npm", "install", "--prefix", dir], packages, &flags].concat(), &[])?;
     }
-    Ok(vec![("QUORATE_TEST_MOTO", moto), ("QUORATE_TEST_AZURITE", blob)])
+    Ok(path)
 }

@@ -26,7 +26,10 @@ use crate::state::{Change, State};
 use crate::status::NodeStatus;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 3;
+pub const FORMAT: u32 = 4;
+
+/// The first format that has quorum tables.
+const TABLES_FORMAT: u32 = 4;
 
 /// Something that older formats lack.
 #[derive(Debug)]
@@ -97,6 +100,14 @@ pub const FEATURES: &[Feature] = &[
             documents(change).iter().any(|d| d.attested.contains_key("region-conflicts"))
         },
     },
+    Feature {
+        format: TABLES_FORMAT,
+        name: "quorum tables",
+        is_used: |change| match change {
+            Change::Adopt { state } => !state.tables.is_unused(),
+            change => matches!(change, Change::Tables { .. }),
+        },
+    },
 ];
 
 /// The alert rules that a change names.
@@ -162,11 +173,12 @@ pub fn check<'a>(
     }
 }
 
-/// The newest format that the cluster document in force uses. Every member reads it, also one that is
-/// silent now: the document was accepted only then, and a host that lacks it cannot join.
+/// The newest format that quorum tables or the cluster document in force use. Every member reads
+/// it, also a silent one: the change was accepted only then, and a host that lacks it cannot join.
 pub fn in_use(state: &State) -> u32 {
     let change = Change::SetDocument { expect_version: 0, document: state.document() };
-    needed(&change, FEATURES).map_or(1, |feature| feature.format)
+    let least = if state.tables.is_unused() { 1 } else { TABLES_FORMAT };
+    needed(&change, FEATURES).map_or(1, |feature| feature.format).max(least)
 }
 
 /// Checks that a host that wants to join can read the state, all of which it gets.
@@ -258,6 +270,16 @@ mod tests {
         // An operator can silence an alert before the cluster is a region.
         let rule = Some(Rule::RegionLag);
         assert_eq!(format(Change::EndSilence { rule, subject: None }), Some(3));
+    }
+
+    #[test]
+    fn quorum_tables_need_format_4_of_members_and_of_hosts_that_join() {
+        let change = Change::Tables { change: crate::tables::TablesChange::Serve { on: true } };
+        assert_eq!(needed(&change, FEATURES).map(|feature| feature.format), Some(4));
+        let mut state = State::default();
+        state.apply(&crate::Command { at: 0, change });
+        assert_eq!(in_use(&state), 4);
+        assert!(check_joining(&state, FEATURES, NodeId::new("n4").unwrap(), 3).is_err());
     }
 
     #[test]

@@ -31,6 +31,7 @@ pub mod role;
 pub mod slots;
 pub mod state;
 pub mod status;
+pub mod tables;
 pub mod time;
 pub mod upstream;
 pub mod validation;

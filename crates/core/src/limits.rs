@@ -19,6 +19,12 @@ pub const UNDISTURBED_GAP: Duration = Duration::from_secs(2);
 pub const TOKENS_MAX: usize = 100;
 /// Nodes in a cluster.
 pub const NODES_MAX: usize = 16;
+
+/// Quorum tables in a cluster. Each node keeps half a megabyte of digests for a large one.
+pub const TABLES_MAX: usize = 128;
+
+/// Access keys for quorum tables.
+pub const ACCESS_KEYS_MAX: usize = 256;
 /// Terms that `recover --force-new-epoch` skips, so that no earlier grant can collide.
 pub const FORCED_EPOCH_TERMS: u64 = 1000;
 /// Timelines that it skips. Lost nodes may have used some that the survivor never heard of.

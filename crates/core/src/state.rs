@@ -3,6 +3,7 @@
 mod drills;
 mod members;
 mod slots;
+mod tables;
 mod validations;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -17,6 +18,7 @@ use crate::drill::{Drill, Record, Running};
 use crate::limits::{DOCUMENTS_MAX, EVENTS_MAX, FORCED_EPOCH_TERMS, FORCED_EPOCH_TIMELINES};
 use crate::report::Report;
 use crate::slots::{SlotChange, SlotRecord};
+use crate::tables::{Tables, TablesChange};
 use crate::validation::Validated;
 use crate::{Lsn, NodeId, Policy, Rule, Term, TimelineId};
 
@@ -143,6 +145,9 @@ pub struct State {
     /// Latest result of each validation query. A changed or removed query loses its result.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub validations: BTreeMap<String, Validated>,
+    /// Quorum tables.
+    #[serde(default, skip_serializing_if = "Tables::is_unused")]
+    pub tables: Tables,
 }
 
 /// The alerts that a silence covers, as text.
@@ -233,6 +238,8 @@ pub enum Change {
     /// Records the result of a validation query, as version `document` of the cluster document had
     /// it.
     Validate { name: String, document: u64, ran: Validated },
+    /// Changes the record of quorum tables.
+    Tables { change: TablesChange },
 }
 
 /// A change and when it was proposed.
@@ -352,6 +359,7 @@ impl State {
             Change::EndDrill { record } => self.end_drill(at, record),
             Change::Slot { change } => self.change_slot(at, change),
             Change::Validate { name, document, ran } => self.validate(at, name, *document, ran),
+            Change::Tables { change } => self.change_tables(at, change),
             Change::BeginElection { .. }
             | Change::Grant { .. }
             | Change::AllowLoss { .. }
@@ -566,6 +574,7 @@ impl State {
         }
         self.nodes.retain(|name, _| *name == survivor);
         self.leaving.clear();
+        self.forget_table_copies(at);
         let authority = &mut self.authority;
         let generation = authority.rule().map_or(1, |r| r.generation + 1);
         let cohort = [survivor].into();

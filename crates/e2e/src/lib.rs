@@ -28,6 +28,7 @@ pub mod process;
 pub mod regions;
 pub mod scenario;
 pub mod status;
+pub mod tables;
 pub mod wire;
 pub mod workload;
 

@@ -62,3 +62,7 @@ pub const PACE: Duration = Duration::from_millis(40);
 pub const DISK_MIB: u32 = 1024;
 /// Attempts to resume replay.
 pub const RESUMES: usize = 20;
+/// Connections that fill a quorum table.
+pub const FILLERS: usize = 12;
+/// Attempts to write one batch of items.
+pub const BATCH_TRIES: usize = 5;

@@ -17,12 +17,21 @@ pub enum Kind {
     Control,
     /// A node that has no certificate yet.
     Join,
+    /// Requests between the copies of quorum tables.
+    Tables,
 }
 
 impl Kind {
     /// All of them.
-    pub const ALL: [Kind; 6] =
-        [Kind::Consensus, Kind::Heartbeat, Kind::Wal, Kind::Sql, Kind::Control, Kind::Join];
+    pub const ALL: [Kind; 7] = [
+        Kind::Consensus,
+        Kind::Heartbeat,
+        Kind::Wal,
+        Kind::Sql,
+        Kind::Control,
+        Kind::Join,
+        Kind::Tables,
+    ];
 
     /// Its ALPN identifier. The number is the version of what is spoken on the stream.
     pub fn alpn(self) -> &'static [u8] {
@@ -33,6 +42,7 @@ impl Kind {
             Kind::Sql => b"quorate/sql/1",
             Kind::Control => b"quorate/control/1",
             Kind::Join => b"quorate/join/1",
+            Kind::Tables => b"quorate/tables/1",
         }
     }
 
@@ -51,6 +61,7 @@ impl fmt::Display for Kind {
             Kind::Sql => "sql",
             Kind::Control => "control",
             Kind::Join => "join",
+            Kind::Tables => "tables",
         })
     }
 }

@@ -94,7 +94,7 @@ fn bit(kind: Kind) -> u8 {
 
 fn can_be_out(kind: Kind) -> bool {
     match kind {
-        Kind::Consensus | Kind::Heartbeat | Kind::Wal | Kind::Sql => true,
+        Kind::Consensus | Kind::Heartbeat | Kind::Wal | Kind::Sql | Kind::Tables => true,
         Kind::Control | Kind::Join => false,
     }
 }

@@ -15,6 +15,7 @@ mod regions;
 mod scrape;
 mod settings;
 pub mod slots;
+mod tables;
 mod validation;
 
 use std::sync::Arc;
@@ -47,6 +48,7 @@ use crate::drill::conductor::Conductor;
 use crate::http::{Ask, ask};
 use crate::page::{self, Live};
 use crate::review::Item;
+use crate::tables::Tables;
 use extract::Body;
 use scrape::Scraped;
 
@@ -66,6 +68,8 @@ pub struct Api {
     pub live: Arc<Live>,
     /// The time of the last request for `/metrics`.
     pub scraped: Arc<Scraped>,
+    /// Quorum tables.
+    pub tables: Arc<Tables>,
 }
 
 /// An error response: a status and a sentence with the reason and what to do.
@@ -121,7 +125,12 @@ fn unavailable(because: impl Into<String>) -> Problem {
 }
 
 /// All routes.
-pub fn router(node: Arc<Node>, conductor: Arc<Conductor>, meter: Meter) -> Router {
+pub fn router(
+    node: Arc<Node>,
+    conductor: Arc<Conductor>,
+    meter: Meter,
+    tables: Arc<Tables>,
+) -> Router {
     let live: Arc<Live> = Arc::default();
     tokio::spawn(page::trend::keep(meter.clone(), Arc::clone(&live.trend)));
     Router::new()
@@ -146,11 +155,12 @@ pub fn router(node: Arc<Node>, conductor: Arc<Conductor>, meter: Meter) -> Route
         .merge(regions::routes())
         .merge(scrape::routes())
         .merge(slots::routes())
+        .merge(tables::routes())
         .merge(validation::routes())
         .merge(page::routes())
         .fallback(not_found)
         .method_not_allowed_fallback(method_not_allowed)
-        .with_state(Api { node, conductor, meter, live, scraped: Arc::default() })
+        .with_state(Api { node, conductor, meter, live, scraped: Arc::default(), tables })
 }
 
 /// Serves the routes on one stream.
@@ -529,6 +539,7 @@ async fn remove_node(api: &Api, name: NodeId, wait: Duration) -> Reply {
             ));
         }
     }
+    tables::drain(api, name, deadline).await?;
     propose(api, Change::RemoveNode { name }).await?;
     // Only now: without its role, a delayed node would replay everything at once.
     if name != api.node.parts.me {

@@ -17,6 +17,9 @@ use crate::page::web::WebTls;
 /// Name of the file inside the node's directory.
 pub const FILE: &str = "quorate.toml";
 
+/// The default port of quorum tables, which other local servers for DynamoDB's clients use too.
+const TABLES_PORT: u16 = 8000;
+
 /// The content of `quorate.toml`. Unknown fields are rejected.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -77,6 +80,9 @@ pub struct Listen {
     /// TLS on the web port: `off`, `offered`, or `required` except from this host.
     #[serde(skip_serializing_if = "is_offered")]
     pub web_tls: WebTls,
+    /// Port for quorum tables, with DynamoDB's protocol. Unset: port 8000 at the gateway's address.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tables: Option<SocketAddr>,
 }
 
 fn is_offered(tls: &WebTls) -> bool {
@@ -92,6 +98,7 @@ impl Default for Listen {
             link: any(6433),
             web: SocketAddr::from(([127, 0, 0, 1], 6434)),
             web_tls: WebTls::default(),
+            tables: None,
         }
     }
 }
@@ -179,6 +186,17 @@ impl Config {
     /// The consensus store.
     pub fn store(&self) -> PathBuf {
         self.dir.join("consensus.redb")
+    }
+
+    /// The store of quorum tables.
+    pub fn tables_dir(&self) -> PathBuf {
+        self.dir.join("tables")
+    }
+
+    /// The listening address of quorum tables.
+    pub fn tables_address(&self) -> SocketAddr {
+        let listen = &self.file.listen;
+        listen.tables.unwrap_or(SocketAddr::new(listen.gateway.ip(), TABLES_PORT))
     }
 
     /// The promise file.

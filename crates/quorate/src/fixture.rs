@@ -132,3 +132,33 @@ pub(crate) fn regions_spec() -> RegionsSpec {
         tables."public.profiles" = { writes = "anywhere", conflict = "latest" }"#;
     toml::from_str(text).unwrap()
 }
+
+/// Quorum tables in trouble: n2 copies items, and n3 is away.
+pub(crate) fn tables() -> quorate_tables::status::Status {
+    use quorate_core::tables::{Step, TableKind};
+    use quorate_tables::status::{Hints, NodeStatus, Progress, Report, Status, TableStatus};
+    let (kind, items, bytes) = (TableKind::KeepAll, 120_000, 4 << 30);
+    let carts = TableStatus { kind, n: 3, w: 2, r: 1, sloppy: true, down: 1, items, bytes };
+    let first = Report {
+        address: Some("10.0.0.1:8000".to_owned()),
+        stored: [(1, (items, bytes))].into(),
+        hints: [(node("n3"), Hints { count: 5200, bytes: 900_000 })].into(),
+        ..Report::default()
+    };
+    let second =
+        Report { copying: Some(Progress { bytes: 1 << 30, total: bytes }), ..Report::default() };
+    let nodes = [("n1", Some(first)), ("n2", Some(second)), ("n3", None)];
+    Status {
+        serving: true,
+        step: Step::Copy,
+        awaited: vec![node("n2")],
+        tables: [("carts".to_owned(), carts)].into(),
+        nodes: nodes
+            .map(|(name, report)| (node(name), NodeStatus { partitions: 256, report }))
+            .into(),
+        keys: [("shop".to_owned(), "QK00".to_owned())].into(),
+        problems: vec![
+            "n3 does not answer for quorum tables: start n3, or run `quorate remove n3`".to_owned(),
+        ],
+    }
+}

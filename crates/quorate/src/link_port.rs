@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use crate::cli::cluster::{JoinAnswer, JoinRequest, join_bytes_max};
 use crate::reachable;
+use crate::tables::Tables;
 
 /// Validity of a node's certificate; it is renewed after two thirds.
 pub const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(90 * 24 * 3600);
@@ -55,11 +56,12 @@ impl Dial for LinkDial {
 pub fn serve_arrival(
     node: &Arc<Node>,
     sessions: &Arc<Sessions>,
+    tables: &Tables,
     api: &axum::Router,
     arrival: Arrival,
 ) {
     match arrival {
-        Arrival::Node(incoming) => serve_stream(node, sessions, api, incoming),
+        Arrival::Node(incoming) => serve_stream(node, sessions, tables, api, incoming),
         Arrival::Joining(stream) => {
             let Ok(place) = JOINS.try_acquire() else {
                 tracing::info!("rejected a join: {JOINS_MAX} other hosts are joining now");
@@ -87,6 +89,7 @@ pub fn serve_arrival(
 fn serve_stream(
     node: &Arc<Node>,
     sessions: &Arc<Sessions>,
+    tables: &Tables,
     api: &axum::Router,
     incoming: Incoming,
 ) {
@@ -129,6 +132,7 @@ fn serve_stream(
             let api = api.clone();
             tokio::spawn(crate::api::serve_stream(api, incoming.stream));
         }
+        Kind::Tables => tables.serve(peer, incoming.stream),
         Kind::Join => {}
     }
 }

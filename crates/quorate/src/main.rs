@@ -22,6 +22,7 @@ mod page;
 mod reachable;
 mod review;
 mod runbooks;
+mod tables;
 mod tier;
 mod tls;
 mod world;
@@ -120,7 +121,8 @@ async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Review { strict } => cli::review::review(global, strict).await,
         Command::Validate { name } => cli::validate::validate(global, name).await,
         Command::Metrics { what, page } => cli::show::metrics(global, what, page.as_deref()).await,
-        Command::Plan(args) => cli::plan::plan(global, &args),
+        Command::Plan(args) => cli::plan::plan(global, &args).await,
+        Command::Tables { command } => cli::tables::tables(global, command).await,
         Command::Ca => cli::run::print_ca(global),
         Command::Address { node, host, link_port } => {
             cli::operate::address(global, node, &host, link_port).await

@@ -7,6 +7,7 @@ mod backups;
 mod dashboard;
 mod region;
 mod rules;
+mod tables;
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -55,6 +56,8 @@ pub struct Snapshot {
     pub events: u64,
     /// Resources that this process uses.
     pub process: Process,
+    /// Quorum tables, if the cluster uses them.
+    pub tables: Option<quorate_tables::status::Status>,
 }
 
 /// Resources that a process uses.
@@ -106,6 +109,7 @@ impl Collector for Snapshot {
         self.slots(&mut out)?;
         backups::encode(&self.status, &mut out)?;
         region::encode(&self.status, &mut out)?;
+        tables::encode(self.tables.as_ref(), &mut out)?;
         self.alerts(&mut out)?;
         self.gateway(&mut out)?;
         self.process(&mut out)

@@ -10,7 +10,7 @@ use super::suites::Suite;
 
 /// Long tests, by name or module, which only `--soak` runs. Shorter tests or the simulator cover
 /// their common cases, except for object stores.
-const SOAK: [&str; 26] = [
+const SOAK: [&str; 29] = [
     "random::random_faults_in_a_row",
     "scenarios::",
     "backup_stores::",
@@ -28,7 +28,7 @@ const SOAK: [&str; 26] = [
     "moves::a_failover_under_pgbench_",
     "moves::a_switchover_under_pgbench_",
     "network::flapping_standby",
-    FAKES_A_CLOCK,
+    FAKE_CLOCKS[0],
     "regions::latest::both_streams_continue_after_a_failover",
     "regions::latest::repairs_replace_a_lost_slot_and_undo_damage",
     "regions::lost::",
@@ -36,11 +36,20 @@ const SOAK: [&str; 26] = [
     "regions::refusals::",
     "regions::residency::",
     "regions::schema::",
+    FAKE_CLOCKS[1],
+    USE_AWS_CLIENTS,
+    "tables::nodes::copies_follow_the_nodes_",
     "timings::a_zone_is_lost",
 ];
 
-/// The test that needs the package `faketime`.
-pub const FAKES_A_CLOCK: &str = "regions::faults::three_regions_end_equal_after_faults";
+/// The tests that need the package `faketime`.
+pub const FAKE_CLOCKS: [&str; 2] = [
+    "regions::faults::three_regions_end_equal_after_faults",
+    "tables::histories::strict_quorums_keep_their_promises_and_sloppy_ones_do_not",
+];
+
+/// The tests that need clients and other servers for DynamoDB's protocol.
+pub const USE_AWS_CLIENTS: &str = "tables::clients::";
 
 /// The longest jobs, which start first so that no job runs alone at the end.
 const FIRST: [&str; 7] = [

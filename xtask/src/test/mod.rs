@@ -7,7 +7,9 @@ use clap::Args;
 
 use crate::drivers::{Drivers, drivers};
 use crate::fuzz::seeds;
-use crate::setup::{build, install, object_stores, on_path, other_version, postgresql, target};
+use crate::setup::{
+    build, dynamodb_programs, install, object_stores, on_path, other_version, postgresql, target,
+};
 use crate::upgrade::released;
 use jobs::{Ended, Job};
 use suites::Suite;
@@ -35,11 +37,13 @@ const END_TO_END: &str = "e2e::it";
 /// The end-to-end tests that need the released program. They run last, when it is built.
 const UPGRADES: &str = "upgrade::";
 /// End-to-end tests whose load must meet time limits. Each needs the machine for itself.
-const ALONE: [&str; 4] = [
+const ALONE: [&str; 6] = [
     "moves::a_switchover_under_pgbench_",
     "regions::faults::",
     "regions::lost::",
     "regions::monitoring::",
+    "tables::histories::",
+    "tables::nodes::copies_follow_the_nodes_",
 ];
 /// The highest nice value.
 const LOWEST_PRIORITY: i32 = 19;
@@ -166,25 +170,33 @@ fn steps(options: &Test, times: &mut Times) -> Result<()> {
     Ok(())
 }
 
-/// Installs the programs that tests need. Returns the variables that name the object stores.
+/// Installs the programs that tests need. Returns the variables that name them.
 fn programs(options: &Test) -> Result<Vec<(&'static str, String)>> {
     postgresql()?;
     // Users restore with zstd and age, without Quorate.
     if !on_path("zstd") {
         install(&["zstd"])?;
     }
-    let fakes_a_clock =
-        options.only.as_ref().map_or(options.soak, |word| e2e::FAKES_A_CLOCK.contains(word));
-    if fakes_a_clock && !on_path("faketime") {
+    let runs = |name: &str| {
+        options
+            .only
+            .as_ref()
+            .map_or(options.soak, |word| name.contains(word) || word.contains(name))
+    };
+    if e2e::FAKE_CLOCKS.into_iter().any(runs) && !on_path("faketime") {
         install(&["faketime"])?;
     }
-    if !options.uses_stores() {
-        return Ok(Vec::new());
+    let mut variables = Vec::new();
+    if runs(e2e::USE_AWS_CLIENTS) {
+        variables.push(("QUORATE_TEST_DYNAMODB", dynamodb_programs()?));
     }
-    if !on_path("age") {
-        install(&["age"])?;
+    if options.uses_stores() {
+        if !on_path("age") {
+            install(&["age"])?;
+        }
+        variables.extend(object_stores()?);
     }
-    object_stores()
+    Ok(variables)
 }
 
 /// Builds the released program, then builds and runs the models, all at the lowest priority. The

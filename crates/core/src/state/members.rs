@@ -148,6 +148,7 @@ impl State {
         self.nodes.remove(&name);
         self.leaving.remove(&name);
         self.note(at, "node-removed", Because::new("op-remove", format!("{name} was removed")));
+        self.forget_table_copies(at);
         Ok(())
     }
 

@@ -24,7 +24,7 @@ const FORMAT_1: &str = include_str!("format/1.json");
 ///   it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
-const NEWER: [(&str, &str); 37] = [
+const NEWER: [(&str, &str); 39] = [
     ("alert::Rule", "backup-missing"),
     ("alert::Rule", "region-attention"),
     ("alert::Rule", "region-clock"),
@@ -56,6 +56,8 @@ const NEWER: [(&str, &str); 37] = [
     ("drill::Targets", "archive_lag_ms"),
     ("drill::Targets", "restore_ms"),
     ("state::Change", "replace"),
+    ("state::Change", "tables"),
+    ("state::State", "tables"),
     ("status::NodeStatus", "copying"),
     ("status::NodeStatus", "format"),
     ("status::Vitals", "altered"),

@@ -20,6 +20,10 @@ pub struct Builder {
     data_nodes: usize,
     witness: bool,
     read_only: bool,
+    tables: bool,
+    /// Data nodes that join only with [`Cluster::join`].
+    later: usize,
+    without_cables: bool,
     reads_on_replicas: bool,
     binary: Option<Binary>,
     postgres_bin: BTreeMap<String, PathBuf>,
@@ -55,6 +59,27 @@ impl Builder {
     #[must_use]
     pub fn read_only_ports(mut self) -> Self {
         self.read_only = true;
+        self
+    }
+
+    /// Gives each node a port for quorum tables.
+    #[must_use]
+    pub fn tables(mut self) -> Self {
+        self.tables = true;
+        self
+    }
+
+    /// Starts without this many of the last data nodes. [`Cluster::join`] adds them.
+    #[must_use]
+    pub fn later(mut self, nodes: usize) -> Self {
+        self.later = nodes;
+        self
+    }
+
+    /// Connects the nodes directly, for benchmarks. The network then cannot be cut.
+    #[must_use]
+    pub fn without_cables(mut self) -> Self {
+        self.without_cables = true;
         self
     }
 
@@ -159,7 +184,8 @@ impl Builder {
         }
         lay_cables(&mut cluster)?;
         self.found(&mut cluster)?;
-        let names: Vec<_> = cluster.nodes.iter().skip(1).map(|n| n.name.clone()).collect();
+        let mut names: Vec<_> = cluster.nodes.iter().skip(1).map(|n| n.name.clone()).collect();
+        names.drain(self.data_nodes - 1 - self.later..self.data_nodes - 1);
         for name in names {
             self.admit(&mut cluster, &name)?;
         }
@@ -187,6 +213,7 @@ impl Builder {
                     witness,
                     ports: Ports { link: free_port()?, gateway: free_port()?, web: free_port()? },
                     read_only: self.read_only.then(free_port).transpose()?,
+                    tables: self.tables.then(free_port).transpose()?,
                     env: env.map(|(_, k, v)| (k.clone(), v.clone())).collect(),
                     child: None,
                     disk_was_full: AtomicBool::new(false),
@@ -241,11 +268,14 @@ impl Builder {
             Ok((to.name.clone(), toml::Value::from(cable.addr().to_string())))
         });
         let routes = routes.collect::<Result<toml::Table>>()?;
-        settings.insert("routes".to_owned(), toml::Value::Table(routes));
-        if let Some(at) = node.read_only() {
+        if !self.without_cables {
+            settings.insert("routes".to_owned(), toml::Value::Table(routes));
+        }
+        for (name, at) in [("read_only", node.read_only()), ("tables", node.tables())] {
+            let Some(at) = at else { continue };
             let listen = settings.get_mut("listen").and_then(|l| l.as_table_mut());
             let listen = listen.context("[listen] is a table")?;
-            listen.insert("read_only".to_owned(), at.to_string().into());
+            listen.insert(name.to_owned(), at.to_string().into());
         }
         if let Some(zone) = self.zones.get(name) {
             settings.insert("zone".to_owned(), zone.clone().into());

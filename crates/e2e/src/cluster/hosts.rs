@@ -68,6 +68,12 @@ impl Cluster {
         Ok(ended)
     }
 
+    /// Adds a node that [`super::Builder::later`] has left out, and starts it.
+    pub fn join(&mut self, name: &str) -> Result<()> {
+        let through = self.nodes_up().next().context("no node runs")?.name.clone();
+        self.builder.clone().admit_through(self, name, &through)
+    }
+
     /// Removes a node from the cluster through another one, deletes its files, and lets it join
     /// again under its name.
     pub fn replace(&mut self, name: &str, through: &str) -> Result<()> {

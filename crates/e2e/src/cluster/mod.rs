@@ -56,6 +56,8 @@ pub struct Node {
     ports: Ports,
     /// Its read-only port.
     read_only: Option<u16>,
+    /// Its port for quorum tables.
+    tables: Option<u16>,
     env: Vec<(String, String)>,
     child: Option<Child>,
     /// Whether a test filled its disk: the node then logs what it cannot write.
@@ -217,6 +219,11 @@ impl Node {
     /// The file that the disk probe writes.
     pub fn disk_probe(&self) -> PathBuf {
         self.dir.join("probe/disk")
+    }
+
+    /// Its address for quorum tables.
+    pub fn tables(&self) -> Option<std::net::SocketAddr> {
+        self.tables.map(|port| ([127, 0, 0, 1], port).into())
     }
 
     /// Whether it votes without a database.

@@ -36,6 +36,7 @@ mod sabotage;
 mod scenarios;
 mod slots;
 mod standbys;
+mod tables;
 mod tablespaces;
 mod timings;
 mod tokens;

@@ -47,6 +47,7 @@ async fn exposition(api: &Api) -> Result<String, Problem> {
         gateway: api.meter.read().await,
         events: api.node.parts.consensus.state().events.back().map_or(0, |e| e.seq),
         process: metrics::process(),
+        tables: api.tables.status(),
     };
     metrics::exposition(snapshot).map_err(|e| unavailable(format!("metrics: {e}")))
 }

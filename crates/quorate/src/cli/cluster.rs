@@ -130,6 +130,7 @@ fn new_file(args: &NodeArgs, witness: bool) -> Result<ConfigFile> {
             read_only: None,
             link: args.link,
             web: args.web,
+            tables: args.tables,
             web_tls: WebTls::default(),
         },
         postgres: PostgresFile { bin: args.postgres_bin.clone(), ..PostgresFile::default() },

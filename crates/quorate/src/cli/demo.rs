@@ -16,6 +16,7 @@ use tokio::process::{Child, Command};
 use super::{DemoArgs, Global, api_client, operate, show};
 
 mod regions;
+mod tables;
 
 /// Names of the demo's nodes.
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -47,7 +48,8 @@ impl Demo {
         self.dir.join(self.nodes[i])
     }
 
-    /// A node's address of one kind: 0 is its gateway, 1 its link, 2 its page, and 3 its relay.
+    /// A node's address of one kind: 0 is its gateway, 1 its link, 2 its page, and 3 its quorum
+    /// tables or its region's relay.
     fn address(&self, kind: usize, i: usize) -> String {
         format!("127.0.0.1:{}", usize::from(self.port) + kind * self.nodes.len() + i)
     }
@@ -93,6 +95,9 @@ impl Demo {
         ]
         .map(str::to_owned)
         .to_vec();
+        if self.nodes == NODES && usize::from(self.port) + 4 * NODES.len() <= 1 << 16 {
+            args.extend(["--tables".to_owned(), self.address(3, i)]);
+        }
         if let Some(bin) = &self.postgres_bin {
             args.extend(["--postgres-bin".to_owned(), bin.display().to_string()]);
         }
@@ -344,6 +349,10 @@ async fn guide(demo: &Demo, password: &str) {
     let program = demo.program.display();
     print_now("\nconnect, through any of the three gateways:");
     print_now(&format!("  PGPASSWORD={password} psql -h 127.0.0.1 -p {port} -U postgres"));
+    let tables = tables::guide(&demo.global(0)).await;
+    print_now(
+        &tables.unwrap_or_else(|error| format!("quorum tables are not available: {error:#}")),
+    );
     print_now("watch the cluster:");
     print_now(&format!("  {program} status --watch --dir {dir}"));
     print_now("move the writer:");

@@ -23,6 +23,7 @@ pub mod review;
 pub mod run;
 pub mod show;
 pub mod slots;
+pub mod tables;
 mod terminal;
 pub mod top;
 pub mod validate;
@@ -266,8 +267,13 @@ pub enum Command {
         #[command(subcommand)]
         command: region::RegionCommand,
     },
+    /// Keep tables without a leader, which applications use with DynamoDB's clients.
+    Tables {
+        #[command(subcommand)]
+        command: tables::TablesCommand,
+    },
     /// Plan a cluster: how many nodes, where, which commit timing, and what the plan cannot
-    /// promise. The command contacts no cluster.
+    /// promise. Only `quorum --table` contacts a cluster.
     #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
     Plan(Box<PlanArgs>),
     /// Print the cluster's CA certificate, with which applications verify gateways (`sslrootcert`).
@@ -336,6 +342,10 @@ pub struct NodeArgs {
     /// connect; use 0.0.0.0:6434 for others.
     #[arg(long, default_value = "127.0.0.1:6434")]
     pub web: SocketAddr,
+    /// Listening address for quorum tables, after `quorate tables on`. Default: port 8000 at the
+    /// address of --gateway.
+    #[arg(long)]
+    pub tables: Option<SocketAddr>,
     /// Directory of PostgreSQL's programs. Default: the newest supported version on this host.
     #[arg(long)]
     pub postgres_bin: Option<PathBuf>,
@@ -377,7 +387,8 @@ pub struct JoinArgs {
 /// `quorate demo`.
 #[derive(Debug, Clone, Args)]
 pub struct DemoArgs {
-    /// First of nine consecutive ports on 127.0.0.1. With --regions, each region needs four ports.
+    /// First of nine consecutive ports on 127.0.0.1. Quorum tables use the next three if they are
+    /// free. With --regions, each region needs four ports.
     #[arg(long, default_value_t = 7432)]
     pub port: u16,
     /// End the demo after this many seconds, and check that no acknowledged row is missing.
@@ -644,14 +655,17 @@ pub enum PlanCommand {
         #[arg(long, value_name = "N", default_value_t = 3)]
         nodes: u8,
         /// R: nodes that must answer a read.
-        #[arg(long, value_name = "R")]
-        read: u8,
+        #[arg(long, value_name = "R", required_unless_present = "table")]
+        read: Option<u8>,
         /// W: nodes that must have a write before the store acknowledges the write.
-        #[arg(long, value_name = "W")]
-        write: u8,
+        #[arg(long, value_name = "W", required_unless_present = "table")]
+        write: Option<u8>,
         /// D: nodes that are lost for good and not replaced.
         #[arg(long, value_name = "D", default_value_t = 0)]
         down: u8,
+        /// Take N, R and W from this quorum table, and show what one more lost node would do.
+        #[arg(long, value_name = "NAME", conflicts_with_all = ["nodes", "read", "write", "down"])]
+        table: Option<String>,
     },
 }
 

@@ -1,5 +1,5 @@
 //! `quorate plan`: passes the options to the calculation in `core` and prints its result. Contacts
-//! no node; measures round-trips if `--rtt` names an address.
+//! a node only for `--table`; measures round-trips if `--rtt` names an address.
 
 use std::io::{ErrorKind, Write};
 
@@ -14,6 +14,7 @@ use super::{Global, PlanArgs, PlanCommand};
 mod calculator;
 pub mod measure;
 mod picture;
+mod table;
 mod text;
 pub mod words;
 
@@ -27,9 +28,13 @@ struct Answer {
 }
 
 /// Runs `quorate plan`.
-pub fn plan(global: &Global, args: &PlanArgs) -> Result<()> {
+pub async fn plan(global: &Global, args: &PlanArgs) -> Result<()> {
     match args.command {
-        Some(PlanCommand::Quorum { nodes, read, write, down }) => {
+        Some(PlanCommand::Quorum { table: Some(ref name), .. }) => {
+            print_result(global, &table::explain(global, name).await?, table::picture)
+        }
+        Some(PlanCommand::Quorum { nodes, read, write, down, table: None }) => {
+            let (read, write) = (read.unwrap_or_default(), write.unwrap_or_default());
             let verdict = quorum::judge(quorum::Quorum { nodes, read, write, down });
             print_result(global, &verdict.map_err(refused)?, calculator::picture)
         }

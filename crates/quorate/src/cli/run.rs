@@ -31,6 +31,7 @@ use crate::drill::faults::Faults;
 use crate::link_port::{CERTIFICATE_VALIDITY, LinkDial};
 use crate::page::guard::Guard;
 use crate::page::web::{Caller, Web};
+use crate::tables::Tables;
 use crate::tls::unix_millis;
 use crate::world::Cluster;
 use crate::{api, link_port, page};
@@ -57,13 +58,14 @@ pub async fn run(global: &Global) -> Result<()> {
     let [tls, web_tls] = [(); 2].map(|()| Arc::new(TlsSource::new(None)));
     crate::tls::set_certificates(&config, &node, &tls, &web_tls)?;
     let gateway = gateway(&config, &world, tls)?;
+    let tables = Tables::start(Arc::clone(&node), config.clone(), Arc::clone(&web_tls));
     let faults = Faults::new(Arc::clone(&node), gateway.door());
     let conductor = Conductor::new(Arc::clone(&node), faults);
     tokio::spawn(crate::drill::restore::schedule(Arc::clone(&node), Arc::clone(&conductor)));
-    let api = api::router(Arc::clone(&node), conductor, gateway.meter());
+    let api = api::router(Arc::clone(&node), conductor, gateway.meter(), Arc::clone(&tables));
     let cancel = gateway.cancel_client();
     let sessions = Arc::new(Sessions::new(world, SESSIONS_MAX, cancel));
-    let listening = listen(&config, &node, &sessions, &api, web_tls).await?;
+    let listening = listen(&config, &node, &sessions, tables, &api, web_tls).await?;
     tokio::spawn(follow_members(Arc::clone(&node), config.clone()));
     tokio::spawn(renew(Arc::clone(&node), config.clone()));
     tokio::spawn(quorate_agent::coordinator::run(Arc::clone(&node)));
@@ -279,6 +281,7 @@ async fn listen(
     config: &Config,
     node: &Arc<Node>,
     sessions: &Arc<Sessions>,
+    tables: Arc<Tables>,
     api: &axum::Router,
     web_tls: Arc<TlsSource>,
 ) -> Result<tokio::task::JoinSet<()>> {
@@ -286,7 +289,7 @@ async fn listen(
     let ports = &config.file.listen;
     let links = node.parts.links.listen(&ports.link.to_string()).await?;
     let (n, s, a) = (Arc::clone(node), Arc::clone(sessions), api.clone());
-    tasks.spawn(links.serve(move |arrival| link_port::serve_arrival(&n, &s, &a, arrival)));
+    tasks.spawn(links.serve(move |arrival| link_port::serve_arrival(&n, &s, &tables, &a, arrival)));
 
     let token = std::fs::read_to_string(config.admin_token_file())
         .with_context(|| format!("cannot read {}", config.admin_token_file().display()))?;

@@ -14,7 +14,8 @@ use super::FAULT_MAX;
 
 /// Streams between nodes that a simulated network failure stops. Control requests still pass,
 /// because they end the drill.
-const ALL_STREAMS: [Kind; 4] = [Kind::Consensus, Kind::Heartbeat, Kind::Wal, Kind::Sql];
+const ALL_STREAMS: [Kind; 5] =
+    [Kind::Consensus, Kind::Heartbeat, Kind::Wal, Kind::Sql, Kind::Tables];
 
 /// A failure that a node can cause to itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

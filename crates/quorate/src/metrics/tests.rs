@@ -38,7 +38,14 @@ fn snapshot() -> Snapshot {
     );
     let gateway = Metrics { clients: 7, accounts: vec![account], ..Metrics::default() };
     let slots = crate::page::fixture::slots(4);
-    Snapshot { status, slots, gateway, events: 42, process: process() }
+    Snapshot {
+        status,
+        slots,
+        gateway,
+        events: 42,
+        process: process(),
+        tables: Some(crate::fixture::tables()),
+    }
 }
 
 #[test]
@@ -56,6 +63,8 @@ fn metrics_have_the_expected_lines() {
         "quorate_events_total 42.0",
         "quorate_region_lag_seconds{peer=\"eu\"} 0.4",
         "quorate_region_parked_rows 0.0",
+        "quorate_table_copies_down{table=\"carts\"} 1.0",
+        "quorate_tables_hints{node=\"n3\"} 5200.0",
         "quorate_alert{rule=\"lag-over-contract\",subject=\"n2\",severity=\"warning\",silenced=\"false\"} \
          1.0",
         "quorate_gateway_transactions_total{database=\"shop \\\"eu\\\"\",user=\"app\"} 5",

@@ -50,6 +50,7 @@ pub(crate) fn picture() -> Picture {
         review: review(),
         slots: Some(slots(4)),
         traffic: Some(traffic()),
+        tables: None,
         status,
     }
 }

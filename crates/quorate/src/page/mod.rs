@@ -28,6 +28,7 @@ mod parts;
 pub(crate) mod picture;
 mod region;
 mod slots;
+mod tables;
 pub mod trend;
 mod verdict;
 mod view;

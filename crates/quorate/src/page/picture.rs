@@ -44,6 +44,8 @@ pub struct Picture {
     pub slots: Option<SlotsReport>,
     /// Statistics of this node's gateway. `None` if the gateway did not answer in time.
     pub traffic: Option<Traffic>,
+    /// Quorum tables, if the cluster uses them.
+    pub tables: Option<quorate_tables::status::Status>,
 }
 
 /// Statistics of a gateway since it started. `/api/pools` omits the skipped fields: `/metrics` has
@@ -175,6 +177,7 @@ impl Source for Api {
             traffic: metrics.ok().map(|m| traffic(&m, &document, self.live.trend.ticks())),
             review: review.unwrap_or_default(),
             slots,
+            tables: self.tables.status(),
             document,
             events: state.events.iter().rev().take(EVENTS_SHOWN_MAX).cloned().collect(),
             running: state.drill.clone(),

@@ -55,8 +55,17 @@ impl Viewer {
 ///
 /// To add a section, write a function from the picture to markup, and add a line here.
 pub fn sections(picture: &Picture) -> Vec<Section> {
-    let Picture { status, document, events, running, drills, review, slots: report, traffic } =
-        picture;
+    let Picture {
+        status,
+        document,
+        events,
+        running,
+        drills,
+        review,
+        slots: report,
+        traffic,
+        tables,
+    } = picture;
     let traffic = traffic.as_ref();
     let mut all = vec![
         Section::new("now", "Now", now(&verdict(picture))),
@@ -80,6 +89,10 @@ pub fn sections(picture: &Picture) -> Vec<Section> {
     if let Some(summary) = &status.region {
         let place = all.iter().position(|s| s.id == "events").unwrap_or(all.len());
         all.insert(place, Section::new("regions", "Regions", region::region(summary)));
+    }
+    if let Some(status) = tables {
+        let place = all.iter().position(|s| s.id == "drills").unwrap_or(all.len());
+        all.insert(place, Section::new("tables", "Quorum tables", super::tables::tables(status)));
     }
     all
 }

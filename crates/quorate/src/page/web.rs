@@ -136,7 +136,8 @@ async fn accept(
     }
 }
 
-async fn begin(
+/// Makes the TLS handshake if the client begins with one.
+pub async fn begin(
     tcp: TcpStream,
     from: SocketAddr,
     source: Option<&TlsSource>,

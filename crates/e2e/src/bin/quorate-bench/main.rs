@@ -16,6 +16,7 @@ mod lag;
 mod load;
 mod regions;
 mod table;
+mod tables;
 
 /// Measures Quorate against real processes on this machine: `cargo xtask bench …`.
 #[derive(Debug, Parser)]
@@ -41,6 +42,8 @@ pub(crate) enum Bench {
     Backup(backup::Options),
     /// Apply speed, replication lag, memory and a join of regions, compared with a subscription.
     Regions(regions::Options),
+    /// Speed, repair and memory of quorum tables, compared with dynalite.
+    Tables(tables::Options),
     /// From `quorate demo` to the first row written.
     Demo {
         #[command(flatten)]
@@ -106,6 +109,7 @@ fn main() -> Result<()> {
         Bench::Backup(options) => backup::run(&options),
         Bench::Lag(options) => lag::run(&options),
         Bench::Regions(options) => regions::run(&options),
+        Bench::Tables(options) => tables::run(&options),
         Bench::Demo { build, runs } => demo::run(&build.binary()?, build.bin_dir.as_deref(), runs),
         Bench::Idle { build, seconds } => {
             load::idle(&build, &build.binary()?, Duration::from_secs(seconds))

@@ -38,7 +38,7 @@ use serde_json::{Value, json};
 
 use super::OPENAPI;
 use crate::api::{
-    address, alerts, backups, documents, drills, extract, regions, slots, validation,
+    address, alerts, backups, documents, drills, extract, regions, slots, tables, validation,
 };
 use crate::drill::conductor::Room;
 use crate::drill::faults::Fault;
@@ -294,6 +294,20 @@ fn shapes_of_regions() -> Vec<Shape> {
     ]
 }
 
+fn shapes_of_tables() -> Vec<Shape> {
+    use quorate_tables::status;
+    vec![
+        ("TablesStatus", names::<status::Status>()),
+        ("TablesStatus/step", names::<quorate_core::tables::Step>()),
+        ("QuorumTable", names::<status::TableStatus>()),
+        ("QuorumTable/kind", names::<quorate_core::tables::TableKind>()),
+        ("TablesNode", names::<status::NodeStatus>()),
+        ("TablesReport", names::<status::Report>()),
+        ("TablesHints", names::<status::Hints>()),
+        ("TablesProgress", names::<status::Progress>()),
+    ]
+}
+
 fn shapes_of_slots_and_drills() -> Vec<Shape> {
     vec![
         ("OpenPool", names::<PoolLine>()),
@@ -410,6 +424,7 @@ fn shapes_have_the_names_of_their_types() {
     shapes.extend(shapes_of_slots_and_drills());
     shapes.extend(shapes_of_backups());
     shapes.extend(shapes_of_regions());
+    shapes.extend(shapes_of_tables());
     shapes.extend(shapes_of_the_document());
     for (place, names) in &shapes {
         let shape = shape(&description, place);
@@ -483,6 +498,8 @@ fn routes_read_the_bodies_that_are_described() {
         takes::<quorate_regions::ConflictFilter>(&d, "/api/region/conflicts"),
         takes::<regions::ResolveAsk>(&d, "/api/region/resolve"),
         takes::<regions::RemoveAsk>(&d, "/api/region/remove"),
+        takes::<tables::KeyAsk>(&d, "/api/tables/key/create"),
+        takes::<tables::KeyAsk>(&d, "/api/tables/key/revoke"),
         takes::<validation::ValidateAsk>(&d, "/api/validate"),
         takes::<drills::DrillAsk>(&d, "/api/drill"),
         takes::<drills::PlanAsk>(&d, "/api/drill/plan"),
@@ -594,6 +611,7 @@ fn what_nodes_say_is_as_described() {
     check(&answer("get", "/api/region"), json!(report));
     let status = ClusterStatus { region: Some(summary), ..fixture::picture().status };
     check(&answer("get", "/api/status"), json!(status));
+    check(&answer("get", "/api/tables"), json!(crate::fixture::tables()));
     check(shape(&d, "RegionsSpec"), json!(crate::fixture::regions_spec()));
     let version = DocumentVersion { version: 1, at: 2, document: Document::default() };
     check(&answer("get", "/api/config"), json!([version]));

@@ -1,0 +1,198 @@
+//! The consensus record of quorum tables: definitions, access keys, and which node keeps what.
+//!
+//! Items never pass through consensus. The crate `tables` stores and replicates them.
+
+mod layout;
+mod placement;
+mod table;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+pub use layout::{Layout, PARTITIONS, Place, Range, Ring, Sets, Step};
+pub use placement::{Keepers, plan};
+use serde::{Deserialize, Serialize};
+pub use table::{KeyAttribute, Table, TableKind};
+
+use crate::limits::{ACCESS_KEYS_MAX, TABLES_MAX};
+use crate::{Because, NodeId};
+
+/// Everything about quorum tables that the cluster agrees on.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tables {
+    /// Whether nodes listen for applications.
+    pub serving: bool,
+    /// Valid access keys by id. Their secrets are derived, not stored.
+    pub keys: BTreeMap<String, AccessKey>,
+    /// Tables by name.
+    pub tables: BTreeMap<String, Table>,
+    /// The highest id that a table ever had.
+    pub last_table: u32,
+    /// The highest incarnation that a node ever had.
+    pub last_incarnation: u32,
+    /// The disk of each node that has opened its store.
+    pub disks: BTreeMap<NodeId, Disk>,
+    /// Which node keeps which items.
+    pub layout: Layout,
+}
+
+/// An application's access key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessKey {
+    /// The name that the operator chose.
+    pub name: String,
+    /// Milliseconds since 1970.
+    pub created: u64,
+}
+
+/// Identifies a node's current disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Disk {
+    /// A random number that the disk holds, too. A restored or empty disk lacks it.
+    pub token: u64,
+    /// A number that no other start of any node has. It makes versions unique.
+    pub incarnation: u32,
+}
+
+/// A change of [`Tables`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TablesChange {
+    /// Opens or closes the port for applications.
+    Serve { on: bool },
+    /// Adds an access key.
+    AddKey { id: String, name: String },
+    /// Revokes an access key.
+    RemoveKey { id: String },
+    /// Creates a table. The record assigns its id. `sets` places its copies unless another table
+    /// has the same N.
+    Create { name: String, table: Box<Table>, layout: u64, sets: Sets },
+    /// Replaces a table's settings if they still are `before`.
+    Alter { name: String, before: Box<Table>, after: Box<Table> },
+    /// Deletes a table.
+    Drop { name: String, id: u32 },
+    /// Replaces a node's token if it still is `expect`. A disk that is not `intact` is lost.
+    Register { node: NodeId, expect: Option<u64>, token: u64, intact: bool },
+    /// Begins to move copies, if the layout still has this number.
+    Move { layout: u64, next: BTreeMap<u8, Sets> },
+    /// Reports that a node has done its part of the step that began with this layout number.
+    Done { node: NodeId, step_since: u64 },
+}
+
+impl Tables {
+    /// Whether quorum tables were never switched on.
+    pub fn is_unused(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Applies a change. Returns the events that it causes.
+    ///
+    /// # Errors
+    /// Why the change does not fit the record, and what to do.
+    pub fn apply(&mut self, at: u64, change: &TablesChange) -> Result<Vec<Because>, String> {
+        let event = |rule, sentence: String| Ok(vec![Because::new(rule, sentence)]);
+        match change {
+            TablesChange::Serve { on } => {
+                self.serving = *on;
+                let state = if *on { "on" } else { "off" };
+                event("op-tables", format!("an operator switched quorum tables {state}"))
+            }
+            TablesChange::AddKey { id, name } => {
+                self.add_key(at, id, name)?;
+                event("op-tables", format!("an operator created the access key {name}"))
+            }
+            TablesChange::RemoveKey { id } => {
+                let key = self.keys.remove(id).ok_or("the access key is revoked already")?;
+                event("op-tables", format!("an operator revoked the access key {}", key.name))
+            }
+            TablesChange::Create { name, table, layout, sets } => {
+                self.create(name, Table { created: at, ..(**table).clone() }, *layout, sets)?;
+                event("op-tables", format!("an application created the table {name}"))
+            }
+            TablesChange::Alter { name, before, after } => {
+                let table = self.tables.get_mut(name).filter(|table| *table == &**before);
+                *table.ok_or("the table changed meanwhile: try again")? = (**after).clone();
+                Ok(Vec::new())
+            }
+            TablesChange::Drop { name, id } => {
+                self.drop_table(name, *id)?;
+                event("op-tables", format!("an application deleted the table {name}"))
+            }
+            TablesChange::Register { node, expect, token, intact } => {
+                self.register(*node, *expect, *token, *intact)
+            }
+            TablesChange::Move { layout, next } => self.layout.begin(*layout, next),
+            TablesChange::Done { node, step_since } => self.layout.finish(*node, *step_since),
+        }
+    }
+
+    /// Gives up the copies of a node that left the cluster. Returns the events that this causes.
+    pub fn remove_node(&mut self, node: NodeId) -> Vec<Because> {
+        match self.disks.remove(&node) {
+            Some(_) => self.layout.lose(node, false),
+            None => Vec::new(),
+        }
+    }
+
+    fn add_key(&mut self, at: u64, id: &str, name: &str) -> Result<(), String> {
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+        if !(1..=64).contains(&name.len()) || !name.chars().all(is_plain) {
+            return Err("name the key with 1 to 64 letters, digits, '-', '_' or '.'".to_owned());
+        }
+        if self.keys.values().any(|key| key.name == name) {
+            return Err(format!("the access key {name} exists already: choose another name"));
+        }
+        if self.keys.len() >= ACCESS_KEYS_MAX {
+            return Err(format!("a cluster has at most {ACCESS_KEYS_MAX} access keys: revoke one"));
+        }
+        self.keys.insert(id.to_owned(), AccessKey { name: name.to_owned(), created: at });
+        Ok(())
+    }
+
+    fn create(&mut self, name: &str, table: Table, layout: u64, sets: &Sets) -> Result<(), String> {
+        if self.tables.contains_key(name) {
+            return Err(format!("the table {name} exists already"));
+        }
+        if self.tables.len() >= TABLES_MAX {
+            return Err(format!("a cluster has at most {TABLES_MAX} tables: delete one"));
+        }
+        if !self.layout.rings.contains_key(&table.n) {
+            self.layout.add_ring(layout, table.n, sets)?;
+        }
+        self.last_table += 1;
+        self.tables.insert(name.to_owned(), Table { id: self.last_table, ..table });
+        Ok(())
+    }
+
+    fn drop_table(&mut self, name: &str, id: u32) -> Result<(), String> {
+        let table = self.tables.remove(name).filter(|table| table.id == id);
+        let table = table.ok_or_else(|| format!("the table {name} is deleted already"))?;
+        if self.tables.values().all(|other| other.n != table.n) {
+            self.layout.remove_ring(table.n);
+        }
+        Ok(())
+    }
+
+    fn register(
+        &mut self,
+        node: NodeId,
+        expect: Option<u64>,
+        token: u64,
+        intact: bool,
+    ) -> Result<Vec<Because>, String> {
+        if self.disks.get(&node).map(|disk| disk.token) != expect {
+            return Err(format!("{node} has registered its disk meanwhile"));
+        }
+        self.last_incarnation += 1;
+        self.disks.insert(node, Disk { token, incarnation: self.last_incarnation });
+        if intact {
+            return Ok(Vec::new());
+        }
+        let sentence = format!(
+            "{node} started with an empty or restored store of quorum tables, and copies its items \
+             from the other nodes again"
+        );
+        Ok([vec![Because::new("tables-disk", sentence)], self.layout.lose(node, true)].concat())
+    }
+}

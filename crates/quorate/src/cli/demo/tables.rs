@@ -1,0 +1,26 @@
+//! The demo's quorum tables: switches them on, and prints lines to try them with.
+
+use anyhow::{Context, Result};
+
+use super::super::{Global, tables};
+
+/// The name of the demo's access key.
+const KEY: &str = "demo";
+
+/// Lines for the AWS command line and for boto3.
+pub(super) async fn guide(global: &Global) -> Result<String> {
+    let status = tables::switch_on(global).await?;
+    let address = status.nodes.values().find_map(|node| node.report.as_ref()?.address.as_ref());
+    let address = address.with_context(|| status.problems.join("; "))?;
+    // A kept demo has the key already, but its secret is shown only once.
+    if status.keys.contains_key(KEY) {
+        tables::key(global, "revoke", KEY).await?;
+    }
+    let exports = tables::exports(&tables::key(global, "create", KEY).await?);
+    Ok(format!(
+        "use quorum tables, with DynamoDB's clients:\n  {exports}\n  \
+         aws dynamodb list-tables --endpoint-url http://{address}\n  \
+         python3 -c 'import boto3; print(boto3.client(\"dynamodb\", \
+         endpoint_url=\"http://{address}\").list_tables()[\"TableNames\"])'"
+    ))
+}

@@ -1,0 +1,87 @@
+//! `quorate plan quorum --table`: the calculator for a table of the running cluster.
+
+use anyhow::Result;
+use quorate_core::plan::quorum::{Quorum, Verdict, judge};
+use quorate_core::tables::TableKind;
+use quorate_tables::status::TableStatus;
+use serde::Serialize;
+
+use super::super::api_client::Failure;
+use super::super::{Global, tables};
+use super::text::section;
+use super::{calculator, refused};
+
+/// The verdict for a table's N, W and R, and its state.
+#[derive(Serialize)]
+pub struct Explained {
+    table: String,
+    /// What works with the nodes that answer now.
+    now: String,
+    /// What works after the loss of one more node.
+    next_loss: String,
+    #[serde(flatten)]
+    verdict: Verdict,
+}
+
+pub async fn explain(global: &Global, name: &str) -> Result<Explained> {
+    let Some(table) = tables::fetch(global).await?.tables.remove(name) else {
+        let because =
+            format!("there is no table {name:?}: `quorate tables status` lists the tables");
+        return Err(Failure::Refused(because).into());
+    };
+    let quorum = Quorum { nodes: table.n, read: table.r, write: table.w, down: 0 };
+    Ok(Explained {
+        table: name.to_owned(),
+        now: without(&table, table.down),
+        next_loss: without(&table, table.n.min(table.down + 1)),
+        verdict: judge(quorum).map_err(refused)?,
+    })
+}
+
+pub fn picture(explained: &Explained) -> String {
+    let Explained { table, now, next_loss, verdict } = explained;
+    let state = [format!("Now: {now}"), format!("After one more lost node: {next_loss}")];
+    format!("table {table}\n{}\n{}", section("State", &state), calculator::picture(verdict))
+}
+
+/// What works for the items that lack this many copies.
+fn without(table: &TableStatus, down: u8) -> String {
+    let (left, n) = (table.n - down, table.n);
+    let reads = match left {
+        0 => "Reads FAIL",
+        _ if left >= table.read_needs() => "Reads work",
+        _ if table.kind == TableKind::Conditional => "Reads FAIL",
+        _ => "Reads FAIL unless they accept old values (x-quorate-r: 1)",
+    };
+    let writes = match left {
+        _ if left >= table.w => "Writes work",
+        0 if table.kind == TableKind::KeepAll => "Writes FAIL",
+        _ if table.sloppy => "Writes work, but count hints",
+        _ => "Writes FAIL",
+    };
+    let loss = match down >= table.w {
+        _ if table.sloppy => "A confirmed write may be on one disk only",
+        true => "Confirmed writes may be lost if the missing disks never return",
+        false => "No confirmed write is lost",
+    };
+    format!("every item has at least {left} of {n} copies. {reads}. {writes}. {loss}.")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_second_lost_copy_stops_a_strict_table_but_not_a_sloppy_one() {
+        let (kind, items, bytes) = (TableKind::Latest, 0, 0);
+        let strict = TableStatus { kind, n: 3, w: 2, r: 2, sloppy: false, down: 0, items, bytes };
+        assert!(
+            without(&strict, 1).ends_with("Reads work. Writes work. No confirmed write is lost.")
+        );
+        assert!(without(&strict, 2).contains("Writes FAIL. Confirmed writes may be lost"));
+        // A read brings its result to W copies.
+        assert!(without(&TableStatus { w: 3, ..strict.clone() }, 1).contains("Reads FAIL"));
+        let sloppy = TableStatus { r: 1, sloppy: true, ..strict };
+        assert!(without(&sloppy, 2).contains("Reads work. Writes work, but count hints."));
+    }
+}

@@ -1,0 +1,161 @@
+//! `quorate tables`: quorum tables, which applications use with DynamoDB's clients.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use clap::Subcommand;
+use quorate_core::because::list;
+use quorate_core::human_readable::bytes;
+use quorate_core::tables::Step;
+use quorate_tables::status::Status;
+use serde_json::{Value, json};
+
+use super::operate::print_result;
+use super::{Global, api_client, show};
+use crate::http::Ask;
+
+/// How long `on` waits for all nodes to listen.
+const START_WAIT: Duration = Duration::from_secs(10);
+/// Pause between two looks at the nodes.
+const POLL: Duration = Duration::from_millis(100);
+
+/// The commands of `quorate tables`.
+#[derive(Debug, Subcommand)]
+pub enum TablesCommand {
+    /// Let every node listen for DynamoDB's protocol, by default on port 8000.
+    On,
+    /// Close that port on every node. The tables and their items stay.
+    Off,
+    /// Show the tables, each node's copies and hints, and the progress of repairs and moves.
+    Status,
+    /// Create or revoke the access keys of applications.
+    Key {
+        #[command(subcommand)]
+        command: KeyCommand,
+    },
+}
+
+/// The commands of `quorate tables key`.
+#[derive(Debug, Subcommand)]
+pub enum KeyCommand {
+    /// Create an access key for all tables, and print its secret once.
+    Create {
+        /// A name for people, such as the application's.
+        name: String,
+    },
+    /// Make an access key invalid.
+    Revoke {
+        /// The key's name.
+        name: String,
+    },
+}
+
+/// `quorate tables`.
+pub async fn tables(global: &Global, command: TablesCommand) -> Result<()> {
+    match command {
+        TablesCommand::On => {
+            let status = switch_on(global).await?;
+            print_result(global, &text(&status), json!(status));
+        }
+        TablesCommand::Off => {
+            let answer = api_client::call(global, Ask::post("/api/tables/off", json!({}))).await?;
+            print_result(global, "quorum tables are off; their items stay on the nodes", answer);
+        }
+        TablesCommand::Status => {
+            let status = fetch(global).await?;
+            print_result(global, &text(&status), json!(status));
+        }
+        TablesCommand::Key { command: KeyCommand::Create { name } } => {
+            let key = key(global, "create", &name).await?;
+            print_result(global, &exports(&key), key);
+        }
+        TablesCommand::Key { command: KeyCommand::Revoke { name } } => {
+            let answer = key(global, "revoke", &name).await?;
+            print_result(global, &format!("the access key {name} is revoked"), answer);
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn fetch(global: &Global) -> Result<Status> {
+    api_client::get(global, "/api/tables").await
+}
+
+/// Switches tables on. Waits a while until each node listens or reports why it cannot.
+pub(super) async fn switch_on(global: &Global) -> Result<Status> {
+    api_client::call(global, Ask::post("/api/tables/on", json!({}))).await?;
+    let deadline = Instant::now() + START_WAIT;
+    loop {
+        let status = fetch(global).await?;
+        let mut reports = status.nodes.values().map(|node| node.report.as_ref());
+        let have_tried =
+            reports.all(|r| r.is_some_and(|r| r.address.is_some() || r.problem.is_some()));
+        if status.serving && have_tried || Instant::now() > deadline {
+            return Ok(status);
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+pub(super) async fn key(global: &Global, verb: &str, name: &str) -> Result<Value> {
+    api_client::call(global, Ask::post(format!("/api/tables/key/{verb}"), json!({ "name": name })))
+        .await
+}
+
+/// A new key as a line for the shell. Clients need some region, and Quorate accepts any.
+pub(super) fn exports(key: &Value) -> String {
+    let [id, secret] = ["id", "secret"].map(|field| key[field].as_str().unwrap_or_default());
+    format!("export AWS_ACCESS_KEY_ID={id} AWS_SECRET_ACCESS_KEY={secret} AWS_DEFAULT_REGION=local")
+}
+
+fn text(status: &Status) -> String {
+    if status.nodes.is_empty() {
+        return "quorum tables are off: switch them on with `quorate tables on`".to_owned();
+    }
+    let keys = match status.keys.len() {
+        0 => "none, create one with `quorate tables key create NAME`".to_owned(),
+        _ => list(status.keys.keys()),
+    };
+    let state = if status.serving { "on" } else { "off" };
+    let mut parts = vec![format!("quorum tables are {state} · access keys: {keys}")];
+    let row =
+        |cells: &[&dyn ToString]| cells.iter().map(|cell| cell.to_string()).collect::<Vec<_>>();
+    let mut rows =
+        vec![row(&[&"TABLE", &"KIND", &"N", &"W", &"R", &"COPIES UP", &"ITEMS", &"SIZE"])];
+    rows.extend(status.tables.iter().map(|(name, t)| {
+        row(&[name, &t.kind_words(), &t.n, &t.w, &t.r, &(t.n - t.down), &t.items, &bytes(t.bytes)])
+    }));
+    parts.extend((rows.len() > 1).then(|| show::table(&rows)));
+    let mut rows = vec![row(&[&"NODE", &"ADDRESS", &"PARTITIONS", &"HINTS FOR IT", &"STATE"])];
+    rows.extend(status.nodes.iter().map(|(name, node)| {
+        let address =
+            node.report.as_ref().and_then(|report| report.address.as_deref()).unwrap_or("-");
+        row(&[name, &address, &node.partitions, &status.hints_for(*name), &status.activity(*name)])
+    }));
+    parts.push(show::table(&rows));
+    let awaited = || format!("copies are moving; waiting for {}", list(&status.awaited));
+    let moving = (status.step != Step::Stable).then(awaited);
+    let notes: Vec<_> =
+        moving.into_iter().chain(status.problems.iter().map(|p| format!("PROBLEM: {p}"))).collect();
+    parts.extend((!notes.is_empty()).then(|| notes.join("\n")));
+    parts.iter().map(|part| part.trim_end()).collect::<Vec<_>>().join("\n\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_status_shows_progress_and_problems() {
+        let text = text(&crate::fixture::tables());
+        for words in [
+            "keep-all, sloppy",
+            "copying, 25 % of 4",
+            "unreachable",
+            "waiting for n2",
+            "PROBLEM: n3",
+        ] {
+            assert!(text.contains(words), "{words}\n{text}");
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! Metrics of quorum tables. A cluster that has never switched them on has none.
+
+use std::fmt;
+
+use quorate_tables::status::Status;
+
+use super::{Out, gauge};
+
+pub(super) fn encode(status: Option<&Status>, out: &mut Out<'_>) -> fmt::Result {
+    let Some(status) = status else { return Ok(()) };
+    let tables =
+        || status.tables.iter().map(|(name, table)| (vec![("table", name.as_str())], table));
+    out.all(
+        &gauge(
+            "quorate_table_copies_down",
+            "Most copies of one item that are lost or unreachable.",
+        ),
+        tables().map(|(labels, table)| (labels, f64::from(table.down))),
+    )?;
+    out.all(
+        &gauge("quorate_table_items", "Items of a quorum table."),
+        tables().map(|(labels, table)| (labels, table.items as f64)),
+    )?;
+    out.all(
+        &gauge("quorate_tables_hints", "Writes that other nodes keep for this node."),
+        status.nodes.keys().map(|n| (vec![("node", n.as_str())], status.hints_for(*n) as f64)),
+    )?;
+    let help = "Problems that `quorate tables status` lists.";
+    out.one(&gauge("quorate_tables_problems", help), status.problems.len() as f64)
+}

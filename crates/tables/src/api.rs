@@ -1,0 +1,164 @@
+//! DynamoDB's protocol: turns an application's requests into operations of the coordinator.
+
+mod batches;
+mod http;
+mod items;
+mod keep_all;
+mod pages;
+mod settings;
+mod tables;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+pub use http::secret;
+use quorate_core::State;
+use quorate_core::tables::{KeyAttribute, Table};
+use quorate_dynamodb::{self as dynamodb, Error, Json, KeyType, Kind, Request, Schema};
+use serde_json::json;
+pub(crate) use settings::Headers;
+use tokio::sync::{Mutex, Semaphore};
+use tokio::time::{Instant, timeout};
+
+use crate::coordinator::Coordinator;
+use crate::limits;
+use crate::model::Key;
+use crate::upkeep::Upkeep;
+
+pub(crate) struct Service {
+    node: Arc<Coordinator>,
+    upkeep: Arc<Upkeep>,
+    /// Bytes of requests that may still begin.
+    room: Semaphore,
+    /// When the last complete read of consensus began.
+    refreshed: Mutex<Option<Instant>>,
+}
+
+/// A successful response.
+#[derive(Debug)]
+pub(crate) struct Answer {
+    pub(crate) body: Json,
+    /// Hints that counted as confirmations.
+    pub(crate) hints: usize,
+}
+
+/// A table, with the W and R of one request.
+struct Target {
+    table: Table,
+    schema: Schema,
+}
+
+impl Service {
+    pub(crate) fn new(upkeep: Arc<Upkeep>) -> Arc<Self> {
+        let (node, room) = (Arc::clone(&upkeep.node), Semaphore::new(limits::BODIES_BYTES_MAX));
+        Arc::new(Self { node, upkeep, room, refreshed: Mutex::default() })
+    }
+
+    pub(crate) async fn perform(
+        &self,
+        request: Request,
+        headers: &Headers,
+    ) -> Result<Answer, Error> {
+        self.upkeep.requests.fetch_add(1, Ordering::Relaxed);
+        let (mut answer, name, capacity) = match request {
+            Request::Get { table, key, consistent, projection, capacity } => {
+                let target = self.target(&table, headers, consistent).await?;
+                let item = self.get(&target, target.key(&target.schema.key(&key)?)).await?;
+                let item = item.map(|item| keep_all::project(item, projection.as_ref()));
+                let body =
+                    item.map_or(json!({}), |item| json!({ "Item": dynamodb::item_json(&item) }));
+                (body.into(), table, capacity)
+            }
+            Request::Write { table, write, capacity } => {
+                let target = self.target(&table, headers, true).await?;
+                let key = target.check(&write)?;
+                (Box::pin(self.write(&target, key, write, headers)).await?, table, capacity)
+            }
+            Request::Query { table, query, reading, capacity } => {
+                let target = self.target(&table, headers, reading.consistent).await?;
+                (Box::pin(self.query(&target, &query, &reading)).await?.into(), table, capacity)
+            }
+            Request::Scan { table, segment, segments, reading, capacity } => {
+                let target = self.target(&table, headers, reading.consistent).await?;
+                let page = Box::pin(self.scan(&target, (segment, segments), &reading)).await?;
+                (page.into(), table, capacity)
+            }
+            Request::BatchGet { tables, capacity } => {
+                return Box::pin(self.batch_get(tables, capacity, headers)).await;
+            }
+            Request::BatchWrite { writes, capacity } => {
+                return Box::pin(self.batch_write(writes, capacity, headers)).await;
+            }
+            other => return Ok(Box::pin(self.manage(other)).await?.into()),
+        };
+        if capacity {
+            answer.body["ConsumedCapacity"] = no_capacity(&name);
+        }
+        Ok(answer)
+    }
+
+    async fn target(
+        &self,
+        name: &str,
+        headers: &Headers,
+        consistent: bool,
+    ) -> Result<Target, Error> {
+        let found = self.find(|state| state.tables.tables.get(name).cloned()).await;
+        let mut table = found.ok_or_else(|| not_found(name))?;
+        headers.apply(&mut table, consistent)?;
+        Ok(Target { schema: schema(&table), table })
+    }
+
+    /// Looks something up in the state. Asks consensus before it gives up, because another node may
+    /// have just created it. Requests that wait share one question.
+    async fn find<T>(&self, look: impl Fn(&State) -> Option<T>) -> Option<T> {
+        if let Some(found) = look(&self.node.state()) {
+            return Some(found);
+        }
+        drop(timeout(limits::REFRESH_WITHIN, Box::pin(self.refresh())).await);
+        look(&self.node.state())
+    }
+
+    /// Makes this node work under a state that has all changes from before the call.
+    async fn refresh(&self) -> Option<()> {
+        let asked = Instant::now();
+        let mut refreshed = self.refreshed.lock().await;
+        if refreshed.is_none_or(|began| began <= asked) {
+            let began = Instant::now();
+            self.node.cluster.read().await.ok()?;
+            self.upkeep.adopt();
+            self.node.replica.run(|_| Ok(())).await.ok()?;
+            *refreshed = Some(began);
+        }
+        Some(())
+    }
+}
+
+impl Target {
+    fn key(&self, key: &dynamodb::Key) -> Key {
+        Key::new(&self.table, &key.hash, &key.range)
+    }
+}
+
+impl From<Json> for Answer {
+    fn from(body: Json) -> Self {
+        Self { body, hints: 0 }
+    }
+}
+
+fn schema(table: &Table) -> Schema {
+    let attribute = |key: &KeyAttribute| dynamodb::KeyAttribute {
+        name: key.name.clone(),
+        kind: key.kind.parse().unwrap_or(KeyType::S),
+    };
+    Schema { hash: attribute(&table.hash), range: table.range.as_ref().map(attribute) }
+}
+
+/// Quorate meters nothing, but some libraries expect this field.
+fn no_capacity(table: &str) -> Json {
+    json!({ "TableName": table, "CapacityUnits": 0 })
+}
+
+fn not_found(name: &str) -> Error {
+    Error::new(Kind::ResourceNotFound, format!("the table {name} does not exist"))
+}

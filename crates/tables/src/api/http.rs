@@ -1,0 +1,143 @@
+//! HTTP: checks a request's signature, and limits its size and the number of requests at once.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use hyper::body::{Body, Incoming};
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::server::conn::http1;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use quorate_core::State;
+use quorate_dynamodb::{Error, Kind, Signed, parse};
+use ring::hmac;
+use tokio::time::timeout;
+
+use super::{Answer, Headers, Service};
+use crate::limits;
+use crate::transport::Stream;
+
+/// What precedes the operation in the header `x-amz-target`.
+const TARGET: &str = "DynamoDB_20120810.";
+/// Longest head of a request, and the buffer of each connection.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+
+/// The secret of an access key. Every node derives it from the cluster's key, so none stores it.
+pub fn secret(state: &State, key_id: &str) -> String {
+    STANDARD.encode(&derive(state, &[b"access key ", key_id.as_bytes()]).as_ref()[..30])
+}
+
+/// A value that only members of the cluster can compute.
+pub(super) fn derive(state: &State, parts: &[&[u8]]) -> hmac::Tag {
+    let mut context =
+        hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, state.ca.key.as_bytes()));
+    parts.iter().for_each(|part| context.update(part));
+    context.sign()
+}
+
+impl Service {
+    pub(crate) async fn serve(self: Arc<Self>, stream: impl Stream + 'static) {
+        let service = hyper::service::service_fn(|request| {
+            let service = Arc::clone(&self);
+            async move { Ok::<_, Infallible>(service.respond(request).await) }
+        });
+        let mut builder = http1::Builder::new();
+        builder
+            .timer(TokioTimer::new())
+            .header_read_timeout(limits::CLIENT_WAIT)
+            .max_buf_size(HEAD_BYTES_MAX);
+        if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
+            tracing::debug!(%error, "a connection to the port of quorum tables ended");
+        }
+    }
+
+    async fn respond(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
+        if request.method() == Method::GET {
+            return Response::new(
+                "healthy: Quorate's quorum tables, for DynamoDB's clients\n".into(),
+            );
+        }
+        let (status, answer) = match self.answer(request).await {
+            Ok(answer) => (200, answer),
+            Err(error) => (error.status(), error.to_json().into()),
+        };
+        let mut response =
+            Response::new(serde_json::to_vec(&answer.body).unwrap_or_default().into());
+        *response.status_mut() = StatusCode::from_u16(status).unwrap_or_default();
+        let headers = response.headers_mut();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-amz-json-1.0"));
+        if answer.hints > 0 {
+            headers.insert("x-quorate-hints", answer.hints.into());
+        }
+        response
+    }
+
+    async fn answer(&self, request: Request<Incoming>) -> Result<Answer, Error> {
+        let (head, body) = request.into_parts();
+        let all: Vec<_> =
+            head.headers.iter().map(|(name, v)| (name.as_str(), v.as_bytes())).collect();
+        let (method, path, query) = (head.method.as_str(), head.uri.path(), head.uri.query());
+        let signed =
+            Signed { method, path, query: query.unwrap_or_default(), headers: &all, body: &[] };
+        let claim = signed.claim(self.node.cluster.wall() / 1_000_000)?;
+        let id = claim.key_id;
+        let known =
+            self.find(|state| state.tables.keys.contains_key(id).then(|| secret(state, id)));
+        let secret = known.await.ok_or_else(|| {
+            let message =
+                "the access key is unknown or revoked: create one with `quorate tables key create`";
+            Error::new(Kind::UnrecognizedClient, message)
+        })?;
+
+        let text = |name| head.headers.get(name).map(|v| String::from_utf8_lossy(v.as_bytes()));
+        let target = text("x-amz-target").unwrap_or_default();
+        let operation = target.strip_prefix(TARGET).unwrap_or(&target);
+        let length =
+            body.size_hint().upper().map_or(limits::BODY_BYTES_MAX, |bytes| bytes as usize);
+        if length > limits::BODY_BYTES_MAX {
+            return Err(too_large());
+        }
+        let _room = self.room.acquire_many(weight(operation).max(length) as u32).await;
+        let body = &read(body).await?;
+        Signed { body, ..signed }.verify(&claim, &secret)?;
+
+        let known = ["x-quorate-w", "x-quorate-r", "x-quorate-context"];
+        if let Some((name, _)) =
+            all.iter().find(|(n, _)| n.starts_with("x-quorate-") && !known.contains(n))
+        {
+            return Err(Error::validation(format!(
+                "the header {name} is unknown: use {}",
+                known.join(", ")
+            )));
+        }
+        let [w, r, context] = known.map(|name| text(name).map(String::from));
+        self.perform(parse(operation, body)?, &Headers { w, r, context }).await
+    }
+}
+
+fn weight(operation: &str) -> usize {
+    match operation {
+        "Query" | "Scan" => limits::PAGE_WEIGHT,
+        "BatchGetItem" => limits::BATCH_WEIGHT,
+        _ => limits::REQUEST_WEIGHT,
+    }
+}
+
+async fn read(body: Incoming) -> Result<Bytes, Error> {
+    match timeout(limits::CLIENT_WAIT, Limited::new(body, limits::BODY_BYTES_MAX).collect()).await {
+        Ok(Ok(body)) => Ok(body.to_bytes()),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
+        _ => {
+            Err(Error::new(Kind::Serialization, "the request's body is incomplete: send it again"))
+        }
+    }
+}
+
+fn too_large() -> Error {
+    let most = limits::BODY_BYTES_MAX >> 20;
+    Error::new(Kind::RequestTooLarge, format!("a request has at most {most} MB: split it"))
+}

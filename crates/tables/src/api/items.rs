@@ -1,0 +1,89 @@
+//! Reads and writes of one item, for each kind of table.
+
+use quorate_core::tables::{Table, TableKind};
+use quorate_dynamodb::{Action, Error, Item, Write};
+use serde_json::json;
+
+use super::{Answer, Headers, Service, Target, keep_all};
+use crate::coordinator::damaged;
+use crate::message::Change;
+use crate::model::{Cells, Key, Record};
+
+impl Target {
+    /// Checks that the table can take a write. Returns its key.
+    pub(super) fn check(&self, write: &Write) -> Result<Key, Error> {
+        let key = self.key(&write.key(&self.schema)?);
+        if self.table.kind != TableKind::Conditional
+            && let Some(part) = write.needs_old_item()
+        {
+            return Err(Error::validation(format!(
+                "{part} needs the copies to agree on the item first. Create the table with the tag \
+                 quorate:kind=conditional"
+            )));
+        }
+        if self.table.kind == TableKind::KeepAll {
+            keep_all::check(&write.action)?;
+        }
+        Ok(key)
+    }
+}
+
+impl Service {
+    pub(super) async fn get(&self, target: &Target, key: Key) -> Result<Option<Item>, Error> {
+        let record = self.node.get(&target.table, key.clone()).await?;
+        record.map_or(Ok(None), |record| self.item(&key, &record))
+    }
+
+    /// The item that an application gets for a record.
+    pub(super) fn item(&self, key: &Key, record: &Record) -> Result<Option<Item>, Error> {
+        match record {
+            Record::Siblings(siblings) => keep_all::item(&self.node.state(), key, siblings),
+            _ => record.item().map_err(damaged),
+        }
+    }
+
+    /// Performs a write that [`Target::check`] has passed.
+    pub(super) async fn write(
+        &self,
+        target: &Target,
+        key: Key,
+        write: Write,
+        headers: &Headers,
+    ) -> Result<Answer, Error> {
+        let table = &target.table;
+        let hints = match table.kind {
+            TableKind::Latest => self.write_latest(table, key, &write).await?,
+            TableKind::KeepAll => self.write_keep_all(table, key, write.action, headers).await?,
+            TableKind::Conditional => {
+                let changed = self.node.change(&key, Change::Write(write.clone())).await?;
+                return Ok(write.response(changed.old.as_ref(), changed.new.as_ref()).into());
+            }
+        };
+        Ok(Answer { body: json!({}), hints })
+    }
+
+    async fn write_latest(&self, table: &Table, key: Key, write: &Write) -> Result<usize, Error> {
+        let nothing = Item::new();
+        let (names, update) = match &write.action {
+            Action::Put(item) => return self.node.write(table, key, |v| Cells::put(item, v)).await,
+            Action::Delete(_) => {
+                return self.node.write(table, key, |v| Cells::put(&nothing, v)).await;
+            }
+            Action::Update(names, update) => (names, update),
+        };
+        // The write does not depend on this read, which only finds wrong types and oversized items.
+        let old = match self.node.get(table, key.clone()).await {
+            Ok(record) => {
+                record.map(|record| record.item()).transpose().map_err(damaged)?.flatten()
+            }
+            Err(_) if table.sloppy => None,
+            Err(error) => return Err(error),
+        };
+        let names = if write.apply(old.as_ref())?.is_some() { names } else { &nothing };
+        let edits = update.edits().unwrap_or_default();
+        if names.is_empty() && edits.is_empty() {
+            return Ok(0);
+        }
+        self.node.write(table, key, |version| Cells::update(names, &edits, version)).await
+    }
+}

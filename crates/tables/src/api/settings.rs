@@ -1,0 +1,163 @@
+//! N, W, R and the table's kind: from a table's tags, and from a request's headers.
+
+use std::collections::BTreeMap;
+
+use quorate_core::tables::{Table, TableKind};
+use quorate_dynamodb::Error;
+use quorate_dynamodb::limits::TAGS_MAX;
+
+use crate::limits::COPIES_MAX;
+
+const PREFIX: &str = "quorate:";
+const N: &str = "quorate:n";
+const W: &str = "quorate:w";
+const R: &str = "quorate:r";
+const KIND: &str = "quorate:kind";
+const CONFLICT: &str = "quorate:conflict";
+const SLOPPY: &str = "quorate:sloppy";
+/// N unless a tag sets it, or the cluster has fewer data nodes.
+const COPIES_DEFAULT: usize = 3;
+
+/// A table's tags.
+pub(super) type Tags = BTreeMap<String, String>;
+
+/// Quorate's headers of a request.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Headers {
+    /// `x-quorate-w`.
+    pub(crate) w: Option<String>,
+    /// `x-quorate-r`.
+    pub(crate) r: Option<String>,
+    /// `x-quorate-context`.
+    pub(crate) context: Option<String>,
+}
+
+impl Headers {
+    /// Gives a table the W and R of this request.
+    pub(super) fn apply(&self, table: &mut Table, consistent: bool) -> Result<(), Error> {
+        let overlap = table.overlap();
+        if let Some(w) = &self.w {
+            table.w = count("x-quorate-w", w, table.n)?;
+        }
+        if let Some(r) = &self.r {
+            table.r = count("x-quorate-r", r, table.n)?;
+        }
+        if self.context.is_some() && table.kind != TableKind::KeepAll {
+            return Err(Error::validation(format!(
+                "x-quorate-context needs the tag {CONFLICT}=keep-all"
+            )));
+        }
+        check(table)?;
+        if consistent && table.kind != TableKind::Conditional {
+            table.r = table.r.max(overlap);
+        }
+        Ok(())
+    }
+}
+
+/// Gives a new table the settings of its tags. `keepers` is the number of data nodes.
+pub(super) fn create(table: &mut Table, tags: &Tags, keepers: usize) -> Result<(), Error> {
+    let is_conditional = choice(tags, KIND, ["plain", "conditional"])?;
+    table.kind = match (is_conditional, choice(tags, CONFLICT, ["latest", "keep-all"])?) {
+        (false, false) => TableKind::Latest,
+        (false, true) => TableKind::KeepAll,
+        (true, false) => TableKind::Conditional,
+        (true, true) => {
+            return Err(Error::validation(format!(
+                "a conditional table has no conflicts: remove {CONFLICT}"
+            )));
+        }
+    };
+    table.sloppy = choice(tags, SLOPPY, ["false", "true"])?;
+    let default = keepers.clamp(1, COPIES_DEFAULT) as u8;
+    table.n = tags.get(N).map_or(Ok(default), |n| count(N, n, COPIES_MAX))?;
+    if usize::from(table.n) > keepers {
+        return Err(Error::validation(format!(
+            "{N}={} needs as many data nodes, but the cluster has {keepers}: add nodes, or lower {N}",
+            table.n
+        )));
+    }
+    table.w = tags.get(W).map_or(Ok(table.majority()), |w| count(W, w, table.n))?;
+    table.r = match (tags.get(R), table.kind) {
+        (Some(r), _) => count(R, r, table.n)?,
+        (None, TableKind::Conditional) => table.majority(),
+        (None, _) if table.sloppy => 1,
+        (None, _) => table.overlap(),
+    };
+    let known = [N, W, R, KIND, CONFLICT, SLOPPY];
+    if let Some(name) = tags.keys().find(|k| k.starts_with(PREFIX) && !known.contains(&k.as_str()))
+    {
+        let known = known.join(", ");
+        return Err(Error::validation(format!("the tag {name:?} is unknown: use {known}")));
+    }
+    table.tags = tags.clone();
+    table.tags.retain(|name, _| !name.starts_with(PREFIX));
+    if table.tags.len() > TAGS_MAX {
+        return Err(Error::validation(format!("a table has at most {TAGS_MAX} tags: remove some")));
+    }
+    check(table)
+}
+
+/// A table with other tags. Of Quorate's tags, only W and R can change.
+pub(super) fn retag(table: &Table, change: impl FnOnce(&mut Tags)) -> Result<Table, Error> {
+    let before = tags(table);
+    let mut after = before.clone();
+    change(&mut after);
+    if let Some(name) =
+        [N, KIND, CONFLICT, SLOPPY].iter().find(|n| before.get(**n) != after.get(**n))
+    {
+        return Err(Error::validation(format!("{name} cannot change: create a new table")));
+    }
+    let mut table = table.clone();
+    create(&mut table, &after, COPIES_MAX.into())?;
+    Ok(table)
+}
+
+/// The application's tags, and all of Quorate's.
+pub(super) fn tags(table: &Table) -> Tags {
+    let kind = if table.kind == TableKind::Conditional { "conditional" } else { "plain" };
+    let conflict = if table.kind == TableKind::KeepAll { "keep-all" } else { "latest" };
+    let ours = [
+        (N, table.n.to_string()),
+        (W, table.w.to_string()),
+        (R, table.r.to_string()),
+        (KIND, kind.to_owned()),
+        (CONFLICT, conflict.to_owned()),
+        (SLOPPY, table.sloppy.to_string()),
+    ];
+    table
+        .tags
+        .clone()
+        .into_iter()
+        .chain(ours.map(|(name, value)| (name.to_owned(), value)))
+        .collect()
+}
+
+fn check(table: &Table) -> Result<(), Error> {
+    let (n, w, majority) = (table.n, table.w, table.majority());
+    if table.kind == TableKind::Conditional && (table.sloppy || [w, table.r] != [majority; 2]) {
+        return Err(Error::validation(format!(
+            "a conditional table always uses {majority} of its {n} copies: set no W, R or {SLOPPY}"
+        )));
+    }
+    if w < majority && !table.sloppy {
+        return Err(Error::validation(format!(
+            "W {w} of N {n} is no majority, so a write could be ordered before an earlier one. Use \
+             W {majority}, or create the table with the tag {SLOPPY}=true"
+        )));
+    }
+    Ok(())
+}
+
+fn count(name: &str, text: &str, most: u8) -> Result<u8, Error> {
+    let count = text.trim().parse().ok().filter(|count| (1..=most).contains(count));
+    count.ok_or_else(|| Error::validation(format!("{name} must be a number from 1 to {most}")))
+}
+
+/// Whether a tag has the second of its two values. The first is the default.
+fn choice(tags: &Tags, name: &str, [first, second]: [&str; 2]) -> Result<bool, Error> {
+    match tags.get(name).map_or(first, String::as_str) {
+        value if value == first || value == second => Ok(value == second),
+        _ => Err(Error::validation(format!("{name} must be {first} or {second}"))),
+    }
+}

@@ -1,0 +1,182 @@
+//! Operations on tables. Changes go through consensus, and so need a majority of the cluster.
+
+use quorate_core::limits::TABLES_MAX;
+use quorate_core::tables::{KeyAttribute, Table, TableKind, TablesChange, plan};
+use quorate_dynamodb::{self as dynamodb, Description, Error, Json, Kind, Request, Schema};
+use serde_json::json;
+
+use super::settings::{self, Tags};
+use super::{Service, not_found, schema};
+use crate::cluster::Rejection;
+
+/// Attempts to change a table while other changes come first.
+const ATTEMPTS_MAX: usize = 5;
+
+impl Service {
+    pub(super) async fn manage(&self, request: Request) -> Result<Json, Error> {
+        // Without a majority, reads show this node's last state, and changes fail below.
+        drop(tokio::time::timeout(crate::limits::REFRESH_WITHIN, self.refresh()).await);
+        match request {
+            Request::CreateTable { table, schema, throughput, tags } => {
+                self.change(|| self.creation(&table, &schema, throughput, &tags)).await?;
+                Ok(json!({ "TableDescription": self.describe(&table, "ACTIVE")? }))
+            }
+            Request::DeleteTable { table: name } => {
+                let description = self.describe(&name, "DELETING")?;
+                self.change(|| {
+                    Ok(TablesChange::Drop { name: name.clone(), id: self.table(&name)?.id })
+                })
+                .await?;
+                Ok(json!({ "TableDescription": description }))
+            }
+            Request::DescribeTable { table } => {
+                Ok(json!({ "Table": self.describe(&table, "ACTIVE")? }))
+            }
+            Request::ListTables { after, limit } => Ok(self.list(after.as_ref(), limit)),
+            Request::UpdateTimeToLive { table, attribute, enabled } => {
+                self.alter(&table, |table| with_time_to_live(table, &attribute, enabled)).await?;
+                Ok(
+                    json!({ "TimeToLiveSpecification": { "AttributeName": attribute, "Enabled": enabled } }),
+                )
+            }
+            Request::DescribeTimeToLive { table } => {
+                let description = match self.table(&table)?.time_to_live {
+                    Some(name) => json!({ "TimeToLiveStatus": "ENABLED", "AttributeName": name }),
+                    None => json!({ "TimeToLiveStatus": "DISABLED" }),
+                };
+                Ok(json!({ "TimeToLiveDescription": description }))
+            }
+            Request::Tag { table, tags } => {
+                self.alter(&table, |table| settings::retag(table, |all| all.extend(tags.clone())))
+                    .await
+            }
+            Request::Untag { table, keys } => {
+                let remove = |all: &mut Tags| all.retain(|name, _| !keys.contains(name));
+                self.alter(&table, |table| settings::retag(table, remove)).await
+            }
+            Request::ListTags { table } => {
+                let tags = settings::tags(&self.table(&table)?).into_iter();
+                Ok(
+                    json!({ "Tags": tags.map(|(k, v)| json!({ "Key": k, "Value": v })).collect::<Json>() }),
+                )
+            }
+            _ => Err(Error::new(Kind::UnknownOperation, "this is no operation on a table")),
+        }
+    }
+
+    fn table(&self, name: &str) -> Result<Table, Error> {
+        self.node.state().tables.tables.get(name).cloned().ok_or_else(|| not_found(name))
+    }
+
+    fn creation(
+        &self,
+        name: &str,
+        schema: &Schema,
+        throughput: Option<(u64, u64)>,
+        tags: &Tags,
+    ) -> Result<TablesChange, Error> {
+        let state = self.node.state();
+        if state.tables.tables.contains_key(name) {
+            return Err(Error::new(
+                Kind::ResourceInUse,
+                format!("the table {name} exists already"),
+            ));
+        }
+        if state.tables.tables.len() >= TABLES_MAX {
+            let message = format!("a cluster has at most {TABLES_MAX} tables: delete one");
+            return Err(Error::new(Kind::LimitExceeded, message));
+        }
+        let attribute = |key: &dynamodb::KeyAttribute| KeyAttribute {
+            name: key.name.clone(),
+            kind: key.kind.as_str().to_owned(),
+        };
+        let (hash, range) = (attribute(&schema.hash), schema.range.as_ref().map(attribute));
+        let mut table = Table { hash, range, throughput, ..Table::default() };
+        // The default N must not depend on which nodes have opened their stores by now.
+        settings::create(
+            &mut table,
+            tags,
+            state.data_nodes().filter(|n| !state.leaving.contains(n)).count(),
+        )?;
+        let (keepers, layout) = (state.table_keepers(), state.tables.layout.number);
+        if keepers.len() < table.n.into() {
+            let message = format!(
+                "the table needs {} nodes, but only {} have opened their stores: try again, and see \
+                 `quorate tables status`",
+                table.n,
+                keepers.len()
+            );
+            return Err(Error::new(Kind::ServiceUnavailable, message));
+        }
+        let has_ring = state.tables.layout.rings.contains_key(&table.n);
+        let sets =
+            if has_ring { Vec::new() } else { plan(&Vec::new(), table.n, &keepers, layout + 1) };
+        Ok(TablesChange::Create { name: name.to_owned(), table: Box::new(table), layout, sets })
+    }
+
+    async fn alter(
+        &self,
+        name: &str,
+        to: impl Fn(&Table) -> Result<Table, Error>,
+    ) -> Result<Json, Error> {
+        let change = || {
+            let before = Box::new(self.table(name)?);
+            Ok(TablesChange::Alter { name: name.to_owned(), after: Box::new(to(&before)?), before })
+        };
+        self.change(change).await.map(|()| json!({}))
+    }
+
+    /// Proposes a change, and builds it anew if the state has changed meanwhile.
+    async fn change(&self, build: impl Fn() -> Result<TablesChange, Error>) -> Result<(), Error> {
+        let mut because = String::new();
+        for _ in 0..ATTEMPTS_MAX {
+            let proposed = self.node.cluster.propose(build()?).await;
+            if let Err(Rejection::Unavailable(because)) = proposed {
+                return Err(Error::new(Kind::ServiceUnavailable, because));
+            }
+            self.refresh().await;
+            match proposed {
+                Ok(()) => return Ok(()),
+                Err(rejection) => because = rejection.to_string(),
+            }
+        }
+        Err(Error::new(Kind::Throttling, because))
+    }
+
+    fn describe(&self, name: &str, status: &str) -> Result<Json, Error> {
+        let table = self.table(name)?;
+        let size = self.upkeep.status().tables.get(name).map(|table| (table.items, table.bytes));
+        let (items, bytes) = size.unwrap_or_default();
+        let (id, schema) = (format!("00000000-0000-0000-0000-{:012x}", table.id), &schema(&table));
+        let (created_ms, throughput) = (table.created, table.throughput);
+        Ok(Description { name, id, schema, created_ms, throughput, status, items, bytes }.to_json())
+    }
+
+    fn list(&self, after: Option<&String>, limit: usize) -> Json {
+        let state = self.node.state();
+        let mut rest = state.tables.tables.keys().filter(|name| Some(*name) > after);
+        let names: Vec<&String> = rest.by_ref().take(limit).collect();
+        match rest.next() {
+            Some(_) => json!({ "TableNames": names, "LastEvaluatedTableName": names.last() }),
+            None => json!({ "TableNames": names }),
+        }
+    }
+}
+
+fn with_time_to_live(table: &Table, attribute: &str, enabled: bool) -> Result<Table, Error> {
+    let problem = match (&table.time_to_live, enabled) {
+        _ if table.kind == TableKind::KeepAll => "a keep-all table has no time to live",
+        (Some(_), true) => "time to live is enabled already: disable it first",
+        (None, false) => "time to live is disabled already",
+        (Some(active), false) if active != attribute => {
+            "time to live uses another attribute: name the one that DescribeTimeToLive shows"
+        }
+        _ => {
+            return Ok(Table {
+                time_to_live: enabled.then(|| attribute.to_owned()),
+                ..table.clone()
+            });
+        }
+    };
+    Err(Error::validation(problem))
+}

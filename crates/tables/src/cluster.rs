@@ -1,0 +1,52 @@
+//! What quorum tables need from the node that runs them.
+
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use futures_util::future::BoxFuture;
+use quorate_core::tables::TablesChange;
+use quorate_core::{NodeId, State};
+use ring::rand::{self, SystemRandom};
+use tokio::sync::watch;
+
+/// Why consensus did not confirm a request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Rejection {
+    /// The change does not fit the state, and changed nothing.
+    Refused(String),
+    /// No majority answered. A change may still take effect.
+    Unavailable(String),
+}
+
+impl std::fmt::Display for Rejection {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (Self::Refused(because) | Self::Unavailable(because)) = self;
+        f.write_str(because)
+    }
+}
+
+/// Consensus, the health of other nodes, the wall clock and randomness.
+pub trait Cluster: Send + Sync + 'static {
+    /// The replicated state as this node has it.
+    fn watch(&self) -> watch::Receiver<Arc<State>>;
+
+    /// The state with every change that was complete before the call.
+    fn read(&self) -> BoxFuture<'_, Result<Arc<State>, Rejection>>;
+
+    /// Changes the record of quorum tables.
+    fn propose(&self, change: TablesChange) -> BoxFuture<'_, Result<(), Rejection>>;
+
+    /// Whether this node has heard another one recently. Only speed depends on the answer.
+    fn is_alive(&self, node: NodeId) -> bool;
+
+    /// Microseconds since 1970.
+    fn wall(&self) -> u64 {
+        SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64
+    }
+
+    /// A random number.
+    fn random(&self) -> u64 {
+        let bytes = rand::generate(&SystemRandom::new()).expect("the kernel has random numbers");
+        u64::from_le_bytes(bytes.expose())
+    }
+}

@@ -1,0 +1,60 @@
+//! Performs an operation by asking an item's copies. Every node coordinates.
+
+mod calls;
+mod paxos;
+mod read;
+mod write;
+
+use std::sync::Arc;
+
+pub(crate) use paxos::is_expired;
+use quorate_core::{NodeId, State};
+use quorate_dynamodb::{Error, Kind};
+use tokio::sync::Mutex;
+
+use crate::cluster::Cluster;
+use crate::limits;
+use crate::message::Network;
+use crate::replica::Replica;
+
+pub(crate) struct Coordinator {
+    pub(crate) me: NodeId,
+    pub(crate) cluster: Arc<dyn Cluster>,
+    pub(crate) replica: Arc<Replica>,
+    network: Arc<dyn Network>,
+    item_locks: Vec<Mutex<()>>,
+}
+
+impl Coordinator {
+    pub(crate) fn new(
+        cluster: Arc<dyn Cluster>,
+        network: Arc<dyn Network>,
+        replica: Arc<Replica>,
+    ) -> Arc<Self> {
+        let item_locks = (0..limits::ITEM_LOCKS).map(|_| Mutex::new(())).collect();
+        Arc::new(Self { me: replica.store.me, cluster, replica, network, item_locks })
+    }
+
+    /// The state under which this node works.
+    pub(crate) fn state(&self) -> Arc<State> {
+        Arc::clone(&self.replica.state.borrow())
+    }
+
+    pub(crate) fn is_alive(&self, node: NodeId) -> bool {
+        node == self.me || self.cluster.is_alive(node)
+    }
+}
+
+/// The error of an operation that has certainly changed nothing.
+fn unavailable(needed: u8, n: u8) -> Error {
+    let message = format!(
+        "the request needs {needed} of the item's {n} copies, but too few answered. Nothing was \
+         changed: try again, and see `quorate tables status`"
+    );
+    Error::new(Kind::ServiceUnavailable, message)
+}
+
+/// The error for a stored value that cannot be read.
+pub(crate) fn damaged(error: std::io::Error) -> Error {
+    Error::new(Kind::InternalServerError, format!("{error}: overwrite or delete the item"))
+}

@@ -1,0 +1,32 @@
+//! Lets the simulator remove one rule, to show that a test notices. Other builds remove none.
+
+/// A missing rule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Flaw {
+    OwnClock,
+    NoReadRepair,
+    NoWatermark,
+    BelieveLowerRound,
+    ForgetUnconfirmed,
+    ForgetChanged,
+    HintsCount,
+    TakeOldLayouts,
+    WriteOneSet,
+    CopyFromOne,
+    TrustRestoredDisk,
+    RetryAfterAccept,
+    NoAntiEntropy,
+}
+
+#[cfg(not(test))]
+pub(crate) const fn has(_: Flaw) -> bool {
+    false
+}
+
+#[cfg(test)]
+thread_local!(pub(crate) static FLAW: std::cell::Cell<Option<Flaw>> = const { std::cell::Cell::new(None) });
+
+#[cfg(test)]
+pub(crate) fn has(flaw: Flaw) -> bool {
+    FLAW.get() == Some(flaw)
+}

@@ -1,0 +1,34 @@
+//! Quorum tables: each item has N copies, W confirm a write, and R answer a read. There is no
+//! leader, and items never pass through consensus or PostgreSQL.
+//!
+//! ```text
+//! application ─▶ api ─▶ coordinator ─▶ transport ─▶ replica (N nodes) ─▶ engine
+//!                            ▲
+//!                         upkeep: layout changes, hints, anti-entropy, forgetting deletes
+//! ```
+//!
+//! Invariants: a copy confirms only what is on its disk. A write keeps its version for life. A copy
+//! rejects requests with an older layout number. A delete is forgotten only when all copies hold
+//! it. `docs/decisions/0017-quorum-tables.md` gives the reasons.
+
+mod api;
+mod cluster;
+mod coordinator;
+mod engine;
+mod flaw;
+pub mod limits;
+mod message;
+mod model;
+mod node;
+mod replica;
+pub mod status;
+mod transport;
+mod upkeep;
+
+pub use api::secret;
+pub use cluster::{Cluster, Rejection};
+pub use node::Node;
+pub use transport::{Dial, Stream};
+
+#[cfg(test)]
+mod tests;

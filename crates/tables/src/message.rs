@@ -1,0 +1,178 @@
+//! Requests between nodes, their replies, and the network that carries them.
+//!
+//! Messages may be late, lost, repeated or reordered. Only `Append` and `Change` are never sent
+//! twice. New variants go last: the encoding numbers them.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_core::NodeId;
+use quorate_core::tables::Range;
+use quorate_dynamodb::{Error, Item, Write};
+use serde::{Deserialize, Serialize};
+
+use crate::model::{Context, Key, Record, Segment, Version, Watermark};
+use crate::status::Report;
+
+/// A request, and the number of the layout under which its sender works.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Envelope {
+    pub(crate) layout: u64,
+    pub(crate) request: Request,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// Asks for the node's clock and the watermarks of these ranges.
+    Clock { ranges: Vec<Range> },
+    /// Reads records. The copy first raises its watermark to this one.
+    Read { range: Range, watermark: Watermark, span: Span },
+    /// Merges records that were read under this watermark.
+    Merge { range: Range, watermark: Watermark, records: Vec<(Key, Record)> },
+    /// Forgets the deletes in these records, unless a record has changed.
+    Forget { range: Range, watermark: Watermark, records: Vec<(Key, Record)> },
+    /// Replaces the siblings of a context with a new one.
+    Append { key: Key, context: Context, value: Bytes },
+    /// The first phase of Paxos.
+    Prepare { key: Key, ballot: Version },
+    /// The second phase of Paxos.
+    Accept { key: Key, ballot: Version, value: Option<Bytes> },
+    /// Asks the node to coordinate an operation on a `conditional` item.
+    Change { key: Key, change: Box<Change> },
+    /// Asks for the digests of the segments in these ranges, unless they add up to `summary`.
+    Digests { ranges: Vec<Range>, summary: Option<u64> },
+    /// Asks for the keys and hashes from `from` on, in buckets whose digests differ from these.
+    Listing { from: Key, buckets: Vec<u64> },
+    /// Asks for the node's report.
+    Report,
+}
+
+/// Which records a read wants.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Span {
+    /// These, in ascending order.
+    Keys(Vec<Key>),
+    /// Those from `from` up to, but without, `to`.
+    Between { from: Key, to: Key, reverse: bool, limit: usize },
+}
+
+/// An operation on a `conditional` item.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Change {
+    Read,
+    Write(Write),
+    /// Deletes the item if this attribute says that it has expired at this time.
+    Expire {
+        attribute: String,
+        now: u64,
+    },
+}
+
+/// An item before and after an operation.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Changed {
+    pub(crate) old: Option<Item>,
+    pub(crate) new: Option<Item>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Reply {
+    /// The request never left this node.
+    NotSent,
+    /// The answer is lost. The request may have taken effect.
+    Lost,
+    /// The copy works under this newer layout number.
+    Outdated(u64),
+    /// The node is no copy of the range, or not yet.
+    NotReady,
+    /// The copy's disk is full, slow or broken. The request may have taken effect.
+    Failed,
+    Done,
+    Clock {
+        time: u64,
+        watermarks: Vec<Watermark>,
+    },
+    Records(Records),
+    Merged {
+        taken: Vec<Taken>,
+        watermark: Watermark,
+    },
+    /// The item has too many siblings.
+    Crowded,
+    /// A ballot must exceed this time.
+    Outbid(u64),
+    Changed(Box<Result<Changed, Error>>),
+    /// Each segment's digest and bytes. `None`: the summaries are equal.
+    Digests(Option<Vec<(Segment, u64, u64)>>),
+    Listing {
+        hashes: Vec<(Key, u64)>,
+        next: Option<Key>,
+    },
+    Report(Box<Report>),
+}
+
+/// Records in the order that the read asked for.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Records {
+    pub(crate) records: Vec<(Key, Record)>,
+    /// The last key that the answer covers, if the copy has cut it short.
+    pub(crate) until: Option<Key>,
+    pub(crate) watermark: Watermark,
+}
+
+/// What a copy did with a record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Taken {
+    /// It holds exactly this record.
+    Exactly,
+    /// It holds this record merged with other writes.
+    Merged,
+    /// Its watermark rejects the record.
+    Rejected,
+}
+
+impl Request {
+    /// Its size, roughly, for the limits of queues.
+    pub(crate) fn bytes(&self) -> usize {
+        const HEADER: usize = 256;
+        let records = |all: &[(Key, Record)]| -> usize {
+            all.iter().map(|(key, record)| HEADER + key.0.len() + record.bytes()).sum()
+        };
+        match self {
+            Self::Merge { records: all, .. } | Self::Forget { records: all, .. } => records(all),
+            Self::Append { value, .. } | Self::Accept { value: Some(value), .. } => {
+                HEADER + value.len()
+            }
+            _ => HEADER,
+        }
+    }
+}
+
+/// Takes the reply to one request. Dropping it replies [`Reply::Lost`].
+pub(crate) struct Responder(Option<Box<dyn FnOnce(Reply) + Send>>);
+
+impl Responder {
+    pub(crate) fn new(take: impl FnOnce(Reply) + Send + 'static) -> Self {
+        Self(Some(Box::new(take)))
+    }
+
+    pub(crate) fn send(mut self, reply: Reply) {
+        if let Some(take) = self.0.take() {
+            take(reply);
+        }
+    }
+}
+
+impl Drop for Responder {
+    fn drop(&mut self) {
+        if let Some(take) = self.0.take() {
+            take(Reply::Lost);
+        }
+    }
+}
+
+/// Carries requests to other nodes.
+pub(crate) trait Network: Send + Sync + 'static {
+    /// Returns at once.
+    fn send(&self, to: NodeId, envelope: Arc<Envelope>, responder: Responder);
+}

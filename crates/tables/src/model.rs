@@ -1,0 +1,37 @@
+//! Items, their versions, and how copies merge them. No clock, IO, randomness or async.
+//!
+//! Merging is commutative, associative and idempotent. So retries, hints, read repair and
+//! anti-entropy are one operation. The serialized form of these types is the stored format.
+
+mod cells;
+mod key;
+mod quorum;
+mod record;
+mod register;
+mod siblings;
+mod version;
+
+use std::io;
+
+use bytes::Bytes;
+pub(crate) use cells::Cells;
+pub(crate) use key::{BUCKETS, Key, Segment};
+pub(crate) use quorum::{has_quorum, is_reader};
+pub(crate) use record::Record;
+pub(crate) use register::Register;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+pub(crate) use siblings::{Context, Siblings};
+pub(crate) use version::{Version, Watermark};
+
+/// The stored form of a value. Equal values have equal bytes.
+pub(crate) fn encode(value: &impl Serialize) -> Bytes {
+    postcard::to_allocvec(value).expect("postcard writes all types of this crate").into()
+}
+
+/// Reads what [`encode`] wrote.
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    postcard::from_bytes(bytes).map_err(|error| {
+        io::Error::new(io::ErrorKind::InvalidData, format!("an item is damaged: {error}"))
+    })
+}

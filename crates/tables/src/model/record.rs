@@ -1,0 +1,107 @@
+//! What a copy stores for a key, whatever the table's kind.
+
+use std::io;
+
+use bytes::Bytes;
+use quorate_dynamodb::Item;
+use serde::{Deserialize, Serialize};
+
+use super::{Cells, Register, Siblings, Watermark, decode};
+use crate::flaw::{self, Flaw};
+
+/// An item with its versions and deletes. All records of a table have the same variant.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Record {
+    Cells(Cells),
+    Siblings(Siblings),
+    Register(Register),
+}
+
+impl Record {
+    pub(crate) fn merge(&mut self, other: &Self) {
+        match (self, other) {
+            (Self::Cells(held), Self::Cells(other)) => held.merge(other),
+            (Self::Siblings(held), Self::Siblings(other)) => held.merge(other),
+            (Self::Register(held), Self::Register(other)) => held.merge(other),
+            _ => {}
+        }
+    }
+
+    /// The record of a copy after this one arrives, which was read in `round`. `None`: the copy
+    /// rejects it, because a forgotten delete may have removed one of its values.
+    pub(crate) fn taken_by(&self, held: Option<&Self>, round: u64, at: Watermark) -> Option<Self> {
+        let mut merged = held.unwrap_or(self).clone();
+        if held.is_some() {
+            merged.merge(self);
+        }
+        let is_doubtful = round < at.round && !flaw::has(Flaw::NoWatermark);
+        (!is_doubtful || !merged.gained_value_until(held, at.time)).then_some(merged)
+    }
+
+    fn gained_value_until(&self, before: Option<&Self>, time: u64) -> bool {
+        match (self, before) {
+            (Self::Cells(now), Some(Self::Cells(was))) => now.gained_value_until(Some(was), time),
+            (Self::Cells(now), _) => now.gained_value_until(None, time),
+            (Self::Siblings(now), _) => now.values.keys().any(|dot| {
+                let had = matches!(before, Some(Self::Siblings(b)) if b.values.contains_key(dot));
+                dot.time <= time && !had
+            }),
+            (Self::Register(now), _) => {
+                let had = matches!(before, Some(Self::Register(b)) if b.accepted == now.accepted);
+                now.value.is_some() && now.accepted.time <= time && !had
+            }
+        }
+    }
+
+    /// The item that applications see. Of concurrent values, the newest.
+    pub(crate) fn item(&self) -> io::Result<Option<Item>> {
+        match self {
+            Self::Cells(cells) => cells.item(),
+            Self::Siblings(all) => all.values.values().next_back().map(|v| decode(v)).transpose(),
+            Self::Register(register) => register.value.as_deref().map(decode).transpose(),
+        }
+    }
+
+    /// The time of its newest version.
+    pub(crate) fn newest(&self) -> u64 {
+        match self {
+            Self::Cells(cells) => cells.newest().time,
+            Self::Siblings(siblings) => siblings.seen.values().copied().max().unwrap_or(0),
+            Self::Register(register) => register.promised.time,
+        }
+    }
+
+    /// Whether applications see an item.
+    pub(crate) fn is_live(&self) -> bool {
+        match self {
+            Self::Cells(cells) => cells.is_live(),
+            Self::Siblings(siblings) => !siblings.values.is_empty(),
+            Self::Register(register) => register.value.is_some(),
+        }
+    }
+
+    /// Its size, roughly.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::Cells(cells) => cells.bytes(),
+            Self::Siblings(siblings) => siblings.values.values().map(Bytes::len).sum(),
+            Self::Register(register) => register.value.as_ref().map_or(0, Bytes::len),
+        }
+    }
+
+    /// The time of the newest delete that could be forgotten.
+    pub(crate) fn newest_delete(&self) -> Option<u64> {
+        match self {
+            Self::Cells(cells) => cells.newest_delete().map(|version| version.time),
+            Self::Siblings(_) | Self::Register(_) => (!self.is_live()).then(|| self.newest()),
+        }
+    }
+
+    /// What remains when its deletes are forgotten.
+    pub(crate) fn without_deletes(mut self) -> Option<Self> {
+        if let Self::Cells(cells) = &mut self {
+            cells.forget_deletes();
+        }
+        self.is_live().then_some(self)
+    }
+}

@@ -1,0 +1,31 @@
+//! Versions order writes. Watermarks keep forgotten deletes in force.
+
+use serde::{Deserialize, Serialize};
+
+/// The place of a write among all writes to an item. No two writes have the same version.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Version {
+    /// Microseconds since 1970, or one more than the newest time that the node has seen.
+    pub(crate) time: u64,
+    /// The start of the node that made it.
+    pub(crate) incarnation: u32,
+}
+
+/// How far a range has forgotten its deletes.
+///
+/// Each message with items carries the watermark under which they were read. A value from a lower
+/// round that is not newer than `time` may be one that a forgotten delete removed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Watermark {
+    /// Grows whenever deletes are forgotten.
+    pub(crate) round: u64,
+    /// The time of the newest forgotten delete.
+    pub(crate) time: u64,
+}
+
+impl Watermark {
+    /// The watermark of a copy that has heard of both.
+    pub(crate) fn join(self, other: Self) -> Self {
+        Self { round: self.round.max(other.round), time: self.time.max(other.time) }
+    }
+}

@@ -1,0 +1,8 @@
+//! Real nodes on a simulated network, with simulated disks, clocks and consensus.
+
+mod api;
+mod counterexamples;
+mod histories;
+mod host;
+mod laws;
+mod world;

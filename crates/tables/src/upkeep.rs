@@ -1,0 +1,81 @@
+//! Background tasks. Each is an idempotent run that repeats; the next run is the retry.
+
+mod disk;
+mod handoff;
+mod moves;
+mod repair;
+mod reports;
+mod sweep;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+pub(crate) use disk::register;
+use quorate_core::NodeId;
+use quorate_core::tables::Range;
+use tokio::task::JoinSet;
+
+use crate::coordinator::Coordinator;
+use crate::status::Report;
+
+/// What the background tasks share.
+pub(crate) struct Upkeep {
+    pub(crate) node: Arc<Coordinator>,
+    /// Client requests so far. Repairs slow down while this grows.
+    pub(crate) requests: AtomicU64,
+    facts: Mutex<Facts>,
+}
+
+#[derive(Default)]
+struct Facts {
+    /// The last report of each node that answers, this one included.
+    reports: BTreeMap<NodeId, Report>,
+    /// Where this node listens, or why it cannot.
+    port: Option<Result<String, String>>,
+    /// Bytes that old copies hold of each range that this node joins.
+    joining_bytes: BTreeMap<Range, u64>,
+    to_repair: usize,
+    repaired: u64,
+}
+
+impl Upkeep {
+    pub(crate) fn new(node: Arc<Coordinator>) -> Arc<Self> {
+        Arc::new(Self { node, requests: AtomicU64::new(0), facts: Mutex::default() })
+    }
+
+    /// Starts all tasks. Dropping the result ends them.
+    pub(crate) fn start(self: &Arc<Self>) -> JoinSet<()> {
+        let mut tasks = JoinSet::new();
+        tasks.spawn(Arc::clone(self).follow_consensus());
+        tasks.spawn(Arc::clone(self).renew_token());
+        tasks.spawn(Arc::clone(self).move_copies());
+        tasks.spawn(Arc::clone(self).deliver_hints());
+        tasks.spawn(Arc::clone(self).repair());
+        tasks.spawn(Arc::clone(self).sweep());
+        tasks.spawn(Arc::clone(self).exchange_reports());
+        tasks
+    }
+
+    async fn follow_consensus(self: Arc<Self>) {
+        let mut state = self.node.cluster.watch();
+        loop {
+            self.adopt();
+            if state.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Makes the copies work under the newest state.
+    pub(crate) fn adopt(&self) {
+        // No newer state can overtake this one while it is borrowed.
+        let state = self.node.cluster.watch();
+        let state = state.borrow();
+        self.node.replica.adopt(Arc::clone(&state));
+    }
+
+    fn facts(&self) -> MutexGuard<'_, Facts> {
+        self.facts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,61 @@
+//! Recognizes an empty or restored disk, which may lack writes that it has confirmed.
+//!
+//! The disk holds two tokens: the registered one, and the one to register next. So a crash at any
+//! moment leaves a token on the disk that the consensus record has.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use quorate_core::tables::TablesChange;
+use quorate_core::{NodeId, State};
+use tokio::time::sleep;
+
+use super::Upkeep;
+use crate::cluster::Cluster;
+use crate::engine::{Engine, blocking};
+use crate::flaw::{self, Flaw};
+use crate::limits;
+use crate::model::{decode, encode};
+
+const TOKENS: &[u8] = b"token";
+
+/// Registers a new token and incarnation. Returns the state afterwards.
+pub(crate) async fn register(
+    me: NodeId,
+    engine: &dyn Engine,
+    cluster: &dyn Cluster,
+) -> io::Result<Arc<State>> {
+    let no_majority = |rejection: crate::Rejection| io::Error::other(rejection.to_string());
+    let expect = cluster.read().await.map_err(no_majority)?.tables.disks.get(&me).map(|d| d.token);
+    let held: Option<[u64; 2]> = engine.get(TOKENS)?.map(|bytes| decode(&bytes)).transpose()?;
+    let (tokens, intact) = match (held, expect) {
+        (Some([current, next]), Some(known)) if known == current => ([current, next], true),
+        (Some([_, next]), Some(known)) if known == next => ([next, cluster.random()], true),
+        _ => ([cluster.random(), cluster.random()], expect.is_none()),
+    };
+    blocking(|| engine.commit([(TOKENS.to_vec(), Some(encode(&tokens)))].into()))?;
+    let intact = intact || flaw::has(Flaw::TrustRestoredDisk);
+    let change = TablesChange::Register { node: me, expect, token: tokens[1], intact };
+    cluster.propose(change).await.map_err(no_majority)?;
+    cluster.read().await.map_err(no_majority)
+}
+
+impl Upkeep {
+    /// Replaces the token while the disk changes, so that a snapshot of a running node gets old.
+    pub(super) async fn renew_token(self: Arc<Self>) {
+        let store = &self.node.replica.store;
+        let mut covered = 0;
+        loop {
+            sleep(limits::TOKEN_EVERY).await;
+            let commits = store.commits.load(Ordering::Relaxed);
+            if commits == covered {
+                continue;
+            }
+            match register(store.me, &*store.engine, &*self.node.cluster).await {
+                Ok(_) => covered = commits,
+                Err(error) => tracing::debug!(%error, "cannot renew the token of the disk"),
+            }
+        }
+    }
+}

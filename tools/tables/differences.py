@@ -164,7 +164,6 @@ RULES: dict[str, Rule] = {
     "shared-operand": when(
         lambda c: c.has("copy of an attribute that changes") and not c.ours.error and not c.fails()
     ),
-    "blind-sets": when(lambda c: c.plain and c.has(MISMATCH) and not c.ours.error),
     # Reads.
     "list-projection": when(
         lambda c: c.has("projection of a list element")

@@ -58,6 +58,13 @@ impl LinkStream {
         trust::expires_at(leaf)
     }
 
+    /// Lets the calling task's runtime watch the socket, instead of the one that accepted it.
+    pub fn into_this_runtime(mut self) -> io::Result<Self> {
+        let tcp = self.tls.get_mut().0;
+        *tcp = TcpStream::from_std(tcp.as_fd().try_clone_to_owned()?.into())?;
+        Ok(self)
+    }
+
     /// The connection without the runtime: its socket (non-blocking) and its TLS state.
     pub(crate) fn into_parts(self) -> io::Result<(std::net::TcpStream, rustls::Connection)> {
         match *self.tls {

@@ -50,7 +50,15 @@ impl Tables {
             }
             // Reads wait for the disk, which must not delay consensus or the gateway.
             std::thread::spawn(move || {
-                match Builder::new_multi_thread().thread_name("tables").enable_all().build() {
+                // The other half of the processors is for the disk's threads and for PostgreSQL.
+                let workers =
+                    std::thread::available_parallelism().map_or(1, |n| n.get().div_ceil(2));
+                match Builder::new_multi_thread()
+                    .worker_threads(workers)
+                    .thread_name("tables")
+                    .enable_all()
+                    .build()
+                {
                     Ok(runtime) => runtime.block_on(this.run(&config, &tls)),
                     Err(error) => tracing::error!(%error, "cannot start quorum tables"),
                 }
@@ -75,7 +83,10 @@ impl Tables {
     pub fn serve(&self, peer: NodeId, stream: LinkStream) {
         let Some((runtime, tables)) = self.running.get().cloned() else { return };
         runtime.spawn(async move {
-            let error = tables.serve_node(stream).await;
+            let error = match stream.into_this_runtime() {
+                Ok(stream) => tables.serve_node(Box::new(stream)).await,
+                Err(error) => error,
+            };
             tracing::debug!(%peer, %error, "a stream of quorum tables ended");
         });
     }
@@ -141,7 +152,7 @@ async fn listen(
             if let Ok(Ok((stream, _))) =
                 timeout(HANDSHAKE_WAIT, web::begin(tcp, from, Some(&tls))).await
             {
-                tables.serve_client(stream).await;
+                tables.serve_client(Box::new(stream)).await;
             }
         });
     }

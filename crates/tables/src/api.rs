@@ -14,7 +14,9 @@ use std::sync::atomic::Ordering;
 pub use http::secret;
 use quorate_core::State;
 use quorate_core::tables::{KeyAttribute, Table};
-use quorate_dynamodb::{self as dynamodb, Error, Json, KeyType, Kind, Request, Schema};
+use quorate_dynamodb::{
+    self as dynamodb, Error, Item, Json, KeyType, Kind, Projection, Request, Schema,
+};
 use serde_json::json;
 pub(crate) use settings::Headers;
 use tokio::sync::{Mutex, Semaphore};
@@ -64,7 +66,7 @@ impl Service {
             Request::Get { table, key, consistent, projection, capacity } => {
                 let target = self.target(&table, headers, consistent).await?;
                 let item = self.get(&target, target.key(&target.schema.key(&key)?)).await?;
-                let item = item.map(|item| keep_all::project(item, projection.as_ref()));
+                let item = item.map(|item| project(item, projection.as_ref()));
                 let body =
                     item.map_or(json!({}), |item| json!({ "Item": dynamodb::item_json(&item) }));
                 (body.into(), table, capacity)
@@ -152,6 +154,10 @@ fn schema(table: &Table) -> Schema {
         kind: key.kind.parse().unwrap_or(KeyType::S),
     };
     Schema { hash: attribute(&table.hash), range: table.range.as_ref().map(attribute) }
+}
+
+fn project(item: Item, projection: Option<&Projection>) -> Item {
+    projection.map(|projection| projection.apply(&item)).unwrap_or(item)
 }
 
 /// Quorate meters nothing, but some libraries expect this field.

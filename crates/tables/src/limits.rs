@@ -9,6 +9,8 @@ pub const SIBLINGS_MAX: usize = 16;
 
 /// Longest time for one operation on an item.
 pub const REQUEST_WITHIN: Duration = Duration::from_secs(5);
+/// Wait for the fewest necessary copies, after which a coordinator asks the other copies too.
+pub const SPARE_AFTER: Duration = Duration::from_millis(20);
 /// Pause before a coordinator asks a copy again that was not ready.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Longest random pause between two attempts to agree on a `conditional` item.
@@ -78,8 +80,6 @@ pub const REPAIRS_MAX: usize = 4;
 /// is recognized.
 pub const TOKEN_EVERY: Duration = Duration::from_secs(60);
 
-/// Largest request of an application, as in DynamoDB.
-pub const BODY_BYTES_MAX: usize = 16 << 20;
 /// Bytes of requests that a node works on. Further requests wait.
 pub const BODIES_BYTES_MAX: usize = 32 << 20;
 /// The least that a request counts towards [`BODIES_BYTES_MAX`], so that 256 run at a time.

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use quorate_core::NodeId;
 use tokio::task::JoinSet;
 
@@ -59,14 +60,16 @@ impl Node {
     }
 
     /// Answers another node until its stream ends.
-    pub async fn serve_node(&self, stream: impl Stream) -> io::Error {
-        let Err(error) = transport::serve(stream, |request, to| self.handle(request, to)).await;
-        error
+    pub fn serve_node(&self, stream: Box<dyn Stream>) -> BoxFuture<'_, io::Error> {
+        Box::pin(async {
+            let Err(error) = transport::serve(stream, |request, to| self.handle(request, to)).await;
+            error
+        })
     }
 
     /// Answers an application's HTTP requests until its connection ends.
-    pub async fn serve_client(&self, stream: impl Stream + 'static) {
-        Arc::clone(&self.service).serve(stream).await;
+    pub fn serve_client(&self, stream: Box<dyn Stream>) -> BoxFuture<'static, ()> {
+        Box::pin(Arc::clone(&self.service).serve(stream))
     }
 
     /// The state of all tables and nodes, at most a second old.

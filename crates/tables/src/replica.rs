@@ -160,6 +160,7 @@ fn perform(store: &Store, publish: &watch::Sender<Arc<State>>, jobs: &mut Vec<Jo
                     Err(error) => store.fail(&error),
                 }
             }
+            Job::Adopt(state) if state.tables.layout.number < store.copies().layout => {}
             Job::Adopt(state) => {
                 batch.commit();
                 match store.adopt(&state) {

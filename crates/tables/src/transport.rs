@@ -134,7 +134,7 @@ async fn exchange(
 
 /// Answers the requests on a stream from another node. That node limits their number.
 pub(crate) async fn serve(
-    mut stream: impl Stream,
+    mut stream: Box<dyn Stream>,
     handle: impl Fn(Arc<Envelope>, Responder),
 ) -> io::Result<std::convert::Infallible> {
     stream.write_u8(0).await?;

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use quorate_dynamodb::{Action, BatchGet, Error, Json, Kind, Write, item_bytes, item_json};
 use serde_json::json;
 
-use super::{Answer, Headers, Service, keep_all, no_capacity};
+use super::{Answer, Headers, Service, no_capacity, project};
 use crate::limits;
 
 impl Service {
@@ -38,8 +38,7 @@ impl Service {
             for (part, _, names, _) in chunk {
                 let item =
                     results.next().and_then(|result| result.map_err(|e| errors.push(e)).ok());
-                let item =
-                    item.map(|item| item.map(|i| keep_all::project(i, part.projection.as_ref())));
+                let item = item.map(|item| item.map(|i| project(i, part.projection.as_ref())));
                 bytes += item.iter().flatten().map(item_bytes).sum::<usize>();
                 match item.filter(|_| bytes <= limits::BATCH_ANSWER_BYTES_MAX) {
                     Some(item) => {

@@ -13,6 +13,7 @@ use hyper::server::conn::http1;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_core::State;
+use quorate_dynamodb::limits::REQUEST_BYTES_MAX;
 use quorate_dynamodb::{Error, Kind, Signed, parse};
 use ring::hmac;
 use tokio::time::timeout;
@@ -40,7 +41,7 @@ pub(super) fn derive(state: &State, parts: &[&[u8]]) -> hmac::Tag {
 }
 
 impl Service {
-    pub(crate) async fn serve(self: Arc<Self>, stream: impl Stream + 'static) {
+    pub(crate) async fn serve(self: Arc<Self>, stream: Box<dyn Stream>) {
         let service = hyper::service::service_fn(|request| {
             let service = Arc::clone(&self);
             async move { Ok::<_, Infallible>(service.respond(request).await) }
@@ -96,9 +97,8 @@ impl Service {
         let text = |name| head.headers.get(name).map(|v| String::from_utf8_lossy(v.as_bytes()));
         let target = text("x-amz-target").unwrap_or_default();
         let operation = target.strip_prefix(TARGET).unwrap_or(&target);
-        let length =
-            body.size_hint().upper().map_or(limits::BODY_BYTES_MAX, |bytes| bytes as usize);
-        if length > limits::BODY_BYTES_MAX {
+        let length = body.size_hint().upper().map_or(REQUEST_BYTES_MAX, |bytes| bytes as usize);
+        if length > REQUEST_BYTES_MAX {
             return Err(too_large());
         }
         let _room = self.room.acquire_many(weight(operation).max(length) as u32).await;
@@ -128,7 +128,7 @@ fn weight(operation: &str) -> usize {
 }
 
 async fn read(body: Incoming) -> Result<Bytes, Error> {
-    match timeout(limits::CLIENT_WAIT, Limited::new(body, limits::BODY_BYTES_MAX).collect()).await {
+    match timeout(limits::CLIENT_WAIT, Limited::new(body, REQUEST_BYTES_MAX).collect()).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
         _ => {
@@ -138,6 +138,6 @@ async fn read(body: Incoming) -> Result<Bytes, Error> {
 }
 
 fn too_large() -> Error {
-    let most = limits::BODY_BYTES_MAX >> 20;
+    let most = REQUEST_BYTES_MAX >> 20;
     Error::new(Kind::RequestTooLarge, format!("a request has at most {most} MB: split it"))
 }

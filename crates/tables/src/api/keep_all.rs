@@ -5,7 +5,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use quorate_core::State;
 use quorate_core::tables::Table;
-use quorate_dynamodb::{Action, Error, Item, Projection, Value};
+use quorate_dynamodb::{Action, Error, Item, Value};
 
 use super::http::derive;
 use super::{Headers, Service};
@@ -34,10 +34,6 @@ pub(super) fn item(state: &State, key: &Key, siblings: &Siblings) -> Result<Opti
     let token = URL_SAFE_NO_PAD.encode([&seal(state, key, &seen)[..], &seen].concat());
     item.insert(CONTEXT.to_owned(), Value::S(token));
     Ok(Some(item))
-}
-
-pub(super) fn project(item: Item, projection: Option<&Projection>) -> Item {
-    projection.map(|projection| projection.apply(&item)).unwrap_or(item)
 }
 
 pub(super) fn check(action: &Action) -> Result<(), Error> {

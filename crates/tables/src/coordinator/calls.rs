@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_core::NodeId;
-use quorate_core::tables::Layout;
+use quorate_core::tables::{Layout, Range};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -31,7 +31,15 @@ pub(super) struct Calls {
     pub(super) envelope: Arc<Envelope>,
 }
 
+type Queue = mpsc::UnboundedSender<(NodeId, Reply)>;
+
 impl Calls {
+    fn new(layout: &Layout, request: Request, deadline: Instant) -> (Queue, Self) {
+        let (queue, replies) = mpsc::unbounded_channel();
+        let envelope = Arc::new(Envelope { layout: layout.number, request });
+        (queue, Self { replies, deadline, envelope })
+    }
+
     /// The next reply. `None` after the last one, or at the deadline.
     pub(super) async fn next(&mut self) -> Option<(NodeId, Reply)> {
         timeout_at(self.deadline, self.replies.recv()).await.ok()?
@@ -59,6 +67,64 @@ impl Calls {
 }
 
 impl Coordinator {
+    /// Collects `needed` answers from the copies that serve a range's reads. Asks only so many, this
+    /// node first. Asks the others too if one of them fails or is slow.
+    pub(super) async fn gather<T>(
+        &self,
+        layout: &Layout,
+        (range, needed): (Range, u8),
+        request: Request,
+        deadline: Instant,
+        mut accept: impl FnMut(Reply) -> Option<T>,
+    ) -> Result<Vec<(NodeId, T)>, Miss> {
+        let mut nodes = self.readers(layout, range);
+        let mut spare = nodes.split_off(nodes.len().min(needed.into()));
+        let (queue, mut calls) = Calls::new(layout, request, deadline);
+        self.send_to(nodes, &calls, &queue);
+        let (mut queue, mut answers, mut miss) = (Some(queue), Vec::new(), Miss::TooFew);
+        calls.deadline = deadline.min(Instant::now() + limits::SPARE_AFTER);
+        while answers.len() < usize::from(needed) {
+            match calls.next().await {
+                Some((_, Reply::Outdated(layout))) => return Err(Miss::Outdated(layout)),
+                Some((_, Reply::NotReady)) => miss = Miss::NotReady,
+                Some((node, reply)) => {
+                    if let Some(answer) = accept(reply) {
+                        answers.push((node, answer));
+                        continue;
+                    }
+                }
+                None if queue.is_none() => return Err(miss),
+                None => {}
+            }
+            if let Some(queue) = queue.take() {
+                self.send_to(spare.drain(..), &calls, &queue);
+                calls.deadline = deadline;
+            }
+        }
+        Ok(answers)
+    }
+
+    /// The nodes that serve a range's reads: this one first, silent ones last.
+    fn readers(&self, layout: &Layout, range: Range) -> Vec<NodeId> {
+        let places = layout.readers(range).iter().filter(|place| !place.lost);
+        let mut nodes: Vec<NodeId> = places.map(|place| place.node).collect();
+        // Each node prefers its successor by name, which spreads the load.
+        nodes.sort_unstable_by_key(|node| (*node < self.me, *node));
+        let (alive, silent): (Vec<_>, Vec<_>) = nodes.iter().partition(|n| self.is_alive(**n));
+        [alive, silent].concat()
+    }
+
+    fn send_to(&self, nodes: impl IntoIterator<Item = NodeId>, calls: &Calls, queue: &Queue) {
+        for node in nodes {
+            let (queue, envelope) = (queue.clone(), Arc::clone(&calls.envelope));
+            let responder = Responder::new(move |reply| drop(queue.send((node, reply))));
+            match node == self.me {
+                true => self.replica.handle(envelope, responder),
+                false => self.network.send(node, envelope, responder),
+            }
+        }
+    }
+
     pub(super) fn send(
         &self,
         layout: &Layout,
@@ -66,17 +132,9 @@ impl Coordinator {
         request: Request,
         deadline: Instant,
     ) -> Calls {
-        let envelope = Arc::new(Envelope { layout: layout.number, request });
-        let (queue, replies) = mpsc::unbounded_channel();
-        for node in nodes {
-            let queue = queue.clone();
-            let responder = Responder::new(move |reply| drop(queue.send((node, reply))));
-            match node == self.me {
-                true => self.replica.handle(Arc::clone(&envelope), responder),
-                false => self.network.send(node, Arc::clone(&envelope), responder),
-            }
-        }
-        Calls { replies, deadline, envelope }
+        let (queue, calls) = Calls::new(layout, request, deadline);
+        self.send_to(nodes, &calls, &queue);
+        calls
     }
 
     /// Sends a request to one node at once. The future is its reply.

@@ -14,7 +14,7 @@ use super::{Coordinator, unavailable};
 use crate::flaw::{self, Flaw};
 use crate::limits;
 use crate::message::{Change, Records, Reply, Request, Span, Taken};
-use crate::model::{Key, Record, Register, Watermark, encode, has_quorum, is_reader};
+use crate::model::{Key, Record, Register, Watermark, encode, has_quorum};
 
 /// Merged records, each with the nodes that hold exactly it.
 type Merged = BTreeMap<Key, (Record, Vec<NodeId>)>;
@@ -83,19 +83,14 @@ impl Coordinator {
         watermark: &mut Watermark,
         deadline: Instant,
     ) -> Result<Vec<(NodeId, Records)>, Miss> {
-        let is_local = table.r == 1 && is_reader(layout, range, self.me);
-        let is_asked =
-            |n: &NodeId| if is_local { *n == self.me } else { is_reader(layout, range, *n) };
         let request = Request::Read { range, watermark: *watermark, span: span.clone() };
-        let mut calls = self.send(layout, layout.nodes(range).filter(is_asked), request, deadline);
-        let mut answers = Vec::new();
-        let asked = calls.until(|node, reply| {
-            if let Reply::Records(answer) = reply {
-                answers.push((node, answer));
-            }
-            answers.len() >= usize::from(table.r)
+        let round = watermark.round;
+        let asked = self.gather(layout, (range, table.r), request, deadline, |reply| match reply {
+            // A copy whose disk has failed cannot take over a higher round.
+            Reply::Records(answer) if answer.watermark.round >= round => Some(answer),
+            _ => None,
         });
-        asked.await?;
+        let answers = asked.await?;
         *watermark = answers.iter().fold(*watermark, |all, (_, one)| all.join(one.watermark));
         let is_lower = answers.iter().any(|(_, one)| one.watermark.round < watermark.round);
         if is_lower && !flaw::has(Flaw::BelieveLowerRound) { Err(Miss::Again) } else { Ok(answers) }

@@ -13,7 +13,7 @@ use super::{Coordinator, unavailable};
 use crate::flaw::{self, Flaw};
 use crate::limits;
 use crate::message::{Envelope, Reply, Request, Taken};
-use crate::model::{Cells, Context, Key, Record, Version, Watermark, has_quorum, is_reader};
+use crate::model::{Cells, Context, Key, Record, Version, Watermark, has_quorum};
 use crate::replica::Hint;
 
 impl Coordinator {
@@ -37,22 +37,17 @@ impl Coordinator {
         loop {
             let state = self.state();
             let layout = &state.tables.layout;
-            let readers = layout.nodes(range).filter(|node| is_reader(layout, range, *node));
-            let mut calls =
-                self.send(layout, readers, Request::Clock { ranges: vec![range] }, deadline);
-            let mut answers = 0;
-            let asked = calls.until(|_, reply| {
-                if let Reply::Clock { time, watermarks } = reply {
-                    if !flaw::has(Flaw::OwnClock) {
-                        self.replica.store.clock.observe(time);
-                    }
-                    watermark = watermarks.into_iter().fold(watermark, Watermark::join);
-                    answers += 1;
+            let request = Request::Clock { ranges: vec![range] };
+            let asked = self.gather(layout, (range, table.overlap()), request, deadline, |reply| {
+                let Reply::Clock { time, watermarks } = reply else { return None };
+                if !flaw::has(Flaw::OwnClock) {
+                    self.replica.store.clock.observe(time);
                 }
-                answers >= table.overlap()
+                watermark = watermarks.into_iter().fold(watermark, Watermark::join);
+                Some(())
             });
             match asked.await {
-                Ok(()) => return Ok(watermark),
+                Ok(_) => return Ok(watermark),
                 Err(Miss::TooFew | Miss::NotReady) if table.sloppy => return Ok(watermark),
                 Err(miss) if self.recovers(miss, deadline).await => {}
                 Err(_) => return Err(unavailable(table.overlap(), table.n)),

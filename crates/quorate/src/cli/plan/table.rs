@@ -51,6 +51,9 @@ fn without(table: &TableStatus, down: u8) -> String {
         0 => "Reads FAIL",
         _ if left >= table.read_needs() => "Reads work",
         _ if table.kind == TableKind::Conditional => "Reads FAIL",
+        _ if table.w == n => {
+            "Reads FAIL unless they accept old values (x-quorate-r: 1 and a lower x-quorate-w)"
+        }
         _ => "Reads FAIL unless they accept old values (x-quorate-r: 1)",
     };
     let writes = match left {

@@ -113,7 +113,11 @@ impl Replica {
             if let Request::Read { range, watermark, .. } = envelope.request
                 && !replica.store.copies().has_heard(range, watermark)
             {
-                drop(replica.run(move |batch| Ok(batch.raise(range, watermark))).await);
+                let raised = replica.run(move |batch| {
+                    batch.raise(range, watermark);
+                    Ok(())
+                });
+                drop(raised.await);
             }
             let _turn = replica.scans.acquire().await;
             responder.send(engine::blocking(|| read::answer(&replica.store, &envelope)));

@@ -39,14 +39,16 @@ struct Call {
     room: OwnedSemaphorePermit,
 }
 
+/// A node's queue, and the room for further bytes in it.
+type Peer = (mpsc::UnboundedSender<Call>, Arc<Semaphore>);
+/// Calls that await their replies, by number.
 type Pending = Mutex<BTreeMap<u64, (Instant, Responder, OwnedSemaphorePermit)>>;
 
 /// The network of a real cluster.
 pub(crate) struct Transport {
     cluster: Arc<dyn Cluster>,
     dial: Arc<dyn Dial>,
-    /// Each node's queue, and the room for further bytes in it.
-    peers: Mutex<BTreeMap<NodeId, (mpsc::UnboundedSender<Call>, Arc<Semaphore>)>>,
+    peers: Mutex<BTreeMap<NodeId, Peer>>,
 }
 
 impl Transport {

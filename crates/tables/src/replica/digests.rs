@@ -41,7 +41,10 @@ impl Digest {
 
 /// The digests of all segments that have records, by segment and the `since` of their place.
 #[derive(Default)]
-pub(crate) struct Digests(BTreeMap<(Segment, u64), (Digest, Box<[Digest; BUCKETS]>)>);
+pub(crate) struct Digests(BTreeMap<(Segment, u64), Sums>);
+
+/// A segment's digest, and those of its buckets.
+type Sums = (Digest, Box<[Digest; BUCKETS]>);
 
 impl Digests {
     pub(crate) fn bucket(&self, since: u64, segment: Segment, bucket: usize) -> Digest {

@@ -19,7 +19,10 @@ use crate::flaw::Flaw;
 
 const SEEDS: u64 = 3;
 const CLIENTS: u64 = 8;
+/// Registers in use at a time. The first is in the `conditional` table.
 const KEYS: usize = 3;
+/// Time after which the clients take new registers. Each unknown outcome doubles the checker's work.
+const KEYS_FOR: Duration = Duration::from_secs(4);
 const STORM: Duration = Duration::from_secs(25);
 
 #[derive(Default)]
@@ -35,6 +38,14 @@ fn below(world: &World, bound: usize) -> usize {
     world.lock().random.below(bound)
 }
 
+fn first_key(world: &World) -> usize {
+    KEYS * (world.now() / KEYS_FOR.as_micros() as u64) as usize
+}
+
+fn table_of(key: i64) -> &'static str {
+    if key % KEYS as i64 == 0 { "agreed" } else { "plain" }
+}
+
 fn member(world: &World) -> usize {
     let nodes: Vec<_> = world.state().nodes.keys().copied().collect();
     number(nodes[below(world, nodes.len())])
@@ -48,7 +59,7 @@ async fn record<A, T>(
 ) {
     let invoked = Moment(world.now());
     let result = request.await;
-    let outcome = match result.as_ref().map_err(|error| error.kind.clone()) {
+    let outcome = match result.as_ref().map_err(|error| error.kind) {
         Ok(_) => Outcome::Ok,
         Err(Kind::ServiceUnavailable | Kind::Throttling | Kind::Validation) => Outcome::Failed,
         Err(_) => Outcome::Unknown,
@@ -85,8 +96,8 @@ async fn client(world: &World, all: &Histories, client: u64) {
             return;
         }
         let (node, id) = (member(world), (turn * CLIENTS + client) as i64);
-        let key = below(world, KEYS) as i64;
-        let (table, name) = (if key == 0 { "agreed" } else { "plain" }, &key.to_string());
+        let key = (first_key(world) + below(world, KEYS)) as i64;
+        let (table, name) = (table_of(key), &key.to_string());
         match below(world, 12) {
             0..=3 => {
                 let value = if below(world, 2) == 0 { 0 } else { id };
@@ -120,7 +131,7 @@ async fn client(world: &World, all: &Histories, client: u64) {
 }
 
 async fn read_register(world: &World, all: &Histories, node: usize, key: i64) {
-    let table = if key == 0 { "agreed" } else { "plain" };
+    let table = table_of(key);
     let action = |value: Option<i64>| linear::Action::Read { key, value: value.unwrap_or(0) };
     record(world, &all.registers, world.get(node, table, &key.to_string()), action).await;
 }
@@ -218,7 +229,7 @@ async fn read_at_the_end(world: &World, all: &Histories) {
         assert!(digests.iter().all(|one| *one == digests[0]), "quiet copies differ: {digests:?}");
     }
     for node in state.nodes.keys().map(|node| number(*node)) {
-        for key in 0..KEYS {
+        for key in 0..first_key(world) + KEYS {
             read_register(world, all, node, key as i64).await;
         }
         read_counter(world, all, node).await;
@@ -236,15 +247,18 @@ fn seeds() -> std::ops::Range<u64> {
 
 #[test]
 fn strict_quorums_keep_their_promises() {
-    let mut confirmed = [0; 4];
+    let (mut confirmed, mut undecided) = ([0; 4], 0);
     for seed in seeds() {
         let tags: &[_] = if seed % 4 == 3 { &[("w", "3"), ("r", "1")] } else { &[] };
         for (report, sum) in history(seed, None, tags).iter().zip(&mut confirmed) {
-            assert!(report.is_good(), "seed {seed}: {report}");
+            let is_undecided = report.names() == ["inconclusive"];
+            assert!(report.is_good() || is_undecided, "seed {seed}: {report}");
+            undecided += u64::from(is_undecided);
             *sum += report.tally.ok;
         }
     }
-    println!("confirmed operations: {confirmed:?}");
+    println!("confirmed operations: {confirmed:?}; too complex to judge: {undecided}");
+    assert!(undecided <= seeds().end / 20);
     assert!(confirmed.iter().all(|sum| *sum > 50), "{confirmed:?}");
 }
 

@@ -10,7 +10,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_postgres::Client;
 
-use super::{Demo, LOOK, START_WAIT, connect, print_now};
+use super::workload::connect;
+use super::{Demo, LOOK, START_WAIT, print_now};
 use crate::cli::{api_client, region};
 use crate::http::Ask;
 

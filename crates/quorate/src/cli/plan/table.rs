@@ -8,8 +8,8 @@ use serde::Serialize;
 
 use super::super::api_client::Failure;
 use super::super::{Global, tables};
+use super::refused;
 use super::text::section;
-use super::{calculator, refused};
 
 /// The verdict for a table's N, W and R, and its state.
 #[derive(Serialize)]
@@ -19,8 +19,11 @@ pub struct Explained {
     now: String,
     /// What works after the loss of one more node.
     next_loss: String,
-    #[serde(flatten)]
-    verdict: Verdict,
+    quorum: Quorum,
+    /// Whether every read sees every confirmed write.
+    strong: bool,
+    /// The arithmetic, in sentences.
+    because: Vec<String>,
 }
 
 pub async fn explain(global: &Global, name: &str) -> Result<Explained> {
@@ -30,23 +33,34 @@ pub async fn explain(global: &Global, name: &str) -> Result<Explained> {
         return Err(Failure::Refused(because).into());
     };
     let quorum = Quorum { nodes: table.n, read: table.r, write: table.w, down: 0 };
+    let Verdict { strong, mut because, .. } = judge(quorum).map_err(refused)?;
+    // The calculator's further sentences are about losses, and know nothing of read repair.
+    because.truncate(2);
+    if table.sloppy {
+        because
+            .push("Sloppy: hints count toward W, so a read can miss a confirmed write.".to_owned());
+    }
     Ok(Explained {
         table: name.to_owned(),
         now: without(&table, table.down),
         next_loss: without(&table, table.n.min(table.down + 1)),
-        verdict: judge(quorum).map_err(refused)?,
+        quorum,
+        strong: strong && !table.sloppy,
+        because,
     })
 }
 
 pub fn picture(explained: &Explained) -> String {
-    let Explained { table, now, next_loss, verdict } = explained;
+    let Explained { table, now, next_loss, quorum, strong, because } = explained;
     let state = [format!("Now: {now}"), format!("After one more lost node: {next_loss}")];
-    format!("table {table}\n{}\n{}", section("State", &state), calculator::picture(verdict))
+    let reads = if *strong { "strong" } else { "EVENTUAL" };
+    format!("{table} · {quorum} · {reads}\n{}{}", section("State", &state), section("Why", because))
 }
 
 /// What works for the items that lack this many copies.
 fn without(table: &TableStatus, down: u8) -> String {
     let (left, n) = (table.n - down, table.n);
+    let least = if down == 0 { "" } else { "at least " };
     let reads = match left {
         0 => "Reads FAIL",
         _ if left >= table.read_needs() => "Reads work",
@@ -67,7 +81,7 @@ fn without(table: &TableStatus, down: u8) -> String {
         true => "Confirmed writes may be lost if the missing disks never return",
         false => "No confirmed write is lost",
     };
-    format!("every item has at least {left} of {n} copies. {reads}. {writes}. {loss}.")
+    format!("every item has {least}{left} of {n} copies. {reads}. {writes}. {loss}.")
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What quorum tables need from the node that runs them.
+//! The services that a node provides to its quorum tables.
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -120,7 +120,7 @@ pub(crate) struct Records {
     pub(crate) watermark: Watermark,
 }
 
-/// What a copy did with a record.
+/// The result of merging a record into a copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Taken {
     /// It holds exactly this record.

@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use super::{Connection, Credentials, item};
 use crate::runtime::runtime;
 
-/// What the clients send: `PutItem` and `GetItem` in turns, with random keys.
+/// The clients' requests: `PutItem` and `GetItem` in turns, with random keys.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The table.
@@ -35,7 +35,7 @@ pub struct Load {
     clients: Vec<JoinHandle<Measured>>,
 }
 
-/// What clients have seen.
+/// The clients' measurements.
 #[derive(Debug, Default)]
 pub struct Measured {
     /// The duration of each successful request, shortest first.

@@ -22,7 +22,7 @@ use super::{Answer, Headers, Service};
 use crate::limits;
 use crate::transport::Stream;
 
-/// What precedes the operation in the header `x-amz-target`.
+/// The operation's prefix in the header `x-amz-target`.
 const TARGET: &str = "DynamoDB_20120810.";
 /// Longest head of a request, and the buffer of each connection.
 const HEAD_BYTES_MAX: usize = 64 << 10;

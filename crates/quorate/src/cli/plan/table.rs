@@ -15,9 +15,9 @@ use super::text::section;
 #[derive(Serialize)]
 pub struct Explained {
     table: String,
-    /// What works with the nodes that answer now.
+    /// The requests that work with the nodes that answer now.
     now: String,
-    /// What works after the loss of one more node.
+    /// The requests that work after the loss of one more node.
     next_loss: String,
     quorum: Quorum,
     /// Whether every read sees every confirmed write.
@@ -57,7 +57,7 @@ pub fn picture(explained: &Explained) -> String {
     format!("{table} · {quorum} · {reads}\n{}{}", section("State", &state), section("Why", because))
 }
 
-/// What works for the items that lack this many copies.
+/// Describes reads and writes of items that lack this many copies.
 fn without(table: &TableStatus, down: u8) -> String {
     let (left, n) = (table.n - down, table.n);
     let least = if down == 0 { "" } else { "at least " };

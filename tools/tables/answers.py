@@ -1,4 +1,4 @@
-"""Runs a case on one server, and removes from the answer what DynamoDB leaves open."""
+"""Runs a case on one server, and removes the response's parts that DynamoDB leaves unspecified."""
 
 import json
 from typing import Any
@@ -6,7 +6,7 @@ from typing import Any
 from cases import ARN_OF, Case
 from client import Answer, Json, Server
 
-# A Scan with more pages does not end: the tables have fewer items.
+# The tables have fewer items than this, so a Scan with more pages is looping.
 PAGES_MAX = 50
 
 

@@ -27,7 +27,7 @@ class Table:
             self.items[json.dumps(key, sort_keys=True)] = item
 
     def definition(self) -> Json:
-        """The body of its CreateTable."""
+        """The body of the table's CreateTable request."""
         roles = zip(self.types, ["HASH", "RANGE"])
         return {
             "TableName": self.name,
@@ -45,7 +45,7 @@ class Case:
     body: Json
     # The items that the request may change.
     writes: list[tuple[Table, Json]] = field(default_factory=list)
-    # Properties of the request and of the items that it meets. Agreed differences refer to them.
+    # Properties of the request and of its target items, which agreed differences refer to.
     facts: set[str] = field(default_factory=set)
     # Whether a plain table must reject the request.
     needs_old_item: bool = False

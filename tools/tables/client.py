@@ -25,7 +25,7 @@ CRASH = "crash"
 class Answer:
     """A response. Two answers are equal even if their messages differ."""
 
-    # The error's type, CRASH for a response that is no DynamoDB error, or "" for success.
+    # The error's type, CRASH for a response that is not a DynamoDB error, or "" for success.
     error: str
     body: Json
     message: str = field(default="", compare=False)

@@ -1,4 +1,4 @@
-"""Recognizes the agreed differences. README.md holds their reasons, and the servers that deviate.
+"""Recognizes the agreed differences. README.md gives each reason and the servers that deviate.
 
 A rule takes a comparison, and returns the oracle's answer as it would be without the difference.
 Most rules cannot compute that answer. They return Quorate's answer if their narrow condition holds.
@@ -31,7 +31,7 @@ class Comparison:
         return not self.case.facts.isdisjoint(facts)
 
     def condition_differs(self) -> bool:
-        """Whether a condition or a filter has another result on the oracle."""
+        """Whether a condition or a filter has a different result on the oracle."""
         if self.case.writes:
             return (self.ours.error == FAILED) != (self.theirs.error == FAILED)
         scanned = self.ours.body.get("ScannedCount")

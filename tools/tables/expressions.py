@@ -1,4 +1,4 @@
-"""Random expressions with valid syntax. Their operands may still not fit the item."""
+"""Random expressions with valid syntax, whose operands may still not fit the item."""
 
 import base64
 from random import Random
@@ -11,7 +11,7 @@ from values import SCALARS, SETS, TYPES, Path, find, type_of
 class Expressions:
     """Builds the expressions of one request.
 
-    `items` are all items that the expressions may meet. Paths and values mostly fit one of them.
+    `items` are the items that the expressions may run on. Paths and values mostly fit one item.
     """
 
     def __init__(self, rng: Random, items: list[Json | None]) -> None:

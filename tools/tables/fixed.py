@@ -1,4 +1,4 @@
-"""Valid requests that chance would not produce: limits, unusual forms, and settings of tables."""
+"""Valid requests that the generators would miss: limits, unusual forms, and table settings."""
 
 from collections.abc import Iterator
 from itertools import product

@@ -1,4 +1,4 @@
-"""Invalid requests. Each has one fault, and names the error that DynamoDB returns for it."""
+"""Invalid requests, each with one fault and the error that DynamoDB returns for that fault."""
 
 import re
 from collections.abc import Iterator

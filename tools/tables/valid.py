@@ -1,4 +1,4 @@
-"""Random requests for items. Each is well formed, but may fail on the item that it meets."""
+"""Random requests for items. Each request is well formed, but may fail on the stored item."""
 
 from random import Random
 

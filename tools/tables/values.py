@@ -1,4 +1,4 @@
-"""Random keys, values and items. The choices are few, so that requests often meet equal values."""
+"""Random keys, values and items. The choices are few, so that requests often hit equal values."""
 
 import base64
 from random import Random

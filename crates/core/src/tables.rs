@@ -1,6 +1,6 @@
-//! The consensus record of quorum tables: definitions, access keys, and which node keeps what.
+//! The consensus record of quorum tables: definitions, access keys, and the layout of copies.
 //!
-//! Items never pass through consensus. The crate `tables` stores and replicates them.
+//! Items never pass through consensus. The crate `tables` stores and replicates items.
 
 mod layout;
 mod placement;
@@ -23,17 +23,17 @@ use crate::{Because, NodeId};
 pub struct Tables {
     /// Whether nodes listen for applications.
     pub serving: bool,
-    /// Valid access keys by id. Their secrets are derived, not stored.
+    /// Valid access keys by id. Secrets are derived, not stored.
     pub keys: BTreeMap<String, AccessKey>,
     /// Tables by name.
     pub tables: BTreeMap<String, Table>,
-    /// The highest id that a table ever had.
+    /// The highest table id assigned so far.
     pub last_table: u32,
-    /// The highest incarnation that a node ever had.
+    /// The highest incarnation assigned so far.
     pub last_incarnation: u32,
     /// The disk of each node that has opened its store.
     pub disks: BTreeMap<NodeId, Disk>,
-    /// Which node keeps which items.
+    /// The assignment of ranges to nodes.
     pub layout: Layout,
 }
 
@@ -49,9 +49,9 @@ pub struct AccessKey {
 /// Identifies a node's current disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Disk {
-    /// A random number that the disk holds, too. A restored or empty disk lacks it.
+    /// A random number that the disk also stores, unless the disk is empty or restored.
     pub token: u64,
-    /// A number that no other start of any node has. It makes versions unique.
+    /// A number that no other start of any node shares, so that versions are unique.
     pub incarnation: u32,
 }
 
@@ -65,14 +65,15 @@ pub enum TablesChange {
     AddKey { id: String, name: String },
     /// Revokes an access key.
     RemoveKey { id: String },
-    /// Creates a table. The record assigns its id. `sets` places its copies unless another table
-    /// has the same N.
+    /// Creates a table with the next free id. `sets` places the copies, unless another table has
+    /// the same N.
     Create { name: String, table: Box<Table>, layout: u64, sets: Sets },
-    /// Replaces a table's settings if they still are `before`.
+    /// Replaces a table's settings if they still equal `before`.
     Alter { name: String, before: Box<Table>, after: Box<Table> },
     /// Deletes a table.
     Drop { name: String, id: u32 },
-    /// Replaces a node's token if it still is `expect`. A disk that is not `intact` is lost.
+    /// Replaces a node's token if the token still equals `expect`. Unless the disk is `intact`, the
+    /// node's copies are marked as lost.
     Register { node: NodeId, expect: Option<u64>, token: u64, intact: bool },
     /// Begins to move copies, if the layout still has this number.
     Move { layout: u64, next: BTreeMap<u8, Sets> },
@@ -86,10 +87,9 @@ impl Tables {
         *self == Self::default()
     }
 
-    /// Applies a change. Returns the events that it causes.
+    /// Applies a change, and returns the resulting events.
     ///
-    /// # Errors
-    /// Why the change does not fit the record, and what to do.
+    /// # Errors Returns the reason and advice if the change conflicts with the record.
     pub fn apply(&mut self, at: u64, change: &TablesChange) -> Result<Vec<Because>, String> {
         let event = |rule, sentence: String| Ok(vec![Because::new(rule, sentence)]);
         match change {
@@ -127,7 +127,7 @@ impl Tables {
         }
     }
 
-    /// Gives up the copies of a node that left the cluster. Returns the events that this causes.
+    /// Marks the copies of a removed node as lost, and returns the resulting events.
     pub fn remove_node(&mut self, node: NodeId) -> Vec<Because> {
         match self.disks.remove(&node) {
             Some(_) => self.layout.lose(node, false),

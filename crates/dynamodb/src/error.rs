@@ -34,8 +34,8 @@ pub enum Kind {
     UnrecognizedClient,
     RequestTooLarge,
     Throttling,
-    /// A write may or may not have happened. DynamoDB lacks this type. Its status is 400, so that
-    /// SDKs do not repeat the write.
+    /// A write may or may not have happened. DynamoDB lacks this type. The HTTP status is 400, so
+    /// that SDKs do not repeat the write.
     OutcomeUnknown,
     InternalServerError,
     ServiceUnavailable,

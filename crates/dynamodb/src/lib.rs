@@ -4,8 +4,8 @@
 //! A server verifies a request with [`Signed`] and reads its body with [`parse`]. The server then
 //! fetches items, and passes them to [`Write::apply`] or to a [`Page`].
 //!
-//! This crate is pure: it has no IO, clock, randomness or async. It stores nothing and knows
-//! nothing about replication. Error messages never contain the values of items.
+//! This crate is pure: it has no IO, clock, randomness or async. Storage and replication belong to
+//! the crate `tables`. Error messages never contain the values of items.
 //!
 //! Two formats are stored on disk and must not change: [`Value`] in postcard, and [`Key`].
 

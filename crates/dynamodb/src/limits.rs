@@ -1,4 +1,5 @@
-//! Limits for sizes that a client chooses. They are DynamoDB's, unless a comment gives a reason.
+//! Limits for sizes that a client chooses. Each limit is DynamoDB's, unless its comment gives a
+//! reason.
 
 /// Longest body of a request.
 pub const REQUEST_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -21,7 +22,7 @@ pub const HASH_KEY_BYTES_MAX: usize = 2048;
 /// Longest sort key.
 pub const RANGE_KEY_BYTES_MAX: usize = 1024;
 
-/// Most significant digits of a number.
+/// Maximum number of significant digits in a number.
 pub const NUMBER_DIGITS_MAX: u32 = 38;
 
 /// Lowest exponent of a number in scientific notation.
@@ -36,8 +37,8 @@ pub const EXPRESSION_BYTES_MAX: usize = 4096;
 /// Most operators and functions in an expression.
 pub const EXPRESSION_OPERATORS_MAX: usize = 300;
 
-/// Deepest nesting of parentheses, which bounds the parser's stack. The most comparisons that an
-/// expression can hold need 150 levels.
+/// Deepest nesting of parentheses, which bounds the parser's stack. An expression with the maximum
+/// number of comparisons needs up to 150 levels.
 pub const EXPRESSION_DEPTH_MAX: usize = 160;
 
 /// Most operands in the list of `IN`.
@@ -86,7 +87,8 @@ pub const TAG_VALUE_CHARS_MAX: usize = 256;
 /// Largest difference between the time of a signature and the server's clock.
 pub const CLOCK_SKEW_SECONDS_MAX: u64 = 15 * 60;
 
-/// Most signed headers. Each costs a search before the client is authenticated; SDKs sign about 10.
+/// Most signed headers. Each header costs a search before the client is authenticated; SDKs sign
+/// about 10.
 pub const SIGNED_HEADERS_MAX: usize = 64;
 
 /// Most characters of a client's text that an error message quotes, so that messages stay short.

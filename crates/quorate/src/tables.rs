@@ -26,21 +26,21 @@ use crate::page::web;
 const SILENCE_MAX: Duration = Duration::from_millis(1500);
 /// Pause before another attempt to open the store or the port, or to accept a connection.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// Connections of applications. Further ones wait in the kernel's queue.
+/// Most open connections from applications. Further connections wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 2048;
 /// Longest time for a client's first byte and its TLS handshake.
 const HANDSHAKE_WAIT: Duration = Duration::from_secs(10);
 
-/// This node's quorum tables. They use no thread or file until the cluster switches them on.
+/// This node's quorum tables, which use no thread or file until the cluster switches them on.
 pub struct Tables {
     node: Arc<Node>,
     running: OnceLock<(Handle, Arc<quorate_tables::Node>)>,
-    /// Why the store is not open yet.
+    /// The reason why the store is not open yet.
     problem: Mutex<Option<String>>,
 }
 
 impl Tables {
-    /// Starts them as soon as the cluster uses them.
+    /// Starts quorum tables in the background, as soon as the cluster uses them.
     pub fn start(node: Arc<Node>, config: Config, tls: Arc<TlsSource>) -> Arc<Self> {
         let tables = Arc::new(Self { node, running: OnceLock::new(), problem: Mutex::default() });
         let this = Arc::clone(&tables);
@@ -67,7 +67,7 @@ impl Tables {
         tables
     }
 
-    /// The state of all tables. `None` if the cluster has never switched them on.
+    /// The state of all tables. `None` if the cluster has never switched quorum tables on.
     pub fn status(&self) -> Option<Status> {
         if let Some((_, tables)) = self.running.get() {
             return Some(tables.status());

@@ -30,9 +30,9 @@ use crate::upkeep::Upkeep;
 pub(crate) struct Service {
     node: Arc<Coordinator>,
     upkeep: Arc<Upkeep>,
-    /// Bytes of requests that may still begin.
+    /// The remaining memory budget for request bodies, in bytes.
     room: Semaphore,
-    /// When the last complete read of consensus began.
+    /// The start time of the last completed read from consensus.
     refreshed: Mutex<Option<Instant>>,
 }
 
@@ -111,8 +111,8 @@ impl Service {
         Ok(Target { schema: schema(&table), table })
     }
 
-    /// Looks something up in the state. Asks consensus before it gives up, because another node may
-    /// have just created it. Requests that wait share one question.
+    /// Looks up an entry in the state. A miss triggers a read from consensus, because another node
+    /// may have just created the entry. Waiting requests share one read.
     async fn find<T>(&self, look: impl Fn(&State) -> Option<T>) -> Option<T> {
         if let Some(found) = look(&self.node.state()) {
             return Some(found);
@@ -121,7 +121,7 @@ impl Service {
         look(&self.node.state())
     }
 
-    /// Makes this node work under a state that has all changes from before the call.
+    /// Makes this node adopt a state that includes every change committed before the call.
     async fn refresh(&self) -> Option<()> {
         let asked = Instant::now();
         let mut refreshed = self.refreshed.lock().await;

@@ -9,10 +9,10 @@ use quorate_core::{NodeId, State};
 use ring::rand::{self, SystemRandom};
 use tokio::sync::watch;
 
-/// Why consensus did not confirm a request.
+/// The reason why consensus did not confirm a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Rejection {
-    /// The change does not fit the state, and changed nothing.
+    /// The change conflicts with the state, and had no effect.
     Refused(String),
     /// No majority answered. A change may still take effect.
     Unavailable(String),
@@ -27,7 +27,7 @@ impl std::fmt::Display for Rejection {
 
 /// Consensus, the health of other nodes, the wall clock and randomness.
 pub trait Cluster: Send + Sync + 'static {
-    /// The replicated state as this node has it.
+    /// This node's copy of the replicated state.
     fn watch(&self) -> watch::Receiver<Arc<State>>;
 
     /// The state with every change that was complete before the call.
@@ -36,7 +36,8 @@ pub trait Cluster: Send + Sync + 'static {
     /// Changes the record of quorum tables.
     fn propose(&self, change: TablesChange) -> BoxFuture<'_, Result<(), Rejection>>;
 
-    /// Whether this node has heard another one recently. Only speed depends on the answer.
+    /// Whether this node has recently heard from `node`. The answer affects only speed, not
+    /// correctness.
     fn is_alive(&self, node: NodeId) -> bool;
 
     /// Microseconds since 1970.

@@ -1,6 +1,7 @@
-//! Lets the simulator remove one rule, to show that a test notices. Other builds remove none.
+//! Lets the simulator disable one rule, to show that a test fails without that rule. Outside tests,
+//! all rules apply.
 
-/// A missing rule.
+/// A disabled rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Flaw {
     OwnClock,

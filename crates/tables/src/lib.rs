@@ -7,9 +7,9 @@
 //!                         upkeep: layout changes, hints, anti-entropy, forgetting deletes
 //! ```
 //!
-//! Invariants: a copy confirms only what is on its disk. A write keeps its version for life. A copy
-//! rejects requests with an older layout number. A delete is forgotten only when all copies hold
-//! it. `docs/decisions/0017-quorum-tables.md` gives the reasons.
+//! Invariants: a copy confirms only writes that are on its disk. A write's version never changes. A
+//! copy rejects requests with an older layout number. A delete is forgotten only when all copies
+//! hold it. `docs/decisions/0017-quorum-tables.md` gives the reasons.
 
 mod api;
 mod cluster;

@@ -29,7 +29,7 @@ pub(crate) fn encode(value: &impl Serialize) -> Bytes {
     postcard::to_allocvec(value).expect("postcard writes all types of this crate").into()
 }
 
-/// Reads what [`encode`] wrote.
+/// The inverse of [`encode`].
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     postcard::from_bytes(bytes).map_err(|error| {
         io::Error::new(io::ErrorKind::InvalidData, format!("an item is damaged: {error}"))

@@ -1,4 +1,4 @@
-//! The state of quorum tables for people: `quorate tables status`, the page and metrics.
+//! The state of quorum tables for operators: `quorate tables status`, the page and metrics.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub struct Status {
     /// Whether nodes listen for applications.
     pub serving: bool,
-    /// The step of a move of copies.
+    /// The current step of a layout change.
     pub step: Step,
     /// The nodes that the step waits for.
     pub awaited: Vec<NodeId>,
@@ -29,7 +29,7 @@ pub struct Status {
 /// One table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableStatus {
-    /// How concurrent writes combine.
+    /// The rule that resolves concurrent writes.
     pub kind: TableKind,
     /// Copies of each item.
     pub n: u8,
@@ -50,60 +50,60 @@ pub struct TableStatus {
 /// One node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// The partitions that it keeps, added up over all values of N.
+    /// The number of partitions that the node keeps, summed over all values of N.
     pub partitions: usize,
-    /// Its last report. `None`: it does not answer.
+    /// The node's last report. `None` if the node does not answer.
     pub report: Option<Report>,
 }
 
-/// What a node reports about itself, once a second.
+/// A node's report about itself, collected once a second.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// Its wall clock, in microseconds since 1970.
+    /// The node's wall clock, in microseconds since 1970.
     pub wall: u64,
-    /// Where it listens for applications.
+    /// The address at which the node listens for applications.
     pub address: Option<String>,
-    /// Why it cannot listen or store.
+    /// The reason why the node cannot listen or store items.
     pub problem: Option<String>,
-    /// Items and bytes in its complete copies, by table id.
+    /// Items and bytes in the node's complete copies, by table id.
     pub stored: BTreeMap<u32, (u64, u64)>,
-    /// Deletes that it has not forgotten yet.
+    /// Deletes that the node has not forgotten yet.
     pub deletes: u64,
-    /// Hints that it keeps, by the node that they are for.
+    /// Hints that the node keeps, by target node.
     pub hints: BTreeMap<NodeId, Hints>,
-    /// Its progress while it fetches the items of new copies.
+    /// The node's progress while it fetches the items of new copies.
     pub copying: Option<Progress>,
     /// Partitions of tables that anti-entropy has found different and not yet repaired.
     pub to_repair: usize,
-    /// Items that anti-entropy has fetched since its start.
+    /// Items that anti-entropy has fetched since the node started.
     pub repaired: u64,
 }
 
 /// The hints for one node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hints {
-    /// Their number.
+    /// The number of hints.
     pub count: u64,
-    /// Their size.
+    /// The total size of the hints.
     pub bytes: u64,
 }
 
-/// How far new copies are.
+/// The progress of new copies that are fetching their items.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
-    /// Bytes that they hold.
+    /// Bytes that the new copies hold.
     pub bytes: u64,
     /// Bytes that the old copies hold.
     pub total: u64,
 }
 
 impl TableStatus {
-    /// Its kind, for people.
+    /// The table's kind as displayed, such as `keep-all, sloppy`.
     pub fn kind_words(&self) -> String {
         format!("{}{}", self.kind.name(), if self.sloppy { ", sloppy" } else { "" })
     }
 
-    /// The copies that a read needs. With R + W > N, it brings its result to W copies.
+    /// The copies that a read needs. With R + W > N, read repair must also reach W copies.
     pub fn read_needs(&self) -> u8 {
         if self.r + self.w > self.n { self.r.max(self.w) } else { self.r }
     }
@@ -150,13 +150,13 @@ impl Status {
         reports.filter_map(|report| report.hints.get(&node)).map(|hints| hints.count).sum()
     }
 
-    /// Whether a node answers, and nothing is known that it lacks.
+    /// Whether a node answers and has no pending copying, repairs or hints.
     pub fn is_current(&self, node: NodeId) -> bool {
         let report = self.nodes.get(&node).and_then(|node| node.report.as_ref());
         report.is_some_and(|r| r.copying.is_none() && r.to_repair == 0) && self.hints_for(node) == 0
     }
 
-    /// What a node is doing, in a few words.
+    /// A node's current activity, in a few words.
     pub fn activity(&self, node: NodeId) -> String {
         let Some(report) = self.nodes.get(&node).and_then(|node| node.report.as_ref()) else {
             return "unreachable".to_owned();

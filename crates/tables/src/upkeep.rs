@@ -1,4 +1,4 @@
-//! Background tasks. Each is an idempotent run that repeats; the next run is the retry.
+//! Background tasks. Each task repeats an idempotent run; the next run is the retry.
 
 mod disk;
 mod handoff;
@@ -19,10 +19,10 @@ use tokio::task::JoinSet;
 use crate::coordinator::Coordinator;
 use crate::status::Report;
 
-/// What the background tasks share.
+/// The state that the background tasks share.
 pub(crate) struct Upkeep {
     pub(crate) node: Arc<Coordinator>,
-    /// Client requests so far. Repairs slow down while this grows.
+    /// Client requests so far. Repairs slow down while this counter grows.
     pub(crate) requests: AtomicU64,
     facts: Mutex<Facts>,
 }
@@ -31,9 +31,9 @@ pub(crate) struct Upkeep {
 struct Facts {
     /// The last report of each node that answers, this one included.
     reports: BTreeMap<NodeId, Report>,
-    /// Where this node listens, or why it cannot.
+    /// This node's address for applications, or the reason why the node cannot listen.
     port: Option<Result<String, String>>,
-    /// Bytes that old copies hold of each range that this node joins.
+    /// For each range that this node joins, the bytes that the old copies hold.
     joining_bytes: BTreeMap<Range, u64>,
     to_repair: usize,
     repaired: u64,
@@ -44,7 +44,7 @@ impl Upkeep {
         Arc::new(Self { node, requests: AtomicU64::new(0), facts: Mutex::default() })
     }
 
-    /// Starts all tasks. Dropping the result ends them.
+    /// Starts all tasks. Dropping the result ends the tasks.
     pub(crate) fn start(self: &Arc<Self>) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
         tasks.spawn(Arc::clone(self).follow_consensus());
@@ -67,7 +67,7 @@ impl Upkeep {
         }
     }
 
-    /// Makes the copies work under the newest state.
+    /// Passes the newest replicated state to this node's copies.
     pub(crate) fn adopt(&self) {
         // No newer state can overtake this one while it is borrowed.
         let state = self.node.cluster.watch();

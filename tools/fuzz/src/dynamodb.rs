@@ -1,4 +1,4 @@
-//! The target `dynamodb`: requirements for requests to quorum tables that hold for any input.
+//! The target `dynamodb`: properties of requests to quorum tables that must hold for any input.
 
 use std::ops::Bound::{Excluded, Included};
 
@@ -125,7 +125,7 @@ fn schema() -> Schema {
     Schema { hash: attribute("pk", KeyType::S), range: Some(attribute("sk", KeyType::B)) }
 }
 
-/// The item that all requests meet.
+/// The stored item that all requests run against.
 fn stored() -> Json {
     json!({
         "pk": {"S": "ab"}, "sk": {"B": "/w=="}, "s": {"S": "ab"}, "n": {"N": "1.5"},

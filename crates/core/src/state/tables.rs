@@ -24,7 +24,7 @@ impl State {
         Ok(())
     }
 
-    /// Gives up the copies of all nodes that are not members any more.
+    /// Marks the copies of former members as lost.
     pub(super) fn forget_table_copies(&mut self, at: WallMillis) {
         let known = self.tables.disks.keys().copied();
         let gone: Vec<NodeId> = known.filter(|node| !self.nodes.contains_key(node)).collect();

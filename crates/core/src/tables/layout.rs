@@ -1,4 +1,4 @@
-//! Which nodes keep each range of items, and the steps that move copies between nodes.
+//! The assignment of ranges to nodes, and the steps that move copies between nodes.
 //!
 //! ```text
 //! Stable ──▶ Copy: write to both sets, read the old ──▶ Switch: write to both, read the new ──▶ Stable
@@ -28,11 +28,11 @@ pub struct Range {
 /// One copy of a range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
-    /// The node that keeps it.
+    /// The node that keeps the copy.
     pub node: NodeId,
-    /// The layout number at which it began, empty.
+    /// The layout number at which the copy was created, still empty.
     pub since: u64,
-    /// Whether its data is gone. A lost copy still counts towards N, but never answers.
+    /// Whether the copy's data is gone. A lost copy still counts towards N, but never answers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lost: bool,
 }
@@ -43,14 +43,14 @@ pub type Sets = Vec<Vec<Place>>;
 /// The places of all tables that have the same N.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ring {
-    /// The present places.
+    /// The current places.
     pub now: Sets,
     /// The places after the change that is under way. Empty: this ring does not change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub next: Sets,
 }
 
-/// The step of a change.
+/// The step of a layout change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Step {
@@ -59,18 +59,18 @@ pub enum Step {
     Stable,
     /// Joining copies fetch the items.
     Copy,
-    /// Former copies learn that reads have moved.
+    /// Reads use the new set, and the old copies must acknowledge the switch.
     Switch,
 }
 
-/// Which nodes keep each range.
+/// The assignment of ranges to nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layout {
     /// Grows with every change.
     pub number: u64,
     /// Rings by N.
     pub rings: BTreeMap<u8, Ring>,
-    /// The present step.
+    /// The current step.
     pub step: Step,
     /// The layout number at which the step began.
     pub step_since: u64,
@@ -86,8 +86,8 @@ impl Layout {
         self.rings.keys().flat_map(|&n| (0..=u8::MAX).map(move |partition| Range { n, partition }))
     }
 
-    /// The present and the next set of a range. A write needs its quorum in each. They are equal
-    /// unless the range moves, and empty if no table has this N.
+    /// The current and the next set of a range. A write needs a quorum in both sets. The sets are
+    /// equal unless the range moves, and empty if no table has this N.
     pub fn sets(&self, range: Range) -> [&[Place]; 2] {
         let Some(ring) = self.rings.get(&range.n) else { return [&[], &[]] };
         let now = &ring.now[usize::from(range.partition)];
@@ -126,7 +126,7 @@ impl Layout {
                 Step::Copy => {
                     nodes.extend(next.iter().filter(|p| !now.contains(p)).map(|p| p.node))
                 }
-                // With R = 1, a single old copy that has not heard of the change could answer.
+                // With R = 1, a single old copy that missed the change could answer a read.
                 Step::Switch => nodes.extend(now.iter().filter(|p| !p.lost).map(|p| p.node)),
             }
         }
@@ -205,7 +205,7 @@ impl Layout {
         if fits { Ok(()) } else { Err(CHANGED.to_owned()) }
     }
 
-    /// Takes every step that no node holds up.
+    /// Advances through all steps that wait for no node.
     fn advance(&mut self) -> Vec<Because> {
         if self.step == Step::Copy && self.awaited().is_empty() {
             self.enter(Step::Switch);

@@ -17,7 +17,7 @@ pub fn plan(now: &Sets, n: u8, keepers: &Keepers, since: u64) -> Sets {
     let mut sets = if now.is_empty() { vec![Vec::new(); PARTITIONS] } else { now.clone() };
     let mut load = Load { keepers, n: n.into(), places: BTreeMap::new() };
     sets.iter().flatten().for_each(|place| load.add(place, 1));
-    // Moves straight from full nodes to empty ones come first, so that few copies move twice.
+    // Direct moves from overloaded to underloaded nodes come first, so that few copies move twice.
     for only_direct in [true, false] {
         let mut has_moved = true;
         while std::mem::take(&mut has_moved) {
@@ -64,7 +64,7 @@ impl Load<'_> {
         (near.count() as i64, self.places.get(&node).copied().unwrap_or(0))
     }
 
-    /// The slot and its new node that improve a set most.
+    /// The move that improves a set most, as a slot and its new node.
     fn best_move(&self, set: &[Place], only_direct: bool) -> Option<(usize, NodeId)> {
         let share = (PARTITIONS * self.n / self.keepers.len().max(1)) as i64;
         let mut best = None;

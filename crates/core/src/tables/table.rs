@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// A quorum table.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Table {
-    /// Never used again, so a new table of the same name starts empty.
+    /// Never reused, so a new table of the same name starts empty.
     pub id: u32,
     /// Milliseconds since 1970.
     pub created: u64,
@@ -15,7 +15,7 @@ pub struct Table {
     pub hash: KeyAttribute,
     /// The sort key.
     pub range: Option<KeyAttribute>,
-    /// How concurrent writes to an item combine.
+    /// The rule that resolves concurrent writes to an item.
     pub kind: TableKind,
     /// Copies of each item.
     pub n: u8,
@@ -25,7 +25,7 @@ pub struct Table {
     pub r: u8,
     /// Whether a hint counts as a confirmation.
     pub sloppy: bool,
-    /// The attribute with an item's time of expiry.
+    /// The attribute that holds an item's expiry time.
     pub time_to_live: Option<String>,
     /// Read and write capacity, which Quorate only reports back.
     pub throughput: Option<(u64, u64)>,
@@ -36,13 +36,13 @@ pub struct Table {
 /// An attribute of a table's key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyAttribute {
-    /// Its name.
+    /// The attribute's name.
     pub name: String,
     /// `S`, `N` or `B`.
     pub kind: String,
 }
 
-/// How concurrent writes to an item combine.
+/// The rule that resolves concurrent writes to an item.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TableKind {
@@ -56,7 +56,7 @@ pub enum TableKind {
 }
 
 impl TableKind {
-    /// The name that users know.
+    /// The kind's name in tags and in the status.
     pub fn name(self) -> &'static str {
         match self {
             Self::Latest => "latest",
@@ -72,7 +72,7 @@ impl Table {
         self.n / 2 + 1
     }
 
-    /// The fewest copies that include a copy of every confirmed write. A request may lower W to a
+    /// The smallest read quorum that overlaps every confirmed write. A request may lower W to a
     /// majority, so a higher W does not reduce this number.
     pub fn overlap(&self) -> u8 {
         self.n + 1 - self.w.min(self.majority())

@@ -162,7 +162,7 @@ fn begins_with(whole: &Value, prefix: &Value) -> bool {
 }
 
 fn contains(whole: &Value, part: &Value) -> bool {
-    // The standard library has a search in linear time only for strings.
+    // The standard library has a linear-time search only for strings.
     let as_text = |bytes: &[u8]| bytes.iter().copied().map(char::from).collect::<String>();
     match (whole, part) {
         (Value::S(whole), Value::S(part)) => whole.contains(part),

@@ -1,6 +1,6 @@
 //! DynamoDB's expressions: conditions, updates and projections.
 //!
-//! The parsers replace all placeholders, so a parsed expression is complete and can travel to
+//! The parsers replace all placeholders, so a parsed expression is complete and can be sent to
 //! another node. Errors that do not depend on an item appear during parsing.
 
 mod condition;

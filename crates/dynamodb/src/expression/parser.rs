@@ -10,7 +10,7 @@ use crate::error::{Error, quote, reject};
 use crate::limits::EXPRESSION_OPERATORS_MAX;
 use crate::value::{Value, check_depth};
 
-/// DynamoDB's reserved words. A path can contain them only through a placeholder.
+/// DynamoDB's reserved words, which a path can contain only through a placeholder.
 static RESERVED: LazyLock<BTreeSet<&str>> =
     LazyLock::new(|| include_str!("reserved.txt").split_ascii_whitespace().collect());
 

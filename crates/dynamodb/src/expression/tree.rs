@@ -18,7 +18,8 @@ pub(super) enum Node<T> {
     List(BTreeMap<u32, Node<T>>),
 }
 
-/// Adds a path. Fails if the path overlaps another, or if one value would have to be map and list.
+/// Adds a path. Fails if the path overlaps another, or if one value would have to be both a map and
+/// a list.
 pub(super) fn insert<T>(tree: &mut Tree<T>, path: &Path, leaf: T) -> Result<(), Error> {
     // An empty map marks a new node: finished trees contain none.
     let new = || Node::Map(Tree::new());

@@ -62,8 +62,8 @@ impl Update {
         self.0.iter().map(edit).collect()
     }
 
-    /// Whether the update creates a missing item. Only updates that consist of `REMOVE` and
-    /// `DELETE` do not.
+    /// Whether the update creates a missing item: true unless the update has only `REMOVE` and
+    /// `DELETE` actions.
     pub fn creates_item(&self) -> bool {
         let stores = |change: &Change| matches!(change, Change::Set(_) | Change::Add(_));
         self.0.is_empty() || self.0.values().any(|node| node.any(stores))
@@ -133,7 +133,8 @@ impl Evaluation<'_> {
         Ok(())
     }
 
-    /// The value that replaces `current`. `None` stands for a missing value on both sides.
+    /// The value that replaces `current`. In `current` and in the result, `None` means a missing
+    /// value.
     fn node(
         &mut self,
         node: &Node<Change>,

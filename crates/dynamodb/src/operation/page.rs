@@ -41,7 +41,7 @@ impl<'a> Page<'a> {
         Self { reading, schema, items, matched: 0, scanned: 0, scanned_bytes: 0, last_key: None }
     }
 
-    /// Adds the next item. A full page ignores it.
+    /// Adds the next item, unless the page is full.
     pub fn push(&mut self, item: Item) {
         if self.is_full() {
             return;

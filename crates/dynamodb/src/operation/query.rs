@@ -20,7 +20,8 @@ pub struct Query {
 
 /// The keys that a `Query` reads, after its `ExclusiveStartKey`.
 ///
-/// `from` never exceeds `to`, whatever the direction. If both are equal, at most one is excluded.
+/// `from` never exceeds `to`, whatever the direction. If the two bounds are equal, at most one is
+/// excluded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Span {
     pub hash: Vec<u8>,

@@ -40,7 +40,7 @@ pub enum ReturnValues {
 }
 
 impl Write {
-    /// A write without a condition that returns nothing.
+    /// An unconditional write that returns no attributes.
     pub fn new(action: Action) -> Self {
         Self { action, condition: None, returns: ReturnValues::None, returns_on_failure: false }
     }

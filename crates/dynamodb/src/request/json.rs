@@ -14,7 +14,7 @@ use crate::error::{Error, Kind};
 pub(super) enum Node<'a> {
     Null,
     Bool(bool),
-    /// `None` for a number that is no 64-bit integer. No parameter accepts such a number.
+    /// `None` for a number that is not a 64-bit integer. No parameter accepts such a number.
     Integer(Option<i64>),
     Text(Cow<'a, str>),
     Array(Vec<Node<'a>>),
@@ -128,7 +128,7 @@ impl<'de> Visitor<'de> for Any {
         let mut members = Vec::with_capacity(1);
         while let Some((name, node)) = access.next_entry()? {
             let Node::Text(name) = name else {
-                return Err(de::Error::custom("a key is no string"));
+                return Err(de::Error::custom("a key is not a string"));
             };
             members.push((name, node));
         }

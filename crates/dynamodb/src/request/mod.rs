@@ -109,7 +109,7 @@ pub struct BatchGet {
     pub keys: Vec<Item>,
     pub consistent: bool,
     pub projection: Option<Projection>,
-    /// The table's parameters without `Keys`. `UnprocessedKeys` must repeat them.
+    /// The table's parameters except `Keys`, for `UnprocessedKeys` to repeat.
     pub settings: Json,
 }
 

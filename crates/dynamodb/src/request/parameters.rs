@@ -1,4 +1,5 @@
-//! The parameters in one JSON object. Readers take those that they know; any others are errors.
+//! The parameters in one JSON object. Readers take the parameters that they know; any remaining
+//! parameter is an error.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

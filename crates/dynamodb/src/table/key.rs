@@ -59,7 +59,7 @@ impl Schema {
         Ok(Key { hash, range })
     }
 
-    /// The item without its other attributes.
+    /// The item reduced to its key attributes.
     pub fn key_attributes(&self, item: &Item) -> Item {
         let found = self.attributes().filter_map(|key| item.get_key_value(&key.name));
         found.map(|(name, value)| (name.clone(), value.clone())).collect()

@@ -6,7 +6,7 @@ use crate::limits::{TABLE_NAME_BYTES_MAX, TABLE_NAME_BYTES_MIN};
 /// The region in ARNs and signatures that Quorate writes. Clients may use any region.
 pub(crate) const REGION: &str = "quorate";
 
-/// The ARN of a table. Clients need it for tags.
+/// The ARN of a table, which clients need for operations on tags.
 pub fn table_arn(name: &str) -> String {
     format!("arn:aws:dynamodb:{REGION}:000000000000:table/{name}")
 }

@@ -21,8 +21,8 @@ pub type Item = BTreeMap<String, Value>;
 
 /// The value of an attribute. Sets are never empty.
 ///
-/// Its postcard encoding is stored, so the order of the variants must not change. Equal values have
-/// equal encodings.
+/// The postcard encoding is stored on disk, so the order of the variants must not change. Equal
+/// values have equal encodings.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Value {
     S(String),

@@ -154,7 +154,7 @@ impl FromStr for Number {
         }
         // An exponent beyond 32 bits is out of range for any text that fits a request.
         let power = i64::from(power.parse().unwrap_or(u32::MAX));
-        // Zeros wait for the next other digit, so that trailing zeros cannot overflow.
+        // Zeros are deferred until the next nonzero digit, so that trailing zeros cannot overflow.
         let (mut digits, mut zeros) = (0u128, 0u32);
         for digit in whole.bytes().chain(fraction.bytes()).skip_while(|&digit| digit == b'0') {
             if digit == b'0' {

@@ -25,7 +25,7 @@ fn old() -> Item {
 #[test]
 fn updates_have_the_documented_results() {
     let nines = "9".repeat(38);
-    // The last column holds the changed attributes. There, null stands for a removed attribute.
+    // The last column holds the changed attributes, with null for a removed attribute.
     for (text, values, changed) in [
         ("SET a = :0, n = :1", json!(["x", 6]), json!({ "a": "x", "n": 6 })),
         ("set n = m, m = n", json!([]), json!({ "n": { "a": 1 }, "m": 5 })),

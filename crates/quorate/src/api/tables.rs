@@ -16,7 +16,7 @@ use super::extract::Body;
 use super::{Api, Problem, Reply, propose, refused, unavailable};
 use crate::cli::cluster::random_hex;
 
-/// Pause between two checks whether a leaving node still keeps copies.
+/// Pause between checks of whether a leaving node still keeps copies.
 const DRAIN_LOOK: std::time::Duration = std::time::Duration::from_millis(200);
 
 /// The routes.

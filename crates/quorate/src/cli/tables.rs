@@ -14,9 +14,9 @@ use super::operate::print_result;
 use super::{Global, api_client, show};
 use crate::http::Ask;
 
-/// How long `on` waits for all nodes to listen.
+/// Longest time that `on` waits for all nodes to listen.
 const START_WAIT: Duration = Duration::from_secs(10);
-/// Pause between two looks at the nodes.
+/// Pause between polls of the status.
 const POLL: Duration = Duration::from_millis(100);
 
 /// The commands of `quorate tables`.
@@ -24,7 +24,7 @@ const POLL: Duration = Duration::from_millis(100);
 pub enum TablesCommand {
     /// Let every node listen for DynamoDB's protocol, by default on port 8000.
     On,
-    /// Close that port on every node. The tables and their items stay.
+    /// Close the port for DynamoDB's protocol on every node. The tables and their items stay.
     Off,
     /// Show the tables, each node's copies and hints, and the progress of repairs and moves.
     Status,
@@ -40,7 +40,7 @@ pub enum TablesCommand {
 pub enum KeyCommand {
     /// Create an access key for all tables, and print its secret once.
     Create {
-        /// A name for people, such as the application's.
+        /// A label for the key, such as the application's name.
         name: String,
     },
     /// Make an access key invalid.
@@ -81,7 +81,7 @@ pub(super) async fn fetch(global: &Global) -> Result<Status> {
     api_client::get(global, "/api/tables").await
 }
 
-/// Switches tables on. Waits a while until each node listens or reports why it cannot.
+/// Switches tables on. Waits up to [`START_WAIT`] until each node listens or reports why it cannot.
 pub(super) async fn switch_on(global: &Global) -> Result<Status> {
     api_client::call(global, Ask::post("/api/tables/on", json!({}))).await?;
     let deadline = Instant::now() + START_WAIT;
@@ -102,7 +102,7 @@ pub(super) async fn key(global: &Global, verb: &str, name: &str) -> Result<Value
         .await
 }
 
-/// A new key as a line for the shell. Clients need some region, and Quorate accepts any.
+/// A new key as an `export` line for the shell. Clients need some region, and Quorate accepts any.
 pub(super) fn exports(key: &Value) -> String {
     let [id, secret] = ["id", "secret"].map(|field| key[field].as_str().unwrap_or_default());
     format!("export AWS_ACCESS_KEY_ID={id} AWS_SECRET_ACCESS_KEY={secret} AWS_DEFAULT_REGION=local")

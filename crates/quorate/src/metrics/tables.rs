@@ -1,4 +1,4 @@
-//! Metrics of quorum tables. A cluster that has never switched them on has none.
+//! Metrics of quorum tables. The metrics appear once the cluster has switched quorum tables on.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The section about quorum tables: each table's copies, and what each node is doing.
+//! The section about quorum tables: each table's copies, and each node's activity.
 
 use maud::{Markup, html};
 use quorate_core::because::list;

@@ -1,4 +1,5 @@
-//! `BatchGetItem` and `BatchWriteItem`. Items that fail come back as unprocessed, unless all do.
+//! `BatchGetItem` and `BatchWriteItem`. Failed items are returned as unprocessed. If all items
+//! fail, the request fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -81,7 +82,7 @@ impl Service {
             .iter()
             .map(|(target, key, w)| self.write(target, key.clone(), (*w).clone(), headers));
         let mut results = join_all(all).await;
-        // Clients send unprocessed items again, which is of no use after an error of their own.
+        // Clients retry unprocessed items, which cannot help after a validation error.
         let is_final =
             |result: &Result<_, Error>| result.as_ref().is_err_and(|e| e.kind == Kind::Validation);
         if let Some(at) =
@@ -106,7 +107,7 @@ impl Service {
     }
 }
 
-/// Appends to a list, which may be `null` so far.
+/// Appends to a list, which may still be `null`.
 fn push(list: &mut Json, value: Json) {
     match list.as_array_mut() {
         Some(values) => values.push(value),

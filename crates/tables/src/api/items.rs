@@ -10,7 +10,7 @@ use crate::message::Change;
 use crate::model::{Cells, Key, Record};
 
 impl Target {
-    /// Checks that the table can take a write. Returns its key.
+    /// Checks that the table's kind allows a write, and returns the item's key.
     pub(super) fn check(&self, write: &Write) -> Result<Key, Error> {
         let key = self.key(&write.key(&self.schema)?);
         if self.table.kind != TableKind::Conditional
@@ -42,7 +42,7 @@ impl Service {
         }
     }
 
-    /// Performs a write that [`Target::check`] has passed.
+    /// Performs a write that has passed [`Target::check`].
     pub(super) async fn write(
         &self,
         target: &Target,

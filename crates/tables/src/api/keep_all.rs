@@ -1,5 +1,5 @@
-//! `keep-all` tables: a read returns all concurrent values with a context, and a write replaces the
-//! values of the context that it hands back.
+//! `keep-all` tables: a read returns all concurrent values with a context. A write that includes
+//! the context replaces those values.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -17,7 +17,8 @@ const SIBLINGS: &str = "quorate:siblings";
 /// Bytes of the signature in a context.
 const SEAL_BYTES: usize = 9;
 
-/// The newest value, with the context and, if they differ, all values.
+/// The newest value with its context. If concurrent values differ, the item also lists all
+/// siblings.
 pub(super) fn item(state: &State, key: &Key, siblings: &Siblings) -> Result<Option<Item>, Error> {
     let mut values: Vec<Item> = Vec::new();
     for value in siblings.values.values().rev() {

@@ -11,7 +11,7 @@ use crate::limits;
 use crate::message::{Records, Span};
 use crate::model::{BUCKETS, Key, Segment};
 
-/// Keys from the first up to, but without, the second. Both are in one partition.
+/// A half-open interval of keys within one partition.
 type Between = (Key, Key);
 
 impl Service {

@@ -15,7 +15,7 @@ const R: &str = "quorate:r";
 const KIND: &str = "quorate:kind";
 const CONFLICT: &str = "quorate:conflict";
 const SLOPPY: &str = "quorate:sloppy";
-/// N unless a tag sets it, or the cluster has fewer data nodes.
+/// The default N. A cluster with fewer data nodes uses their number instead.
 const COPIES_DEFAULT: usize = 3;
 
 /// A table's tags.
@@ -98,7 +98,7 @@ pub(super) fn create(table: &mut Table, tags: &Tags, keepers: usize) -> Result<(
     check(table)
 }
 
-/// A table with other tags. Of Quorate's tags, only W and R can change.
+/// Returns the table with changed tags. Of Quorate's tags, only W and R can change.
 pub(super) fn retag(table: &Table, change: impl FnOnce(&mut Tags)) -> Result<Table, Error> {
     let before = tags(table);
     let mut after = before.clone();
@@ -142,8 +142,8 @@ fn check(table: &Table) -> Result<(), Error> {
     }
     if w < majority && !table.sloppy {
         return Err(Error::validation(format!(
-            "W {w} of N {n} is no majority, so a write could be ordered before an earlier one. Use \
-             W {majority}, or create the table with the tag {SLOPPY}=true"
+            "W {w} of N {n} is not a majority, so a write could be ordered before an earlier one. \
+             Use W {majority}, or create the table with the tag {SLOPPY}=true"
         )));
     }
     Ok(())

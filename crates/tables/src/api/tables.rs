@@ -9,7 +9,7 @@ use super::settings::{self, Tags};
 use super::{Service, not_found, schema};
 use crate::cluster::Rejection;
 
-/// Attempts to change a table while other changes come first.
+/// Most attempts to change a table when concurrent changes interfere.
 const ATTEMPTS_MAX: usize = 5;
 
 impl Service {
@@ -60,7 +60,7 @@ impl Service {
                     json!({ "Tags": tags.map(|(k, v)| json!({ "Key": k, "Value": v })).collect::<Json>() }),
                 )
             }
-            _ => Err(Error::new(Kind::UnknownOperation, "this is no operation on a table")),
+            _ => Err(Error::new(Kind::UnknownOperation, "the operation does not manage tables")),
         }
     }
 

@@ -82,7 +82,7 @@ impl Cells {
         });
     }
 
-    /// The item that applications see. A value that is no set hides elements that were added
+    /// The item that applications see. A value that is not a set hides elements that were added
     /// concurrently.
     pub(crate) fn item(&self) -> io::Result<Option<Item>> {
         let mut item = Item::new();

@@ -1,4 +1,4 @@
-//! Which answers count.
+//! Decides which nodes' answers count towards a quorum.
 
 use quorate_core::NodeId;
 use quorate_core::tables::{Layout, Place, Range};

@@ -1,4 +1,4 @@
-//! What a copy stores for a key, whatever the table's kind.
+//! The record that a copy stores for a key, in any kind of table.
 
 use std::io;
 
@@ -27,8 +27,8 @@ impl Record {
         }
     }
 
-    /// The record of a copy after this one arrives, which was read in `round`. `None`: the copy
-    /// rejects it, because a forgotten delete may have removed one of its values.
+    /// Merges this record, which was read in `round`, into the copy's `held` record. Returns `None`
+    /// to reject this record if a forgotten delete may have removed one of its values.
     pub(crate) fn taken_by(&self, held: Option<&Self>, round: u64, at: Watermark) -> Option<Self> {
         let mut merged = held.unwrap_or(self).clone();
         if held.is_some() {
@@ -53,7 +53,7 @@ impl Record {
         }
     }
 
-    /// The item that applications see. Of concurrent values, the newest.
+    /// The item that applications see. Among concurrent values, the newest is returned.
     pub(crate) fn item(&self) -> io::Result<Option<Item>> {
         match self {
             Self::Cells(cells) => cells.item(),
@@ -62,7 +62,7 @@ impl Record {
         }
     }
 
-    /// The time of its newest version.
+    /// The time of the record's newest version.
     pub(crate) fn newest(&self) -> u64 {
         match self {
             Self::Cells(cells) => cells.newest().time,
@@ -80,7 +80,7 @@ impl Record {
         }
     }
 
-    /// Its size, roughly.
+    /// The record's approximate size.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Cells(cells) => cells.bytes(),
@@ -97,7 +97,7 @@ impl Record {
         }
     }
 
-    /// What remains when its deletes are forgotten.
+    /// The record after its deletes are forgotten. `None` if no value remains.
     pub(crate) fn without_deletes(mut self) -> Option<Self> {
         if let Self::Cells(cells) = &mut self {
             cells.forget_deletes();

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Version, Watermark};
 
-/// What one copy has promised and accepted. Ballots are versions.
+/// One copy's promised ballot, accepted ballot and accepted value. Ballots are versions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Register {
     pub(crate) promised: Version,
@@ -14,14 +14,15 @@ pub(crate) struct Register {
 }
 
 impl Register {
-    /// The time that a ballot must exceed, if this one is too low. A forgotten item has lost its
-    /// promise, so the watermark stands in for it.
+    /// If `ballot` is too low, returns the time that a new ballot must exceed. A forgotten item has
+    /// lost its promise, so the watermark replaces the promise.
     pub(crate) fn outbids(&self, ballot: Version, watermark: Watermark) -> Option<u64> {
         let is_low = ballot < self.promised || ballot.time <= watermark.time;
         is_low.then(|| self.promised.time.max(watermark.time))
     }
 
-    /// Whether no higher ballot is under way here. A majority of equal settled copies has agreed.
+    /// Whether no higher ballot is under way here. A value is chosen if a majority of the copies
+    /// are settled and equal.
     pub(crate) fn is_settled(&self) -> bool {
         self.promised == self.accepted
     }

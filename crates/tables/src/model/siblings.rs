@@ -1,4 +1,4 @@
-//! An item of a `keep-all` table: concurrent values, told apart by a dotted version vector.
+//! An item of a `keep-all` table: concurrent values, distinguished by a dotted version vector.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Version;
 
-/// The writes that a reader has seen: for each incarnation, all up to this time.
+/// The writes that a reader has seen: for each incarnation, all writes up to this time.
 pub(crate) type Context = BTreeMap<u32, u64>;
 
 /// The values that no write has replaced yet.
@@ -23,8 +23,8 @@ impl Siblings {
         Self { seen, values: BTreeMap::new() }
     }
 
-    /// Adds a value. Only a copy may do this, with a version of its own: it holds all its earlier
-    /// values of the item, so the vector claims nothing that it has not seen.
+    /// Adds a value. Only a copy may append, with a version of its own. The copy holds all its
+    /// earlier values of the item, so the vector covers no unseen write.
     pub(crate) fn append(&mut self, version: Version, value: Bytes) {
         self.seen.insert(version.incarnation, version.time);
         self.values.insert(version, value);

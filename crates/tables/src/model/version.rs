@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Version {
     /// Microseconds since 1970, or one more than the newest time that the node has seen.
     pub(crate) time: u64,
-    /// The start of the node that made it.
+    /// The incarnation of the node that created the version.
     pub(crate) incarnation: u32,
 }
 
-/// How far a range has forgotten its deletes.
+/// The point up to which a range has forgotten its deletes.
 ///
-/// Each message with items carries the watermark under which they were read. A value from a lower
-/// round that is not newer than `time` may be one that a forgotten delete removed.
+/// Each message with items carries the watermark under which they were read. A forgotten delete may
+/// have removed any value that comes from a lower round and is not newer than `time`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Watermark {
     /// Grows whenever deletes are forgotten.
@@ -24,7 +24,7 @@ pub(crate) struct Watermark {
 }
 
 impl Watermark {
-    /// The watermark of a copy that has heard of both.
+    /// The lowest watermark that covers both watermarks.
     pub(crate) fn join(self, other: Self) -> Self {
         Self { round: self.round.max(other.round), time: self.time.max(other.time) }
     }

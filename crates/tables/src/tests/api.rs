@@ -1,4 +1,4 @@
-//! What applications see of N, W and R, of siblings, and of pages from copies that differ.
+//! Behaviour that applications see: N, W and R, siblings, and pages from copies that differ.
 
 use std::time::Duration;
 
@@ -103,7 +103,8 @@ fn concurrent_carts_stay_until_they_are_merged() {
         let get =
             async || world.ask(2, "GetItem", named("carts", "cart")).await.unwrap()["Item"].take();
         let siblings = |item: &Json| item["quorate:siblings"]["L"].as_array().map_or(0, Vec::len);
-        // Two clients take turns without ever seeing the other's last write. Siblings stay two.
+        // Two clients take turns without ever seeing the other's last write. The number of siblings
+        // stays at two.
         let mut context = Json::Null;
         for round in 0..20 {
             put_cart(world, 1, &format!("book {round}"), &context).await.unwrap();
@@ -143,7 +144,7 @@ fn pages_from_copies_that_differ_skip_nothing_and_show_no_deleted_item() {
         world.ask(1, "CreateTable", create).await.unwrap();
         let key = |v: i32| json!({ "k": { "S": "k" }, "v": { "N": v.to_string() } });
         for reverse in [false, true] {
-            // n1 misses the even items, and n2 the deletes of each third one.
+            // n1 misses the even items, and n2 misses the delete of every third item.
             for v in 0..120 {
                 world.isolate(usize::from(v % 2 == 0));
                 world
@@ -194,7 +195,8 @@ fn items_expire_by_the_clusters_clock_and_leave_nothing() {
             world.ask(1, "UpdateTimeToLive", enable).await.unwrap();
             let end = (world.wall(name(1)) / 1_000_000) as i64 + 600;
             for key in 0..12 {
-                // A time that ended decades ago is probably no time.
+                // A value that lies decades in the past is probably not a timestamp, so item 0
+                // stays.
                 world
                     .put(1, "table", &key.to_string(), if key == 0 { 1 } else { end })
                     .await

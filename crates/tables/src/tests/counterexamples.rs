@@ -1,4 +1,5 @@
-//! For each rule, a short history that keeps its promise with the rule, and breaks it without.
+//! For each rule, a short history in which a guarantee holds with the rule, and fails without the
+//! rule.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,7 +17,7 @@ use crate::message::Request;
 const T: &str = "table";
 const K: &str = "key";
 
-/// `story` returns whether the promise held.
+/// `story` returns whether the guarantee held.
 fn needs(rule: Flaw, story: impl AsyncFn(&World) -> bool) {
     let play = |flaw| {
         play(1, flaw, async |world| {

@@ -1,5 +1,5 @@
-//! Random histories under faults, judged by what the clients saw. `QUORATE_TABLES_SEEDS` sets their
-//! number.
+//! Random histories under faults, checked against the results that clients received.
+//! `QUORATE_TABLES_SEEDS` sets the number of histories.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -19,7 +19,7 @@ use crate::flaw::Flaw;
 
 const SEEDS: u64 = 3;
 const CLIENTS: u64 = 8;
-/// Registers in use at a time. The first is in the `conditional` table.
+/// Registers in use at a time. The first register is in the `conditional` table.
 const KEYS: usize = 3;
 /// Time after which the clients take new registers. Each unknown outcome doubles the checker's work.
 const KEYS_FOR: Duration = Duration::from_secs(4);
@@ -144,7 +144,7 @@ async fn read_counter(world: &World, all: &Histories, node: usize) {
 async fn fault(world: &World) {
     let (node, state) = (member(world), world.state());
     let layout = &state.tables.layout;
-    // Losing a second disk before the first is replaced is outside the promise.
+    // Losing a second disk before the first is replaced is outside the guarantee.
     let is_whole = layout.step == Step::Stable
         && layout.ranges().all(|range| layout.nodes(range).count() == usize::from(range.n));
     let hosts = world.lock().hosts.len();
@@ -156,7 +156,7 @@ async fn fault(world: &World) {
             let skew = [-HOUR, -5_000_000, 5_000_000, HOUR][below(world, 4)];
             world.with(name(node), |host| host.skew += skew);
         }
-        // Old enough deletes are forgotten, and repeated messages are older still.
+        // Makes deletes old enough to be forgotten, while duplicates of older messages are held.
         4 | 5 => world.lock().hosts.values_mut().for_each(|host| host.skew += 2 * HOUR),
         6 => world.release(),
         7 if hosts < 6 => world.add(hosts + 1, NodeKind::Data).await,
@@ -186,7 +186,7 @@ async fn heal(world: &World) {
     world.edit(|_| ());
 }
 
-/// Plays one history. Returns the reports about registers, the set, the cart and the counter.
+/// Runs one history. Returns the reports about registers, the set, the cart and the counter.
 fn history(seed: u64, flaw: Option<Flaw>, plain: &[(&str, &str)]) -> [Report; 4] {
     play(seed, flaw, async |world| {
         world.create("plain", plain).await.unwrap();

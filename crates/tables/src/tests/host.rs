@@ -1,4 +1,4 @@
-//! What a simulated node gets instead of a disk, a network and consensus.
+//! A simulated node's substitutes for the disk, the network and consensus.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -52,7 +52,7 @@ impl Engine for Disk {
     }
 }
 
-/// One run of a node. After a crash its tasks may continue, but reach nothing.
+/// One run of a node. After a crash, the node's tasks may continue, but cannot affect the cluster.
 #[derive(Clone)]
 pub(super) struct Process {
     pub(super) world: World,

@@ -100,7 +100,7 @@ fn replacing_a_set_removes_its_older_elements() {
     assert_eq!(merged(writes.iter().rev()).item().unwrap().unwrap()["a"], set(&["y", "z"]));
 }
 
-/// Stores on disk have these bytes. Another form needs a migration.
+/// Existing stores contain these bytes, so a change of the format needs a migration.
 #[test]
 fn the_stored_format_stays() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();

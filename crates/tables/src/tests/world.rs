@@ -24,12 +24,12 @@ pub(super) const HOUR: i64 = 3_600_000_000;
 /// The wall clock at the start, in microseconds.
 const START: i64 = 1_800_000_000_000_000;
 
-/// What the network does with a request.
+/// The network's treatment of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fate {
     Pass,
     Lose,
-    /// Until [`World::release`].
+    /// Delays the request until [`World::release`].
     Hold,
 }
 
@@ -42,7 +42,7 @@ pub(super) struct Host {
     pub(super) skew: i64,
     /// Only hosts on the same side reach each other.
     pub(super) side: u8,
-    /// Whether it learns nothing from consensus.
+    /// Whether the host is cut off from consensus.
     pub(super) is_deaf: bool,
     state: watch::Sender<Arc<State>>,
 }
@@ -71,7 +71,7 @@ pub(super) fn number(node: NodeId) -> usize {
     node.as_str()[1..].parse().unwrap()
 }
 
-/// Plays a story on three nodes, perhaps without one rule.
+/// Runs a scenario on three nodes. `flaw` disables one rule.
 pub(super) fn play<T>(seed: u64, flaw: Option<Flaw>, story: impl AsyncFnOnce(&World) -> T) -> T {
     FLAW.set(flaw);
     let runtime =
@@ -124,7 +124,7 @@ impl World {
         (START + self.now() as i64 + self.with(node, |host| host.skew)) as u64
     }
 
-    /// Changes the replicated state, and tells all hosts that listen.
+    /// Changes the replicated state, and sends it to all hosts that reach consensus.
     pub(super) fn edit<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut inner = self.lock();
         let result = change(Arc::make_mut(&mut inner.state));
@@ -170,7 +170,7 @@ impl World {
         self.with(name(number), |host| host.disk.0.lock().unwrap().clone())
     }
 
-    /// Ends a node. Its next start finds these contents on its disk.
+    /// Crashes a node, and leaves these contents on its disk for the next start.
     pub(super) fn crash_with(&self, number: usize, contents: Contents) {
         drop(self.with(name(number), |host| {
             (host.run, host.disk) = (host.run + 1, Arc::new(Disk(Mutex::new(contents))));
@@ -182,7 +182,7 @@ impl World {
         self.crash_with(number, self.contents(number));
     }
 
-    /// Separates one host from the others, or none with 0.
+    /// Partitions one host from the others. The number 0 heals the partition.
     pub(super) fn isolate(&self, alone: usize) {
         self.lock()
             .hosts
@@ -228,7 +228,7 @@ impl World {
         self.lock().rule = Arc::new(rule);
     }
 
-    /// Loses the requests for which this returns true.
+    /// Drops the requests for which `rule` returns true.
     pub(super) fn lose(
         &self,
         rule: impl Fn(usize, usize, &Request) -> bool + Send + Sync + 'static,
@@ -284,7 +284,7 @@ impl World {
         }
     }
 
-    /// Takes a message's time. Returns whether it arrives.
+    /// Waits for a message's network delay, and returns whether the message arrives.
     async fn travels(&self, from: NodeId, to: NodeId) -> bool {
         let storm = |inner: &mut Inner| {
             let most = if inner.random.chance(50) { 600 } else { 15 };
@@ -324,7 +324,7 @@ impl World {
         Ok(self.ask_with(number, operation, body, Headers::default()).await?.body)
     }
 
-    /// Creates a table with the key `k`. Tags lack their prefix.
+    /// Creates a table with the key `k`. `tags` omit the prefix `quorate:`.
     pub(super) async fn create(&self, table: &str, tags: &[(&str, &str)]) -> Result<Json, Error> {
         let tags: Json = tags
             .iter()
@@ -367,7 +367,7 @@ impl World {
         Ok(value(&self.ask(node, "GetItem", named(table, key)).await?))
     }
 
-    /// The same with another R.
+    /// Like [`Self::get`], with another R.
     pub(super) async fn get_from(
         &self,
         r: u8,
@@ -407,7 +407,7 @@ fn value(answer: &Json) -> i64 {
     answer["Item"]["v"]["N"].as_str().map_or(0, |text| text.parse().unwrap())
 }
 
-/// Lets all messages arrive that are under way.
+/// Waits until all messages in flight have arrived.
 pub(super) async fn settle() {
     sleep(Duration::from_millis(1)).await;
 }

@@ -1,7 +1,7 @@
 //! Recognizes an empty or restored disk, which may lack writes that it has confirmed.
 //!
 //! The disk holds two tokens: the registered one, and the one to register next. So a crash at any
-//! moment leaves a token on the disk that the consensus record has.
+//! moment leaves the disk with the token that consensus has recorded.
 
 use std::io;
 use std::sync::Arc;
@@ -42,7 +42,8 @@ pub(crate) async fn register(
 }
 
 impl Upkeep {
-    /// Replaces the token while the disk changes, so that a snapshot of a running node gets old.
+    /// Renews the token periodically during writes, so that a restored snapshot of a running node
+    /// has an outdated token.
     pub(super) async fn renew_token(self: Arc<Self>) {
         let store = &self.node.replica.store;
         let mut covered = 0;

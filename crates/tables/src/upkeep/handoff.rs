@@ -57,13 +57,14 @@ impl Upkeep {
         }
     }
 
-    /// Returns whether the hint is needed no more. It keeps its version and watermark, so the copy
-    /// rejects it if a forgotten delete may be newer.
+    /// Sends a hint, and returns whether the hint can be removed. A hint keeps its version and
+    /// watermark, so the copy rejects the hint if a forgotten delete may be newer.
     async fn deliver(&self, node: NodeId, key: &Key, hint: &Hint) -> bool {
         let state = self.node.state();
         let (layout, range) = (&state.tables.layout, key.range());
         let age = self.node.replica.store.clock.wall().saturating_sub(hint.at);
-        // If the range has moved, another copy gets the hint: it may be a sloppy write's only trace.
+        // If the range has moved, another copy gets the hint, which may be a sloppy write's only
+        // record.
         let to =
             layout.nodes(range).min_by_key(|other| (*other != node, !self.node.is_alive(*other)));
         let Some(to) = to.filter(|_| u128::from(age) < limits::HINT_AGE_MAX.as_micros()) else {

@@ -44,8 +44,8 @@ impl Upkeep {
         }
     }
 
-    /// The move that the layout needs, if this node is the one to propose it. `balanced` remembers
-    /// when none was needed.
+    /// The move that the layout needs, if this node is the one to propose it. `balanced` caches the
+    /// last layout number and keepers that needed no move.
     fn next_move(
         &self,
         state: &State,
@@ -65,13 +65,13 @@ impl Upkeep {
             *balanced = Some((layout.number, keepers));
             return None;
         }
-        // A node that is away would hold up the move, and writes would need more of the others.
+        // An unreachable new copy would stall the move, and writes could tolerate fewer failures.
         let mut joining = next.values().flatten().flatten().filter(|place| place.since == since);
         let is_possible = joining.all(|place| self.node.is_alive(place.node));
         is_possible.then_some(TablesChange::Move { layout: layout.number, next })
     }
 
-    /// Fetches the items of this node's new copies. Returns whether they are complete.
+    /// Fetches the items of this node's new copies. Returns whether the copies are complete.
     async fn join(self: &Arc<Self>, state: &Arc<State>, fetched: &mut Sources) -> bool {
         let layout = &state.tables.layout;
         let ranges: Vec<_> =
@@ -97,7 +97,7 @@ impl Upkeep {
     }
 
     /// Lets new copies take writes, once they have the old copies' watermarks and clocks. Returns
-    /// whether all of them do.
+    /// whether all new copies take writes.
     async fn fetch_watermarks(&self, state: &State, ranges: &[Range]) -> bool {
         let (layout, replica) = (&state.tables.layout, &self.node.replica);
         let copies = replica.store.copies();
@@ -136,7 +136,7 @@ fn gives(layout: &Layout, range: Range, node: NodeId) -> bool {
     layout.sets(range)[0].iter().any(|place| place.node == node && !place.lost)
 }
 
-/// Whether these old copies hold every confirmed write between them, or all that is left.
+/// Whether these old copies together hold every confirmed write, or are all the surviving copies.
 fn is_enough(layout: &Layout, range: Range, from: &BTreeSet<NodeId>) -> bool {
     let old = layout.sets(range)[0];
     let majority = if flaw::has(Flaw::CopyFromOne) { 1 } else { old.len() / 2 + 1 };

@@ -37,7 +37,7 @@ impl Upkeep {
         }
     }
 
-    /// Merges everything that a node holds of these ranges. `None`: a part is missing.
+    /// Fetches and merges a node's records in these ranges. Returns `None` if any part fails.
     pub(super) async fn pull(
         self: &Arc<Self>,
         state: &Arc<State>,
@@ -58,14 +58,14 @@ impl Upkeep {
             }
             let Some(ended) = running.join_next().await else { return result };
             result = result.and(ended.ok().flatten());
-            // One segment may fail for good, so the others get their turn unless the node is gone.
+            // One segment may fail permanently, so continue with the rest unless the node is down.
             let given_up = if self.node.is_alive(node) { 0 } else { segments.drain(..).count() };
             result = result.filter(|()| given_up == 0);
             self.facts().to_repair -= 1 + given_up;
         }
     }
 
-    /// The segments in which a node has other records than this one.
+    /// The segments in which `node`'s records differ from this node's.
     async fn differing(
         &self,
         state: &State,

@@ -37,7 +37,7 @@ impl Upkeep {
         self.facts().reports = reports;
     }
 
-    /// This node's last report, with the present time.
+    /// This node's last report, with the current time.
     pub(crate) fn report(&self) -> Report {
         let last = self.facts().reports.get(&self.node.me).cloned();
         Report { wall: self.node.cluster.wall(), ..last.unwrap_or_default() }

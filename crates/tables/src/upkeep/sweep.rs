@@ -17,14 +17,15 @@ use crate::limits;
 use crate::message::{Change, Reply, Request, Span, Taken};
 use crate::model::{BUCKETS, Cells, Key, Record, Segment, Version, Watermark, decode};
 
-/// Whether a table id belongs to a deleted table, not to one that this node has yet to hear of.
+/// Whether a table id belongs to a deleted table, rather than to a new table that this node's state
+/// still lacks.
 pub(super) fn is_dropped(state: &State, id: u32) -> bool {
     id <= state.tables.last_table && state.tables.tables.values().all(|table| table.id != id)
 }
 
 impl Upkeep {
     pub(super) async fn sweep(self: Arc<Self>) {
-        // For segments whose deletes are all too young: when the first one is old enough.
+        // For each segment with only recent deletes, the time when the oldest can be forgotten.
         let mut due = BTreeMap::new();
         let mut pause = limits::SWEEP_EVERY;
         loop {
@@ -75,7 +76,7 @@ impl Upkeep {
         Ok(())
     }
 
-    /// The next page of records before `to`. Moves `from` behind it.
+    /// The next page of records before `to`. Advances `from` past the page.
     fn page(&self, since: u64, from: &mut Key, to: &Key) -> io::Result<Vec<(Key, Record)>> {
         let (mut page, mut bytes) = (Vec::new(), 0);
         blocking(|| {
@@ -119,7 +120,7 @@ impl Upkeep {
                     self.node.read(table, key.range(), Span::Keys(vec![key])).await.ok()?;
                 let (key, record) =
                     page.records.pop().filter(|(_, r)| has_expired(r, attribute, now))?;
-                // Just above the expired item, so that any newer write survives.
+                // The version is just above the expired item's, so that any newer write survives.
                 let version = Version { time: record.newest(), incarnation: u32::MAX };
                 let delete = Record::Cells(Cells::put(&Default::default(), version));
                 self.node.replicate(table, key, delete, page.watermark).await.ok().map(drop)
@@ -134,7 +135,7 @@ impl Upkeep {
         layout.step == Step::Stable && (is_whole || flaw::has(Flaw::ForgetUnconfirmed))
     }
 
-    /// Forgets a segment's old deletes. Returns when to look again.
+    /// Forgets a segment's old deletes. Returns the time of the next check.
     async fn forget_old(
         &self,
         layout: &Layout,
@@ -167,7 +168,7 @@ impl Upkeep {
         Ok(due)
     }
 
-    /// Forgets the deletes of those records that all copies confirm to hold exactly.
+    /// Forgets a record's deletes only if all copies confirm that they hold an identical record.
     async fn forget(
         &self,
         layout: &Layout,

@@ -1,5 +1,4 @@
-//! Clients and servers that others wrote. `cargo xtask test` installs them below
-//! `QUORATE_TEST_DYNAMODB`.
+//! Third-party clients and servers, which `cargo xtask test` installs in `QUORATE_TEST_DYNAMODB`.
 
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
@@ -26,7 +25,7 @@ fn script(name: &str) -> String {
         .to_string()
 }
 
-/// Runs a client with the application's key. Returns its output.
+/// Runs a client with the application's access key, and returns the client's output.
 fn run(app: &Application, program: &Path, args: &[&str]) -> Result<String> {
     let mut command = Command::new(program);
     command.args(args).env("AWS_ACCESS_KEY_ID", &app.credentials.id);
@@ -82,7 +81,7 @@ fn boto3_the_command_line_and_javascript_work_while_a_node_is_killed() -> Result
     cluster.check_logs()
 }
 
-/// Another server for DynamoDB's protocol. Dropping it ends it.
+/// Another server for DynamoDB's protocol. Dropping the value kills the process.
 struct Peer(Child, SocketAddr);
 
 impl Peer {

@@ -1,5 +1,5 @@
 //! Registers, a set and a counter under kills, pauses, partitions, moved clocks, and nodes that
-//! join and leave. `crates/history` judges what the clients saw.
+//! join and leave. `crates/history` checks the results that the clients received.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -68,7 +68,7 @@ impl Clients {
         history.lock().unwrap_or_else(PoisonError::into_inner).operations.push(operation);
     }
 
-    /// Writes a register. The value 0 deletes it.
+    /// Writes a register. The value 0 deletes the register.
     fn write(
         &self,
         history: &Mutex<History<linear::Action>>,
@@ -123,7 +123,7 @@ impl Clients {
                 counter::Action::Add(1)
             }),
             10 => self.count(at),
-            // Items that stay deleted. Their deletes are forgotten when the clocks move on.
+            // Items that stay deleted. The deletes are forgotten when the clocks advance.
             _ => {
                 self.write(&self.registers, at, "plain", id, id);
                 self.write(&self.registers, at, "plain", id, 0);
@@ -186,7 +186,8 @@ fn faults(
                 cluster.resume_host(node)?;
             }
             _ => {
-                // Two hours make deletes old enough to be forgotten. Signatures allow 15 minutes.
+                // Two hours make deletes old enough to be forgotten. Signatures allow 15 minutes of
+                // clock skew.
                 let all = ahead.fetch_add(7200, Ordering::Relaxed) as i64 + 7200;
                 NODES.iter().try_for_each(|n| {
                     set_clock(clocks, n, all + random.between(0, 600) as i64 - 300)

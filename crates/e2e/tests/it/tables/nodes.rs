@@ -102,7 +102,7 @@ fn copies_follow_the_nodes_and_clients_get_no_error() -> Result<()> {
     let step = |cluster: &Cluster, what: &str, began: Instant| -> Result<()> {
         cluster.wait_tables_quiet()?;
         scenario.step(format!("{what}: {:.1?}", began.elapsed()));
-        // Each partition has a copy on one of these nodes, which reads its own.
+        // Each node reads its own copy where it has one, so asking all nodes checks every copy.
         cluster.nodes_up().try_for_each(|node| {
             let held =
                 app.held(cluster.tables_at(node.name())?, TABLE, &keys, |_| "new".to_owned())?;

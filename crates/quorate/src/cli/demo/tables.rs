@@ -1,4 +1,4 @@
-//! The demo's quorum tables: switches them on, and prints lines to try them with.
+//! The demo's quorum tables: switches them on, and prints example commands.
 
 use anyhow::{Context, Result};
 
@@ -7,12 +7,12 @@ use super::super::{Global, tables};
 /// The name of the demo's access key.
 const KEY: &str = "demo";
 
-/// Lines for the AWS command line and for boto3.
+/// Example commands for the AWS command line and for boto3.
 pub(super) async fn guide(global: &Global) -> Result<String> {
     let status = tables::switch_on(global).await?;
     let address = status.nodes.values().find_map(|node| node.report.as_ref()?.address.as_ref());
     let address = address.with_context(|| status.problems.join("; "))?;
-    // A kept demo has the key already, but its secret is shown only once.
+    // A reused demo already has the key, but a secret is shown only once, so replace the key.
     if status.keys.contains_key(KEY) {
         tables::key(global, "revoke", KEY).await?;
     }

@@ -34,7 +34,7 @@ pub async fn explain(global: &Global, name: &str) -> Result<Explained> {
     };
     let quorum = Quorum { nodes: table.n, read: table.r, write: table.w, down: 0 };
     let Verdict { strong, mut because, .. } = judge(quorum).map_err(refused)?;
-    // The calculator's further sentences are about losses, and know nothing of read repair.
+    // The calculator's remaining sentences describe node losses, and ignore read repair.
     because.truncate(2);
     if table.sloppy {
         because
@@ -96,7 +96,7 @@ mod tests {
             without(&strict, 1).ends_with("Reads work. Writes work. No confirmed write is lost.")
         );
         assert!(without(&strict, 2).contains("Writes FAIL. Confirmed writes may be lost"));
-        // A read brings its result to W copies.
+        // Read repair must reach W copies.
         assert!(without(&TableStatus { w: 3, ..strict.clone() }, 1).contains("Reads FAIL"));
         let sloppy = TableStatus { r: 1, sloppy: true, ..strict };
         assert!(without(&sloppy, 2).contains("Reads work. Writes work, but count hints."));

@@ -2,11 +2,13 @@
 
 mod client;
 pub mod load;
+mod peer;
 
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result, bail, ensure};
 pub use client::{Connection, Credentials, Response};
+pub use peer::Peer;
 use serde_json::{Value, json};
 
 use crate::runtime::runtime;

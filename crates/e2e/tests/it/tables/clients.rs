@@ -1,12 +1,11 @@
 //! Third-party clients and servers, which `cargo xtask test` installs in `QUORATE_TEST_DYNAMODB`.
 
-use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use quorate_e2e::binary::Binary;
-use quorate_e2e::tables::Application;
+use quorate_e2e::tables::{Application, Peer};
 use quorate_e2e::{Cluster, Scenario, limits};
 
 use super::setting;
@@ -81,40 +80,16 @@ fn boto3_the_command_line_and_javascript_work_while_a_node_is_killed() -> Result
     cluster.check_logs()
 }
 
-/// Another server for DynamoDB's protocol. Dropping the value kills the process.
-struct Peer(Child, SocketAddr);
-
-impl Peer {
-    fn start(cluster: &Cluster, program: &str) -> Result<Self> {
-        let at = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
-        let mut command = Command::new(installed(program)?);
-        command.args(["--host", "127.0.0.1", "--port", &at.port().to_string()]);
-        if program.ends_with("dynalite") {
-            command.args(["--createTableMs", "0", "--deleteTableMs", "0"]);
-        }
-        let peer = Self(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?, at);
-        cluster.wait_until(limits::START, program, || TcpStream::connect(at).ok())?;
-        Ok(peer)
-    }
-}
-
-impl Drop for Peer {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// `QUORATE_E2E_SEEDS` sets the number of runs.
 #[test]
 fn differential_requests_get_the_answers_of_moto_and_dynalite() -> Result<()> {
     let scenario = Scenario::new("three servers get the same generated requests");
     let cluster = Cluster::of(3).tables().start()?;
     let app = Application::start(&cluster)?;
-    let moto = Peer::start(&cluster, "python/bin/moto_server")?;
-    let dynalite = Peer::start(&cluster, "node_modules/.bin/dynalite")?;
+    let moto = Peer::start(&installed("python/bin/moto_server")?)?;
+    let dynalite = Peer::start(&installed("node_modules/.bin/dynalite")?)?;
     let [quorate, moto, dynalite] =
-        [cluster.tables_at("n2")?, moto.1, dynalite.1].map(|at| format!("http://{at}"));
+        [cluster.tables_at("n2")?, moto.at, dynalite.at].map(|at| format!("http://{at}"));
     for seed in 1..=setting("QUORATE_E2E_SEEDS", 1) {
         let (script, seed) = (script("differential.py"), seed.to_string());
         let args = [

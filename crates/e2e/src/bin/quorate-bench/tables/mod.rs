@@ -1,15 +1,14 @@
 //! `quorate-bench tables`: speed, a lost node, repair, and tables that outgrow memory.
 
-use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::net::{SocketAddr, TcpStream};
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use clap::{Args, ValueEnum};
 use quorate_e2e::random::Random;
-use quorate_e2e::tables::Application;
 use quorate_e2e::tables::load::{self, Load, Measured};
+use quorate_e2e::tables::{Application, Peer};
 use quorate_e2e::{Builder, Cluster, limits};
 
 use crate::Build;
@@ -176,20 +175,14 @@ fn repair(cluster: &mut Cluster, app: &Application, keys: &[u64]) -> Result<Dura
 fn dynalite(
     options: &Options,
     app: &Application,
-    program: &PathBuf,
+    program: &Path,
     load: &load::Options,
 ) -> Result<Measured> {
-    let at = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
-    let args = ["--host", "127.0.0.1", "--port", &at.port().to_string(), "--createTableMs", "0"];
-    let mut server = Command::new(program).args(args).stdout(Stdio::null()).spawn()?;
-    std::thread::sleep(Duration::from_secs(2));
-    let measured = app.create(at, &load.table, &[]).and_then(|()| {
-        std::thread::sleep(Duration::from_millis(100));
-        measure(options, app, &[at], load, || Ok(()))
-    });
-    server.kill()?;
-    server.wait()?;
-    measured
+    let peer = Peer::start(program)?;
+    app.create(peer.at, &load.table, &[])?;
+    // dynalite activates a table shortly after it has answered.
+    std::thread::sleep(limits::POLL);
+    measure(options, app, &[peer.at], load, || Ok(()))
 }
 
 fn large(options: &Options, builder: Builder) -> Result<()> {

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 pub use layout::{Layout, PARTITIONS, Place, Range, Ring, Sets, Step};
 pub use placement::{Keepers, plan};
 use serde::{Deserialize, Serialize};
-pub use table::{KeyAttribute, Table, TableKind};
+pub use table::{KeyAttribute, Table, TableKind, majority};
 
 use crate::limits::{ACCESS_KEYS_MAX, TABLES_MAX};
 use crate::{Because, NodeId};
@@ -89,7 +89,8 @@ impl Tables {
 
     /// Applies a change, and returns the resulting events.
     ///
-    /// # Errors Returns the reason and advice if the change conflicts with the record.
+    /// # Errors
+    /// Returns the reason and advice if the change conflicts with the record.
     pub fn apply(&mut self, at: u64, change: &TablesChange) -> Result<Vec<Because>, String> {
         let event = |rule, sentence: String| Ok(vec![Because::new(rule, sentence)]);
         match change {

@@ -69,7 +69,7 @@ impl TableKind {
 impl Table {
     /// More than half of the copies.
     pub fn majority(&self) -> u8 {
-        self.n / 2 + 1
+        majority(self.n)
     }
 
     /// The smallest read quorum that overlaps every confirmed write. A request may lower W to a
@@ -77,4 +77,9 @@ impl Table {
     pub fn overlap(&self) -> u8 {
         self.n + 1 - self.w.min(self.majority())
     }
+}
+
+/// More than half of `n` copies.
+pub fn majority(n: u8) -> u8 {
+    n / 2 + 1
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_core::tables::Layout;
+use quorate_core::tables::{Layout, majority};
 use quorate_dynamodb::{Error, Item, Kind, Value};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -43,7 +43,7 @@ impl Coordinator {
     pub(crate) async fn agree(&self, key: &Key, change: &Change) -> Result<Changed, Error> {
         // Ends before a node that has forwarded the operation gives up.
         let deadline = Instant::now() + limits::REQUEST_WITHIN * 4 / 5;
-        let too_few = || unavailable(majority(key), key.range().n);
+        let too_few = || unavailable(majority(key.range().n), key.range().n);
         let lock = &self.item_locks[key.hash_with(&[]) as usize % limits::ITEM_LOCKS];
         let _turn = timeout_at(deadline, lock.lock()).await.map_err(|_| busy())?;
         for attempt in 0.. {
@@ -94,7 +94,7 @@ impl Coordinator {
                 Reply::NotSent | Reply::NotReady => declined += 1,
                 _ => {}
             }
-            if has_quorum(layout, range, &accepted, majority(key)) {
+            if has_quorum(layout, range, &accepted, majority(range.n)) {
                 return Ok(result);
             }
         }
@@ -134,15 +134,11 @@ impl Coordinator {
                 }
                 _ => {}
             }
-            is_outbid || has_quorum(layout, range, &promised, majority(key))
+            is_outbid || has_quorum(layout, range, &promised, majority(range.n))
         });
         prepared.await?;
         if is_outbid { Err(Miss::Again) } else { Ok(newest.value) }
     }
-}
-
-fn majority(key: &Key) -> u8 {
-    key.range().n / 2 + 1
 }
 
 fn apply(change: &Change, stored: Option<&Bytes>) -> Result<Changed, Error> {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quorate_core::tables::{Keepers, Layout, Range, Step, TablesChange, plan};
+use quorate_core::tables::{Keepers, Layout, Range, Step, TablesChange, majority, plan};
 use quorate_core::{NodeId, State};
 use tokio::time::timeout;
 
@@ -139,6 +139,6 @@ fn gives(layout: &Layout, range: Range, node: NodeId) -> bool {
 /// Whether these old copies together hold every confirmed write, or are all the surviving copies.
 fn is_enough(layout: &Layout, range: Range, from: &BTreeSet<NodeId>) -> bool {
     let old = layout.sets(range)[0];
-    let majority = if flaw::has(Flaw::CopyFromOne) { 1 } else { old.len() / 2 + 1 };
-    from.len() >= majority.min(old.iter().filter(|place| !place.lost).count())
+    let needed = if flaw::has(Flaw::CopyFromOne) { 1 } else { majority(range.n) };
+    from.len() >= usize::from(needed).min(old.iter().filter(|place| !place.lost).count())
 }

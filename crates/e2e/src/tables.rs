@@ -17,10 +17,10 @@ use crate::{Cluster, limits};
 /// Items in one `BatchWriteItem`, and keys in one `BatchGetItem`.
 const BATCH: (usize, usize) = (25, 100);
 
-/// An application with an access key. Its tables have the key `k`, a string.
+/// An application with an access key. The application's tables have the key `k`, a string.
 #[derive(Debug, Clone)]
 pub struct Application {
-    /// Its access key.
+    /// The application's access key.
     pub credentials: Credentials,
 }
 
@@ -49,12 +49,12 @@ impl Application {
             .map_err(Into::into)
     }
 
-    /// The same for a request that must succeed.
+    /// Sends a request that must succeed, and returns the response's body.
     pub fn ask(&self, at: SocketAddr, operation: &str, body: &Value) -> Result<Value> {
         self.send(at, operation, body, "")?.success()
     }
 
-    /// Creates a table. Tags lack their prefix `quorate:`.
+    /// Creates a table. Pass tag names without the prefix `quorate:`.
     pub fn create(&self, at: SocketAddr, table: &str, tags: &[(&str, &str)]) -> Result<()> {
         let mut body = json!({
             "TableName": table,
@@ -71,8 +71,8 @@ impl Application {
         self.ask(at, "CreateTable", &body).map(drop)
     }
 
-    /// Puts an item for each key, through these nodes. `value` returns its attribute `v`, a string
-    /// that needs no escapes.
+    /// Puts an item for each key, through these nodes. `value` returns each item's attribute `v`, a
+    /// string that needs no escapes.
     pub fn fill(
         &self,
         at: &[SocketAddr],
@@ -91,7 +91,7 @@ impl Application {
                     puts.collect::<Vec<_>>().join(",")
                 );
                 let request = self.credentials.request("BatchWriteItem", &body, "");
-                // As an SDK does, repeat what a busy cluster has not processed.
+                // As an SDK does, repeat a batch that a busy cluster has not fully processed.
                 let is_done =
                     |r: Response| r.success().is_ok_and(|a| a["UnprocessedItems"] == json!({}));
                 let mut attempts =
@@ -113,8 +113,8 @@ impl Application {
         })
     }
 
-    /// How many of these items a node returns with this value when it reads only one copy: its own,
-    /// if it has one.
+    /// Counts the items that a node returns with the expected value at R = 1. A node reads its own
+    /// copy if it has one.
     pub fn held(
         &self,
         at: SocketAddr,

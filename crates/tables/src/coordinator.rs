@@ -1,4 +1,4 @@
-//! Performs an operation by asking an item's copies. Every node coordinates.
+//! Performs an operation by sending requests to an item's copies. Any node can coordinate.
 
 mod calls;
 mod paxos;
@@ -35,7 +35,7 @@ impl Coordinator {
         Arc::new(Self { me: replica.store.me, cluster, replica, network, item_locks })
     }
 
-    /// The state under which this node works.
+    /// The cluster state that this node's copies have adopted.
     pub(crate) fn state(&self) -> Arc<State> {
         Arc::clone(&self.replica.state.borrow())
     }
@@ -48,8 +48,8 @@ impl Coordinator {
 /// The error of an operation that has certainly changed nothing.
 fn unavailable(needed: u8, n: u8) -> Error {
     let message = format!(
-        "the request needs {needed} of the item's {n} copies, but too few answered. Nothing was \
-         changed: try again, and see `quorate tables status`"
+        "the request needs {needed} of the item's {n} copies, but too few answered. The request \
+         changed nothing: try again, and see `quorate tables status`"
     );
     Error::new(Kind::ServiceUnavailable, message)
 }

@@ -18,9 +18,9 @@ pub(crate) type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> io::Result<bool>;
 /// An ordered map. The simulator keeps one in memory.
 pub(crate) trait Engine: Send + Sync + 'static {
     fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>>;
-    /// Visits the keys from `from` up to, but without, `to`.
+    /// Visits the keys from `from` (inclusive) to `to` (exclusive).
     fn scan(&self, from: &[u8], to: &[u8], reverse: bool, visit: Visit<'_>) -> io::Result<()>;
-    /// Applies all changes or none. Readers see them only when they are on disk.
+    /// Applies all changes or none. Readers see the changes only once they are on disk.
     fn commit(&self, changes: Changes) -> io::Result<()>;
     /// Whether the disk has room for new values.
     fn has_room(&self) -> bool;
@@ -31,7 +31,7 @@ pub(crate) fn has_threads() -> bool {
     Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread
 }
 
-/// Runs a long use of the disk while other tasks continue.
+/// Runs slow disk I/O without blocking other tasks.
 pub(crate) fn blocking<T>(work: impl FnOnce() -> T) -> T {
     if has_threads() { tokio::task::block_in_place(work) } else { work() }
 }

@@ -2,24 +2,25 @@
 
 use std::time::Duration;
 
-/// Most copies of an item. More only slow down every request.
+/// Most copies of an item. More copies only slow down every request.
 pub const COPIES_MAX: u8 = 5;
-/// Concurrent values of a `keep-all` item. More mean that no application merges them.
+/// Concurrent values of a `keep-all` item. More values mean that no application merges them.
 pub const SIBLINGS_MAX: usize = 16;
 
 /// Longest time for one operation on an item.
 pub const REQUEST_WITHIN: Duration = Duration::from_secs(5);
-/// Wait for the fewest necessary copies, after which a coordinator asks the other copies too.
+/// Time that a coordinator waits for the fewest necessary copies before it asks the others too.
 pub const SPARE_AFTER: Duration = Duration::from_millis(20);
-/// Pause before a coordinator asks a copy again that was not ready.
+/// Pause before a coordinator retries a copy that was not ready.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Longest random pause between two attempts to agree on a `conditional` item.
 pub const CONTENTION_PAUSE_MAX: Duration = Duration::from_millis(40);
-/// Locks that let one operation on a `conditional` item run at a time. Items share them by hash.
+/// Locks that let one operation on a `conditional` item run at a time. Items share locks by hash.
 pub const ITEM_LOCKS: usize = 1024;
-/// How long a copy waits for a layout that a request names. Consensus usually takes milliseconds.
+/// Longest wait of a copy for the layout that a request names. Consensus usually takes
+/// milliseconds.
 pub const LAYOUT_WAIT: Duration = Duration::from_secs(1);
-/// How far a node's clock may pull versions ahead of the other nodes' clocks.
+/// Largest lead of a node's wall clock over the cluster's median clock that versions follow.
 pub const CLOCK_LEAD_MAX: Duration = Duration::from_secs(10);
 
 /// Operations that share one disk flush.
@@ -33,7 +34,7 @@ pub const DISK_FREE_MIN: u64 = 2 << 30;
 pub const CACHE_BYTES: u64 = 32 << 20;
 /// Memory for the engine's newest writes. Up to four full buffers may wait for the disk.
 pub const WRITE_BUFFER_BYTES: u64 = 16 << 20;
-/// The engine's journal, which a restart replays. The engine accepts no less.
+/// Size of the engine's journal, which a restart replays. The engine rejects a smaller limit.
 pub const JOURNAL_BYTES_MAX: u64 = 64 << 20;
 /// Reads of many items that use the disk at the same time.
 pub const SCANS_MAX: usize = 8;
@@ -57,11 +58,11 @@ pub const DIAL_PAUSE: Duration = Duration::from_millis(100);
 /// Pause between two checks whether a connected node still answers.
 pub const PEER_LOOK: Duration = Duration::from_millis(250);
 
-/// Bytes of hints for one node. Anti-entropy delivers the writes beyond it.
+/// Bytes of hints for one node. Anti-entropy delivers the writes beyond this limit.
 pub const HINT_BYTES_MAX: u64 = 256 << 20;
 /// Age at which a hint is dropped.
 pub const HINT_AGE_MAX: Duration = Duration::from_secs(3 * 3600);
-/// Pause between two searches for old hints of a node that is away.
+/// Pause between two searches for old hints of a node that is unreachable.
 pub const HINT_EXPIRY_EVERY: Duration = Duration::from_secs(300);
 /// Age at which a delete may be forgotten: far more than the longest request.
 pub const DELETES_KEPT: Duration = Duration::from_secs(3600);
@@ -72,21 +73,21 @@ pub const EXPIRY_AGE_MAX: Duration = Duration::from_secs(5 * 365 * 24 * 3600);
 pub const UPKEEP_EVERY: Duration = Duration::from_secs(1);
 /// Least pause between two searches for expired items and old deletes.
 pub const SWEEP_EVERY: Duration = Duration::from_secs(5);
-/// The search rests this many times as long as it worked.
+/// After a search, the sweeper pauses this many times as long as the search took.
 pub const SWEEP_REST_FACTOR: u32 = 10;
 /// Partitions that anti-entropy repairs at the same time.
 pub const REPAIRS_MAX: usize = 4;
-/// Pause between two new tokens of a disk that is written to. A disk restored to an earlier token
-/// is recognized.
+/// Interval at which a disk that receives writes gets a new token. An earlier token reveals that
+/// the disk was restored.
 pub const TOKEN_EVERY: Duration = Duration::from_secs(60);
 
 /// Bytes of requests that a node works on. Further requests wait.
 pub const BODIES_BYTES_MAX: usize = 32 << 20;
-/// The least that a request counts towards [`BODIES_BYTES_MAX`], so that 256 run at a time.
+/// Minimum weight of a request in [`BODIES_BYTES_MAX`], so that at most 256 run at a time.
 pub const REQUEST_WEIGHT: usize = 128 << 10;
-/// The same for a `Query` or `Scan`, whose answer is a megabyte.
+/// Minimum weight of a `Query` or `Scan`, whose answer can reach a megabyte.
 pub const PAGE_WEIGHT: usize = 2 << 20;
-/// The same for a `BatchGetItem`.
+/// Minimum weight of a `BatchGetItem`.
 pub const BATCH_WEIGHT: usize = 4 << 20;
 /// Items of a `BatchGetItem` that are read at the same time.
 pub const BATCH_GETS_AT_ONCE: usize = 20;

@@ -31,7 +31,7 @@ pub(crate) enum Request {
     Merge { range: Range, watermark: Watermark, records: Vec<(Key, Record)> },
     /// Forgets the deletes in these records, unless a record has changed.
     Forget { range: Range, watermark: Watermark, records: Vec<(Key, Record)> },
-    /// Replaces the siblings of a context with a new one.
+    /// Replaces the siblings that `context` covers with a new value.
     Append { key: Key, context: Context, value: Bytes },
     /// The first phase of Paxos.
     Prepare { key: Key, ballot: Version },
@@ -47,12 +47,12 @@ pub(crate) enum Request {
     Report,
 }
 
-/// Which records a read wants.
+/// The records to read.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Span {
-    /// These, in ascending order.
+    /// The records with these keys, in ascending order.
     Keys(Vec<Key>),
-    /// Those from `from` up to, but without, `to`.
+    /// The records from `from` (inclusive) to `to` (exclusive).
     Between { from: Key, to: Key, reverse: bool, limit: usize },
 }
 
@@ -61,7 +61,7 @@ pub(crate) enum Span {
 pub(crate) enum Change {
     Read,
     Write(Write),
-    /// Deletes the item if this attribute says that it has expired at this time.
+    /// Deletes the item if the time to live in `attribute` has ended at `now`.
     Expire {
         attribute: String,
         now: u64,
@@ -83,7 +83,7 @@ pub(crate) enum Reply {
     Lost,
     /// The copy works under this newer layout number.
     Outdated(u64),
-    /// The node is no copy of the range, or not yet.
+    /// The node has no copy of the range, or its copy is not ready yet.
     NotReady,
     /// The copy's disk is full, slow or broken. The request may have taken effect.
     Failed,
@@ -115,7 +115,7 @@ pub(crate) enum Reply {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Records {
     pub(crate) records: Vec<(Key, Record)>,
-    /// The last key that the answer covers, if the copy has cut it short.
+    /// The last key that the answer covers, if the copy truncated the answer.
     pub(crate) until: Option<Key>,
     pub(crate) watermark: Watermark,
 }
@@ -123,16 +123,16 @@ pub(crate) struct Records {
 /// The result of merging a record into a copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Taken {
-    /// It holds exactly this record.
+    /// The copy holds exactly this record.
     Exactly,
-    /// It holds this record merged with other writes.
+    /// The copy holds this record merged with other writes.
     Merged,
-    /// Its watermark rejects the record.
+    /// The copy's watermark rejects the record.
     Rejected,
 }
 
 impl Request {
-    /// Its size, roughly, for the limits of queues.
+    /// The request's approximate size, for queue limits.
     pub(crate) fn bytes(&self) -> usize {
         const HEADER: usize = 256;
         let records = |all: &[(Key, Record)]| -> usize {
@@ -148,7 +148,7 @@ impl Request {
     }
 }
 
-/// Takes the reply to one request. Dropping it replies [`Reply::Lost`].
+/// Delivers the reply to one request. A dropped responder sends [`Reply::Lost`].
 pub(crate) struct Responder(Option<Box<dyn FnOnce(Reply) + Send>>);
 
 impl Responder {
@@ -173,6 +173,6 @@ impl Drop for Responder {
 
 /// Carries requests to other nodes.
 pub(crate) trait Network: Send + Sync + 'static {
-    /// Returns at once.
+    /// Queues the request and returns at once. The reply goes to `responder`.
     fn send(&self, to: NodeId, envelope: Arc<Envelope>, responder: Responder);
 }

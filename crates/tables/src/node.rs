@@ -1,4 +1,4 @@
-//! Puts a node's parts together.
+//! Assembles a node from its replica, coordinator, background tasks and HTTP service.
 
 use std::io;
 use std::path::Path;
@@ -18,7 +18,7 @@ use crate::status::Status;
 use crate::transport::{self, Dial, Stream, Transport};
 use crate::upkeep::{Upkeep, register};
 
-/// The quorum tables of one node. Dropping it ends its background tasks.
+/// The quorum tables of one node. Dropping the `Node` ends its background tasks.
 pub struct Node {
     pub(crate) upkeep: Arc<Upkeep>,
     pub(crate) service: Arc<Service>,
@@ -26,8 +26,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// Opens or creates the store in `dir`, and registers it with consensus. Use a runtime of its
-    /// own: reads block its threads while they wait for the disk.
+    /// Opens or creates the store in `dir`, and registers it with consensus. Use a dedicated
+    /// runtime: reads block its threads while they wait for the disk.
     ///
     /// # Errors
     /// If the store cannot be opened, or no majority answers. Try again.

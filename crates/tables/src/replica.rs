@@ -23,7 +23,7 @@ use crate::engine::{self, Engine};
 use crate::limits;
 use crate::message::{Envelope, Reply, Request, Responder, Span};
 
-/// Work on a batch. Returns what follows when the batch is on disk.
+/// Work on a batch. Returns the callback to run once the batch is on disk.
 type Work = Box<dyn FnOnce(&mut Batch<'_>) -> io::Result<batch::Then> + Send>;
 
 enum Job {
@@ -34,7 +34,7 @@ enum Job {
 
 pub(crate) struct Replica {
     pub(crate) store: Arc<Store>,
-    /// The state under which the copies work. It follows consensus by a moment.
+    /// The state under which the copies work. This state lags slightly behind consensus.
     pub(crate) state: watch::Receiver<Arc<State>>,
     jobs: mpsc::UnboundedSender<Job>,
     /// Bytes that may still wait for the disk.
@@ -72,12 +72,13 @@ impl Replica {
         Ok(Arc::new(Self { store, state, jobs, room, scans: Semaphore::new(limits::SCANS_MAX) }))
     }
 
-    /// Makes the copies work under a newer state, after all writes that wait now.
+    /// Makes the copies work under a newer state, after the writes already queued.
     pub(crate) fn adopt(&self, state: Arc<State>) {
         drop(self.jobs.send(Job::Adopt(state)));
     }
 
-    /// Waits a moment until the copies work under this layout number. Returns whether they do.
+    /// Waits up to [`limits::LAYOUT_WAIT`] for the copies to reach this layout number. Returns
+    /// `false` if the copies have not reached it.
     pub(crate) async fn reaches(&self, layout: u64) -> bool {
         let mut state = self.state.clone();
         let reached = state.wait_for(|state| state.tables.layout.number >= layout);

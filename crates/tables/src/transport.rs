@@ -1,7 +1,8 @@
-//! Carries requests over one stream to each node. Messages that wait together share a write.
+//! Carries requests over one stream to each node. Queued messages share one write.
 //!
-//! The answering node first sends one byte, so that no request goes to a node that is still starting.
-//! A frame is a length in four bytes, then a request's number and the message in postcard.
+//! The answering node first sends one byte, so that no request goes to a node that is still
+//! starting. A frame is a length in four bytes, then a request's number and the message in
+//! postcard.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,7 +21,7 @@ use crate::limits;
 use crate::message::{Envelope, Network, Reply, Responder};
 use crate::model::decode;
 
-/// Bytes of one read from a stream, and after which a write is full.
+/// Size of the read buffer, and the size at which a write takes no further messages.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// An authenticated stream to another node.
@@ -29,7 +30,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 /// Opens streams to other nodes.
 pub trait Dial: Send + Sync + 'static {
-    /// Opens one, within a time limit.
+    /// Opens a stream to `node`, within a time limit.
     fn dial(&self, node: NodeId) -> BoxFuture<'_, io::Result<Box<dyn Stream>>>;
 }
 
@@ -72,7 +73,7 @@ impl Network for Transport {
     }
 }
 
-/// Keeps a stream to a node open. While there is none, calls fail at once.
+/// Keeps a stream to a node open. While no stream is open, calls fail at once.
 async fn connect(
     cluster: Arc<dyn Cluster>,
     dial: Arc<dyn Dial>,
@@ -134,7 +135,8 @@ async fn exchange(
     }
 }
 
-/// Answers the requests on a stream from another node. That node limits their number.
+/// Answers the requests on a stream from another node. The sender limits the number of pending
+/// requests.
 pub(crate) async fn serve(
     mut stream: Box<dyn Stream>,
     handle: impl Fn(Arc<Envelope>, Responder),

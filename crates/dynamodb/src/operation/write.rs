@@ -67,7 +67,8 @@ impl Write {
         {
             return Err(Error {
                 kind: Kind::ConditionalCheckFailed,
-                message: "the item does not meet the condition, so nothing was written".to_owned(),
+                message: "the item does not meet the condition, so the request wrote nothing"
+                    .to_owned(),
                 item: old.filter(|_| self.returns_on_failure).cloned(),
             });
         }

@@ -71,7 +71,7 @@ impl<'a> Signed<'a> {
         Ok(claim)
     }
 
-    /// Checks the signature. The time of the comparison does not depend on the correct signature.
+    /// Checks the signature. The comparison runs in constant time.
     pub fn verify(&self, claim: &Claim<'_>, secret: &str) -> Result<(), Error> {
         let correct = canonical::signature(self, claim, secret);
         if bool::from(correct.as_slice().ct_eq(claim.signature.as_bytes())) {

@@ -16,16 +16,16 @@ use crate::limits;
 /// An access key.
 #[derive(Debug, Clone)]
 pub struct Credentials {
-    /// Its id.
+    /// The key's id.
     pub id: String,
-    /// Its secret.
+    /// The key's secret.
     pub secret: String,
     /// Seconds by which a test has moved the nodes' clocks.
     pub ahead: Arc<AtomicU64>,
 }
 
 impl Credentials {
-    /// A whole request. `headers` are further lines.
+    /// Builds a signed HTTP request. `headers` holds extra header lines.
     pub fn request(&self, operation: &str, body: &str, headers: &str) -> Vec<u8> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let (target, now) =

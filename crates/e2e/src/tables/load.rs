@@ -27,7 +27,7 @@ pub struct Options {
     pub pause: Duration,
 }
 
-/// Running clients. Dropping them ends them.
+/// Running clients. Dropping the `Load` stops the clients.
 #[derive(Debug)]
 pub struct Load {
     began: Instant,
@@ -42,7 +42,7 @@ pub struct Measured {
     pub times: Vec<Duration>,
     /// Each failure.
     pub errors: Vec<String>,
-    /// How long the clients ran.
+    /// The duration of the run.
     pub took: Duration,
 }
 
@@ -82,7 +82,7 @@ impl Measured {
         self.times.len() as f64 / self.took.as_secs_f64()
     }
 
-    /// The time within which this per cent of the requests ended.
+    /// The latency of successful requests at this percentile.
     pub fn percentile(&self, percent: usize) -> Duration {
         let at = self.times.len().saturating_sub(1) * percent / 100;
         self.times.get(at).copied().unwrap_or_default()

@@ -24,10 +24,11 @@ use crate::transport::Stream;
 
 /// The operation's prefix in the header `x-amz-target`.
 const TARGET: &str = "DynamoDB_20120810.";
-/// Longest head of a request, and the buffer of each connection.
+/// Maximum size of a request's head, and of each connection's buffer.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
-/// The secret of an access key. Every node derives it from the cluster's key, so none stores it.
+/// The secret of an access key. Every node derives the secret from the cluster's key, so no node
+/// stores it.
 pub fn secret(state: &State, key_id: &str) -> String {
     STANDARD.encode(&derive(state, &[b"access key ", key_id.as_bytes()]).as_ref()[..30])
 }

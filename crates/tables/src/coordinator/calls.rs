@@ -18,7 +18,7 @@ pub(super) enum Miss {
     Outdated(u64),
     /// A copy was not ready, but may be soon.
     NotReady,
-    /// The answers were from different rounds.
+    /// Retry at once: the watermark rounds differed, or another coordinator had a higher ballot.
     Again,
     /// Too few copies answered.
     TooFew,
@@ -67,8 +67,8 @@ impl Calls {
 }
 
 impl Coordinator {
-    /// Collects `needed` answers from the copies that serve a range's reads. Asks only so many, this
-    /// node first. Asks the others too if one of them fails or is slow.
+    /// Collects `needed` answers from the copies that serve a range's reads. Asks only `needed`
+    /// copies, this node first. Asks the remaining copies too if a copy fails or is slow.
     pub(super) async fn gather<T>(
         &self,
         layout: &Layout,
@@ -104,7 +104,7 @@ impl Coordinator {
         Ok(answers)
     }
 
-    /// The nodes that serve a range's reads: this one first, silent ones last.
+    /// The nodes that serve a range's reads: this node first, unresponsive nodes last.
     fn readers(&self, layout: &Layout, range: Range) -> Vec<NodeId> {
         let places = layout.readers(range).iter().filter(|place| !place.lost);
         let mut nodes: Vec<NodeId> = places.map(|place| place.node).collect();
@@ -137,7 +137,7 @@ impl Coordinator {
         calls
     }
 
-    /// Sends a request to one node at once. The future is its reply.
+    /// Sends a request to one node at once. The future resolves to the reply.
     pub(crate) fn call(
         &self,
         layout: &Layout,
@@ -148,7 +148,7 @@ impl Coordinator {
         async move { calls.next().await.map_or(Reply::Lost, |(_, reply)| reply) }
     }
 
-    /// Waits until another attempt may succeed. Returns whether to make one.
+    /// Waits until another attempt may succeed. Returns whether to retry.
     pub(super) async fn recovers(&self, miss: Miss, deadline: Instant) -> bool {
         match miss {
             Miss::Outdated(layout) => drop(self.replica.reaches(layout).await),

@@ -41,7 +41,7 @@ impl Coordinator {
 
     /// Coordinates the operation on this node.
     pub(crate) async fn agree(&self, key: &Key, change: &Change) -> Result<Changed, Error> {
-        // Ends before a node that has forwarded the operation gives up.
+        // The deadline must pass before a node that forwarded the operation times out.
         let deadline = Instant::now() + limits::REQUEST_WITHIN * 4 / 5;
         let too_few = || unavailable(majority(key.range().n), key.range().n);
         let lock = &self.item_locks[key.hash_with(&[]) as usize % limits::ITEM_LOCKS];
@@ -63,7 +63,7 @@ impl Coordinator {
         Err(too_few())
     }
 
-    /// One ballot. A [`Miss`] means that it has certainly not changed the item.
+    /// Runs one ballot. A [`Miss`] means that the ballot has certainly not changed the item.
     async fn attempt(
         &self,
         layout: &Layout,
@@ -78,7 +78,8 @@ impl Coordinator {
             Ok(changed) => changed.new.as_ref().map(encode),
             Err(_) => before.clone(),
         };
-        // A read or a failed condition accepts too: its answer must not rest on a minority.
+        // Reads and failed conditions run the accept phase too: their results must not depend on a
+        // value that only a minority holds.
         let may_repeat = value == before || flaw::has(Flaw::RetryAfterAccept);
         let range = key.range();
         let request = Request::Accept { key: key.clone(), ballot, value };
@@ -98,7 +99,7 @@ impl Coordinator {
                 return Ok(result);
             }
         }
-        // A value that one copy has accepted may win later. A second attempt could apply it twice.
+        // A value that one copy has accepted may win later. A retry could apply the change twice.
         if may_repeat || declined == layout.nodes(range).count() {
             Err(miss)
         } else {
@@ -168,6 +169,7 @@ fn unknown() -> Error {
 }
 
 fn busy() -> Error {
-    let message = "too many requests use this item at once. Nothing was changed: try again";
+    let message =
+        "too many requests use this item at once. This request changed nothing: try again";
     Error::new(Kind::Throttling, message)
 }

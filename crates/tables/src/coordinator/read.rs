@@ -16,7 +16,7 @@ use crate::limits;
 use crate::message::{Change, Records, Reply, Request, Span, Taken};
 use crate::model::{Key, Record, Register, Watermark, encode, has_quorum};
 
-/// Merged records, each with the nodes that hold exactly it.
+/// Merged records, each with the nodes that hold exactly that record.
 type Merged = BTreeMap<Key, (Record, Vec<NodeId>)>;
 
 impl Coordinator {
@@ -30,7 +30,7 @@ impl Coordinator {
         Ok(page.records.pop().map(|(_, record)| record))
     }
 
-    /// Reads records with the table's R. Deleted items are among them.
+    /// Reads records with the table's R. The result includes deleted items.
     pub(crate) async fn read(
         self: &Arc<Self>,
         table: &Table,
@@ -72,8 +72,8 @@ impl Coordinator {
         }
     }
 
-    /// Collects R answers of the same round. An answer of a lower round may hold a value whose
-    /// delete the others have forgotten.
+    /// Collects R answers of the same watermark round. An answer of a lower round may hold a value
+    /// whose delete the other copies have forgotten.
     async fn ask(
         &self,
         layout: &Layout,
@@ -86,7 +86,7 @@ impl Coordinator {
         let request = Request::Read { range, watermark: *watermark, span: span.clone() };
         let round = watermark.round;
         let asked = self.gather(layout, (range, table.r), request, deadline, |reply| match reply {
-            // A copy whose disk has failed cannot take over a higher round.
+            // A copy whose disk has failed cannot raise its watermark to a higher round.
             Reply::Records(answer) if answer.watermark.round >= round => Some(answer),
             _ => None,
         });
@@ -126,7 +126,7 @@ impl Coordinator {
         if is_rejected { Err(Miss::Again) } else { Ok(()) }
     }
 
-    /// Runs Paxos for each `conditional` item on which a majority has not visibly agreed.
+    /// Runs Paxos for each `conditional` item unless the answers show that a majority has agreed.
     async fn settle(
         self: &Arc<Self>,
         layout: &Layout,
@@ -149,7 +149,8 @@ impl Coordinator {
     }
 }
 
-/// Merges answers as far as all of them reach. Returns that last key if any was cut short.
+/// Merges answers up to the last key that all of them cover. Also returns that key if any answer
+/// was truncated.
 fn merge(answers: Vec<(NodeId, Records)>, reverse: bool) -> (Merged, Option<Key>) {
     let cuts = answers.iter().filter_map(|(_, answer)| answer.until.clone());
     let until = if reverse { cuts.max() } else { cuts.min() };

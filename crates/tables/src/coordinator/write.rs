@@ -29,8 +29,8 @@ impl Coordinator {
         self.replicate(table, key, record, watermark).await
     }
 
-    /// Raises this node's clock above every confirmed write of a range. A sloppy table makes do
-    /// with the copies that answer.
+    /// Raises this node's clock above every confirmed write of a range. For a sloppy table, the
+    /// copies that answer are enough, however few.
     async fn ask_clocks(&self, table: &Table, range: Range) -> Result<Watermark, Error> {
         let deadline = Instant::now() + limits::REQUEST_WITHIN;
         let mut watermark = Watermark::default();
@@ -55,7 +55,8 @@ impl Coordinator {
         }
     }
 
-    /// Writes to an item of a `keep-all` table. One copy gives the version, preferably this node.
+    /// Writes to an item of a `keep-all` table. One copy, preferably this node, assigns the
+    /// version.
     pub(crate) async fn append(
         self: &Arc<Self>,
         table: &Table,
@@ -176,8 +177,8 @@ fn count_hints(
 
 fn unknown(table: &Table) -> Error {
     let message = format!(
-        "the write needs {} of the item's {} copies, but too few confirmed it. It may still take \
-         effect: send it again, and see `quorate tables status`",
+        "the write needs {} of the item's {} copies, but too few confirmed it. The write may \
+         still take effect: send it again, and see `quorate tables status`",
         table.w, table.n
     );
     Error::new(Kind::InternalServerError, message)
@@ -185,8 +186,8 @@ fn unknown(table: &Table) -> Error {
 
 fn crowded() -> Error {
     Error::validation(format!(
-        "the item has {} concurrent values. Read it, merge them, and put the result with its \
-         attribute quorate:context",
+        "the item has {} concurrent values. Read the item, merge the values, and put the result \
+         with its attribute quorate:context",
         limits::SIBLINGS_MAX
     ))
 }

@@ -1,4 +1,4 @@
-//! Changes that reach the disk together. Nobody learns of them before.
+//! Changes that reach the disk together. No reader sees a change before it is on disk.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -100,7 +100,7 @@ impl<'a> Batch<'a> {
         Ok(())
     }
 
-    /// Takes over a higher watermark.
+    /// Raises the range's watermark to `heard`, unless the copy is still [`Stage::Waiting`].
     pub(super) fn raise(&mut self, range: Range, heard: Watermark) {
         let copy = self.copies.ranges.get(&range).filter(|copy| copy.stage > Stage::Waiting);
         if copy.is_some_and(|copy| copy.watermark.join(heard) != copy.watermark) {
@@ -108,7 +108,7 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Stores a range's watermark, so that a waiting copy begins to take writes.
+    /// Stores a range's watermark, so that a waiting copy begins to accept writes.
     pub(crate) fn open(&mut self, range: Range, heard: Watermark) {
         let Some(copy) = Arc::make_mut(&mut self.copies).ranges.get_mut(&range) else { return };
         copy.watermark = copy.watermark.join(heard);

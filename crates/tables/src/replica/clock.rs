@@ -31,7 +31,7 @@ impl Clock {
         self.cluster.wall().min(most.unwrap_or(u64::MAX))
     }
 
-    /// Takes the wall clocks that other nodes have just reported.
+    /// Records the median of this node's wall clock and those that other nodes have just reported.
     pub(crate) fn compare(&self, mut others: Vec<u64>) {
         others.push(self.cluster.wall());
         others.sort_unstable();
@@ -39,7 +39,7 @@ impl Clock {
         *self.agreed.lock().unwrap_or_else(PoisonError::into_inner) = Some(median);
     }
 
-    /// The newest time that this node has seen or given.
+    /// The newest time that this node has seen or assigned.
     pub(crate) fn newest(&self) -> u64 {
         self.newest.load(Ordering::SeqCst)
     }
@@ -48,7 +48,7 @@ impl Clock {
         self.newest.fetch_max(time, Ordering::SeqCst);
     }
 
-    /// A version above all that this node has seen.
+    /// A new version, higher than every version that this node has seen.
     pub(crate) fn stamp(&self) -> Version {
         self.observe(self.wall());
         let time = self.newest.fetch_add(1, Ordering::SeqCst) + 1;

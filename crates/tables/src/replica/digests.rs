@@ -63,7 +63,7 @@ impl Digests {
         all.filter(move |((_, s), _)| *s == since).map(|((segment, _), sums)| (*segment, sums.0))
     }
 
-    /// All segments, also of copies that this node has given up.
+    /// All segments, including those of copies that this node has given up.
     pub(crate) fn all(&self) -> Vec<(u64, Segment, Digest)> {
         self.0.iter().map(|((segment, since), sums)| (*since, *segment, sums.0)).collect()
     }

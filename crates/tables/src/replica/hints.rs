@@ -17,9 +17,9 @@ const HINT: u8 = b'h';
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hint {
-    /// The wall clock at its newest write.
+    /// The wall clock at the hint's newest write.
     pub(crate) at: u64,
-    /// The lowest watermark of its writes.
+    /// The lowest watermark of the hint's writes.
     pub(crate) watermark: Watermark,
     pub(crate) record: Record,
 }
@@ -72,7 +72,7 @@ impl Batch<'_> {
         Ok(true)
     }
 
-    /// Removes a hint, unless another write has joined it.
+    /// Removes a hint, unless another write has been merged into it.
     pub(crate) fn remove_hint(&mut self, node: NodeId, key: &Key, hint: &Hint) -> io::Result<()> {
         let key = stored(node, &key.0);
         let held = self.value(&key)?;

@@ -28,7 +28,8 @@ fn clock(store: &Store, copies: &Copies, layout: u64, ranges: &[Range]) -> Resul
 }
 
 /// Reads a complete copy. Repeats the read if deletes were forgotten meanwhile, so that the result
-/// belongs to one watermark. Rejects it if the layout changed, because the sweeper may have run.
+/// belongs to one watermark. Rejects the read if the layout changed, because the sweeper may have
+/// run.
 fn steadily<T>(
     store: &Store,
     layout: u64,

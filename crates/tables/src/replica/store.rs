@@ -7,7 +7,7 @@
 //! | `h`, node, 0, key | a hint |
 //! | `i`, since, key | a record |
 //! | `token` | the disk's tokens |
-//! | `w`, since, range | its watermark |
+//! | `w`, since, range | the range's watermark |
 //!
 //! `since` is the layout number at which a place began. So a new place starts empty at once, and
 //! the sweeper removes former places later.
@@ -46,12 +46,12 @@ pub(super) fn watermark_key(since: u64, range: Range) -> Vec<u8> {
     stored(WATERMARK, since, &[range.n, range.partition])
 }
 
-/// How far a copy has joined its range.
+/// A copy's progress in joining its range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stage {
-    /// It lacks the range's watermark, and so takes nothing.
+    /// The copy lacks the range's watermark, and so rejects all requests.
     Waiting,
-    /// It takes writes, but lacks older items, and so passes nothing on.
+    /// The copy accepts writes, but lacks older items, and so serves no reads.
     Joining,
     Complete,
 }
@@ -96,7 +96,7 @@ pub(crate) struct Store {
     pub(crate) clock: Clock,
     /// Commits so far.
     pub(crate) commits: AtomicU64,
-    /// A commit that changes a watermark holds the write lock until it is visible.
+    /// A commit that changes a watermark holds the write lock until the commit is visible.
     pub(super) copies: RwLock<Arc<Copies>>,
     digests: Mutex<Digests>,
     hints: Mutex<BTreeMap<NodeId, Hints>>,
@@ -141,7 +141,7 @@ impl Store {
         self.hints.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Visits a copy's stored records from `from` up to, but without, `to`.
+    /// Visits a copy's stored records from `from` (inclusive) to `to` (exclusive).
     pub(crate) fn scan(
         &self,
         since: u64,
@@ -164,7 +164,7 @@ impl Store {
         self.failure.get()
     }
 
-    /// Takes the places that a layout gives this node. Only the writing thread calls this.
+    /// Adopts the places that a layout assigns to this node. Only the writing thread calls this.
     pub(super) fn adopt(&self, state: &State) -> io::Result<()> {
         let layout = &state.tables.layout;
         if layout.number == self.copies().layout {

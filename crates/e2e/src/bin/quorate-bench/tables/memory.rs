@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use rustix::process::Pid;
 
-/// The cgroup. Drop it after its process has ended.
+/// A cgroup for one process. Drop the `Limit` after the process has ended.
 pub(super) struct Limit {
     dir: PathBuf,
     pid: i32,
@@ -32,7 +32,7 @@ impl Limit {
         Ok(limit)
     }
 
-    /// The most resident memory that the process has had, in bytes.
+    /// The process's peak resident memory, in bytes.
     pub(super) fn peak(&self) -> Result<u64> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid))?;
         let line = status

@@ -43,7 +43,7 @@ pub(crate) struct Options {
     /// Seconds for each measurement.
     #[arg(long, default_value_t = 15)]
     seconds: u64,
-    /// The program dynalite, to compare with. It keeps one copy, in memory.
+    /// The program dynalite, to compare with. dynalite keeps one copy, in memory.
     #[arg(long)]
     dynalite: Option<PathBuf>,
 }
@@ -151,7 +151,7 @@ fn speed(options: &Options, builder: Builder) -> Result<()> {
     Ok(())
 }
 
-/// Changes every hundredth item while n3 is away. The witness coordinates, and is killed with its
+/// Changes every hundredth item while n3 is down. The witness coordinates, and is killed with its
 /// hints.
 fn repair(cluster: &mut Cluster, app: &Application, keys: &[u64]) -> Result<Duration> {
     let changed: Vec<u64> = keys.iter().copied().step_by(100).collect();

@@ -319,7 +319,7 @@ impl Database {
                 Ok(Some(Report { term, timeline: at.tli, lsn: at.lsn, forks: at.forks }))
             }
             StandbyPosition::NotYet(why) => {
-                tracing::debug!(why, "the end of the WAL is not known yet");
+                tracing::debug!(why, "this node does not know the end of the WAL yet");
                 Ok(None)
             }
         }

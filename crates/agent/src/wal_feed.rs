@@ -97,7 +97,9 @@ impl Target for Follow {
         Box::pin(async move {
             let incomplete = self.database.is_incomplete();
             let end = self.database.lineage(self.term).await.map_err(io::Error::other)?;
-            let end = end.ok_or_else(|| io::Error::other("the end of the WAL is not known yet"))?;
+            let end = end.ok_or_else(|| {
+                io::Error::other("this node does not know the end of the WAL yet")
+            })?;
             let needs = match incomplete {
                 true => Some(self.database.asks_from(&end).await.map_err(io::Error::other)?),
                 false => None,

@@ -248,7 +248,7 @@ async fn drain(node: &Node, target: Option<NodeId>, over: &Over) -> Result<(), S
     let step = |change: fn(&Gate)| {
         let over = over.lock().unwrap_or_else(PoisonError::into_inner);
         if *over {
-            return Err("the switchover was cancelled".to_owned());
+            return Err("this node aborted the switchover".to_owned());
         }
         change(&parts.gate);
         Ok(())

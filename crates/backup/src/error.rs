@@ -31,7 +31,7 @@ pub enum StoreError {
         place: String,
     },
     /// The archive's folder in a bucket has no objects, although some were written there.
-    #[error("{place} is empty, although the cluster has written to this folder")]
+    #[error("{place} is empty, although the cluster has written under this prefix")]
     Empty {
         /// The folder.
         place: String,
@@ -385,8 +385,8 @@ impl Error {
                 "Use another backup, take a new full one now, and check the archive's disk or bucket."
             }
             Self::WalMissing { .. } => {
-                "If the archive does not catch up within minutes, use another backup or take a new \
-                 one."
+                "Use another backup or take a new one if the archive does not catch up within \
+                 minutes."
             }
             Self::Abandoned { .. } => "Take another backup.",
             Self::NoWal { .. } => "Check that the directory is the running server's pg_wal.",

@@ -260,7 +260,7 @@ impl Authority {
             return Err("the commit rule changes only while a writer serves".to_owned());
         }
         let Some(current) = self.rules.last() else {
-            return Err("no commit rule is recorded".to_owned());
+            return Err("the Raft record has no commit rule".to_owned());
         };
         if self.rules.len() >= RULES_OPEN_MAX {
             return Err(format!("{RULES_OPEN_MAX} commit rules are in force already"));

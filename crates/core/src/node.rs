@@ -415,7 +415,7 @@ fn following(view: &NodeView<'_>) -> Decision {
     let authority = &view.state.authority;
     let term = authority.term;
     let Some(writer) = authority.writer else {
-        return idle(Doing::Detached, "R1", "no writer is known");
+        return idle(Doing::Detached, "R1", "this node knows of no writer");
     };
     if matches!(view.server, Server::Writer(_)) {
         let text =

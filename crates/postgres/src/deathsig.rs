@@ -40,6 +40,6 @@ pub(crate) fn arm(command: &mut Command, signal: Signal) {
 /// [`Error::Io`] when the kernel refuses.
 pub fn become_subreaper() -> Result<(), Error> {
     set_child_subreaper(Some(Pid::INIT)).map_err(|errno| {
-        Error::io("become the reaper of", std::path::Path::new("/proc/self"))(errno.into())
+        Error::io("make a child subreaper of", std::path::Path::new("this process"))(errno.into())
     })
 }

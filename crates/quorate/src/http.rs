@@ -59,13 +59,14 @@ where
     let status = response.status();
     let bytes = match Limited::new(response.into_body(), ANSWER_MAX).collect().await {
         Ok(body) => body.to_bytes(),
-        Err(e) => bail!("cannot read the answer: {e}"),
+        Err(e) => bail!("cannot read the response: {e}"),
     };
     driver.abort();
     let value = if bytes.is_empty() {
         Value::Null
     } else {
-        serde_json::from_slice(&bytes).context("the answer is not JSON: is this a Quorate port?")?
+        serde_json::from_slice(&bytes)
+            .context("the response is not JSON: is this a Quorate port?")?
     };
     Ok((status, value))
 }

@@ -452,7 +452,7 @@ impl Snapshot {
             connections,
         )?;
         let name = "quorate_gateway_transaction_seconds";
-        let help = "Duration of transactions, from the first request to the last answer.";
+        let help = "Duration of transactions, from the first request to the last response.";
         let mut all = out.0.encode_descriptor(name, help, None, MetricType::Histogram)?;
         for account in &gateway.accounts {
             for part in ["writer", "replica"] {

@@ -131,7 +131,8 @@ async fn listen(
         match TcpListener::bind(at).await {
             Ok(listener) => break listener,
             Err(error) => tables.set_port(Some(Err(format!(
-                "cannot listen on {at} ({error}): free the port, or set `listen.tables` in its quorate.toml"
+                "cannot listen on {at} ({error}): free the port, or set `listen.tables` in \
+                 the node's quorate.toml"
             )))),
         }
         sleep(RETRY_PAUSE).await;

@@ -83,13 +83,16 @@ impl Checks {
             return;
         }
         let end = tree.prefix(end, end.depth);
-        self.depend(now, tree, term, end, "a write that was read");
+        self.depend(now, tree, term, end, "a write that a client read");
         let stale = self.acknowledged.values().any(|acknowledged| {
             let before = acknowledged.partition_point(|(at, _)| *at < begun);
             before > 0 && !tree.continues(end, acknowledged[before - 1].1)
         });
         if stale {
-            self.fail(now, "a read missed a write that was acknowledged before the read began");
+            self.fail(
+                now,
+                "a read missed a write that a writer acknowledged before the read began",
+            );
         }
     }
 
@@ -126,7 +129,7 @@ impl Checks {
             _ => {
                 let Transaction { term, id } = transaction;
                 let what = format!(
-                    "transaction {id} of term {term} was reported as committed, but is lost"
+                    "transaction {id} of term {term} is lost, but a writer reported it as committed"
                 );
                 self.fail(now, &what);
             }
@@ -161,7 +164,7 @@ impl Checks {
     fn denied_wrongly(&mut self, now: At, transaction: Transaction) {
         let Transaction { term, id } = transaction;
         if !self.lossy {
-            let what = "was reported as aborted, but is committed";
+            let what = "is committed, but a writer reported it as aborted";
             self.fail(now, &format!("transaction {id} of term {term} {what}"));
         }
     }

@@ -165,7 +165,7 @@ impl Recipe {
         }
         if !served {
             let text = format!(
-                "no write succeeded after everything was repaired: {}",
+                "no write succeeded after the simulator repaired everything: {}",
                 world.describe_nodes()
             );
             world.checks.fail(world.now, &text);

@@ -173,7 +173,7 @@ impl Challenged {
 
     fn wrong_password(&self) -> Refusal {
         let because = if self.keys.decoy {
-            "the role does not exist or has no password that can be used"
+            "the role does not exist or has no usable password"
         } else {
             "the password is wrong"
         };

@@ -76,7 +76,9 @@ impl RestoreDrill {
         let mut aborted = self.aborted.clone();
         tokio::select! {
             done = work => done,
-            _ = aborted.wait_for(|aborted| *aborted) => Err("the drill was aborted".to_owned()),
+            _ = aborted.wait_for(|aborted| *aborted) => {
+                Err("an operator aborted the drill".to_owned())
+            }
         }
     }
 

@@ -100,8 +100,8 @@ pub fn no_majority(view: &ClusterView<'_>) -> Condition {
     let sentence = match silent.is_empty() {
         true => format!("{me} receives heartbeats from all voters, but they have no Raft leader"),
         false => format!(
-            "{me} cannot reach {}. Unless the unreachable voters elect a Raft leader, no client \
-             can write and Quorate sends no other alert",
+            "{me} cannot reach {}. No client can write and Quorate sends no other alert, \
+             unless the unreachable voters elect a Raft leader",
             list(&silent)
         ),
     };

@@ -60,10 +60,12 @@ impl Coverage {
     /// Why the archive needs a backup that it does not have; `None` if it needs none.
     pub fn missing(&self, spec: &BackupSpec, now: WallMillis) -> Option<String> {
         match (self.since, self.newest) {
-            (_, None) => Some("the archive has no backup, so nothing can be restored".to_owned()),
+            (_, None) => {
+                Some("the archive has no backup, so you cannot restore anything".to_owned())
+            }
             (None, Some(newest)) => Some(format!(
-                "the archive has a gap in the WAL after backup {newest}, so recent commits cannot \
-                 be restored"
+                "the archive has a gap in the WAL after backup {newest}, so you cannot restore \
+                 recent commits"
             )),
             (Some(_), Some(newest)) => spec
                 .is_due(now.saturating_sub(BACKUP_OVERDUE_MS), Some(newest))
@@ -90,7 +92,7 @@ impl Standing {
             0 => "now".to_owned(),
             ms => format!("{} ago", seconds(Duration::from_millis(ms))),
         };
-        format!("any moment from {} to {until} can be restored", utc(since).replace('T', " "))
+        format!("you can restore any moment from {} to {until}", utc(since).replace('T', " "))
     }
 }
 

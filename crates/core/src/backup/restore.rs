@@ -177,7 +177,7 @@ fn none(listing: &Listing) -> String {
     match listing.backups.last() {
         None => "the archive has no backup yet: `quorate backup` takes one".to_owned(),
         Some(newest) => format!(
-            "no backup can be restored. The newest backup, {}, lacks WAL or does not lead to \
+            "you cannot restore any backup. The newest backup, {}, lacks WAL or does not lead to \
              timeline {timeline}. Run `quorate backup`",
             newest.id
         ),

@@ -52,7 +52,7 @@ pub fn retain(
         ));
     }
     let Some(newest) = usable.iter().map(|b| b.record.ended).max() else {
-        return held("the archive has no backup that can be restored".to_owned());
+        return held("the archive has no backup that you can restore".to_owned());
     };
     if newest < window {
         let at = utc(newest);

@@ -182,7 +182,7 @@ fn weeks_of_daily_backups_leave_two_weeks() {
 #[test]
 fn nothing_is_removed_while_something_is_wrong() {
     let mut archive = Archive::new();
-    assert!(refusal(archive.retain(1)).contains("has no backup that can be restored"));
+    assert!(refusal(archive.retain(1)).contains("has no backup that you can restore"));
     archive.wait(1);
     archive.back_up(None);
     archive.wait(49);

@@ -136,7 +136,7 @@ fn regions_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
 fn third_place(needs: &Needs) -> String {
     let places = needs.regions.len() + usize::from(needs.witness_in.is_some());
     match places {
-        0..=2 => " Automatic recovery needs a voter in a third location (--witness-in, --survive \
+        0..=2 => " Automatic recovery needs a voter in a third place (--witness-in, --survive \
                   region)."
             .to_owned(),
         _ => " Use --survive region for automatic recovery.".to_owned(),

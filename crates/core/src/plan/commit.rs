@@ -171,12 +171,12 @@ fn check_writes(needs: &Needs) -> Result<(), Contradiction> {
     }
     Err(Contradiction::new(
         format!(
-            "{} writes/s are more than the {usable}/s planned for one machine ({} % of \
+            "{} writes/s are more than the {usable}/s planned for one host ({} % of \
              {capacity}). A cluster has only one writer, so more nodes do not help",
             needs.writes, needs.share_percent,
         ),
         "Split the data over several clusters, write more rows in one transaction, or use larger \
-         machines for all `ha` nodes (--write-capacity)",
+         hosts for all `ha` nodes (--write-capacity)",
     ))
 }
 
@@ -369,11 +369,11 @@ fn writes_words(needs: &Needs, layout: &Layout, home: Option<&CommitCost>) -> St
     let standbys = layout.count(|n| n.purpose.has_data()) - 1;
     text += &match needs.write_capacity {
         Some(capacity) => format!(
-            " The plan uses up to {} of one machine's {capacity} writes/s ({} %).",
+            " The plan uses up to {} of one host's {capacity} writes/s ({} %).",
             capacity.saturating_mul(u64::from(needs.share_percent)) / 100,
             needs.share_percent,
         ),
-        None => " Give --write-capacity to check whether one machine is enough.".to_owned(),
+        None => " Give --write-capacity to check whether one host is enough.".to_owned(),
     };
     let sent = needs.log_bytes(Duration::from_secs(1)) * standbys as u64;
     text += &format!(

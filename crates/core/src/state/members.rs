@@ -30,14 +30,14 @@ impl State {
         match self.tokens.get(token) {
             None => {
                 return Err(
-                    "the token is not known: a node has used it, or it belongs to another \
-                     cluster. Create a new token with `quorate token`"
+                    "the cluster does not know the join token: a node has used it, or it belongs to \
+                     another cluster. Create a new token with `quorate token`"
                         .to_owned(),
                 );
             }
             Some(expires) if *expires < at => {
                 return Err(
-                    "the token has expired: create a new one with `quorate token`".to_owned()
+                    "the join token has expired: create a new one with `quorate token`".to_owned()
                 );
             }
             Some(_) => {}
@@ -155,7 +155,9 @@ impl State {
     pub(super) fn add_token(&mut self, at: WallMillis, hash: &str, expires: WallMillis) -> Applied {
         self.tokens.retain(|_, e| *e >= at);
         if self.tokens.len() >= TOKENS_MAX {
-            return Err(format!("{TOKENS_MAX} tokens are outstanding: wait until some expire"));
+            return Err(format!(
+                "{TOKENS_MAX} join tokens are outstanding: wait until some expire"
+            ));
         }
         self.tokens.insert(hash.to_owned(), expires);
         Ok(())

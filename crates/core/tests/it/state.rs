@@ -63,7 +63,7 @@ fn a_cluster_is_founded_once() {
 #[test]
 fn a_token_admits_one_new_node_before_it_expires() {
     let mut s = serving();
-    assert!(refused(&mut s, admit("d", "t")).contains("not known"));
+    assert!(refused(&mut s, admit("d", "t")).contains("does not know the join token"));
     assert!(s.may_join(1000, node("d"), "t").is_err(), "this needs no proposal");
     done(&mut s, Change::AddToken { hash: "t".into(), expires: 1000 });
     let late = Command { at: 1001, change: admit("d", "t") };

@@ -402,7 +402,7 @@ pub(crate) fn undone(why: &str) -> Report {
 
 fn unknown(why: &str) -> Report {
     Report::error("08007", format!("the outcome is not known: {why}"))
-        .detail("The statement or transaction may or may not have been committed.")
+        .detail("PostgreSQL may or may not have committed the statement or transaction.")
         .hint("Check whether the work took effect before running it again.")
 }
 

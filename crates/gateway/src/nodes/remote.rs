@@ -81,7 +81,7 @@ pub(crate) async fn ask(stream: &mut impl Stream, frame: &[u8]) -> Result<(), Er
 }
 
 async fn within<T>(answer: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    let doing = "waiting for an answer from another gateway";
+    let doing = "waiting for a response from another gateway";
     match tokio::time::timeout(limits::OPEN_WAIT, answer).await {
         Ok(answer) => answer,
         Err(_) => Err(Error::TimedOut { doing }),

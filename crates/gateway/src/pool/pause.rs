@@ -53,7 +53,7 @@ pub(crate) async fn resumed(worker: &Worker, account: &Account) -> Result<(), Bo
             return Err(Box::new(
                 Report::error("57P03", message)
                     .detail("An operator has run PAUSE in the console of this gateway.")
-                    .hint("Nothing was executed. Try again after the operator has run RESUME."),
+                    .hint("Nothing ran. Try again after the operator has run RESUME."),
             ));
         }
         worker.changed(Duration::from_millis(left)).await;

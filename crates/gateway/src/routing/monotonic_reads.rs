@@ -57,7 +57,7 @@ fn xid(answer: &Answer, row: usize, column: usize) -> Option<Xid> {
 pub(crate) const HISTORY_LOST: &str = "QR010";
 /// The hint for such a session.
 pub(crate) const HINT_CONTINUES: &str =
-    "Nothing was executed. The session now continues with the commits that survived the failover.";
+    "Nothing ran. The session now continues with the commits that survived the failover.";
 
 /// Converts a token to the present term. Fails if the present history lacks its position.
 pub(crate) fn present(token: Token, view: &View) -> Result<Token, Report> {
@@ -204,7 +204,7 @@ pub(crate) async fn find_position(
     Err(Box::new(
         Report::error("57P03", "the writer did not report the end of its WAL")
             .detail("This session must see all commits that it made or saw on a lost server.")
-            .hint("Nothing was executed. Try again in a moment."),
+            .hint("Nothing ran. Try again in a moment."),
     ))
 }
 
@@ -285,7 +285,7 @@ pub(crate) async fn writer(worker: &Rc<Worker>, client: &Client, group: &Group) 
             return Err(Box::new(
                 Report::error("57P03", "the writer does not yet show data this session has seen")
                     .detail(detail)
-                    .hint("Nothing was executed. Try again in a moment."),
+                    .hint("Nothing ran. Try again in a moment."),
             ));
         }
         worker.changed(worker.pause(tries).min(limits::LOOK_AGAIN)).await;

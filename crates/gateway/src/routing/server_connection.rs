@@ -97,12 +97,12 @@ pub(super) fn no_writer(view: &View, refused: Option<String>) -> Report {
         Some(because) => report.detail(because),
         None => report,
     };
-    report.hint("Nothing was executed. Try again in a moment; quorate status shows the reason.")
+    report.hint("Nothing ran. Try again in a moment; quorate status shows the reason.")
 }
 
 fn no_connection(because: String) -> Report {
     Report::error("53300", "PostgreSQL accepts no more connections").detail(because).hint(
-        "Nothing was executed. All pools of all gateways together must stay below \
+        "Nothing ran. All pools of all gateways together must stay below \
          max_connections and the CONNECTION LIMIT of the role or database. Lower \
          gateway.pool.size, or raise the limit in PostgreSQL.",
     )
@@ -175,11 +175,11 @@ pub(super) fn pool_full(account: &Account, full: Full) -> Report {
                     "All {} connections of role {} to database {} were busy for {} ms.",
                     spec.size, account.user, account.database, spec.wait_ms
                 ))
-                .hint("Nothing was executed. Raise gateway.pool.size, or shorten transactions.")
+                .hint("Nothing ran. Raise gateway.pool.size, or shorten transactions.")
         }
         Full::Crowded => {
             Report::error("53300", "too many clients are waiting for a server connection")
-                .hint("Nothing was executed. Raise gateway.pool.size or gateway.pool.waiting_max.")
+                .hint("Nothing ran. Raise gateway.pool.size or gateway.pool.waiting_max.")
         }
     }
 }

@@ -184,7 +184,7 @@ impl Unset {
         match self {
             Unset::Gone(_) => {
                 Report::error("57P03", "the gateway lost the server before sending the statement")
-                    .hint("Nothing was executed. Try again in a moment.")
+                    .hint("Nothing ran. Try again in a moment.")
             }
             Unset::Wrong(why) => {
                 client.settings = Rc::clone(&client.startup);
@@ -193,7 +193,7 @@ impl Unset {
                 Report::error("55000", message)
                     .detail(
                         "The gateway reset the session's settings to their values at login. \
-                         Nothing was executed.",
+                         Nothing ran.",
                     )
                     .hint("Repeat the SET statements that you still need, then go on.")
             }

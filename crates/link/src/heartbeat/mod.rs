@@ -201,7 +201,7 @@ impl Inner {
                 Ok(running) => drop(threads.outgoing.insert(node, running)),
                 // This is no heartbeat thread: logging is fine here.
                 Err(err) => {
-                    tracing::error!(%node, error = %err, "cannot start heartbeats to a peer");
+                    tracing::error!(%node, error = %err, "cannot start heartbeats to another node");
                     let trouble = Some(err.to_string());
                     self.status().insert(node, PeerLink { connected: false, trouble });
                 }

@@ -225,7 +225,7 @@ impl Admin {
     pub async fn busy_backends(&self) -> Result<u64, Error> {
         let sql = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend' \
                    AND usename IS DISTINCT FROM 'quorate' AND state IS DISTINCT FROM 'idle'";
-        need(&self.questions.row("count its busy clients", sql).await?, 0, "a count")
+        need(&self.questions.row("count its busy sessions", sql).await?, 0, "a count")
     }
 
     /// Looks up a role that logs in. `None`: there is no such role.

@@ -173,7 +173,7 @@ pub async fn abort_drill(api: &Api, node: Option<NodeId>) -> Reply {
     match api.conductor.abort().await {
         true => Ok(Json(json!({ "conductor": api.node.parts.me }))),
         false => Err(refused(
-            "this node no longer conducts a drill. Failures that a drill injected on other nodes \
+            "this node no longer runs a drill. Failures that a drill injected on other nodes \
              end automatically within a minute",
         )),
     }

@@ -18,8 +18,9 @@ use super::Global;
 use crate::config::Config;
 use crate::http::{Ask, ask};
 
-/// Error when a node's answer has unexpected fields.
-pub const OTHER_VERSION: &str = "cannot read the answer: the node runs another version of Quorate";
+/// Error when a node's response has unexpected fields.
+pub const OTHER_VERSION: &str =
+    "cannot read the response: the node runs another version of Quorate";
 
 /// A command's failure that has its own exit code.
 #[derive(Debug, thiserror::Error)]
@@ -65,7 +66,7 @@ pub async fn call(global: &Global, mut request: Ask) -> Result<Value> {
             let path = config.control();
             let stream = UnixStream::connect(&path).await.map_err(|e| {
                 Failure::Unreachable(format!(
-                    "node {} is not running (no answer at {}: {e}). Start the node with `quorate \
+                    "node {} is not running (no response at {}: {e}). Start the node with `quorate \
                      run --dir {}`, or use another node's web port with --url http://host:6434",
                     config.file.name,
                     path.display(),

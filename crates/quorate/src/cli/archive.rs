@@ -72,7 +72,7 @@ fn parts(archive: &Path) -> Result<(String, String)> {
 
 /// The archive of this host's cluster, with all that was committed until now, and where that ends.
 async fn of_cluster(global: &Global) -> Result<((String, String), Option<Lsn>)> {
-    let hint = "name the archive's folder, such as --archive /mnt/backups/01e708636741a49d";
+    let hint = "name the archive's directory, such as --archive /mnt/backups/01e708636741a49d";
     let status = operate::fetch_status(global).await.context(hint)?;
     let document = config::current(global).await?.document;
     let to = document.archive.to.context(

@@ -28,7 +28,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// `quorate backup …`.
 #[derive(Debug, Clone, clap::Subcommand)]
 pub enum BackupCommand {
-    /// Show the archive, its backups, and which moments can be restored.
+    /// Show the archive, its backups, and which moments you can restore.
     List,
     /// Check every byte of a backup and of the WAL after it. Needs no disk space.
     Verify {
@@ -208,7 +208,7 @@ async fn take(global: &Global, full: bool) -> Result<()> {
     }
     let Progress { backup, node, done, .. } = progress;
     let took = seconds(began.elapsed());
-    println!("backup {backup} can be restored: {node} copied {} in {took}", bytes(done));
+    println!("you can restore backup {backup}: {node} copied {} in {took}", bytes(done));
     Ok(())
 }
 
@@ -241,7 +241,7 @@ fn picture(report: &BackupsReport, now: WallMillis) -> String {
     let lag = archived.map(|archived| Duration::from_millis(archived.since_ms));
     let spans = &report.restorable.spans;
     if spans.is_empty() {
-        out += "nothing can be restored yet: `quorate backup` takes the first backup\n";
+        out += "you cannot restore anything yet: `quorate backup` takes the first backup\n";
     }
     for (i, span) in spans.iter().enumerate() {
         let is_cut = report.restorable.gaps.iter().any(|gap| gap.from == span.until);
@@ -254,10 +254,10 @@ fn picture(report: &BackupsReport, now: WallMillis) -> String {
             }
             (_, _) => format!("position {}", span.until),
         };
-        let _ = writeln!(out, "can be restored: any moment from {} to {until}", clock(span.since));
+        let _ = writeln!(out, "you can restore any moment from {} to {until}", clock(span.since));
     }
     for gap in &report.restorable.gaps {
-        let _ = writeln!(out, "cannot be restored: WAL positions {} to {}", gap.from, gap.to);
+        let _ = writeln!(out, "you cannot restore WAL positions {} to {}", gap.from, gap.to);
     }
     if let Some(error) = archived.and_then(|archived| archived.error.as_ref()) {
         let _ = writeln!(out, "Quorate cannot archive new WAL now: {error}");
@@ -342,7 +342,7 @@ mod tests {
         let text = picture(&report, since + 3_600_000);
         let expected = "\
 archive /mnt/backups/01e708636741a49d, written by n1
-can be restored: any moment from 2026-12-21 02:30:38.000Z to 700 ms ago
+you can restore any moment from 2026-12-21 02:30:38.000Z to 700 ms ago
 no restore drill has run yet
 
 BACKUP            KIND  FROM  TOOK  DATA    STORED    WAL SINCE  RESTORABLE
@@ -367,6 +367,6 @@ BACKUP            KIND  FROM  TOOK  DATA    STORED    WAL SINCE  RESTORABLE
         let text = picture(&report, since + 3_600_000);
         assert!(text.contains("02:30:38.000Z to position 2/0\n"), "WAL is missing then: {text}");
         report.restorable = Restorable::default();
-        assert!(picture(&report, since).contains("nothing can be restored yet"));
+        assert!(picture(&report, since).contains("you cannot restore anything yet"));
     }
 }

@@ -271,7 +271,7 @@ async fn run_demo(demo: &mut Demo, args: &DemoArgs, began: Instant) -> Result<()
     if args.regions.is_some() {
         return Box::pin(regions::run(demo)).await;
     }
-    print_now(&format!("starting three nodes on this machine, in {}", demo.dir.display()));
+    print_now(&format!("starting three nodes on this host, in {}", demo.dir.display()));
     start_first_node(demo).await?;
     let password = fs::read_to_string(demo.node_dir(0).join("superuser.password"))?;
     let password = password.trim().to_owned();

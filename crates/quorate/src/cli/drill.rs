@@ -120,7 +120,7 @@ async fn run_when_possible(global: &Global, drill: Drill, args: &DrillArgs) -> R
 async fn run_one(global: &Global, drill: Drill, args: &DrillArgs) -> Result<Report> {
     let body = json!({ "drill": drill, "wait_seconds": args.wait });
     let began = api_client::call(global, Ask::post("/api/drill", body)).await?;
-    let id = began["id"].as_u64().context("the node's answer has no drill number")?;
+    let id = began["id"].as_u64().context("the node's response has no drill number")?;
     let node = json!({ "node": began["conductor"] });
     let mut printed = 0;
     let mut last_answer = Instant::now();

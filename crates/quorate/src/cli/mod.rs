@@ -67,7 +67,7 @@ pub struct Cli {
 /// Options of every command.
 #[derive(Debug, Clone, Args)]
 pub struct Global {
-    /// The node's directory [default: /var/lib/quorate]. `demo` keeps its data there.
+    /// The node's directory [default: /var/lib/quorate]. `demo` keeps its data in this directory.
     #[arg(long, global = true, env = "QUORATE_DIR")]
     pub dir: Option<PathBuf>,
     /// Use the web port of any node instead of the local control socket: https://host:6434 or
@@ -234,7 +234,7 @@ pub enum Command {
         #[command(subcommand)]
         command: ConfigCommand,
     },
-    /// Repeat a statement in small batches until it changes no row, and wait while standbys
+    /// Repeat a statement in small portions until it changes no row, and wait while standbys
     /// lag. You can interrupt and repeat the command.
     Backfill(backfill::BackfillArgs),
     /// Take a backup now. The cluster needs an archive: archive.to in the cluster document.
@@ -267,7 +267,7 @@ pub enum Command {
         #[command(subcommand)]
         command: region::RegionCommand,
     },
-    /// Keep tables without a leader, which applications use with DynamoDB's clients.
+    /// Keep quorum tables: leaderless tables that applications use with DynamoDB's clients.
     Tables {
         #[command(subcommand)]
         command: tables::TablesCommand,

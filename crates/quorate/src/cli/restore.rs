@@ -185,7 +185,7 @@ impl Source {
             _ = tokio::signal::ctrl_c() => {
                 let _ = kill_leftovers(&options);
                 Err(format!(
-                    "the restore was interrupted: repeat the command, or remove {}",
+                    "a signal interrupted the restore: repeat the command, or remove {}",
                     into.display()
                 ))
             }

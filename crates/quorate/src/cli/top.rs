@@ -161,7 +161,7 @@ fn pools(me: NodeId, traffic: &Traffic) -> String {
     if more > 0 {
         let _ = writeln!(
             out,
-            "{more} less busy pools are not shown: run SHOW POOLS in the gateway's console"
+            "this list omits {more} less busy pools: run SHOW POOLS in the gateway's console"
         );
     }
     out

@@ -70,7 +70,7 @@ impl Faults {
         let state = self.node.parts.consensus.state();
         let now = quorate_agent::node::wall_millis();
         if state.drill.as_ref().is_none_or(|d| d.until <= now) {
-            return Err("no drill is under way: nodes cause failures only in drills".to_owned());
+            return Err("no drill is under way: nodes inject failures only in drills".to_owned());
         }
         self.heal_later(FAULT_MAX);
         let outage = self.node.parts.links.outage();
@@ -99,7 +99,7 @@ impl Faults {
                 self.cut_region(FAULT_MAX).await.map_err(|e| e.to_string())?;
             }
         }
-        tracing::warn!(?fault, "a drill has caused a failure on this node");
+        tracing::warn!(?fault, "a drill has injected a failure into this node");
         Ok(())
     }
 

@@ -94,7 +94,7 @@ pub fn connected_region(status: &ClusterStatus) -> Result<(), String> {
     let region = status.region.as_ref().ok_or("this cluster is not a region")?;
     region.check_current()?;
     if region.peers.is_empty() {
-        return Err("this region has no peer: run `quorate region join` in another cluster".into());
+        return Err("there is no other region: run `quorate region join` in another cluster".into());
     }
     Ok(())
 }
@@ -180,7 +180,7 @@ impl HealthyCluster<'_> {
     fn conductor(&self, victim: NodeId) -> Result<NodeId, String> {
         let others = || self.status.nodes.keys().copied().filter(|n| *n != victim);
         let best = others().find(|n| *n != self.writer).or_else(|| others().next());
-        best.ok_or_else(|| "a drill needs a second node to control the drill's steps".to_owned())
+        best.ok_or_else(|| "a drill needs a second node to run the drill's steps".to_owned())
     }
 
     /// Fails if writes would stop for the whole drill, because the cluster needs the victim.
@@ -338,7 +338,7 @@ impl HealthyCluster<'_> {
                 )
             }
             Drill::ConsensusLeaderLoss => {
-                "Usually none. If a real failure occurs during the drill, Quorate reacts a little \
+                "Usually none. Quorate reacts to a real failure during the drill a little \
                  later."
                     .to_owned()
             }
@@ -403,7 +403,7 @@ pub(super) fn intent(drill: Drill) -> &'static str {
 pub fn words(plan: &Plan) -> String {
     let steps = plan.steps.iter().map(|s| format!("    {s}\n")).collect::<String>();
     format!(
-        "drill {}: {}\n\n  {} conducts the drill, in these steps:\n\n{steps}\n  Possible effects: \
+        "drill {}: {}\n\n  {} runs the drill, in these steps:\n\n{steps}\n  Possible effects: \
          {}\n",
         plan.drill,
         plan.intent,
@@ -429,6 +429,6 @@ mod tests {
         region.peers.get_mut("eu").unwrap().problem = Some("no route".to_owned());
         assert!(planned(Some(region.clone())).unwrap_err().ends_with("stopped: no route"));
         region.peers.clear();
-        assert!(planned(Some(region)).unwrap_err().starts_with("this region has no peer"));
+        assert!(planned(Some(region)).unwrap_err().starts_with("there is no other region"));
     }
 }

@@ -128,7 +128,7 @@ impl Run {
 
     fn stopped(&self, stop: Stop) -> Option<String> {
         let words = match stop {
-            Stop::Aborted => "the drill was aborted".to_owned(),
+            Stop::Aborted => "an operator aborted the drill".to_owned(),
             Stop::Trouble(words) => words,
         };
         self.note(&words, false);
@@ -372,7 +372,7 @@ impl Run {
             Some(writer) if writer == self.plan.writer => {}
             Some(other) => {
                 let words = format!(
-                    "the writer is {other}, because the switchover back to {} was cancelled",
+                    "the writer is {other}, because the switchover back to {} failed",
                     self.plan.writer
                 );
                 return Err(late(&words));

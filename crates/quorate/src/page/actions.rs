@@ -202,7 +202,7 @@ pub fn consequence(action: Action, picture: &Picture) -> Result<Consequence, Str
                 points: vec![
                     plan.intent,
                     format!("Possible impact: {}", plan.cost),
-                    format!("{} conducts the drill. First step: {steps}.", plan.conductor),
+                    format!("{} runs the drill. First step: {steps}.", plan.conductor),
                     "At the end the drill undoes its changes, even if it fails.".to_owned(),
                 ],
                 button: format!("Run the drill {drill}"),
@@ -248,7 +248,7 @@ fn switchover(to: Option<NodeId>, picture: &Picture) -> Result<Consequence, Stri
         .iter()
         .find(|d| d.drill == Drill::Switchover && d.outcome == Outcome::Passed)
         .map_or_else(
-            || "not rehearsed yet".to_owned(),
+            || "no drill yet".to_owned(),
             |d| format!("last drill: {}", Millis(d.measures.write_gap_ms)),
         );
     Ok(Consequence {

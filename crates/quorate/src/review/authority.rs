@@ -94,7 +94,7 @@ fn voters(facts: &Facts<'_>) -> Found {
         let few = if count == 1 { "1 voter".to_owned() } else { format!("{count} voters") };
         return refuted(
             format!("{few}: no node can take over if a voter fails"),
-            "use at least three hosts; one can be a witness",
+            "use at least three nodes; one can be a witness",
         );
     }
     if count.is_multiple_of(2) {

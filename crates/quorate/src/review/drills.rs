@@ -37,7 +37,7 @@ pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
     let slots = rehearsed(facts, &[Drill::SlotPileUp]);
     items.add("slot-drill", "an unread slot does not disturb clients", slots);
     backups::add(facts, items);
-    let disaster = "you have rehearsed the loss of all nodes but one";
+    let disaster = "you have run a drill for the loss of all nodes but one";
     items.add("disaster-drill", disaster, disaster_drill(facts));
 }
 
@@ -48,11 +48,11 @@ fn disaster_drill(facts: &Facts<'_>) -> Found {
         true => (
             "not checked: there is no standby with role dr, which could continue alone".to_owned(),
             "add a dr standby elsewhere, or restore a backup on another host. Then attest the \
-             rehearsal: [attested] disaster-drill = \"…\"",
+             drill: [attested] disaster-drill = \"…\"",
         ),
         false => (
-            format!("{} could continue alone, but nobody attested a rehearsal", list(&far)),
-            "run a rehearsal on copies of the hosts, and attest it: [attested] disaster-drill = \
+            format!("{} could continue alone, but nobody attested a drill", list(&far)),
+            "run a drill on copies of the hosts, and attest it: [attested] disaster-drill = \
              \"…\"",
         ),
     };

@@ -46,7 +46,7 @@ fn problems(region: &RegionSummary, rule: Rule) -> Option<Found> {
 }
 
 fn no_peer() -> Found {
-    unknown("this region has no peer", "add a region: begin with `quorate region token`")
+    unknown("there is no other region", "add a region: begin with `quorate region token`")
 }
 
 fn streams(region: &RegionSummary) -> Found {

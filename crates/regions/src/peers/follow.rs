@@ -124,7 +124,7 @@ fn check_own(region: &Region) -> Result<(), Error> {
     }
     if region.cluster.is_disk_full() {
         return Err(Error::Refused(
-            "writes are stopped because the disk is almost full: free up space".to_owned(),
+            "Quorate has stopped writes because the disk is almost full: free up space".to_owned(),
         ));
     }
     Ok(())

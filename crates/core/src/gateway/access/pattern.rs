@@ -120,7 +120,7 @@ pub(crate) fn check_patterns(field: &str, patterns: &[String], problems: &mut Ve
         if pattern.is_empty() {
             bad("an empty name matches nothing; \"*\" matches all".to_owned());
         } else if name.contains('*') {
-            bad(format!("{pattern:?} has a * inside, but a * is allowed only at the end"));
+            bad(format!("{pattern:?} has a * inside, but a * may appear only at the end"));
         } else if name.len() > limits::PG_NAME_MAX {
             let max = limits::PG_NAME_MAX;
             bad(format!("{pattern:?} is too long: names in PostgreSQL have at most {max} bytes"));

@@ -32,7 +32,7 @@ pub(super) async fn run(demo: &mut Demo) -> Result<()> {
     let (count, dir) = (demo.nodes.len(), demo.dir.display().to_string());
     let is_used = (0..count).any(|i| demo.node_dir(i).exists());
     ensure!(!is_used, "{dir} holds an earlier demo of regions: choose another --dir");
-    print_now(&format!("starting {count} regions of one node each on this machine, in {dir}"));
+    print_now(&format!("starting {count} regions of one node each on this host, in {dir}"));
     let network = watch::Sender::new(true);
     for i in 0..count {
         demo.init(i).await?;
@@ -52,7 +52,9 @@ pub(super) async fn run(demo: &mut Demo) -> Result<()> {
     wait_for_streams(&clients).await?;
     show_rows(&clients).await?;
 
-    print_now("\n--- the network between the regions is cut, and every region keeps writing");
+    print_now(
+        "\n--- the demo cuts the network between the regions, and every region keeps writing",
+    );
     network.send_replace(false);
     write_conflicts(&clients).await?;
     show_rows(&clients).await?;

@@ -91,7 +91,8 @@ impl Workload {
         let missing = ids.iter().filter(|id| !found.contains(id)).count();
         let (_, pause) = self.rows_and_pause();
         print_now(&format!(
-            "\n{} rows were acknowledged, {missing} of them are missing; longest pause {:.2} s",
+            "\nPostgreSQL acknowledged {} rows, {missing} of them are missing; \
+             longest pause {:.2} s",
             ids.len(),
             pause.as_secs_f64()
         ));

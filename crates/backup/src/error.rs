@@ -399,7 +399,7 @@ impl Error {
             }
             Self::Occupied { .. } => "Name a directory that does not exist yet.",
             Self::Io { source, .. } if is_full(source) => {
-                "Free space on that disk, or use another."
+                "Free up space on the full disk, or use another disk."
             }
             Self::Io { .. } => "Check the directory's owner and permissions.",
         }

@@ -325,7 +325,7 @@ fn open_checked(path: &Path) -> Result<(Database, Contents), Error> {
         Some(other) => Err(Error::Foreign {
             path: path.to_owned(),
             because: format!(
-                "it has format {}, and this program reads only {}",
+                "it has format {}, but this Quorate release reads only {}",
                 String::from_utf8_lossy(other),
                 String::from_utf8_lossy(FORMAT_NOW),
             ),

@@ -252,7 +252,7 @@ fn reads(status: &ClusterStatus, document: &Document) -> String {
         return format!(
             "Reads go to the writer and see all commits acknowledged so far. {} can answer reads \
              that may miss the latest writes of other sessions. SET quorate.consistency = \
-             read_your_writes allows such reads for a session, role or database.",
+             read_your_writes allows replica reads for a session, role or database.",
             name_list(replicas)
         );
     }

@@ -381,7 +381,7 @@ fn separated(facts: &Facts<'_>) -> Found {
             proved("by default, reads go to the writer, because their consistency is strong")
         }
         ReadFrom::Read | ReadFrom::Reporting | ReadFrom::Analytics | ReadFrom::Dr => {
-            proved("by default, reads go to standbys with a role other than ha")
+            proved("by default, reads go to replicas with a role other than ha")
         }
         ReadFrom::Replica | ReadFrom::Prefer | ReadFrom::Nearest | ReadFrom::Ha => unknown(
             "standbys with role ha also serve reads",

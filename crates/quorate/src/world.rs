@@ -160,7 +160,7 @@ impl Cluster {
         if node == parts.me {
             return match parts.gate.term() {
                 Some(open) if open == term && parts.gate.is_draining() => {
-                    Err(format!("{node} is handing over to another node"))
+                    Err(format!("a switchover from {node} is in progress"))
                 }
                 Some(open) if open == term => Ok(Writer { node, term, here: true }),
                 _ => Err(format!("{node} does not serve clients yet")),
@@ -172,7 +172,7 @@ impl Cluster {
                 Ok(Writer { node, term, here: false })
             }
             Some(report) if report.term == term && report.leased => {
-                Err(format!("{node} is handing over to another node"))
+                Err(format!("a switchover from {node} is in progress"))
             }
             _ => Err(format!("{node} does not serve clients yet")),
         }

@@ -28,7 +28,7 @@ pub(super) fn scan(parameters: &mut Parameters<'_>) -> Result<Request, Error> {
     let (segment, segments) = match (segment, segments) {
         (None, None) => (0, 1),
         (Some(segment), Some(segments)) if segment < segments => (segment as u32, segments as u32),
-        (Some(_), Some(_)) => reject!("Segment must be below TotalSegments: the first is 0"),
+        (Some(_), Some(_)) => reject!("Segment must be below TotalSegments: segments count from 0"),
         _ => reject!("a parallel Scan needs both Segment and TotalSegments"),
     };
     let placeholders = parameters.placeholders()?;

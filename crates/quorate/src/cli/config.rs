@@ -134,7 +134,9 @@ async fn edit(global: &Global) -> Result<()> {
     }
     match apply(global, &now, &edited, false).await {
         Ok(()) => Ok(std::fs::remove_file(&path)?),
-        Err(e) => Err(e.context(format!("not applied: your text is in {}", path.display()))),
+        Err(e) => Err(
+            e.context(format!("Quorate did not apply your text, which is in {}", path.display()))
+        ),
     }
 }
 

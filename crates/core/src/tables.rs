@@ -104,7 +104,7 @@ impl Tables {
                 event("op-tables", format!("an operator created the access key {name}"))
             }
             TablesChange::RemoveKey { id } => {
-                let key = self.keys.remove(id).ok_or("the access key is revoked already")?;
+                let key = self.keys.remove(id).ok_or("the access key no longer exists")?;
                 event("op-tables", format!("an operator revoked the access key {}", key.name))
             }
             TablesChange::Create { name, table, layout, sets } => {
@@ -168,7 +168,7 @@ impl Tables {
 
     fn drop_table(&mut self, name: &str, id: u32) -> Result<(), String> {
         let table = self.tables.remove(name).filter(|table| table.id == id);
-        let table = table.ok_or_else(|| format!("the table {name} is deleted already"))?;
+        let table = table.ok_or_else(|| format!("table {name} no longer exists"))?;
         if self.tables.values().all(|other| other.n != table.n) {
             self.layout.remove_ring(table.n);
         }

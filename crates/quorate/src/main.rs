@@ -25,6 +25,7 @@ mod runbooks;
 mod tables;
 mod tier;
 mod tls;
+mod visible;
 mod world;
 
 use std::process::ExitCode;
@@ -70,7 +71,7 @@ fn main() -> ExitCode {
             if json {
                 eprintln!("{}", serde_json::json!({ "error": format!("{e:#}") }));
             } else {
-                eprintln!("quorate: {e:#}");
+                eprintln!("quorate: {}", visible::lines(&format!("{e:#}")));
             }
             let code = e.downcast_ref::<cli::api_client::Failure>().map_or(1, |f| f.exit_code());
             ExitCode::from(code)

@@ -16,6 +16,7 @@ use super::api_client::{self, Failure};
 use super::show::{clock, table};
 use crate::http::Ask;
 use crate::runbooks;
+use crate::visible;
 
 /// `quorate alerts …`.
 #[derive(Debug, Clone, Subcommand)]
@@ -119,7 +120,8 @@ async fn list(global: &Global) -> Result<()> {
     for silence in silences {
         let rule = silence.rule.map_or("all rules".to_owned(), |r| r.to_string());
         let about = silence.subject.map_or(String::new(), |s| format!(" of {s}"));
-        println!("silenced until {}: {rule}{about} ({})", clock(silence.until), silence.because);
+        let text = visible::line(&format!("{rule}{about} ({})", silence.because));
+        println!("silenced until {}: {text}", clock(silence.until));
     }
     Ok(())
 }

@@ -19,6 +19,7 @@ use super::api_client::Failure;
 use super::show::{clock, table};
 use super::{Global, api_client, archive};
 use crate::http::Ask;
+use crate::visible;
 
 /// Pause between two looks at a backup's progress.
 const LOOK: Duration = Duration::from_millis(200);
@@ -79,7 +80,7 @@ pub async fn backup(global: &Global, command: Option<BackupCommand>, full: bool)
             if global.json {
                 println!("{}", serde_json::to_string_pretty(&report)?);
             } else {
-                print!("{}", picture(&report, wall_millis()));
+                print!("{}", visible::lines(&picture(&report, wall_millis())));
             }
             Ok(())
         }

@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 use super::api_client::Failure;
 use super::{Global, config};
 use crate::ddl::{self, Finding, Weight};
+use crate::visible;
 
 /// `quorate ddl check`.
 pub async fn check(global: &Global, file: &str) -> Result<()> {
@@ -41,7 +42,8 @@ fn picture(findings: &[Finding]) -> String {
             Weight::Unknown => "UNKNOWN",
             Weight::Heavy => "HEAVY  ",
         };
-        let _ = writeln!(out, "{weight}  line {}: {}", finding.line, finding.statement);
+        let statement = visible::line(&finding.statement);
+        let _ = writeln!(out, "{weight}  line {}: {statement}", finding.line);
         if finding.weight == Weight::Harmless {
             continue;
         }

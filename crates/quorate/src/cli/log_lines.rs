@@ -1,8 +1,9 @@
 //! Writes each log record as one line. Records contain names that clients choose, and a line break
 //! in a name could otherwise fake a record.
 
-use std::borrow::Cow;
 use std::io::{self, Write};
+
+use crate::visible;
 
 /// Standard error. The caller must write each record with a single call.
 pub(super) fn stderr() -> impl Write {
@@ -13,34 +14,15 @@ struct Lines<W>(W);
 
 impl<W: Write> Write for Lines<W> {
     fn write(&mut self, record: &[u8]) -> io::Result<usize> {
-        self.0.write_all(&one_line(record))?;
+        let text = String::from_utf8_lossy(record);
+        let line = visible::line(text.strip_suffix('\n').unwrap_or(&text)) + "\n";
+        self.0.write_all(line.as_bytes())?;
         Ok(record.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
         self.0.flush()
     }
-}
-
-/// Replaces every line break by `\n` or `\r` in text, except the last one, which ends the record.
-fn one_line(record: &[u8]) -> Cow<'_, [u8]> {
-    let (text, end) = match record.split_last() {
-        Some((b'\n', text)) => (text, &record[text.len()..]),
-        _ => (record, &[][..]),
-    };
-    if !text.iter().any(|byte| matches!(byte, b'\n' | b'\r')) {
-        return Cow::Borrowed(record);
-    }
-    let mut line = Vec::with_capacity(record.len() + 8);
-    for byte in text {
-        match byte {
-            b'\n' => line.extend(br"\n"),
-            b'\r' => line.extend(br"\r"),
-            other => line.push(*other),
-        }
-    }
-    line.extend(end);
-    Cow::Owned(line)
 }
 
 #[cfg(test)]
@@ -52,9 +34,9 @@ mod tests {
         let mut out = Vec::new();
         let mut lines = Lines(&mut out);
         lines.write_all(b"INFO a slow transaction user=app\n").unwrap();
-        lines.write_all(b"INFO a slow transaction user=x\n2026 WARN promised\r\n").unwrap();
+        lines.write_all(b"INFO a slow transaction user=x\n2026 WARN promised\r\x1b[A\n").unwrap();
         let expected = "INFO a slow transaction user=app\n\
-                        INFO a slow transaction user=x\\n2026 WARN promised\\r\n";
+                        INFO a slow transaction user=x\\n2026 WARN promised\\r\\u001b[A\n";
         assert_eq!(String::from_utf8(out).unwrap(), expected);
     }
 }

@@ -6,6 +6,7 @@ use serde_json::Value;
 use super::api_client::Failure;
 use super::{Global, api_client};
 use crate::review::{Item, Verdict};
+use crate::visible;
 
 /// `quorate review`.
 pub async fn review(global: &Global, strict: bool) -> Result<()> {
@@ -37,9 +38,9 @@ pub fn picture(items: &[Item]) -> String {
             Verdict::Proved => "proved ",
         };
         out += &format!("{verdict}  {} ({})\n", item.title, item.id);
-        out += &format!("         {}\n", item.evidence);
+        out += &format!("         {}\n", visible::line(&item.evidence));
         if !item.todo.is_empty() {
-            out += &format!("         -> {}\n", item.todo);
+            out += &format!("         -> {}\n", visible::line(&item.todo));
         }
     }
     let count = |verdict| items.iter().filter(|i| i.verdict == verdict).count();

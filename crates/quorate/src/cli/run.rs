@@ -113,11 +113,10 @@ fn start_log() {
     let builder =
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(super::log_lines::stderr);
     let json = std::env::var("QUORATE_LOG_FORMAT").is_ok_and(|f| f == "json");
-    let ansi = std::io::IsTerminal::is_terminal(&std::io::stderr());
     let done = if json {
         builder.json().try_init()
     } else {
-        builder.with_ansi(ansi).with_target(false).try_init()
+        builder.with_ansi(false).with_target(false).try_init()
     };
     if let Err(e) = done {
         eprintln!("quorate: logging is not available: {e}");

@@ -15,6 +15,7 @@ use quorate_core::status::Doing;
 
 use super::{Global, MetricsWord, api_client};
 use crate::explain;
+use crate::visible;
 
 /// Pause between two updates with `--watch` or `--follow`.
 const REFRESH: Duration = Duration::from_secs(1);
@@ -27,7 +28,7 @@ pub async fn status(global: &Global, watch: bool) -> Result<()> {
             println!("{}", serde_json::to_string_pretty(&value)?);
         } else {
             let status: ClusterStatus = api_client::get(global, "/api/status").await?;
-            let text = picture(&status);
+            let text = visible::lines(&picture(&status));
             if watch && std::io::stdout().is_terminal() {
                 print!("\x1b[H\x1b[2J");
             }
@@ -60,7 +61,7 @@ pub async fn explain(global: &Global, long: bool) -> Result<()> {
     if long {
         println!();
         for worry in &told.worries {
-            println!("- {worry}");
+            println!("- {}", visible::line(worry));
         }
         if told.worries.is_empty() {
             println!("No risks found.");
@@ -220,13 +221,15 @@ pub fn doing_word(doing: Doing) -> &'static str {
 
 /// Text with aligned columns.
 pub fn table(rows: &[Vec<String>]) -> String {
+    let escaped = |row: &Vec<String>| row.iter().map(|cell| visible::line(cell)).collect();
+    let rows: Vec<Vec<String>> = rows.iter().map(escaped).collect();
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |c: usize| {
         rows.iter().filter_map(|r| r.get(c)).map(|s| s.chars().count()).max().unwrap_or(0)
     };
     let widths: Vec<usize> = (0..columns).map(width).collect();
     let mut out = String::new();
-    for row in rows {
+    for row in &rows {
         let mut line = String::new();
         for (cell, width) in row.iter().zip(&widths) {
             let _ = write!(line, "{cell:width$}  ");
@@ -275,7 +278,8 @@ fn line(global: &Global, event: &Event) -> Result<String> {
     if global.json {
         return Ok(serde_json::to_string(event)?);
     }
-    Ok(format!("{}  term {:<4} {:<18} {}", clock(event.at), event.term, event.kind, event.because))
+    let because = visible::line(&event.because.to_string());
+    Ok(format!("{}  term {:<4} {:<18} {because}", clock(event.at), event.term, event.kind))
 }
 
 /// Wall-clock time in UTC, to the millisecond.
@@ -371,5 +375,11 @@ mod tests {
     fn times_read_well() {
         assert_eq!(clock(0), "1970-01-01 00:00:00.000Z");
         assert_eq!(clock(1_795_226_096_789), "2026-11-21 01:54:56.789Z");
+    }
+
+    #[test]
+    fn a_cell_fakes_no_row_and_controls_no_terminal() {
+        let rows = [["a\nn9", "1"], ["\x1b[2J", "2"]].map(|row| row.map(str::to_owned).to_vec());
+        assert_eq!(table(&rows), "a\\nn9      1\n\\u001b[2J  2\n");
     }
 }

@@ -19,6 +19,7 @@ use super::operate::confirm;
 use super::show::table;
 use super::{Global, SlotsArgs, SlotsCommand};
 use crate::http::Ask;
+use crate::visible;
 
 /// Runs one `slots` command.
 pub async fn slots(global: &Global, args: SlotsArgs) -> Result<()> {
@@ -80,7 +81,7 @@ async fn list(global: &Global, node: Option<NodeId>) -> Result<()> {
     if global.json {
         println!("{}", serde_json::to_string_pretty(&report)?);
     } else {
-        print!("{}", picture(&report));
+        print!("{}", visible::lines(&picture(&report)));
     }
     Ok(())
 }

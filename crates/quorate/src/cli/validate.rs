@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::{Global, api_client};
 use crate::http::Ask;
+use crate::visible;
 
 #[derive(Deserialize)]
 struct Answer {
@@ -22,7 +23,7 @@ pub async fn validate(global: &Global, name: Option<String>) -> Result<()> {
     if global.json {
         println!("{}", serde_json::to_string_pretty(&value)?);
     } else {
-        print!("{}", picture(&ran));
+        print!("{}", visible::lines(&picture(&ran)));
     }
     let failed = ran.iter().filter(|r| !r.ran.judged.passed).count();
     match failed {

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::{Format, Message, Receiver};
 use crate::cli::show::clock;
-use crate::runbooks;
+use crate::{runbooks, visible};
 
 /// The message in the receiver's format.
 pub(super) fn payload(receiver: &Receiver, message: &Message) -> Value {
@@ -33,16 +33,8 @@ fn about(message: &Message) -> String {
 
 fn line(message: &Message) -> String {
     let alert = &message.alert;
-    match message.resolved {
-        true => format!("[ended] {} ({}): {}", alert.key.rule, about(message), alert.sentence),
-        false => format!(
-            "[{}] {} ({}): {}",
-            alert.severity,
-            alert.key.rule,
-            about(message),
-            alert.sentence
-        ),
-    }
+    let state = if message.resolved { "ended".to_owned() } else { alert.severity.to_string() };
+    visible::line(&format!("[{state}] {} ({}): {}", alert.key.rule, about(message), alert.sentence))
 }
 
 fn slack(message: &Message, url: Option<String>) -> String {
@@ -193,10 +185,11 @@ mod tests {
     #[test]
     fn slack_reads_no_markup_in_texts() {
         let mut message = message(false);
-        message.alert.sentence = "the slot of <!channel> & <https://x|y> is late".to_owned();
+        message.alert.sentence =
+            "the slot of <!channel> & <https://x|y> is late\n\u{202e}".to_owned();
         let receiver = toml::from_str("name = \"a\"\nformat = \"slack\"").unwrap();
         let text = payload(&receiver, &message)["text"].as_str().unwrap().to_owned();
-        let words = "the slot of &lt;!channel&gt; &amp; &lt;https://x|y&gt; is late";
+        let words = r"the slot of &lt;!channel&gt; &amp; &lt;https://x|y&gt; is late\n\u202e";
         assert!(text.contains(words) && !text.contains('<'), "{text}");
     }
 

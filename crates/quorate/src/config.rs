@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::notify::Receiver;
 use crate::page::web::WebTls;
+use crate::text_file;
 
 /// Name of the file inside the node's directory.
 pub const FILE: &str = "quorate.toml";
@@ -134,15 +135,15 @@ impl Config {
     /// Reads `<dir>/quorate.toml`.
     pub fn load(dir: &Path) -> Result<Self> {
         let path = dir.join(FILE);
-        let text = std::fs::read_to_string(&path).with_context(|| {
+        let bytes = std::fs::read(&path).with_context(|| {
             format!(
                 "cannot read {}: use sudo, name the node's directory with --dir, or create a node \
                  with `quorate init` or `quorate join`",
                 path.display()
             )
         })?;
-        let file: ConfigFile =
-            toml::from_str(&text).with_context(|| format!("in {}", path.display()))?;
+        let file = text_file::decode(&bytes).and_then(|text| text_file::toml(&text));
+        let file: ConfigFile = file.with_context(|| format!("in {}", path.display()))?;
         for receiver in &file.notify {
             receiver.check().with_context(|| format!("in {}", path.display()))?;
         }

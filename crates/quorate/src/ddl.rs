@@ -151,15 +151,16 @@ pub enum Unreadable {
 /// When PostgreSQL could not parse the text.
 pub fn check(text: &str, document: Option<&Document>) -> Result<Vec<Finding>, Unreadable> {
     let statements = sql::statements(text.as_bytes()).ok_or(Unreadable::Unended)?;
-    let mut block = Block::default();
+    let (mut block, mut line, mut counted) = (Block::default(), 1, 0);
     let findings = statements.iter().map(|statement| {
         let words = Words::of(text.as_bytes(), statement);
         let effect = effect(&words);
         let prolongs = block.update(&words, &effect);
         let start = statement.span.start as usize;
+        line += text[std::mem::replace(&mut counted, start)..start].matches('\n').count();
         Finding {
-            line: text[..start].matches('\n').count() + 1,
-            statement: beginning(text, statement.span.start as usize, statement.span.end as usize),
+            line,
+            statement: beginning(text, start, statement.span.end as usize),
             weight: effect.weight,
             locks: format!("{}{prolongs}", effect.lock.words()),
             work: effect.work.to_owned(),

@@ -23,6 +23,7 @@ mod reachable;
 mod review;
 mod runbooks;
 mod tables;
+mod text_file;
 mod tier;
 mod tls;
 mod visible;

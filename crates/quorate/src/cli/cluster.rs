@@ -168,10 +168,7 @@ pub async fn init(global: &Global, args: InitArgs) -> Result<()> {
     check_postgres(&file)?;
     let name = file.name;
     let password = match &args.superuser_password_file {
-        Some(path) => fs::read_to_string(path)
-            .with_context(|| format!("cannot read {}", path.display()))?
-            .trim_end_matches(['\r', '\n'])
-            .to_owned(),
+        Some(path) => crate::text_file::read(path)?.trim_end_matches(['\r', '\n']).to_owned(),
         None => random_hex(16)?,
     };
     let config = Config::create(global.dir(), file)?;

@@ -1,7 +1,6 @@
 //! `quorate config`: shows, changes, compares and rolls back the cluster document.
 
 use std::collections::VecDeque;
-use std::io::Read;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
@@ -13,7 +12,7 @@ use serde_json::{Value, json};
 use super::api_client::{self, Failure};
 use super::{ConfigCommand, Global, show};
 use crate::http::Ask;
-use crate::tier;
+use crate::{text_file, tier, visible};
 
 /// Runs one `config` command.
 pub async fn config(global: &Global, command: ConfigCommand) -> Result<()> {
@@ -21,13 +20,7 @@ pub async fn config(global: &Global, command: ConfigCommand) -> Result<()> {
         ConfigCommand::Show { version } => show_document(global, version).await,
         ConfigCommand::Edit => edit(global).await,
         ConfigCommand::Apply { file, dry_run } => {
-            let text = if file == "-" {
-                let mut text = String::new();
-                std::io::stdin().read_to_string(&mut text)?;
-                text
-            } else {
-                std::fs::read_to_string(&file).with_context(|| format!("cannot read {file}"))?
-            };
+            let text = text_file::read(file.as_ref())?;
             let now = current(global).await?;
             apply(global, &now, &text, dry_run).await
         }
@@ -105,7 +98,7 @@ async fn history(global: &Global) -> Result<()> {
         let text = in_full(&v.document)?;
         println!("version {}  {}", v.version, show::clock(v.at));
         if !before.is_empty() {
-            print!("{}", difference(&before, &text));
+            print!("{}", visible::lines(&difference(&before, &text)));
         }
         before = text;
     }
@@ -127,7 +120,7 @@ async fn edit(global: &Global) -> Result<()> {
         .arg(&path)
         .status()
         .with_context(|| format!("cannot run the editor {editor:?}: set EDITOR"))?;
-    let edited = std::fs::read_to_string(&path)?;
+    let edited = text_file::read(&path)?;
     if !status.success() || edited.trim().is_empty() {
         std::fs::remove_file(&path)?;
         bail!("Quorate changed nothing");
@@ -173,7 +166,7 @@ async fn apply(global: &Global, now: &DocumentVersion, text: &str, dry_run: bool
         println!("{answer}");
         return Ok(());
     }
-    print!("{change}");
+    print!("{}", visible::lines(&change));
     for note in answer["notes"].as_array().into_iter().flatten().filter_map(Value::as_str) {
         println!("note: {note}");
     }
@@ -187,7 +180,7 @@ async fn apply(global: &Global, now: &DocumentVersion, text: &str, dry_run: bool
 /// Reads a document, with its tier's values for the settings that it leaves out.
 fn from_toml(text: &str) -> Result<Document> {
     // This reader's errors show the line.
-    toml::from_str::<Document>(text)?;
+    text_file::toml::<Document>(text)?;
     let mut given: Value = toml::from_str(text)?;
     tier::fill(&mut given);
     Ok(serde_json::from_value(given)?)

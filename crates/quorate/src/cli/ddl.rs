@@ -2,19 +2,16 @@
 
 use std::fmt::Write as _;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
 use super::api_client::Failure;
 use super::{Global, config};
 use crate::ddl::{self, Finding, Weight};
-use crate::visible;
+use crate::{text_file, visible};
 
 /// `quorate ddl check`.
 pub async fn check(global: &Global, file: &str) -> Result<()> {
-    let text = match file {
-        "-" => std::io::read_to_string(std::io::stdin())?,
-        path => std::fs::read_to_string(path).with_context(|| format!("cannot read {path}"))?,
-    };
+    let text = text_file::read(file.as_ref())?;
     // Without a cluster the answer is only less exact.
     let document = config::current(global).await.ok().map(|v| v.document);
     let findings = ddl::check(&text, document.as_ref())?;

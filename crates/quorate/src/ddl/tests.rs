@@ -104,3 +104,11 @@ fn the_effect_on_replicas_depends_on_their_roles() {
     );
     assert_eq!(check("SELECT 'x", None), Err(Unreadable::Unended));
 }
+
+/// Counting each statement's line from the beginning would take minutes here.
+#[test]
+fn a_long_migration_keeps_its_line_numbers() {
+    let text = format!("{}SELECT 1;\r\n", "\n".repeat(1000)).repeat(5000);
+    let lines = check(&text, None).unwrap().into_iter().map(|finding| finding.line);
+    assert!(lines.eq((1..=5000).map(|statement| statement * 1001)));
+}

@@ -4,15 +4,64 @@ use std::collections::VecDeque;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
+use clap::Subcommand;
 use quorate_core::document::{Document, Tier};
 use quorate_core::gateway::Gateway;
 use quorate_core::state::DocumentVersion;
 use serde_json::{Value, json};
 
 use super::api_client::{self, Failure};
-use super::{ConfigCommand, Global, show};
+use super::{Global, config_keys, show};
 use crate::http::Ask;
 use crate::{text_file, tier, visible};
+
+/// `quorate config …`.
+#[derive(Debug, Clone, Subcommand)]
+pub enum ConfigCommand {
+    /// Print the cluster document.
+    Show {
+        /// Print this older version.
+        #[arg(long)]
+        version: Option<u64>,
+    },
+    /// Edit the document with $EDITOR, then check and apply it.
+    Edit,
+    /// Change one setting, and keep the others.
+    Set {
+        /// The setting, such as gateway.pool.size or postgresql.work_mem.
+        key: String,
+        /// The value, such as 40, 64MB, or a TOML list: '["n2", "n3"]'.
+        #[arg(allow_negative_numbers = true)]
+        value: String,
+        /// Only check the value and show the changes.
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Return one setting to its default, and keep the others.
+    Unset {
+        /// The setting or section, such as gateway.pool.size.
+        key: String,
+        /// Only show the changes.
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Replace the whole document with a file (`-`: standard input). Omitted settings return to
+    /// their defaults.
+    Apply {
+        /// The file.
+        file: String,
+        /// Only check the document and show the changes.
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// List all stored versions with their changes.
+    History,
+    /// Apply an older version again.
+    Rollback {
+        /// The version.
+        version: u64,
+    },
+}
 
 /// Runs one `config` command.
 pub async fn config(global: &Global, command: ConfigCommand) -> Result<()> {
@@ -21,8 +70,23 @@ pub async fn config(global: &Global, command: ConfigCommand) -> Result<()> {
         ConfigCommand::Edit => edit(global).await,
         ConfigCommand::Apply { file, dry_run } => {
             let text = text_file::read(file.as_ref())?;
+            if text.trim().is_empty() {
+                return Err(Failure::Refused(EMPTY.to_owned()).into());
+            }
             let now = current(global).await?;
-            apply(global, &now, &text, dry_run).await
+            apply(global, &now, &text, dry_run).await?;
+            if let Some(note) = reset_note(&now, &text)? {
+                eprintln!("note: {}", visible::line(&note));
+            }
+            Ok(())
+        }
+        ConfigCommand::Set { key, value, dry_run } => {
+            let now = current(global).await?;
+            apply(global, &now, &with_value(&now.document, &key, &value)?, dry_run).await
+        }
+        ConfigCommand::Unset { key, dry_run } => {
+            let now = current(global).await?;
+            apply(global, &now, &changed(&now.document, &key, None)?, dry_run).await
         }
         ConfigCommand::History => history(global).await,
         ConfigCommand::Rollback { version } => {
@@ -33,6 +97,11 @@ pub async fn config(global: &Global, command: ConfigCommand) -> Result<()> {
     }
 }
 
+/// A failed command in a pipe gives an empty document, which would remove all access rules.
+const EMPTY: &str = "the document is empty, so Quorate changed nothing. To reset all settings, apply \
+                     a document that has only a comment";
+/// Most names in the note about settings that a document resets.
+const RESET_NAMES_MAX: usize = 20;
 /// Versions requested at once: all stored versions may be too large for one answer.
 const VERSIONS_AT_ONCE: u64 = 8;
 
@@ -177,6 +246,54 @@ async fn apply(global: &Global, now: &DocumentVersion, text: &str, dry_run: bool
     Ok(())
 }
 
+/// The document with one value, in the first meaning that fits the setting's type.
+fn with_value(document: &Document, key: &str, value: &str) -> Result<String> {
+    let mut first_error = None;
+    for meaning in config_keys::meanings(value) {
+        let text = changed(document, key, Some(meaning))?;
+        match toml::from_str::<Document>(&text) {
+            Ok(_) => return Ok(text),
+            Err(error) => first_error = first_error.or(Some(error.message().to_owned())),
+        }
+    }
+    Err(Failure::Refused(format!("cannot set {key}: {}", first_error.unwrap_or_default())).into())
+}
+
+/// The document as TOML, with one setting replaced or removed.
+fn changed(document: &Document, key: &str, value: Option<toml::Value>) -> Result<String> {
+    let mut table = to_toml(document)?.parse()?;
+    if key == "tier" && document.tier.is_none() {
+        // Defaults that are written out would override the new tier's values.
+        let is_default = |s: &tier::Setting| (s.of)(document) == (s.of)(&Document::default());
+        for setting in tier::settings().into_iter().filter(is_default) {
+            let path = Vec::from_iter(setting.section.into_iter().chain([setting.key]));
+            config_keys::change(&mut table, &path.join("."), None)?;
+        }
+    }
+    config_keys::change(&mut table, key, value)?;
+    Ok(toml::to_string(&table)?)
+}
+
+/// A note that names the settings which change only because `text` omits them.
+fn reset_note(before: &DocumentVersion, text: &str) -> Result<Option<String>> {
+    let mut after = from_toml(text)?;
+    after.gateway.consistency = before.document.gateway.consistency.when_left_out();
+    let [old, new] = [&before.document, &after].map(toml::Table::try_from);
+    let mut names = config_keys::reset(&old?, &text.parse()?, &new?);
+    if names.len() > RESET_NAMES_MAX {
+        let more = format!("{} more", names.len() - RESET_NAMES_MAX);
+        names.splice(RESET_NAMES_MAX.., [more]);
+    }
+    Ok((!names.is_empty()).then(|| {
+        format!(
+            "the document resets the settings that it omits: {}. `quorate config set KEY VALUE` \
+             changes one setting, and `quorate config rollback {}` restores all",
+            names.join(", "),
+            before.version
+        )
+    }))
+}
+
 /// Reads a document, with its tier's values for the settings that it leaves out.
 fn from_toml(text: &str) -> Result<Document> {
     // This reader's errors show the line.
@@ -269,5 +386,23 @@ mod tests {
         assert!(
             change.contains("+ timing = \"semi_sync\"\n") && change.contains("+ keep_days = 7")
         );
+    }
+
+    #[test]
+    fn setting_one_value_keeps_the_others() {
+        let base = "copies = 3\n[postgresql]\nwork_mem = '8MB'\n";
+        let set = |key, value| from_toml(&with_value(&from_toml(base).unwrap(), key, value)?);
+        for (key, value, more) in [
+            ("gateway.pool.size", "40", "[gateway.pool]\nsize = 40"),
+            ("postgresql.max_connections", "200", "max_connections = '200'"),
+            ("postgresql.shared_buffers", "1GB", "shared_buffers = '1GB'"),
+        ] {
+            assert_eq!(set(key, value).unwrap(), from_toml(&format!("{base}{more}")).unwrap());
+        }
+        let with_tier = from_toml(&format!("tier = 'standard'\n{base}")).unwrap();
+        assert_eq!(set("tier", "standard").unwrap(), with_tier);
+        assert!(set("copys", "2").unwrap_err().to_string().contains("unknown field `copys`"));
+        let unset = changed(&from_toml(base).unwrap(), "postgresql.work_mem", None).unwrap();
+        assert_eq!(from_toml(&unset).unwrap(), from_toml("copies = 3").unwrap());
     }
 }

@@ -7,6 +7,7 @@ pub mod backfill;
 pub mod backup;
 pub mod cluster;
 pub mod config;
+mod config_keys;
 pub mod ddl;
 pub mod delayed;
 pub mod demo;
@@ -232,7 +233,7 @@ pub enum Command {
     /// Show or change the cluster document.
     Config {
         #[command(subcommand)]
-        command: ConfigCommand,
+        command: config::ConfigCommand,
     },
     /// Repeat a statement in small portions until it changes no row, and wait while standbys
     /// lag. You can interrupt and repeat the command.
@@ -537,34 +538,6 @@ pub struct RecoverArgs {
     /// Do not ask for confirmation.
     #[arg(long)]
     pub yes: bool,
-}
-
-/// `quorate config …`.
-#[derive(Debug, Clone, Subcommand)]
-pub enum ConfigCommand {
-    /// Print the cluster document.
-    Show {
-        /// Print this older version.
-        #[arg(long)]
-        version: Option<u64>,
-    },
-    /// Edit the document with $EDITOR, then check and apply it.
-    Edit,
-    /// Check and apply a document from a file (`-`: standard input).
-    Apply {
-        /// The file.
-        file: String,
-        /// Only check the document and show the changes.
-        #[arg(long)]
-        dry_run: bool,
-    },
-    /// List all stored versions with their changes.
-    History,
-    /// Apply an older version again.
-    Rollback {
-        /// The version.
-        version: u64,
-    },
 }
 
 /// `quorate plan`. The plan lists the assumptions behind missing options.

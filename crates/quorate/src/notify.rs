@@ -142,6 +142,16 @@ impl Receiver {
         }
         Ok(())
     }
+
+    /// Checks that this host can deliver messages, without sending one. Only a starting node checks
+    /// this, so that a missing file does not block other commands.
+    ///
+    /// # Errors
+    /// The first mistake.
+    pub fn check_host(&self) -> Result<()> {
+        send::check_host(self)
+            .with_context(|| format!("in quorate.toml: [[notify]] {:?}", self.name))
+    }
 }
 
 /// Checks the address of the web page.
@@ -321,5 +331,21 @@ mod tests {
             assert!(error.contains(why), "{text}: {error}");
         }
         assert!(receiver("name = \"a\"\nurl = \"https://x:444/y?z=1\"").check().is_ok());
+    }
+
+    #[test]
+    fn receivers_that_cannot_work_on_this_host_are_rejected() {
+        let check = |text| receiver(&format!("name = 'a'\n{text}")).check_host();
+        for (text, why) in [
+            ("url = 'http://x/'\ntoken = \"secret\\n\"", "line break"),
+            ("command = ['/nonexistent/on-alert']", "cannot run"),
+            ("command = ['/etc/passwd']", "cannot run"),
+            ("url = 'https://x/'\nca = '/nonexistent/ca.pem'", "cannot read"),
+            ("url = 'https://x/'\nca = '/dev/null'", "no CA certificate"),
+        ] {
+            let error = format!("{:#}", check(text).unwrap_err());
+            assert!(error.contains(why) && !error.contains("secret"), "{text}: {error}");
+        }
+        assert!(check("command = ['sh']").is_ok());
     }
 }

@@ -52,6 +52,7 @@ pub async fn run(global: &Global) -> Result<()> {
     raise_open_files();
     quorate_postgres::become_subreaper()?;
     let config = Config::load(global.dir())?;
+    config.file.notify.iter().try_for_each(crate::notify::Receiver::check_host)?;
     let _lock = lock_node(&config)?;
     let (node, orders) = build_node(&config).await?;
     let world = Cluster::follow(&node);

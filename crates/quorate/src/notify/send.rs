@@ -8,9 +8,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
+use hyper::header::HeaderValue;
 use hyper::{Method, Request, Uri};
 use hyper_util::rt::TokioIo;
 use quorate_core::state::WallMillis;
+use rustix::fs::{Access, access};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -62,6 +64,36 @@ impl Address {
         let path = uri.path_and_query().map_or("/", |p| p.as_str()).to_owned();
         Ok(Self { tls, host: host.trim_matches(['[', ']']).to_owned(), port, path })
     }
+}
+
+/// Checks the token, files and program that a delivery needs on this host.
+///
+/// # Errors
+/// The first mistake. The error does not quote the token.
+pub(super) fn check_host(receiver: &Receiver) -> Result<()> {
+    if receiver.token.as_ref().is_some_and(|token| HeaderValue::try_from(token).is_err()) {
+        bail!("token contains a line break or another control character: remove the character");
+    }
+    if let Some(url) = &receiver.url
+        && Address::parse(url)?.tls
+    {
+        client_config(receiver.ca.as_deref())?;
+    }
+    if let Some(program) = receiver.command.first().filter(|program| !can_run(program)) {
+        bail!("cannot run {program}: install the program, and make it executable");
+    }
+    Ok(())
+}
+
+/// Whether a program is executable. A name without a slash is looked up in `PATH`.
+fn can_run(program: &str) -> bool {
+    let runs = |path: &Path| path.is_file() && access(path, Access::EXEC_OK).is_ok();
+    if program.contains('/') {
+        return runs(program.as_ref());
+    }
+    // The default is that of glibc's `execvp`.
+    let dirs = std::env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
+    std::env::split_paths(&dirs).any(|dir| runs(&dir.join(program)))
 }
 
 /// Sends a message to one receiver.
@@ -121,6 +153,9 @@ fn client_config(ca: Option<&Path>) -> Result<Arc<ClientConfig>> {
     for certificate in CertificateDer::pem_file_iter(&bundle).with_context(read)? {
         // A bundle can contain certificates that rustls cannot use.
         let _ = roots.add(certificate.with_context(read)?);
+    }
+    if roots.is_empty() {
+        bail!("{} holds no CA certificate in PEM format", bundle.display());
     }
     let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
     Ok(Arc::new(config))

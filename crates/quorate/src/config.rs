@@ -81,6 +81,9 @@ pub struct Listen {
     /// TLS on the web port: `off`, `offered`, or `required` except from this host.
     #[serde(skip_serializing_if = "is_offered")]
     pub web_tls: WebTls,
+    /// Host names under which a proxy on this host reaches the web port, besides `advertise`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub web_names: Vec<String>,
     /// Port for quorum tables, with DynamoDB's protocol. Unset: port 8000 at the gateway's address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tables: Option<SocketAddr>,
@@ -99,6 +102,7 @@ impl Default for Listen {
             link: any(6433),
             web: SocketAddr::from(([127, 0, 0, 1], 6434)),
             web_tls: WebTls::default(),
+            web_names: Vec::new(),
             tables: None,
         }
     }

@@ -126,6 +126,7 @@ fn new_file(args: &NodeArgs, witness: bool) -> Result<ConfigFile> {
         zone: args.zone.clone(),
         witness,
         listen: Listen {
+            web_names: Vec::new(),
             gateway: args.gateway,
             read_only: None,
             link: args.link,

@@ -297,7 +297,8 @@ async fn listen(
         TcpListener::bind(ports.web).await.with_context(|| cannot_listen("HTTP", ports.web))?;
     let web = Web::new(web, ports.web_tls, web_tls)?;
     let guard = Guard::new(config.file.name, token.trim());
-    let guarded = page::guarded(api.clone(), guard, ports.web_tls);
+    let names = ports.web_names.iter().chain([&config.file.advertise]).cloned().collect();
+    let guarded = page::guarded(api.clone(), guard, ports.web_tls, names);
     let guarded = guarded.into_make_service_with_connect_info::<Caller>();
     tasks.spawn(async move {
         if let Err(e) = axum::serve(web, guarded).await {

@@ -227,7 +227,13 @@ pub async fn check(guard: Arc<Guard>, mut request: Request, next: Next) -> Respo
             next.run(request).await
         }
         Access::Read if by_page => Redirect::to(LOGIN).into_response(),
-        Access::Read | Access::WrongToken => Problem::unauthorized(
+        Access::WrongToken => Problem::unauthorized(&format!(
+            "the token is not the admin token of node {}: each node has its own, in its file \
+             admin.token",
+            guard.me()
+        ))
+        .into_response(),
+        Access::Read => Problem::unauthorized(
             "this action needs the node's admin token: pass the content of the file admin.token \
              with --admin-token or as `Authorization: Bearer TOKEN`",
         )

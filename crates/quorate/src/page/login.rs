@@ -1,10 +1,12 @@
 //! The login page, and the access control around all routes of the web port.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
 use axum::Router;
 use axum::extract::{Form, Request, State};
+use axum::http::uri::Authority;
 use axum::http::{Extensions, HeaderMap, Method, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Redirect, Response};
@@ -18,8 +20,9 @@ use super::web::{self, Caller, WebTls};
 use super::{answer, connection};
 use crate::api::Problem;
 
-/// Adds the login and [the access control](guard) to the routes, for the web port.
-pub fn guarded(router: Router, guard: Arc<Guard>, tls: WebTls) -> Router {
+/// Adds the login and [the access control](guard) to the routes, for the web port. `names`
+/// are the node's own host names.
+pub fn guarded(router: Router, guard: Arc<Guard>, tls: WebTls, names: Arc<[String]>) -> Router {
     let login = Router::new()
         .route(LOGIN, get(form).post(log_in))
         .route(LOGOUT, post(log_out))
@@ -27,9 +30,10 @@ pub fn guarded(router: Router, guard: Arc<Guard>, tls: WebTls) -> Router {
     let routes = router.merge(login).layer(middleware::from_fn(connection::answer));
     routes.layer(middleware::from_fn(move |request: Request, next: Next| {
         let guard = Arc::clone(&guard);
+        let rejection = require_own_name(&request, &names).or_else(|| require_https(&request, tls));
         async move {
             let caller = web::caller(request.extensions());
-            let answer = match require_https(&request, tls) {
+            let answer = match rejection {
                 Some(answer) => answer,
                 None => guard::check(guard, request, next).await,
             };
@@ -39,6 +43,25 @@ pub fn guarded(router: Router, guard: Arc<Guard>, tls: WebTls) -> Router {
             answer
         }
     }))
+}
+
+/// The rejection of a local request for a foreign host name. A website can point its own name at
+/// 127.0.0.1, and read this port through a local browser (DNS rebinding). With TLS, the browser
+/// rejects the node's certificate instead.
+fn require_own_name(request: &Request, names: &[String]) -> Option<Response> {
+    web::caller(request.extensions()).filter(|caller| caller.is_private() && !caller.tls)?;
+    let host = request.headers().get(header::HOST)?;
+    let is_own = Authority::try_from(host.as_bytes()).is_ok_and(|authority| {
+        let name = authority.host().trim_matches(['[', ']']).to_ascii_lowercase();
+        // No website can own an address, a name without dots, or a name below `localhost`.
+        name.parse::<IpAddr>().is_ok()
+            || !name.contains('.')
+            || name.ends_with(".localhost")
+            || names.iter().any(|own| own.eq_ignore_ascii_case(&name))
+    });
+    let text = "the header Host does not name this node: use localhost, or add your proxy's name to \
+                listen.web_names in the node's quorate.toml";
+    (!is_own).then(|| Problem::forbidden(text).into_response())
 }
 
 /// The redirect or rejection of a request that needs HTTPS. `None` if the request may pass.
@@ -182,7 +205,8 @@ mod tests {
             .route("/api/status", get(async || "seen"))
             .route("/api/pause", post(async || "done"))
             .route("/page/act", post(async || "done"));
-        TowerToHyperService::new(guarded(inner, Guard::new(node("n1"), "secret"), tls))
+        let names = ["db.example.org".to_owned()].into();
+        TowerToHyperService::new(guarded(inner, Guard::new(node("n1"), "secret"), tls, names))
     }
 
     struct TestRequest {
@@ -277,5 +301,29 @@ mod tests {
         assert_eq!(send(&port, far(Method::GET, true)).await.status(), StatusCode::OK);
         let near = ask(Method::GET, "/api/status", &[]);
         assert_eq!(send(&port, near).await.status(), StatusCode::OK);
+    }
+
+    #[tokio::test]
+    async fn a_website_cannot_read_the_port_through_a_local_browser() {
+        let port = port(WebTls::Offered);
+        let read = |host| ask(Method::GET, "/api/status", &[("host", host)]);
+        let status = |ask| async { send(&port, ask).await.status() };
+        for own in ["127.0.0.1:6434", "[::1]:6434", "localhost", "a.localhost", "DB.example.org:80"]
+        {
+            assert_eq!(status(read(own)).await, StatusCode::OK, "{own}");
+        }
+        for foreign in ["website.example:6434", "127.0.0.1.example", "localhost.example", "a b"] {
+            assert_eq!(status(read(foreign)).await, StatusCode::FORBIDDEN, "{foreign}");
+        }
+        let remote = TestRequest { from: [10, 0, 0, 9], ..read("balancer.example") };
+        assert_eq!(status(remote).await, StatusCode::OK);
+    }
+
+    #[tokio::test]
+    async fn a_wrong_token_reads_differently_from_a_missing_one() {
+        let wrong = ask(Method::POST, "/api/pause", &[("authorization", "Bearer nonsense")]);
+        let body = send(&port(WebTls::Offered), wrong).await.into_body();
+        let text = axum::body::to_bytes(body, usize::MAX).await.unwrap();
+        assert!(String::from_utf8_lossy(&text).contains("not the admin token of node n1"));
     }
 }

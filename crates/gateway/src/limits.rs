@@ -61,6 +61,10 @@ pub const KEEPALIVE_PROBES: u32 = 4;
 /// Clients count towards `clients_max` before they have logged in.
 pub const BEYOND_CLIENTS: usize = 100;
 
+/// Connections per port and thread that a full gateway greets before it rejects them. Further
+/// connections get the error at once, where libpq does not show it.
+pub const REJECTING_MAX: usize = 32;
+
 /// One in so many of the files that the process may open is reserved for consensus, links and
 /// servers.
 pub const FILES_KEPT: usize = 4;

@@ -449,7 +449,8 @@ async fn accept(
     listener: TcpListener,
     writes_at: Option<Arc<str>>,
 ) {
-    let mut warned_at = None;
+    // Each task that rejects a client holds one reference.
+    let (mut warned_at, rejecting) = (None, Rc::new(()));
     loop {
         match listener.accept().await {
             // Dropped without an error message, as if the process had died.
@@ -461,7 +462,16 @@ async fn accept(
                         tracing::warn!(%address, "rejected a client: too many connections");
                         warned_at = Some(now);
                     }
-                    reject_connection(tcp);
+                    if Rc::strong_count(&rejecting) > limits::REJECTING_MAX {
+                        reject_at_once(tcp);
+                        continue;
+                    }
+                    let (shared, counted) = (Arc::clone(&shared), Rc::clone(&rejecting));
+                    tokio::task::spawn_local(async move {
+                        let io = Io::Tcp(ClientStream::new(tcp));
+                        startup::reject(&shared, io, address, &too_many_connections()).await;
+                        drop(counted);
+                    });
                     continue;
                 };
                 let from = (address, writes_at.clone());
@@ -477,14 +487,17 @@ async fn accept(
     }
 }
 
-/// Closes a connection for which there is no room. The error fits into the new socket's buffer, so
-/// this does not block.
-fn reject_connection(tcp: TcpStream) {
-    let report = Report::fatal("53300", "too many connections to this node's gateway")
+fn too_many_connections() -> Report {
+    Report::fatal("53300", "too many connections to this node's gateway")
         .detail("The limit includes connections that have not logged in yet.")
-        .hint("Raise gateway.clients_max and the limit of open files, or connect to another node.");
+        .hint("Raise gateway.clients_max and the limit of open files, or connect to another node.")
+}
+
+/// Closes a connection without waiting for its first packet. The error fits into the new socket's
+/// buffer, so this does not block.
+fn reject_at_once(tcp: TcpStream) {
     let said = tcp.into_std().and_then(|mut tcp| {
-        tcp.write_all(&report.encode())?;
+        tcp.write_all(&too_many_connections().encode())?;
         tcp.shutdown(std::net::Shutdown::Write)?;
         // Unread bytes would reset the connection, and the client would lose the error.
         let _ = tcp.read(&mut [0; limits::WELCOME]);

@@ -113,6 +113,15 @@ pub(crate) async fn enter(
     }
 }
 
+/// Sends an error after the client's startup packet. libpq hides an error that answers its request
+/// for TLS, because the server is not authenticated yet.
+pub(crate) async fn reject(shared: &Shared, io: Io, address: SocketAddr, report: &Report) {
+    let greeting = timeout(limits::GOODBYE_WAIT, read_first_packet(shared, io, address));
+    if let Ok(Ok(Some(mut hello))) = greeting.await {
+        say(&mut hello.end, report).await;
+    }
+}
+
 /// Makes text that clients influence safe for one line of the log.
 fn as_one_line(text: &str) -> String {
     let one = |c: char| if c.is_control() { ' ' } else { c };

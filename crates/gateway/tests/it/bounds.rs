@@ -191,24 +191,27 @@ async fn the_account_of_a_missing_database_is_not_kept(mode: Mode) -> Result<()>
 }
 
 async fn connections_before_their_login_have_a_limit(mode: Mode) -> Result<()> {
+    const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
     let door = Door::with(mode, |wanted| wanted.clients_max = 3).await?;
     let client = door.raw().await?;
     let mut silent = Vec::new();
-    let refused = eventually("one is refused", async || {
-        let mut raw = Raw::new(Box::new(TcpStream::connect(door.address).await.unwrap()));
-        let said = timeout(Duration::from_millis(20), raw.last_word()).await;
-        match said {
-            Ok(said) => Some(said.unwrap()),
-            Err(_) => {
-                silent.push(raw);
-                assert!(silent.len() < 2 * limits::BEYOND_CLIENTS);
-                None
-            }
+    let refused = loop {
+        let mut tcp = TcpStream::connect(door.address).await?;
+        tcp.write_all(&SSL_REQUEST).await?;
+        assert_ne!(tcp.read_u8().await?, b'E', "libpq would hide this error");
+        silent.push(tcp);
+        ensure!(silent.len() < 2 * limits::BEYOND_CLIENTS, "the gateway has no limit");
+        if let Err(error) = door.raw().await
+            && error.to_string().contains("too many connections")
+        {
+            break error.to_string();
         }
-    })
-    .await;
-    assert_eq!((&refused.severity[..], &refused.code[..]), ("FATAL", "53300"));
-    assert!(silent.len() >= limits::BEYOND_CLIENTS, "{}", silent.len());
+    };
+    assert!(refused.starts_with("53300"), "{refused}");
+    assert!(silent.len() >= limits::BEYOND_CLIENTS - 3, "{}", silent.len());
+    let mut late = TcpStream::connect(door.address).await?;
+    late.write_all(&SSL_REQUEST).await?;
+    assert_ne!(late.read_u8().await?, b'E', "libpq would hide this error");
     // Connected clients notice nothing, and others can log in when some have left.
     drop(client);
     silent.clear();

@@ -218,7 +218,10 @@ impl Error {
             Error::TimedOut { .. } => "check the network between the two hosts",
             Error::Distrusted { why, .. } => why.hint(),
             Error::Refused { .. } => "check the certificates and addresses of both nodes",
-            Error::Handshake { .. } => "check that both nodes run the same version of Quorate",
+            Error::Handshake { .. } => {
+                "check that the address is a node's link port (6433 by default), not its gateway \
+                 or web port"
+            }
             Error::Listen { .. } => "check the link address in quorate.toml and free the port",
             Error::NoIdentity(_) => "run `quorate join`, or `quorate init` for a new cluster",
             Error::DamagedIdentity { .. } => "restore the file, or join the node again",

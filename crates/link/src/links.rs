@@ -174,7 +174,9 @@ pub(crate) fn handshake_error(call: &Call, far: &Far, source: io::Error) -> Erro
         Some(rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol)) => {
             Error::Refused {
                 far,
-                reason: "unknown stream type; the Quorate versions may differ".into(),
+                reason: "the port is not a link port (6433 by default), or the node runs an older \
+                         release"
+                    .into(),
             }
         }
         _ => Error::Handshake { far, source },

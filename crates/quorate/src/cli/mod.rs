@@ -490,7 +490,7 @@ pub enum SlotsCommand {
         #[arg(long, value_name = "SIZE", value_parser = plan::words::size)]
         max_bytes: Option<u64>,
         /// Maximum replication lag of the consumer, such as 15m.
-        #[arg(long, value_name = "TIME", value_parser = plan::words::time)]
+        #[arg(long, value_name = "TIME", value_parser = slots::max_lag)]
         max_lag: Option<Duration>,
         /// Action when the slot exceeds --max-bytes:
         ///   auto      Quorate drops the slot

@@ -244,6 +244,15 @@ fn absent(name: &str, spec: &SlotSpec) -> Vec<String> {
     row
 }
 
+/// Parses `--max-lag`. A number without a unit means seconds, which users may not expect.
+pub(super) fn max_lag(text: &str) -> Result<Duration, String> {
+    let lag = super::plan::words::time(text)?;
+    if !lag.is_zero() && text.parse::<f64>().is_ok() {
+        eprintln!("note: --max-lag {text} means {text} seconds. Write {text}m for minutes");
+    }
+    Ok(lag)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

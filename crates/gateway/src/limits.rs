@@ -162,6 +162,17 @@ pub const ROOM_IDLE_MS: u64 = 50;
 /// Connections that are closed to make room for one: the backend of the first may end late.
 pub const EVICTIONS_MAX: u32 = 8;
 
+/// Statements per thread for which idle connections to a database close at the same time. Test
+/// runners drop a database for each of their processes.
+pub const VACATING_MAX: usize = 256;
+
+/// Pauses before the rounds that close those connections.
+pub const VACATE_PAUSES: [Duration; 3] =
+    [Duration::ZERO, Duration::from_millis(100), Duration::from_millis(900)];
+
+/// Longest time for all rounds: PostgreSQL's own wait for other sessions (`CountOtherDBBackends`).
+pub const VACATE_WAIT: Duration = Duration::from_secs(5);
+
 /// How long a pool waits for other threads and nodes to close an idle connection.
 pub const EVICTION_WAIT: Duration = Duration::from_secs(1);
 

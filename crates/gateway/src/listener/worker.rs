@@ -64,6 +64,8 @@ pub(crate) struct Worker {
     pub(crate) cancels: Semaphore,
     /// Lets one pool at a time ask other threads and nodes for the place of an idle connection.
     pub(crate) evictions: Semaphore,
+    /// Limits the tasks of [`crate::pool::vacate`].
+    pub(crate) vacating: Semaphore,
     /// The gateway that the thread belongs to.
     pub(crate) shared: Weak<Shared>,
     /// How many transactions wait for a writer, on all threads of the gateway.
@@ -105,6 +107,7 @@ impl Worker {
             dials: RefCell::default(),
             cancels: Semaphore::new(limits::CANCELS_MAX),
             evictions: Semaphore::new(1),
+            vacating: Semaphore::new(limits::VACATING_MAX),
             shared: Arc::downgrade(shared),
             held,
             news: Notify::new(),

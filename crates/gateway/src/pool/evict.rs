@@ -66,6 +66,11 @@ impl Limit {
 }
 
 impl Eviction {
+    /// For any idle connection to a database.
+    pub(super) fn of_database(node: NodeId, database: Box<str>) -> Self {
+        Self { node, limit: Limit::Database(database), idle_ms: 0 }
+    }
+
     pub(crate) fn encode(&self) -> Bytes {
         let (kind, name) = match &self.limit {
             Limit::Server => (0, ""),
@@ -131,7 +136,7 @@ pub(crate) async fn open(
 
 /// Closes an idle connection of this thread, of another one, or of another node's gateway. False if
 /// there is none.
-async fn make_room(worker: &Rc<Worker>, eviction: Eviction) -> bool {
+pub(super) async fn make_room(worker: &Rc<Worker>, eviction: Eviction) -> bool {
     if here(worker, &eviction) {
         return true;
     }

@@ -9,3 +9,4 @@ pub(crate) mod evict;
 pub(crate) mod pause;
 pub(crate) mod server;
 pub(crate) mod thread_share;
+pub(crate) mod vacate;

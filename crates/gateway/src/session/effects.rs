@@ -8,6 +8,7 @@ use quorate_wire::sql::{Access, Deallocate, Leaves, Script, Set, Verb, Why};
 
 use crate::failover::cancelled_sync_wait;
 use crate::pool::server::{Part, Server};
+use crate::pool::vacate;
 use crate::relay::pending_answers::{Kind, Undo};
 use crate::relay::to_server::{XID_QUERY, XID_STATEMENT};
 use crate::relay::transaction::Relay;
@@ -45,6 +46,8 @@ impl Relay<'_> {
     pub(crate) fn notes(&mut self, script: &Script, sql: &[u8]) {
         if self.server.part == Part::Replica {
             self.asks(script, sql);
+        } else if self.client.only_reads.is_none() {
+            vacate::before(self.worker, self.server.node, script, sql);
         }
         let block = &mut self.client.block;
         block.sees |= directives::keeps_sight(script, sql);

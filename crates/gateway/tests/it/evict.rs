@@ -25,6 +25,24 @@ async fn idle_connections_of_another_gateway_make_room() -> Result<()> {
     serves(log_in(&door, address, "other", &door.database).await?).await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_connections_of_all_gateways_leave_a_database_that_is_needed_alone() -> Result<()> {
+    let door = door(Mode::Far, |_| {}).await?;
+    let (_neighbour, address) = door.neighbour()?;
+    let admin = log_in(&door, address, "postgres", &door.database).await?;
+    for (database, sql) in [
+        ("elsewhere", "CREATE DATABASE copy TEMPLATE elsewhere"),
+        ("copy", "ALTER DATABASE copy RENAME TO renamed"),
+        ("renamed", "DROP DATABASE renamed"),
+    ] {
+        for (at, user) in [(door.address, "app"), (door.address, "other"), (address, "app")] {
+            serves(log_in(&door, at, user, database).await?).await?;
+        }
+        admin.execute(sql, &[]).await?;
+    }
+    Ok(())
+}
+
 /// Connections that a server has for clients, and three for superusers.
 const CONNECTIONS: usize = 12;
 

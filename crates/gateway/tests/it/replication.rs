@@ -27,6 +27,7 @@ in_both_modes! {
     a_held_stream_stays_alive
     a_stream_held_from_its_beginning_stays_alive
     consumers_get_the_default_timeout_unless_another_is_set
+    a_copy_message_outside_a_stream_is_ignored
     a_snapshot_waits_for_what_it_shows
     a_change_of_writer_ends_a_stream
     no_client_can_use_the_name_of_the_clusters_standby
@@ -323,6 +324,15 @@ async fn consumers_get_the_default_timeout_unless_another_is_set(mode: Mode) -> 
     let set = "ALTER ROLE postgres SET wal_sender_timeout = '30min'";
     door.admin().await?.batch_execute(set).await?;
     assert_eq!(time(&[]).await?, "30min");
+    Ok(())
+}
+
+/// postgres.js sends CopyFail after its stream has ended.
+async fn a_copy_message_outside_a_stream_is_ignored(mode: Mode) -> Result<()> {
+    let door = open(mode).await?;
+    let mut raw = raw(&door, "database", &[]).await?;
+    let stray = Say::new().message(b'f', b"x\0").message(b'd', b"r").message(b'c', b"");
+    assert_eq!(raw.exchange(stray.query("SELECT 1")).await?.value(), "1");
     Ok(())
 }
 

@@ -173,12 +173,16 @@ impl<W: AsyncWrite + Unpin> Commands<'_, W> {
         let (asked, closed) = (done.asked, done.closed);
         let may = |s: &Steps| match part.tag {
             b'Q' => s.ready > asked,
-            _ => s.opened > closed,
+            _ => s.opened > closed || s.ready > asked,
         };
         match part.tag {
             b'Q' | b'd' | b'c' | b'f' => {
                 let turn = timeout(limits::STARTUP_WAIT, self.steps.wait_for(may)).await;
                 let Ok(Ok(now)) = turn.map(|turn| turn.map(|s| *s)) else { return Err(Closed) };
+                if part.tag != b'Q' && now.opened == closed {
+                    // PostgreSQL ignores copy messages outside a stream.
+                    return Ok(false);
+                }
                 if part.tag != b'd' {
                     done.closed = now.opened;
                 }

@@ -3,12 +3,15 @@
 //!
 //! Read-only clients stay as long as this node has a replica for them.
 
-use quorate_wire::backend::Report;
+use std::sync::atomic::Ordering;
 
-use crate::console;
+use quorate_wire::backend::Report;
+use tokio::time::{sleep, timeout};
+
 use crate::listener::worker::Worker;
 use crate::nodes::world::View;
-use crate::session::client::Handle;
+use crate::session::client::{Handle, State};
+use crate::{console, limits};
 
 /// The error for clients that need a writer. libpq tries its next host only after this SQLSTATE.
 pub(crate) fn refusal(view: &View) -> Option<Report> {
@@ -35,8 +38,25 @@ pub(crate) fn send_away(worker: &Worker) {
     clients.values().filter(|client| leaves(client)).for_each(|client| console::cut(client));
 }
 
-/// The error for a client that is disconnected: by an operator, unless the gateway is cut off.
+/// Disconnects the idle clients of a gateway that stops. Returns when their errors are sent.
+pub(crate) async fn dismiss_idle(worker: &Worker) {
+    let is_idle = |client: &Handle| client.state.get() == State::Idle;
+    worker.clients.borrow().values().filter(|c| is_idle(c)).for_each(|c| console::cut(c));
+    let sent = async {
+        while worker.clients.borrow().values().any(|client| client.killed.get()) {
+            sleep(limits::HOLD_POLL).await;
+        }
+    };
+    let _ = timeout(limits::GOODBYE_WAIT, sent).await;
+}
+
+/// The error for a client that is disconnected: by an operator, unless the gateway stops or is cut
+/// off.
 pub(crate) fn last_word(worker: &Worker) -> Report {
+    if worker.shared.upgrade().is_some_and(|shared| shared.stopping.load(Ordering::SeqCst)) {
+        return Report::fatal("57P01", "this node's gateway is shutting down")
+            .hint("Reconnect, to another node if there is one.");
+    }
     let by_operator = "an operator ended this connection";
     report(&worker.view(), "57P01")
         .unwrap_or_else(|| Report::fatal("57P01", by_operator).hint("Reconnect."))

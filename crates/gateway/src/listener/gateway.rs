@@ -14,6 +14,7 @@ use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::failover::cut_off;
 use crate::listener::cancel;
 use crate::listener::startup::{self, Replicating, Visitor};
 use crate::listener::tls::{Tls, TlsSource};
@@ -45,6 +46,8 @@ pub(crate) struct Shared {
     connections_top: usize,
     /// Set while the gateway rejects all clients, for a drill.
     closed: AtomicBool,
+    /// Set when the gateway stops.
+    pub(crate) stopping: AtomicBool,
     /// Transactions and logins that wait for a writer.
     pub(crate) held: Arc<AtomicUsize>,
     pub(crate) census: Arc<Census>,
@@ -80,6 +83,7 @@ impl Shared {
             connections: AtomicUsize::new(0),
             connections_top: files - files / limits::FILES_KEPT,
             closed: AtomicBool::new(false),
+            stopping: AtomicBool::new(false),
             held: Arc::default(),
             census: Arc::default(),
             replicating: wal_client::Places::default(),
@@ -269,7 +273,7 @@ impl Meter {
     }
 }
 
-/// A running gateway. Dropping it disconnects all clients.
+/// A running gateway. Dropping it disconnects all clients, and sends `57P01` to idle ones.
 pub struct Gateway {
     shared: Arc<Shared>,
     stop: watch::Sender<bool>,
@@ -369,6 +373,7 @@ impl Gateway {
 
 impl Drop for Gateway {
     fn drop(&mut self) {
+        self.shared.stopping.store(true, Ordering::SeqCst);
         self.stop.send_replace(true);
         for thread in self.threads.drain(..) {
             let _ = thread.join();
@@ -400,6 +405,7 @@ async fn run(
         }
     }
     let _ = stopped.wait_for(|stopped| *stopped).await;
+    cut_off::dismiss_idle(&worker).await;
 }
 
 /// Sets the keepalive times, which clients' sockets inherit from their listener.

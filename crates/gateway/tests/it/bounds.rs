@@ -220,6 +220,18 @@ async fn connections_before_their_login_have_a_limit(mode: Mode) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_gateway_that_stops_sends_an_error_to_idle_clients() -> Result<()> {
+    let door = Door::open(Mode::Far).await?;
+    let (gateway, address) = door.neighbour()?;
+    let who = [("user", "postgres"), ("database", &door.database[..])];
+    let mut idle = Raw::session(address, &who).await?;
+    drop(gateway);
+    let said = idle.last_word().await?;
+    assert_eq!((&said.code[..], said.message.contains("shutting down")), ("57P01", true));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dropped_database_is_not_connected_to_all_the_time() -> Result<()> {
     let door = Door::with(Mode::Local, |wanted| wanted.pool.min_idle = 2).await?;
     let mut raw = door.raw().await?;

@@ -86,6 +86,12 @@ pub async fn config(global: &Global, command: ConfigCommand) -> Result<()> {
         }
         ConfigCommand::Unset { key, dry_run } => {
             let now = current(global).await?;
+            // A trial value reveals a misspelled name, which would otherwise change nothing.
+            if let Err(error) = with_value(&now.document, &key, "0")
+                && error.to_string().contains("unknown field")
+            {
+                return Err(error);
+            }
             apply(global, &now, &changed(&now.document, &key, None)?, dry_run).await
         }
         ConfigCommand::History => history(global).await,
@@ -213,7 +219,7 @@ async fn apply(global: &Global, now: &DocumentVersion, text: &str, dry_run: bool
         return Err(Failure::Refused(list.join("\n")).into());
     }
     let change = difference(&in_full(&now.document)?, &in_full(&document)?);
-    if change.is_empty() {
+    if document == now.document {
         if global.json {
             println!("{}", json!({ "version": now.version, "notes": [] }));
         } else {
@@ -256,7 +262,8 @@ fn with_value(document: &Document, key: &str, value: &str) -> Result<String> {
             Err(error) => first_error = first_error.or(Some(error.message().to_owned())),
         }
     }
-    Err(Failure::Refused(format!("cannot set {key}: {}", first_error.unwrap_or_default())).into())
+    Err(Failure::Refused(format!("cannot change {key}: {}", first_error.unwrap_or_default()))
+        .into())
 }
 
 /// The document as TOML, with one setting replaced or removed.
@@ -308,6 +315,9 @@ fn to_toml(document: &Document) -> Result<String> {
     let defaults = toml::Table::try_from(Gateway::default())?;
     let mut gateway = toml::Table::try_from(&document.gateway)?;
     gateway.retain(|key, value| key == "consistency" || defaults.get(key) != Some(value));
+    if let Some(pool) = gateway.get_mut("pool").and_then(toml::Value::as_table_mut) {
+        pool.retain(|key, value| defaults.get("pool").and_then(|p| p.get(key)) != Some(value));
+    }
     let last = toml::Table::from_iter([("gateway".to_owned(), gateway.into())]);
     let first = Document { gateway: Gateway::default(), ..document.clone() };
     let first = match document.tier {
@@ -346,13 +356,22 @@ fn sets_consistency(text: &str) -> bool {
     table.get("gateway").and_then(|gateway| gateway.get("consistency")).is_some()
 }
 
-/// Removed and added lines. Lines are compared as a set: a moved line is no difference.
+/// Removed and added lines. A line that moves within its section is no difference.
 fn difference(before: &str, after: &str) -> String {
-    let lines = |t: &str| t.lines().map(str::to_owned).collect::<Vec<_>>();
-    let (old, new) = (lines(before), lines(after));
-    let gone = old.iter().filter(|l| !new.contains(l)).map(|l| format!("- {l}\n"));
-    let come = new.iter().filter(|l| !old.contains(l)).map(|l| format!("+ {l}\n"));
-    gone.chain(come).collect()
+    let [old, new] = [before, after].map(|text| {
+        let in_section = |section: &mut String, line: &str| {
+            if line.starts_with('[') {
+                line.clone_into(section);
+            }
+            Some((section.clone(), line.to_owned()))
+        };
+        text.lines().filter(|line| !line.is_empty()).scan(String::new(), in_section).collect()
+    });
+    let only_in = |these: &Vec<(String, String)>, others: &Vec<_>, sign: char| -> String {
+        let lines = these.iter().filter(|line| !others.contains(*line));
+        lines.map(|(_, line)| format!("{sign} {line}\n")).collect()
+    };
+    only_in(&old, &new, '-') + &only_in(&new, &old, '+')
 }
 
 #[cfg(test)]
@@ -404,5 +423,14 @@ mod tests {
         assert!(set("copys", "2").unwrap_err().to_string().contains("unknown field `copys`"));
         let unset = changed(&from_toml(base).unwrap(), "postgresql.work_mem", None).unwrap();
         assert_eq!(from_toml(&unset).unwrap(), from_toml("copies = 3").unwrap());
+    }
+
+    #[test]
+    fn values_that_swap_their_sections_are_a_difference() {
+        let change = difference("[a]\nx = 1\n[b]\nx = 2\n", "[a]\nx = 2\n[b]\nx = 1\n");
+        assert_eq!(change, "- x = 1\n- x = 2\n+ x = 2\n+ x = 1\n");
+        let [before, after] = ["", "[gateway.pool]\nsize = 40"]
+            .map(|text| in_full(&from_toml(text).unwrap()).unwrap());
+        assert_eq!(difference(&before, &after), "+ [gateway.pool]\n+ size = 40\n");
     }
 }

@@ -156,10 +156,10 @@ impl Cluster {
         self.binary = binary;
     }
 
-    /// Replaces the cluster document through a running node.
+    /// Replaces the cluster document through a running node. An empty text resets all settings.
     pub fn apply(&self, node: &str, document: &str) -> Result<serde_json::Value> {
         let file = self.dir.join("document.toml");
-        std::fs::write(&file, document)?;
+        std::fs::write(&file, if document.is_empty() { "# all defaults" } else { document })?;
         let file = file.to_str().context("a path of /tmp is text")?;
         let args = ["config", "apply", file];
         match self.command(node, &args) {

@@ -96,7 +96,7 @@ fn bad_input_is_refused_and_changes_nothing() -> Result<()> {
     eu.refuses(&join("eu"), "a different rule for public.t")?;
     eu.apply("timing = 'async'")?;
     eu.refuses(&join("eu"), "regions cannot use")?;
-    eu.apply("# all defaults")?;
+    eu.apply("")?;
     eu.command(&join("eu"))?;
     eu.refuses(&join("eu"), "used")?;
     eu.refuses(

@@ -1,4 +1,5 @@
-//! Closes all gateways' idle connections to a database that a client drops, renames, moves or copies.
+//! Closes all gateways' idle connections to a database that a client drops, renames, moves or
+//! copies.
 //!
 //! PostgreSQL rejects such a statement if other sessions still use the database after five seconds.
 //! The connections close during that wait. Clients of the database stay connected.

@@ -433,4 +433,11 @@ mod tests {
             .map(|text| in_full(&from_toml(text).unwrap()).unwrap());
         assert_eq!(difference(&before, &after), "+ [gateway.pool]\n+ size = 40\n");
     }
+
+    #[tokio::test]
+    async fn an_empty_document_is_rejected_before_any_node_is_asked() {
+        let cli = <crate::cli::Cli as clap::Parser>::parse_from(["quorate", "--dir=/none", "ca"]);
+        let empty = ConfigCommand::Apply { file: "/dev/null".to_owned(), dry_run: false };
+        assert_eq!(config(&cli.global, empty).await.unwrap_err().to_string(), EMPTY);
+    }
 }

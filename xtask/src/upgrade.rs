@@ -9,6 +9,9 @@ use crate::setup::{quiet, root, run, target};
 
 /// Commit of the first release. Later versions must read its files and work with its nodes.
 const RELEASED: &str = "2612401";
+/// Optimized dependencies that the two versions use with different features. Optimizing them again
+/// would take a minute.
+const UNSHARED: [&str; 5] = ["bytes", "postgres-protocol", "rustls", "tokio", "tokio-postgres"];
 
 /// Builds the program of that commit, unless it exists already. Returns `None` and prints a hint if
 /// the clone lacks the commit.
@@ -52,9 +55,9 @@ pub fn released() -> Result<Option<PathBuf>> {
     fs::write(&package, fs::read_to_string(&package)? + &bin)?;
     let (manifest, into) = (manifest.display().to_string(), target.display().to_string());
     let build = ["cargo", "build", "--locked", "-p", "quorate", "--manifest-path", &manifest];
-    // The two versions cannot share rustls, and optimizing it again would take half a minute.
-    let quick = "profile.dev.package.rustls.opt-level=0";
-    run(&[&build[..], &["--target-dir", &into, "--config", quick]].concat(), &[])?;
+    let quick = UNSHARED.map(|name| format!("--config=profile.dev.package.{name}.opt-level=0"));
+    let quick = quick.each_ref().map(String::as_str);
+    run(&[&build[..], &["--target-dir", &into], &quick].concat(), &[])?;
     fs::remove_dir_all(&source)?;
     Ok(Some(program))
 }

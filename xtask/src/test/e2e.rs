@@ -8,38 +8,68 @@ use anyhow::{Context, Result, ensure};
 use super::jobs::Job;
 use super::suites::Suite;
 
-/// Long tests, by name or module, which only `--soak` runs. Shorter tests or the simulator cover
-/// their common cases, except for object stores.
-const SOAK: [&str; 29] = [
-    "random::random_faults_in_a_row",
-    "scenarios::",
-    "backup_stores::",
-    "archive_outages::",
-    "restore_drill::a_tier_takes_a_backup_and_the_drill_runs_by_itself",
-    "attack::a_round_in_which_rows_vanish_is_caught",
-    "backups::old_backups_are_removed",
-    "carried::a_slot_that_is_invalidated_is_made_anew_and_a_planned_move_takes_it_along",
-    "carried::a_stream_goes_on_when_the_writer_is_lost",
-    "contracts::log_that_nobody_archives_is_told",
-    "contracts::the_alerts_of_a_cluster_fire_and_are_over",
-    "crashes::a_writer_that_lacks_a_copy_gets_one_that_cannot_answer",
-    "documents::no_history_is_too_long_to_be_looked_at",
-    "gateway::reads::a_session_sees_what_it_wrote",
-    "moves::a_failover_under_pgbench_",
-    "moves::a_switchover_under_pgbench_",
-    "network::flapping_standby",
-    FAKE_CLOCKS[0],
-    "regions::latest::both_streams_continue_after_a_failover",
-    "regions::latest::repairs_replace_a_lost_slot_and_undo_damage",
-    "regions::lost::",
-    "regions::monitoring::",
-    "regions::refusals::",
-    "regions::residency::",
-    "regions::schema::",
-    FAKE_CLOCKS[1],
-    USE_AWS_CLIENTS,
-    "tables::nodes::copies_follow_the_nodes_",
-    "timings::a_zone_is_lost",
+/// The tests of every run, by the beginning of their names: each feature's main case, each kind of
+/// fault, and each removed safety mechanism. `--soak` runs all tests.
+const SHORT: &[&str] = &[
+    "attack::a_mixed_round_",
+    "backups::a_restore_to_any_moment_",
+    "carried::what_cannot_be_shown_",
+    "certificates::",
+    "contracts::a_delayed_copy_still_has_",
+    "contracts::a_late_replica_",
+    "contracts::alerts_tell_their_receivers",
+    "crashes::a_server_that_cannot_answer_",
+    "crashes::host_gone",
+    "crashes::postmaster_killed",
+    "crashes::quorate_killed",
+    "cut_off::",
+    "data_directory::a_node_that_runs_",
+    "documents::a_setting_with_which_",
+    "drills::a_lost_host_",
+    "gateway::frames::a_pipeline_",
+    "gateway::jepsen::its_indirection",
+    "gateway::reads::a_read_only_transaction_may_use_",
+    "gateway::reads::a_transaction_reads_then_writes",
+    "gateway::reads::locks_",
+    "gateway::reads::replicas_serve_",
+    "gateway::replication::",
+    "gateway::session::cancel_",
+    "gateway::session::copy_",
+    "gateway::session::locks_",
+    "gateway::session::notifications_",
+    "gateway::session::statements_",
+    "gateway::writes::",
+    "hangs::disk_stalled",
+    "hangs::quorate_stopped",
+    "joining::a_wrong_address_",
+    "leaving::",
+    "moves::a_commit_behind_another_",
+    "moves::an_answer_of_a_dying_server_",
+    "network::minority_writer_",
+    "network::one_bad_link_",
+    "operations::config_change_",
+    "operations::rebuilt_and_removed",
+    "operations::rolling_restart",
+    "operations::switchover_there_and_back",
+    "reads::a_new_cluster_",
+    "regions::latest::two_regions_",
+    "rejoin::a_timeline_that_came_to_nothing_",
+    "rejoin::diverged_tail_",
+    "restore_drill::the_drill_proves_",
+    "sabotage::",
+    "slots::a_logical_slot_",
+    "slots::writes_stop_",
+    "standbys::both_standbys_",
+    "tables::nodes::a_killed_node_",
+    "timings::async_",
+    "timings::semi_sync_",
+    "tokens::",
+    "told::",
+    "two_nodes::each_host_",
+    "two_nodes::writer_partitioned_",
+    "upgrade::",
+    "validation::",
+    "web::",
 ];
 
 /// The tests that need the package `faketime`.
@@ -52,12 +82,14 @@ pub const FAKE_CLOCKS: [&str; 2] = [
 pub const USE_AWS_CLIENTS: &str = "tables::clients::";
 
 /// The longest jobs, which start first so that no job runs alone at the end.
-const FIRST: [&str; 7] = [
+const FIRST: [&str; 9] = [
     SHARING,
     "contracts::log_that_nobody_archives_is_told",
     "reads::every_level_keeps_its_promise_while_a_replica_lags",
     "crashes::a_writer_that_lacks_a_copy_gets_one_that_cannot_answer",
     "attack::a_mixed_round_keeps_every_promise",
+    "backups::a_restore_to_any_moment_has_exactly_the_commits_before_it",
+    "sabotage::a_response_that_nobody_asked_the_gate_for_is_caught",
     "carried::a_slot_that_is_invalidated_is_made_anew_and_a_planned_move_takes_it_along",
     "sabotage::a_node_whose_clock_certificate_and_version_are_wrong_is_told_of",
 ];
@@ -75,13 +107,13 @@ pub fn names(suite: &Suite) -> Result<Vec<String>> {
 
 /// Returns the jobs that run these tests. `only` selects tests by a part of their names.
 pub fn jobs(suite: &Suite, names: &[String], soak: bool, only: Option<&str>) -> Result<Vec<Job>> {
-    for name in SOAK {
+    for name in SHORT {
         let any = names.iter().any(|n| n.starts_with(name));
-        ensure!(any, "the constant SOAK names {name}, but no test has this name");
+        ensure!(any, "the constant SHORT names {name}, but no test has this name");
     }
     let wanted = |name: &&String| match only {
         Some(word) => name.contains(word),
-        None => soak || !SOAK.iter().any(|long| name.starts_with(long)),
+        None => soak || SHORT.iter().any(|short| name.starts_with(short)),
     };
     let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for name in names.iter().filter(wanted) {
@@ -108,9 +140,10 @@ fn group(name: &str) -> &str {
 mod tests {
     use super::*;
 
+    const LONG: &str = "random::faults";
+
     fn planned(soak: bool, only: Option<&str>) -> Vec<String> {
-        let names = ["gateway::reads::a", "gateway::session::b", "moves::c"];
-        let names: Vec<_> = names.iter().chain(&SOAK).map(|&name| name.to_owned()).collect();
+        let names: Vec<_> = SHORT.iter().chain(&[LONG]).map(|&name| name.to_owned()).collect();
         let suite = Suite { name: "e2e::it".into(), program: "it".into(), dir: "/".into() };
         let jobs = jobs(&suite, &names, soak, only).unwrap();
         jobs.into_iter().map(|job| job.name).collect()
@@ -118,12 +151,13 @@ mod tests {
 
     #[test]
     fn tests_of_the_gateway_share_a_cluster() {
-        assert_eq!(planned(false, None), ["gateway", "moves::c"]);
+        assert_eq!(planned(false, Some("gateway")), ["gateway"]);
     }
 
     #[test]
     fn long_tests_run_only_on_request() {
-        assert!(planned(true, None).contains(&SOAK[0].to_owned()));
-        assert_eq!(planned(false, Some(SOAK[0])), SOAK[..1]);
+        let has_long = |soak| planned(soak, None).contains(&LONG.to_owned());
+        assert_eq!([false, true].map(has_long), [false, true]);
+        assert_eq!(planned(false, Some(LONG)), [LONG]);
     }
 }

@@ -3,11 +3,14 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use quorate_e2e::workload::{Crowd, Options};
+use quorate_e2e::workload::{Crowd, Options, sql_through};
 use quorate_e2e::{Cluster, Scenario, limits, local, process};
 use rustix::process::Signal;
 
 use crate::common::{flows, patient, settle, standbys, wait_pending};
+
+/// The writer logs this when a switchover has waited in vain for statements to end.
+const WAITED: &str = "statements are still running";
 
 #[test]
 fn switchover_there_and_back() -> Result<()> {
@@ -29,7 +32,16 @@ fn switchover_there_and_back() -> Result<()> {
         scenario.step(format!("{target} writes; longest gap {gap:?}"));
         ensure!(gap < Duration::from_secs(5), "no write was acknowledged for {gap:?}");
     }
-    settle(&scenario, &cluster, workload)
+    settle(&scenario, &cluster, workload)?;
+    // Now all gateways have idle connections to the writer.
+    let waits = || Ok::<_, anyhow::Error>(cluster.node(&first)?.log().matches(WAITED).count());
+    for node in cluster.nodes() {
+        sql_through(cluster.login(), node.gateway(), "SELECT txid_current()")?;
+    }
+    let before = waits()?;
+    cluster.command_until_done(&first, &["switchover", "--to", &second])?;
+    ensure!(waits()? == before, "the switchover waited for idle connections");
+    Ok(())
 }
 
 #[test]

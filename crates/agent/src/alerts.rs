@@ -154,6 +154,12 @@ impl Host {
         changed
     }
 
+    /// Stores the libraries that this host lacks. Returns whether they changed.
+    pub(crate) fn set_missing_libraries(&self, names: Vec<String>) -> bool {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(&mut known.missing_libraries, names) != known.missing_libraries
+    }
+
     /// These facts for the next heartbeat, with the current time.
     pub(crate) fn now(&self, node: &Node) -> Vitals {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();

@@ -202,6 +202,8 @@ pub fn warnings(status: &ClusterStatus, fault: Option<&str>) -> Vec<String> {
         }
     }
     warnings.extend(altered(status));
+    warnings
+        .extend(status.nodes.iter().filter_map(|(name, member)| lacks_libraries(*name, member)));
     let problems = status.region.iter().flat_map(RegionSummary::problems);
     warnings.extend(problems.map(|problem| problem.sentence));
     if status.paused {
@@ -228,6 +230,18 @@ fn altered(status: &ClusterStatus) -> Option<String> {
         format!(
             "ALTER SYSTEM has set {set}, which the next writer may lack. Move each setting to the \
              cluster document ([postgresql]), then run ALTER SYSTEM RESET on each named node"
+        )
+    })
+}
+
+/// The warning about a host that lacks the libraries of extensions.
+fn lacks_libraries(name: NodeId, member: &Member) -> Option<String> {
+    let missing = &member.status.as_ref()?.vitals.missing_libraries;
+    (!missing.is_empty()).then(|| {
+        format!(
+            "{name} lacks libraries that functions need: {}. These functions fail whenever {name} \
+             is the writer. Install the extensions' packages on {name}",
+            list(missing)
         )
     })
 }

@@ -26,6 +26,7 @@ use crate::limits::{
 
 mod access;
 pub(crate) mod alter_system;
+pub(crate) mod libraries;
 mod log;
 mod marks;
 mod origin;

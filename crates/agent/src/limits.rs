@@ -72,6 +72,12 @@ pub const ALTERED_EVERY: Duration = Duration::from_secs(5);
 pub const ALTERED_MAX: usize = 32;
 /// How much of the file with these parameters is read.
 pub const ALTERED_BYTES_MAX: u64 = 1024 * 1024;
+/// How often a standby looks for the libraries that functions need, and how long one query may take.
+pub const LIBRARIES_EVERY: Duration = Duration::from_secs(10);
+/// How many databases it checks each time.
+pub const LIBRARIES_DATABASES: usize = 4;
+/// How many missing libraries a node reports.
+pub const LIBRARIES_MAX: usize = 16;
 /// How often the writer's node checks whether a validation query is due.
 pub const VALIDATE_EVERY: Duration = Duration::from_millis(250);
 /// Pause before the result of a validation query is proposed again.

@@ -96,6 +96,7 @@ pub async fn run(node: Arc<Node>, mut orders: mpsc::Receiver<Order>) -> std::io:
     tokio::spawn(crate::slots::wal_retention::run(Arc::clone(&node)));
     tokio::spawn(crate::validation::run(Arc::clone(&node)));
     tokio::spawn(crate::alerts::run(Arc::clone(&node)));
+    tokio::spawn(crate::database::libraries::run(Arc::clone(&node)));
     tokio::spawn(crate::backup::run(Arc::clone(&node)));
     tokio::spawn(crate::regions::run(Arc::clone(&node)));
     if memory.promise == Promise::Lost {

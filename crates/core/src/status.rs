@@ -334,6 +334,9 @@ pub struct Vitals {
     /// Parameters that `ALTER SYSTEM` has set only on this server. `None`: unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub altered: Option<Vec<String>>,
+    /// Shared libraries that functions in its databases need, and that its host lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_libraries: Vec<String>,
 }
 
 fn format_1() -> u32 {

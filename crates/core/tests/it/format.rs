@@ -24,7 +24,7 @@ const FORMAT_1: &str = include_str!("format/1.json");
 ///   it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
-const NEWER: [(&str, &str); 39] = [
+const NEWER: [(&str, &str); 40] = [
     ("alert::Rule", "backup-missing"),
     ("alert::Rule", "region-attention"),
     ("alert::Rule", "region-clock"),
@@ -61,6 +61,7 @@ const NEWER: [(&str, &str); 39] = [
     ("status::NodeStatus", "copying"),
     ("status::NodeStatus", "format"),
     ("status::Vitals", "altered"),
+    ("status::Vitals", "missing_libraries"),
     ("status::WriterStatus", "archived"),
     ("status::WriterStatus", "coverage"),
     ("status::WriterStatus", "region"),

@@ -92,6 +92,22 @@ fn alter_system_on_one_node_is_told() -> Result<()> {
 }
 
 #[test]
+fn a_missing_library_is_reported_before_a_failover() -> Result<()> {
+    let _scenario = Scenario::new("a function needs a library that the standby's host lacks");
+    let cluster = Cluster::of(2).witness().start()?;
+    let writer = cluster.wait_healthy()?.writer.context("no writer")?;
+    // All nodes share this host, and PostgreSQL creates no function without its library.
+    let sql = "CREATE EXTENSION cube; CREATE EXTENSION hstore; \
+               UPDATE pg_proc SET probin = '$libdir/absent' WHERE proname = 'cube_dim'";
+    sql_through(cluster.login(), cluster.node(&writer)?.gateway(), sql)?;
+    cluster.wait_until(limits::RECOVER, "the status names the library", || {
+        let warnings = ask(&cluster, &writer, "/api/status")?["warnings"].to_string();
+        warnings.contains("lacks libraries that functions need: absent.").then_some(())
+    })?;
+    cluster.check_logs()
+}
+
+#[test]
 fn who_is_left_alone_follows_nobody() -> Result<()> {
     let scenario = Scenario::new(
         "the writer and a standby are lost: the last node reports that it gets no WAL, knows no \

@@ -13,6 +13,7 @@ mod consumers;
 mod delayed_replay;
 mod drill;
 mod freeze;
+mod libraries;
 mod probe;
 mod promote;
 mod slot_sync;
@@ -206,16 +207,6 @@ impl Admin {
         let sql = "SELECT pg_current_wal_flush_lsn()";
         let row = self.questions.row("report the end of its WAL", sql).await?;
         need(&row, 0, "the end of the WAL")
-    }
-
-    /// The number of applications' backends.
-    ///
-    /// # Errors
-    /// [`Error::Connect`], [`Error::Sql`].
-    pub async fn client_backends(&self) -> Result<u64, Error> {
-        let sql = "SELECT count(*) FROM pg_stat_activity \
-                   WHERE backend_type = 'client backend' AND usename IS DISTINCT FROM 'quorate'";
-        need(&self.questions.row("count its clients", sql).await?, 0, "a count")
     }
 
     /// The number of clients with an open statement or transaction, without Quorate's own.

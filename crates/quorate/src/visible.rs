@@ -13,9 +13,7 @@ pub fn line(text: &str) -> String {
             '\n' => shown.push_str(r"\n"),
             '\r' => shown.push_str(r"\r"),
             '\t' => shown.push_str(r"\t"),
-            c if c.is_control() || changes_layout(c) => {
-                let _ = write!(shown, r"\u{:04x}", u32::from(c));
-            }
+            c if c.is_control() || changes_layout(c) => push_escaped(&mut shown, c),
             c => shown.push(c),
         }
     }
@@ -25,6 +23,19 @@ pub fn line(text: &str) -> String {
 /// The text with its line breaks.
 pub fn lines(text: &str) -> String {
     text.split('\n').map(line).collect::<Vec<_>>().join("\n")
+}
+
+/// A page without characters that would reverse the text around them.
+pub fn html(page: &str) -> String {
+    let mut shown = String::with_capacity(page.len());
+    for c in page.chars() {
+        if changes_layout(c) { push_escaped(&mut shown, c) } else { shown.push(c) }
+    }
+    shown
+}
+
+fn push_escaped(shown: &mut String, c: char) {
+    let _ = write!(shown, r"\u{:04x}", u32::from(c));
 }
 
 /// Unicode's separators of lines and paragraphs, and its property `Bidi_Control`.

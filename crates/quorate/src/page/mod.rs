@@ -77,10 +77,10 @@ pub fn routes() -> Router<Api> {
 }
 
 fn answer(status: StatusCode, page: Markup) -> Response {
-    answer_with_policy(POLICY, status, page.into_string())
+    answer_with_policy(POLICY, status, &page.into_string())
 }
 
-fn answer_with_policy(policy: &'static str, status: StatusCode, page: String) -> Response {
+fn answer_with_policy(policy: &'static str, status: StatusCode, page: &str) -> Response {
     let headers = [
         (header::CONTENT_TYPE, "text/html; charset=utf-8"),
         (header::CONTENT_SECURITY_POLICY, policy),
@@ -88,7 +88,7 @@ fn answer_with_policy(policy: &'static str, status: StatusCode, page: String) ->
         (header::REFERRER_POLICY, "no-referrer"),
         (header::CACHE_CONTROL, "no-store"),
     ];
-    (status, headers, page).into_response()
+    (status, headers, crate::visible::html(page)).into_response()
 }
 
 /// Parameters in the address of the page.
@@ -247,7 +247,7 @@ async fn report(
         Ok(report) => answer_with_policy(
             REPORT_POLICY,
             StatusCode::OK,
-            crate::drill::page::page(&report, Some("/#drills")),
+            &crate::drill::page::page(&report, Some("/#drills")),
         ),
         Err(problem) => {
             let content = html! { section.ask { h1 { "Drill " (id) } p { (problem.sentence()) }

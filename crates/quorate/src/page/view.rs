@@ -30,7 +30,7 @@ pub struct Section {
 
 impl Section {
     fn new(id: &'static str, title: &'static str, content: Markup) -> Self {
-        let html: Arc<str> = content.into_string().into();
+        let html: Arc<str> = crate::visible::html(&content.into_string()).into();
         let mut hasher = DefaultHasher::new();
         html.hash(&mut hasher);
         Self { id, title, html, mark: hasher.finish() }
@@ -427,5 +427,11 @@ mod tests {
             std::fs::write(dir.join(format!("{name}.html")), page).unwrap();
         }
         println!("rendered in {:?}", began.elapsed());
+    }
+
+    #[test]
+    fn a_name_cannot_reverse_the_text_after_it() {
+        let section = Section::new("slots", "Slots", html! { p { "shop\u{202e}" " is fine" } });
+        assert_eq!(&*section.html, r"<p>shop\u202e is fine</p>");
     }
 }

@@ -35,9 +35,13 @@ impl Cluster {
     /// Joins as `name` through a node's link port, without starting the node. Returns the command's
     /// error if it fails.
     pub fn join_as(&self, through: &str, token: &str, name: &str) -> Result<()> {
-        let address = format!("127.0.0.1:{}", self.node(through)?.ports.link);
+        self.join_at(&format!("127.0.0.1:{}", self.node(through)?.ports.link), token, name)
+    }
+
+    /// The same through any address.
+    pub fn join_at(&self, address: &str, token: &str, name: &str) -> Result<()> {
         let ports = Ports { link: free_port()?, gateway: free_port()?, web: free_port()? };
-        self.binary.join(&address, token, &self.guest_dir(name), name, ports, false)
+        self.binary.join(address, token, &self.guest_dir(name), name, ports, false)
     }
 
     /// The same as a host of this address, with more options.

@@ -50,6 +50,9 @@ fn a_wrong_address_is_told_at_once_and_can_be_corrected() -> Result<()> {
     );
     let cluster = Cluster::of(1).start()?;
     let token = cluster.token("n1")?;
+    let refused = cluster.join_at(&cluster.node("n1")?.gateway().to_string(), &token, "n2");
+    let refused = format!("{:#}", refused.err().context("the gateway is no link port")?);
+    ensure!(refused.contains("link port (6433 by default)"), "{refused}");
     let refused = cluster.join_from("127.0.0.2", "n1", &token, "n2", &[]);
     let refused = format!("{:#}", refused.err().context("nobody answers at 127.0.0.2")?);
     ensure!(refused.contains("n1 cannot reach n2 at 127.0.0.2:"), "{refused}");

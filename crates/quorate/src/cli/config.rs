@@ -86,13 +86,7 @@ pub async fn config(global: &Global, command: ConfigCommand) -> Result<()> {
         }
         ConfigCommand::Unset { key, dry_run } => {
             let now = current(global).await?;
-            // A trial value reveals a misspelled name, which would otherwise change nothing.
-            if let Err(error) = with_value(&now.document, &key, "0")
-                && error.to_string().contains("unknown field")
-            {
-                return Err(error);
-            }
-            apply(global, &now, &changed(&now.document, &key, None)?, dry_run).await
+            apply(global, &now, &without_value(&now.document, &key)?, dry_run).await
         }
         ConfigCommand::History => history(global).await,
         ConfigCommand::Rollback { version } => {
@@ -250,6 +244,15 @@ async fn apply(global: &Global, now: &DocumentVersion, text: &str, dry_run: bool
         false => println!("applied as version {}", answer["version"]),
     }
     Ok(())
+}
+
+/// The document without one setting.
+fn without_value(document: &Document, key: &str) -> Result<String> {
+    // A trial value reveals a misspelled name, which would otherwise change nothing.
+    match with_value(document, key, "0") {
+        Err(error) if error.to_string().contains("unknown field") => Err(error),
+        _ => changed(document, key, None),
+    }
 }
 
 /// The document with one value, in the first meaning that fits the setting's type.
@@ -421,8 +424,9 @@ mod tests {
         let with_tier = from_toml(&format!("tier = 'standard'\n{base}")).unwrap();
         assert_eq!(set("tier", "standard").unwrap(), with_tier);
         assert!(set("copys", "2").unwrap_err().to_string().contains("unknown field `copys`"));
-        let unset = changed(&from_toml(base).unwrap(), "postgresql.work_mem", None).unwrap();
-        assert_eq!(from_toml(&unset).unwrap(), from_toml("copies = 3").unwrap());
+        let unset = |key| from_toml(&without_value(&from_toml(base).unwrap(), key)?);
+        assert_eq!(unset("postgresql.work_mem").unwrap(), from_toml("copies = 3").unwrap());
+        assert!(unset("timing").is_ok() && unset("copys").is_err());
     }
 
     #[test]

@@ -247,10 +247,15 @@ fn absent(name: &str, spec: &SlotSpec) -> Vec<String> {
 /// Parses `--max-lag`. A number without a unit means seconds, which users may not expect.
 pub(super) fn max_lag(text: &str) -> Result<Duration, String> {
     let lag = super::plan::words::time(text)?;
-    if !lag.is_zero() && text.parse::<f64>().is_ok() {
-        eprintln!("note: --max-lag {text} means {text} seconds. Write {text}m for minutes");
+    if let Some(note) = missing_unit(text) {
+        eprintln!("note: {note}");
     }
     Ok(lag)
+}
+
+fn missing_unit(text: &str) -> Option<String> {
+    let is_bare = text.parse::<f64>().is_ok_and(|number| number > 0.0);
+    is_bare.then(|| format!("--max-lag {text} means {text} seconds. Write {text}m for minutes"))
 }
 
 #[cfg(test)]
@@ -340,5 +345,12 @@ mod tests {
         for part in ["not there", "quorate slots adopt stray", "slot old keeps"] {
             assert!(text.contains(part), "{part} in {text}");
         }
+    }
+
+    #[test]
+    fn a_lag_without_a_unit_means_seconds_and_gets_a_note() {
+        assert_eq!(max_lag("15"), Ok(Duration::from_secs(15)));
+        assert!(missing_unit("15").is_some_and(|note| note.contains("15 seconds")));
+        assert_eq!(["15m", "0"].map(missing_unit), [None, None]);
     }
 }

@@ -290,7 +290,7 @@ pub const ROLES_MAX: usize = 10_000;
 /// How old the known functions of a database may be when a connection is opened, in milliseconds.
 pub const FUNCTIONS_AGE_MS: u64 = 10_000;
 
-/// The same when no connection is opened for a long time.
+/// The same when no connection is opened for a long time, and for facts about all tables.
 pub const FUNCTIONS_OLD_MS: u64 = 60_000;
 
 /// Server connections that a thread tracks before closed ones are removed.
@@ -343,3 +343,9 @@ pub const CONSUMERS_WAIT_MAX: Duration = Duration::from_secs(300);
 /// How long the reader of a slot waits until a new writer has checked whether the slot lacks
 /// changes. The writer checks each second.
 pub const SLOT_JUDGED_WAIT: Duration = Duration::from_secs(10);
+
+/// How long the gateway waits for more DDL from a client, before it reads the catalog.
+pub const NEXT_DDL_WAIT: Duration = Duration::from_millis(5);
+
+/// How long the gateway searches one server for the process that a client wants to signal.
+pub const PROCESS_SEARCH_WAIT: Duration = Duration::from_secs(2);

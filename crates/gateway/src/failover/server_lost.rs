@@ -49,7 +49,8 @@ pub(crate) fn refused(relay: &mut Relay<'_>, code: [u8; 5], group: &Group) -> Op
     let account = &relay.client.account;
     if relay.server.part == Part::Replica {
         // A conflict with replay, or a shutdown. Other replicas may have neither.
-        if matches!(&code, b"40001" | b"40P01") || code.starts_with(b"57P") {
+        let is_interrupted = matches!(&code, b"40001" | b"40P01") || code.starts_with(b"57P");
+        if is_interrupted || is_fault_of_host(code) {
             return Some(After::Elsewhere(relay.server.node));
         }
         if may_lack_recent_ddl(relay, code)
@@ -82,6 +83,12 @@ pub(crate) fn refused(relay: &mut Relay<'_>, code: [u8; 5], group: &Group) -> Op
         relay.server.prepared.perhaps(&statement);
     }
     Some(After::Again)
+}
+
+/// Whether an error is about the files of one host: a missing library or dictionary, a failed read
+/// from its disk, or corrupt data.
+fn is_fault_of_host(code: [u8; 5]) -> bool {
+    matches!(&code, [b'5', b'8', ..] | b"F0000" | b"XX001" | b"XX002")
 }
 
 /// Whether the error may only mean that the replica has not replayed a recent `CREATE`, `ALTER` or

@@ -132,10 +132,14 @@ pub(crate) struct Account {
     /// How often `functions` was queried, and which of these queries the present catalog answers.
     functions_queries: Cell<u64>,
     functions_answered: Cell<u64>,
+    /// Counts changes of `functions` and of the tables' columns.
+    pub(crate) version: Cell<u64>,
     pub(crate) counters: Counters,
     pub(crate) times: Times,
     /// When `functions` was up to date, in milliseconds of the worker's clock.
     pub(crate) functions_read: Cell<u64>,
+    /// The same for its facts about all tables.
+    pub(crate) tables_read: Cell<u64>,
     /// Whether clients use `currval` or `lastval`, or functions, default values or views of the
     /// database do.
     pub(crate) recalls: Cell<bool>,
@@ -174,7 +178,9 @@ impl Account {
             functions_answered: Cell::new(0),
             counters: Counters::default(),
             times: Times::default(),
+            version: Cell::new(0),
             functions_read: Cell::new(0),
+            tables_read: Cell::new(0),
             recalls: Cell::new(false),
             habits: Habits::default(),
             reading: tokio::sync::Mutex::default(),
@@ -242,7 +248,17 @@ impl Account {
 
     /// Whether the functions are unknown, or were read at least `age_ms` ago.
     pub(crate) fn lacks_functions(&self, now: u64, age_ms: u64) -> bool {
-        !self.functions.borrow().known || now >= self.functions_read.get() + age_ms
+        self.lacks_tables(now) || now >= self.functions_read.get() + age_ms
+    }
+
+    /// Whether the next read of the catalog must cover all tables.
+    pub(crate) fn lacks_tables(&self, now: u64) -> bool {
+        !self.functions.borrow().known || now >= self.tables_read.get() + limits::FUNCTIONS_OLD_MS
+    }
+
+    /// Makes clients prepare their statements anew, instead of sharing older ones.
+    pub(crate) fn definitions_changed(&self) {
+        self.version.set(self.version.get() + 1);
     }
 
     /// Numbers a query for functions.
@@ -252,16 +268,14 @@ impl Account {
     }
 
     /// Stores the answer to query number `asked`, unless a newer query was answered before.
-    pub(crate) fn set_functions(&self, asked: u64, mut catalog: Catalog) {
+    pub(crate) fn set_functions(&self, asked: u64, catalog: Catalog) {
         if asked < self.functions_answered.get() {
             return;
         }
         self.functions_answered.set(asked);
-        let known = self.functions();
-        catalog.version = known.version;
-        if catalog != *known {
+        if catalog != *self.functions() {
             // Statements were classified with the old functions.
-            catalog.version += 1;
+            self.definitions_changed();
             *self.functions.borrow_mut() = Rc::new(catalog);
             *self.shapes.borrow_mut() = Shapes::default();
         }

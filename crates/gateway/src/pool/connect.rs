@@ -18,7 +18,8 @@ use crate::nodes::stream_header;
 use crate::nodes::world::View;
 use crate::pool::account::Account;
 use crate::pool::server::{Gone, Part, ROLE_ID, Server};
-use crate::session::{commit_floor, function_catalog};
+use crate::session::commit_floor;
+use crate::session::function_catalog::{self, Catalog};
 
 /// Opens idle connections for a coming burst: in every pool that was used, and to the present
 /// writer for every account that uses any server.
@@ -240,12 +241,20 @@ pub(crate) async fn learn_functions(
     }
     account.functions_read.set(shown);
     let asked = account.next_functions_query();
-    let answer = server.ask_catalog(function_catalog::QUERY.as_bytes()).await?;
-    let hidden = server.ask_catalog(function_catalog::HIDDEN.as_bytes()).await?;
-    let relations = server.ask_catalog(function_catalog::RELATIONS.as_bytes()).await?;
-    match answer.failed().or(hidden.failed()).or(relations.failed()) {
+    let mut known = account.functions();
+    let mut failed = None;
+    if account.lacks_tables(shown) {
+        account.tables_read.set(shown);
+        let calls = server.ask_catalog(function_catalog::CALLS.as_bytes()).await?;
+        (failed, known) = (calls.failed(), Rc::new(Catalog::empty(&calls)));
+    }
+    let [functions, hidden, relations] = known.queries();
+    let answer = server.ask_catalog(functions.as_bytes()).await?;
+    let hidden = server.ask_catalog(hidden.as_bytes()).await?;
+    let relations = server.ask_catalog(relations.as_bytes()).await?;
+    match failed.or(answer.failed()).or(hidden.failed()).or(relations.failed()) {
         None => {
-            let catalog = function_catalog::Catalog::read(&answer, &hidden, &relations);
+            let catalog = known.updated(&answer, &hidden, &relations);
             if catalog.recalls {
                 account.recalls.set(true);
             }

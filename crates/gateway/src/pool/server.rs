@@ -347,8 +347,9 @@ impl Server {
 
     /// The same for queries about the catalog. Anybody who can create objects in the database could
     /// otherwise answer with operators of their own, which would run with this connection's rights.
+    /// Compiling such a query would take longer than running it.
     pub(crate) async fn ask_catalog(&mut self, sql: &[u8]) -> Result<Answer, Gone> {
-        let safe = b"SET LOCAL search_path = pg_catalog, pg_temp; ";
+        let safe = b"SET LOCAL search_path = pg_catalog, pg_temp; SET LOCAL jit = off; ";
         self.ask_at_leisure(&[&safe[..], sql].concat()).await
     }
 

@@ -3,6 +3,7 @@
 
 use std::rc::Rc;
 
+use quorate_core::NodeId;
 use quorate_wire::Error;
 use quorate_wire::backend::Status;
 use quorate_wire::frame::{self, HEADER, body_len, take_cstr};
@@ -106,6 +107,11 @@ impl Group {
             fingerprint: 0,
             directive: None,
         }
+    }
+
+    /// The node that its comment names.
+    pub(crate) fn node(&self) -> Option<NodeId> {
+        self.directive?.node
     }
 
     fn add(&mut self, script: &Script, text: &[u8]) {
@@ -313,7 +319,7 @@ pub(crate) fn intern(
         functions: &*functions,
         whole: client.lexable,
     };
-    let of = client.mark(&functions);
+    let of = client.mark();
     statements.intern((text, types, of), &options)
 }
 

@@ -12,7 +12,7 @@ use crate::limits;
 use crate::pool::server::{Part, Server, Unnamed};
 use crate::relay::pending_answers::{Kind, Undo};
 use crate::relay::transaction::Relay;
-use crate::routing::disk_full;
+use crate::routing::{disk_full, named_node};
 use crate::session::commit_floor::Lowers;
 use crate::session::directives::{Directive, no_token, shows_token, wrong_setting};
 use crate::session::effects::{GIVEN_UP, undoes};
@@ -37,8 +37,12 @@ impl Relay<'_> {
         if self.client.unsure.is_some() && shows_token(script, sql) {
             return Some(no_token());
         }
-        let said = script.directive.and_then(|said| Directive::parse(said.of(sql)).trouble());
-        said.or_else(|| wrong_setting(self.worker, script, sql))
+        let said = script.directive.map(|said| Directive::parse(said.of(sql)));
+        if said.and_then(|said| said.node).is_some_and(|node| node != self.server.node) {
+            return Some(named_node::misplaced());
+        }
+        said.and_then(Directive::trouble)
+            .or_else(|| wrong_setting(self.worker, script, sql))
             .or_else(|| self.disk_is_full(script))
             .or_else(|| self.recalls(script))
     }

@@ -331,17 +331,27 @@ impl Relay<'_> {
         self.ask_behind();
     }
 
+    /// Passes on a text that is too long to be prepared again elsewhere, and pins the client.
+    fn parse_long(&mut self, message: Message<'_>) {
+        let name = message.body.split(|byte| *byte == 0).next().unwrap_or_default();
+        let mut whose = Whose::Ours;
+        if name.is_empty() {
+            self.drops_unnamed();
+            self.server.unnamed = Some(Unnamed::Long);
+        } else if self.client.statements.is_full() {
+            return self.too_many_statements();
+        } else if self.client.statements.insert_long(name, message.len) {
+            whose = Whose::Named(name.into());
+        }
+        self.client.pin(Pin::Long);
+        self.client.block.sends_unknown();
+        self.server.exchange.sent(Kind::Parse, false, Undo::Parsed(whose));
+        self.pass(message);
+    }
+
     fn parse(&mut self, message: Message<'_>) -> Result<(), Error> {
         if !message.is_whole() {
-            // The text is too long to be prepared again elsewhere, so the client is pinned.
-            self.client.pin(Pin::Long);
-            self.client.block.sends_unknown();
-            if message.body.first() == Some(&0) {
-                self.drops_unnamed();
-                self.server.unnamed = Some(Unnamed::Long);
-            }
-            self.server.exchange.sent(Kind::Parse, false, Undo::Parsed(Whose::Ours));
-            self.pass(message);
+            self.parse_long(message);
             return Ok(());
         }
         let worker = Rc::clone(self.worker);

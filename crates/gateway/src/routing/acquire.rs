@@ -15,9 +15,9 @@ use crate::pool::pause;
 use crate::pool::server::{Part, Server};
 use crate::relay::message_group::Group;
 use crate::routing::monotonic_reads::{self, position};
-use crate::routing::read_only;
 use crate::routing::read_route::{self, Because, Way};
 use crate::routing::server_connection::{Acquired, Missed, no_writer, pool_full, replica, writer};
+use crate::routing::{named_node, read_only};
 use crate::session::client::Client;
 use crate::session::sequences;
 
@@ -107,6 +107,11 @@ async fn find(
         if client.account.paused.get() {
             Box::pin(pause::resumed(worker, &client.account)).await?;
             view = worker.view();
+        }
+        if (group.acts_there || group.node().is_some())
+            && let Some(named) = Box::pin(named_node::acquire(worker, client, group)).await
+        {
+            return named;
         }
         if let Some(lost) = history_lost(client, &view, group) {
             return Err(Box::new(lost));
@@ -288,7 +293,7 @@ fn at_hand(client: &Client, view: &View, group: &Group) -> Option<Box<Server>> {
 }
 
 /// Records which replica serves a client.
-fn record_replica(worker: &Worker, client: &Client, node: NodeId, view: &View) {
+pub(super) fn record_replica(worker: &Worker, client: &Client, node: NodeId, view: &View) {
     worker.turned();
     client.route.set(Route::Replica);
     client.served_by(node, view);

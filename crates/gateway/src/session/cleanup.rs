@@ -15,6 +15,7 @@ use crate::routing::monotonic_reads::{self, Unsure};
 use crate::routing::read_only;
 use crate::session::client::{Block, Client, Ending, Pin};
 use crate::session::commit_floor;
+use crate::session::definitions::{self, Changes};
 use crate::session::sequences::{self, Drawn};
 use crate::session::settings::put_literal;
 
@@ -111,7 +112,13 @@ async fn tidy_up(
         // Unknown code may have deallocated prepared statements.
         server.prepared.doubt_all();
     }
-    let (now, age) = match (block.defined, block.look) {
+    if block.changes >= Changes::Columns {
+        client.account.definitions_changed();
+    }
+    client.defined_code |= block.changes == Changes::Code;
+    let is_due = client.defined_code && !Box::pin(definitions::more_follow(client)).await;
+    client.defined_code &= !is_due;
+    let (now, age) = match (is_due, block.look) {
         (true, _) => (worker.now(), 0),
         // The unknown function may be known by now.
         (false, true) => (worker.now(), limits::FUNCTIONS_UNKNOWN_AGE_MS),

@@ -24,8 +24,8 @@ use crate::relay::message_group::Peeked;
 use crate::routing::disk_full;
 use crate::routing::monotonic_reads::{Shown, Unsure, Xid, farther};
 use crate::routing::read_route::Asked;
+use crate::session::definitions::Changes;
 use crate::session::directives::Directive;
-use crate::session::function_catalog::Catalog;
 use crate::session::prepared_statements::{Described, Mine, Named, Statement};
 use crate::session::sequences::Values;
 use crate::session::settings::{ENCODING, Settings};
@@ -231,8 +231,10 @@ pub(crate) struct Block {
     pub(crate) called: bool,
     /// RESET ALL.
     pub(crate) reset_all: bool,
-    /// It may have created functions, or objects that call functions.
+    /// It may have created or dropped objects, also temporary ones.
     pub(crate) defined: bool,
+    /// What its DDL means for the gateway's cache of the catalog.
+    pub(crate) changes: Changes,
     /// A statement other than `DISCARD ALL` left or removed session state.
     pub(crate) left: bool,
     /// `DISCARD ALL` was sent.
@@ -357,6 +359,8 @@ pub(crate) struct Client {
     pub(crate) standard_strings: bool,
     /// The SQL lexer can read its encoding.
     pub(crate) lexable: bool,
+    /// It has defined code since the gateway read the catalog for it.
+    pub(crate) defined_code: bool,
     /// Its transactions are serializable by default.
     pub(crate) serializable: bool,
     /// The last values that sequences gave it.
@@ -404,6 +408,7 @@ impl Client {
             statements: Named::default(),
             unnamed: None,
             unnamed_count: 0,
+            defined_code: false,
             unnamed_told: None,
             settings: Rc::clone(&startup),
             startup,
@@ -564,10 +569,10 @@ impl Client {
         (self.unnamed, self.unnamed_told) = (statement, told.flatten());
     }
 
-    /// Identifies what the meaning of a text depends on: role, database, settings and functions.
-    pub(crate) fn mark(&self, functions: &Catalog) -> u64 {
+    /// Identifies what the meaning of a text depends on: role, database, settings and definitions.
+    pub(crate) fn mark(&self) -> u64 {
         let account = Rc::as_ptr(&self.account).addr() as u64;
-        self.settings.mark() ^ functions.version ^ account.rotate_left(32)
+        self.settings.mark() ^ self.account.version.get() ^ account.rotate_left(32)
     }
 
     pub(crate) fn pin(&self, why: Pin) {

@@ -320,6 +320,8 @@ pub(crate) async fn linked(
     // Such a group has no lasting effect, so it may run twice.
     let repeatable = group.access == Access::Read || group.only_begins || reads_only && !on_writer;
     let guarded = group.whole
+        // No other server may answer for a named replica.
+        && (on_writer || group.node().is_none())
         && retries < limits::RETRIES_MAX
         && (!on_writer || alone)
         && group.len <= limits::REPLAY_MAX

@@ -1,6 +1,7 @@
 //! Directives from clients to the gateway itself: SQL comments, and settings whose names begin with
 //! `quorate.`.
 
+use quorate_core::NodeId;
 use quorate_core::gateway::{Consistency, ReadFrom};
 use quorate_wire::backend::Report;
 use quorate_wire::frame::{HEADER, body_len};
@@ -22,6 +23,8 @@ pub(crate) struct Directive {
     consistency: Option<Consistency>,
     read_from: Option<ReadFrom>,
     max_staleness_ms: Option<u64>,
+    /// The only node that may run the statement.
+    pub(crate) node: Option<NodeId>,
     /// It has a word that the gateway does not know.
     wrong: bool,
 }
@@ -38,6 +41,8 @@ impl Directive {
                 found.read_from = Some(from);
             } else if let Some(bound) = word.strip_prefix("max_staleness=").and_then(milliseconds) {
                 found.max_staleness_ms = Some(bound);
+            } else if let Some(Ok(node)) = word.strip_prefix("node=").map(NodeId::new) {
+                found.node = Some(node);
             } else {
                 found.wrong = true;
             }
@@ -69,7 +74,8 @@ impl Directive {
             (_, Some(ReadFrom::Writer)) => Some(ReadFrom::Writer),
             (first, second) => first.or(second),
         };
-        let both = Self { wrong: self.wrong || other.wrong, read_from, ..self };
+        let node = self.node.or(other.node);
+        let both = Self { wrong: self.wrong || other.wrong, read_from, node, ..self };
         if level(self) == level(other) { both } else { both.strictest() }
     }
 
@@ -99,7 +105,7 @@ impl Directive {
         let hint = "Use a consistency level, a target or a limit (max_staleness=2s) after \
                     \"quorate:\". Consistency levels are strong, read_your_writes, monotonic, \
                     causal, bounded and eventual. Targets are writer, replica, prefer, nearest, \
-                    and the node roles ha, read, reporting, analytics and dr.";
+                    node=NAME, and the node roles ha, read, reporting, analytics and dr.";
         self.wrong.then(|| Report::error("22023", message).hint(hint))
     }
 }

@@ -14,9 +14,9 @@ use crate::relay::to_server::{XID_QUERY, XID_STATEMENT};
 use crate::relay::transaction::Relay;
 use crate::session::cleanup::suspicious;
 use crate::session::client::{Ending, Pin};
-use crate::session::directives;
 use crate::session::prepared_statements::Statement;
 use crate::session::set_statements::{changes_texts, moves};
+use crate::session::{definitions, directives};
 
 /// Servers deallocate this statement in place of a client's, which other clients may still use.
 pub(crate) const GIVEN_UP: &[u8] = b"quorate_gone";
@@ -71,6 +71,8 @@ impl Relay<'_> {
             block.wrote = true;
             block.unasked |= script.statements != 1 || takes_snapshot(script.first);
             block.defined |= matches!(script.first, Verb::Ddl) || script.statements > 1;
+            let readable = self.client.standard_strings && self.client.lexable;
+            block.changes = block.changes.max(definitions::changes(script, sql, readable));
         }
         let reads = script.access == Access::Read || !script.changes;
         if reads && matches!(self.server.part, Part::Writer(_)) {
@@ -173,6 +175,7 @@ impl Relay<'_> {
     /// this prepares.
     pub(crate) fn deallocates(&mut self, script: &Script, sql: &[u8]) -> bool {
         let Verb::Deallocate(Deallocate::One(name)) = &script.first else { return false };
+        self.client.statements.remove_long(&name.text(sql));
         let is_one = script.statements == 1 && self.client.statements.has(&name.text(sql));
         if is_one {
             self.makes_given_up();

@@ -1,4 +1,7 @@
 //! The gateway's cache of a database's functions, read from the system catalogs.
+//!
+//! Some facts need a scan of all tables. Most reads therefore cover only the default values and
+//! sequences that are newer than the last read, and keep the known facts about the rest.
 
 use foldhash::{HashMap, HashSet};
 use quorate_wire::sql::{Functions, Knowledge};
@@ -43,70 +46,41 @@ pub(crate) struct Catalog {
     /// A hash of all columns and their types. When it changes, statements may take and return
     /// something else.
     columns: Box<[u8]>,
-    /// Counts changes of this catalog.
-    pub(crate) version: u64,
+    /// The highest OID of a default value or a sequence.
+    newest: u32,
+    /// The values of [`PATTERNS`], as SQL literals.
+    patterns: [String; 4],
     /// Whether it was read from the database.
     pub(crate) known: bool,
 }
 
-/// A pattern for functions of `pg_catalog` that write, or that have other effects besides their
-/// result. PostgreSQL allows some of them in read-only transactions, and some on standbys.
-macro_rules! writing {
-    () => {
-        "'^(nextval|setval|setseed|set_config|lowrite|\
+/// The placeholders in the queries below for the answer to [`CALLS`], in the order of its columns.
+const PATTERNS: [&str; 4] = [":writing", ":leaving", ":setting", ":recalling"];
+
+/// Reads the OIDs of four groups of functions, for [`PATTERNS`]:
+///
+/// - Functions of `pg_catalog` that write, or have other effects besides their result. PostgreSQL
+///   allows some of them in read-only transactions, and some on standbys.
+/// - Functions that leave state in the session.
+/// - `set_config`.
+/// - `currval` and `lastval`.
+///
+/// The other queries search the internal form of expressions for these OIDs. PostgreSQL would wait
+/// for locks on the tables to print expressions as SQL.
+pub(crate) const CALLS: &str = "\
+SELECT string_agg(oid::text, '|') FILTER (WHERE pronamespace = 'pg_catalog'::regnamespace AND \
+proname ~ '^(nextval|setval|setseed|set_config|lowrite|\
 lo_(creat|create|export|from_bytea|import|open|put|truncate|truncate64|unlink)|\
 pg_(try_)?advisory_.*|pg_notify|txid_current|pg_current_xact_id|pg_export_snapshot|\
 pg_logical_emit_message|pg_logical_slot_get_.*|pg_replication_(slot_advance|origin_.*)|\
 pg_(create|copy|drop)_.*|pg_(switch_wal|promote|reload_conf|rotate_logfile.*|wal_replay_.*)|\
 pg_(cancel|terminate)_backend|pg_log_.*|pg_backup_.*|pg_stat_(reset.*|force_next_flush)|\
 pg_import_system_collations|brin_.*|gin_clean_pending_list|ts_stat|\
-(query|cursor|table|schema|database)_to_xml.*)$'"
-    };
-}
-
-/// A pattern for expressions in the catalog that call one of these functions. The query reads their
-/// internal form: PostgreSQL would wait for locks on the tables to print them as SQL.
-macro_rules! calls {
-    ($functions:expr) => {
-        concat!(
-            "(SELECT ':(func|opfunc)id (' || pg_catalog.string_agg(oid::pg_catalog.text, '|') \
-|| ') ' FROM pg_catalog.pg_proc WHERE ",
-            $functions,
-            ")"
-        )
-    };
-}
-
-/// The same for functions that write.
-macro_rules! calls_writing {
-    () => {
-        calls!(concat!(
-            "pronamespace = 'pg_catalog'::pg_catalog.regnamespace AND proname ~ ",
-            writing!()
-        ))
-    };
-}
-
-/// The same for functions that leave state in the session.
-macro_rules! calls_leaving {
-    () => {
-        calls!("proname ~ '^(set_config|setseed|pg_(try_)?advisory_.*|dblink.*)$'")
-    };
-}
-
-/// The same for `set_config`.
-macro_rules! calls_setting {
-    () => {
-        calls!("proname = 'set_config'")
-    };
-}
-
-/// The same for `currval` and `lastval`.
-macro_rules! calls_back {
-    () => {
-        calls!("proname IN ('currval', 'lastval')")
-    };
-}
+(query|cursor|table|schema|database)_to_xml.*)$'), \
+string_agg(oid::text, '|') FILTER (\
+WHERE proname ~ '^(set_config|setseed|pg_(try_)?advisory_.*|dblink.*)$'), \
+string_agg(oid::text, '|') FILTER (WHERE proname = 'set_config'), \
+string_agg(oid::text, '|') FILTER (WHERE proname IN ('currval', 'lastval')) FROM pg_proc";
 
 /// The condition that the function `f` is one of those with which regions exchange tables. They leave
 /// nothing in a session, and no query of an application runs them unseen.
@@ -123,7 +97,7 @@ ON r.oid = n.nspowner WHERE n.nspname = 'quorate' AND r.rolsuper)"
 /// A function is suspect if its source mentions anything that outlives a transaction, or is no
 /// readable SQL. After a call, the session is checked, or the client keeps its connection.
 /// [`Makes`] finds the settings that the source changes.
-pub(crate) const QUERY: &str = concat!(
+const QUERY: &str = concat!(
     "\
 SELECT f.proname, pg_catalog.bool_or(f.provolatile = 'v'), pg_catalog.bool_or( \
 l.lanname NOT IN ('sql', 'plpgsql', 'internal', 'c') OR code.leaves), \
@@ -145,14 +119,11 @@ FROM (SELECT CASE WHEN ",
     is_of_regions!(),
     " THEN '' WHEN f.prosqlbody IS NULL THEN f.prosrc \
 WHEN f.prosqlbody::pg_catalog.text !~ ':rtekind 0 ' \
-THEN pg_catalog.pg_get_function_sqlbody(f.oid) WHEN f.prosqlbody::pg_catalog.text ~ ",
-    calls_setting!(),
-    " THEN 'set_config(' WHEN f.prosqlbody::pg_catalog.text ~ ",
-    calls_leaving!(),
-    " THEN 'advisory' ELSE '' END) AS body(text) \
+THEN pg_catalog.pg_get_function_sqlbody(f.oid) WHEN f.prosqlbody::pg_catalog.text ~ :setting \
+THEN 'set_config(' WHEN f.prosqlbody::pg_catalog.text ~ :leaving \
+THEN 'advisory' ELSE '' END) AS body(text) \
 OFFSET 0) AS code(text, leaves) \
-WHERE f.pronamespace <> 'pg_catalog'::pg_catalog.regnamespace \
-AND f.pronamespace <> 'information_schema'::pg_catalog.regnamespace \
+WHERE f.oid >= 16384 AND f.pronamespace <> 'pg_catalog'::pg_catalog.regnamespace \
 AND (f.prosecdef OR NOT ",
     is_of_regions!(),
     ") GROUP BY f.proname LIMIT 50000"
@@ -160,15 +131,13 @@ AND (f.prosecdef OR NOT ",
 
 /// Reads what else runs code, such as default values and views. If any function is suspect, these
 /// count as suspect, too.
-pub(crate) const HIDDEN: &str = concat!(
-    "SELECT EXISTS (SELECT FROM pg_catalog.pg_attrdef WHERE adbin::pg_catalog.text ~ ",
-    calls_leaving!(),
-    "), EXISTS (SELECT FROM pg_catalog.pg_rewrite WHERE oid >= 16384 AND ev_type = '1' AND \
-ev_action::pg_catalog.text ~ ",
-    calls_leaving!(),
-    "), EXISTS (SELECT FROM pg_catalog.pg_proc f WHERE f.provolatile = 'v' AND f.prokind IN ('f', 'w') AND \
-f.pronamespace <> 'pg_catalog'::pg_catalog.regnamespace AND \
-f.pronamespace <> 'information_schema'::pg_catalog.regnamespace AND \
+const HIDDEN: &str = concat!(
+    "SELECT EXISTS (SELECT FROM pg_catalog.pg_attrdef WHERE oid > :newest AND \
+adbin::pg_catalog.text ~ :leaving), \
+EXISTS (SELECT FROM pg_catalog.pg_rewrite WHERE oid >= 16384 AND ev_type = '1' AND \
+ev_action::pg_catalog.text ~ :leaving), \
+EXISTS (SELECT FROM pg_catalog.pg_proc f WHERE f.provolatile = 'v' AND f.prokind IN ('f', 'w') AND \
+f.oid >= 16384 AND f.pronamespace <> 'pg_catalog'::pg_catalog.regnamespace AND \
 f.prorettype NOT IN ('trigger'::pg_catalog.regtype, 'event_trigger'::pg_catalog.regtype) AND NOT ",
     is_of_regions!(),
     " AND \
@@ -185,32 +154,28 @@ SELECT oprcode::pg_catalog.oid FROM pg_catalog.pg_operator WHERE oid >= 16384 UN
 SELECT castfunc FROM pg_catalog.pg_cast WHERE oid >= 16384 UNION ALL \
 SELECT aggtransfn::pg_catalog.oid FROM pg_catalog.pg_aggregate WHERE aggfnoid >= 16384 UNION ALL \
 SELECT aggfinalfn::pg_catalog.oid FROM pg_catalog.pg_aggregate WHERE aggfnoid >= 16384) AS by(id) \
-JOIN pg_catalog.pg_proc f ON f.oid = by.id \
-WHERE f.pronamespace = 'pg_catalog'::pg_catalog.regnamespace AND f.proname ~ ",
-    writing!(),
-    ") \
+WHERE ':funcid ' || by.id || ' ' ~ :writing) \
 OR EXISTS (SELECT FROM pg_catalog.pg_constraint \
-WHERE contypid <> 0 AND oid >= 16384 AND conbin::pg_catalog.text ~ ",
-    calls_writing!(),
-    "), (SELECT pg_catalog.sum(pg_catalog.hashint8(\
+WHERE contypid >= 16384 AND conbin::pg_catalog.text ~ :writing), \
+GREATEST((SELECT pg_catalog.max(oid) FROM pg_catalog.pg_attrdef), \
+(SELECT pg_catalog.max(seqrelid) FROM pg_catalog.pg_sequence)), \
+EXISTS (SELECT FROM pg_catalog.pg_foreign_table), \
+EXISTS (SELECT FROM pg_catalog.pg_sequence WHERE seqcache > 1), \
+(EXISTS (SELECT FROM pg_catalog.pg_attrdef WHERE oid > :newest AND adbin::pg_catalog.text ~ :recalling) \
+OR EXISTS (SELECT FROM pg_catalog.pg_rewrite WHERE oid >= 16384 AND ev_action::pg_catalog.text ~ :recalling) \
+OR EXISTS (SELECT FROM pg_catalog.pg_proc f \
+WHERE f.oid >= 16384 AND f.pronamespace <> 'pg_catalog'::pg_catalog.regnamespace \
+AND NOT ",
+    is_of_regions!(),
+    " AND (f.prosrc ~* '(currval|lastval)' OR f.prosqlbody::pg_catalog.text ~ :recalling)))"
+);
+
+/// A further column for [`HIDDEN`]: the hash of all columns.
+const COLUMNS: &str = ", (SELECT pg_catalog.sum(pg_catalog.hashint8(\
 pg_catalog.hashoid(a.attrelid)::pg_catalog.int8 * 65537 + pg_catalog.hashoid(a.atttypid) \
 + a.attnum * 31 + a.atttypmod)) \
 FROM pg_catalog.pg_attribute a JOIN pg_catalog.pg_class c ON c.oid = a.attrelid \
-WHERE c.oid >= 16384 AND c.relpersistence <> 't' AND a.attnum > 0), \
-EXISTS (SELECT FROM pg_catalog.pg_foreign_table), \
-EXISTS (SELECT FROM pg_catalog.pg_sequence WHERE seqcache > 1), \
-(EXISTS (SELECT FROM pg_catalog.pg_attrdef WHERE adbin::pg_catalog.text ~ ",
-    calls_back!(),
-    ") OR EXISTS (SELECT FROM pg_catalog.pg_rewrite WHERE oid >= 16384 AND ev_action::pg_catalog.text ~ ",
-    calls_back!(),
-    ") OR EXISTS (SELECT FROM pg_catalog.pg_proc f \
-WHERE f.pronamespace <> 'pg_catalog'::pg_catalog.regnamespace \
-AND NOT ",
-    is_of_regions!(),
-    " AND (f.prosrc ~* '(currval|lastval)' OR f.prosqlbody::pg_catalog.text ~ ",
-    calls_back!(),
-    ")))"
-);
+WHERE c.oid >= 16384 AND c.relpersistence <> 't' AND a.attnum > 0)";
 
 /// Reads the names of relations that run a writing built-in function when a query reads them. Views
 /// that read such a relation are included.
@@ -218,27 +183,49 @@ AND NOT ",
 /// Volatile functions of the database itself are left out: they are mostly harmless there, and
 /// standbys try them. Sequences are included, and views that read one, because a standby shows
 /// values up to 32 ahead.
-pub(crate) const RELATIONS: &str = concat!(
-    "WITH RECURSIVE behind(rel) AS (\
+const RELATIONS: &str = "\
+WITH RECURSIVE behind(rel) AS (\
 SELECT r.ev_class FROM pg_catalog.pg_rewrite r \
-WHERE r.oid >= 16384 AND r.ev_type = '1' AND r.ev_action::pg_catalog.text ~ ",
-    calls_writing!(),
-    " UNION SELECT p.polrelid FROM pg_catalog.pg_policy p WHERE p.polqual::pg_catalog.text ~ ",
-    calls_writing!(),
-    " UNION SELECT c.oid FROM pg_catalog.pg_class c \
-WHERE c.relkind = 'S' AND c.oid >= 16384 AND c.relpersistence <> 't' \
+WHERE r.oid >= 16384 AND r.ev_type = '1' AND r.ev_action::pg_catalog.text ~ :writing \
+UNION SELECT p.polrelid FROM pg_catalog.pg_policy p WHERE p.polqual::pg_catalog.text ~ :writing \
+UNION SELECT seqrelid FROM pg_catalog.pg_sequence WHERE seqrelid > :newest \
+UNION SELECT r.ev_class FROM pg_catalog.pg_rewrite r WHERE r.oid >= 16384 AND r.ev_type = '1' \
+AND EXISTS (SELECT FROM pg_catalog.pg_depend d JOIN pg_catalog.pg_sequence s ON s.seqrelid = d.refobjid \
+WHERE d.classid = 'pg_catalog.pg_rewrite'::pg_catalog.regclass AND d.objid = r.oid \
+AND d.refclassid = 'pg_catalog.pg_class'::pg_catalog.regclass OFFSET 0) \
 UNION SELECT r.ev_class FROM behind JOIN pg_catalog.pg_depend d ON d.refobjid = behind.rel \
 AND d.refclassid = 'pg_catalog.pg_class'::pg_catalog.regclass \
 AND d.classid = 'pg_catalog.pg_rewrite'::pg_catalog.regclass \
 JOIN pg_catalog.pg_rewrite r ON r.oid = d.objid AND r.ev_type = '1') \
-SELECT DISTINCT c.relname, c.relkind = 'S' FROM behind JOIN pg_catalog.pg_class c ON c.oid = behind.rel \
-WHERE c.relkind <> 'm' LIMIT 50000"
-);
+SELECT DISTINCT c.relname, c.relkind = 'S' FROM behind, LATERAL (SELECT relname, relkind \
+FROM pg_catalog.pg_class WHERE oid = behind.rel AND relkind <> 'm' \
+AND (relkind <> 'S' OR relpersistence <> 't') OFFSET 0) c LIMIT 50000";
 
 impl Catalog {
-    /// Reads the answers to [`QUERY`], [`HIDDEN`] and [`RELATIONS`].
-    pub(crate) fn read(answer: &Answer, hidden: &Answer, relations: &Answer) -> Self {
+    /// A catalog that knows only the answer to [`CALLS`]. Its queries cover all tables.
+    pub(crate) fn empty(calls: &Answer) -> Self {
+        let pattern = |column| {
+            let oids = calls.column(0, column).unwrap_or_default().iter().copied().map(char::from);
+            let oids: String = oids.filter(|c| c.is_ascii_digit() || *c == '|').collect();
+            format!("':(func|opfunc)id ({oids}) '")
+        };
+        Self { patterns: std::array::from_fn(pattern), ..Self::default() }
+    }
+
+    /// The queries that bring this catalog up to date.
+    pub(crate) fn queries(&self) -> [String; 3] {
+        let hidden = [HIDDEN, if self.known { "" } else { COLUMNS }].concat();
+        [QUERY, &hidden, RELATIONS].map(|query| {
+            let query = query.replace(":newest", &format!("'{}'", self.newest));
+            let patterns = PATTERNS.iter().zip(&self.patterns);
+            patterns.fold(query, |query, (name, pattern)| query.replace(name, pattern))
+        })
+    }
+
+    /// The catalog that follows from the answers to [`Self::queries`].
+    pub(crate) fn updated(&self, answer: &Answer, hidden: &Answer, relations: &Answer) -> Self {
         let is = |column| hidden.column(0, column) == Some(b"t");
+        let number = |text| str::from_utf8(text).ok()?.parse().ok();
         let names = |sequences: bool| {
             let is_wanted =
                 move |row: &usize| (relations.column(*row, 1) == Some(b"t")) == sequences;
@@ -249,15 +236,18 @@ impl Catalog {
             known: true,
             relations: names(false),
             sequences: names(true),
-            suspect_defaults: is(0),
+            suspect_defaults: is(0) || self.suspect_defaults,
             suspect_views: is(1),
             hidden_writes: is(2),
             foreign_tables: is(4),
             gives_ahead: is(5),
-            recalls: is(6),
-            columns: hidden.column(0, 3).unwrap_or_default().into(),
+            recalls: is(6) || self.recalls,
+            newest: hidden.column(0, 3).and_then(number).unwrap_or(0),
+            columns: hidden.column(0, 7).unwrap_or(&self.columns).into(),
+            patterns: self.patterns.clone(),
             ..Self::default()
         };
+        catalog.sequences.extend(self.sequences.iter().cloned());
         for row in 0..answer.rows.len() {
             let Some(name) = answer.column(row, 0) else { continue };
             let is = |column| answer.column(row, column) == Some(b"t");

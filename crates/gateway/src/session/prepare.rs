@@ -111,7 +111,7 @@ impl Relay<'_> {
     /// share them.
     pub(crate) fn renew(&mut self, name: &[u8]) {
         let Some(statement) = self.client.known(name) else { return };
-        if statement.of == self.client.mark(&self.client.account.functions()) {
+        if statement.of == self.client.mark() {
             return;
         }
         let statement = Rc::clone(statement);

@@ -152,6 +152,9 @@ pub(crate) struct Mine {
 #[derive(Debug, Default)]
 pub(crate) struct Named {
     known: HashMap<Box<[u8]>, Mine>,
+    /// The bytes of statements that are too long for the gateway to keep. Only the client's server
+    /// has these.
+    long: HashMap<Box<[u8]>, usize>,
     /// Bytes of names and texts. A text counts for each client that has it, although it is stored
     /// once.
     bytes: usize,
@@ -173,6 +176,21 @@ impl Named {
 
     pub(crate) fn insert(&mut self, name: Box<[u8]>, statement: Rc<Statement>) {
         self.put_back(name, Mine { statement, told: None });
+    }
+
+    /// Counts a statement that only the server keeps. False if the name is taken.
+    pub(crate) fn insert_long(&mut self, name: &[u8], len: usize) -> bool {
+        let is_free = !self.has(name) && !self.long.contains_key(name);
+        if is_free {
+            self.bytes += len;
+            self.long.insert(name.into(), len);
+        }
+        is_free
+    }
+
+    /// Stops counting such a statement.
+    pub(crate) fn remove_long(&mut self, name: &[u8]) {
+        self.bytes -= self.long.remove(name).unwrap_or(0);
     }
 
     /// Restores a statement whose removal was not carried out.
@@ -205,6 +223,7 @@ impl Named {
     }
 
     pub(crate) fn remove(&mut self, name: &[u8]) -> Option<Mine> {
+        self.remove_long(name);
         let mine = self.known.remove(name)?;
         self.bytes -= name.len() + mine.statement.parse_len();
         Some(mine)
@@ -218,8 +237,9 @@ impl Named {
     /// Removes all statements except those of these names.
     pub(crate) fn retain(&mut self, keep: impl Fn(&[u8]) -> bool) {
         self.known.retain(|name, _| keep(name));
-        let known = self.known.iter();
-        self.bytes = known.map(|(name, mine)| name.len() + mine.statement.parse_len()).sum();
+        self.long.retain(|name, _| keep(name));
+        let known = self.known.iter().map(|(name, mine)| name.len() + mine.statement.parse_len());
+        self.bytes = known.chain(self.long.values().copied()).sum();
     }
 }
 

@@ -172,6 +172,14 @@ async fn the_text_of_prepared_statements_is_limited(mode: Mode) -> Result<()> {
     let had = prepares(&mut raw, most + 1, &text).await?;
     assert!(had <= most, "{had} statements of a megabyte");
     assert_eq!(raw.exchange(Say::new().run("s0", &[])).await?.value(), "1");
+    // Texts that only the server keeps count, too, until the client frees them.
+    let mut raw = door.raw().await?;
+    let text = format!("SELECT 1 /*{}*/", "x".repeat(limits::NAMED_BYTES_MAX / 4));
+    assert_eq!(prepares(&mut raw, 5, &text).await?, 4);
+    raw.exchange(Say::new().close(b'S', "s0").sync()).await?.ok();
+    assert_eq!(prepares(&mut raw, 1, &text).await?, 1);
+    raw.ask("DEALLOCATE s0").await?.ok();
+    assert_eq!(prepares(&mut raw, 1, &text).await?, 1);
     Ok(())
 }
 

@@ -21,6 +21,10 @@ in_both_modes! {
     a_read_on_a_silent_host_is_repeated_elsewhere
     silent_hosts_keep_no_client_from_the_writer
     a_conflict_with_replay_sends_a_read_to_another_replica
+    a_read_that_needs_a_missing_file_is_repeated_elsewhere
+    a_read_on_a_replica_can_be_found_and_ended
+    a_process_id_of_two_servers_is_not_signalled
+    a_named_node_has_no_substitute
     reads_for_replicas_only_never_end_on_the_writer
     reads_do_not_wait_for_each_replica_that_is_full
     a_cancel_request_does_not_hit_an_abandoned_connection
@@ -128,6 +132,71 @@ async fn a_conflict_with_replay_sends_a_read_to_another_replica(mode: Mode) -> R
         twin(&door);
         assert_eq!(raw.value("SELECT * FROM alone").await?, "standby", "{read_from}");
     }
+    Ok(())
+}
+
+async fn a_read_that_needs_a_missing_file_is_repeated_elsewhere(mode: Mode) -> Result<()> {
+    let fails = "CREATE FUNCTION fails(code text) RETURNS text STABLE LANGUAGE plpgsql AS $$ BEGIN
+        IF pg_is_in_recovery() THEN RAISE USING ERRCODE = code; END IF; RETURN 'writer';
+    END $$";
+    let (door, mut raw) = reading(mode, "").await?;
+    door.define(fails).await?;
+    door.standby_follows().await?;
+    for code in ["58P01", "58030", "F0000", "XX001"] {
+        assert_eq!(raw.value(&format!("SELECT fails('{code}')")).await?, "writer");
+    }
+    assert_eq!(raw.ask("SELECT fails('22012')").await?.code(), "22012");
+    Ok(())
+}
+
+/// A comment that names the standby.
+fn on_standby(door: &Door) -> String {
+    let mut name = String::new();
+    door.change(|view| name = view.replicas[0].node.to_string());
+    format!("/* quorate: node={name} */")
+}
+
+const SLEEPER: &str = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+
+async fn a_read_on_a_replica_can_be_found_and_ended(mode: Mode) -> Result<()> {
+    let (door, mut raw) = reading(mode, HANGING).await?;
+    let mut admin = door.raw().await?;
+    for as_parameter in [false, true] {
+        hangs(&door, &mut raw).await?;
+        let pid = admin.value(&format!("{} {SLEEPER}", on_standby(&door))).await?;
+        let cancel = match as_parameter {
+            true => Say::new().parse("", "SELECT pg_cancel_backend($1)").run("", &[&pid]),
+            false => Say::new().query(&format!("SELECT pg_cancel_backend({pid})")),
+        };
+        assert_eq!(admin.exchange(cancel).await?.value(), "t");
+        assert_eq!(raw.answer().await?.code(), "57014");
+    }
+    Ok(())
+}
+
+async fn a_process_id_of_two_servers_is_not_signalled(mode: Mode) -> Result<()> {
+    let (door, mut raw) = reading(mode, HANGING).await?;
+    hangs(&door, &mut raw).await?;
+    let (mut admin, there) = (door.raw().await?, on_standby(&door));
+    let pid = admin.value(&format!("{there} {SLEEPER}")).await?;
+    twin(&door);
+    door.heard().await;
+    let cancel = format!("SELECT pg_cancel_backend({pid})");
+    assert_eq!(admin.ask(&cancel).await?.code(), "22023");
+    assert!(raw.is_silent().await);
+    assert_eq!(admin.value(&format!("{there} {cancel}")).await?, "t");
+    assert_eq!(raw.answer().await?.code(), "57014");
+    Ok(())
+}
+
+async fn a_named_node_has_no_substitute(mode: Mode) -> Result<()> {
+    let (door, mut raw) = reading(mode, "CREATE TABLE t (a int)").await?;
+    let there = on_standby(&door);
+    assert_eq!(raw.ask(&format!("{there} INSERT INTO t VALUES (1)")).await?.code(), "25006");
+    assert_eq!(raw.ask(&format!("{there} SELECT pg_advisory_lock(1)")).await?.code(), "22023");
+    assert_eq!(raw.ask("/* quorate: node=nobody */ SELECT 1").await?.code(), "57P03");
+    raw.ask("BEGIN").await?.ok();
+    assert_eq!(raw.ask(&format!("{there} SELECT 1")).await?.code(), "22023");
     Ok(())
 }
 

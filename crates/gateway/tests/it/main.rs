@@ -9,6 +9,7 @@ mod console;
 mod constants;
 mod cut;
 mod cut_off;
+mod definitions;
 mod door;
 mod elsewhere;
 mod evict;

@@ -153,6 +153,8 @@ async fn a_writer_of_another_term_gets_no_request_for_the_old_one(mode: Mode) ->
     let door = Door::with(mode, |wanted| wanted.hold_ms = 300).await?;
     let mut raw = door.raw().await?;
     raw.ask("CREATE TABLE t(i int)").await?.ok();
+    // A request on an old connection could cross its end, and would have an unknown outcome.
+    door.console().await?.ask("RECONNECT").await?.ok();
     // The writer's node serves in the next term, and the gateway does not know that yet.
     door.gate.open(NEXT);
     door.gate.renew(NEXT, FOREVER);

@@ -1,0 +1,216 @@
+//! Statements for one certain server: those with a comment such as `/* quorate: node=n2 */`, and
+//! those that cancel or terminate a process on a replica.
+
+use std::rc::Rc;
+
+use quorate_core::NodeId;
+use quorate_core::because::list;
+use quorate_core::gateway::PoolMode;
+use quorate_wire::backend::Report;
+use quorate_wire::frame::{HEADER, body_len};
+use quorate_wire::sql::statements;
+use tokio::time::timeout;
+
+use crate::limits;
+use crate::listener::worker::Worker;
+use crate::metrics::counters::Route;
+use crate::pool::server::Server;
+use crate::relay::message_group::Group;
+use crate::routing::acquire::{present_writer, record_replica};
+use crate::routing::read_only;
+use crate::routing::read_route::Because;
+use crate::routing::server_connection::{Acquired, Missed, pool_full, replica, writer};
+use crate::session::client::Client;
+use crate::session::directives::first_text;
+
+/// A connection to the server that a group is meant for. `None`: the usual routing applies.
+pub(crate) async fn acquire(
+    worker: &Rc<Worker>,
+    client: &Client,
+    group: &Group,
+) -> Option<Acquired> {
+    // A replica cannot keep anything for a client.
+    let is_possible = group.whole
+        && group.plain
+        && group.texts == 1
+        && !group.stays
+        && client.account.spec().mode == PoolMode::Transaction;
+    let node = match group.node() {
+        Some(_) if !is_possible => return Some(Err(Box::new(misplaced()))),
+        Some(node) => node,
+        None if !is_possible => return None,
+        None => match replica_of(worker, client, signalled(client)?).await? {
+            Ok(node) => node,
+            Err(ambiguous) => return Some(Err(ambiguous)),
+        },
+    };
+    Some(connection(worker, client, group, node).await)
+}
+
+/// The error for a comment that names a node which cannot run the statement.
+pub(crate) fn misplaced() -> Report {
+    Report::error("22023", "the gateway cannot send this statement to the node in its comment").hint(
+        "Use node= with a single query, outside of a transaction block. The session must not be \
+         pinned to a server connection.",
+    )
+}
+
+async fn connection(worker: &Rc<Worker>, client: &Client, group: &Group, node: NodeId) -> Acquired {
+    let (view, account) = (worker.view(), &client.account);
+    let unavailable = |why: &str| {
+        let report = Report::error("57P03", format!("the gateway cannot use node {node}: {why}"));
+        Box::new(report.hint("Nothing ran. Check the node's name and state with quorate status."))
+    };
+    if view.writer.is_some_and(|writer| writer.node == node) {
+        read_only::allows_writer(client, group)?;
+        client.route.set(Route::Writer(Because::Asked));
+        return present_writer(worker, client, group).await;
+    }
+    let found = view.replicas.iter().find(|r| r.node == node);
+    let found = found.ok_or_else(|| unavailable("no such node serves reads"))?;
+    match replica(worker, (account, &client.settings), &view, (node, found.incarnation)).await {
+        Ok(server) => {
+            record_replica(worker, client, node, &view);
+            Ok(server)
+        }
+        Err(Missed::Full(full)) => Err(Box::new(pool_full(account, full))),
+        Err(Missed::Away) => Err(unavailable("its server accepts no connection")),
+    }
+}
+
+/// The replica on which a process of this ID is busy, if there is one. Process IDs are unique only
+/// on one host, so another server with the same ID is an error.
+async fn replica_of(
+    worker: &Rc<Worker>,
+    client: &Client,
+    pid: i32,
+) -> Option<Result<NodeId, Box<Report>>> {
+    let (view, pool) = (worker.view(), (&client.account, &client.settings));
+    let mut nodes = Vec::new();
+    for r in view.replicas.iter().filter(|r| !view.silent.contains(&r.node)) {
+        let server = async { replica(worker, pool, &view, (r.node, r.incarnation)).await.ok() };
+        // PostgreSQL shows the state only to roles that may see the process's query.
+        if has_process(client, server, pid, "state <> 'idle'").await {
+            nodes.push(r.node);
+        }
+    }
+    let first = *nodes.first()?;
+    let server = async { writer(worker, pool.0, pool.1).await.ok() };
+    if let Some(at) = view.writer
+        && has_process(client, server, pid, "true").await
+    {
+        nodes.push(at.node);
+    }
+    let ambiguous = || {
+        let message = format!("{} each have a process with ID {pid}", list(&nodes));
+        let hint = format!("Nothing ran. Name the node in a comment: /* quorate: node={first} */");
+        Box::new(Report::error("22023", message).hint(hint))
+    };
+    Some(if nodes.len() == 1 { Ok(first) } else { Err(ambiguous()) })
+}
+
+/// Whether a server has such a process. A server that does not answer in time has none.
+async fn has_process(
+    client: &Client,
+    server: impl Future<Output = Option<Box<Server>>>,
+    pid: i32,
+    condition: &str,
+) -> bool {
+    let sql = format!(
+        "SELECT FROM pg_stat_activity WHERE pid = {pid} AND pid <> pg_backend_pid() AND {condition}"
+    );
+    let asked = async {
+        let mut server = server.await?;
+        let answer = server.ask_catalog(sql.as_bytes()).await.ok()?;
+        client.account.put(server);
+        Some(!answer.rows.is_empty())
+    };
+    timeout(limits::PROCESS_SEARCH_WAIT, asked).await == Ok(Some(true))
+}
+
+/// The process ID, if the client's next statement only cancels or terminates one process.
+fn signalled(client: &Client) -> Option<i32> {
+    let (sql, _) = first_text(client)?;
+    match argument(&sql)? {
+        b"$1" => first_parameter(&client.end.stash),
+        literal => str::from_utf8(literal).ok()?.trim_matches('\'').parse().ok(),
+    }
+}
+
+/// The first argument in `SELECT pg_cancel_backend(…)` or `SELECT pg_terminate_backend(…)`, if it is
+/// a single token.
+fn argument(sql: &[u8]) -> Option<&[u8]> {
+    let pieces = statements(sql)?.pop()?.pieces;
+    let words: Vec<_> = pieces.iter().map(|(_, span)| span.of(sql).to_ascii_lowercase()).collect();
+    let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+    let ([b"select", b"pg_catalog", b".", call @ ..] | [b"select", call @ ..]) = &words[..] else {
+        return None;
+    };
+    let [b"pg_cancel_backend" | b"pg_terminate_backend", b"(", _, rest @ ..] = call else {
+        return None;
+    };
+    let ([b"::", _, end @ ..] | end) = rest;
+    let is_all = matches!(end, [b")"] | [b",", _, b")"] | [b")", b"as", _]);
+    is_all.then(|| pieces[words.len() - rest.len() - 1].1.of(sql))
+}
+
+/// The first value of the first Bind among these messages, as an integer.
+fn first_parameter(mut messages: &[u8]) -> Option<i32> {
+    let bind = loop {
+        let header = messages.first_chunk::<HEADER>()?;
+        let (message, rest) = messages.split_at_checked(HEADER + body_len(header).ok()?)?;
+        match header[0] {
+            b'B' => break &message[HEADER..],
+            b'S' => return None,
+            _ => messages = rest,
+        }
+    };
+    // Two names come first, then the formats, the number of values, and each value's length.
+    let (formats, rest) = bind.splitn(3, |byte| *byte == 0).nth(2)?.split_first_chunk::<2>()?;
+    let (formats, rest) = rest.split_at_checked(2 * usize::from(u16::from_be_bytes(*formats)))?;
+    let (len, rest) = rest.get(2..)?.split_first_chunk::<4>()?;
+    let value = rest.get(..usize::try_from(i32::from_be_bytes(*len)).ok()?)?;
+    match (formats.starts_with(&[0, 1]), value) {
+        (false, text) => str::from_utf8(text).ok()?.parse().ok(),
+        (true, &[high, low]) => Some(i16::from_be_bytes([high, low]).into()),
+        (true, _) => Some(i32::from_be_bytes(value.try_into().ok()?)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_wire::frame::put;
+
+    use super::*;
+
+    #[test]
+    fn only_a_signal_to_one_process_has_an_argument() {
+        for (sql, expected) in [
+            ("select pg_cancel_backend(4711);", Some("4711")),
+            ("SELECT pg_catalog.PG_TERMINATE_BACKEND($1::int, 100)", Some("$1")),
+            ("SELECT pg_cancel_backend('7') AS done", Some("'7'")),
+            ("SELECT pg_cancel_backend(7 + 1)", None),
+            ("SELECT pg_cancel_backend(7), nextval('s')", None),
+            ("SELECT pg_cancel_backend(pid) FROM pg_stat_activity", None),
+            ("SELECT pg_advisory_xact_lock(7)", None),
+        ] {
+            assert_eq!(argument(sql.as_bytes()), expected.map(str::as_bytes), "{sql}");
+        }
+    }
+
+    #[test]
+    fn a_process_id_may_be_text_or_binary() {
+        for (values, expected) in [
+            (&b"\0\0\0\x01\0\0\0\x03258"[..], Some(258)),
+            (b"\0\x01\0\x01\0\x01\0\0\0\x02\x01\x02", Some(258)),
+            (b"\0\x01\0\x01\0\x01\0\0\0\x04\0\0\x01\x02", Some(258)),
+            (b"\0\0\0\x01\xff\xff\xff\xff", None),
+            (b"\xff\xff", None),
+        ] {
+            let mut messages = bytes::BytesMut::new();
+            put(&mut messages, b'P', |out| out.extend_from_slice(b"\0SELECT\0\0\0"));
+            put(&mut messages, b'B', |out| out.extend_from_slice(&[b"\0s\0", values].concat()));
+            assert_eq!(first_parameter(&messages), expected, "{values:?}");
+        }
+    }
+}

@@ -74,7 +74,7 @@ pub const ALTERED_MAX: usize = 32;
 pub const ALTERED_BYTES_MAX: u64 = 1024 * 1024;
 /// How often a standby looks for the libraries that functions need, and how long one query may take.
 pub const LIBRARIES_EVERY: Duration = Duration::from_secs(10);
-/// How many databases it checks each time.
+/// How many databases a standby checks each time.
 pub const LIBRARIES_DATABASES: usize = 4;
 /// How many missing libraries a node reports.
 pub const LIBRARIES_MAX: usize = 16;

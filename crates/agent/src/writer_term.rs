@@ -260,8 +260,8 @@ async fn drain(node: &Node, target: Option<NodeId>, over: &Over) -> Result<(), S
         tracing::info!("transactions are still running: ending their sessions for the switchover");
     }
     step(Gate::close)?;
-    // Sessions end at once, but a running statement continues, and may commit. Idle connections of
-    // pools get no more statements.
+    // Sessions end at once, but a running statement continues, and may commit. Gateways send no
+    // more statements to their idle connections.
     let quiet = async {
         while database.admin.busy_backends().await.unwrap_or(0) > 0 {
             tokio::time::sleep(Duration::from_millis(2)).await;

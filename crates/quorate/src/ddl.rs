@@ -320,7 +320,7 @@ fn effect(words: &Words) -> Effect {
             Lock::Rows,
             "writes every row, and keeps the old versions until the transaction ends",
             "`quorate backfill`: changes a few thousand rows per transaction, and waits \
-             while a replica lags",
+             while a standby lags",
         ),
         "update" | "delete" | "insert" | "merge" | "copy" => Effect {
             lock: Lock::Rows,
@@ -378,7 +378,7 @@ fn create(words: &Words) -> Effect {
     if words.begins(&["create", "extension"]) {
         return Effect {
             weight: Weight::Moment,
-            instead: "first install the extension's files on every node: replicas need them too",
+            instead: "first install the extension's files on every node: standbys need them too",
             subscribers: "create the extension on each subscriber: replication omits extensions",
             ..Effect::HARMLESS
         };

@@ -28,7 +28,8 @@ pub(crate) async fn run(node: Arc<Node>) {
             match timeout(LIBRARIES_EVERY, database.admin.missing_libraries(&name)).await {
                 Ok(Ok(libraries)) if !libraries.is_empty() => missing.insert(name, libraries),
                 // After an error, the database may be gone.
-                _ => missing.remove(&name),
+                Ok(_) => missing.remove(&name),
+                Err(_) => continue,
             };
         }
         let all: BTreeSet<_> = missing.values().flatten().cloned().collect();

@@ -138,8 +138,10 @@ pub(crate) struct Account {
     pub(crate) times: Times,
     /// When `functions` was up to date, in milliseconds of the worker's clock.
     pub(crate) functions_read: Cell<u64>,
-    /// The same for its facts about all tables.
-    pub(crate) tables_read: Cell<u64>,
+    /// The same for the last scan of all tables. `None`: a scan is due.
+    pub(crate) tables_read: Cell<Option<u64>>,
+    /// When a client last defined code.
+    pub(crate) code_defined: Cell<Option<u64>>,
     /// Whether clients use `currval` or `lastval`, or functions, default values or views of the
     /// database do.
     pub(crate) recalls: Cell<bool>,
@@ -180,7 +182,8 @@ impl Account {
             times: Times::default(),
             version: Cell::new(0),
             functions_read: Cell::new(0),
-            tables_read: Cell::new(0),
+            tables_read: Cell::new(None),
+            code_defined: Cell::new(None),
             recalls: Cell::new(false),
             habits: Habits::default(),
             reading: tokio::sync::Mutex::default(),
@@ -246,14 +249,17 @@ impl Account {
         Rc::clone(&self.functions.borrow())
     }
 
-    /// Whether the functions are unknown, or were read at least `age_ms` ago.
+    /// Whether the functions are unknown or outdated, or were read at least `age_ms` ago.
     pub(crate) fn lacks_functions(&self, now: u64, age_ms: u64) -> bool {
-        self.lacks_tables(now) || now >= self.functions_read.get() + age_ms
+        let read = self.functions_read.get();
+        let lacks_code = self.code_defined.get().is_some_and(|at| read < at && at <= now);
+        lacks_code || self.lacks_tables(now) || now >= read + age_ms
     }
 
     /// Whether the next read of the catalog must cover all tables.
     pub(crate) fn lacks_tables(&self, now: u64) -> bool {
-        !self.functions.borrow().known || now >= self.tables_read.get() + limits::FUNCTIONS_OLD_MS
+        let is_old = self.tables_read.get().is_none_or(|at| now >= at + limits::FUNCTIONS_OLD_MS);
+        is_old || !self.functions.borrow().known
     }
 
     /// Makes clients prepare their statements anew, instead of sharing older ones.

@@ -236,7 +236,10 @@ pub(crate) async fn learn_functions(
             now.saturating_sub(late.unwrap_or(now))
         }
     };
-    if !account.lacks_functions(shown, age_ms) {
+    // A replica that lags must not replace newer knowledge.
+    if shown < account.functions_read.get() && account.functions().known
+        || !account.lacks_functions(shown, age_ms)
+    {
         return Ok(());
     }
     account.functions_read.set(shown);
@@ -244,7 +247,7 @@ pub(crate) async fn learn_functions(
     let mut known = account.functions();
     let mut failed = None;
     if account.lacks_tables(shown) {
-        account.tables_read.set(shown);
+        account.tables_read.set(Some(shown));
         let calls = server.ask_catalog(function_catalog::CALLS.as_bytes()).await?;
         (failed, known) = (calls.failed(), Rc::new(Catalog::empty(&calls)));
     }

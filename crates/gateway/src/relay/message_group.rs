@@ -109,7 +109,7 @@ impl Group {
         }
     }
 
-    /// The node that its comment names.
+    /// The node that the group's comment names.
     pub(crate) fn node(&self) -> Option<NodeId> {
         self.directive?.node
     }

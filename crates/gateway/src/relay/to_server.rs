@@ -380,7 +380,7 @@ impl Relay<'_> {
             }
             return Ok(());
         }
-        if self.client.statements.has(name) {
+        if self.client.statements.is_taken(name) {
             self.duplicate(name, &statement);
             return Ok(());
         }

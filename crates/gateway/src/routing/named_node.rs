@@ -1,4 +1,4 @@
-//! Statements for one certain server: those with a comment such as `/* quorate: node=n2 */`, and
+//! Statements for a specific server: those with a comment such as `/* quorate: node=n2 */`, and
 //! those that cancel or terminate a process on a replica.
 
 use std::rc::Rc;
@@ -14,12 +14,13 @@ use tokio::time::timeout;
 use crate::limits;
 use crate::listener::worker::Worker;
 use crate::metrics::counters::Route;
-use crate::pool::server::Server;
+use crate::pool::connect;
+use crate::pool::server::{Part, Server};
 use crate::relay::message_group::Group;
-use crate::routing::acquire::{present_writer, record_replica};
-use crate::routing::read_only;
+use crate::routing::acquire::record_replica;
 use crate::routing::read_route::Because;
-use crate::routing::server_connection::{Acquired, Missed, pool_full, replica, writer};
+use crate::routing::server_connection::{Acquired, Missed, pool_full, replica};
+use crate::routing::{monotonic_reads, read_only};
 use crate::session::client::Client;
 use crate::session::directives::first_text;
 
@@ -29,33 +30,30 @@ pub(crate) async fn acquire(
     client: &Client,
     group: &Group,
 ) -> Option<Acquired> {
-    // A replica cannot keep anything for a client.
-    let is_possible = group.whole
-        && group.plain
-        && group.texts == 1
-        && !group.stays
-        && client.account.spec().mode == PoolMode::Transaction;
-    let node = match group.node() {
-        Some(_) if !is_possible => return Some(Err(Box::new(misplaced()))),
-        Some(node) => node,
-        None if !is_possible => return None,
-        None => match replica_of(worker, client, signalled(client)?).await? {
-            Ok(node) => node,
-            Err(ambiguous) => return Some(Err(ambiguous)),
-        },
-    };
-    Some(connection(worker, client, group, node).await)
+    match group.node() {
+        Some(node) => Some(named(worker, client, group, node).await),
+        None if group.whole && suits_replica(client, group) => {
+            replica_of(worker, client, signalled(client)?).await
+        }
+        None => None,
+    }
+}
+
+/// Whether a group is a single statement that pins no client. The gateway never pins a client to a
+/// replica.
+fn suits_replica(client: &Client, group: &Group) -> bool {
+    group.texts == 1
+        && !(group.many || group.begins || group.stays || group.prepares)
+        && client.account.spec().mode == PoolMode::Transaction
 }
 
 /// The error for a comment that names a node which cannot run the statement.
 pub(crate) fn misplaced() -> Report {
-    Report::error("22023", "the gateway cannot send this statement to the node in its comment").hint(
-        "Use node= with a single query, outside of a transaction block. The session must not be \
-         pinned to a server connection.",
-    )
+    Report::error("22023", "the gateway cannot send this statement to the node that node= names")
+        .hint("Use node= with a single statement, outside a transaction block, in an unpinned session.")
 }
 
-async fn connection(worker: &Rc<Worker>, client: &Client, group: &Group, node: NodeId) -> Acquired {
+async fn named(worker: &Rc<Worker>, client: &Client, group: &Group, node: NodeId) -> Acquired {
     let (view, account) = (worker.view(), &client.account);
     let unavailable = |why: &str| {
         let report = Report::error("57P03", format!("the gateway cannot use node {node}: {why}"));
@@ -64,68 +62,72 @@ async fn connection(worker: &Rc<Worker>, client: &Client, group: &Group, node: N
     if view.writer.is_some_and(|writer| writer.node == node) {
         read_only::allows_writer(client, group)?;
         client.route.set(Route::Writer(Because::Asked));
-        return present_writer(worker, client, group).await;
+        return monotonic_reads::writer(worker, client, group).await;
+    }
+    if !suits_replica(client, group) {
+        return Err(Box::new(misplaced()));
     }
     let found = view.replicas.iter().find(|r| r.node == node);
-    let found = found.ok_or_else(|| unavailable("no such node serves reads"))?;
+    let found = found.ok_or_else(|| unavailable("the node is unknown or serves no reads"))?;
     match replica(worker, (account, &client.settings), &view, (node, found.incarnation)).await {
         Ok(server) => {
             record_replica(worker, client, node, &view);
             Ok(server)
         }
         Err(Missed::Full(full)) => Err(Box::new(pool_full(account, full))),
-        Err(Missed::Away) => Err(unavailable("its server accepts no connection")),
+        Err(Missed::Away) => Err(unavailable("the node's server rejects connections")),
     }
 }
 
-/// The replica on which a process of this ID is busy, if there is one. Process IDs are unique only
-/// on one host, so another server with the same ID is an error.
-async fn replica_of(
-    worker: &Rc<Worker>,
-    client: &Client,
-    pid: i32,
-) -> Option<Result<NodeId, Box<Report>>> {
-    let (view, pool) = (worker.view(), (&client.account, &client.settings));
-    let mut nodes = Vec::new();
+/// A connection to the replica on which a process of this ID is busy, if there is one. Process IDs
+/// are unique only on one host, so another server with the same ID is an error.
+async fn replica_of(worker: &Rc<Worker>, client: &Client, pid: i32) -> Option<Acquired> {
+    let view = worker.view();
+    let (mut nodes, mut found) = (Vec::new(), None);
+    // A broken replica must not keep an operator from ending a statement on the writer.
     for r in view.replicas.iter().filter(|r| !view.silent.contains(&r.node)) {
-        let server = async { replica(worker, pool, &view, (r.node, r.incarnation)).await.ok() };
-        // PostgreSQL shows the state only to roles that may see the process's query.
-        if has_process(client, server, pid, "state <> 'idle'").await {
+        if let Some((server, true)) =
+            search(worker, client, (r.node, r.here), Part::Replica, pid).await
+        {
             nodes.push(r.node);
+            found.get_or_insert(server);
         }
     }
-    let first = *nodes.first()?;
-    let server = async { writer(worker, pool.0, pool.1).await.ok() };
-    if let Some(at) = view.writer
-        && has_process(client, server, pid, "true").await
-    {
-        nodes.push(at.node);
+    let server = found?;
+    if let Some(at) = view.writer {
+        let asked = search(worker, client, (at.node, at.here), Part::Writer(at.term), pid).await;
+        nodes.extend(asked.is_none_or(|(_, has)| has).then_some(at.node));
     }
-    let ambiguous = || {
-        let message = format!("{} each have a process with ID {pid}", list(&nodes));
-        let hint = format!("Nothing ran. Name the node in a comment: /* quorate: node={first} */");
-        Box::new(Report::error("22023", message).hint(hint))
-    };
-    Some(if nodes.len() == 1 { Ok(first) } else { Err(ambiguous()) })
+    if nodes.len() > 1 {
+        let message = format!("{} may each have a process with ID {pid}", list(&nodes));
+        let hint =
+            format!("Nothing ran. Name the node in a comment: /* quorate: node={} */", nodes[0]);
+        return Some(Err(Box::new(Report::error("22023", message).hint(hint))));
+    }
+    record_replica(worker, client, server.node, &view);
+    Some(Ok(server))
 }
 
-/// Whether a server has such a process. A server that does not answer in time has none.
-async fn has_process(
+/// Asks a server whether it has a process. `None` after a timeout or an error. The connection
+/// belongs to no pool, because the statements that must end may fill the pool.
+async fn search(
+    worker: &Rc<Worker>,
     client: &Client,
-    server: impl Future<Output = Option<Box<Server>>>,
+    at: (NodeId, bool),
+    part: Part,
     pid: i32,
-    condition: &str,
-) -> bool {
+) -> Option<(Box<Server>, bool)> {
+    // PostgreSQL shows the state only to roles that may see the process's query.
+    let busy = if part == Part::Replica { "AND state <> 'idle'" } else { "" };
     let sql = format!(
-        "SELECT FROM pg_stat_activity WHERE pid = {pid} AND pid <> pg_backend_pid() AND {condition}"
+        "SELECT FROM pg_stat_activity WHERE pid = {pid} AND pid <> pg_backend_pid() {busy}"
     );
     let asked = async {
-        let mut server = server.await?;
+        let mut server = connect::open(worker, &client.account, at, part).await.ok()?;
         let answer = server.ask_catalog(sql.as_bytes()).await.ok()?;
-        client.account.put(server);
-        Some(!answer.rows.is_empty())
+        answer.failed().is_none().then_some((server, !answer.rows.is_empty()))
     };
-    timeout(limits::PROCESS_SEARCH_WAIT, asked).await == Ok(Some(true))
+    timeout(limits::PROCESS_SEARCH_WAIT, asked).await.ok()?
 }
 
 /// The process ID, if the client's next statement only cancels or terminates one process.

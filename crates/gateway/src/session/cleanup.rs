@@ -9,13 +9,12 @@ use quorate_core::gateway::{PoolMode, SynchronousCommit};
 
 use crate::limits;
 use crate::listener::worker::Worker;
-use crate::pool::connect::learn_functions;
 use crate::pool::server::{Answer, Gone, Part, Server, Unnamed};
 use crate::routing::monotonic_reads::{self, Unsure};
 use crate::routing::read_only;
 use crate::session::client::{Block, Client, Ending, Pin};
 use crate::session::commit_floor;
-use crate::session::definitions::{self, Changes};
+use crate::session::definitions;
 use crate::session::sequences::{self, Drawn};
 use crate::session::settings::put_literal;
 
@@ -112,21 +111,7 @@ async fn tidy_up(
         // Unknown code may have deallocated prepared statements.
         server.prepared.doubt_all();
     }
-    if block.changes >= Changes::Columns {
-        client.account.definitions_changed();
-    }
-    client.defined_code |= block.changes == Changes::Code;
-    let is_due = client.defined_code && !Box::pin(definitions::more_follow(client)).await;
-    client.defined_code &= !is_due;
-    let (now, age) = match (is_due, block.look) {
-        (true, _) => (worker.now(), 0),
-        // The unknown function may be known by now.
-        (false, true) => (worker.now(), limits::FUNCTIONS_UNKNOWN_AGE_MS),
-        (false, false) => (worker.coarse(), limits::FUNCTIONS_OLD_MS),
-    };
-    if client.account.lacks_functions(now, age) {
-        Box::pin(learn_functions(worker, &client.account, server, (now, age))).await?;
-    }
+    definitions::follow(worker, client, server, block).await?;
     if looks {
         server.asks_xid = false;
         Box::pin(look(client, server, &block.in_code, pin)).await?;

@@ -233,7 +233,7 @@ pub(crate) struct Block {
     pub(crate) reset_all: bool,
     /// It may have created or dropped objects, also temporary ones.
     pub(crate) defined: bool,
-    /// What its DDL means for the gateway's cache of the catalog.
+    /// The effect of its DDL on the gateway's cache of the catalog.
     pub(crate) changes: Changes,
     /// A statement other than `DISCARD ALL` left or removed session state.
     pub(crate) left: bool,
@@ -359,7 +359,7 @@ pub(crate) struct Client {
     pub(crate) standard_strings: bool,
     /// The SQL lexer can read its encoding.
     pub(crate) lexable: bool,
-    /// It has defined code since the gateway read the catalog for it.
+    /// The gateway must read the catalog for this client when its series of DDL ends.
     pub(crate) defined_code: bool,
     /// Its transactions are serializable by default.
     pub(crate) serializable: bool,

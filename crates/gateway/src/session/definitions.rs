@@ -1,4 +1,4 @@
-//! What a client's DDL means for the gateway's cache of the catalog.
+//! Classifies DDL by its effect on the gateway's cache of the catalog.
 //!
 //! Reading the catalog delays the client's next statement by milliseconds. So the gateway reads it
 //! only after DDL that may define code, and only once for a series of such statements.
@@ -7,7 +7,10 @@ use quorate_wire::sql::{Piece, Script, Statement, Verb, statements};
 use tokio::time::timeout;
 
 use crate::limits;
-use crate::session::client::Client;
+use crate::listener::worker::Worker;
+use crate::pool::connect::learn_functions;
+use crate::pool::server::{Gone, Server};
+use crate::session::client::{Block, Client};
 use crate::session::directives::first_text;
 use crate::session::effects::contains;
 
@@ -21,7 +24,12 @@ pub(crate) enum Changes {
     Columns,
     /// Also functions, sequences, or objects that call functions.
     Code,
+    /// Also facts that only a scan of all tables finds.
+    Everything,
 }
+
+/// Each statement that changes a definition has one of these words.
+const VERBS: [&str; 4] = ["create", "alter", "drop", "import"];
 
 /// Words in a table's definition that create a sequence.
 const SEQUENCES: [&str; 2] = ["serial", "identity"];
@@ -31,9 +39,10 @@ const CALLS: [&str; 6] = ["set_config", "setseed", "advisory", "dblink", "currva
 const PASSIVE: [&str; 8] =
     ["index", "unique", "role", "user", "database", "statistics", "publication", "default"];
 
-/// What a text may change. `readable`: the lexer understands the client's strings.
+/// The largest change that a text may make. `readable`: the lexer understands the client's strings.
 pub(crate) fn changes(script: &Script, sql: &[u8], readable: bool) -> Changes {
-    if script.statements == 1 && script.first != Verb::Ddl {
+    let may_define = script.statements > 1 || matches!(script.first, Verb::Ddl | Verb::Do);
+    if !may_define || !VERBS.iter().any(|verb| contains(sql, verb.as_bytes())) {
         return Changes::Nothing;
     }
     // The gateway sees only the beginning of a longer text.
@@ -53,7 +62,7 @@ fn of_statement(statement: &Statement, sql: &[u8]) -> Changes {
     let mut words = names();
     let verb = words.next().unwrap_or_default();
     if !is(verb, &["create", "alter", "drop"]) {
-        let hides = is(verb, &["do", "call", "import"]);
+        let hides = is(verb, &["do", "import"]);
         return if hides { Changes::Code } else { Changes::Nothing };
     }
     let mut words = words.skip_while(|word| is(word, &["global", "local", "unlogged"])).peekable();
@@ -61,7 +70,10 @@ fn of_statement(statement: &Statement, sql: &[u8]) -> Changes {
     let object = words.next().unwrap_or_default();
     if is(object, &PASSIVE) || is(object, &["table"]) && is(verb, &["drop"]) {
         Changes::Nothing
-    } else if !is(object, &["table"]) || has(&CALLS) {
+    } else if is(object, &["table"]) && has(&CALLS) || is(object, &["sequence"]) && has(&["rename"])
+    {
+        Changes::Everything
+    } else if !is(object, &["table"]) {
         Changes::Code
     } else if is_temporary {
         Changes::Nothing
@@ -72,8 +84,41 @@ fn of_statement(statement: &Statement, sql: &[u8]) -> Changes {
     }
 }
 
+/// After a transaction: records its changes, and reads the catalog if the cache is too old.
+pub(crate) async fn follow(
+    worker: &Worker,
+    client: &mut Client,
+    server: &mut Server,
+    block: &Block,
+) -> Result<(), Gone> {
+    if block.changes >= Changes::Columns {
+        client.account.definitions_changed();
+    }
+    if block.changes >= Changes::Code {
+        client.defined_code = true;
+        // Other clients need not wait for the end of this client's series.
+        client.account.code_defined.set(Some(worker.now()));
+    }
+    if block.changes == Changes::Everything {
+        client.account.tables_read.set(None);
+    }
+    if client.defined_code && Box::pin(more_follow(client)).await {
+        return Ok(());
+    }
+    let (now, age) = match (std::mem::take(&mut client.defined_code), block.look) {
+        (true, _) => (worker.now(), 0),
+        // The unknown function may be known by now.
+        (false, true) => (worker.now(), limits::FUNCTIONS_UNKNOWN_AGE_MS),
+        (false, false) => (worker.coarse(), limits::FUNCTIONS_OLD_MS),
+    };
+    if client.account.lacks_functions(now, age) {
+        Box::pin(learn_functions(worker, &client.account, server, (now, age))).await?;
+    }
+    Ok(())
+}
+
 /// Whether the client's next statement is DDL, too. Waits a moment for that statement.
-pub(crate) async fn more_follow(client: &mut Client) -> bool {
+async fn more_follow(client: &mut Client) -> bool {
     let next = async {
         loop {
             match first_text(client) {
@@ -91,12 +136,12 @@ pub(crate) async fn more_follow(client: &mut Client) -> bool {
 mod tests {
     use quorate_wire::sql::{Options, classify};
 
-    use super::Changes::{Code, Columns, Nothing};
+    use super::Changes::{Code, Columns, Everything, Nothing};
     use super::*;
 
     #[test]
     fn only_some_statements_may_define_code() {
-        let long = format!("GRANT a TO b; /*{}*/", " ".repeat(limits::QUERY_SEEN));
+        let long = format!("DROP TABLE t; /*{}*/", " ".repeat(limits::QUERY_SEEN));
         for (sql, expected) in [
             ("BEGIN; INSERT INTO t VALUES ('; CREATE VIEW'); COMMIT", Nothing),
             ("GRANT SELECT ON t TO app; TRUNCATE t; COMMENT ON TABLE t IS ''", Nothing),
@@ -105,13 +150,14 @@ mod tests {
             ("create unlogged table t (a int DEFAULT now())", Columns),
             ("GRANT a TO b; ALTER TABLE t ALTER a TYPE text", Columns),
             ("CREATE TABLE t (id BIGSERIAL)", Code),
-            ("ALTER TABLE t ALTER a SET DEFAULT \"pg_try_advisory_lock\"(1)", Code),
-            ("CREATE TEMP TABLE t (a int DEFAULT lastval())", Code),
+            ("ALTER TABLE t ALTER a SET DEFAULT \"pg_try_advisory_lock\"(1)", Everything),
+            ("CREATE TEMP TABLE t (a int DEFAULT lastval())", Everything),
+            ("ALTER SEQUENCE a RENAME TO b", Everything),
             ("CREATE TEMP VIEW v AS SELECT 1", Code),
             ("CREATE OR REPLACE FUNCTION f() RETURNS int RETURN 1", Code),
-            ("SELECT 1; DO $$ BEGIN END $$", Code),
+            ("DO $$ BEGIN ALTER TABLE t ADD b int; END $$", Code),
             ("DROP FUNCTION f", Code),
-            ("GRANT a TO b; SELECT 'open", Code),
+            ("DROP TABLE t; SELECT 'open", Code),
             (&long, Code),
         ] {
             let script = classify(sql.as_bytes(), &Options::default());

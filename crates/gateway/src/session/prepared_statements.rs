@@ -169,6 +169,11 @@ impl Named {
         self.known.contains_key(name)
     }
 
+    /// Whether a name is in use, also by statements that only the server keeps.
+    pub(crate) fn is_taken(&self, name: &[u8]) -> bool {
+        self.has(name) || self.long.contains_key(name)
+    }
+
     /// Whether there is no room for another one.
     pub(crate) fn is_full(&self) -> bool {
         self.known.len() >= limits::NAMED_MAX || self.bytes >= limits::NAMED_BYTES_MAX
@@ -180,7 +185,7 @@ impl Named {
 
     /// Counts a statement that only the server keeps. False if the name is taken.
     pub(crate) fn insert_long(&mut self, name: &[u8], len: usize) -> bool {
-        let is_free = !self.has(name) && !self.long.contains_key(name);
+        let is_free = !self.is_taken(name);
         if is_free {
             self.bytes += len;
             self.long.insert(name.into(), len);
@@ -188,7 +193,7 @@ impl Named {
         is_free
     }
 
-    /// Stops counting such a statement.
+    /// Stops counting a statement that only the server keeps.
     pub(crate) fn remove_long(&mut self, name: &[u8]) {
         self.bytes -= self.long.remove(name).unwrap_or(0);
     }

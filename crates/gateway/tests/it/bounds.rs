@@ -178,6 +178,7 @@ async fn the_text_of_prepared_statements_is_limited(mode: Mode) -> Result<()> {
     assert_eq!(prepares(&mut raw, 5, &text).await?, 4);
     raw.exchange(Say::new().close(b'S', "s0").sync()).await?.ok();
     assert_eq!(prepares(&mut raw, 1, &text).await?, 1);
+    assert_eq!(raw.exchange(Say::new().parse("s0", "SELECT 1").sync()).await?.code(), "42P05");
     raw.ask("DEALLOCATE s0").await?.ok();
     assert_eq!(prepares(&mut raw, 1, &text).await?, 1);
     Ok(())

@@ -164,12 +164,17 @@ async fn a_read_on_a_replica_can_be_found_and_ended(mode: Mode) -> Result<()> {
     for as_parameter in [false, true] {
         hangs(&door, &mut raw).await?;
         let pid = admin.value(&format!("{} {SLEEPER}", on_standby(&door))).await?;
+        // The read fills the pool.
+        door.want(|wanted| wanted.pool.size = 1);
+        door.heard().await;
         let cancel = match as_parameter {
             true => Say::new().parse("", "SELECT pg_cancel_backend($1)").run("", &[&pid]),
             false => Say::new().query(&format!("SELECT pg_cancel_backend({pid})")),
         };
         assert_eq!(admin.exchange(cancel).await?.value(), "t");
         assert_eq!(raw.answer().await?.code(), "57014");
+        door.want(|wanted| wanted.pool.size = 2);
+        door.heard().await;
     }
     Ok(())
 }

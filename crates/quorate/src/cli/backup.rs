@@ -31,7 +31,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 pub enum BackupCommand {
     /// Show the archive, its backups, and which moments you can restore.
     List,
-    /// Check every byte of a backup and of the WAL after it. Needs no disk space.
+    /// Check every byte of a backup and of the WAL after it. The check needs no disk space.
     Verify {
         /// The backup, as `list` shows it. Default: the newest backup.
         backup: Option<BackupId>,

@@ -27,7 +27,8 @@ const POLLS_STOPPED_MAX: u32 = 60;
 /// The commands of `quorate region`.
 #[derive(Debug, Subcommand)]
 pub enum RegionCommand {
-    /// Make this cluster the first region. Restarts the servers once, one after the other.
+    /// Make this cluster the first region. The command restarts the servers once, one after
+    /// the other.
     Create {
         /// The region's name, such as us-east.
         name: String,
@@ -41,8 +42,8 @@ pub enum RegionCommand {
         #[arg(long, default_value_t = 60)]
         minutes: u32,
     },
-    /// Make this cluster an additional region, and copy the rows. Restarts the servers once, one after
-    /// the other.
+    /// Make this cluster an additional region, and copy the rows. The command restarts the servers
+    /// once, one after the other.
     Join {
         /// A gateway of the region that made the token: host:6432.
         address: String,

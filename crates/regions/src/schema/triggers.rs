@@ -244,6 +244,22 @@ impl Table {
         )
     }
 
+    /// The query of `quorate.last_key`: the greatest key that [`Self::states`] would return.
+    pub(super) fn last_key(&self) -> String {
+        let (sql, keys, names) = (&self.sql, self.keys(), self.key_names());
+        let own = self.each_key(", ", |_, _, column| format!("t.{}", column.sql()));
+        let travels = self.travels.as_deref().unwrap_or("true");
+        let key = self.each_key(", ", |k, _, _| format!("format('%s', n.key{k})"));
+        let last =
+            format!("ORDER BY {} LIMIT 1", self.each_key(", ", |k, _, _| format!("{k} DESC")));
+        format!(
+            "SELECT jsonb_build_array({key})::text
+             FROM ((SELECT {own} FROM ONLY {sql} t WHERE {travels} {last})
+                   UNION (SELECT {names} FROM {keys} WHERE kind <> 'version' AND NOT stays {last})
+                   {last}) n ({names})"
+        )
+    }
+
     /// The query of `quorate.states`. Parameters: the key before the first one, the last key, the
     /// horizon, and the most keys.
     pub(super) fn states(&self) -> String {

@@ -2,6 +2,9 @@
 //!
 //! A *copy* replaces a part of the stream that is missing: at a join, for a new table, or after a
 //! lost slot. The regular *check* looks only at changes behind the horizon, which must have arrived.
+//!
+//! A walk ends at the key that was the peer's greatest when it began. The stream brings later rows,
+//! and steady inserts would otherwise keep the walk from ending.
 
 use std::convert::Infallible;
 
@@ -10,7 +13,7 @@ use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use super::repair::{self, Purpose};
-use crate::home::json;
+use crate::home::{json, single};
 use crate::limits::{CHUNK_BYTES, CHUNK_KEYS, COMPARE_EVERY, HORIZON_WAIT, TICK};
 use crate::region::{micros, rest};
 use crate::schema::Table;
@@ -52,6 +55,8 @@ struct Reader<'a> {
     address: &'a str,
     login: &'a Login,
     connection: Option<Connection>,
+    /// The table that the reader walks, and the key at which the walk ends.
+    end: Option<(String, String)>,
     /// Whether the last chunk differed. The next one is then read without asking for its hash.
     expects_difference: bool,
     rows_read: u64,
@@ -77,6 +82,7 @@ pub(crate) async fn compare(
         address,
         login,
         connection: None,
+        end: None,
         expects_difference: false,
         rows_read: 0,
     };
@@ -198,12 +204,13 @@ impl Reader<'_> {
         let horizon: i64 = json(db, "SELECT horizon FROM quorate.heartbeat", &[]).await?;
         let limits = [horizon.to_string(), CHUNK_KEYS.to_string(), CHUNK_BYTES.to_string()];
         let name = table.name.clone();
+        let Some(end) = self.end_of(&name, after).await? else { return Ok((None, 0)) };
         let asked = [Some(&*name), after, Some(&limits[0]), Some(&limits[1]), Some(&limits[2])];
         let local =
             |function: &str| format!("SELECT * FROM quorate.{function}($1, $2, $6, $3, $4, $5)");
         let cell = |row: &Row, at: usize| row.get(at).cloned().flatten();
         if !self.expects_difference {
-            let theirs = self.read(&asked, true).await?.pop().unwrap_or_default();
+            let theirs = self.read(&asked, &end, true).await?.pop().unwrap_or_default();
             let Some(last) = cell(&theirs, 0) else { return Ok((None, 0)) };
             let ours = db.query(&local("digest"), &[&asked[..], &[Some(&last)]].concat()).await?;
             if ours.first().and_then(|ours| cell(ours, 2)) == cell(&theirs, 3) {
@@ -211,7 +218,7 @@ impl Reader<'_> {
                 return Ok((Some(last), 0));
             }
         }
-        let mut theirs = self.read(&asked, false).await?;
+        let mut theirs = self.read(&asked, &end, false).await?;
         let columns = theirs.pop().and_then(|names| cell(&names, 0));
         let Some(last) = theirs.last().and_then(|row| cell(row, 0)) else {
             self.expects_difference = false;
@@ -231,7 +238,26 @@ impl Reader<'_> {
         Ok((Some(last), changed))
     }
 
-    async fn read(&mut self, asked: &[Option<&str>], as_digest: bool) -> Result<Vec<Row>, Error> {
+    /// The key at which the walk of a table ends. `None` if the peer has no keys.
+    async fn end_of(&mut self, table: &str, after: Option<&str>) -> Result<Option<String>, Error> {
+        if after.is_none() || self.end.as_ref().is_none_or(|(walked, _)| walked != table) {
+            let key = single(self.ask("SELECT quorate.last_key($1)", &[Some(table)]).await?);
+            self.end = key.map(|key| (table.to_owned(), key));
+        }
+        Ok(self.end.as_ref().map(|(_, key)| key.clone()))
+    }
+
+    async fn read(
+        &mut self,
+        asked: &[Option<&str>],
+        end: &str,
+        as_digest: bool,
+    ) -> Result<Vec<Row>, Error> {
+        let sql = format!("SELECT * FROM quorate.read_chunk($1, $2, $6, $3, $4, $5, {as_digest})");
+        self.ask(&sql, &[asked, &[Some(end)]].concat()).await
+    }
+
+    async fn ask(&mut self, sql: &str, values: &[Option<&str>]) -> Result<Vec<Row>, Error> {
         let failed = Error::peer(self.address);
         let connection = match &mut self.connection {
             Some(connection) => connection,
@@ -239,8 +265,7 @@ impl Reader<'_> {
                 .connection
                 .insert(Connection::open(self.address, self.login).await.map_err(&failed)?),
         };
-        let sql = format!("SELECT * FROM quorate.read_chunk($1, $2, $3, $4, $5, {as_digest})");
-        connection.query(&sql, asked).await.map_err(&failed)
+        connection.query(sql, values).await.map_err(&failed)
     }
 
     fn publish(&self) {

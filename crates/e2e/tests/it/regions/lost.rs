@@ -1,7 +1,7 @@
-//! A third region joins under load, and a region is lost for good.
+//! Regions join under load, and a region is lost for good.
 
 use anyhow::{Result, ensure};
-use quorate_e2e::regions::Region;
+use quorate_e2e::regions::{Region, Regions};
 use quorate_e2e::{Cluster, Scenario, limits};
 
 use super::{pair, under_load};
@@ -12,6 +12,28 @@ const SCHEMA: &str = "
 const RULES: &str = r#"
     "public.orders" = { writes = "owner", owner = "region" }
     "public.totals" = { writes = "anywhere", conflict = "merge", merge = { n = "counter" } }"#;
+
+#[test]
+fn a_copy_ends_although_rows_keep_arriving() -> Result<()> {
+    let _scenario = Scenario::new("a region joins while each chunk of its copy finds new rows");
+    let mut regions = Regions::start(SCHEMA, RULES, vec![("us", Cluster::of(1))])?;
+    regions.connect(Region::start("eu", Cluster::of(1), SCHEMA)?)?;
+    // A function in front of the real one inserts a row before each chunk is read.
+    regions["us"].run(
+        "ALTER FUNCTION quorate.read_chunk RENAME TO real_chunk;
+         CREATE FUNCTION quorate.read_chunk(text, jsonb, jsonb, bigint, int, int, boolean)
+         RETURNS TABLE (key text, at bigint, region text, literal text, parked text, parts text)
+         LANGUAGE sql SECURITY DEFINER AS $$
+             INSERT INTO public.orders (region, v) VALUES ('us', 'during the copy');
+             SELECT * FROM quorate.real_chunk($1, $2, $3, $4, $5, $6, $7) $$",
+    )?;
+    regions["us"].run("INSERT INTO orders (region, v) VALUES ('us', 'before the copy')")?;
+    regions.join_last()?;
+    regions["eu"].command(&["compare"])?;
+    regions.wait_streams()?;
+    regions["eu"].wait_for("SELECT count(DISTINCT v) FROM orders", "2")?;
+    regions.compare("orders").map(drop)
+}
 
 #[test]
 fn a_region_joins_under_load_and_another_is_lost() -> Result<()> {

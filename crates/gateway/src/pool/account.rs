@@ -20,6 +20,7 @@ use crate::pool::connections::Pool;
 use crate::pool::server::{Reported, Server};
 use crate::pool::thread_share::Share;
 use crate::routing::read_only;
+use crate::session::catalog_queries::Bookmark;
 use crate::session::client::milliseconds;
 use crate::session::function_catalog::Catalog;
 use crate::session::sequences::Habits;
@@ -127,6 +128,8 @@ pub(crate) struct Account {
     /// Fingerprints of statements that a standby rejected.
     refused: RefCell<HashSet<u64>>,
     functions: RefCell<Rc<Catalog>>,
+    /// Where the read of `functions` ended.
+    bookmark: RefCell<Bookmark>,
     /// Classified statements. The result depends on `functions`.
     pub(crate) shapes: RefCell<Shapes>,
     /// How often `functions` was queried, and which of these queries the present catalog answers.
@@ -175,6 +178,7 @@ impl Account {
             rights: Rights::default(),
             refused: RefCell::default(),
             functions: RefCell::default(),
+            bookmark: RefCell::default(),
             shapes: RefCell::default(),
             functions_queries: Cell::new(0),
             functions_answered: Cell::new(0),
@@ -249,6 +253,10 @@ impl Account {
         Rc::clone(&self.functions.borrow())
     }
 
+    pub(crate) fn bookmark(&self) -> Bookmark {
+        self.bookmark.borrow().clone()
+    }
+
     /// Whether the functions are unknown or outdated, or were read at least `age_ms` ago.
     pub(crate) fn lacks_functions(&self, now: u64, age_ms: u64) -> bool {
         let read = self.functions_read.get();
@@ -274,11 +282,12 @@ impl Account {
     }
 
     /// Stores the answer to query number `asked`, unless a newer query was answered before.
-    pub(crate) fn set_functions(&self, asked: u64, catalog: Catalog) {
+    pub(crate) fn set_functions(&self, asked: u64, catalog: Catalog, bookmark: Bookmark) {
         if asked < self.functions_answered.get() {
             return;
         }
         self.functions_answered.set(asked);
+        *self.bookmark.borrow_mut() = bookmark;
         if catalog != *self.functions() {
             // Statements were classified with the old functions.
             self.definitions_changed();
@@ -402,10 +411,10 @@ mod tests {
             catalog.hidden_writes = hidden_writes;
             catalog
         };
-        account.set_functions(second, of(true));
-        account.set_functions(first, of(false));
+        account.set_functions(second, of(true), Bookmark::default());
+        account.set_functions(first, of(false), Bookmark::default());
         assert!(account.functions().hidden_writes);
-        account.set_functions(account.next_functions_query(), of(false));
+        account.set_functions(account.next_functions_query(), of(false), Bookmark::default());
         assert!(!account.functions().hidden_writes);
     }
 }

@@ -18,8 +18,8 @@ use crate::nodes::stream_header;
 use crate::nodes::world::View;
 use crate::pool::account::Account;
 use crate::pool::server::{Gone, Part, ROLE_ID, Server};
+use crate::session::catalog_reads::learn_functions;
 use crate::session::commit_floor;
-use crate::session::function_catalog::{self, Catalog};
 
 /// Opens idle connections for a coming burst: in every pool that was used, and to the present
 /// writer for every account that uses any server.
@@ -215,59 +215,6 @@ async fn ensure_functions_known(
     if lacks() {
         let now = (worker.now(), limits::FUNCTIONS_AGE_MS);
         learn_functions(worker, account, server, now).await?;
-    }
-    Ok(())
-}
-
-/// Reads the functions of the database, if this server shows a state that is newer than the known
-/// one by at least `age_ms`. A replica shows an old state.
-pub(crate) async fn learn_functions(
-    worker: &Worker,
-    account: &Account,
-    server: &mut Server,
-    (now, age_ms): (u64, u64),
-) -> Result<(), Gone> {
-    let shown = match server.part {
-        Part::Writer(_) => now,
-        Part::Replica => {
-            let view = worker.view();
-            let replica = view.replicas.iter().find(|r| r.node == server.node);
-            let late = replica.map(|r| r.behind_ms.saturating_add(worker.view_age_ms()));
-            now.saturating_sub(late.unwrap_or(now))
-        }
-    };
-    // A replica that lags must not replace newer knowledge.
-    if shown < account.functions_read.get() && account.functions().known
-        || !account.lacks_functions(shown, age_ms)
-    {
-        return Ok(());
-    }
-    account.functions_read.set(shown);
-    let asked = account.next_functions_query();
-    let mut known = account.functions();
-    let mut failed = None;
-    if account.lacks_tables(shown) {
-        account.tables_read.set(Some(shown));
-        let calls = server.ask_catalog(function_catalog::CALLS.as_bytes()).await?;
-        (failed, known) = (calls.failed(), Rc::new(Catalog::empty(&calls)));
-    }
-    let [functions, hidden, relations] = known.queries();
-    let answer = server.ask_catalog(functions.as_bytes()).await?;
-    let hidden = server.ask_catalog(hidden.as_bytes()).await?;
-    let relations = server.ask_catalog(relations.as_bytes()).await?;
-    match failed.or(answer.failed()).or(hidden.failed()).or(relations.failed()) {
-        None => {
-            let catalog = known.updated(&answer, &hidden, &relations);
-            if catalog.recalls {
-                account.recalls.set(true);
-            }
-            account.set_functions(asked, catalog);
-        }
-        Some(why) => tracing::warn!(
-            database = %account.database,
-            "cannot read the functions of a database; statements that call functions go to the \
-             writer: {why}"
-        ),
     }
     Ok(())
 }

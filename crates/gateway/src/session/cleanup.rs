@@ -12,9 +12,9 @@ use crate::listener::worker::Worker;
 use crate::pool::server::{Answer, Gone, Part, Server, Unnamed};
 use crate::routing::monotonic_reads::{self, Unsure};
 use crate::routing::read_only;
+use crate::session::catalog_reads;
 use crate::session::client::{Block, Client, Ending, Pin};
 use crate::session::commit_floor;
-use crate::session::definitions;
 use crate::session::sequences::{self, Drawn};
 use crate::session::settings::put_literal;
 
@@ -111,7 +111,7 @@ async fn tidy_up(
         // Unknown code may have deallocated prepared statements.
         server.prepared.doubt_all();
     }
-    definitions::follow(worker, client, server, block).await?;
+    catalog_reads::follow(worker, client, server, block).await?;
     if looks {
         server.asks_xid = false;
         Box::pin(look(client, server, &block.in_code, pin)).await?;

@@ -1,17 +1,8 @@
 //! Classifies DDL by its effect on the gateway's cache of the catalog.
-//!
-//! Reading the catalog delays the client's next statement by milliseconds. So the gateway reads it
-//! only after DDL that may define code, and only once for a series of such statements.
 
 use quorate_wire::sql::{Piece, Script, Statement, Verb, statements};
-use tokio::time::timeout;
 
 use crate::limits;
-use crate::listener::worker::Worker;
-use crate::pool::connect::learn_functions;
-use crate::pool::server::{Gone, Server};
-use crate::session::client::{Block, Client};
-use crate::session::directives::first_text;
 use crate::session::effects::contains;
 
 /// The most that a text may change.
@@ -68,10 +59,15 @@ fn of_statement(statement: &Statement, sql: &[u8]) -> Changes {
     let mut words = words.skip_while(|word| is(word, &["global", "local", "unlogged"])).peekable();
     let is_temporary = words.next_if(|word| is(word, &["temp", "temporary"])).is_some();
     let object = words.next().unwrap_or_default();
+    let says = |first, second| {
+        names().zip(names().skip(1)).any(|(a, b)| is(a, &[first]) && is(b, &[second]))
+    };
+    // Most reads of the catalog find only new sequences.
+    let alters_sequence = says("set", "cache")
+        || says("alter", "sequence") && names().any(|name| is(name, &["rename", "cache"]));
     if is(object, &PASSIVE) || is(object, &["table"]) && is(verb, &["drop"]) {
         Changes::Nothing
-    } else if is(object, &["table"]) && has(&CALLS) || is(object, &["sequence"]) && has(&["rename"])
-    {
+    } else if is(object, &["table"]) && has(&CALLS) || alters_sequence {
         Changes::Everything
     } else if !is(object, &["table"]) {
         Changes::Code
@@ -82,54 +78,6 @@ fn of_statement(statement: &Statement, sql: &[u8]) -> Changes {
     } else {
         Changes::Columns
     }
-}
-
-/// After a transaction: records its changes, and reads the catalog if the cache is too old.
-pub(crate) async fn follow(
-    worker: &Worker,
-    client: &mut Client,
-    server: &mut Server,
-    block: &Block,
-) -> Result<(), Gone> {
-    if block.changes >= Changes::Columns {
-        client.account.definitions_changed();
-    }
-    if block.changes >= Changes::Code {
-        client.defined_code = true;
-        // Other clients need not wait for the end of this client's series.
-        client.account.code_defined.set(Some(worker.now()));
-    }
-    if block.changes == Changes::Everything {
-        client.account.tables_read.set(None);
-    }
-    if client.defined_code && Box::pin(more_follow(client)).await {
-        return Ok(());
-    }
-    let (now, age) = match (std::mem::take(&mut client.defined_code), block.look) {
-        (true, _) => (worker.now(), 0),
-        // The unknown function may be known by now.
-        (false, true) => (worker.now(), limits::FUNCTIONS_UNKNOWN_AGE_MS),
-        (false, false) => (worker.coarse(), limits::FUNCTIONS_OLD_MS),
-    };
-    if client.account.lacks_functions(now, age) {
-        Box::pin(learn_functions(worker, &client.account, server, (now, age))).await?;
-    }
-    Ok(())
-}
-
-/// Whether the client's next statement is DDL, too. Waits a moment for that statement.
-async fn more_follow(client: &mut Client) -> bool {
-    let next = async {
-        loop {
-            match first_text(client) {
-                Some((_, script)) => return script.first == Verb::Ddl,
-                None if client.end.stash.len() >= limits::QUERY_SEEN => return false,
-                None if client.end.fill().await.unwrap_or(0) == 0 => return false,
-                None => {}
-            }
-        }
-    };
-    timeout(limits::NEXT_DDL_WAIT, next).await.unwrap_or(false)
 }
 
 #[cfg(test)]
@@ -153,6 +101,9 @@ mod tests {
             ("ALTER TABLE t ALTER a SET DEFAULT \"pg_try_advisory_lock\"(1)", Everything),
             ("CREATE TEMP TABLE t (a int DEFAULT lastval())", Everything),
             ("ALTER SEQUENCE a RENAME TO b", Everything),
+            ("ALTER SEQUENCE a CACHE 20", Everything),
+            ("ALTER TABLE t ALTER id SET CACHE 20", Everything),
+            ("ALTER TABLE t ALTER id ADD GENERATED ALWAYS AS IDENTITY (CACHE 1)", Code),
             ("CREATE TEMP VIEW v AS SELECT 1", Code),
             ("CREATE OR REPLACE FUNCTION f() RETURNS int RETURN 1", Code),
             ("DO $$ BEGIN ALTER TABLE t ADD b int; END $$", Code),

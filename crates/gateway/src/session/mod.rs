@@ -1,5 +1,7 @@
 //! One client: its loop, its state between transactions, and the clean-up after each.
 
+pub(crate) mod catalog_queries;
+pub(crate) mod catalog_reads;
 pub(crate) mod cleanup;
 pub(crate) mod client;
 pub(crate) mod client_loop;

@@ -1,4 +1,4 @@
-//! What DDL costs: the tests count and block the gateway's reads of the catalog.
+//! The gateway's reads of the catalog after DDL: what they cost, and what they find.
 
 use std::time::Duration;
 
@@ -7,11 +7,14 @@ use tokio::time::timeout;
 
 use crate::door::{Door, Mode, in_both_modes};
 use crate::raw::Raw;
+use crate::reads::goes;
 
 in_both_modes! {
     most_ddl_needs_no_read_of_the_catalog
     a_series_of_ddl_shares_its_reads
     new_code_needs_no_scan_of_all_columns
+    new_code_needs_no_scan_of_all_sequences
+    a_read_of_changes_finds_what_they_mean_for_older_views
 }
 
 /// A client whose statements, and the gateway's own, all run in one server process.
@@ -74,5 +77,49 @@ async fn new_code_needs_no_scan_of_all_columns(mode: Mode) -> Result<()> {
         rows.push(counted(&mut raw, "pg_attribute", "seq_tup_read + idx_tup_fetch").await?);
     }
     assert!(rows[1] - rows[0] < COLUMNS, "the gateway read {rows:?} rows");
+    Ok(())
+}
+
+async fn new_code_needs_no_scan_of_all_sequences(mode: Mode) -> Result<()> {
+    const SEQUENCES: u64 = 600;
+    let (door, mut raw) = alone(mode).await?;
+    let all: String = (0..SEQUENCES).map(|i| format!("CREATE SEQUENCE s{i};")).collect();
+    door.admin().await?.batch_execute(&format!("{all} ANALYZE pg_sequence")).await?;
+    let mut rows = Vec::new();
+    for name in ["t", "u"] {
+        raw.ask(&format!("CREATE TABLE {name} (id serial)")).await?.ok();
+        rows.push(counted(&mut raw, "pg_sequence", "seq_tup_read + idx_tup_fetch").await?);
+    }
+    assert!(rows[1] - rows[0] < SEQUENCES, "the gateway read {rows:?} rows");
+    Ok(())
+}
+
+async fn a_read_of_changes_finds_what_they_mean_for_older_views(mode: Mode) -> Result<()> {
+    let door = Door::with_standby(mode).await?;
+    door.replayed(u64::MAX).await?;
+    let view = |name: &str, column: &str| {
+        format!("CREATE OR REPLACE VIEW {name} AS SELECT pg_is_in_recovery(), {column}::text AS c")
+    };
+    // A standby would allow this lock.
+    let (locks, harmless) = ("pg_advisory_xact_lock(1)", "1");
+    let (admin, mut raw) = (door.admin().await?, door.raw().await?);
+    let mut runs_on_standby = async |ddl: &str, name: &str| -> Result<bool> {
+        raw.ask(ddl).await?.ok();
+        goes(&mut raw, true).await;
+        door.standby_follows().await?;
+        Ok(raw.value(&format!("TABLE {name}")).await? == "t")
+    };
+    let first = view("low", harmless) + "; CREATE VIEW high AS TABLE low";
+    assert!(runs_on_standby(&first, "high").await?);
+    assert!(!runs_on_standby(&view("low", locks), "high").await?);
+    assert!(!runs_on_standby("CREATE VIEW top AS TABLE high", "top").await?);
+    assert!(!runs_on_standby("ALTER VIEW top RENAME TO peak", "peak").await?);
+    assert!(runs_on_standby(&view("low", harmless), "peak").await?);
+
+    // This transaction begins before a read, and commits after it.
+    admin.batch_execute(&format!("BEGIN; {}", view("late", locks))).await?;
+    assert!(runs_on_standby(&view("early", harmless), "early").await?);
+    admin.batch_execute("COMMIT").await?;
+    assert!(!runs_on_standby("CREATE SCHEMA unrelated", "late").await?);
     Ok(())
 }

@@ -18,8 +18,8 @@ const MARK: &str = "UPDATE quorate.heartbeat
 
 const RECORD: &str = "
     INSERT INTO quorate.exchanged
-    SELECT $1, $2, relid, $3::text::jsonb, used, quorate.shape(relid, used), $4, $5,
-        NOT EXISTS (SELECT FROM quorate.region WHERE heir IS NULL) OR $6, $7
+    SELECT $1, $2, relid, $3::text::jsonb, used, quorate.shape(relid, used), $4,
+        NOT EXISTS (SELECT FROM quorate.region WHERE heir IS NULL) OR $5, $6, $7
     FROM quorate.relid($2) relid, LATERAL (SELECT ARRAY(
         SELECT attname::text FROM quorate.columns(relid)
         WHERE attname = ANY (quorate.key(relid)) OR attname = $3::text::jsonb ->> 'owner'
@@ -180,7 +180,7 @@ impl Admin {
         let (id, rule) = (table.id.cast_signed(), json!(rule).to_string());
         let (states, last_key) = (table.states(), table.last_key());
         self.0
-            .execute(RECORD, &[&id, &name, &rule, &states, &last_key, &is_copied, &is_empty])
+            .execute(RECORD, &[&id, &name, &rule, &states, &is_copied, &is_empty, &last_key])
             .await?;
         self.0.execute("SELECT quorate.record_columns(quorate.relid($1))", &[&name]).await?;
         // A new condition in `stays` may let old rows travel.

@@ -20,6 +20,8 @@ const OBJECTS: [&str; 5] = [
     include_str!("upkeep.sql"),
 ];
 
+const LOCK: &str = "LOCK quorate.exchanged IN EXCLUSIVE MODE";
+
 impl Admin {
     /// Begins a transaction that may change the exchanged tables. Creates Quorate's objects unless
     /// they exist. After an error, the connection must be dropped or rolled back.
@@ -38,7 +40,28 @@ impl Admin {
                 self.0.batch_execute(objects).await?;
             }
         }
-        Ok(self.0.batch_execute("LOCK quorate.exchanged IN EXCLUSIVE MODE").await?)
+        self.0.batch_execute(LOCK).await?;
+        self.add_walks().await
+    }
+
+    /// Creates the objects that an earlier version of Quorate did not create.
+    pub(crate) async fn upgrade(&self) -> Result<(), Error> {
+        self.0.batch_execute(&format!("BEGIN; {LOCK}")).await?;
+        self.add_walks().await?;
+        Ok(self.0.batch_execute("COMMIT").await?)
+    }
+
+    async fn add_walks(&self) -> Result<(), Error> {
+        if self.json("SELECT to_json(to_regproc('quorate.last_key') IS NULL)", &[]).await? {
+            self.0.batch_execute(include_str!("walks.sql")).await?;
+        }
+        let older = "SELECT to_json(ARRAY(
+            SELECT quorate.describe(relid) FROM quorate.exchanged WHERE last_key_sql IS NULL))";
+        for table in self.json::<Vec<Table>>(older, &[]).await? {
+            let record = "UPDATE quorate.exchanged SET last_key_sql = $2 WHERE name = $1";
+            self.0.execute(record, &[&table.name, &table.last_key()]).await?;
+        }
+        Ok(())
     }
 
     pub(crate) async fn is_installed(&self) -> Result<bool, Error> {

@@ -105,7 +105,6 @@ CREATE TABLE quorate.exchanged (
     used text[] NOT NULL,
     shape text NOT NULL,
     states_sql text NOT NULL,
-    last_key_sql text NOT NULL,
     is_copied boolean NOT NULL,
     was_empty boolean NOT NULL
 );

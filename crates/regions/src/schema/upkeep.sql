@@ -107,10 +107,9 @@ GRANT SELECT, INSERT, UPDATE, DELETE ON quorate.progress, quorate.copy, quorate.
 TO quorate_apply;
 GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA quorate TO quorate_apply;
 REVOKE ALL ON FUNCTION quorate.invitation, quorate.admit, quorate.hello FROM quorate_apply;
-ALTER FUNCTION quorate.read_chunk OWNER TO quorate_apply;
 
 GRANT EXECUTE ON FUNCTION quorate.invitation, quorate.admit TO quorate_invited;
-GRANT EXECUTE ON FUNCTION quorate.hello, quorate.rules_for_peer, quorate.last_key, quorate.read_chunk TO quorate_peer;
+GRANT EXECUTE ON FUNCTION quorate.hello, quorate.rules_for_peer TO quorate_peer;
 
 CREATE EVENT TRIGGER quorate_schema ON ddl_command_end EXECUTE FUNCTION quorate.check_schema();
 CREATE EVENT TRIGGER quorate_drop ON sql_drop EXECUTE FUNCTION quorate.check_schema();

@@ -253,7 +253,7 @@ impl Reader<'_> {
         end: &str,
         as_digest: bool,
     ) -> Result<Vec<Row>, Error> {
-        let sql = format!("SELECT * FROM quorate.read_chunk($1, $2, $6, $3, $4, $5, {as_digest})");
+        let sql = format!("SELECT * FROM quorate.read_keys($1, $2, $6, $3, $4, $5, {as_digest})");
         self.ask(&sql, &[asked, &[Some(end)]].concat()).await
     }
 

@@ -1,8 +1,10 @@
 //! The queries that read a database's code from the system catalogs, and where the last read ended.
 //!
-//! After DDL, the queries read only rows that have changed, so their cost does not grow with the
-//! number of tables. [`CHANGES`] runs first, and tells which of the others are needed. All run with
+//! After DDL, the queries search only new or changed definitions, so their cost hardly grows with the
+//! number of tables. [`CHANGES`] runs first, and reports which other queries are needed. All run with
 //! `search_path = pg_catalog`.
+
+use quorate_core::Term;
 
 use crate::pool::server::Answer;
 
@@ -11,6 +13,8 @@ use crate::pool::server::Answer;
 pub(crate) struct Bookmark {
     /// The values of [`PATTERNS`], as SQL literals.
     patterns: [String; 4],
+    /// The last term that had lost commits. After a loss, OIDs and transaction IDs may repeat.
+    pub(crate) last_loss: Option<Term>,
     /// The highest OID of a default value or a sequence.
     newest: u32,
     /// The oldest transaction whose changes may be unknown. `None`: all code is unknown.
@@ -54,6 +58,7 @@ string_agg(oid::text, '|') FILTER (WHERE proname IN ('currval', 'lastval')) FROM
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Found {
     Functions = 3,
+    /// Views, or rules of tables.
     Views,
     /// Policies, operators, casts, aggregates, or checks of domains.
     OtherCode,
@@ -181,22 +186,22 @@ SELECT sum(hashint8(hashoid(a.attrelid)::int8 * 65537 + hashoid(a.atttypid) \
 WHERE c.oid >= 16384 AND c.relpersistence <> 't' AND a.attnum > 0";
 
 impl Bookmark {
-    /// The beginning, with the answer to [`CALLS`]. The queries then cover all tables and all code.
-    pub(crate) fn first(calls: &Answer) -> Self {
+    /// A bookmark from which the queries cover all tables and all code. `calls` answers [`CALLS`].
+    pub(crate) fn first(calls: &Answer, last_loss: Option<Term>) -> Self {
         let pattern = |column| {
             let oids = calls.column(0, column).unwrap_or_default().iter().copied().map(char::from);
             let oids: String = oids.filter(|c| c.is_ascii_digit() || *c == '|').collect();
             format!("':(func|opfunc)id ({oids}) '")
         };
-        Self { patterns: std::array::from_fn(pattern), ..Self::default() }
+        Self { patterns: std::array::from_fn(pattern), last_loss, ..Self::default() }
     }
 
     /// A bookmark from which the queries cover all code, but only new tables.
     pub(crate) fn before_code(&self) -> Self {
-        Self { patterns: self.patterns.clone(), newest: self.newest, ..Self::default() }
+        Self { xmin: None, relations: Vec::new(), ..self.clone() }
     }
 
-    /// Whether a relation runs a writing function. Its name may change unseen.
+    /// Whether a relation runs a writing function. [`CHANGES`] misses a rename of such a relation.
     pub(crate) fn has_relations(&self) -> bool {
         !self.relations.is_empty()
     }

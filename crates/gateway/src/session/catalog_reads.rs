@@ -1,7 +1,8 @@
 //! Keeps the gateway's cache of the catalog up to date.
 //!
-//! Reading the catalog delays the client's next statement by milliseconds. So the gateway reads it
-//! only after DDL that may define code, and only once for a series of such statements.
+//! Reading the catalog delays the client's next statement by milliseconds. So DDL causes a read
+//! only if it may define code, and a series of such statements shares one read. The gateway also
+//! reads the catalog when the cache has expired.
 
 use quorate_wire::sql::Verb;
 use tokio::time::timeout;
@@ -90,15 +91,16 @@ pub(crate) async fn learn_functions(
     {
         return Ok(());
     }
-    // DDL adds to what is known. A read that is due by age also finds what is gone.
+    // Only a read of all code finds dropped objects, so an expired cache needs one.
     let is_old = age_ms > 0 && shown >= account.functions_read.get() + age_ms;
     account.functions_read.set(shown);
     let asked = account.next_functions_query();
     let (known, bookmark) = (account.functions(), account.bookmark());
     let mut reader = Reader { server, bookmark, failed: None };
-    let catalog = if account.lacks_tables(shown) {
+    let last_loss = worker.view().last_loss;
+    let catalog = if account.lacks_tables(shown) || reader.bookmark.last_loss != last_loss {
         account.tables_read.set(Some(shown));
-        reader.bookmark = Bookmark::first(&reader.ask(CALLS).await?);
+        reader.bookmark = Bookmark::first(&reader.ask(CALLS).await?, last_loss);
         let mut catalog = reader.update(Catalog::default()).await?;
         catalog.end_scan(&reader.ask(COLUMNS).await?);
         catalog

@@ -1,7 +1,7 @@
 //! The gateway's cache of a database's functions, read from the system catalogs.
 //!
-//! A read of changes keeps every earlier reason for caution. Only a read of all code finds that such
-//! a reason is gone.
+//! A read of changes clears no flag such as `suspect`, and removes no dropped function. Only a read of
+//! all code does.
 
 use std::rc::Rc;
 
@@ -56,7 +56,7 @@ pub(crate) struct Catalog {
 }
 
 impl Catalog {
-    /// What stays true while all code is read again.
+    /// A copy with only the facts about tables and sequences.
     pub(crate) fn without_code(&self) -> Self {
         Self {
             old_sequences: Rc::clone(&self.old_sequences),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use tokio::time::timeout;
 
-use crate::door::{Door, Mode, in_both_modes};
+use crate::door::{Door, Mode, TERM, in_both_modes};
 use crate::raw::Raw;
 use crate::reads::goes;
 
@@ -77,6 +77,14 @@ async fn new_code_needs_no_scan_of_all_columns(mode: Mode) -> Result<()> {
         rows.push(counted(&mut raw, "pg_attribute", "seq_tup_read + idx_tup_fetch").await?);
     }
     assert!(rows[1] - rows[0] < COLUMNS, "the gateway read {rows:?} rows");
+
+    // After a loss of commits, new objects may have the numbers of known ones.
+    door.change(|view| view.last_loss = Some(TERM));
+    door.heard().await;
+    let mut raw = door.raw().await?;
+    raw.ask("CREATE FUNCTION h() RETURNS int RETURN 1").await?.ok();
+    let all = counted(&mut raw, "pg_attribute", "seq_tup_read + idx_tup_fetch").await?;
+    assert!(all - rows[1] >= COLUMNS, "the gateway read {rows:?} rows, then {all}");
     Ok(())
 }
 

@@ -30,6 +30,9 @@ const START_WAIT: Duration = Duration::from_secs(90);
 const END_WAIT: Duration = Duration::from_secs(10);
 /// Pause between two checks of the cluster.
 const LOOK: Duration = Duration::from_millis(50);
+/// Distance from the first port to those of quorum tables. Scripts reserve ten ports for a demo, and
+/// use the last one themselves.
+const TABLES_FROM: usize = 10;
 
 struct Demo {
     program: PathBuf,
@@ -46,8 +49,8 @@ impl Demo {
         self.dir.join(self.nodes[i])
     }
 
-    /// A node's address of one kind: 0 is its gateway, 1 its link, 2 its page, and 3 its quorum
-    /// tables or its region's relay.
+    /// A node's address of one kind: 0 is its gateway, 1 its link, 2 its page, and 3 its region's
+    /// relay.
     fn address(&self, kind: usize, i: usize) -> String {
         format!("127.0.0.1:{}", usize::from(self.port) + kind * self.nodes.len() + i)
     }
@@ -93,8 +96,9 @@ impl Demo {
         ]
         .map(str::to_owned)
         .to_vec();
-        if self.nodes == NODES && usize::from(self.port) + 4 * NODES.len() <= 1 << 16 {
-            args.extend(["--tables".to_owned(), self.address(3, i)]);
+        let tables = usize::from(self.port) + TABLES_FROM;
+        if self.nodes == NODES && tables + NODES.len() <= 1 << 16 {
+            args.extend(["--tables".to_owned(), format!("127.0.0.1:{}", tables + i)]);
         }
         if let Some(bin) = &self.postgres_bin {
             args.extend(["--postgres-bin".to_owned(), bin.display().to_string()]);

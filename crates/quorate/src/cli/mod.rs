@@ -388,8 +388,8 @@ pub struct JoinArgs {
 /// `quorate demo`.
 #[derive(Debug, Clone, Args)]
 pub struct DemoArgs {
-    /// First of nine consecutive ports on 127.0.0.1. Quorum tables use the next three if they are
-    /// free. With --regions, each region needs four ports.
+    /// First of nine consecutive ports on 127.0.0.1. Quorum tables use PORT + 10 to PORT + 12 if
+    /// these are free. With --regions, each region needs four ports.
     #[arg(long, default_value_t = 7432)]
     pub port: u16,
     /// End the demo after this many seconds, and check that no acknowledged row is missing.

@@ -333,7 +333,8 @@ impl Database {
         let settings = self.at_least_the_writers(settings, &control);
         let retired = self.retired.lock().await;
         if *retired {
-            return Err(Error::NotRunning("`quorate standalone` released the server".to_owned()));
+            let why = "`quorate standalone` has ended Quorate's control of the server";
+            return Err(Error::NotRunning(why.to_owned()));
         }
         self.write(&settings, Part::Standby)?;
         if self.died_with_mark() {
@@ -352,7 +353,7 @@ impl Database {
             self.feed.renew();
         }
         if let Err(e) = self.admin.warm().await {
-            tracing::debug!(error = %e, "cannot open connections in advance");
+            tracing::debug!(error = %e, "cannot open connections to PostgreSQL in advance");
         }
         Ok(())
     }

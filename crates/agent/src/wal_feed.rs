@@ -142,7 +142,7 @@ impl Target for Follow {
         Box::pin(async move {
             let begun = self.database.begin_timeline(timeline, from).await;
             begun.map_err(|error| {
-                tracing::warn!(%error, %timeline, "cannot begin the WAL file of a new timeline");
+                tracing::warn!(%error, %timeline, "cannot begin a new timeline's WAL segment");
                 io::Error::other(error)
             })
         })

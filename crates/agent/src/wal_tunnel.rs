@@ -38,7 +38,7 @@ pub async fn serve(node: Arc<Node>, peer: NodeId, mut stream: LinkStream) {
     let purpose = match end {
         None => Purpose::Clone,
         Some(end) if incomplete => {
-            tracing::info!(%peer, from = %end.lsn, "sending a standby WAL that it needs to start");
+            tracing::info!(%peer, from = %end.lsn, "sending WAL that a standby needs to start");
             Purpose::Uncounted
         }
         Some(_) => {
@@ -95,7 +95,7 @@ async fn cascade(node: &Node, peer: NodeId, mut stream: LinkStream, term: Term, 
         return;
     }
     let Some(database) = &node.parts.database else { return };
-    tracing::info!(%peer, from = %end.lsn, "a standby attached to this standby");
+    tracing::info!(%peer, from = %end.lsn, "a cascading standby connected to this standby");
     let (_open, closed) = watch::channel(false);
     let purpose = Purpose::Uncounted;
     let serve = Serve { pg_socket: database.options.socket(), peer, purpose, closed };

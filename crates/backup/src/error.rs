@@ -245,7 +245,8 @@ impl Remote {
                  then try again. Archiving continues by itself."
             }
             Cause::Failing | Cause::Exists => {
-                "Try again later; check the store if errors persist. Archiving continues by itself."
+                "Try again later; check the archive if errors persist. Archiving continues by \
+                 itself."
             }
             Cause::Denied => {
                 "Check the host's clock and the credentials in archive.env, which must allow \

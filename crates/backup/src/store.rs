@@ -177,13 +177,13 @@ pub fn probe(store: &dyn Store, mine: &str, others: &[String]) -> Result<(), Sto
         StoreError::Io { action: "read", place, source }
     })?;
     if text != mine {
-        return unusable("the store did not return the bytes Quorate wrote");
+        return unusable("the archive did not return the bytes that Quorate wrote");
     }
     // Two clusters that share an archive by accident are noticed by this alone.
     match store.create(&name, b"another") {
         Err(StoreError::Conflict { .. }) => {}
         Err(error) => return Err(error),
-        Ok(()) => return unusable("the store overwrites files that must not change"),
+        Ok(()) => return unusable("the archive overwrites files that must not change"),
     }
     let found = store.names("test")?;
     match others.iter().find(|other| !found.contains(other)) {

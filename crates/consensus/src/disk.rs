@@ -68,7 +68,7 @@ impl State {
         }
         match self {
             State::Open(database) => Ok(database),
-            State::Full | State::Closed => Err(io::Error::other("the store is closed")),
+            State::Full | State::Closed => Err(io::Error::other("the consensus store is closed")),
         }
     }
 }
@@ -171,7 +171,7 @@ impl Disk {
         let mut state = self
             .state
             .lock()
-            .map_err(|_| io::Error::other("an earlier write to the store panicked"))?;
+            .map_err(|_| io::Error::other("an earlier write to the consensus store panicked"))?;
         let database = state.database(&self.path)?;
         let done = write(database).map_err(of_writing);
         // After any other error, the content of the disk is unknown, and redb rejects all later
@@ -325,12 +325,12 @@ fn open_checked(path: &Path) -> Result<(Database, Contents), Error> {
         Some(other) => Err(Error::Foreign {
             path: path.to_owned(),
             because: format!(
-                "it has format {}, but this Quorate release reads only {}",
+                "the store has format {}, but this Quorate release reads only {}",
                 String::from_utf8_lossy(other),
                 String::from_utf8_lossy(FORMAT_NOW),
             ),
         }),
-        None => Err(damaged(path, "it has no format version")),
+        None => Err(damaged(path, "the store has no format version")),
     }
 }
 

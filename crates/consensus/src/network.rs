@@ -55,7 +55,7 @@ impl<M: Machine> Client<M> {
         match self.peers.ask(self.peer, Some(self.store), ask, blob, within).await {
             Ok(Reply::No(no)) => {
                 if let No::Replaced { because, .. } = &no {
-                    tracing::warn!(peer = %self.peer, %because, "a peer has a new consensus store");
+                    tracing::warn!(peer = %self.peer, %because, "a node has a new consensus store");
                 }
                 Err(unreachable(format!("{} refused: {no:?}", self.peer)))
             }

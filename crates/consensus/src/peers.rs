@@ -75,8 +75,8 @@ impl<M: Machine> Peers<M> {
         let job = Job { store, ask, blob, due, answer };
         if let Err(err) = self.link(peer).try_send(job) {
             let text = match err {
-                mpsc::error::TrySendError::Full(_) => "too many requests are waiting for the peer",
-                mpsc::error::TrySendError::Closed(_) => "the task that sends to the peer has ended",
+                mpsc::error::TrySendError::Full(_) => "too many requests are waiting for the node",
+                mpsc::error::TrySendError::Closed(_) => "the task that sends to the node has ended",
             };
             return Err(Lost::NotSent(io::Error::other(text)));
         }

@@ -62,7 +62,7 @@ async fn write_all<S: AsyncWrite>(mut to: WriteHalf<S>, mut frames: mpsc::Receiv
     while let Some(frame) = frames.recv().await {
         if let Err(err) = wire::send(&mut to, &frame).await {
             // The reading side of the stream ends too, and says so.
-            tracing::debug!(error = %err, "could not answer a peer");
+            tracing::debug!(error = %err, "could not answer another node");
             return;
         }
     }

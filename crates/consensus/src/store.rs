@@ -49,7 +49,7 @@ pub(crate) fn open<M: Machine, N: Id>(path: &Path, me: N) -> Result<Opened<M, N>
     if owner != me {
         return Err(Error::Foreign {
             path: path.to_owned(),
-            because: format!("it belongs to node {owner}, not to this node, {me}"),
+            because: format!("the store belongs to node {owner}, not to this node, {me}"),
         });
     }
     let id = required(path, &contents, STORE)?;
@@ -80,9 +80,9 @@ pub(crate) fn decode<T: DeserializeOwned>(
         // It is whole: checksums hold, and it is JSON.
         true => Error::Foreign {
             path: path.to_owned(),
-            because: format!("another release of Quorate wrote its {what}: {err}"),
+            because: format!("another release of Quorate wrote the store's {what}: {err}"),
         },
-        false => damaged(path, format!("its {what} is unreadable: {err}")),
+        false => damaged(path, format!("the store's {what} is unreadable: {err}")),
     })
 }
 
@@ -95,7 +95,8 @@ fn optional<T: DeserializeOwned>(
 }
 
 fn required<T: DeserializeOwned>(path: &Path, from: &Contents, name: &str) -> Result<T, Error> {
-    optional(path, from, name)?.ok_or_else(|| damaged(path, format!("it has no field `{name}`")))
+    optional(path, from, name)?
+        .ok_or_else(|| damaged(path, format!("the store has no field `{name}`")))
 }
 
 /// The log as it is in memory.
@@ -117,7 +118,7 @@ impl<M: Machine, N: Id> Memory<M, N> {
         for (index, bytes) in &contents.entries {
             let entry: Entry<M, N> = decode(path, &format!("Raft log entry {index}"), bytes)?;
             if entry.log_id.index != *index || expected != *index {
-                return Err(damaged(path, format!("its Raft log has a gap before entry {index}")));
+                return Err(damaged(path, format!("the Raft log has a gap before entry {index}")));
             }
             expected = index + 1;
             entries.insert(*index, (entry, bytes.len()));

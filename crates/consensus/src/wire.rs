@@ -155,7 +155,7 @@ pub(crate) fn decode<T: DeserializeOwned>(json: &[u8]) -> io::Result<T> {
     }
     let Versioned { v } = serde_json::from_slice(json)?;
     if v != VERSION {
-        let text = format!("the peer speaks version {v} of the consensus protocol, not {VERSION}");
+        let text = format!("the other node uses consensus protocol version {v}, not {VERSION}");
         return Err(io::Error::new(io::ErrorKind::Unsupported, text));
     }
     Ok(serde_json::from_slice(json)?)

@@ -369,8 +369,8 @@ pub fn judge(
                 return Err(format!("waiting for reports from {}", list(&rule.cohort)));
             }
             return Err(format!(
-                "too few nodes reported their WAL position: {} reported, and a commit could exist \
-                 only on {}",
+                "too few nodes reported their WAL position: {} reported, but {} may hold the \
+                 only copies of a commit",
                 list(reporters.intersection(&rule.cohort)),
                 list(rule.cohort.difference(&reporters)),
             ));

@@ -258,12 +258,12 @@ fn lost_writer(view: &ClusterView<'_>, memory: &mut Memory, writer: NodeId) -> O
             }
             if deaf.len() <= view.voters.len() / 2 {
                 let text = format!(
-                    "{} cannot hear the writer {writer}; other nodes may still hear {writer}",
+                    "no heartbeats of the writer {writer} reach {}; other nodes may still get them",
                     list(&deaf)
                 );
                 return Some(wait("suspect", text));
             }
-            format!("{} cannot hear the writer {writer}", list(&deaf))
+            format!("no heartbeats of the writer {writer} reach {}", list(&deaf))
         }
     };
     if view.state.paused && !planned {
@@ -276,8 +276,8 @@ fn lost_writer(view: &ClusterView<'_>, memory: &mut Memory, writer: NodeId) -> O
         return Some(wait(
             "R5",
             format!(
-                "{why}. No election yet: only {} can report a WAL position, and a commit could \
-                 exist only on {}",
+                "{why}. No election yet: only {} can report a WAL position, but {} may hold the \
+                 only copies of a commit",
                 list(&could),
                 list(rule.cohort.difference(&could)),
             ),

@@ -447,7 +447,8 @@ pub fn judge(drill: Drill, measures: &Measures, course: &Course, targets: &Targe
 
 fn judge_region(measured: Option<Reconnected>) -> [Check; 2] {
     let repaired = measured.and_then(|m| m.repaired);
-    let caught_up = measured.map(|m| format!("{} after the cut ended", Millis(m.catch_up_ms)));
+    let caught_up =
+        measured.map(|m| format!("{} after the partition ended", Millis(m.catch_up_ms)));
     let differed = repaired.map(|rows| format!("{rows} rows differed"));
     [
         Check {
@@ -478,7 +479,7 @@ pub fn outcome(course: &Course, checks: &[Check]) -> Outcome {
 pub fn sentence(outcome: Outcome, measures: &Measures, checks: &[Check]) -> String {
     match outcome {
         Outcome::Passed => format!(
-            "passed: nothing lost of {} writes, longest pause {}",
+            "passed: lost none of {} writes, longest pause {}",
             measures.acknowledged,
             Millis(measures.write_gap_ms)
         ),

@@ -42,7 +42,7 @@ impl Invariant {
             Self::AcknowledgedKept => "an acknowledged commit is never lost",
             Self::ShownKept => "data that a read has shown is never lost",
             Self::OneWriterPerTerm => "no two nodes write in one term",
-            Self::OldWriterSilent => "a former writer answers nothing once another serves",
+            Self::OldWriterSilent => "a former writer answers nothing once another writer serves",
         }
     }
 }

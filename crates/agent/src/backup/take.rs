@@ -330,7 +330,7 @@ impl Memory {
         let open = gap.filter(|gap| !is_covered(gap)).or_else(|| unrestorable(&listing));
         match open {
             Some(Gap { from, to }) => {
-                Ok(Some(format!("the archive cannot restore anything from {from} to {to}")))
+                Ok(Some(format!("you cannot restore any WAL position from {from} to {to}")))
             }
             None => {
                 self.covered = gap.or(self.covered);

@@ -38,7 +38,7 @@ impl Database {
         if let Some(ancestor) = begun.map_err(|e| Error::NotRunning(e.to_string()))?? {
             tracing::info!(
                 %timeline, %ancestor,
-                "began the new timeline's first WAL file with WAL from the ancestor timeline"
+                "began the new timeline's first WAL segment with WAL from the ancestor timeline"
             );
         }
         Ok(())

@@ -57,7 +57,7 @@ impl Download {
             };
             Ok((body.try_next().await?, body))
         })?;
-        let words = "the store's response ended early".to_owned();
+        let words = "the archive's response ended early".to_owned();
         let chunk = chunk.ok_or(Remote { cause: Cause::Failing, words })?;
         self.received += chunk.len() as u64;
         self.body = Some(body);

@@ -23,7 +23,7 @@ pub(super) fn describe(error: &object_store::Error, secrets: &[String]) -> Remot
     let (cause, words) = match deepest.strip_prefix(STATUS) {
         Some(answer) => answered(answer),
         None if chain().any(|error| error.is::<HttpError>()) => {
-            (Cause::Unreachable, format!("the connection to the store failed: {deepest}"))
+            (Cause::Unreachable, format!("the connection to the archive failed: {deepest}"))
         }
         None if deepest.starts_with("Received redirect") => {
             (Cause::Rejected, "the bucket is in another region".to_owned())
@@ -49,7 +49,7 @@ fn answered(answer: &str) -> (Cause, String) {
         Some(408 | 429 | 500..) | None => Cause::Failing,
         Some(_) => Cause::Rejected,
     };
-    let mut words = format!("the store returned {status}");
+    let mut words = format!("the archive returned {status}");
     for text in ["Code", "Message"].into_iter().filter_map(|name| element(body, name)) {
         words = format!("{words}: {}", text.trim_end_matches('.'));
     }
@@ -79,7 +79,10 @@ mod tests {
         let source = format!("{STATUS}403 Forbidden: {body}").into();
         let error = object_store::Error::Generic { store: "S3", source };
         let Remote { cause, words } = describe(&error, &["AKIA12345".to_owned()]);
-        assert_eq!(words, "the store returned 403 Forbidden: InvalidToken: Key (secret) is wrong");
+        assert_eq!(
+            words,
+            "the archive returned 403 Forbidden: InvalidToken: Key (secret) is wrong"
+        );
         assert_eq!(cause, Cause::Denied);
     }
 }

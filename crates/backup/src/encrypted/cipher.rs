@@ -57,7 +57,7 @@ pub(super) fn decrypt(
     match opened {
         Ok(content) => Ok(Box::new(content)),
         Err(DecryptError::NoMatchingKeys) => {
-            Err(locked(format!("no key in {} can decrypt it", path.display())))
+            Err(locked(format!("no key in {} can decrypt the file", path.display())))
         }
         Err(DecryptError::Io(error)) => Ok(Box::new(Unreadable(Some(error)))),
         Err(error) => Ok(Box::new(Unreadable(Some(io::Error::other(format!("age: {error}")))))),

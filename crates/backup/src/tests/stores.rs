@@ -134,7 +134,7 @@ mod buckets {
                 "503 Service Unavailable: Test: Not",
             ),
             (&[Fault::Status(403)], Retry::Operator, "403 Forbidden: Test: Not (secret)"),
-            (&[Fault::Lost; TRIES], Retry::Backoff, "the connection to the store failed"),
+            (&[Fault::Lost; TRIES], Retry::Backoff, "the connection to the archive failed"),
         ] {
             let error = advance(faults, at(3, 300)).unwrap_err();
             assert!(words(&error).contains(expected), "{}", words(&error));

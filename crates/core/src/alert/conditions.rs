@@ -98,10 +98,10 @@ pub fn no_majority(view: &ClusterView<'_>) -> Condition {
     let silent: Vec<NodeId> = view.voters.iter().copied().filter(|n| !heard(n)).collect();
     let me = view.me;
     let sentence = match silent.is_empty() {
-        true => format!("{me} receives heartbeats from all voters, but they have no Raft leader"),
+        true => format!("{me} receives heartbeats from all voters, but they have no coordinator"),
         false => format!(
             "{me} cannot reach {}. No client can write and Quorate sends no other alert, \
-             unless the unreachable voters elect a Raft leader",
+             unless the unreachable voters elect a coordinator",
             list(&silent)
         ),
     };

@@ -72,10 +72,10 @@ pub fn judge(found: &Result<Findings, String>, targets: &Targets) -> Vec<Check> 
         bytes(restored.wal_bytes),
         Millis(restored.replay_ms)
     );
-    let canary = if *has_canary { "yes" } else { "the row is missing" };
+    let canary = if *has_canary { "yes" } else { "the test row is missing" };
     let mut checks = vec![
         check(runs, true, seen),
-        check("the server has a row committed when the drill began", *has_canary, canary.into()),
+        check("the restored server has the drill's test row", *has_canary, canary.into()),
         within(
             "a commit reaches the archive in time",
             restored.archive_lag_ms,
@@ -178,7 +178,7 @@ mod tests {
             (Findings { restored: late, ..good.clone() }, "a commit reaches the archive in time"),
             (
                 Findings { has_canary: false, ..good.clone() },
-                "the server has a row committed when the drill began",
+                "the restored server has the drill's test row",
             ),
             (
                 Findings { integrity: Integrity::Corrupt(String::new()), ..good.clone() },

@@ -156,7 +156,7 @@ fn busy(
         }
     };
     let evidence =
-        format!("{bytes} bytes are flushed but not replayed, and replay waits for nothing. {why}");
+        format!("{bytes} bytes are flushed but not replayed, although replay is running. {why}");
     Cause { kind, evidence }
 }
 
@@ -246,7 +246,7 @@ mod tests {
         assert_eq!(long.kind, Kind::Transaction);
         assert_eq!(
             long.evidence,
-            "990 bytes are flushed but not replayed, and replay waits for nothing. Process 812 \
+            "990 bytes are flushed but not replayed, although replay is running. Process 812 \
              on the writer writes in a transaction that has been open for 95 s. Use smaller \
              transactions with pauses, so that standbys keep up"
         );

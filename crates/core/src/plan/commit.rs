@@ -320,7 +320,7 @@ fn wait_words(
         (_, copies) => format!("the {}", ordinal(usize::from(copies) - 1)),
     };
     let mut text = format!(
-        "Writer in {region}: a commit waits for {whom}{nth} standby. The round-trips take {}. A \
+        "Writer in {region}: a commit waits for {whom}{nth} standby. The round trips take {}. A \
          flush of {} follows. The wait adds {}",
         list(trips.iter().map(|t| time_words(*t))),
         time_words(needs.flush),

@@ -233,7 +233,7 @@ fn overlap(q: &Quorum) -> String {
     if q.is_strong() {
         return format!(
             "Strong: R + W = {read} + {write} = {sum} > N = {nodes}. Every read asks at least {} \
-             that has the newest acknowledged write.",
+             holding the newest acknowledged write.",
             many(usize::from(sum - nodes), "node"),
         );
     }

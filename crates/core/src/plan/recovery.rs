@@ -88,7 +88,7 @@ fn recoveries(needs: &Needs, layout: &Layout, timing: Timing) -> Recoveries {
     let election = COORDINATE_EVERY + late + promotion;
     let words = format!(
         "An election takes up to {}. The coordinator checks the writer within {}, and waits {} for \
-         late reports. The promotion takes {}, plus {ROUNDS} round-trips of {} to a majority of \
+         late reports. The promotion takes {}, plus {ROUNDS} round trips of {} to a majority of \
          voters.",
         time_words(election),
         time_words(COORDINATE_EVERY),

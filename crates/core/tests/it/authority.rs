@@ -62,7 +62,7 @@ fn elections_satisfy_every_rule_in_force() {
     s.authority.rules.push(rule(2, "a b c", Policy::Copies(1)));
     let at = |lsn| report(4, 1, lsn, &[]);
     let two = reports(&[("b", at(1)), ("c", at(2))]);
-    assert!(judge(&s.authority, &two, 0).unwrap_err().contains("only on a"));
+    assert!(judge(&s.authority, &two, 0).unwrap_err().contains("but a may hold"));
     let all = reports(&[("a", at(1)), ("b", at(1)), ("c", at(2))]);
     assert!(judge(&s.authority, &all, 0).unwrap().candidates.contains_key(&node("c")));
 }
@@ -84,12 +84,12 @@ fn the_last_writers_report_is_enough() {
     let alone = |lsn| judge(&s.authority, &reports(&[("a", report(5, own, lsn, &[(1, 5)]))]), 0);
     assert!(alone(40).unwrap().candidates.contains_key(&node("a")));
     // It was seen with more WAL, so its disk was restored from an older state.
-    assert!(alone(39).unwrap_err().contains("only on b and c"));
+    assert!(alone(39).unwrap_err().contains("but b and c may hold"));
     // WAL from before its timeline belongs to another reign.
     assert!(alone(5).is_err());
     // b is only a standby: commits that it never received may be on the two others.
     let copy = reports(&[("b", report(5, own, 40, &[(1, 5)]))]);
-    assert!(judge(&s.authority, &copy, 0).unwrap_err().contains("only on a and c"));
+    assert!(judge(&s.authority, &copy, 0).unwrap_err().contains("but a and c may hold"));
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn the_writers_report_alone_is_not_enough_if_another_copy_has_more() {
     let five = rule(1, "a b c d e", Policy::Copies(3));
     let of = reports(&[("a", at(40)), ("b", at(60))]);
     let authority = Authority { rules: vec![five], ..s.authority };
-    assert!(judge(&authority, &of, 0).unwrap_err().contains("only on c, d and e"));
+    assert!(judge(&authority, &of, 0).unwrap_err().contains("but c, d and e may hold"));
 }
 
 #[test]

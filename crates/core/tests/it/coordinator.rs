@@ -282,7 +282,7 @@ fn no_election_begins_that_could_not_conclude() {
         seen.status("c").doing = doing;
         let verdict = seen.decide();
         assert_eq!((verdict.change, verdict.because.rule.as_str()), (None, "R5"));
-        assert!(verdict.because.sentence.contains("only on a and c"), "{}", verdict.because);
+        assert!(verdict.because.sentence.contains("but a and c may hold"), "{}", verdict.because);
     }
 }
 
@@ -653,7 +653,7 @@ fn only_the_writer_may_return_after_its_standby_left_the_rule() {
     seen.lose("a");
     let verdict = seen.decide();
     assert_eq!(verdict.change, None);
-    assert!(verdict.because.sentence.contains("only on a"), "{}", verdict.because);
+    assert!(verdict.because.sentence.contains("but a may hold"), "{}", verdict.because);
 }
 
 #[test]

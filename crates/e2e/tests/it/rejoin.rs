@@ -284,7 +284,7 @@ fn a_log_that_ends_too_early_to_start_is_completed() -> Result<()> {
         cluster.node("n3").ok()?.log().contains(wanted).then_some(())
     })?;
     cluster.wait_until(limits::RECOVER, "n3 is fed", || {
-        let wanted = "sending a standby WAL that it needs to start";
+        let wanted = "sending WAL that a standby needs to start";
         cluster.node("n1").ok()?.log().contains(wanted).then_some(())
     })?;
     scenario.step("its server dies while it is fed, or soon after");

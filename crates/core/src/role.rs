@@ -93,8 +93,8 @@ impl Role {
                 feedback: false,
                 conflict_delay_ms: Some(10 * 60 * SECOND),
                 statement_timeout_ms: 60 * 60 * SECOND,
-                trade_off: "a report may delay replay by ten minutes, which makes reads stale. Statements \
-                     end after an hour. The writer keeps no dead rows",
+                trade_off: "a query may delay replay by ten minutes, which makes reads stale. \
+                            Statements time out after an hour. The writer keeps no dead rows",
             },
             Self::Analytics => Preset {
                 feedback: false,
@@ -107,8 +107,8 @@ impl Role {
                 feedback: false,
                 conflict_delay_ms: None,
                 statement_timeout_ms: 0,
-                trade_off: "replays WAL late on purpose, so gateways send no reads to this node. \
-                            The node's disk must hold the WAL of the whole delay",
+                trade_off: "this standby replays WAL late on purpose, so gateways send it no \
+                            reads. The standby's disk must hold the WAL of the whole delay",
             },
             Self::Dr => Preset {
                 feedback: false,

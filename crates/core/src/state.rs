@@ -457,7 +457,7 @@ impl State {
                 }
                 ("switchover-dropped", because.clone())
             }
-            other => return Err(format!("not a change of authority: {other:?}")),
+            other => return Err(format!("not a change of writer or commit rule: {other:?}")),
         };
         self.note(at, kind, because);
         let reign = self.authority.reigns.last();

@@ -183,7 +183,7 @@ impl Tables {
         intact: bool,
     ) -> Result<Vec<Because>, String> {
         if self.disks.get(&node).map(|disk| disk.token) != expect {
-            return Err(format!("{node} has registered its disk meanwhile"));
+            return Err(format!("{node} has registered its store of quorum tables meanwhile"));
         }
         self.last_incarnation += 1;
         self.disks.insert(node, Disk { token, incarnation: self.last_incarnation });

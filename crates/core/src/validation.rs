@@ -312,7 +312,7 @@ pub fn standing(
         (true, ..) => Standing::None,
         (false, false, _) => Standing::Failed(failed.join("; ")),
         (false, true, false) => {
-            Standing::Unknown(format!("{} not run in term {term} yet", list(missing)))
+            Standing::Unknown(format!("term {term} has no result for {} yet", list(missing)))
         }
         (false, true, true) => {
             Standing::Passed(format!("{} passed in term {term}", list(specs.keys())))

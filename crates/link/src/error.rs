@@ -226,7 +226,7 @@ impl Error {
             Error::NoIdentity(_) => "run `quorate join`, or `quorate init` for a new cluster",
             Error::DamagedIdentity { .. } => "restore the file, or join the node again",
             Error::File { .. } => "check the owner and permissions of the directory, and its disk",
-            Error::Certificate(_) => "ask for a new certificate; report a bug if this fails again",
+            Error::Certificate(_) => "ask for a new certificate; report a bug if the error recurs",
             Error::BadToken(_) => "copy the whole token again, or create a new one",
             Error::TooLong { .. } | Error::BadMessage(_) => {
                 "check that both nodes run the same version of Quorate"

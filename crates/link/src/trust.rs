@@ -96,7 +96,7 @@ impl Tls {
             .map_err(|err| distrust(err, leaf, &self.cluster_id, None))?;
         match name(leaf) {
             Some((node, cluster_id)) if cluster_id == self.cluster_id => Ok(node),
-            _ => Err(Distrust::Unusable("it names no node of this cluster".into())),
+            _ => Err(Distrust::Unusable("the certificate names no node of this cluster".into())),
         }
     }
 }
@@ -412,7 +412,7 @@ fn distrust(
 ) -> Distrust {
     use CertificateError as E;
     let Some((found, theirs)) = name(leaf) else {
-        return Distrust::Unusable("it names no node".into());
+        return Distrust::Unusable("the certificate names no node".into());
     };
     if theirs != ours {
         return Distrust::OtherCluster { theirs, ours: ours.to_owned() };

@@ -69,7 +69,7 @@ pub async fn clone_from(
     let cleanup = tokio::spawn(clean_up(options.clone(), places, old));
     cleanup
         .await
-        .map_err(|e| Error::io("clean up after cloning", &options.data_dir)(e.into()))??;
+        .map_err(|e| Error::io("clean up after copying to", &options.data_dir)(e.into()))??;
     Ok(Cloned { restarted, replaced })
 }
 
@@ -270,7 +270,7 @@ pub async fn rewind_from(
     match saved.and_then(|saved| saved.restore(&options.data_dir)) {
         Ok(0) => {}
         Ok(files) => {
-            tracing::info!(files, "restored WAL that the rewind removed and replay needs")
+            tracing::info!(files, "restored WAL that the rewind removed: replay needs that WAL")
         }
         Err(e) => {
             tracing::warn!(

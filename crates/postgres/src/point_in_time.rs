@@ -101,7 +101,7 @@ pub async fn roll_forward(
         timeline: later.timeline,
         restore_command: &restore,
         retry: "1s",
-        because: "This is a copy of a delayed standby.",
+        because: "This directory is a copy of a delayed standby.",
     };
     recovery::configure(&options, &setup, &[])?;
     recovery::control(&options, "start").await?;

@@ -213,8 +213,8 @@ impl Needs {
         needs.check(request)?;
         let promotion = time_words(PROMOTION);
         needs.assumed.push(format!(
-            "promotion takes {promotion} with no WAL left to replay, from stopping the standbys' \
-             WAL streaming to writing the term's first commit"
+            "promotion takes {promotion} if no WAL is left to replay (from the end of WAL \
+             streaming to the new writer's first commit)"
         ));
         Ok(needs)
     }

@@ -159,7 +159,7 @@ impl Layout {
             self.rings.get_mut(n).ok_or(CHANGED)?.next = sets.clone();
         }
         self.enter(Step::Copy);
-        let sentence = format!("quorum tables copy items to {}", list(self.awaited()));
+        let sentence = format!("Quorate copies quorum table items to {}", list(self.awaited()));
         Ok(vec![Because::new("tables-move", sentence)])
     }
 
@@ -191,8 +191,9 @@ impl Layout {
         }
         self.rings.values_mut().for_each(|ring| ring.next.clear());
         self.enter(Step::Stable);
-        let sentence =
-            format!("quorum tables cancelled a move, because {node} lost its new copies");
+        let sentence = format!(
+            "Quorate cancelled a move of quorum table items, because {node} lost its new copies"
+        );
         vec![Because::new("tables-move", sentence)]
     }
 
@@ -217,7 +218,7 @@ impl Layout {
             ring.now = std::mem::take(&mut ring.next);
         }
         self.enter(Step::Stable);
-        vec![Because::new("tables-move", "quorum tables finished moving items")]
+        vec![Because::new("tables-move", "Quorate finished moving quorum table items")]
     }
 
     fn enter(&mut self, step: Step) {

@@ -141,8 +141,8 @@ fn all_must_have_passed_in_the_present_term() {
     let passed = "a and b passed in term 4".to_owned();
     assert_eq!(now(&[("a", good.clone()), ("b", good.clone())]), Standing::Passed(passed));
     let old = [("a", good.clone()), ("b", ran(3, &Finding::True))];
-    assert_eq!(now(&old), Standing::Unknown("b not run in term 4 yet".to_owned()));
-    assert_eq!(now(&[]), Standing::Unknown("a and b not run in term 4 yet".to_owned()));
+    assert_eq!(now(&old), Standing::Unknown("term 4 has no result for b yet".to_owned()));
+    assert_eq!(now(&[]), Standing::Unknown("term 4 has no result for a and b yet".to_owned()));
     // A query that failed under an earlier writer still counts as failed.
     let bad = [("a", good), ("b", ran(3, &Finding::False))];
     assert_eq!(

@@ -53,7 +53,8 @@ fn token_bytes(text: &str) -> Result<usize, Error> {
         _ => {
             let character: String = text.chars().take(1).collect();
             reject!(
-                "syntax error at {}: use placeholders for values and for names with this character",
+                "syntax error at {}: use a placeholder for a value, or for a name that contains \
+                 this character",
                 quote(&character)
             )
         }

@@ -32,7 +32,9 @@ pub(super) fn insert<T>(tree: &mut Tree<T>, path: &Path, leaf: T) -> Result<(), 
             (Node::Map(map), Step::Name(name)) => map.entry(name.clone()).or_insert_with(new),
             (Node::List(list), Step::Index(index)) => list.entry(*index).or_insert_with(new),
             (Node::Leaf(_), _) => return Err(overlap(path)),
-            _ => reject!("the path {path} conflicts with another: a value is either map or list"),
+            _ => reject!(
+                "the path {path} conflicts with another path: a value is either a map or a list"
+            ),
         };
     }
     if !node.is_new() {

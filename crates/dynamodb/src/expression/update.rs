@@ -151,9 +151,11 @@ impl Evaluation<'_> {
                 Ok(Some(Value::M(map)))
             }
             (Node::List(nodes), Some(Value::L(list))) => self.list(nodes, list).map(Some),
-            (Node::Map(_), _) => reject!("the path needs a map that the item lacks: SET it first"),
+            (Node::Map(_), _) => {
+                reject!("the path needs a map that the item lacks: SET the map first")
+            }
             (Node::List(_), _) => {
-                reject!("the path needs a list that the item lacks: SET it first")
+                reject!("the path needs a list that the item lacks: SET the list first")
             }
         }
     }

@@ -60,7 +60,7 @@ fn resource(parameters: &mut Parameters<'_>) -> Result<String, Error> {
 fn key(node: Node<'_>, name: &str) -> Result<String, Error> {
     let key = checked(&node.text(name)?, "key", 1..=TAG_KEY_CHARS_MAX)?;
     if key.starts_with("aws:") {
-        reject!("the tag key {} has the reserved prefix aws: choose another key", quote(&key));
+        reject!("the tag key {} has the reserved prefix 'aws:': choose another key", quote(&key));
     }
     Ok(key)
 }

@@ -49,8 +49,9 @@ fn suits_replica(client: &Client, group: &Group) -> bool {
 
 /// The error for a comment that names a node which cannot run the statement.
 pub(crate) fn misplaced() -> Report {
-    Report::error("22023", "the gateway cannot send this statement to the node that node= names")
-        .hint("Use node= with a single statement, outside a transaction block, in an unpinned session.")
+    Report::error("22023", "the gateway cannot send this statement to the requested node").hint(
+        "Use node= with a single statement, outside a transaction block, in an unpinned session.",
+    )
 }
 
 async fn named(worker: &Rc<Worker>, client: &Client, group: &Group, node: NodeId) -> Acquired {

@@ -100,7 +100,10 @@ pub(crate) fn allows_writer(client: &Client, group: &Group) -> Result<(), Box<Re
 /// The error for a statement that would pin a read-only client.
 pub(crate) fn keeps_nothing(only_reads: &str) -> Report {
     Report::error("25006", "a read-only session cannot run this statement")
-        .detail("The statement would pin the session, but later statements may run elsewhere.")
+        .detail(
+            "The statement would pin the session to one server connection, but later statements \
+             may run on another.",
+        )
         .hint(only_reads)
 }
 

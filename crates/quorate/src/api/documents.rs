@@ -197,7 +197,7 @@ mod tests {
         let notes = new_roles(nodes(), &before, &after);
         assert_eq!(notes.len(), 2, "{notes:?}");
         assert!(notes[0].starts_with("n2 becomes ha: replay has priority"), "{notes:?}");
-        assert!(notes[1].starts_with("n3 becomes reporting: a report may delay"), "{notes:?}");
+        assert!(notes[1].starts_with("n3 becomes reporting: a query may delay"), "{notes:?}");
         assert!(new_roles(nodes(), &after, &after).is_empty());
     }
 

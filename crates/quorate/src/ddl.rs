@@ -325,7 +325,7 @@ fn effect(words: &Words) -> Effect {
         "update" | "delete" | "insert" | "merge" | "copy" => Effect {
             lock: Lock::Rows,
             weight: Weight::Moment,
-            work: "writes one row for each changed row",
+            work: "writes only the rows that the statement changes",
             instead: "several small transactions, if there are many rows",
             ..Effect::HARMLESS
         },

@@ -94,7 +94,7 @@ async fn begin_asked(api: &Api, ask: DrillAsk) -> Reply {
     let conductor = ask.conductor.unwrap_or(plan.conductor);
     if conductor == plan.victim && ask.drill != Drill::Restore {
         return Err(refused(format!(
-            "{conductor} cannot conduct this drill: the drill makes {conductor} fail"
+            "{conductor} cannot run this drill: the drill makes {conductor} fail"
         )));
     }
     plan.conductor = conductor;
@@ -149,7 +149,7 @@ async fn progress_of(api: &Api, node: Option<NodeId>) -> Reply {
         return reply;
     }
     let progress = api.conductor.progress();
-    progress.map(|p| Json(json!(p))).ok_or_else(|| refused("this node has conducted no drill"))
+    progress.map(|p| Json(json!(p))).ok_or_else(|| refused("this node has not run a drill"))
 }
 
 async fn abort(State(api): State<Api>, Body(ask): Body<NodeQuery>) -> Reply {

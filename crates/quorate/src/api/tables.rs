@@ -61,7 +61,7 @@ async fn create_key(State(api): State<Api>, Body(ask): Body<KeyAsk>) -> Reply {
 async fn revoke_key(State(api): State<Api>, Body(ask): Body<KeyAsk>) -> Reply {
     let state = api.tables.read().await.map_err(|why| unavailable(why.to_string()))?;
     let Some((id, _)) = state.tables.keys.iter().find(|(_, key)| key.name == ask.name) else {
-        return Err(refused("no access key has this name: `quorate tables status` lists them"));
+        return Err(refused("no access key has this name: see `quorate tables status`"));
     };
     change(&api, TablesChange::RemoveKey { id: id.clone() }).await?;
     Ok(Json(json!({ "name": ask.name })))

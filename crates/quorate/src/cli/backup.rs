@@ -45,7 +45,7 @@ pub enum BackupCommand {
     },
     /// Remove the backups and the WAL that no restore needs. Quorate also runs this cleanup daily.
     Expire {
-        /// List what the command would remove, and remove nothing.
+        /// Only list the backups and the WAL that the command would remove.
         #[arg(long)]
         dry_run: bool,
     },
@@ -68,7 +68,7 @@ pub enum BackupCommand {
 }
 
 fn time(text: &str) -> Result<WallMillis, String> {
-    parse_time(text).ok_or_else(|| "write the time like this: 2028-01-01".to_owned())
+    parse_time(text).ok_or_else(|| "use a date such as 2028-01-01".to_owned())
 }
 
 /// Runs `quorate backup` or one of its subcommands.
@@ -236,8 +236,8 @@ fn line(progress: &Progress) -> String {
 
 /// The archive as text.
 fn picture(report: &BackupsReport, now: WallMillis) -> String {
-    let writer = report.writer.map_or("by no node now".to_owned(), |writer| format!("by {writer}"));
-    let mut out = format!("archive {}, written {writer}\n", report.archive);
+    let writer = report.writer.map_or("no writer now".to_owned(), |w| format!("written by {w}"));
+    let mut out = format!("archive {}, {writer}\n", report.archive);
     let archived = report.archived.as_ref();
     let lag = archived.map(|archived| Duration::from_millis(archived.since_ms));
     let spans = &report.restorable.spans;

@@ -297,7 +297,7 @@ fn reset_note(before: &DocumentVersion, text: &str) -> Result<Option<String>> {
     Ok((!names.is_empty()).then(|| {
         format!(
             "the document resets the settings that it omits: {}. `quorate config set KEY VALUE` \
-             changes one setting, and `quorate config rollback {}` restores all",
+             changes one setting, and `quorate config rollback {}` restores all settings",
             names.join(", "),
             before.version
         )

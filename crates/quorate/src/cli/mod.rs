@@ -120,8 +120,8 @@ pub enum Command {
         #[arg(long)]
         once: bool,
     },
-    /// Explain the cluster in plain words: where writes go, when PostgreSQL acknowledges a commit,
-    /// what reads see, and what happens if the writer fails.
+    /// Explain the cluster in plain language. The output covers the path of writes, commit timing,
+    /// the consistency of reads, and the effect of a writer failure.
     Explain {
         /// Add risks that an administrator should know.
         #[arg(long)]
@@ -142,7 +142,7 @@ pub enum Command {
         command: Option<alerts::AlertsCommand>,
     },
     /// Check whether the cluster is ready for production. Each item is proved, refuted or unknown,
-    /// with the evidence and the remedy. Exit code 3 if an item is refuted.
+    /// with the evidence and the remedy. The exit code is 3 if an item is refuted.
     Review {
         /// Exit with code 3 also if an item is unknown.
         #[arg(long)]
@@ -181,7 +181,7 @@ pub enum Command {
         #[arg(long)]
         to: Option<NodeId>,
         /// Let the election lose up to this many bytes of the former writer's WAL, or `any` for an
-        /// unknown loss. Needed only if commits did not wait for standbys.
+        /// unknown loss. You need this option only if commits did not wait for standbys.
         #[arg(long, value_name = "BYTES", value_parser = loss)]
         allow_loss: Option<u64>,
         /// Seconds to wait for the new writer.
@@ -268,13 +268,13 @@ pub enum Command {
         #[command(subcommand)]
         command: region::RegionCommand,
     },
-    /// Keep quorum tables: leaderless tables that applications use with DynamoDB's clients.
+    /// Manage quorum tables: leaderless tables that applications use with DynamoDB's clients.
     Tables {
         #[command(subcommand)]
         command: tables::TablesCommand,
     },
-    /// Plan a cluster: how many nodes, where, which commit timing, and what the plan cannot
-    /// promise. Only `quorum --table` contacts a cluster.
+    /// Plan a cluster: the number and location of nodes, the commit timing, and the plan's limits.
+    /// Only `quorum --table` contacts a cluster.
     #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
     Plan(Box<PlanArgs>),
     /// Print the cluster's CA certificate, with which applications verify gateways (`sslrootcert`).
@@ -302,7 +302,7 @@ pub enum Command {
 #[derive(Debug, Clone, Subcommand)]
 pub enum DdlCommand {
     /// Report the locks and cost of each statement in a file, its effect on replicas and
-    /// subscribers, and a safer alternative. The command runs no statement. Exit code 3 if a
+    /// subscribers, and a safer alternative. The command runs no statement. The exit code is 3 if a
     /// statement blocks other sessions for long or is unknown to Quorate.
     Check {
         /// The file (`-`: standard input).
@@ -621,7 +621,7 @@ Examples:
 /// `quorate plan …`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum PlanCommand {
-    /// Calculate what a leaderless store promises with N copies, R nodes for a read and W for a
+    /// Calculate the guarantees of a leaderless store with N copies, R nodes for a read and W for a
     /// write.
     Quorum {
         /// N: copies of each value.
@@ -636,7 +636,7 @@ pub enum PlanCommand {
         /// D: nodes that are lost for good and not replaced.
         #[arg(long, value_name = "D", default_value_t = 0)]
         down: u8,
-        /// Take N, R and W from this quorum table, and show what one more lost node would do.
+        /// Take N, R and W from this quorum table, and show the effect of losing one more node.
         #[arg(long, value_name = "NAME", conflicts_with_all = ["nodes", "read", "write", "down"])]
         table: Option<String>,
     },

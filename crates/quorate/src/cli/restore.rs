@@ -33,7 +33,7 @@ pub struct RestoreArgs {
     ///   730                       a transaction ID
     ///   0/9A4B1C8                 a WAL position
     ///   before_upgrade            a restore point
-    ///   "name:before upgrade"     a restore point whose name is not a plain word
+    ///   "name:before upgrade"     a restore point with an unusual name
     #[arg(long, verbatim_doc_comment, value_parser = target)]
     pub to: Option<Target>,
     /// A new directory for the restored server, on a disk with room for the whole database.
@@ -62,7 +62,7 @@ fn target(text: &str) -> Result<Target, String> {
         // The time zone of a server that does not run yet is unknown.
         Target::Time(text) => match parse_time(&text) {
             Some(_) => Ok(Target::Time(with_offset(&text))),
-            None => Err("write the time like this: 2026-12-21 14:05:00+01".to_owned()),
+            None => Err("use a time such as 2026-12-21 14:05:00+01".to_owned()),
         },
         other => Ok(other),
     }

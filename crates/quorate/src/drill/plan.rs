@@ -360,7 +360,7 @@ fn no_standby() -> String {
 pub(super) fn intent(drill: Drill) -> &'static str {
     match drill {
         Drill::Switchover => {
-            "The next standby becomes the writer, then the former writer takes over again. Clients \
+            "A standby becomes the writer, then the former writer takes over again. Clients \
              wait a moment, and no statement fails or is lost."
         }
         Drill::WriterCrash => {

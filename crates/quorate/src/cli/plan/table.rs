@@ -73,7 +73,7 @@ fn without(table: &TableStatus, down: u8) -> String {
     let writes = match left {
         _ if left >= table.w => "Writes work",
         0 if table.kind == TableKind::KeepAll => "Writes FAIL",
-        _ if table.sloppy => "Writes work, but count hints",
+        _ if table.sloppy => "Writes work, but only with hints",
         _ => "Writes FAIL",
     };
     let loss = match down >= table.w {
@@ -99,6 +99,6 @@ mod tests {
         // Read repair must reach W copies.
         assert!(without(&TableStatus { w: 3, ..strict.clone() }, 1).contains("Reads FAIL"));
         let sloppy = TableStatus { r: 1, sloppy: true, ..strict };
-        assert!(without(&sloppy, 2).contains("Reads work. Writes work, but count hints."));
+        assert!(without(&sloppy, 2).contains("Reads work. Writes work, but only with hints."));
     }
 }

@@ -44,7 +44,7 @@ impl World {
                 self.ask(|world, node| world.change_document(node, field, value));
             }
             Deed::Pause | Deed::Resume => {
-                let because = Because::new("op-pause", "an operator requested it");
+                let because = Because::new("op-pause", "an operator requested the change");
                 let change = Change::Pause { paused: *deed == Deed::Pause, because };
                 self.ask(|world, node| world.propose(node, "", change));
             }

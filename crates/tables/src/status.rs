@@ -197,7 +197,7 @@ impl Status {
         }
         if let Some(names) = names(&|table| usize::from(table.n) > keepers) {
             problems.push(format!(
-                "the cluster has too few data nodes for all copies of {names}: add one"
+                "the cluster has too few data nodes for all copies of {names}: add a data node"
             ));
         }
         problems

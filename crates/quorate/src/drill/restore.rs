@@ -117,7 +117,7 @@ impl RestoreRun {
         let measures = Measures { restore, ..Measures::default() };
         let (outcome, sentence) = match &found {
             Err(_) if excuse.is_some() || *self.aborted.borrow() => {
-                let why = excuse.unwrap_or_else(|| "an operator ended the drill".to_owned());
+                let why = excuse.unwrap_or_else(|| "an operator aborted the drill".to_owned());
                 (Outcome::Aborted, format!("aborted: {why}"))
             }
             Ok(found) if checks.iter().all(|c| c.held) => (Outcome::Passed, rules::passed(found)),

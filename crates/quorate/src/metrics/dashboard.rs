@@ -104,7 +104,7 @@ const PANELS: &[Panel] = &[
         "percentunit",
         &[("max by (node) (quorate_disk_free_bytes / quorate_disk_size_bytes)", "{{node}}")],
     ),
-    lines("WAL not archived", "s", &[("max(quorate_archive_lag_seconds)", "age of the oldest")]),
+    lines("WAL not archived", "s", &[("max(quorate_archive_lag_seconds)", "oldest WAL")]),
     lines(
         "Age of backups",
         "s",

@@ -13,7 +13,7 @@ pub(super) fn encode(status: Option<&Status>, out: &mut Out<'_>) -> fmt::Result 
     out.all(
         &gauge(
             "quorate_table_copies_down",
-            "Most copies of one item that are lost or unreachable.",
+            "Highest number of lost or unreachable copies of any one item.",
         ),
         tables().map(|(labels, table)| (labels, f64::from(table.down))),
     )?;

@@ -185,8 +185,8 @@ pub fn consequence(action: Action, picture: &Picture) -> Result<Consequence, Str
             action,
             question: "Resume automation?".to_owned(),
             points: vec![
-                "Quorate at once holds an election if there is no writer, and makes any postponed \
-                 changes to the commit rule."
+                "Quorate immediately holds an election if there is no writer, and makes any \
+                 postponed changes to the commit rule."
                     .to_owned(),
             ],
             button: "Resume automation".to_owned(),

@@ -42,7 +42,7 @@ pub fn map(status: &ClusterStatus) -> Markup {
                         p.line.soft { (status.me) " cannot reach a majority of the voters" }
                     } @else {
                         b.name { "No writer" }
-                        p.line.soft { "term " (status.term) " · an election is running" }
+                        p.line.soft { "term " (status.term) " · an election is under way" }
                     }
                 },
             }

@@ -64,7 +64,7 @@ pub fn drills(running: Option<&Running>, drills: &[Record]) -> Markup {
         @if let Some(drill) = running {
             p {
                 (tag(Level::Notice, "running")) " " b { (drill.drill) } " (number " (drill.id)
-                "), conducted by " (drill.conductor) ". The drill ends by "
+                "), run by " (drill.conductor) ". The drill ends by "
                 (moment(drill.until)) " at the latest."
             }
         }

@@ -15,7 +15,7 @@ pub fn tables(status: &Status) -> Markup {
     let tables = html! { table {
         (head(&[
             Text("Table"), Text("Kind"),
-            Explained("N · W · R", "Copies, confirmations of a write, answers to a read"),
+            Explained("N · W · R", "Copies: of each item, needed for a write, needed for a read"),
             Figure("Copies up"), Figure("Items"), Figure("Size"),
         ]))
         tbody { @for (name, table) in &status.tables { tr {
@@ -30,7 +30,7 @@ pub fn tables(status: &Status) -> Markup {
     let nodes = html! { table {
         (head(&[
             Text("Node"), Text("State"), Text("Address"), Figure("Partitions"),
-            Explained("Hints for it", "Writes that other nodes keep until this node confirms them"),
+            Explained("Hints", "Writes that other nodes keep until this node confirms them"),
         ]))
         tbody { @for (name, node) in &status.nodes { tr {
             @let level = match &node.report {
@@ -42,11 +42,11 @@ pub fn tables(status: &Status) -> Markup {
             td data-label="State" { (tag(level, &status.activity(*name))) }
             td data-label="Address" { (or_dash(node.report.as_ref().and_then(|r| r.address.as_ref()))) }
             td.n data-label="Partitions" { (node.partitions) }
-            td.n data-label="Hints for it" { (count(status.hints_for(*name))) }
+            td.n data-label="Hints" { (count(status.hints_for(*name))) }
         } } }
     } };
     html! {
-        @if !status.serving { p { (prose("The port is closed. `quorate tables on` opens it.")) } }
+        @if !status.serving { p { (prose("The port is closed: `quorate tables on` opens it.")) } }
         @for problem in &status.problems { p { (tag(Level::Warning, "problem")) " " (prose(problem)) } }
         @if status.step != Step::Stable { p { "Copies are moving. Waiting for " (list(&status.awaited)) "." } }
         @if status.tables.is_empty() { p { "There are no tables yet." } }

@@ -128,7 +128,7 @@ pub fn verdict(picture: &Picture) -> Verdict {
     if let Some(drill) = &picture.running {
         let (id, conductor) = (drill.id, drill.conductor);
         let text =
-            format!("the drill {} is running (number {id}, conducted by {conductor})", drill.drill);
+            format!("the drill {} is running (number {id}, run by {conductor})", drill.drill);
         add(Level::Notice, text);
     }
     if let Some(plan) = &status.authority.switchover {
@@ -171,7 +171,7 @@ fn no_writer(status: &ClusterStatus) -> String {
         return "This node is cut off, and does not know which node takes writes.".to_owned();
     }
     let Some(writer) = status.writer else {
-        return "No node takes writes: an election is running.".to_owned();
+        return "No node takes writes: an election is under way.".to_owned();
     };
     if is_heard(status, writer) {
         return format!("No node takes writes: {writer} is taking over.");
@@ -403,7 +403,7 @@ mod tests {
         picture.status.warnings = vec!["4 voters are no safer than 3".to_owned()];
         let verdict = verdict(&picture);
         assert_eq!(verdict.level, Level::Critical);
-        assert_eq!(verdict.sentence, "No node takes writes: an election is running.");
+        assert_eq!(verdict.sentence, "No node takes writes: an election is under way.");
         assert_eq!(verdict.troubles[0].text, "term 4: not enough promises");
         assert_eq!(verdict.troubles[1].level, Level::Warning);
     }

@@ -62,7 +62,7 @@ fn clocks(region: &RegionSummary) -> Found {
     let unread: Vec<&String> = unread.map(|(name, _)| name).collect();
     problems(region, Rule::RegionClock).unwrap_or_else(|| match unread.is_empty() {
         _ if region.peers.is_empty() => no_peer(),
-        true => proved(format!("no peer's clock differs by more than {REGION_CLOCK_SKEW_MS} ms")),
+        true => proved(format!("no region's clock differs by more than {REGION_CLOCK_SKEW_MS} ms")),
         false => unknown(
             format!("this region has not read the clock of {}", list(unread)),
             "see `quorate region status`",

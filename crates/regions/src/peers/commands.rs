@@ -57,8 +57,8 @@ impl Admin {
                        UNION SELECT name FROM quorate.region WHERE heir IS NULL)";
         if self.0.execute(sql, &[&name, &heir]).await? == 0 {
             return Err(Error::Refused(format!(
-                "cannot remove {name} with the heir {heir}: name a peer from `quorate region \
-                 status`, and choose an heir among the remaining regions"
+                "cannot remove {name} with the heir {heir}: name another region from `quorate \
+                 region status`, and choose an heir among the remaining regions"
             )));
         }
         Ok(())

@@ -146,9 +146,9 @@ async fn connect(gateways: &[String], login: &Login) -> Result<(String, Connecti
     }
     Err(match failures.pop_first() {
         Some(((_, address), source)) => Error::Peer { address, source },
-        None => {
-            Error::Refused("the peer has no address: add one to [regions.addresses]".to_owned())
-        }
+        None => Error::Refused(
+            "the other region has no address: add one to [regions.addresses]".to_owned(),
+        ),
     })
 }
 

@@ -140,5 +140,5 @@ async fn read(body: Incoming) -> Result<Bytes, Error> {
 
 fn too_large() -> Error {
     let most = REQUEST_BYTES_MAX >> 20;
-    Error::new(Kind::RequestTooLarge, format!("a request has at most {most} MB: split it"))
+    Error::new(Kind::RequestTooLarge, format!("the request is over {most} MB: split it"))
 }

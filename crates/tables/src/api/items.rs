@@ -17,7 +17,7 @@ impl Target {
             && let Some(part) = write.needs_old_item()
         {
             return Err(Error::validation(format!(
-                "{part} needs the copies to agree on the item first. Create the table with the tag \
+                "{part} works only in a conditional table. Create the table with the tag \
                  quorate:kind=conditional"
             )));
         }

@@ -40,7 +40,7 @@ pub(super) fn item(state: &State, key: &Key, siblings: &Siblings) -> Result<Opti
 pub(super) fn check(action: &Action) -> Result<(), Error> {
     match action {
         Action::Update(..) => Err(Error::validation(
-            "a keep-all table has no UpdateItem: read the item, change it, and put it back",
+            "a keep-all table rejects UpdateItem: read the item, change it, and put it back",
         )),
         Action::Put(item) if item.contains_key(SIBLINGS) => Err(Error::validation(format!(
             "the item still has {SIBLINGS}: merge these concurrent values, then remove the attribute"

@@ -165,7 +165,7 @@ impl Service {
 
 fn with_time_to_live(table: &Table, attribute: &str, enabled: bool) -> Result<Table, Error> {
     let problem = match (&table.time_to_live, enabled) {
-        _ if table.kind == TableKind::KeepAll => "a keep-all table has no time to live",
+        _ if table.kind == TableKind::KeepAll => "a keep-all table does not support time to live",
         (Some(_), true) => "time to live is enabled already: disable it first",
         (None, false) => "time to live is disabled already",
         (Some(active), false) if active != attribute => {

@@ -55,7 +55,9 @@ impl Upkeep {
             }
             match register(store.me, &*store.engine, &*self.node.cluster).await {
                 Ok(_) => covered = commits,
-                Err(error) => tracing::debug!(%error, "cannot renew the token of the disk"),
+                Err(error) => {
+                    tracing::debug!(%error, "cannot renew the token that detects a restored disk");
+                }
             }
         }
     }

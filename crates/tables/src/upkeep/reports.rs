@@ -78,11 +78,11 @@ impl Upkeep {
         report.address = facts.port.clone().and_then(Result::ok);
         report.problem = match store.failure() {
             Some(error) => {
-                Some(format!("cannot store items ({error}): check its disk, then restart it"))
+                Some(format!("cannot store items ({error}): check its disk, then restart the node"))
             }
-            None if !store.engine.has_room() => {
-                Some("stores no new items, because its disk is nearly full: free space".to_owned())
-            }
+            None if !store.engine.has_room() => Some(
+                "stores no new items, because its disk is nearly full: free up space".to_owned(),
+            ),
             None => facts.port.clone().and_then(Result::err),
         };
         report

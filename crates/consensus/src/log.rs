@@ -159,7 +159,7 @@ impl<M: Machine> Log<M> {
         let ask = |within| Ask::Propose { command: command.clone(), within };
         match self.0.ask_leader(ask, self.0.patience).await? {
             Reply::Proposed(answer) => Ok(answer),
-            _ => Err(Error::unknown("the Raft leader sent an unexpected response")),
+            _ => Err(Error::unknown("the coordinator sent an unexpected response")),
         }
     }
 
@@ -170,7 +170,7 @@ impl<M: Machine> Log<M> {
         let ask = |within| Ask::ReadIndex { within };
         let index = match node.ask_leader(ask, node.patience).await? {
             Reply::ReadIndex(index) => index,
-            _ => return Err(Error::not_accepted("the Raft leader sent an unexpected response")),
+            _ => return Err(Error::not_accepted("the coordinator sent an unexpected response")),
         };
         let mut applied = node.indexes.clone();
         let reached = applied.wait_for(|applied| *applied >= index);
@@ -369,7 +369,7 @@ impl<M: Machine> Node<M> {
         within: Duration,
     ) -> Result<Reply<M>, Error> {
         let until = Instant::now() + within;
-        let mut because = "this node knows no Raft leader".to_owned();
+        let mut because = "this node knows no coordinator".to_owned();
         // Whether an attempt may have succeeded unnoticed.
         let mut uncertain = false;
         loop {
@@ -409,7 +409,7 @@ impl<M: Machine> Node<M> {
             let metrics = self.raft.metrics();
             let seen = metrics.borrow();
             let Some(leader) = seen.current_leader else {
-                return Attempt::NotDone("this node knows no Raft leader".to_owned());
+                return Attempt::NotDone("this node knows no coordinator".to_owned());
             };
             let member = seen.membership_config.membership().get_node(&leader);
             (leader.0, member.map(|member| member.store))
@@ -421,15 +421,17 @@ impl<M: Machine> Node<M> {
             match self.peers.ask(leader, store, ask, Vec::new(), within).await {
                 Ok(reply) => reply,
                 Err(Lost::NotSent(err)) => {
-                    return Attempt::NotDone(format!("cannot reach Raft leader {leader}: {err}"));
+                    return Attempt::NotDone(format!("cannot reach coordinator {leader}: {err}"));
                 }
                 Err(Lost::NoAnswer(err)) => {
-                    return Attempt::Unknown(format!("Raft leader {leader} did not answer: {err}"));
+                    return Attempt::Unknown(format!("coordinator {leader} did not answer: {err}"));
                 }
             }
         };
         match reply {
-            Reply::No(No::NotLeader) => Attempt::NotDone(format!("{leader} lost Raft leadership")),
+            Reply::No(No::NotLeader) => {
+                Attempt::NotDone(format!("{leader} is no longer the coordinator"))
+            }
             Reply::No(No::NotAccepted { because }) => Attempt::NotDone(because),
             Reply::No(No::Unknown { because }) => Attempt::Unknown(because),
             Reply::No(No::Replaced { node, because }) => {

@@ -139,8 +139,8 @@ impl<M: Machine> Node<M> {
             {
                 Reply::No(No::NotLeader)
             }
-            Err(RaftError::APIError(_)) => unknown("the Raft leader changed meanwhile"),
-            Err(RaftError::Fatal(fatal)) => unknown(&format!("the Raft leader stopped: {fatal}")),
+            Err(RaftError::APIError(_)) => unknown("the coordinator changed meanwhile"),
+            Err(RaftError::Fatal(fatal)) => unknown(&format!("the coordinator stopped: {fatal}")),
         }
     }
 
@@ -152,7 +152,7 @@ impl<M: Machine> Node<M> {
             }
             Ok(Err(RaftError::APIError(err))) => err.to_string(),
             Ok(Err(RaftError::Fatal(_))) => return Reply::No(self.stopped()),
-            Err(_) => "no majority confirmed the Raft leader in time".to_owned(),
+            Err(_) => "no majority confirmed the coordinator in time".to_owned(),
         };
         Reply::No(No::NotAccepted { because })
     }

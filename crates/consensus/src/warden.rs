@@ -137,7 +137,7 @@ pub(crate) async fn run<M: Machine>(node: Weak<Node<M>>) {
         if stance.handover != handover.0 {
             tracing::info!(
                 from = ?handover.0, to = ?stance.handover,
-                "the Raft leadership transfer changed state"
+                "the handover to another coordinator changed state"
             );
             handover = (stance.handover, now);
         }

@@ -195,7 +195,7 @@ pub fn check_joining(
     match needed(&Change::Adopt { state: Box::new(state.clone()) }, features) {
         Some(feature) if feature.format > format => Err(format!(
             "{name} runs an older Quorate, which does not support {}. Install the other nodes' \
-             version on {name}, then join again with the same token",
+             version on {name}, then join again with the same join token",
             feature.name
         )),
         Some(_) | None => Ok(()),
@@ -256,7 +256,7 @@ mod tests {
         let refused = check_joining(&state, FEATURES, n4, 1).unwrap_err();
         let expected = "n4 runs an older Quorate, which does not support `archive` and `backup` in the \
              cluster document. Install the other nodes' version on n4, then join again with the \
-             same token";
+             same join token";
         assert_eq!(refused, expected);
     }
 

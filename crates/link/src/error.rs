@@ -227,7 +227,7 @@ impl Error {
             Error::DamagedIdentity { .. } => "restore the file, or join the node again",
             Error::File { .. } => "check the owner and permissions of the directory, and its disk",
             Error::Certificate(_) => "ask for a new certificate; report a bug if the error recurs",
-            Error::BadToken(_) => "copy the whole token again, or create a new one",
+            Error::BadToken(_) => "copy the whole join token again, or create a new one",
             Error::TooLong { .. } | Error::BadMessage(_) => {
                 "check that both nodes run the same version of Quorate"
             }
@@ -248,7 +248,8 @@ impl Distrust {
                 "check the clocks of both hosts; join the node again if the clocks are right"
             }
             Distrust::OtherFingerprint => {
-                "check the address, and check that the token is from this cluster; then try again"
+                "check the address, and check that the join token is from this cluster; then try \
+                 again"
             }
             Distrust::Missing | Distrust::Unusable(_) => {
                 "check that the address is the link port of a node of this cluster"

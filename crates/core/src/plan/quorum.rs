@@ -205,7 +205,8 @@ pub fn judge(quorum: Quorum) -> Result<Verdict, Contradiction> {
         may_lose: quorum.may_lose_with_down(),
         spare: (quorum.nodes - quorum.down).saturating_sub(quorum.read.max(quorum.write)),
     });
-    let mut because = vec![overlap(&quorum), conflict(&quorum), losses(&quorum)];
+    let mut because = vec![overlap(&quorum), conflict(&quorum)];
+    because.extend(losses(&quorum));
     because.extend(with_down.map(|with| down(&quorum, with)));
     let each = 1..=quorum.nodes;
     let choices = each.clone().flat_map(|read| each.clone().map(move |write| (read, write)));
@@ -263,14 +264,15 @@ fn conflict(q: &Quorum) -> String {
     )
 }
 
-fn losses(q: &Quorum) -> String {
-    format!(
-        "Reads survive the loss of {} (N − R). Writes survive the loss of {} (N − W). An \
-         acknowledged write survives the destruction of {} (W − 1).",
-        many(usize::from(q.reads_survive()), "node"),
-        many(usize::from(q.writes_survive()), "node"),
-        many(usize::from(q.write - 1), "disk"),
-    )
+fn losses(q: &Quorum) -> [String; 3] {
+    let reads = many(usize::from(q.reads_survive()), "node");
+    let writes = many(usize::from(q.writes_survive()), "node");
+    let disks = many(usize::from(q.write - 1), "disk");
+    [
+        format!("Reads survive the loss of {reads} (N − R)."),
+        format!("Writes survive the loss of {writes} (N − W)."),
+        format!("An acknowledged write survives the destruction of {disks} (W − 1)."),
+    ]
 }
 
 fn down(q: &Quorum, with: WithDown) -> String {

@@ -31,7 +31,7 @@ impl State {
             None => {
                 return Err(
                     "the cluster does not know the join token: a node has used it, or it belongs to \
-                     another cluster. Create a new token with `quorate token`"
+                     another cluster. Create a new join token with `quorate token`"
                         .to_owned(),
                 );
             }

@@ -164,7 +164,7 @@ impl Cluster {
         let args = ["config", "apply", file];
         match self.command(node, &args) {
             // The consensus leader moves after a failover. Applying a document twice is harmless.
-            Err(error) if error.to_string().contains("the Raft leader changed meanwhile") => {
+            Err(error) if error.to_string().contains("the coordinator changed meanwhile") => {
                 self.command_until_done(node, &args)
             }
             answer => answer,

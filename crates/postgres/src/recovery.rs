@@ -77,8 +77,8 @@ impl FromStr for Target {
         if !text.is_empty() && text.chars().all(plain) {
             return Ok(Self::Time(text.to_owned()));
         }
-        Err("use a time (2026-11-30 14:05:00+01), a transaction ID (730), an LSN (0/16B3748) or \
-             the name of a restore point"
+        Err("use a time (2026-11-30 14:05:00+01), a transaction ID (730), a WAL position \
+             (0/16B3748) or the name of a restore point"
             .to_owned())
     }
 }

@@ -493,8 +493,8 @@ pub async fn rebuild_node(api: &Api, node: Option<NodeId>) -> Reply {
     let serving = operate::writes(&status).is_some_and(|writer| writer != status.me);
     if !serving {
         return Err(refused(
-            "no other node is the writer: Quorate does not delete what may be the last data \
-             directory",
+            "no other node is the writer: Quorate does not delete a data directory that may be \
+             the last one",
         ));
     }
     order(api, Duration::from_secs(30), Order::Rebuild).await?;

@@ -255,8 +255,8 @@ fn conflicts(document: Option<&Document>) -> String {
     };
     let each: Vec<String> = document.nodes.keys().map(of).collect();
     format!(
-        "Replicas replay the lock. {}. On other replicas, queries can delay replay for a second. \
-         PostgreSQL cancels queries that delay replay for longer",
+        "Replicas replay the lock. By default, queries can delay replay for a second. PostgreSQL \
+         cancels queries that delay replay for longer. {}",
         each.join(". ")
     )
 }

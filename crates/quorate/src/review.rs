@@ -378,7 +378,7 @@ fn separated(facts: &Facts<'_>) -> Found {
         _ if !gateway.split => proved("all reads go to the writer: gateway.split is off"),
         ReadFrom::Writer => proved("by default, reads go to the writer"),
         ReadFrom::Prefer | ReadFrom::Nearest if strong => {
-            proved("by default, reads go to the writer, because their consistency is strong")
+            proved("by default, reads go to the writer, because their consistency level is strong")
         }
         ReadFrom::Read | ReadFrom::Reporting | ReadFrom::Analytics | ReadFrom::Dr => {
             proved("by default, reads go to replicas with a role other than ha")
@@ -454,7 +454,7 @@ fn reads(facts: &Facts<'_>, items: &mut Vec<Item>) {
             "add [[gateway.access]] rules with roles, databases and addresses",
         ),
     };
-    items.add("access", "access rules limit who can log in", access);
+    items.add("access", "access rules limit which clients can log in", access);
 }
 
 /// Items about the writer's slots, as reported in its heartbeats.

@@ -258,7 +258,7 @@ impl Admin {
     /// [`Error::Connect`], [`Error::Sql`].
     pub async fn wait_event_of(&self, pid: i32) -> Result<Option<String>, Error> {
         let sql = format!("SELECT max(wait_event) FROM pg_stat_activity WHERE pid = {pid}");
-        let row = self.questions.row("report what a backend waits for", &sql).await?;
+        let row = self.questions.row("report a backend's wait event", &sql).await?;
         Ok(row.get(0).map(str::to_owned))
     }
 

@@ -25,8 +25,8 @@ pub enum DelayedCommand {
 /// `quorate delayed roll-forward`.
 #[derive(Debug, Clone, clap::Args)]
 pub struct RollForwardArgs {
-    /// The moment: a time ("2026-11-30 14:05:00+01"), a transaction ID (730), or a position in the
-    /// WAL (0/16B3748). The copy shows all commits before the moment, and none at or after it.
+    /// The moment: a time ("2026-11-30 14:05:00+01"), a transaction ID (730), or a WAL position
+    /// (0/16B3748). The copy shows all commits before the moment, and none at or after it.
     #[arg(long, value_parser = target)]
     pub to: Target,
     /// A new directory for the copy, on a disk with room for the whole database.

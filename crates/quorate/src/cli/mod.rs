@@ -97,8 +97,8 @@ impl Global {
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Run a three-node cluster with a workload on this host, until Ctrl-C. --dir keeps the data
-    /// for the next demo; otherwise the data is temporary.
+    /// Run a three-node cluster with a workload on this host, until Ctrl-C. The data is temporary,
+    /// unless --dir keeps it for the next demo.
     Demo(DemoArgs),
     /// Create a new cluster with this host as its first node.
     Init(InitArgs),

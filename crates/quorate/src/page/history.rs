@@ -69,7 +69,7 @@ pub fn drills(running: Option<&Running>, drills: &[Record]) -> Markup {
             }
         }
         @if drills.is_empty() {
-            p { "No drills yet. A drill shows what a failure would cost you." }
+            p { "No drills yet. A drill shows the cost of a failure." }
         } @else { (wide("Drills", &table(open))) }
         @if !folded.is_empty() {
             details #drills-earlier { summary { (folded.len()) " earlier drills" }

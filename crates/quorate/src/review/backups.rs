@@ -8,7 +8,7 @@ use super::drills::rehearsed;
 use super::{Facts, Found, Item, Items, attested_or, firing, proved, refuted, todo, unknown};
 
 pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
-    let title = "there are backups, and one has passed a restore test";
+    let title = "there are backups, and one has passed a restore drill";
     let Some(standing) = &facts.status.backups else {
         let evidence = "the cluster has no archive, and standbys do not replace backups: they \
                         replay every deletion";

@@ -197,8 +197,7 @@ impl Cluster {
 }
 
 /// Errors that a node must log after a long time without a majority.
-const ALONE: [&str; 2] =
-    ["and Quorate sends no other alert", "from all voters, but they have no coordinator"];
+const ALONE: [&str; 2] = ["and Quorate sends no other alert", "from all voters, but they have no "];
 
 /// Whether `quorate` itself logged this line with the level ERROR. Lines that it forwards from
 /// PostgreSQL have another format.

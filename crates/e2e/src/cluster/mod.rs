@@ -163,8 +163,8 @@ impl Cluster {
         let file = file.to_str().context("a path of /tmp is text")?;
         let args = ["config", "apply", file];
         match self.command(node, &args) {
-            // The consensus leader moves after a failover. Applying a document twice is harmless.
-            Err(error) if error.to_string().contains("the coordinator changed meanwhile") => {
+            // The coordinator moves after a failover. Applying a document twice is harmless.
+            Err(error) if error.to_string().contains("changed meanwhile") => {
                 self.command_until_done(node, &args)
             }
             answer => answer,

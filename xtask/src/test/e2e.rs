@@ -9,7 +9,7 @@ use super::jobs::Job;
 use super::suites::Suite;
 
 /// The tests of every run, by the beginning of their names: each feature's main case, each kind of
-/// fault, and each removed safety mechanism. `--soak` runs all tests.
+/// fault, and three removed safety mechanisms. `--soak` runs all tests.
 const SHORT: &[&str] = &[
     "attack::a_mixed_round_",
     "backups::a_restore_to_any_moment_",
@@ -56,7 +56,9 @@ const SHORT: &[&str] = &[
     "rejoin::a_timeline_that_came_to_nothing_",
     "rejoin::diverged_tail_",
     "restore_drill::the_drill_proves_",
-    "sabotage::",
+    "sabotage::a_writer_that_serves_too_early_",
+    "sabotage::an_id_that_was_used_again_",
+    "sabotage::what_a_dead_postmasters_",
     "slots::a_logical_slot_",
     "slots::writes_stop_",
     "standbys::both_standbys_",
@@ -67,7 +69,6 @@ const SHORT: &[&str] = &[
     "told::",
     "two_nodes::each_host_",
     "two_nodes::writer_partitioned_",
-    "upgrade::",
     "validation::",
     "web::",
 ];

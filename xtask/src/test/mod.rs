@@ -70,8 +70,8 @@ pub struct Test {
     /// Skip the end-to-end tests.
     #[arg(long)]
     quick: bool,
-    /// Run all tests, as CI does. Adds more end-to-end tests, the model checker, all variants of the
-    /// gateway's tests, the fuzzers' seeds, drivers, object stores and encryption.
+    /// Run all tests, as CI does. Adds more end-to-end tests, upgrades, the model checker, all
+    /// variants of the gateway's tests, the fuzzers' seeds, drivers, object stores and encryption.
     #[arg(long)]
     soak: bool,
     /// Run only the end-to-end tests whose names contain this.

@@ -34,6 +34,9 @@ use std::process::ExitCode;
 use clap::Parser;
 use cli::{Cli, Command, DdlCommand};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Exits quietly if the reader of the output has closed the pipe, as in `quorate events | head`.
 /// The standard library would panic.
 fn exit_quietly_on_broken_pipe() {

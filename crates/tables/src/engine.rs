@@ -21,7 +21,7 @@ pub(crate) trait Engine: Send + Sync + 'static {
     /// Visits the keys from `from` (inclusive) to `to` (exclusive).
     fn scan(&self, from: &[u8], to: &[u8], reverse: bool, visit: Visit<'_>) -> io::Result<()>;
     /// Applies all changes or none. Readers see the changes only once they are on disk.
-    fn commit(&self, changes: Changes) -> io::Result<()>;
+    fn commit(&self, changes: &Changes) -> io::Result<()>;
     /// Whether the disk has room for new values.
     fn has_room(&self) -> bool;
 }
@@ -46,6 +46,7 @@ pub(crate) struct Fjall {
 impl Fjall {
     pub(crate) fn open(dir: &Path) -> io::Result<Self> {
         let builder = Database::builder(dir).cache_size(limits::CACHE_BYTES);
+        let builder = builder.worker_threads(limits::ENGINE_THREADS);
         let database =
             builder.max_journaling_size(limits::JOURNAL_BYTES_MAX).open().map_err(failed)?;
         let options = || {
@@ -78,12 +79,12 @@ impl Engine for Fjall {
         Ok(())
     }
 
-    fn commit(&self, changes: Changes) -> io::Result<()> {
+    fn commit(&self, changes: &Changes) -> io::Result<()> {
         let mut batch = self.database.batch().durability(Some(PersistMode::SyncData));
         for (key, value) in changes {
             match value {
-                Some(value) => batch.insert(&self.keys, key, &value[..]),
-                None => batch.remove(&self.keys, key),
+                Some(value) => batch.insert(&self.keys, &key[..], &value[..]),
+                None => batch.remove(&self.keys, &key[..]),
             }
         }
         batch.commit().map_err(failed)

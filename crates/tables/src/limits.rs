@@ -32,6 +32,14 @@ pub const WRITE_QUEUE_BYTES_MAX: usize = 32 << 20;
 pub const DISK_FREE_MIN: u64 = 2 << 30;
 /// Memory for the engine's cache.
 pub const CACHE_BYTES: u64 = 32 << 20;
+/// Memory for recently written records: about 500,000 items of 100 bytes.
+pub const RECENT_BYTES: u64 = 128 << 20;
+/// Size of the largest record that [`RECENT_BYTES`] holds. Larger records would displace many small
+/// ones, and gain little.
+pub const RECENT_RECORD_BYTES_MAX: usize = 1 << 10;
+/// The engine's threads for flushes and compactions. With two threads, one spins for as long as the
+/// other compacts.
+pub const ENGINE_THREADS: usize = 4;
 /// Memory for the engine's newest writes. Up to four full buffers may wait for the disk.
 pub const WRITE_BUFFER_BYTES: u64 = 16 << 20;
 /// Size of the engine's journal, which a restart replays. The engine rejects a smaller limit.

@@ -26,7 +26,9 @@ pub(crate) use version::{Version, Watermark};
 
 /// The stored form of a value. Equal values have equal bytes.
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {
-    postcard::to_allocvec(value).expect("postcard writes all types of this crate").into()
+    let size = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
+    let bytes = size.and_then(|size| postcard::to_extend(value, Vec::with_capacity(size)));
+    bytes.expect("postcard writes all types of this crate").into()
 }
 
 /// The inverse of [`encode`].

@@ -5,6 +5,7 @@ mod clock;
 mod digests;
 mod hints;
 mod read;
+mod recent;
 mod store;
 mod write;
 

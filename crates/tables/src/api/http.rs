@@ -49,6 +49,8 @@ impl Service {
         });
         let mut builder = http1::Builder::new();
         builder
+            // Most responses are small, and a copy costs less than a vectored write.
+            .writev(false)
             .timer(TokioTimer::new())
             .header_read_timeout(limits::CLIENT_WAIT)
             .max_buf_size(HEAD_BYTES_MAX);

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use futures_channel::mpsc;
+use futures_util::StreamExt;
 use quorate_core::NodeId;
 use quorate_core::tables::{Layout, Range};
-use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Coordinator;
@@ -35,14 +36,14 @@ type Queue = mpsc::UnboundedSender<(NodeId, Reply)>;
 
 impl Calls {
     fn new(layout: &Layout, request: Request, deadline: Instant) -> (Queue, Self) {
-        let (queue, replies) = mpsc::unbounded_channel();
+        let (queue, replies) = mpsc::unbounded();
         let envelope = Arc::new(Envelope { layout: layout.number, request });
         (queue, Self { replies, deadline, envelope })
     }
 
     /// The next reply. `None` after the last one, or at the deadline.
     pub(super) async fn next(&mut self) -> Option<(NodeId, Reply)> {
-        timeout_at(self.deadline, self.replies.recv()).await.ok()?
+        timeout_at(self.deadline, self.replies.next()).await.ok()?
     }
 
     /// Passes replies to `is_enough` until it returns true.
@@ -109,15 +110,14 @@ impl Coordinator {
         let places = layout.readers(range).iter().filter(|place| !place.lost);
         let mut nodes: Vec<NodeId> = places.map(|place| place.node).collect();
         // Each node prefers its successor by name, which spreads the load.
-        nodes.sort_unstable_by_key(|node| (*node < self.me, *node));
-        let (alive, silent): (Vec<_>, Vec<_>) = nodes.iter().partition(|n| self.is_alive(**n));
-        [alive, silent].concat()
+        nodes.sort_by_cached_key(|node| (!self.is_alive(*node), *node < self.me, *node));
+        nodes
     }
 
     fn send_to(&self, nodes: impl IntoIterator<Item = NodeId>, calls: &Calls, queue: &Queue) {
         for node in nodes {
             let (queue, envelope) = (queue.clone(), Arc::clone(&calls.envelope));
-            let responder = Responder::new(move |reply| drop(queue.send((node, reply))));
+            let responder = Responder::new(move |reply| drop(queue.unbounded_send((node, reply))));
             match node == self.me {
                 true => self.replica.handle(envelope, responder),
                 false => self.network.send(node, envelope, responder),

@@ -24,6 +24,7 @@ use quorate_core::{NodeId, State};
 use super::clock::Clock;
 use super::digests::Digests;
 use super::hints;
+use super::recent::Recent;
 use crate::cluster::Cluster;
 use crate::engine::Engine;
 use crate::flaw::{self, Flaw};
@@ -98,6 +99,7 @@ pub(crate) struct Store {
     pub(crate) commits: AtomicU64,
     /// A commit that changes a watermark holds the write lock until the commit is visible.
     pub(super) copies: RwLock<Arc<Copies>>,
+    pub(super) recent: Recent,
     digests: Mutex<Digests>,
     hints: Mutex<BTreeMap<NodeId, Hints>>,
     failure: OnceLock<String>,
@@ -122,6 +124,7 @@ impl Store {
             clock: Clock::new(cluster, incarnation, newest),
             commits: AtomicU64::new(0),
             copies: RwLock::default(),
+            recent: Recent::new(Arc::clone(&engine)),
             digests: Mutex::new(digests),
             hints: Mutex::new(hints::count(&*engine)?),
             failure: OnceLock::new(),

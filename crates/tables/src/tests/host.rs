@@ -36,12 +36,12 @@ impl Engine for Disk {
         Ok(())
     }
 
-    fn commit(&self, changes: Changes) -> io::Result<()> {
+    fn commit(&self, changes: &Changes) -> io::Result<()> {
         let mut contents = self.0.lock().unwrap();
         for (key, value) in changes {
             match value {
-                Some(value) => contents.insert(key, value),
-                None => contents.remove(&key),
+                Some(value) => contents.insert(key.clone(), value.clone()),
+                None => contents.remove(key),
             };
         }
         Ok(())

@@ -125,8 +125,8 @@ fn the_engine_on_disk_behaves_like_the_simulated_one() {
     let dir = tempfile::tempdir().unwrap();
     let value = |byte: u8| Some(Bytes::from(vec![byte; usize::from(byte) * 600]));
     let write = |engine: &dyn Engine| {
-        engine.commit((1..=5).map(|byte| (vec![byte], value(byte))).collect()).unwrap();
-        engine.commit([(vec![3], None), (vec![4], value(1))].into()).unwrap();
+        engine.commit(&(1..=5).map(|byte| (vec![byte], value(byte))).collect()).unwrap();
+        engine.commit(&[(vec![3], None), (vec![4], value(1))].into()).unwrap();
     };
     let read = |engine: &dyn Engine| {
         let mut seen = vec![(0, engine.get(&[3]).unwrap().map_or(0, |value| value.len()))];

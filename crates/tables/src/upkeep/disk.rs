@@ -34,7 +34,7 @@ pub(crate) async fn register(
         (Some([_, next]), Some(known)) if known == next => ([next, cluster.random()], true),
         _ => ([cluster.random(), cluster.random()], expect.is_none()),
     };
-    blocking(|| engine.commit([(TOKENS.to_vec(), Some(encode(&tokens)))].into()))?;
+    blocking(|| engine.commit(&[(TOKENS.to_vec(), Some(encode(&tokens)))].into()))?;
     let intact = intact || flaw::has(Flaw::TrustRestoredDisk);
     let change = TablesChange::Register { node: me, expect, token: tokens[1], intact };
     cluster.propose(change).await.map_err(no_majority)?;

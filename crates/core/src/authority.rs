@@ -285,7 +285,7 @@ impl Authority {
         }
         // All commits acknowledged under older rules lie before the marker, so they are safe.
         match self.rules.iter().position(|r| r.generation == generation) {
-            None | Some(0) => Err(format!("no change to commit rule {generation} is in progress")),
+            None | Some(0) => Err(format!("no change to commit rule {generation} is under way")),
             Some(older) => {
                 self.rules.drain(..older);
                 Ok(())
@@ -376,7 +376,7 @@ pub fn judge(
             ));
         }
     }
-    let best = positions.values().max().copied().ok_or("no member of the cohort reported")?;
+    let best = positions.values().max().copied().ok_or("no node of the cohort reported")?;
     if let Some(replacement) = authority.pending_replacement() {
         let lost_bytes = Some(replacement.lost_bytes);
         return Ok(Election { candidates: positions, lost_bytes, lossy: true });

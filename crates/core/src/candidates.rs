@@ -56,12 +56,12 @@ pub fn candidates(view: &ClusterView<'_>) -> Vec<Candidate> {
             if rank.eligible {
                 let behind = best.unwrap_or_default().bytes_since(rank.end);
                 candidate.because = match (place, behind) {
-                    (0, _) => "next in line: the most advanced WAL".to_owned(),
+                    (0, _) => "the next writer: the most advanced WAL".to_owned(),
                     (_, 0) if !rank.replayed => "equal WAL, but more WAL to replay".to_owned(),
                     (_, 0) => {
                         "equal WAL, but a lower priority or a name that sorts later".to_owned()
                     }
-                    (_, bytes) => format!("{bytes} bytes behind the next in line"),
+                    (_, bytes) => format!("{bytes} bytes behind the next writer"),
                 };
             }
             candidate
@@ -78,8 +78,7 @@ fn prospects(view: &ClusterView<'_>, node: NodeId) -> (bool, Lsn, String) {
     let document = state.document();
     let spec = document.node(node);
     if spec.role != Role::Ha {
-        let text =
-            format!("the node's role is {}, and only `ha` nodes become the writer", spec.role);
+        let text = format!("the node role is {}, and only `ha` nodes become the writer", spec.role);
         return (false, Lsn(0), text);
     }
     if !spec.may_write() {
@@ -92,7 +91,7 @@ fn prospects(view: &ClusterView<'_>, node: NodeId) -> (bool, Lsn, String) {
         return no("the node is leaving the cluster");
     }
     if !state.authority.cohort().contains(&node) {
-        return no("not in the commit rule: the node may lack acknowledged commits");
+        return no("not in the cohort: the node may lack acknowledged commits");
     }
     let Some(peer) = view.peers.get(&node) else {
         return no("the node has not sent a heartbeat yet");

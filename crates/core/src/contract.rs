@@ -12,7 +12,7 @@ use crate::human_readable::seconds;
 use crate::lag::Behind;
 use crate::role::Role;
 
-/// Quorate's action while a standby's replication lag exceeds its contract. An alert is raised in
+/// Quorate's action while a standby's replication lag violates its contract. An alert is raised in
 /// any case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -94,7 +94,7 @@ impl ContractSpec {
         const SECOND: Duration = Duration::from_secs(1);
         let (purpose, lag, action) = match role {
             Role::Ha => ("takes over when the writer fails", SECOND * 10, Action::RouteToWriter),
-            Role::Read => ("serves reads", SECOND * 10, Action::RouteToWriter),
+            Role::Read => ("answers reads", SECOND * 10, Action::RouteToWriter),
             Role::Reporting => ("serves reports", SECOND * 15 * 60, Action::WarnReader),
             Role::Analytics => ("serves analyses", SECOND * 6 * 60 * 60, Action::WarnReader),
             Role::Delayed => ("replays WAL with a delay", SECOND * 10 * 60, Action::None),
@@ -135,7 +135,10 @@ impl ContractSpec {
         let serves = matches!(self.action, Some(Action::RouteToWriter | Action::WarnReader));
         if serves && !role.serves() {
             let action = self.action.unwrap_or_default().as_str();
-            bad("action", format!("{action} is for reads, but nodes of role {role} serve none"));
+            bad(
+                "action",
+                format!("{action} is for reads, but nodes with node role {role} answer none"),
+            );
         }
     }
 }
@@ -168,11 +171,11 @@ impl Contract {
     /// The limits as text, such as `at most 10 s late`.
     pub fn words(&self) -> String {
         match (self.max_lag, self.max_bytes) {
-            (None, None) => "no lag limit".to_owned(),
-            (Some(lag), None) => format!("lag of at most {}", seconds(lag)),
+            (None, None) => "no replication lag limit".to_owned(),
+            (Some(lag), None) => format!("replication lag of at most {}", seconds(lag)),
             (None, Some(bytes)) => format!("at most {bytes} bytes behind"),
             (Some(lag), Some(bytes)) => {
-                format!("lag of at most {} and {bytes} bytes", seconds(lag))
+                format!("replication lag of at most {} and {bytes} bytes", seconds(lag))
             }
         }
     }
@@ -251,7 +254,7 @@ mod tests {
         let none = ContractSpec { max_lag_ms: Some(0), ..ContractSpec::default() };
         let contract = none.of(Role::Ha, Duration::ZERO);
         assert_eq!(contract.breach(&late(10_000_000)), None);
-        assert_eq!(contract.words(), "no lag limit");
+        assert_eq!(contract.words(), "no replication lag limit");
         let bytes = ContractSpec { max_lag_bytes: Some(99), ..none };
         let contract = bytes.of(Role::Ha, Duration::ZERO);
         assert_eq!(contract.breach(&late(9)), None);

@@ -209,10 +209,13 @@ impl NodeSpec {
             bad("weight", "use 1 to 100");
         }
         if self.role != Role::Ha && self.promotable == Some(true) {
-            bad("promotable", "only a node of role ha may become the writer: change the role");
+            bad(
+                "promotable",
+                "only a node with node role ha may become the writer: change the node role",
+            );
         }
         if self.role != Role::Ha && self.sync == Some(true) {
-            bad("sync", "commits wait for nodes of role ha only: change this node's role");
+            bad("sync", "commits wait for nodes with node role ha only: change the node role");
         }
         if self.promotable == Some(false) && self.sync == Some(true) {
             bad(
@@ -222,7 +225,7 @@ impl NodeSpec {
         }
         match self.delay_ms {
             Some(_) if self.role != Role::Delayed => {
-                bad("delay_ms", "only nodes of role delayed have a delay: remove the delay");
+                bad("delay_ms", "only nodes with node role delayed have a delay: remove the delay");
             }
             Some(ms) if !(1000..=DELAY_MS_MAX).contains(&ms) => {
                 bad("delay_ms", "use 1000 milliseconds to 7 days");
@@ -387,7 +390,7 @@ impl Document {
             if !self.node(*node).counts(self.timing) {
                 bad(
                     "sync_nodes",
-                    format!("commits never wait for {node}, because of its role or settings"),
+                    format!("commits never wait for {node}, because of its node role or settings"),
                 );
             }
         }
@@ -420,12 +423,12 @@ impl Document {
             if let Some(circle) = upstream::circle(self, *name) {
                 let of = list(&circle);
                 let problem = format!(
-                    "the follow settings of {of} form a cycle that gets no WAL from the writer"
+                    "the follow settings of {of} form a cycle that receives no WAL from the writer"
                 );
                 problems.push(Invalid { field, problem });
             } else if spec.follow.is_some() && spec.may_write() {
                 let problem = "a node that may become the writer must follow the writer: give \
-                               the node another role, or set promotable = false";
+                               the node another node role, or set promotable = false";
                 problems.push(Invalid { field, problem: problem.to_owned() });
             }
             spec.validate(&format!("nodes.{name}"), &mut problems);

@@ -32,12 +32,12 @@ impl Job {
     /// A description of the running job, for operators.
     pub fn words(self) -> &'static str {
         match self {
-            Self::Bootstrap => "creating the first database",
+            Self::Bootstrap => "creating the first data directory",
             Self::Start => "starting PostgreSQL",
             Self::Stop => "stopping PostgreSQL",
             Self::Freeze => "reading the end of local WAL",
             Self::Promote => "promoting PostgreSQL",
-            Self::Clone => "copying the database",
+            Self::Clone => "copying the data directory",
             Self::Rewind => "rewinding diverged WAL",
             Self::Install => "installing the restored database",
         }

@@ -245,8 +245,7 @@ pub fn decide(view: &NodeView<'_>) -> Decision {
     }
     if !state.nodes.contains_key(&view.me) {
         let actions = vec![Action::Fence, Action::CloseFeed, Action::StopServer];
-        let text =
-            "this node is no longer a member of the cluster: stop Quorate here, or join again";
+        let text = "this node is no longer in the cluster: stop Quorate here, or rejoin the node";
         return act(actions, Doing::Broken, "op-remove", text);
     }
     let term = state.authority.term;
@@ -258,7 +257,7 @@ pub fn decide(view: &NodeView<'_>) -> Decision {
         Promise::Lost if !view.current => idle(
             Doing::Starting,
             "R2",
-            "this node has no promise file: asking a majority for the cluster's present state",
+            "this node has no promise file: asking a majority for the cluster's current state",
         ),
         Promise::Lost => {
             promise(term, "this node has no promise file, and no commit depends on this node")
@@ -281,7 +280,7 @@ pub fn decide(view: &NodeView<'_>) -> Decision {
 
 fn amnesia() -> Decision {
     let text = "the promise file is lost or damaged, so this node cannot take part in elections. This \
-         node rejoins automatically once it has left the commit rule";
+         node returns automatically once it has left the cohort";
     act(vec![Action::Fence, Action::CloseFeed, Action::StopServer], Doing::Broken, "R2", text)
 }
 
@@ -325,18 +324,20 @@ fn electing(view: &NodeView<'_>) -> Decision {
     }
     match (&view.data, view.server) {
         (Data::Replaced, Server::Down) => {
-            idle(Doing::Frozen, "R17", "a restore has replaced the data: waiting for a writer")
+            idle(Doing::Frozen, "R17", "a restore has replaced the database: waiting for a writer")
         }
         (Data::Replaced, _) => {
-            let text = "a restore has replaced the data: stopping PostgreSQL";
+            let text = "a restore has replaced the database: stopping PostgreSQL";
             act(vec![Action::Fence, Action::StopServer], Doing::Fenced, "R17", text)
         }
         (Data::Missing, _) if first_writer(view) => {
             act(vec![Action::Bootstrap], Doing::Recovering, "op-init", Job::Bootstrap.words())
         }
-        (Data::Incomplete, Server::Down) => {
-            idle(Doing::Frozen, "R3", "local data is incomplete, and needs the next writer's WAL")
-        }
+        (Data::Incomplete, Server::Down) => idle(
+            Doing::Frozen,
+            "R3",
+            "the data directory is incomplete, and needs the next writer's WAL",
+        ),
         (Data::Mute, Server::Down) if view.report.is_some_and(|r| r.term == term) => {
             idle(Doing::Frozen, "R3", format!("reported for term {term}"))
         }
@@ -350,7 +351,7 @@ fn electing(view: &NodeView<'_>) -> Decision {
             vec![Action::ShutServer],
             Doing::Recovering,
             "R3",
-            "stopping PostgreSQL, which cannot answer queries before it gets more WAL",
+            "stopping PostgreSQL, which cannot run statements before it gets more WAL",
         ),
         (Data::Missing | Data::Spoilt | Data::Refused(_), _) => idle(
             Doing::Frozen,
@@ -424,7 +425,7 @@ fn following(view: &NodeView<'_>) -> Decision {
     }
     if let Some(job) = view.job {
         let (what, why) = match job {
-            Job::Clone => (Doing::Cloning, format!("copying the database from {writer}")),
+            Job::Clone => (Doing::Cloning, format!("copying the data directory from {writer}")),
             Job::Rewind => (Doing::Rewinding, format!("rewinding to {writer}'s timeline")),
             Job::Freeze => (Doing::Freezing, job.words().to_owned()),
             Job::Bootstrap | Job::Start | Job::Stop | Job::Promote | Job::Install => {
@@ -440,10 +441,14 @@ fn following(view: &NodeView<'_>) -> Decision {
             vec![Action::CloseFeed, Action::Follow { from: writer, term }, Action::StartServer],
             Doing::Recovering,
             "R14",
-            format!("local data needs WAL: starting PostgreSQL to get WAL from {writer}"),
+            format!("the data directory needs WAL: starting PostgreSQL to get WAL from {writer}"),
         ),
         (Data::Incomplete | Data::Mute, _) if view.feed == (Feed::Open { from: writer, term }) => {
-            idle(Doing::Recovering, "R14", "replaying the writer's WAL, which local data needs")
+            idle(
+                Doing::Recovering,
+                "R14",
+                "replaying the writer's WAL, which the data directory needs",
+            )
         }
         // After a clean shutdown the control file records where the local WAL ends. The writer
         // needs this position to decide whether it may send WAL.
@@ -451,7 +456,7 @@ fn following(view: &NodeView<'_>) -> Decision {
             vec![Action::ShutServer],
             Doing::Recovering,
             "R14",
-            format!("local data needs WAL: restarting PostgreSQL to get WAL from {writer}"),
+            format!("the data directory needs WAL: restarting PostgreSQL to get WAL from {writer}"),
         ),
         (Data::Missing | Data::Spoilt | Data::Replaced | Data::Incomplete | Data::Mute, _)
             if view.writer_open =>
@@ -460,7 +465,7 @@ fn following(view: &NodeView<'_>) -> Decision {
                 vec![Action::CloseFeed, Action::Clone { from: writer, term }],
                 Doing::Cloning,
                 "rejoin",
-                format!("copying the database from {writer}"),
+                format!("copying the data directory from {writer}"),
             )
         }
         (
@@ -539,7 +544,9 @@ fn standby(view: &NodeView<'_>, writer: NodeId) -> Decision {
                 vec![Action::CloseFeed, Action::Clone { from: writer, term }],
                 Doing::Cloning,
                 "rejoin",
-                format!("{writer} lacks WAL that this node needs: copying the database again"),
+                format!(
+                    "{writer} lacks WAL that this node needs: copying the data directory again"
+                ),
             )
         }
         Feed::LogGone { term: t } if t == term => {

@@ -76,15 +76,15 @@ fn unfed(view: &ClusterView<'_>, status: &NodeStatus) -> Option<String> {
     if !is_heard(view, feeder) {
         let gone = view.peers.get(&feeder).is_some_and(|peer| peer.gone);
         return Some(match (gone, silence(view, feeder)) {
-            (true, _) => format!("gets no WAL: Quorate is not running on the host of {feeder}"),
-            (false, None) => format!("gets no WAL: {feeder} has not sent a heartbeat yet"),
+            (true, _) => format!("receives no WAL: Quorate is not running on the host of {feeder}"),
+            (false, None) => format!("receives no WAL: {feeder} has not sent a heartbeat yet"),
             (false, Some(s)) => {
-                format!("gets no WAL: the last heartbeat of {feeder} was {} ago", seconds(s))
+                format!("receives no WAL: the last heartbeat of {feeder} was {} ago", seconds(s))
             }
         });
     }
     if status.doing == Doing::Detached {
-        return Some(format!("gets no WAL from {feeder}"));
+        return Some(format!("receives no WAL from {feeder}"));
     }
     let word = writer_word(view).filter(|_| status.upstream.is_none())?;
     let silent = !word.standbys.contains_key(&status.node);
@@ -185,11 +185,14 @@ mod tests {
     fn nobody_follows_a_lost_writer() {
         let mut world = World::new();
         world.peers.get_mut(&node("n1")).unwrap().heard = Some(world.now - Duration::from_secs(20));
-        let lost = "gets no WAL: the last heartbeat of n1 was 20 s ago";
+        let lost = "receives no WAL: the last heartbeat of n1 was 20 s ago";
         assert_eq!(world.shown("n3"), (Doing::Detached, lost.to_owned()));
         assert_eq!(world.shown("n1").0, Doing::Writing, "its last status, shown with its age");
         world.peers.get_mut(&node("n1")).unwrap().gone = true;
-        assert_eq!(world.shown("n3").1, "gets no WAL: Quorate is not running on the host of n1");
+        assert_eq!(
+            world.shown("n3").1,
+            "receives no WAL: Quorate is not running on the host of n1"
+        );
         assert_eq!(world.view("n2", |view| writer(view, false)), None);
     }
 
@@ -197,7 +200,7 @@ mod tests {
     fn a_standby_without_wal_is_shown_as_detached() {
         let mut world = World::new();
         world.said("n3").doing = Doing::Detached;
-        assert_eq!(world.shown("n3"), (Doing::Detached, "gets no WAL from n1".to_owned()));
+        assert_eq!(world.shown("n3"), (Doing::Detached, "receives no WAL from n1".to_owned()));
         // n3 reports that it follows, but n1 has no connection to its PostgreSQL.
         world.said("n3").doing = Doing::Following;
         world.said("n1").writer.as_mut().unwrap().standbys.remove(&node("n3"));

@@ -78,30 +78,30 @@ impl Role {
                 feedback: false,
                 conflict_delay_ms: Some(SECOND),
                 statement_timeout_ms: 0,
-                trade_off: "replay has priority, for a quick failover: PostgreSQL cancels a query \
-                            that delays replay by a second. The gateway repeats the query \
-                            elsewhere if safe",
+                trade_off: "replay has priority, for a quick failover: PostgreSQL cancels a \
+                            statement that delays replay by a second. The gateway repeats the \
+                            statement elsewhere if safe",
             },
             Self::Read => Preset {
                 feedback: true,
                 conflict_delay_ms: Some(5 * SECOND),
                 statement_timeout_ms: 0,
-                trade_off: "replay rarely cancels queries, because the writer keeps dead rows \
-                            while the queries run; the writer's tables can grow",
+                trade_off: "replay rarely cancels statements, because the writer keeps dead rows \
+                            while the statements run; the writer's tables can grow",
             },
             Self::Reporting => Preset {
                 feedback: false,
                 conflict_delay_ms: Some(10 * 60 * SECOND),
                 statement_timeout_ms: 60 * 60 * SECOND,
-                trade_off: "a query may delay replay by ten minutes, which makes reads stale. \
+                trade_off: "a statement may delay replay by ten minutes, which makes reads stale. \
                             Statements time out after an hour. The writer keeps no dead rows",
             },
             Self::Analytics => Preset {
                 feedback: false,
                 conflict_delay_ms: None,
                 statement_timeout_ms: 0,
-                trade_off: "replay cancels no query, so replication lag can equal the longest query's run \
-                     time; the writer keeps no dead rows",
+                trade_off: "replay cancels no statement, so replication lag can equal the longest \
+                            statement's run time; the writer keeps no dead rows",
             },
             Self::Delayed => Preset {
                 feedback: false,

@@ -118,7 +118,7 @@ pub(crate) fn validate(slots: &BTreeMap<String, SlotSpec>, problems: &mut Vec<In
         for (field, words) in [("owner", &spec.owner), ("consumer", &spec.consumer)] {
             let path = format!("slots.{name}.{field}");
             if words.trim().is_empty() {
-                bad(path, "is missing: the slot's alerts need this field".to_owned());
+                bad(path, "is missing: the slot's alerts need this setting".to_owned());
             } else if words.len() > SLOT_WORDS_MAX || words.contains(char::is_control) {
                 bad(path, format!("use one line of at most {SLOT_WORDS_MAX} bytes"));
             }

@@ -396,7 +396,7 @@ impl State {
         match is_member && self.document().node(node).may_write() {
             true => Ok(()),
             false => Err(format!(
-                "{node} may not become the writer: run the command on a node of role ha"
+                "{node} may not become the writer: run the command on a node with node role ha"
             )),
         }
     }
@@ -525,9 +525,7 @@ impl State {
         }
         let holds = |n: &NodeId| authority.rule().is_some_and(|r| r.cohort.contains(n));
         if let Some(target) = target.filter(|t| !holds(t)) {
-            return Err(format!(
-                "{target} is not in the commit rule: it may lack acknowledged commits"
-            ));
+            return Err(format!("{target} is not in the cohort: it may lack acknowledged commits"));
         }
         if authority.rule().is_none_or(|r| r.cohort.len() < 2) {
             return Err("no other node could take over".to_owned());
@@ -566,7 +564,7 @@ impl State {
 
     fn force_epoch(&mut self, at: WallMillis, survivor: NodeId, because: &Because) -> Applied {
         match self.nodes.get(&survivor) {
-            None => return Err(format!("{survivor} is not a member")),
+            None => return Err(format!("{survivor} is not in the cluster")),
             Some(node) if node.kind == NodeKind::Witness => {
                 return Err(format!("{survivor} is a witness, and has no data to continue with"));
             }

@@ -191,8 +191,8 @@ impl Tables {
             return Ok(Vec::new());
         }
         let sentence = format!(
-            "{node} started with an empty or restored store of quorum tables, and copies its items \
-             from the other nodes again"
+            "{node} started with an empty or restored store of quorum tables, and fetches its \
+             items from the other nodes again"
         );
         Ok([vec![Because::new("tables-disk", sentence)], self.layout.lose(node, true)].concat())
     }

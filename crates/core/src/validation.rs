@@ -95,7 +95,7 @@ fn is_select(sql: &str) -> bool {
 pub(crate) fn validate(specs: &BTreeMap<String, ValidationSpec>, problems: &mut Vec<Invalid>) {
     let mut bad = |field: String, problem: String| problems.push(Invalid { field, problem });
     if specs.len() > VALIDATIONS_MAX {
-        bad("validation".to_owned(), format!("use at most {VALIDATIONS_MAX} queries"));
+        bad("validation".to_owned(), format!("use at most {VALIDATIONS_MAX} validation queries"));
     }
     for (name, spec) in specs {
         let path = format!("validation.{name}");

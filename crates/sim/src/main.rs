@@ -26,7 +26,7 @@ struct Cli {
     /// Number of histories that run at the same time.
     #[arg(long, default_value_t = threads())]
     threads: usize,
-    /// Remove a safety rule, to see that the checks fail.
+    /// Remove a rule, to see that the checks fail.
     #[arg(long, value_parser = flaw)]
     flaw: Option<Flaw>,
     /// Print only the events of the history with this seed.

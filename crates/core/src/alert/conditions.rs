@@ -280,7 +280,7 @@ fn backups(
         // The backup of a large database takes hours.
         (Some(_), true) => return,
         (Some(_), false) => (Severity::Warning, missing),
-        (None, true) => (Severity::Warning, format!("{missing}; a backup is in progress")),
+        (None, true) => (Severity::Warning, format!("{missing}; a backup is running")),
         (None, false) => (Severity::Critical, missing),
     };
     found.of_cluster(Rule::BackupMissing, severity, sentence);
@@ -435,9 +435,9 @@ fn late(
         };
         let effect = match contract.action {
             Action::RouteToWriter => format!("Reads go elsewhere{until}"),
-            Action::WarnReader => format!("The standby's readers get warnings{until}"),
+            Action::WarnReader => format!("The standby's clients get warnings{until}"),
             Action::PauseConsumers => format!("Logical consumers wait{until}"),
-            Action::Page | Action::None => "The standby continues to serve reads".to_owned(),
+            Action::Page | Action::None => "The standby continues to answer reads".to_owned(),
         };
         let sentence = format!("{lag_now}{standing}. {effect}");
         (*node, severity, sentence)

@@ -214,8 +214,8 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     let condition = world.found().into_values().next().unwrap();
     assert_eq!(
         condition.sentence,
-        "replication lag is 12 s (9 B), more than the standby's contract allows (lag of at most 10 \
-         s). Reads go elsewhere"
+        "replication lag is 12 s (9 B), more than the standby's contract allows (replication lag \
+         of at most 10 s). Reads go elsewhere"
     );
     let lag = Lag { replay_ms: 160, ..lag };
     world.word().lags.insert(node("n2"), lag);
@@ -223,7 +223,7 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     assert_eq!(
         condition.sentence,
         "replication lag is 160 ms (9 B). The standby must stay within its contract for 3 s to \
-         recover (lag of at most 10 s). Reads go elsewhere until then"
+         recover (replication lag of at most 10 s). Reads go elsewhere until then"
     );
     seen.extend(world.found().keys().map(|k| k.rule));
 

@@ -32,7 +32,7 @@ pub fn choose_node(
         return match named == writer || follows(view, named) {
             true => chosen(named, format!("{named} takes the backup: backup.from names {named}")),
             false => refused(format!(
-                "{named} takes backups (backup.from), but does not follow the writer now: \
+                "{named} takes backups (backup.from), but does not stream from the writer now: \
                  start {named}, or remove the setting"
             )),
         };

@@ -105,8 +105,8 @@ fn known_format<'de, D: Deserializer<'de>>(d: D) -> Result<u32, D::Error> {
         return Ok(format);
     }
     Err(serde::de::Error::custom(format!(
-        "the file has format {format}, but this release reads formats up to {ARCHIVE_FORMAT}: \
-         upgrade Quorate"
+        "the file has format {format}, but this version of Quorate reads formats up to \
+         {ARCHIVE_FORMAT}: upgrade Quorate"
     )))
 }
 
@@ -144,8 +144,8 @@ mod tests {
     fn a_newer_format_is_refused_with_a_sentence() {
         let newer = RECORD.replacen(r#""format":1"#, r#""format":2"#, 1);
         let refused = serde_json::from_str::<BackupRecord>(&newer).unwrap_err().to_string();
-        let expected =
-            "the file has format 2, but this release reads formats up to 1: upgrade Quorate";
+        let expected = "the file has format 2, but this version of Quorate reads formats up to 1: \
+            upgrade Quorate";
         assert!(refused.starts_with(expected), "{refused}");
     }
 

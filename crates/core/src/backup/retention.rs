@@ -47,7 +47,7 @@ pub fn retain(
     };
     if let Some(id) = listing.unreadable.first() {
         return held(format!(
-            "this node cannot read a .json file of backup {id}. Upgrade Quorate if a newer release \
+            "this node cannot read a .json file of backup {id}. Upgrade Quorate if a newer version \
              wrote the file, or remove that backup's directory"
         ));
     }

@@ -498,7 +498,7 @@ fn the_copy_that_matters_least_is_copied() {
     cluster.status("n2").doing = Doing::Cloning;
     assert_eq!(cluster.chosen(None).as_deref(), Ok("n1"));
     let refused = cluster.chosen(Some("n2")).unwrap_err();
-    assert!(refused.contains("but does not follow the writer now"), "{refused}");
+    assert!(refused.contains("but does not stream from the writer now"), "{refused}");
     cluster.status("n1").writer = None;
     assert!(cluster.chosen(None).unwrap_err().contains("no active writer"));
 }

@@ -247,7 +247,7 @@ fn explain(current: &Rule, cohort: &BTreeSet<NodeId>, policy: &Policy) -> String
         }
     };
     if !joined.is_empty() {
-        text += &format!("; {} caught up and joined the rule", list(joined));
+        text += &format!("; {} caught up and entered the cohort", list(joined));
     }
     if !left.is_empty() {
         text += &format!("; {} left the rule", list(left));

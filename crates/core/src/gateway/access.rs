@@ -141,10 +141,10 @@ pub struct AccessRules {
 /// The database name of physical replication in rules, as in `pg_hba.conf`.
 const REPLICATION: &str = "replication";
 
-const HINT_NO_RULE: &str =
-    "Add a matching [[gateway.access]] rule to the cluster document (quorate config edit).";
-const HINT_REJECTED: &str = "A [[gateway.access]] rule in the cluster document rejects this login; the node's log file \
-     names the rule.";
+const HINT_NO_RULE: &str = "Add a matching access rule ([[gateway.access]]) to the cluster \
+    document (quorate config edit).";
+const HINT_REJECTED: &str = "An access rule ([[gateway.access]]) in the cluster document rejects \
+    this login; the node's log file names the rule.";
 const HINT_CERTIFICATE: &str =
     "Connect over TLS with a client certificate whose common name is the role's name.";
 const HINT_NAME: &str = "Use the name as PostgreSQL stores it, with at most 63 bytes.";
@@ -193,11 +193,11 @@ impl AccessRules {
         let because = match self.near_miss(asking) {
             Some((at, need)) => {
                 format!(
-                    "no rule of gateway.access matches {asking}; \
+                    "no access rule matches {asking}; \
                      gateway.access[{at}] would match {need}"
                 )
             }
-            None => format!("no rule of gateway.access matches {asking}"),
+            None => format!("no access rule matches {asking}"),
         };
         Decision::reject(None, message, HINT_NO_RULE, because)
     }
@@ -298,7 +298,10 @@ pub(crate) fn validate(rules: &[AccessRule], tls: Tls) -> Vec<Invalid> {
         };
         let addresses: Vec<_> = rule.address.iter().map(|text| Address::parse(text)).collect();
         if addresses.is_empty() {
-            bad("address", "is empty: name networks, or remove the field to match all".to_owned());
+            bad(
+                "address",
+                "is empty: name networks, or remove the setting to match all".to_owned(),
+            );
         }
         for problem in addresses.iter().filter_map(|address| address.as_ref().err()) {
             bad("address", problem.clone());

@@ -273,13 +273,13 @@ impl PoolRule {
                 .push(Invalid { field: format!("{path}.{field}"), problem: problem.to_owned() });
         };
         if self.disabled.as_ref().is_some_and(|text| text.trim().is_empty()) {
-            bad("disabled", "is empty: write a reason for clients, or remove the field");
+            bad("disabled", "is empty: write a reason for clients, or remove the setting");
         }
         if self.only_reads == Some(true) && self.read_from == Some(ReadFrom::Writer) {
             bad("only_reads", "allows only replicas, but read_from is the writer: change one");
         }
         if self.sets_nothing() {
-            bad("database", "the rule sets nothing: set a field, or remove the rule");
+            bad("database", "the rule sets nothing: add a setting, or remove the rule");
         }
     }
 

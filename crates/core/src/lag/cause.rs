@@ -105,19 +105,19 @@ pub fn cause(
             "replay is paused on the standby: run pg_wal_replay_resume() there".to_owned(),
         ),
         (_, event) if event.starts_with("RecoveryConflict") => {
-            of(Kind::Query, format!("replay waits for a query ({event}){query}"))
+            of(Kind::Query, format!("replay waits for a statement ({event}){query}"))
         }
         ("BufferPin", _) => of(
             Kind::Query,
-            format!("replay waits for a buffer that a query has pinned (BufferPin){query}"),
+            format!("replay waits for a buffer that a statement has pinned (BufferPin){query}"),
         ),
         ("Lock", event) => of(
             Kind::Lock,
             match replay.and_then(|r| r.holder) {
                 Some(OpenTransaction { pid, ms }) => format!(
                     "replay waits for a lock ({event}) held by process {pid}, whose transaction \
-                     has been open for {}. End the process with pg_terminate_backend({pid}) on the \
-                     standby",
+                     has been open for {}. Terminate the process with pg_terminate_backend({pid}) \
+                     on the standby",
                     seconds(Duration::from_millis(ms))
                 ),
                 None => {
@@ -215,8 +215,8 @@ mod tests {
         }
         assert_eq!(
             found(late, 2, "IPC:RecoveryConflictSnapshot", None, None).unwrap().evidence,
-            "replay waits for a query (RecoveryConflictSnapshot). Process 7 on the standby has the \
-             oldest transaction, open for 45 s"
+            "replay waits for a statement (RecoveryConflictSnapshot). Process 7 on the standby has \
+             the oldest transaction, open for 45 s"
         );
     }
 
@@ -227,7 +227,7 @@ mod tests {
         assert_eq!(
             found(late, 2, "Lock:relation", Some(holder), None).unwrap().evidence,
             "replay waits for a lock (relation) held by process 812, whose transaction has been \
-             open for 30 s. End the process with pg_terminate_backend(812) on the standby"
+             open for 30 s. Terminate the process with pg_terminate_backend(812) on the standby"
         );
         assert_eq!(
             found(late, 2, "Lock:relation", None, None).unwrap().evidence,

@@ -85,7 +85,7 @@ pub(super) fn reigning(view: &NodeView<'_>, reign: &Reign) -> Decision {
 
 fn give_up(term: Term, reason: SurrenderReason) -> Decision {
     let actions = vec![Action::Fence, Action::Surrender { term, reason }];
-    act(actions, Doing::Fenced, "R1", format!("giving up term {term}: {}", reason.words()))
+    act(actions, Doing::Fenced, "R1", format!("resigning in term {term}: {}", reason.words()))
 }
 
 fn surrendered(view: &NodeView<'_>, surrender: &Surrender) -> Decision {
@@ -165,7 +165,7 @@ fn hand_over(view: &NodeView<'_>, own: &OwnReign, mut actions: Vec<Action>) -> D
     match authority.switchover.as_ref().filter(|s| s.term == term) {
         Some(_) if own.drained => {
             actions.extend(give_up(term, SurrenderReason::Switchover).actions);
-            let text = format!("giving up term {term} for the switchover");
+            let text = format!("resigning in term {term} for the switchover");
             act(actions, Doing::Fenced, "op-switchover", text)
         }
         Some(plan) => {
@@ -174,7 +174,7 @@ fn hand_over(view: &NodeView<'_>, own: &OwnReign, mut actions: Vec<Action>) -> D
         }
         None if view.restart => {
             actions.extend(give_up(term, SurrenderReason::Restart).actions);
-            let text = format!("giving up term {term} to restart PostgreSQL");
+            let text = format!("resigning in term {term} to restart PostgreSQL");
             act(actions, Doing::Fenced, "op-restart", text)
         }
         None => act(actions, Doing::Writing, "serving", format!("writes in term {term}")),

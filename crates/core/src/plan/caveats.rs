@@ -117,7 +117,7 @@ fn regions_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
     if needs.survive == Domain::Region {
         list.push(
             "Writes that stay in one region: each region has one `ha` node, so the loss of the \
-             writer's host moves writes to another region."
+             writer's host causes a failover to another region."
                 .to_owned(),
         );
     }
@@ -208,8 +208,8 @@ fn reads_cannot(needs: &Needs, layout: &Layout) -> Vec<String> {
 
 fn list_role(to: &mut Vec<String>, names: &[crate::NodeId]) {
     to.push(format!(
-        "Separate roles for {}: the plan gives {} the role `read`. Use `reporting` or `dr` to \
-         keep other reads away.",
+        "Separate node roles for {}: the plan gives {} the node role `read`. Use `reporting` or \
+         `dr` to keep other reads away.",
         list(names),
         if names.len() == 1 { "it" } else { "them" },
     ));

@@ -355,11 +355,11 @@ fn writes_words(needs: &Needs, layout: &Layout, home: Option<&CommitCost>) -> St
     );
     text += &match under_way > f64::from(pool) {
         true => format!(
-            ". A pool has only {pool} connections: raise gateway.pool.size to {:.0}, and \
+            ". A pool has only {pool} server connections: raise gateway.pool.size to {:.0}, and \
              max_connections above the sum of all pools",
             (under_way * 1.5).ceil()
         ),
-        false => format!(". A pool of {pool} connections is enough"),
+        false => format!(". A pool of {pool} server connections is enough"),
     };
     text += &format!(
         ". One session can commit at most {one_by_one:.0} times a second. The same limit applies \

@@ -185,8 +185,8 @@ pub(super) fn votes(needs: &Needs, layout: &mut Layout) -> Result<Votes, Contrad
         let Some(site) = sites.iter().min_by_key(|site| votes(site)).cloned() else { break };
         layout.add(Purpose::Witness, &site);
         layout.check_size(
-            "Keeping the majority of votes",
-            "Name fewer --regions, or serve reads with fewer, larger replicas (--capacity)",
+            "Keeping a majority of the voters",
+            "Name fewer --regions, or answer reads with fewer, larger replicas (--capacity)",
         )?;
     }
     let voters = layout.nodes.len();
@@ -194,7 +194,7 @@ pub(super) fn votes(needs: &Needs, layout: &mut Layout) -> Result<Votes, Contrad
     let majority = voters / 2 + 1;
     let may_lose = voters - majority;
     let mut because = format!(
-        "Every node votes. {majority} of {voters} votes are a majority, so {} may fail",
+        "Every node votes. {majority} of {voters} voters are a majority, so {} may fail",
         many(may_lose, "voter"),
     );
     if witnesses > 0 {
@@ -228,7 +228,7 @@ fn enough_places(needs: &Needs, layout: &Layout, sites: &[Site]) -> Result<(), C
     };
     Err(Contradiction::new(
         format!(
-            "Keeping a majority of votes after the loss of {} needs {least} failure domains, and \
+            "Keeping a majority of the voters after the loss of {} needs {least} places, and \
              the plan has {places}",
             many_of(needs.losses, domain),
         ),

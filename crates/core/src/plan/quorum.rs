@@ -234,7 +234,7 @@ fn overlap(q: &Quorum) -> String {
     if q.is_strong() {
         return format!(
             "Strong: R + W = {read} + {write} = {sum} > N = {nodes}. Every read asks at least {} \
-             holding the newest acknowledged write.",
+             holding the newest confirmed write.",
             many(usize::from(sum - nodes), "node"),
         );
     }
@@ -271,7 +271,7 @@ fn losses(q: &Quorum) -> [String; 3] {
     [
         format!("Reads survive the loss of {reads} (N − R)."),
         format!("Writes survive the loss of {writes} (N − W)."),
-        format!("An acknowledged write survives the destruction of {disks} (W − 1)."),
+        format!("A confirmed write survives the destruction of {disks} (W − 1)."),
     ]
 }
 
@@ -282,7 +282,7 @@ fn down(q: &Quorum, with: WithDown) -> String {
         false => format!("STOP (need {need})"),
     };
     let mut text = format!(
-        "With {} of {} nodes lost for good, {left} remain: reads {}, writes {}",
+        "With {} of {} nodes permanently lost, {left} remain: reads {}, writes {}",
         q.down,
         q.nodes,
         end(with.reads, q.read),
@@ -290,7 +290,7 @@ fn down(q: &Quorum, with: WithDown) -> String {
     );
     text += &match (with.reads, with.may_lose) {
         (_, true) => format!(
-            ". An acknowledged write may have been only on lost nodes (W = {} ≤ D = {})",
+            ". A confirmed write may have been only on lost nodes (W = {} ≤ D = {})",
             q.write, q.down
         ),
         (false, false) => String::new(),

@@ -49,7 +49,7 @@ pub(super) fn place(needs: &Needs, layout: &mut Layout) -> Result<ReadCapacity, 
         layout.add(purpose, &sites[at]);
         layout.check_size(
             &format!(
-                "A replica serves {usable} reads/s. Serving {} reads/s after the loss of {}",
+                "A replica answers {usable} reads/s. Answering {} reads/s after the loss of {}",
                 needs.reads,
                 lost(needs)
             ),
@@ -130,8 +130,8 @@ fn summary(needs: &Needs, layout: &Layout, usable: u64, needed: usize) -> ReadCa
     if plain && extra == 0 {
         because += " The `ha` nodes are enough for these reads.";
     } else if plain {
-        let serve = if extra == 1 { "serves" } else { "serve" };
-        because += &format!(" {extra} of the nodes {serve} only reads.");
+        let answer = if extra == 1 { "answers" } else { "answer" };
+        because += &format!(" {extra} of the nodes {answer} only reads.");
     }
     ReadCapacity { rate, usable, needed, replicas, after_loss, because }
 }

@@ -59,7 +59,7 @@ pub(super) fn all(
     } else {
         format!(
             "Allow {} (--rto), or use nearer regions (--rtt). A host counts as lost only after {} \
-             of silence, and its lease lasts {}",
+             without heartbeats, and its lease lasts {}",
             time_words(slow.at_most),
             time_words(suspect_after()),
             time_words(LeaseTiming::default().length),
@@ -130,9 +130,9 @@ fn silent(needs: &Needs, election: Duration, round: Duration) -> Recovery {
         domain => format!("{} are lost, the writer's included", many_of(needs.losses, domain)),
     };
     let because = format!(
-        "The other nodes report the loss after {} of silence, in their next heartbeat (within {}). \
-         An election follows. Meanwhile, the writer's lease of {} expires. The new writer notices \
-         the expiry within {}.",
+        "The other nodes report the loss after {} without heartbeats, in their next heartbeat \
+         (within {}). An election follows. Meanwhile, the writer's lease of {} expires. The new \
+         writer notices the expiry within {}.",
         time_words(suspect_after()),
         time_words(beat),
         time_words(lease),
@@ -156,7 +156,7 @@ fn hung(election: Duration) -> Recovery {
 
 fn stuck(election: Duration) -> Recovery {
     Recovery {
-        fault: "the writer's disk is stuck".to_owned(),
+        fault: "the writer's disk hangs".to_owned(),
         at_most: DISK_STUCK_AFTER + PROBE_EVERY + election,
         because: format!(
             "A write does not finish for {} (checked every {}), and an election follows.",

@@ -167,7 +167,7 @@ impl Needs {
         let capacity = number(
             request.capacity,
             assumed::CAPACITY,
-            "a replica can serve 5000 reads/s: measure yours (--capacity)",
+            "a replica can answer 5000 reads/s: measure yours (--capacity)",
         );
         let share_percent = request.share_percent.unwrap_or_else(|| {
             assumed.push(
@@ -223,8 +223,8 @@ impl Needs {
         let no = |problem: &str, change: &str| Err(Contradiction::new(problem, change));
         if self.capacity == 0 || !(1..=100).contains(&self.share_percent) || self.usable() == 0 {
             return no(
-                "A replica would serve no reads with this --capacity and --share",
-                "Give the most reads/s that one replica can serve (--capacity 8000), and use 1 to \
+                "A replica would answer no reads with this --capacity and --share",
+                "Give the most reads/s that one replica can answer (--capacity 8000), and use 1 to \
                  100 per cent of it (--share 70)",
             );
         }
@@ -359,12 +359,12 @@ fn trips(
     let inside: Vec<&String> = regions.iter().filter(|r| unknown(r, r)).collect();
     // If every copy is in another region, no commit depends on round-trips within a region.
     if survive != Domain::Region && inside.contains(&&regions[0]) {
-        assumed.push(format!("a round-trip in {0} takes 1 ms (--rtt {0}:{0}=1ms)", regions[0]));
+        assumed.push(format!("a round trip in {0} takes 1 ms (--rtt {0}:{0}=1ms)", regions[0]));
     }
     for (at, a) in places.iter().enumerate() {
         for b in places.iter().skip(at + 1).filter(|b| unknown(a, b)) {
             assumed
-                .push(format!("a round-trip between {a} and {b} takes 80 ms (--rtt {a}:{b}=80ms)"));
+                .push(format!("a round trip between {a} and {b} takes 80 ms (--rtt {a}:{b}=80ms)"));
         }
     }
     Ok(trips)

@@ -190,7 +190,8 @@ fn whole(view: &GapView<'_>, record: &SlotRecord, slot: &Slot, note: &Note) -> R
 fn carried(view: &GapView<'_>, name: &str, spec: &SlotSpec, record: &SlotRecord) -> Because {
     let (from, me) = (record.node, view.me);
     let text = format!(
-        "slot {name} moved with the writer from {from} to {me}: {} ({}) can continue",
+        "slot {name} continues after the change of writer from {from} to {me}: {} ({}) can \
+         continue",
         spec.consumer, spec.owner
     );
     Because::new("slot-12", text)
@@ -225,22 +226,22 @@ fn lost(
     let me = view.me;
     let how = match cause {
         Cause::LeftBehind => format!(
-            "slot {name} on {me} is from an earlier term, and incomplete (drop it with `quorate \
+            "slot {name} on {me} is from an earlier term, and has a gap (drop it with `quorate \
              slots drop {name}`)"
         ),
         Cause::Unready => format!(
-            "slot {name} was lost when the writer moved from {} to {me}. The slot was \
+            "slot {name} was lost in the change of writer from {} to {me}. The slot was \
              synchronized to {me}, but {why}",
             record.node
         ),
         Cause::Moved | Cause::Budget | Cause::Person => {
-            format!("slot {name} was lost when the writer moved from {} to {me}", record.node)
+            format!("slot {name} was lost in the change of writer from {} to {me}", record.node)
         }
     };
     let text = match is_replaced(view, record) {
         true => format!(
             "slot {name} was lost when a restore replaced the database. The consumer, {} ({}), may \
-             have read discarded commits. Load the consumer's data again, then run `quorate slots \
+             have read discarded commits. Copy the tables again, then run `quorate slots \
              ack {name}`",
             spec.consumer, spec.owner
         ),
@@ -259,10 +260,10 @@ fn lacks(spec: &SlotSpec, confirmed: Option<Lsn>, resumes: Option<Lsn>) -> Strin
     let lacks = match confirmed {
         Some(at) if Some(at) >= resumes => format!(
             "{consumer} ({owner}) had confirmed all earlier changes (up to {at}), but misses \
-             commits until there is a new slot"
+             changes until there is a new slot"
         ),
         Some(at) => format!(
-            "{consumer} ({owner}) had confirmed up to {at}, and misses commits until a new slot \
+            "{consumer} ({owner}) had confirmed up to {at}, and misses changes until a new slot \
              begins, at {from} or later"
         ),
         None => format!(

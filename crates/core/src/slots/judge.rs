@@ -161,12 +161,15 @@ impl SlotStanding {
     /// The consequences of dropping it.
     pub fn loses(&self) -> String {
         let what = match (&self.spec, self.slot.active_pid) {
-            (Some(spec), _) => format!(
-                "{} ({}) must start again from a copy of the tables",
-                spec.consumer, spec.owner
-            ),
-            (None, Some(_)) => "the slot's connected consumer must start again".to_owned(),
-            (None, None) => "the slot's consumer, not connected now, must start again".to_owned(),
+            (Some(spec), _) => {
+                format!("{} ({}) must copy the tables again", spec.consumer, spec.owner)
+            }
+            (None, Some(_)) => {
+                "the slot's connected consumer must copy the tables again".to_owned()
+            }
+            (None, None) => {
+                "the slot's consumer, not connected now, must copy the tables again".to_owned()
+            }
         };
         match self.frees {
             0 => format!("{what}. The drop frees nothing yet: another slot keeps the same WAL"),
@@ -185,7 +188,7 @@ fn lost(standing: &mut SlotStanding) -> bool {
     let text = match &standing.spec {
         Some(spec) => format!(
             "slot {name} is no longer usable ({why}): drop it with `quorate slots drop {name}`. \
-             Then {} ({}) must start again from a copy of the tables",
+             Then {} ({}) must copy the tables again",
             spec.consumer, spec.owner
         ),
         None => format!(

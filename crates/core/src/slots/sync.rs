@@ -248,7 +248,7 @@ fn ends(name: &str, why: &str) -> CarryStep {
 }
 
 fn anew(name: &str, why: &str) -> CarryStep {
-    let text = format!("this node drops slot {name} and creates it again: {why}");
+    let text = format!("this node drops slot {name} and recreates it: {why}");
     let because = Because::new("slot-14", text);
     CarryStep::Drop { name: name.to_owned(), anew: true, because }
 }
@@ -274,7 +274,7 @@ fn of_standby(
     }
     let record = match view.records.get(name) {
         None => return (over("the writer has no slot of this name any more"), None),
-        Some(record) if record.gap.is_some() => return (over("the slot's stream has a gap"), None),
+        Some(record) if record.gap.is_some() => return (over("the slot has a gap"), None),
         Some(record) => record,
     };
     // Do nothing before the writer reports a complete slot. Until then, the slot here may be the
@@ -309,7 +309,7 @@ fn of_standby(
         _ if slot.kind == Kind::Physical || slot.temporary => {
             blocked("another slot here has this name")
         }
-        None => again("the slot is from an earlier term, and lacks later changes"),
+        None => again("the slot is from an earlier term, and has a gap"),
         _ if !is_whole(slot) => {
             again(slot.invalid.as_deref().unwrap_or("WAL that the slot needs is gone"))
         }

@@ -193,12 +193,12 @@ impl Budget {
         };
         let Some(node) = node else {
             return format!(
-                "the archive lacks {behind} of WAL, and {why}. You cannot restore to any point \
+                "the archive lacks {behind} of WAL, and {why}. You cannot restore to any moment \
                  after the gap until the next backup finishes"
             );
         };
         format!(
-            "{node} lacks {behind} of WAL, and {why}. The standby must copy the whole database \
+            "{node} lacks {behind} of WAL, and {why}. The standby must copy the data directory \
              when it returns"
         )
     }
@@ -319,7 +319,7 @@ mod tests {
                 512,
                 vec![
                     "n2 lacks 10.0 GB of WAL, and Quorate keeps at most 10.0 GB for absent \
-                     standbys. The standby must copy the whole database when it returns"
+                     standbys. The standby must copy the data directory when it returns"
                         .to_owned()
                 ]
             )
@@ -352,7 +352,7 @@ mod tests {
         let (keep, told) = world.at(20_000);
         assert_eq!(keep, 512);
         let expected = "the archive lacks 18.6 GB of WAL, and Quorate keeps at most 10.0 GB for the archive. \
-             You cannot restore to any point after the gap until the next backup finishes";
+             You cannot restore to any moment after the gap until the next backup finishes";
         assert_eq!(told, [expected]);
         assert_eq!(world.at(20_001), (512, vec![]), "reported once");
         world.archive = None;

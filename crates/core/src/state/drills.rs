@@ -58,7 +58,7 @@ impl State {
 
     pub(super) fn end_drill(&mut self, at: WallMillis, record: &Record) -> Applied {
         if self.drill.as_ref().is_none_or(|d| d.id != record.id) {
-            return Err(format!("drill {} is not under way", record.id));
+            return Err(format!("drill {} is not running", record.id));
         }
         self.drill = None;
         let kind = format!("drill-{}", record.outcome.word());

@@ -11,7 +11,7 @@ use crate::limits::{NODES_MAX, TOKENS_MAX};
 impl State {
     pub(super) fn put_node(&mut self, name: NodeId, node: &Node) -> Applied {
         match self.nodes.get(&name) {
-            None => Err(format!("{name} is not a member")),
+            None => Err(format!("{name} is not in the cluster")),
             Some(known) if known.kind != node.kind => {
                 Err(format!("{name} cannot change between data node and witness: remove it first"))
             }
@@ -70,7 +70,7 @@ impl State {
 
     pub(super) fn leave(&mut self, name: NodeId) -> Applied {
         if !self.nodes.contains_key(&name) {
-            return Err(format!("{name} is not a member"));
+            return Err(format!("{name} is not in the cluster"));
         }
         if self.authority.writer == Some(name) {
             return Err(format!("{name} is the writer: switch over first (`quorate switchover`)"));
@@ -96,12 +96,12 @@ impl State {
             needs("sync_nodes".to_owned(), format!("remove {name}"));
         }
         if document.backup.from == Some(name) {
-            let problem = format!("name a node other than {name}, or remove the line");
+            let problem = format!("name a node other than {name}, or remove the setting");
             needs("backup.from".to_owned(), problem);
         }
         for (other, spec) in document.nodes.iter().filter(|(other, _)| **other != name) {
             if spec.follow == Some(name) {
-                let problem = format!("name a node other than {name}, or remove the line");
+                let problem = format!("name a node other than {name}, or remove the setting");
                 needs(format!("nodes.{other}.follow"), problem);
             }
         }
@@ -137,13 +137,13 @@ impl State {
 
     pub(super) fn remove_node(&mut self, at: WallMillis, name: NodeId) -> Applied {
         if !self.nodes.contains_key(&name) {
-            return Err(format!("{name} is not a member"));
+            return Err(format!("{name} is not in the cluster"));
         }
         if self.authority.writer == Some(name) {
             return Err(format!("{name} is the writer: switch over first (`quorate switchover`)"));
         }
         if self.authority.cohort().contains(&name) {
-            return Err(format!("{name} is still in the commit rule"));
+            return Err(format!("{name} is still in the cohort"));
         }
         self.nodes.remove(&name);
         self.leaving.remove(&name);

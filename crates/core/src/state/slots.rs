@@ -48,7 +48,7 @@ impl State {
                 if self.slots.remove(name).is_none() {
                     return Err(format!("Quorate has no record of slot {name}"));
                 }
-                let text = format!("somebody dropped slot {name} outside Quorate");
+                let text = format!("an operator or client dropped slot {name} outside Quorate");
                 self.note(at, "slot-gone", Because::new("slot-11", text));
                 Ok(())
             }

@@ -16,7 +16,7 @@ impl State {
         if let TablesChange::Register { node, .. } = change
             && !self.nodes.contains_key(node)
         {
-            return Err(format!("{node} is not a member"));
+            return Err(format!("{node} is not in the cluster"));
         }
         for because in self.tables.apply(at, change)? {
             self.note(at, "tables", because);

@@ -17,15 +17,17 @@ impl State {
         let serves = authority.phase == Phase::Serving && authority.writer == Some(ran.node);
         if authority.term != ran.term || !serves {
             return Err(format!(
-                "only the writer of term {} reports query results",
+                "only the writer of term {} reports results of validation queries",
                 authority.term
             ));
         }
         let Some(now) = self.query(name, self.document_version()) else {
-            return Err(format!("the cluster document has no query {name}"));
+            return Err(format!("the cluster document has no validation query {name}"));
         };
         if self.query(name, document) != Some(now) {
-            return Err(format!("query {name} changed while it ran, and will run again"));
+            return Err(format!(
+                "validation query {name} changed while it ran, and will run again"
+            ));
         }
         self.validations.insert(name.to_owned(), ran.clone());
         let (kind, because) = event(name, ran);

@@ -159,7 +159,7 @@ impl Layout {
             self.rings.get_mut(n).ok_or(CHANGED)?.next = sets.clone();
         }
         self.enter(Step::Copy);
-        let sentence = format!("Quorate copies quorum table items to {}", list(self.awaited()));
+        let sentence = format!("Quorate moves copies of quorum tables to {}", list(self.awaited()));
         Ok(vec![Because::new("tables-move", sentence)])
     }
 
@@ -192,7 +192,8 @@ impl Layout {
         self.rings.values_mut().for_each(|ring| ring.next.clear());
         self.enter(Step::Stable);
         let sentence = format!(
-            "Quorate cancelled a move of quorum table items, because {node} lost its new copies"
+            "Quorate cancelled a move of copies of quorum tables, because {node} lost its new \
+             copies"
         );
         vec![Because::new("tables-move", sentence)]
     }
@@ -218,7 +219,7 @@ impl Layout {
             ring.now = std::mem::take(&mut ring.next);
         }
         self.enter(Step::Stable);
-        vec![Because::new("tables-move", "Quorate finished moving quorum table items")]
+        vec![Because::new("tables-move", "Quorate finished moving copies of quorum tables")]
     }
 
     fn enter(&mut self, step: Step) {

@@ -48,7 +48,7 @@ fn all_problems_of_a_query_are_reported_at_once() {
     }
     let many = (0..=VALIDATIONS_MAX).map(|i| (format!("q{i}"), spec("SELECT true"))).collect();
     let document = Document { validation: many, ..Document::default() };
-    assert!(document.validate()[0].to_string().contains("at most 32 queries"));
+    assert!(document.validate()[0].to_string().contains("at most 32 validation queries"));
 }
 
 #[test]

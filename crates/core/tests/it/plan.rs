@@ -237,7 +237,7 @@ fn the_loss_of_a_host_takes_as_long_as_measured() {
     assert!(host.at_most >= ms(2050) && host.at_most <= ms(2500), "{host:?}");
     assert!(faults[0].at_most < ms(1000), "{:?}", faults[0]);
     // A stuck disk takes longer than the limit, so the plan must list it.
-    assert!(plan.cannot.iter().any(|c| c.contains("disk is stuck")), "{:?}", plan.cannot);
+    assert!(plan.cannot.iter().any(|c| c.contains("disk hangs")), "{:?}", plan.cannot);
 }
 
 fn domain_of(survive: Domain, node: &PlannedNode) -> String {

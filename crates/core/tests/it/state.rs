@@ -93,7 +93,7 @@ fn a_node_can_change_its_address_but_not_its_kind() {
     let put = |name: &str, kind| Change::PutNode { name: node(name), node: member(kind) };
     done(&mut s, put("b", NodeKind::Data));
     assert!(refused(&mut s, put("b", NodeKind::Witness)).contains("cannot change"));
-    assert!(refused(&mut s, put("x", NodeKind::Data)).contains("not a member"));
+    assert!(refused(&mut s, put("x", NodeKind::Data)).contains("not in the cluster"));
 }
 
 #[test]
@@ -101,9 +101,9 @@ fn members_leave_the_commit_rule_before_the_cluster() {
     let mut s = serving();
     assert!(refused(&mut s, leave("a")).contains("switch over first"));
     assert!(refused(&mut s, remove("a")).contains("switch over first"));
-    assert!(refused(&mut s, leave("x")).contains("not a member"));
+    assert!(refused(&mut s, leave("x")).contains("not in the cluster"));
     done(&mut s, leave("b"));
-    assert!(refused(&mut s, remove("b")).contains("still in the commit rule"));
+    assert!(refused(&mut s, remove("b")).contains("still in the cohort"));
     s.authority.rules.push(rule(2, "a c", Policy::Copies(2)));
     assert!(refused(&mut s, remove("b")).contains("still"), "the older rule is in force too");
     s.authority.rules.remove(0);
@@ -200,7 +200,7 @@ fn a_switchover_goes_only_to_a_node_of_the_commit_rule() {
     s.nodes.insert(node("d"), member(NodeKind::Data));
     assert!(refused(&mut s, switch(Some("a"))).contains("is the writer already"));
     for outside in ["d", "w", "x"] {
-        assert!(refused(&mut s, switch(Some(outside))).contains("not in the commit rule"));
+        assert!(refused(&mut s, switch(Some(outside))).contains("not in the cohort"));
     }
     done(&mut s, switch(Some("b")));
     assert!(refused(&mut s, switch(None)).contains("under way already"));
@@ -219,7 +219,7 @@ fn a_switchover_goes_only_to_a_node_of_the_commit_rule() {
 fn a_forced_epoch_starts_over_with_one_survivor() {
     let mut s = serving();
     let force = |n: &str| Change::ForceEpoch { survivor: node(n), because: Because::default() };
-    assert!(refused(&mut s, force("x")).contains("not a member"));
+    assert!(refused(&mut s, force("x")).contains("not in the cluster"));
     assert!(refused(&mut s, force("w")).contains("witness"));
     s.leaving = [node("b"), node("c")].into();
     s.authority.rules.push(rule(2, "a b", Policy::Copies(2)));
@@ -281,7 +281,7 @@ fn only_one_drill_runs_at_a_time_and_for_a_limited_time() {
     // The conductor did not end the drill in time.
     assert_eq!(at(&mut s, 200, begin("c", 300)), Answer::Done);
     assert_eq!(s.drill.as_ref().map(|d| d.id), Some(2));
-    assert!(refused(&mut s, end(1)).contains("not under way"), "the first conductor is too late");
+    assert!(refused(&mut s, end(1)).contains("not running"), "the first conductor is too late");
     done(&mut s, end(2));
     assert_eq!((s.drill.is_none(), s.drills.len()), (true, 1));
     assert_eq!(s.events.back().map(|e| e.kind.as_str()), Some("drill-passed"));
@@ -382,7 +382,10 @@ fn validated(term: u64, by: &str, document: u64, finding: &Finding) -> Change {
 fn a_query_is_due_once_in_each_term_and_after_changes() {
     let mut s = serving();
     let names = |s: &State, term| due(s, Term(term)).1.into_keys().collect::<Vec<_>>();
-    assert!(refused(&mut s, validated(4, "a", 0, &Finding::True)).contains("has no query orders"));
+    assert!(
+        refused(&mut s, validated(4, "a", 0, &Finding::True))
+            .contains("has no validation query orders")
+    );
     done(&mut s, document(0, asking("SELECT true")));
     assert_eq!(names(&s, 4), ["orders"]);
     assert!(names(&s, 3).is_empty(), "a former writer must not run queries");

@@ -113,7 +113,7 @@ pub fn is_everything(patterns: &[String]) -> bool {
 pub(crate) fn check_patterns(field: &str, patterns: &[String], problems: &mut Vec<Invalid>) {
     let mut bad = |problem: String| problems.push(Invalid { field: field.to_owned(), problem });
     if patterns.is_empty() {
-        bad("is empty: add a name, or remove the field to match all".to_owned());
+        bad("is empty: add a name, or remove the setting to match all".to_owned());
     }
     for pattern in patterns {
         let name = pattern.strip_suffix('*').unwrap_or(pattern);

@@ -125,7 +125,8 @@ fn only_the_log_says_which_rule_would_match_with_tls() {
     let decision = rules.decide(&asking("10.1.2.3"));
     assert_eq!(
         decision.because,
-        "no rule of gateway.access matches host \"10.1.2.3\", user \"app\", database \"shop\", no encryption; gateway.access[1] would match over TLS"
+        "no access rule matches host \"10.1.2.3\", user \"app\", database \"shop\", no encryption; \
+         gateway.access[1] would match over TLS"
     );
     let rejected = rejection(decision);
     assert_eq!(

@@ -324,7 +324,8 @@ fn only_slots_that_are_surely_complete_continue() {
     let moved = judged(slot(120), note(5, true), Some(150), past()).unwrap();
     assert_eq!(
         moved,
-        "slot cdc moved with the writer from n1 to n2: the warehouse (data team) can continue"
+        "slot cdc continues after the change of writer from n1 to n2: the warehouse (data team) \
+         can continue"
     );
     // The node has restarted since the former writer's last report. Its note is enough.
     assert!(judged(slot(120), note(5, true), None, past()).is_ok());

@@ -236,8 +236,8 @@ fn replicas(effect: &Effect, document: Option<&Document>) -> String {
 /// The effect of a replayed ACCESS EXCLUSIVE lock on the queries of each replica.
 fn conflicts(document: Option<&Document>) -> String {
     let Some(document) = document.filter(|d| !d.nodes.is_empty()) else {
-        return "Replicas replay the lock and cancel queries on the table. Standbys with role ha \
-                cancel queries after a second"
+        return "Standbys replay the lock and cancel statements on the table. Standbys with node \
+                role ha cancel statements after a second"
             .to_owned();
     };
     let of = |node: &NodeId| {
@@ -246,17 +246,17 @@ fn conflicts(document: Option<&Document>) -> String {
         match spec.preset().conflict_delay_ms {
             Some(ms) => {
                 let ms = seconds(Duration::from_millis(ms));
-                format!("On {node} ({role}), queries on the table can delay replay for {ms}")
+                format!("On {node} ({role}), statements on the table can delay replay for {ms}")
             }
             None => {
-                format!("On {node} ({role}), queries on the table delay replay until they end")
+                format!("On {node} ({role}), statements on the table delay replay until they end")
             }
         }
     };
     let each: Vec<String> = document.nodes.keys().map(of).collect();
     format!(
-        "Replicas replay the lock. By default, queries can delay replay for a second. PostgreSQL \
-         cancels queries that delay replay for longer. {}",
+        "Standbys replay the lock. By default, statements can delay replay for a second. \
+         PostgreSQL cancels statements that delay replay for longer. {}",
         each.join(". ")
     )
 }
@@ -289,7 +289,7 @@ fn effect(words: &Words) -> Effect {
         },
         "reindex" => Effect::rewrite(
             Lock::Writes,
-            "rebuilds indexes; queries that would use them wait",
+            "rebuilds indexes; statements that would use them wait",
             "REINDEX … CONCURRENTLY",
         ),
         "cluster" => Effect::rewrite(
@@ -319,14 +319,14 @@ fn effect(words: &Words) -> Effect {
         "update" | "delete" if !words.has("where") => Effect::rewrite(
             Lock::Rows,
             "writes every row, and keeps the old versions until the transaction ends",
-            "`quorate backfill`: changes a few thousand rows per transaction, and waits \
+            "`quorate backfill`: changes rows in portions, one transaction each, and waits \
              while a standby lags",
         ),
         "update" | "delete" | "insert" | "merge" | "copy" => Effect {
             lock: Lock::Rows,
             weight: Weight::Moment,
             work: "writes only the rows that the statement changes",
-            instead: "several small transactions, if there are many rows",
+            instead: "several portions (`quorate backfill`), if there are many rows",
             ..Effect::HARMLESS
         },
         "set" | "reset" | "begin" | "start" | "commit" | "end" | "rollback" | "select"
@@ -379,7 +379,8 @@ fn create(words: &Words) -> Effect {
         return Effect {
             weight: Weight::Moment,
             instead: "first install the extension's files on every node: standbys need them too",
-            subscribers: "create the extension on each subscriber: replication omits extensions",
+            subscribers: "create the extension on each subscriber: logical replication omits \
+                          extensions",
             ..Effect::HARMLESS
         };
     }
@@ -435,7 +436,7 @@ fn drop_effect(words: &Words) -> Effect {
     }
     if words.begins(&["drop", "table"]) {
         return Effect {
-            instead: "make a backup first. A delayed standby keeps the table until its delay ends",
+            instead: "take a backup first. A delayed standby keeps the table until its delay ends",
             ..Effect::moment(Lock::All)
         }
         .subscribers("a subscriber keeps its table");

@@ -115,8 +115,8 @@ pub fn level_words(rules: &[Rule], level: Level) -> &'static str {
         (Level::Received, false) => "have it in memory",
         (Level::Flushed, true) => "has it on disk",
         (Level::Flushed, false) => "have it on disk",
-        (Level::Applied, true) => "shows it to readers",
-        (Level::Applied, false) => "show it to readers",
+        (Level::Applied, true) => "shows it to clients",
+        (Level::Applied, false) => "show it to clients",
     }
 }
 
@@ -126,7 +126,7 @@ fn copies(status: &ClusterStatus, document: &Document) -> String {
     let alone = status.authority.rules.iter().any(|r| r.policy == Policy::WriterOnly);
     let enough = if alone {
         "PostgreSQL acknowledges a commit once the writer has it on disk, so a failover can lose \
-         commits that no standby has."
+         commits that no standby holds."
             .to_owned()
     } else {
         format!("PostgreSQL acknowledges a commit once {} {what}.", rules.join(", and "))
@@ -213,11 +213,11 @@ fn reads(status: &ClusterStatus, document: &Document) -> String {
     let late = match late.len() {
         0 => String::new(),
         1 => format!(
-            " {} gets no reads, because its replication lag breaks its contract.",
+            " {} gets no reads, because its replication lag violates its contract.",
             name_list(late)
         ),
         _ => format!(
-            " {} get no reads, because their replication lag breaks their contracts.",
+            " {} get no reads, because their replication lag violates their contracts.",
             name_list(late)
         ),
     };
@@ -315,7 +315,7 @@ fn failure(status: &ClusterStatus) -> String {
             let able: Vec<NodeId> = others.filter(|c| c.eligible).map(|c| c.node).collect();
             let next = match able.len() {
                 1 => next.node.to_string(),
-                _ => format!("the standby with the most WAL, now {},", next.node),
+                _ => format!("the standby with the most advanced WAL, now {},", next.node),
             };
             format!(
                 "The next writer is {next} if {writer} fails. The election needs a majority of {}. \
@@ -416,7 +416,7 @@ fn worries(status: &ClusterStatus, document: &Document) -> Vec<String> {
             continue;
         }
         worries.push(format!(
-            "{name} breaks its contract ({limits}): its replication lag is {late}{}",
+            "{name} violates its contract ({limits}): its replication lag is {late}{}",
             member
                 .late_because
                 .as_ref()
@@ -491,9 +491,9 @@ mod tests {
         );
         assert_eq!(
             told.failure,
-            "The next writer is the standby with the most WAL, now n2, if n1 fails. The election \
-             needs a majority of n1, n2 and n3. The new writer answers clients only after n1 has \
-             stopped: its process is gone, or its lease of 1.5 s has expired."
+            "The next writer is the standby with the most advanced WAL, now n2, if n1 fails. The \
+             election needs a majority of n1, n2 and n3. The new writer answers clients only after \
+             n1 has stopped: its process is gone, or its lease of 1.5 s has expired."
         );
         assert_eq!(told.worries, Vec::<String>::new());
     }

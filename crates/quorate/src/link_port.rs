@@ -98,7 +98,11 @@ fn serve_stream(
     // A removed node still has a valid certificate, so check the membership. If this node knows no
     // members yet, it has just joined and must accept the cluster's streams.
     if !state.nodes.is_empty() && !state.nodes.contains_key(&peer) {
-        tracing::debug!(%peer, kind = ?incoming.kind, "rejected a stream from a non-member");
+        tracing::debug!(
+            %peer,
+            kind = ?incoming.kind,
+            "rejected a stream from a host outside the cluster"
+        );
         return;
     }
     match incoming.kind {
@@ -211,8 +215,8 @@ async fn decide_join(node: &Arc<Node>, ask: &JoinRequest) -> anyhow::Result<Join
 fn unreachable(me: NodeId, name: NodeId, link: &str, why: &str) -> String {
     format!(
         "{me} cannot reach {name} at {link}: {why}. Set --advertise (address) and --link (port) so \
-         that the other hosts can connect, and join again. The token is still valid. --no-check \
-         skips the connection test"
+         that the other hosts can connect, and join again. The join token is still valid. \
+         --no-check skips the connection test"
     )
 }
 

@@ -241,7 +241,7 @@ impl Snapshot {
         })?;
         self.per_node(
             out,
-            &gauge("quorate_node_heard_seconds", "Age of the node's last report."),
+            &gauge("quorate_node_heard_seconds", "Age of the node's last heartbeat."),
             |_, m| m.heard_ms.map(seconds),
         )?;
         self.per_node(
@@ -257,22 +257,20 @@ impl Snapshot {
             let word = doing_word(m.status.as_ref()?.doing);
             Some((vec![("node", name.as_str()), ("state", word)], 1.0))
         });
-        out.all(&gauge("quorate_node_state", "The state in the node's last report."), states)?;
+        out.all(&gauge("quorate_node_state", "The state in the node's last heartbeat."), states)?;
         self.per_node(
             out,
-            &gauge("quorate_disk_free_bytes", "Free space on the disk that holds the WAL."),
+            &gauge("quorate_disk_free_bytes", "Free space on the WAL disk."),
             |_, m| m.status.as_ref()?.disk.as_ref().map(|d| d.disk.free as f64),
         )?;
-        self.per_node(
-            out,
-            &gauge("quorate_disk_size_bytes", "Size of the disk that holds the WAL."),
-            |_, m| m.status.as_ref()?.disk.as_ref().map(|d| d.disk.total as f64),
-        )?;
+        self.per_node(out, &gauge("quorate_disk_size_bytes", "Size of the WAL disk."), |_, m| {
+            m.status.as_ref()?.disk.as_ref().map(|d| d.disk.total as f64)
+        })?;
         self.per_node(
             out,
             &gauge(
                 "quorate_disk_write_seconds",
-                "Duration of a small synchronous write to the disk that holds the WAL.",
+                "Duration of the disk probe, a small synchronous write to the WAL disk.",
             ),
             |_, m| m.status.as_ref()?.disk_ms.map(seconds),
         )?;
@@ -322,7 +320,7 @@ impl Snapshot {
             out,
             &gauge(
                 "quorate_contract_broken",
-                "1 while a standby's replication lag exceeds its contract.",
+                "1 while a standby's replication lag violates its contract.",
             ),
             |_, m| m.lag.map(|lag| flag(lag.broken_ms.is_some())),
         )?;
@@ -383,7 +381,9 @@ impl Snapshot {
             "WAL that the slot's consumer has not confirmed.",
             &|s| s.slot.reached().map(|at| end.bytes_since(at) as f64),
         )?;
-        each("quorate_slot_lag_seconds", "Lag of the slot's consumer.", &|s| s.lag_ms.map(seconds))
+        each("quorate_slot_lag_seconds", "Replication lag of the slot's consumer.", &|s| {
+            s.lag_ms.map(seconds)
+        })
     }
 
     fn alerts(&self, out: &mut Out<'_>) -> fmt::Result {
@@ -452,7 +452,7 @@ impl Snapshot {
             connections,
         )?;
         let name = "quorate_gateway_transaction_seconds";
-        let help = "Duration of transactions, from the first request to the last response.";
+        let help = "Duration of transactions, from the first request to the last answer.";
         let mut all = out.0.encode_descriptor(name, help, None, MetricType::Histogram)?;
         for account in &gateway.accounts {
             for part in ["writer", "replica"] {

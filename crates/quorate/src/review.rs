@@ -298,7 +298,7 @@ fn capacity(facts: &Facts<'_>) -> Found {
         return unknown("there is no writer to compare with", "");
     };
     let Some((processors, memory)) = facts.status.nodes.get(&writer).and_then(machine) else {
-        return unknown(format!("{writer} did not report its processors and memory"), "");
+        return unknown(format!("{writer} did not report its cores and memory"), "");
     };
     let mut smaller = Vec::new();
     let mut silent = Vec::new();
@@ -308,20 +308,18 @@ fn capacity(facts: &Facts<'_>) -> Found {
             Some((p, m)) => {
                 let least = |of: u64| of * CAPACITY_PERCENT / 100;
                 if u64::from(p) < least(u64::from(processors)) || m < least(memory) {
-                    smaller.push(format!("{name} ({p} processors, {} GB)", m >> 30));
+                    smaller.push(format!("{name} ({p} cores, {} GB)", m >> 30));
                 }
             }
         }
     }
-    let has = format!("{processors} processors and {} GB", memory >> 30);
+    let has = format!("{processors} cores and {} GB", memory >> 30);
     match (smaller.is_empty(), silent.is_empty()) {
         (false, _) => refuted(
             format!("{writer} has {has}. Smaller standbys: {}", smaller.join(", ")),
             "use larger hosts, or set promotable = false for the small standbys",
         ),
-        (true, false) => {
-            unknown(format!("{} did not report processors and memory", list(&silent)), "")
-        }
+        (true, false) => unknown(format!("{} did not report cores and memory", list(&silent)), ""),
         (true, true) if standbys(facts).next().is_none() => no_standby(),
         (true, true) => proved(format!("all standbys are about as large as {writer} ({has})")),
     }
@@ -363,9 +361,9 @@ fn level(facts: &Facts<'_>) -> Found {
     match by_writer || !gateway.split {
         true => proved("by default, the writer answers all reads"),
         false => unknown(
-            "reads on replicas can miss the latest writes of the application's other connections",
-            "set gateway.consistency = \"strong\" in the cluster document. Lower the level only \
-             for roles whose applications may miss commits (SET quorate.consistency)",
+            "reads on replicas can miss the latest writes of the application's other sessions",
+            "set gateway.consistency = \"strong\" in the cluster document. Lower the consistency \
+             level only for roles whose applications may miss commits (SET quorate.consistency)",
         ),
     }
 }
@@ -381,12 +379,12 @@ fn separated(facts: &Facts<'_>) -> Found {
             proved("by default, reads go to the writer, because their consistency level is strong")
         }
         ReadFrom::Read | ReadFrom::Reporting | ReadFrom::Analytics | ReadFrom::Dr => {
-            proved("by default, reads go to replicas with a role other than ha")
+            proved("by default, reads go to replicas with a node role other than ha")
         }
         ReadFrom::Replica | ReadFrom::Prefer | ReadFrom::Nearest | ReadFrom::Ha => unknown(
-            "standbys with role ha also serve reads",
-            "add standbys with role read and set gateway.read_from = \"read\", so that long \
-             queries avoid the ha standbys",
+            "standbys with node role ha also answer reads",
+            "add standbys with node role read and set gateway.read_from = \"read\", so that long \
+             reads avoid the ha standbys",
         ),
     }
 }
@@ -400,18 +398,18 @@ fn contracts(facts: &Facts<'_>) -> Found {
     let silent = these(&|m| m.lag.is_none() || recent_report(m).is_none());
     if !broken.is_empty() {
         let todo = "`quorate alerts runbook lag-over-contract`";
-        return refuted(format!("{} over the lag limit now", list_with_verb(&broken)), todo);
+        return refuted(format!("{} over the contract's limit now", list_with_verb(&broken)), todo);
     }
     if !unlimited.is_empty() {
-        let said = format!("{} without a lag limit", list_with_verb(&unlimited));
+        let said = format!("{} without a replication lag limit", list_with_verb(&unlimited));
         return refuted(said, "set max_lag_ms in [nodes.NAME.contract]");
     }
     match silent.as_slice() {
         [] if standbys(facts).next().is_none() => no_standby(),
-        [] => proved("each standby has a lag limit, and is within it now"),
+        [] => proved("each standby has a replication lag limit, and is within it now"),
         silent => unknown(
             format!("the replication lag of {} is unknown", list(silent)),
-            "see `quorate status`, and review again when all standbys follow the writer",
+            "see `quorate status`, and review again when all standbys stream from the writer",
         ),
     }
 }
@@ -419,8 +417,12 @@ fn contracts(facts: &Facts<'_>) -> Found {
 fn reads(facts: &Facts<'_>, items: &mut Vec<Item>) {
     let gateway = &facts.document.gateway;
     items.add("reads", "every read sees all earlier commits", level(facts));
-    items.add("roles", "standbys that can take over serve no reads", separated(facts));
-    items.add("contracts", "each standby has a lag limit and is within it", contracts(facts));
+    items.add("roles", "standbys that can take over answer no reads", separated(facts));
+    items.add(
+        "contracts",
+        "each standby has a replication lag limit and is within it",
+        contracts(facts),
+    );
     let orphans: Vec<NodeId> =
         standbys(facts).filter(|(_, m)| m.contract.owner.is_empty()).map(|(n, _)| n).collect();
     let owners = match orphans.is_empty() {
@@ -451,7 +453,7 @@ fn reads(facts: &Facts<'_>, items: &mut Vec<Item>) {
         }
         Some(_) | None => unknown(
             "every role can log in from any address",
-            "add [[gateway.access]] rules with roles, databases and addresses",
+            "add access rules ([[gateway.access]]) with roles, databases and addresses",
         ),
     };
     items.add("access", "access rules limit which clients can log in", access);
@@ -527,7 +529,7 @@ fn add_attested(facts: &Facts<'_>, items: &mut Vec<Item>) {
         ),
         (
             "schema-changes",
-            "schema changes do not block replicas",
+            "schema changes do not block standbys",
             "every standby replays the writer's locks and table rewrites",
             "use lock_timeout and small steps, and check migrations with `quorate ddl check`. Then \
              set [attested] schema-changes",

@@ -75,7 +75,10 @@ impl Tables {
         let state = self.node.parts.consensus.state();
         let problem = self.problem.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let because = problem.unwrap_or_else(|| "it is starting".to_owned());
-        let problems = vec![format!("{} has not opened its store: {because}", self.node.parts.me)];
+        let problems = vec![format!(
+            "{} has not opened its store of quorum tables: {because}",
+            self.node.parts.me
+        )];
         (!state.tables.is_unused()).then(|| Status { problems, ..Status::new(&state, &[].into()) })
     }
 

@@ -160,7 +160,7 @@ impl Cluster {
         if node == parts.me {
             return match parts.gate.term() {
                 Some(open) if open == term && parts.gate.is_draining() => {
-                    Err(format!("a switchover from {node} is in progress"))
+                    Err(format!("a switchover from {node} is under way"))
                 }
                 Some(open) if open == term => Ok(Writer { node, term, here: true }),
                 _ => Err(format!("{node} does not serve clients yet")),
@@ -172,7 +172,7 @@ impl Cluster {
                 Ok(Writer { node, term, here: false })
             }
             Some(report) if report.term == term && report.leased => {
-                Err(format!("a switchover from {node} is in progress"))
+                Err(format!("a switchover from {node} is under way"))
             }
             _ => Err(format!("{node} does not serve clients yet")),
         }
@@ -480,7 +480,8 @@ impl quorate_gateway::World for Cluster {
 
     fn role_here(&self, name: String) -> BoxFuture<'_, Result<Option<Role>, String>> {
         Box::pin(async move {
-            let database = self.node.parts.database.as_ref().ok_or("this node has no database")?;
+            let database =
+                self.node.parts.database.as_ref().ok_or("this node has no data directory")?;
             let login = database.admin.login(&name).await.map_err(|e| e.to_string())?;
             Ok(login.map(|l| Role {
                 password: l.password,

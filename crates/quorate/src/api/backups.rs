@@ -203,7 +203,7 @@ async fn probe(State(api): State<Api>, Body(ask): Body<ProbeAsk>) -> Reply {
         Ok(done) => done.map_err(refused)?,
         Err(_) => {
             let wait = PROBE_WAIT.as_secs();
-            return Err(refused(format!("the archive did not respond within {wait} s")));
+            return Err(refused(format!("the archive did not answer within {wait} s")));
         }
     }
     Ok(Json(json!({ "node": node })))

@@ -106,7 +106,7 @@ fn forget_departed(state: &ClusterState, document: &mut Document) -> Vec<String>
     let gone: Vec<NodeId> = document.nodes.keys().copied().filter(departed).collect();
     document.nodes.retain(|name, _| !gone.contains(name));
     gone.iter()
-        .map(|name| format!("Quorate removed nodes.{name}: {name} is no longer a member"))
+        .map(|name| format!("Quorate removed nodes.{name}: {name} is no longer in the cluster"))
         .collect()
 }
 
@@ -197,7 +197,7 @@ mod tests {
         let notes = new_roles(nodes(), &before, &after);
         assert_eq!(notes.len(), 2, "{notes:?}");
         assert!(notes[0].starts_with("n2 becomes ha: replay has priority"), "{notes:?}");
-        assert!(notes[1].starts_with("n3 becomes reporting: a query may delay"), "{notes:?}");
+        assert!(notes[1].starts_with("n3 becomes reporting: a statement may delay"), "{notes:?}");
         assert!(new_roles(nodes(), &after, &after).is_empty());
     }
 
@@ -236,7 +236,7 @@ mod tests {
         state.documents.push_back(kept(1, old.clone()));
         let mut again = old;
         let notes = forget_departed(&state, &mut again);
-        assert_eq!(notes, ["Quorate removed nodes.n3: n3 is no longer a member"]);
+        assert_eq!(notes, ["Quorate removed nodes.n3: n3 is no longer in the cluster"]);
         assert_eq!(unknown_nodes(&state, &again), []);
         let from = document("[backup]\nfrom = \"n1\"\n");
         assert_eq!(unknown_nodes(&state, &from), []);

@@ -164,7 +164,7 @@ pub async fn abort_drill(api: &Api, node: Option<NodeId>) -> Reply {
     let state = api.node.parts.consensus.state();
     let conductor = node.or_else(|| state.drill.as_ref().map(|d| d.conductor));
     if conductor.is_none() {
-        return Err(refused("no drill is under way"));
+        return Err(refused("no drill is running"));
     }
     let body = json!({ "node": conductor });
     if let Some(reply) = forward(api, conductor, "/api/drill/abort", body).await {

@@ -21,7 +21,7 @@ use crate::visible;
 /// `quorate alerts …`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum AlertsCommand {
-    /// Stop notifications about an alert for a while. `quorate alerts` still shows the alert.
+    /// Stop sending an alert to receivers for a while. `quorate alerts` still shows the alert.
     Silence {
         /// The alert, such as lag-over-contract, or `all`.
         rule: String,
@@ -77,11 +77,7 @@ pub async fn alerts(global: &Global, command: Option<AlertsCommand>) -> Result<(
         Some(AlertsCommand::Unsilence { rule, node }) => {
             let ask = json!({ "rule": rule_name(&rule), "subject": node });
             let answer = api_client::call(global, Ask::post("/api/alerts/unsilence", ask)).await?;
-            print_result(
-                global,
-                &answer,
-                "the silence has ended: Quorate sends notifications again",
-            );
+            print_result(global, &answer, "the silence has ended: Quorate sends the alert again");
             Ok(())
         }
         Some(AlertsCommand::Runbook { name: Some(name) }) => runbook(global, &name),

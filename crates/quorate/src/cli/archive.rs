@@ -17,12 +17,12 @@ use crate::http::Ask;
 /// Which archive a command reads.
 #[derive(Debug, Clone, clap::Args)]
 pub struct ArchiveArgs {
-    /// The archive: archive.to and the cluster's id, such as /mnt/backups/01e708636741a49d or
+    /// The archive: archive.to and the cluster's ID, such as /mnt/backups/01e708636741a49d or
     /// s3://acme/shop/01e708636741a49d. Default: the archive of this host's cluster.
     #[arg(long, value_name = "DIR|URL")]
     pub archive: Option<PathBuf>,
-    /// The file with the secret age key of an encrypted archive. Default: the file that
-    /// QUORATE_ARCHIVE_KEY_FILE names in archive.env or in the environment.
+    /// The file with the secret key (from age-keygen) of an encrypted archive. Default: the file
+    /// that QUORATE_ARCHIVE_KEY_FILE names in archive.env or in the environment.
     #[arg(long, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
 }
@@ -60,7 +60,7 @@ fn parts(archive: &Path) -> Result<(String, String)> {
         // The message leaves the URL out: a wrong one may contain a password.
         location(url).map_err(|problem| anyhow::anyhow!("--archive: {problem}"))?;
         let parts = url.trim_end_matches('/').rsplit_once('/').filter(|(to, _)| !to.ends_with('/'));
-        let (to, cluster) = parts.with_context(|| format!("add the cluster's id: {url}/<id>"))?;
+        let (to, cluster) = parts.with_context(|| format!("add the cluster's ID: {url}/<id>"))?;
         return Ok((to.to_owned(), cluster.to_owned()));
     }
     let archive = std::path::absolute(archive)?;

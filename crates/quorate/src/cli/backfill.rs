@@ -117,7 +117,7 @@ fn connection(global: &Global, dsn: &str) -> Result<Config> {
         config.password(password);
     }
     if config.get_user().is_none() {
-        bail!("name the user: --dsn \"user=… dbname=…\", with the password in PGPASSWORD");
+        bail!("name the role: --dsn \"user=… dbname=…\", with the password in PGPASSWORD");
     }
     config.application_name("quorate backfill");
     Ok(config)

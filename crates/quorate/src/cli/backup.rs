@@ -43,7 +43,8 @@ pub enum BackupCommand {
         /// The restore point's name, such as before-migration.
         name: String,
     },
-    /// Remove the backups and the WAL that no restore needs. Quorate also runs this cleanup daily.
+    /// Remove the backups and the WAL that no restore needs. Quorate also removes expired files
+    /// daily.
     Expire {
         /// Only list the backups and the WAL that the command would remove.
         #[arg(long)]

@@ -34,7 +34,7 @@ const JOIN_WAIT: Duration = Duration::from_secs(20);
 /// A new host's request to join.
 #[derive(Serialize, Deserialize)]
 pub struct JoinRequest {
-    /// The token from `quorate token`.
+    /// The join token from `quorate token`.
     pub token: String,
     /// Name of the new node.
     pub name: NodeId,
@@ -196,7 +196,7 @@ pub async fn init(global: &Global, args: InitArgs) -> Result<()> {
     let cluster = u64::from_str_radix(authority.cluster_id(), 16)?;
     PromiseFile::new(config.promise(), cluster).write(Term(0))?;
     let text = format!(
-        "made cluster {} with node {name} in {}\n\
+        "created cluster {} with node {name} in {}\n\
          the superuser's password is in {}\n\
          next: quorate run --dir {}",
         authority.cluster_id(),
@@ -227,10 +227,10 @@ async fn create_store(config: &Config, change: Change) -> Result<()> {
 /// Reads the token from the first line of standard input.
 pub(super) fn read_token(command: &str) -> Result<String> {
     if std::io::stdin().is_terminal() {
-        eprint!("token, as printed by {command}: ");
+        eprint!("join token, as printed by {command}: ");
     }
     let mut line = String::new();
-    std::io::stdin().read_line(&mut line).context("cannot read the token")?;
+    std::io::stdin().read_line(&mut line).context("cannot read the join token")?;
     Ok(line)
 }
 
@@ -239,7 +239,7 @@ pub async fn join(global: &Global, args: JoinArgs) -> Result<()> {
     let file = new_file(&args.node, args.witness)?;
     check_postgres(&file)?;
     let token = args.token.map_or_else(|| read_token("quorate token"), Ok)?;
-    let token: Token = token.trim().parse().context("the token")?;
+    let token: Token = token.trim().parse().context("the join token")?;
     if global.dir().join(crate::config::FILE).exists() {
         let config = Config::load(global.dir())?;
         bail!(

@@ -24,7 +24,7 @@ pub enum ConfigCommand {
         #[arg(long)]
         version: Option<u64>,
     },
-    /// Edit the document with $EDITOR, then check and apply it.
+    /// Edit the cluster document with $EDITOR, then check and apply it.
     Edit,
     /// Change one setting, and keep the others.
     Set {
@@ -45,12 +45,12 @@ pub enum ConfigCommand {
         #[arg(long)]
         dry_run: bool,
     },
-    /// Replace the whole document with a file (`-`: standard input). Omitted settings return to
-    /// their defaults.
+    /// Replace the whole cluster document with a file (`-`: standard input). Omitted settings
+    /// return to their defaults.
     Apply {
         /// The file.
         file: String,
-        /// Only check the document and show the changes.
+        /// Only check the cluster document and show the changes.
         #[arg(long)]
         dry_run: bool,
     },
@@ -98,8 +98,8 @@ pub async fn config(global: &Global, command: ConfigCommand) -> Result<()> {
 }
 
 /// A failed command in a pipe gives an empty document, which would remove all access rules.
-const EMPTY: &str = "the document is empty, so Quorate changed nothing. To reset all settings, apply \
-                     a document that has only a comment";
+const EMPTY: &str = "the cluster document is empty, so Quorate changed nothing. To reset all \
+                     settings, apply a cluster document that has only a comment";
 /// Most names in the note about settings that a document resets.
 const RESET_NAMES_MAX: usize = 20;
 /// Versions requested at once: all stored versions may be too large for one answer.
@@ -203,7 +203,7 @@ async fn edit(global: &Global) -> Result<()> {
 }
 
 async fn apply(global: &Global, now: &DocumentVersion, text: &str, dry_run: bool) -> Result<()> {
-    let mut document = from_toml(text).context("cannot read the document")?;
+    let mut document = from_toml(text).context("cannot read the cluster document")?;
     if !sets_consistency(text) {
         document.gateway.consistency = now.document.gateway.consistency.when_left_out();
     }
@@ -296,8 +296,9 @@ fn reset_note(before: &DocumentVersion, text: &str) -> Result<Option<String>> {
     }
     Ok((!names.is_empty()).then(|| {
         format!(
-            "the document resets the settings that it omits: {}. `quorate config set KEY VALUE` \
-             changes one setting, and `quorate config rollback {}` restores all settings",
+            "the cluster document resets the settings that it omits: {}. \
+             `quorate config set KEY VALUE` changes one setting, and `quorate config rollback {}` \
+             restores all settings",
             names.join(", "),
             before.version
         )

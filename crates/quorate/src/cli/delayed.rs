@@ -16,9 +16,9 @@ use crate::config::{Config, with_hint};
 /// `quorate delayed …`.
 #[derive(Debug, Clone, clap::Subcommand)]
 pub enum DelayedCommand {
-    /// Start a separate copy of a delayed node's data that shows the database at an earlier moment,
-    /// to read or dump lost data. Run the command on the host of a `delayed` node.
-    /// The node itself does not change, so that you can try other moments.
+    /// Start a separate server from a delayed standby's data. The server shows the database at an
+    /// earlier moment, to read or dump deleted data. Run the command on the host of a delayed
+    /// standby. The standby itself does not change, so that you can try other moments.
     RollForward(RollForwardArgs),
 }
 
@@ -26,10 +26,11 @@ pub enum DelayedCommand {
 #[derive(Debug, Clone, clap::Args)]
 pub struct RollForwardArgs {
     /// The moment: a time ("2026-11-30 14:05:00+01"), a transaction ID (730), or a WAL position
-    /// (0/16B3748). The copy shows all commits before the moment, and none at or after it.
+    /// (0/16B3748). The separate server shows all commits before the moment, and none at or
+    /// after it.
     #[arg(long, value_parser = target)]
     pub to: Target,
-    /// A new directory for the copy, on a disk with room for the whole database.
+    /// A new directory for the separate server, on a disk with space for the whole data directory.
     #[arg(long)]
     pub into: PathBuf,
 }
@@ -47,8 +48,8 @@ pub async fn delayed(global: &Global, command: DelayedCommand) -> Result<()> {
     let role = status.nodes.get(&me).map(|member| member.role);
     if role != Some(Role::Delayed) {
         bail!(
-            "{me} has the role {}: run this command on the host of a node with the role delayed. \
-             `quorate config edit` changes roles",
+            "{me} has the node role {}: run this command on the host of a node with node role \
+             delayed. `quorate config edit` changes node roles",
             role.unwrap_or_default()
         );
     }
@@ -121,10 +122,12 @@ fn report(global: &Global, past: &Past) -> Result<()> {
         return Ok(());
     }
     let last = match &past.last_commit {
-        Some(at) => format!("the copy's last transaction committed at {at}"),
-        None => format!("the copy contains everything before WAL position {}", past.replayed),
+        Some(at) => format!("the last commit was at {at}"),
+        None => {
+            format!("the separate server contains everything before WAL position {}", past.replayed)
+        }
     };
-    println!("A copy of this node with older data is running: {last}.");
+    println!("A separate server with older data is running: {last}.");
     if let Some(why) = missing_commits(past) {
         println!(
             "Later commits are missing: this node has no later WAL, and could not fetch more \
@@ -132,15 +135,17 @@ fn report(global: &Global, past: &Past) -> Result<()> {
         );
     } else if past.all {
         println!(
-            "No transaction committed at or after the moment that you chose: the copy contains \
-             all commits that this node has."
+            "No transaction committed at or after the moment that you chose: the separate server \
+             contains all commits that this node has."
         );
     }
     let (data, socket) = (data.display(), socket.display());
     let bin = past.options.install.bin_dir.display();
-    println!("Read:   psql -h {socket} -U postgres");
+    println!("Look:   psql -h {socket} -U postgres");
     println!("Copy:   pg_dump -h {socket} -U postgres -t <table> <database> | psql <the cluster>");
-    println!("Write:  SET default_transaction_read_only = off (changes stay in this copy)");
-    println!("Remove: {bin}/pg_ctl stop -m fast -D {data}, then delete the copy's directory");
+    println!("Write:  SET default_transaction_read_only = off (no change reaches the cluster)");
+    println!(
+        "Remove: {bin}/pg_ctl stop -m fast -D {data}, then remove the separate server's directory"
+    );
     Ok(())
 }

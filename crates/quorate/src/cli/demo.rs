@@ -357,7 +357,7 @@ async fn guide(demo: &Demo, password: &str) {
     );
     print_now("watch the cluster:");
     print_now(&format!("  {program} status --watch --dir {dir}"));
-    print_now("move the writer:");
+    print_now("switch over:");
     print_now(&format!("  {program} switchover --dir {dir}"));
     print_now("cause a failure:");
     if let Some(writer) = demo.status().await.and_then(|s| s.writer) {

@@ -243,7 +243,7 @@ async fn list(global: &Global) -> Result<()> {
     let drills: Drills = serde_json::from_value(value)?;
     if let Some(running) = drills.under_way {
         println!(
-            "under way: {} (number {}), run by {}\n",
+            "running: {} (number {}), run by {}\n",
             running.drill, running.id, running.conductor
         );
     }

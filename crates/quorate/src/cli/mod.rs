@@ -46,7 +46,7 @@ use quorate_core::slots::DropPolicy;
 ///   quorate init  creates a cluster
 ///   quorate join  adds a host
 ///   quorate run   runs a node
-///   quorate demo  shows a whole cluster on this machine
+///   quorate demo  shows a whole cluster on this host
 ///
 /// The commands use each node's HTTP API, which its web port describes at `/api/openapi.json`.
 ///
@@ -102,7 +102,7 @@ pub enum Command {
     Demo(DemoArgs),
     /// Create a new cluster with this host as its first node.
     Init(InitArgs),
-    /// Add this host to a cluster, with a token from `quorate token`.
+    /// Add this host to a cluster, with a join token from `quorate token`.
     Join(JoinArgs),
     /// Run the node of --dir in the foreground.
     Run,
@@ -120,14 +120,14 @@ pub enum Command {
         #[arg(long)]
         once: bool,
     },
-    /// Explain the cluster in plain language. The output covers the path of writes, commit timing,
-    /// the consistency of reads, and the effect of a writer failure.
+    /// Explain the cluster in plain language. The output covers the path of writes, timing,
+    /// the consistency level of reads, and the effect of a writer failure.
     Explain {
-        /// Add risks that an administrator should know.
+        /// Add risks that an operator should know.
         #[arg(long)]
         long: bool,
     },
-    /// Show the cluster's event history, with the reason for each event.
+    /// Show the cluster's events, with the reason for each event.
     Events {
         /// Number of recent events to show.
         #[arg(long, default_value_t = 30)]
@@ -152,7 +152,7 @@ pub enum Command {
     /// new writer also runs the validation queries. Each query must return true: otherwise the exit
     /// code is 1, and the alert validation-failed fires. Quorate records the results.
     Validate {
-        /// Run only this query.
+        /// Run only this validation query.
         name: Option<String>,
     },
     /// Print the node's metrics, or files that make Prometheus and Grafana use them.
@@ -203,7 +203,7 @@ pub enum Command {
         #[arg(long, default_value_t = 120)]
         wait: u64,
     },
-    /// Delete a standby's data and copy the writer's.
+    /// Delete a standby's data directory and copy the writer's.
     Rebuild {
         /// The node.
         node: NodeId,
@@ -222,13 +222,13 @@ pub enum Command {
         #[arg(long, default_value_t = 60)]
         wait: u64,
     },
-    /// Turn this host's standby into an ordinary PostgreSQL database outside the cluster.
+    /// Turn this host's standby into an ordinary PostgreSQL server outside the cluster.
     Standalone {
         /// Do not ask for confirmation.
         #[arg(long)]
         yes: bool,
     },
-    /// Start over from this node if the majority of nodes is lost for good.
+    /// Start over from this node if a majority of the voters is permanently lost.
     Recover(RecoverArgs),
     /// Show or change the cluster document.
     Config {
@@ -246,9 +246,9 @@ pub enum Command {
         #[arg(long)]
         full: bool,
     },
-    /// Restore the database to a point in time: beside the cluster, or in its place.
+    /// Restore the database to an earlier moment: beside the cluster, or in place.
     Restore(restore::RestoreArgs),
-    /// Recover deleted data from a delayed standby.
+    /// Restore deleted data from a delayed standby.
     Delayed {
         #[command(subcommand)]
         command: delayed::DelayedCommand,
@@ -261,7 +261,7 @@ pub enum Command {
     /// Rehearse a failure on the running cluster. The drill measures how long writes pause, checks
     /// that no acknowledged write is lost, undoes its changes and writes a report.
     Drill(DrillArgs),
-    /// Show each replication slot's owner and retained WAL; adopt or drop slots.
+    /// Show each replication slot's owner and the WAL that the slot keeps; adopt or drop slots.
     Slots(SlotsArgs),
     /// Let several clusters take writes to the same tables, and exchange their changes.
     Region {
@@ -273,7 +273,7 @@ pub enum Command {
         #[command(subcommand)]
         command: tables::TablesCommand,
     },
-    /// Plan a cluster: the number and location of nodes, the commit timing, and the plan's limits.
+    /// Plan a cluster: the number and places of nodes, the timing, and the plan's limits.
     /// Only `quorum --table` contacts a cluster.
     #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
     Plan(Box<PlanArgs>),
@@ -286,13 +286,13 @@ pub enum Command {
         node: NodeId,
         /// New name or address of the node's host.
         host: String,
-        /// New port that other nodes connect to, if it changed as well.
+        /// New link port, if it changed as well.
         #[arg(long)]
         link_port: Option<u16>,
     },
-    /// Create a token that lets one host join the cluster.
+    /// Create a join token that lets one host join the cluster.
     Token {
-        /// Minutes until the token expires.
+        /// Minutes until the join token expires.
         #[arg(long, default_value_t = 60)]
         minutes: u64,
     },
@@ -301,7 +301,7 @@ pub enum Command {
 /// `quorate ddl …`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum DdlCommand {
-    /// Report the locks and cost of each statement in a file, its effect on replicas and
+    /// Report the locks and cost of each statement in a file, its effect on standbys and
     /// subscribers, and a safer alternative. The command runs no statement. The exit code is 3 if a
     /// statement blocks other sessions for long or is unknown to Quorate.
     Check {
@@ -370,8 +370,8 @@ pub struct InitArgs {
 pub struct JoinArgs {
     /// The link port of any node of the cluster: host:6433
     pub address: String,
-    /// The token from `quorate token`. Without this option, `join` reads the token from standard
-    /// input, because other users of this host can see a command's arguments.
+    /// The join token from `quorate token`. Without this option, `join` reads the join token from
+    /// standard input, because other users of this host can see a command's arguments.
     #[arg(long, env = "QUORATE_TOKEN", hide_env_values = true)]
     pub token: Option<String>,
     #[command(flatten)]
@@ -414,7 +414,7 @@ pub struct DrillArgs {
     /// writer-crash, host-loss, partition or restore. Or one of these actions:
     ///   all    run every possible drill
     ///   list   show past drills
-    ///   abort  end the current drill
+    ///   abort  end the running drill
     #[arg(verbatim_doc_comment)]
     pub what: DrillWord,
     /// Do not ask for confirmation.
@@ -430,7 +430,7 @@ pub struct DrillArgs {
     #[arg(long)]
     pub no_html: bool,
     /// Longest time in seconds for the cluster to return to normal: a former writer may have to
-    /// copy the database.
+    /// copy the data directory.
     #[arg(long, default_value_t = crate::drill::WAIT.as_secs())]
     pub wait: u64,
 }
@@ -444,7 +444,7 @@ pub enum DrillWord {
     All,
     /// List past drills.
     List,
-    /// End the drill under way.
+    /// End the running drill.
     Abort,
 }
 
@@ -483,10 +483,10 @@ pub enum SlotsCommand {
         /// Team or person responsible for the slot, with a way to reach them.
         #[arg(long)]
         owner: Option<String>,
-        /// The system that reads the slot, and loses changes if the slot is dropped.
+        /// The system that reads the slot, and misses changes if the slot is dropped.
         #[arg(long)]
         consumer: Option<String>,
-        /// Maximum WAL that the slot may keep on the writer, such as 20GB.
+        /// The slot's budget: the most WAL that the slot may keep on the writer, such as 20GB.
         #[arg(long, value_name = "SIZE", value_parser = plan::words::size)]
         max_bytes: Option<u64>,
         /// Maximum replication lag of the consumer, such as 15m.
@@ -508,8 +508,8 @@ pub enum SlotsCommand {
         /// The slot.
         name: String,
     },
-    /// Drop a slot, adopted or not. The slot's consumer loses its connection, and must restart from
-    /// a copy of the tables.
+    /// Drop a slot, adopted or not. The slot's consumer loses its connection, and must copy the
+    /// tables again.
     Drop {
         /// The slot.
         name: String,
@@ -520,8 +520,8 @@ pub enum SlotsCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Close the gap of a lost or dropped slot, once its consumer has copied the tables again or is
-    /// about to.
+    /// Acknowledge the gap of a lost or dropped slot, once its consumer has copied the tables again
+    /// or is about to.
     /// Gateways then let consumers use a new slot of that name.
     Ack {
         /// The slot.
@@ -532,7 +532,7 @@ pub enum SlotsCommand {
 /// `quorate recover`.
 #[derive(Debug, Clone, Args)]
 pub struct RecoverArgs {
-    /// Start a new epoch with this node as the only member. First stop Quorate on this node.
+    /// Start a new epoch with this node alone. First stop Quorate on this node.
     #[arg(long, required = true)]
     pub force_new_epoch: bool,
     /// Do not ask for confirmation.
@@ -552,7 +552,7 @@ pub struct PlanArgs {
     /// Write transactions per second.
     #[arg(long, value_name = "RATE", value_parser = plan::words::rate)]
     pub writes: Option<u64>,
-    /// Measured maximum of reads per second that one replica serves while it replays WAL.
+    /// Measured maximum of reads per second that one replica answers while it replays WAL.
     #[arg(long, value_name = "RATE", value_parser = plan::words::rate)]
     pub capacity: Option<u64>,
     /// Part of --capacity and --write-capacity to use, in per cent.
@@ -594,7 +594,7 @@ pub struct PlanArgs {
     ///   1MB   that amount of WAL
     #[arg(long, verbatim_doc_comment, value_name = "LOSS", value_parser = plan::words::loss)]
     pub rpo: Option<Loss>,
-    /// Longest pause of writes after the loss of a process, host, zone or region (--survive): 5s.
+    /// Longest write pause after the loss of a process, host, zone or region (--survive): 5s.
     #[arg(long, value_name = "TIME", value_parser = plan::words::time)]
     pub rto: Option<Duration>,
     /// Loss that the cluster must survive: host, zone or region.
@@ -621,19 +621,19 @@ Examples:
 /// `quorate plan …`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum PlanCommand {
-    /// Calculate the guarantees of a leaderless store with N copies, R nodes for a read and W for a
+    /// Calculate the guarantees of a quorum table with N copies, R nodes for a read and W for a
     /// write.
     Quorum {
-        /// N: copies of each value.
+        /// N: copies of each item.
         #[arg(long, value_name = "N", default_value_t = 3)]
         nodes: u8,
         /// R: nodes that must answer a read.
         #[arg(long, value_name = "R", required_unless_present = "table")]
         read: Option<u8>,
-        /// W: nodes that must have a write before the store acknowledges the write.
+        /// W: nodes that must hold a write before the write is confirmed.
         #[arg(long, value_name = "W", required_unless_present = "table")]
         write: Option<u8>,
-        /// D: nodes that are lost for good and not replaced.
+        /// D: nodes that are permanently lost and not replaced.
         #[arg(long, value_name = "D", default_value_t = 0)]
         down: u8,
         /// Take N, R and W from this quorum table, and show the effect of losing one more node.

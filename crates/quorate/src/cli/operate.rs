@@ -117,8 +117,8 @@ pub async fn switchover(global: &Global, to: Option<NodeId>, wait: u64) -> Resul
     let (writer, term) = new_writer(global, term, since, wait).await?;
     if to.is_some_and(|t| t != writer) {
         let text = format!(
-            "{writer} writes now (term {term}), not {}: {writer} had more WAL. Repeat the command \
-             to try again",
+            "{writer} writes now (term {term}), not {}: {writer} had more advanced WAL. Repeat the \
+             command to try again",
             to.map_or_else(String::new, |t| t.to_string())
         );
         return Err(Failure::Refused(text).into());
@@ -239,7 +239,7 @@ async fn wait_following(global: &Global, node: NodeId, wait: u64) -> Result<()> 
             return Ok(());
         }
         if Instant::now() >= deadline {
-            bail!("{node} does not follow the writer after {wait} s: see `quorate status`");
+            bail!("{node} does not stream from the writer after {wait} s: see `quorate status`");
         }
         tokio::time::sleep(LOOK).await;
     }
@@ -248,7 +248,7 @@ async fn wait_following(global: &Global, node: NodeId, wait: u64) -> Result<()> 
 /// `quorate rebuild`.
 pub async fn rebuild(global: &Global, node: NodeId, yes: bool) -> Result<()> {
     let question = format!(
-        "{node} will delete its data and copy the writer's data again. Meanwhile, the \
+        "{node} will delete its data directory and copy the writer's. Meanwhile, the \
          cluster has one standby fewer."
     );
     confirm(&question, yes)?;
@@ -271,7 +271,7 @@ pub async fn remove(global: &Global, node: NodeId, yes: bool, wait: u64) -> Resu
     confirm(&question, yes)?;
     let body = json!({ "node": node, "wait_seconds": wait });
     let answer = api_client::call(global, Ask::post("/api/remove", body)).await?;
-    print_result(global, &format!("{node} is no longer a member"), answer);
+    print_result(global, &format!("{node} is no longer in the cluster"), answer);
     Ok(())
 }
 
@@ -279,8 +279,8 @@ pub async fn remove(global: &Global, node: NodeId, yes: bool, wait: u64) -> Resu
 pub async fn standalone(global: &Global, yes: bool) -> Result<()> {
     let status = fetch_status(global).await?;
     let question = format!(
-        "{} will leave the cluster and become an ordinary database with its current data. The \
-         cluster continues without this node.",
+        "{} will leave the cluster and become an ordinary PostgreSQL server with its current data. \
+         The cluster continues without this node.",
         status.me
     );
     confirm(&question, yes)?;
@@ -317,7 +317,7 @@ pub async fn token(global: &Global, minutes: u64) -> Result<()> {
     if std::io::stdout().is_terminal() {
         let link = answer["link"].as_str().unwrap_or("host:6433");
         eprintln!("\nThis join token admits one node within {minutes} minutes. On the new host:");
-        eprintln!("  quorate join {link}     (asks for the token)");
+        eprintln!("  quorate join {link}     (asks for the join token)");
         eprintln!("  quorate run");
     }
     Ok(())

@@ -19,8 +19,8 @@ pub async fn release(node: &Node) -> Result<Json<Value>> {
     }
     let dir = database.options.data_dir.display().to_string();
     let text = format!(
-        "this node left the cluster. The data in {dir} is an ordinary database now: stop Quorate \
-         here, then start the database with `pg_ctl -D {dir} start`. The file \
+        "this node left the cluster. {dir} holds an ordinary PostgreSQL server now: stop Quorate \
+         here, then start the server with `pg_ctl -D {dir} start`. The file \
          {dir}/postgresql.conf sets the listening address."
     );
     Ok(Json(json!({ "text": text, "data_dir": dir })))
@@ -39,7 +39,7 @@ pub async fn recover(global: &Global, args: RecoverArgs) -> Result<()> {
     let others: Vec<_> = before.nodes.keys().filter(|n| **n != config.file.name).collect();
     let position = crate::cli::run::local_wal_end(&config).await;
     let question = format!(
-        "This command makes {me} the only member of cluster {id} and starts a new epoch.\n\
+        "This command makes {me} the only node of cluster {id} and starts a new epoch.\n\
          The cluster removes {others}. A removed node that still runs can be a second writer \
          (split brain): make sure that removed nodes never come back.\n\
          {me} knows of term {term} (writer {writer}); its WAL ends at {position}. Later commits \

@@ -36,27 +36,27 @@ pub enum RegionCommand {
         #[arg(long)]
         database: String,
     },
-    /// Print a token with which one other cluster joins the regions.
+    /// Print a join token with which one other cluster joins the regions.
     Token {
-        /// Minutes until the token expires.
+        /// Minutes until the join token expires.
         #[arg(long, default_value_t = 60)]
         minutes: u32,
     },
     /// Make this cluster an additional region, and copy the rows. The command restarts the servers
     /// once, one after the other.
     Join {
-        /// A gateway of the region that made the token: host:6432.
+        /// A gateway of the region that created the join token: host:6432.
         address: String,
         /// The name of this region, such as eu-west.
         #[arg(long)]
         name: String,
-        /// The token from `quorate region token` [default: read from standard input].
+        /// The join token from `quorate region token` [default: read from standard input].
         #[arg(long)]
         token: Option<String>,
     },
     /// Show the streams from the other regions, the exchanged tables, and the number of conflicts.
     Status,
-    /// Show this region's latest conflicts, with both versions and the decision.
+    /// Show this region's latest conflicts, with both row versions and the decision.
     Conflicts {
         /// Only conflicts of this table, such as public.orders.
         #[arg(long)]
@@ -73,13 +73,13 @@ pub enum RegionCommand {
     Resolve {
         /// The conflict's number.
         id: i64,
-        /// The version that all regions keep.
+        /// The row version that all regions keep.
         #[arg(long)]
         keep: Keep,
     },
     /// Compare all exchanged tables with each other region now, and repair this region's rows.
     Compare,
-    /// Remove a lost region for good, and give its rows to another region.
+    /// Permanently remove a lost region, and give its rows to another region.
     Remove {
         /// The lost region.
         name: String,
@@ -96,9 +96,9 @@ pub enum RegionCommand {
 #[derive(Debug, Clone, Copy, ValueEnum, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Keep {
-    /// The row as it is now.
+    /// The current row.
     Current,
-    /// The row version that currently loses the conflict.
+    /// The losing row.
     Loser,
 }
 

@@ -85,7 +85,8 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
         return Ok(());
     }
     println!(
-        "{writer} serves the restored database (term {term}). The standbys now copy the data."
+        "{writer} serves the restored database (term {term}). The standbys now copy the data \
+         directory."
     );
     if former.exists() {
         println!(
@@ -106,7 +107,7 @@ fn check(
 ) -> Result<()> {
     let me = status.me;
     if !document.node(me).may_write() {
-        bail!("{me} may not become the writer: run the command on a node of role ha");
+        bail!("{me} may not become the writer: run the command on a node with node role ha");
     }
     let is_pending = status.authority.pending_replacement().is_some_and(|r| r.node == me);
     if is_pending && replacement::sealed(node).is_some() {
@@ -162,7 +163,7 @@ async fn decide(
          New commits are on {me} alone until a standby has copied the data directory.",
         bytes(lost_bytes)
     ));
-    eprint!("Type the cluster's id, {id}, to go on: ");
+    eprint!("Type the cluster's ID, {id}, to go on: ");
     std::io::stderr().flush()?;
     // In a thread of its own, which the end of the process does not wait for.
     let (typed, answer) = tokio::sync::oneshot::channel();

@@ -36,7 +36,7 @@ pub struct RestoreArgs {
     ///   "name:before upgrade"     a restore point with an unusual name
     #[arg(long, verbatim_doc_comment, value_parser = target)]
     pub to: Option<Target>,
-    /// A new directory for the restored server, on a disk with room for the whole database.
+    /// A new directory for the restored server, on a disk with space for the whole data directory.
     #[arg(long, value_name = "DIR", required_unless_present = "replace")]
     pub into: Option<PathBuf>,
     /// Replace the cluster's database with the restored one, and discard all later commits. The
@@ -102,7 +102,7 @@ pub async fn restore(global: &Global, args: RestoreArgs) -> Result<()> {
     }
     let (sudo, options) = (shown.sudo(), &shown.past.options);
     let (data, socket) = (options.data_dir.display(), options.run_dir.display());
-    println!("The server runs beside the cluster, read-only:");
+    println!("The restored server runs beside the cluster, read-only:");
     println!("Look:   {sudo}psql -h {socket} -U postgres");
     println!(
         "Copy:   {sudo}pg_dump -h {socket} -U postgres -t <table> <database> | psql <the cluster>"

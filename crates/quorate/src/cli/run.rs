@@ -199,7 +199,7 @@ async fn build_node(config: &Config) -> Result<(Arc<Node>, mpsc::Receiver<Order>
 /// The cluster's ID as the number that the promise file contains.
 fn cluster_number(dir: &std::path::Path, identity: &Identity) -> Result<u64> {
     u64::from_str_radix(&identity.cluster_id, 16)
-        .with_context(|| format!("the certificate in {} contains no cluster id", dir.display()))
+        .with_context(|| format!("the certificate in {} contains no cluster ID", dir.display()))
 }
 
 /// Paths and user of the node's PostgreSQL. Changes nothing: the node may be running.
@@ -211,8 +211,8 @@ pub(super) fn server_options(config: &Config) -> Result<ServerOptions> {
     let home = config.postgres_dir();
     if released_mark(&home).exists() {
         bail!(
-            "`quorate standalone` released the database in {}, and Quorate no longer manages \
-             that database. To use this host again, choose another --dir",
+            "`quorate standalone` released the data directory {}, and Quorate no longer manages \
+             that directory. To use this host again, choose another --dir",
             home.display()
         );
     }
@@ -351,7 +351,7 @@ async fn follow_members(node: Arc<Node>, config: Config) {
 async fn renew(node: Arc<Node>, config: Config) {
     loop {
         if let Err(e) = renew_once(&node, &config) {
-            tracing::error!(error = %e, "cannot renew the node's certificate");
+            tracing::error!(error = %e, "cannot renew the node's certificate for other nodes");
         }
         tokio::time::sleep(RENEWAL_LOOK).await;
     }
@@ -374,7 +374,7 @@ fn renew_once(node: &Node, config: &Config) -> Result<()> {
     }
     let state = node.parts.consensus.state();
     if !state.nodes.contains_key(&config.file.name) {
-        bail!("this node is not a member any more");
+        bail!("this node is no longer in the cluster");
     }
     let authority = Authority::from_pem(&state.ca.certificate, &state.ca.key)?;
     let (key, request) = Identity::request(config.file.name)?;
@@ -481,7 +481,7 @@ pub async fn force_epoch(config: &Config, before: State, position: &str) -> Resu
     let consensus = Consensus::start(options, Arc::new(NoPeers)).await?;
     consensus.found().await?;
     let text = format!(
-        "an operator started a new epoch with {} alone, whose WAL ends at {position}. The old \
+        "an operator started a new epoch with {} alone, whose WAL ends at {position}. The former \
          consensus store is in {}",
         config.file.name,
         kept.display()

@@ -151,12 +151,12 @@ fn after_switchover(report: &SlotsReport, to: Option<NodeId>) -> Vec<String> {
                 Some(_) if carriers.ready().contains(&to) => format!("{slot} continues on {to}"),
                 Some(carried) => {
                     let lacks = carried.words(carriers.consumer);
-                    format!("{slot} breaks. On {to}, the slot is {lacks}")
+                    format!("{slot} will be lost. On {to}, the slot is {lacks}")
                 }
-                None => format!("{slot} breaks: {to} does not synchronize the slot"),
+                None => format!("{slot} will be lost: {to} does not synchronize the slot"),
             },
             None if carriers.nodes.is_empty() => {
-                format!("{slot} breaks: no standby synchronizes the slot")
+                format!("{slot} will be lost: no standby synchronizes the slot")
             }
             None => {
                 format!("{slot} continues only on a ready standby: {}", carriers.sentence(name))
@@ -175,7 +175,7 @@ pub fn picture(report: &SlotsReport) -> String {
     let role = if report.writer { "the writer" } else { "a standby" };
     let mut out = format!("slots on {}, {role}\n", report.node);
     if let Some(disk) = &report.disk {
-        let _ = writeln!(out, "disk that holds the WAL: {}", disk.because.sentence);
+        let _ = writeln!(out, "WAL disk: {}", disk.because.sentence);
     }
     out.push('\n');
     let head = [
@@ -328,7 +328,7 @@ mod tests {
         let told = |to: &str| after_switchover(&report, Some(NodeId::new(to).unwrap())).join("; ");
         assert_eq!(told("n2"), "logical slot cdc (of data team) continues on n2");
         assert!(told("n3").contains("On n3, the slot is not ready yet: the slot begins at 0/9"));
-        assert!(told("n4").ends_with("breaks: n4 does not synchronize the slot"));
+        assert!(told("n4").ends_with("will be lost: n4 does not synchronize the slot"));
         assert!(after_switchover(&report, None)[0].contains(
             "continues only on a ready standby: slot cdc is synchronized to n2 (ready), n3"
         ));

@@ -74,8 +74,8 @@ fn table(words: &Words) -> Effect {
 }
 
 fn action(part: &Part<'_>) -> Effect {
-    const SENT: &str = "replication omits column changes: add a column on subscribers first, \
-                        and drop a column on subscribers last";
+    const SENT: &str = "logical replication omits column changes: add a column on subscribers \
+                        first, and drop a column on subscribers last";
     const CONSTRAINT: [&str; 6] =
         ["constraint", "primary", "unique", "check", "foreign", "exclude"];
     let adds_constraint = CONSTRAINT.iter().any(|word| part.begins(&["add", word]));
@@ -193,7 +193,7 @@ fn column(part: &Part<'_>) -> Effect {
             Lock::All,
             "rewrites the table, because each row gets its own value",
             "add the column without a default, SET DEFAULT for new rows, then fill old rows in \
-             small transactions",
+             portions (`quorate backfill`)",
         );
     }
     if part.has("unique") || part.has_run(&["primary", "key"]) {
@@ -222,7 +222,7 @@ fn altered_column(part: &Part<'_>) -> Effect {
             Lock::All,
             "rewrites the table and its indexes, unless the new type only raises the length or \
              precision limit (varchar, numeric)",
-            "a new column beside the old one, filled in small transactions",
+            "a new column beside the old one, filled in portions (`quorate backfill`)",
         )
         .subscribers(
             "a subscriber's column keeps its type: change the type on the subscriber first",

@@ -97,10 +97,10 @@ fn the_effect_on_replicas_depends_on_their_roles() {
     let finding = &check("DROP TABLE t", Some(&document)).unwrap()[0];
     assert_eq!(
         finding.replicas,
-        "Replicas replay the lock. By default, queries can delay replay for a second. PostgreSQL \
-         cancels queries that delay replay for longer. On n3 (reporting), queries on the table can \
-         delay replay for 10 min. On n4 (analytics), queries on the table delay replay until they \
-         end"
+        "Standbys replay the lock. By default, statements can delay replay for a second. \
+         PostgreSQL cancels statements that delay replay for longer. On n3 (reporting), statements \
+         on the table can delay replay for 10 min. On n4 (analytics), statements on the table \
+         delay replay until they end"
     );
     assert_eq!(check("SELECT 'x", None), Err(Unreadable::Unended));
 }

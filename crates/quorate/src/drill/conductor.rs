@@ -237,7 +237,7 @@ impl Conductor {
         let mut state = self.node.parts.consensus.watch();
         let known = state.wait_for(|s| s.drill.as_ref().is_some_and(|d| d.id == number));
         if tokio::time::timeout(KNOWN_WAIT, known).await.is_err() {
-            return Err(format!("drill {number} is not under way"));
+            return Err(format!("drill {number} is not running"));
         }
         let database = self.database()?;
         let staged = database.admin.stage_drill(number, verifier, seconds).await;
@@ -255,7 +255,7 @@ impl Conductor {
 
     fn database(&self) -> Result<&Arc<quorate_agent::Database>, String> {
         let database = self.node.parts.database.as_ref();
-        database.ok_or_else(|| "a witness has no server".to_owned())
+        database.ok_or_else(|| "a witness has no data directory".to_owned())
     }
 }
 

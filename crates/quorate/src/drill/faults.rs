@@ -70,7 +70,7 @@ impl Faults {
         let state = self.node.parts.consensus.state();
         let now = quorate_agent::node::wall_millis();
         if state.drill.as_ref().is_none_or(|d| d.until <= now) {
-            return Err("no drill is under way: nodes inject failures only in drills".to_owned());
+            return Err("no drill is running: nodes inject failures only in drills".to_owned());
         }
         self.heal_later(FAULT_MAX);
         let outage = self.node.parts.links.outage();
@@ -174,6 +174,10 @@ impl Faults {
     }
 
     fn database(&self) -> Result<&Arc<Database>, String> {
-        self.node.parts.database.as_ref().ok_or_else(|| "a witness has no server".to_owned())
+        self.node
+            .parts
+            .database
+            .as_ref()
+            .ok_or_else(|| "a witness has no data directory".to_owned())
     }
 }

@@ -121,7 +121,10 @@ fn figures(record: &Record) -> Vec<(String, &'static str)> {
         let figures = |restored: Restored| {
             vec![
                 (Millis(restored.archive_lag_ms).to_string(), "from commit to archive (RPO)"),
-                (Millis(restored.took_ms()).to_string(), "until the server answered (RTO)"),
+                (
+                    Millis(restored.took_ms()).to_string(),
+                    "until the restored server answered (RTO)",
+                ),
                 (bytes(restored.bytes), "unpacked"),
                 (bytes(restored.wal_bytes), "WAL replayed"),
             ]
@@ -131,7 +134,7 @@ fn figures(record: &Record) -> Vec<(String, &'static str)> {
     let time = |ms: Option<u64>| ms.map(|ms| Millis(ms).to_string());
     let mut figures = vec![
         (m.lost.to_string(), "acknowledged writes lost (RPO)"),
-        (Millis(m.write_gap_ms).to_string(), "longest pause of writes (RTO)"),
+        (Millis(m.write_gap_ms).to_string(), "longest write pause (RTO)"),
     ];
     let timed = [
         (time(m.detection_ms), "until an election began"),

@@ -101,7 +101,7 @@ pub fn connected_region(status: &ClusterStatus) -> Result<(), String> {
 
 fn region_steps() -> Vec<String> {
     vec![
-        "disconnect this region from all other regions".to_owned(),
+        "cut this region off from all other regions".to_owned(),
         Step::Wait(CUT).to_string(),
         "reconnect this region".to_owned(),
         "wait until all streams have caught up".to_owned(),
@@ -145,7 +145,7 @@ pub fn healthy_writer(status: &ClusterStatus, document: &Document) -> Result<Nod
         };
         if !heard || !ready {
             let why = member.status.as_ref().map(|s| s.because.sentence.as_str());
-            let why = why.filter(|_| heard).unwrap_or("its heartbeats are missing");
+            let why = why.filter(|_| heard).unwrap_or("it sends no heartbeats");
             return Err(format!("{node} is not ready: {why}"));
         }
     }
@@ -153,7 +153,7 @@ pub fn healthy_writer(status: &ClusterStatus, document: &Document) -> Result<Nod
     let data = status.nodes.iter().filter(|(_, m)| m.node.kind == NodeKind::Data);
     for node in data.map(|(n, _)| n).filter(|n| counts(n)) {
         if !status.authority.cohort().contains(node) {
-            return Err(format!("{node} does not count for commits yet"));
+            return Err(format!("{node} does not count toward the commit quorum yet"));
         }
     }
     Ok(writer)
@@ -301,7 +301,7 @@ impl HealthyCluster<'_> {
         match drill {
             Drill::Switchover => format!(
                 "Writes pause twice, usually for a fraction of a second each time (target: {}). \
-                 Clients wait and get no error, but Quorate aborts transactions that take too \
+                 Clients wait and get no error, but Quorate rolls back transactions that take too \
                  long.",
                 Millis(targets.switchover_ms)
             ),

@@ -108,7 +108,7 @@ impl RestoreRun {
         match backup::clear_drill(&self.node).await {
             Ok(()) => note("removed the restored server".to_owned()),
             Err(why) => {
-                tracing::warn!(why, "cannot remove the restore drill's server");
+                tracing::warn!(why, "cannot remove the restored server");
                 note(format!("cannot remove the restored server: {why}"));
             }
         }

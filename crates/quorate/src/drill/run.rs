@@ -289,7 +289,7 @@ impl Run {
         let cohort = status.authority.cohort();
         match self.plan.cohort.iter().find(|n| !cohort.contains(n)) {
             None => Ok(()),
-            Some(node) => Err(format!("{node} does not count for commits yet")),
+            Some(node) => Err(format!("{node} does not count toward the commit quorum yet")),
         }
     }
 

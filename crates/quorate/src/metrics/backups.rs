@@ -17,7 +17,7 @@ pub(super) fn encode(status: &ClusterStatus, out: &mut Out<'_>) -> fmt::Result {
         ),
         (
             "quorate_restorable_since_timestamp_seconds",
-            "Earliest time from which the archive is restorable without a gap, in seconds since \
+            "Earliest moment from which the archive is restorable without a gap, in seconds since \
              1970.",
             coverage.and_then(|coverage| coverage.since).map(seconds),
         ),

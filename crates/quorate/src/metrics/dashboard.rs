@@ -122,16 +122,20 @@ const PANELS: &[Panel] = &[
         ],
     ),
     lines(
-        "Lag of slot consumers",
+        "Replication lag of slot consumers",
         "s",
         &[("max by (node, slot) (quorate_slot_lag_seconds)", "{{slot}} on {{node}}")],
     ),
     lines(
-        "Duration of a disk write",
+        "Duration of the disk probe",
         "s",
         &[("max by (node) (quorate_disk_write_seconds)", "{{node}}")],
     ),
-    lines("Age of last report", "s", &[("min by (node) (quorate_node_heard_seconds)", "{{node}}")]),
+    lines(
+        "Age of last heartbeat",
+        "s",
+        &[("min by (node) (quorate_node_heard_seconds)", "{{node}}")],
+    ),
     lines("CPU time", "percentunit", &[("rate(process_cpu_seconds_total[1m])", "{{instance}}")]),
     lines("Memory", "bytes", &[("process_resident_memory_bytes", "{{instance}}")]),
 ];

@@ -22,7 +22,7 @@ pub(super) fn encode(status: Option<&Status>, out: &mut Out<'_>) -> fmt::Result 
         tables().map(|(labels, table)| (labels, table.items as f64)),
     )?;
     out.all(
-        &gauge("quorate_tables_hints", "Writes that other nodes keep for this node."),
+        &gauge("quorate_tables_hints", "Hints: writes that other nodes keep for this node."),
         status.nodes.keys().map(|n| (vec![("node", n.as_str())], status.hints_for(*n) as f64)),
     )?;
     let help = "Problems that `quorate tables status` lists.";

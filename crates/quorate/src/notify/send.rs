@@ -145,7 +145,7 @@ fn client_config(ca: Option<&Path>) -> Result<Arc<ClientConfig>> {
     let bundle = match ca {
         Some(path) => path.to_owned(),
         None => SYSTEM_AUTHORITIES.iter().map(PathBuf::from).find(|p| p.exists()).context(
-            "this host has no list of CAs: install ca-certificates, or set ca to a CA file",
+            "this host has no CA certificates: install ca-certificates, or set ca to a CA file",
         )?,
     };
     let mut roots = RootCertStore::empty();

@@ -233,7 +233,7 @@ fn switchover(to: Option<NodeId>, picture: &Picture) -> Result<Consequence, Stri
     }
     let candidate = match to {
         None => status.candidates.iter().find(|c| c.eligible).ok_or(
-            "no standby could take over now: see the section 'Next in line' for the reasons",
+            "no standby could take over now: see the section 'Next writer' for the reasons",
         )?,
         Some(to) => match status.candidates.iter().find(|c| c.node == to) {
             None => return Err(format!("{to} cannot become the writer: it holds no data")),
@@ -256,7 +256,7 @@ fn switchover(to: Option<NodeId>, picture: &Picture) -> Result<Consequence, Stri
         question: format!("Switch over from {writer} to {next}?"),
         points: vec![
             format!(
-                "{next} ({}) becomes the writer of a new term, and {writer} follows {next}.",
+                "{next} ({}) becomes the writer of a new term, and {writer} streams from {next}.",
                 candidate.because
             ),
             format!(
@@ -275,7 +275,7 @@ fn switchover(to: Option<NodeId>, picture: &Picture) -> Result<Consequence, Stri
 fn rebuild(node: NodeId, status: &ClusterStatus) -> Result<Consequence, String> {
     let member = status.nodes.get(&node).ok_or_else(|| format!("there is no node {node}"))?;
     if member.node.kind == NodeKind::Witness {
-        return Err(format!("{node} is a witness: it has no data"));
+        return Err(format!("{node} is a witness: it has no data directory"));
     }
     let writer = operate::writes(status)
         .ok_or("cannot rebuild a node while no writer serves clients: try again later")?;
@@ -292,7 +292,7 @@ fn rebuild(node: NodeId, status: &ClusterStatus) -> Result<Consequence, String> 
     let copies =
         if left.len() == 1 { "One data node is left" } else { "These data nodes are left" };
     let mut points = vec![
-        format!("{node} deletes all its data, and copies the data again from {writer}."),
+        format!("{node} deletes its data directory, and copies the data directory from {writer}."),
         format!("Meanwhile {node} serves no clients. {copies}: {}.", list(&left)),
     ];
     if status.authority.rule().is_some_and(|rule| !rule.is_commit_set(&left)) {
@@ -302,7 +302,7 @@ fn rebuild(node: NodeId, status: &ClusterStatus) -> Result<Consequence, String> 
     }
     Ok(Consequence {
         action: Action::Rebuild(node),
-        question: format!("Delete the data of {node} and copy it again?"),
+        question: format!("Delete the data directory of {node} and copy it again?"),
         points,
         button: format!("Rebuild {node}"),
         grave: true,
@@ -491,7 +491,7 @@ mod tests {
         let mut picture = picture();
         let before = offers(Viewer::Operator, &picture).into_string();
         picture.status.candidates.swap(0, 1);
-        picture.status.candidates[0].because = "7 bytes behind the next in line".to_owned();
+        picture.status.candidates[0].because = "7 bytes behind the next writer".to_owned();
         assert_eq!(offers(Viewer::Operator, &picture).into_string(), before);
         assert!(!offers(Viewer::Reader, &picture).into_string().contains("<form"));
     }

@@ -50,7 +50,8 @@ pub fn charts(
             (chart(name, member, points(&name), period, now))
         } }
         @if !listed.is_empty() {
-            details #lag-others { summary { (listed.len()) " more standbys, with less lag" }
+            details #lag-others {
+                summary { (listed.len()) " more standbys, with less replication lag" }
                 ul { @for (name, member) in listed {
                     @let Caption { text, limit } = caption(member, points(&name));
                     li { b { (name) } " " (text) span.soft { (limit) } }

@@ -211,7 +211,7 @@ fn hop(status: &ClusterStatus, name: NodeId, member: &Member) -> Markup {
     }
 }
 
-/// Why a standby gets no WAL, in the sentence that the standby reported.
+/// Why a standby receives no WAL, in the sentence that the standby reported.
 fn no_hop(status: &ClusterStatus, member: &Member) -> Markup {
     let report = member.status.as_ref().filter(|_| operate::is_heard(member));
     // This rule's sentence only says that the standby follows.
@@ -224,8 +224,8 @@ fn no_hop(status: &ClusterStatus, member: &Member) -> Markup {
         (None, None) => return html! {},
         (None, Some(why)) => html! { (prose(why)) },
         (Some(_), _) if ready => html! { "waits for WAL" },
-        (Some(_), None) => html! { "gets no WAL" },
-        (Some(_), Some(why)) => html! { "gets no WAL: " (prose(why)) },
+        (Some(_), None) => html! { "receives no WAL" },
+        (Some(_), Some(why)) => html! { "receives no WAL: " (prose(why)) },
     };
     html! { p.line.hop { span.arrow aria-hidden="true" { "⇢" } span { (line) } } }
 }
@@ -259,11 +259,11 @@ pub fn contracts(status: &ClusterStatus) -> Markup {
     html! {
         @if !others.is_empty() { (wide("Contracts", &table(&others))) }
         @if !unknown.is_empty() {
-            p { "Lag unknown: " (list(unknown.iter().map(|(name, _)| name))) "." }
+            p { "Replication lag unknown: " (list(unknown.iter().map(|(name, _)| name))) "." }
         }
         @if !kept.is_empty() {
             details #contracts-kept {
-                summary { (kept.len()) " nodes meet their contracts" } (grouped(&kept))
+                summary { (kept.len()) " nodes are within their contracts" } (grouped(&kept))
             }
         }
     }
@@ -376,7 +376,7 @@ pub fn nodes(status: &ClusterStatus) -> Markup {
         (head(&[
             Text("Node"), Text("State"), Figure("Timeline"), Figure("WAL end"),
             Figure("Replayed"), Explained("Promised", "The node has promised to follow no writer of an earlier term"),
-            Explained("Disk", "Duration of the node's last test write"), Text("Version"),
+            Explained("Disk", "Duration of the node's last disk probe"), Text("Version"),
             Text("Reason"),
         ]))
         tbody { @for (name, member) in ordered(status) { (node(status, name, member)) } }
@@ -436,8 +436,8 @@ mod tests {
                 + map[at..].split("</li>").next().unwrap()
         };
         let (n2, n4) = (card("n2"), card("n4"));
-        assert!(n2.contains("cut") && n2.contains("gets no WAL<"), "{n2}");
-        assert!(n4.contains("gets no WAL: copying the database from n1"), "{n4}");
+        assert!(n2.contains("cut") && n2.contains("receives no WAL<"), "{n2}");
+        assert!(n4.contains("receives no WAL: copying the data directory from n1"), "{n4}");
         assert!(card("n3").contains("contract broken") && !card("n3").contains("cut"));
         assert!(!card("n6").contains("WAL"), "a witness needs none");
     }
@@ -482,7 +482,7 @@ mod tests {
         report.doing = Doing::Freezing;
         report.because = quorate_core::Because::new("R3", "freezing to report for term 4");
         let map = map(&status).into_string();
-        assert!(map.contains("No writer") && !map.contains("gets no WAL"), "{map}");
+        assert!(map.contains("No writer") && !map.contains("receives no WAL"), "{map}");
         assert!(map.contains("<span>freezing to report for term 4</span>"), "{map}");
     }
 

@@ -46,7 +46,7 @@ fn waits(status: &ClusterStatus, document: &Document) -> Markup {
         tbody { @for copy in copies { tr {
             th scope="row" data-label="Node" { (copy.node) }
             td data-label="For commits" { @match copy.part {
-                Part::Apart => { (tag(Level::Warning, "does not count")) " gets no WAL" }
+                Part::Apart => { (tag(Level::Warning, "does not count")) " receives no WAL" }
                 Part::Needed => (tag(Level::Notice, "needed for every commit")),
                 Part::Counts => (plain("counts")),
             } }
@@ -123,8 +123,8 @@ fn pools(pools: &[PoolLine]) -> Markup {
     html! { table {
         (head(&[
             Text("Pool"), Text("Server"), Figure("Busy"), Figure("Open"), Figure("Limit"),
-            Explained("Waiting", "Clients that wait for a connection"),
-            Explained("Wait, 99 %", "99 % of the clients got a connection within this time"),
+            Explained("Waiting", "Clients that wait for a server connection"),
+            Explained("Wait, 99 %", "99 % of the clients got a server connection within this time"),
         ]))
         tbody { @for pool in pools { tr {
             th scope="row" data-label="Pool" { (pool.database) span.soft { " as " (pool.user) } }

@@ -27,18 +27,18 @@ use crate::review::Item;
 use crate::review::Verdict::{Proved, Refuted, Unknown};
 
 const NOW: u64 = 1_795_226_096_789;
-const LATE: &str = "replication lag is 23 min (3.0 GB), more than its contract allows (lag of at most 10 s). \
-     Reads go elsewhere";
-const WAITS_FOR_QUERY: &str = "replay waits for a query (RecoveryConflictSnapshot); process 4711 \
-                               there has the oldest transaction, open for 24 min";
+const LATE: &str = "replication lag is 23 min (3.0 GB), more than its contract allows (replication \
+     lag of at most 10 s). Reads go elsewhere";
+const WAITS_FOR_QUERY: &str = "replay waits for a statement (RecoveryConflictSnapshot); process \
+                               4711 there has the oldest transaction, open for 24 min";
 
 /// Three healthy nodes.
 pub(crate) fn picture() -> Picture {
     let mut status = good();
     status.cluster_id = "01e708636741a49d".to_owned();
     status.at = NOW;
-    status.candidates[0].because = "next in line: the most advanced WAL".to_owned();
-    status.candidates[1].because = "1344 bytes behind the next in line".to_owned();
+    status.candidates[0].because = "the next writer: the most advanced WAL".to_owned();
+    status.candidates[1].because = "1344 bytes behind the next writer".to_owned();
     for (i, name) in ["n1", "n2", "n3"].into_iter().enumerate() {
         complete(&mut status, name, i as u64);
     }
@@ -114,7 +114,7 @@ pub(crate) fn troubled() -> Picture {
     n4.lag = None;
     let said = n4.status.as_mut().unwrap();
     said.doing = Doing::Cloning;
-    said.because = Because::new("rejoin", "copying the database from n1");
+    said.because = Because::new("rejoin", "copying the data directory from n1");
     said.progress = Some("43 %, 12.1 GB of 28 GB".to_owned());
     let writer = of(status, "n1").status.as_mut().unwrap().writer.as_mut().unwrap();
     writer.standbys.remove(&node("n2"));
@@ -147,9 +147,9 @@ pub(crate) fn large(nodes: usize) -> Picture {
         }
         let able = member.role == Role::Ha;
         let because = match able {
-            true => format!("{} bytes behind the next in line", number * 1344),
+            true => format!("{} bytes behind the next writer", number * 1344),
             false => {
-                format!("its role is {}, and only `ha` nodes become the writer", member.role)
+                format!("the node role is {}, and only `ha` nodes become the writer", member.role)
             }
         };
         picture.status.nodes.insert(node(&name), member);
@@ -191,11 +191,11 @@ pub(crate) fn huge() -> Picture {
         status.candidates.retain(|c| c.node != node(name));
     }
     for (name, doing, sentence) in [
-        ("n7", Doing::Cloning, "copying the database from n1"),
+        ("n7", Doing::Cloning, "copying the data directory from n1"),
         ("n11", Doing::Rewinding, "rewinding to n1's timeline"),
         ("n19", Doing::Recovering, "PostgreSQL replays its WAL"),
         ("n23", Doing::Detached, "requesting WAL from n1"),
-        ("n31", Doing::Broken, "its data directory holds another cluster's database"),
+        ("n31", Doing::Broken, "its data directory holds data of another cluster"),
         ("n37", Doing::Starting, "waiting for the cluster's state"),
     ] {
         let member = said(status, name);

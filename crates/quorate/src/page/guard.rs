@@ -228,7 +228,7 @@ pub async fn check(guard: Arc<Guard>, mut request: Request, next: Next) -> Respo
         }
         Access::Read if by_page => Redirect::to(LOGIN).into_response(),
         Access::WrongToken => Problem::unauthorized(&format!(
-            "the token is not the admin token of node {}: each node has its own, in its file \
+            "this is not the admin token of node {}: each node has its own, in its file \
              admin.token",
             guard.me()
         ))
@@ -238,10 +238,10 @@ pub async fn check(guard: Arc<Guard>, mut request: Request, next: Next) -> Respo
              with --admin-token or as `Authorization: Bearer TOKEN`",
         )
         .into_response(),
-        Access::TooManyWrong => {
-            Problem::too_many("too many wrong tokens from your address: try again in a minute")
-                .into_response()
-        }
+        Access::TooManyWrong => Problem::too_many(
+            "too many wrong admin tokens from your address: try again in a minute",
+        )
+        .into_response(),
         Access::Foreign => Problem::forbidden(
             "this request did not come from this node's own page: open that page and try again",
         )

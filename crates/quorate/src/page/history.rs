@@ -27,7 +27,7 @@ pub fn events(events: &[Event]) -> Markup {
                 ol.timeline { @for line in folded { (line) } } }
         }
         p.soft {
-            "Times are in UTC. Each event ends with its rule id. All events: "
+            "Times are in UTC. Each event ends with its rule ID. All events: "
             a href="/api/events" { "/api/events" } " or " code { "quorate events" } "."
         }
     }

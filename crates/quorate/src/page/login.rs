@@ -104,8 +104,8 @@ fn login_form(guard: &Guard, wrong: Option<&str>) -> Markup {
                     p { button { "Log in" } " " a.button href="/" { "Back to the page" } }
                 }
                 p.soft {
-                    "The token is in the file " code { "admin.token" } " of the node's directory. \
-                    Reading needs no login."
+                    "The admin token is in the file " code { "admin.token" } " of the node's \
+                    directory. Reading needs no login."
                 }
             }
         },
@@ -120,8 +120,8 @@ fn needs_https(guard: &Guard) -> Markup {
             section.ask {
                 h1 { "Log in with HTTPS" }
                 p {
-                    "This connection is not encrypted, so others could read the token. Open this \
-                    page with " b { "https://" } ", or on the node's own host."
+                    "This connection is not encrypted, so others could read the admin token. Open \
+                    this page with " b { "https://" } ", or on the node's own host."
                 }
                 p.soft {
                     "A browser that does not trust this node needs the certificate that "
@@ -167,11 +167,11 @@ async fn log_in(
             ([(header::SET_COOKIE, cookie)], Redirect::to("/?done=log-in#act")).into_response()
         }
         Err(Denied::WrongToken) => {
-            let page = login_form(&guard, Some("The token is not this node's admin token."));
+            let page = login_form(&guard, Some("This is not this node's admin token."));
             answer(StatusCode::UNAUTHORIZED, page)
         }
         Err(Denied::TooManyWrong) => {
-            let text = "Too many wrong tokens from your address: try again in a minute.";
+            let text = "Too many wrong admin tokens from your address: try again in a minute.";
             answer(StatusCode::TOO_MANY_REQUESTS, login_form(&guard, Some(text)))
         }
     }

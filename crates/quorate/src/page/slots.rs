@@ -75,7 +75,7 @@ fn disk(standing: Option<&DiskStanding>) -> Markup {
         DiskLevel::Low => (Level::Warning, "low on space"),
         DiskLevel::Full => (Level::Critical, "writes stop"),
     };
-    html! { (tag(level, word)) " Disk that holds the WAL: " (standing.because.sentence) }
+    html! { (tag(level, word)) " WAL disk: " (standing.because.sentence) }
 }
 
 fn table(slots: &[&SlotStanding], lately: &BTreeMap<String, Percentiles>) -> Markup {
@@ -83,8 +83,9 @@ fn table(slots: &[&SlotStanding], lately: &BTreeMap<String, Percentiles>) -> Mar
         (head(&[
             Text("Slot"), Text("Owner, consumer"), Text("Connected"), Figure("Keeps"),
             Figure("Budget"),
-            Explained("Full in", "Time until the slot reaches its budget, at the present rate"),
-            Explained("Lag", "Lag of the slot's consumer"), Text("State"), Text("Action"),
+            Explained("Full in", "Time until the slot reaches its budget, at the current rate"),
+            Explained("Lag", "Replication lag of the slot's consumer"),
+            Text("State"), Text("Action"),
         ]))
         tbody { @for slot in slots { (row(slot, lately.get(&slot.slot.name))) } }
     } }

@@ -133,7 +133,7 @@ pub fn verdict(picture: &Picture) -> Verdict {
     }
     if let Some(plan) = &status.authority.switchover {
         let to = plan.target.map_or("the best standby".to_owned(), |n| n.to_string());
-        add(Level::Notice, format!("a switchover to {to} is in progress"));
+        add(Level::Notice, format!("a switchover to {to} is under way"));
     }
     troubles.sort_by_key(|t| std::cmp::Reverse(t.level));
     let worst = troubles.first().map_or(Level::Good, |t| t.level);
@@ -155,7 +155,7 @@ fn nobody_writes(status: &ClusterStatus, next: Option<NodeId>) -> String {
         }
         // The coordinator still reports that this writer serves: it has not noticed the loss yet.
         (None, Some(writer)) if status.because.rule == "serving" => {
-            format!("the writer {writer} has just stopped reporting")
+            format!("the writer {writer} has just stopped sending heartbeats")
         }
         (None, None) if status.is_cut_off() => format!(
             "{} cannot reach a majority of the voters: the other nodes may have a writer",
@@ -237,11 +237,11 @@ fn sentence(
     match level {
         Level::Good => {
             let followers: BTreeSet<NodeId> = data_nodes(status).filter(|n| *n != writer).collect();
-            let follow = if followers.len() == 1 { "follows" } else { "follow" };
+            let stream = if followers.len() == 1 { "streams" } else { "stream" };
             match followers.len() {
                 0 => format!("All is well: {writer} writes. There is no standby."),
-                1..=4 => format!("All is well: {writer} writes, {} {follow}.", list(&followers)),
-                n => format!("All is well: {writer} writes, {n} standbys follow."),
+                1..=4 => format!("All is well: {writer} writes, {} {stream}.", list(&followers)),
+                n => format!("All is well: {writer} writes, {n} standbys stream."),
             }
         }
         Level::Notice => format!("All is well: {writer} writes. There {}.", some("note")),
@@ -281,7 +281,7 @@ fn concern(doing: Doing) -> Level {
     }
 }
 
-/// Whether a node reports that it gets no WAL.
+/// Whether a node reports that it receives no WAL.
 fn lacks_feed(member: &Member) -> bool {
     state(member).1 == doing_word(Doing::Detached)
 }
@@ -294,13 +294,13 @@ fn member_trouble(name: NodeId, member: &Member) -> Option<(Level, String)> {
     let status = member.status.as_ref();
     let text = match (member.gone, member.heard_ms) {
         (true, _) => format!("{name} is gone: its host answers, but Quorate is not running"),
-        (_, None) => format!("{name} has never reported to this node"),
+        (_, None) => format!("{name} has never sent a heartbeat to this node"),
         (_, Some(ms)) if ms > SILENT_MS => {
             format!("{name} has been silent for {}", about(ms))
         }
         // This rule's sentence only says whom it follows.
         _ if lacks_feed(member) && status.is_some_and(|s| s.because.rule == "following") => {
-            format!("{name} gets no WAL")
+            format!("{name} receives no WAL")
         }
         _ => {
             let why = status.map_or("", |s| s.because.sentence.as_str());
@@ -337,7 +337,7 @@ fn broken_contract(name: NodeId, member: &Member) -> Option<(Level, String)> {
     let text = match recovers {
         None => {
             format!(
-                "{name} breaks its contract ({limits}): its replication lag is {late}{more}{why}"
+                "{name} violates its contract ({limits}): its replication lag is {late}{more}{why}"
             )
         }
         Some(recovers) => format!("{name} {recovers} ({limits}): its replication lag is {late}"),
@@ -358,7 +358,7 @@ mod tests {
     #[test]
     fn a_healthy_cluster_has_no_troubles() {
         let verdict = verdict(&picture());
-        assert_eq!(verdict.sentence, "All is well: n1 writes, n2 and n3 follow.");
+        assert_eq!(verdict.sentence, "All is well: n1 writes, n2 and n3 stream.");
         assert_eq!(verdict.troubles, []);
     }
 
@@ -372,7 +372,7 @@ mod tests {
         };
         let contract = picture.status.nodes[&node("n2")].contract.clone();
         let limits = contract.words();
-        let broken = format!("n2 breaks its contract ({limits}): its replication lag is 20 s");
+        let broken = format!("n2 violates its contract ({limits}): its replication lag is 20 s");
         assert_eq!(n2(&mut picture, 20_000), broken);
         // The contract stays broken for a while after the lag is back within the limit.
         let recovers = contract.recovers(Duration::from_millis(160), 0).unwrap();
@@ -384,7 +384,7 @@ mod tests {
     fn a_lost_standby_without_a_substitute_is_two_warnings() {
         let mut picture = picture();
         picture.status.nodes.get_mut(&node("n3")).unwrap().gone = true;
-        picture.status.candidates = vec![candidate("n2", false, "not in the commit rule")];
+        picture.status.candidates = vec![candidate("n2", false, "not in the cohort")];
         let verdict = verdict(&picture);
         assert_eq!(verdict.level, Level::Warning);
         assert_eq!(verdict.sentence, "n1 writes, but there are 2 warnings.");
@@ -448,7 +448,7 @@ mod tests {
         assert_eq!(silent.level, Level::Critical);
         let sentence = "Probably no node takes writes: the writer n1 does not answer.";
         assert_eq!(silent.sentence, sentence);
-        assert_eq!(silent.troubles[0].text, "the writer n1 has just stopped reporting");
+        assert_eq!(silent.troubles[0].text, "the writer n1 has just stopped sending heartbeats");
         picture.status.nodes.get_mut(&node("n1")).unwrap().gone = true;
         let gone = verdict(&picture).sentence;
         let down = "No node takes writes: the writer n1 is down";
@@ -463,7 +463,7 @@ mod tests {
         assert!(!texts.iter().any(|t| t.starts_with("n2")), "no writer sends WAL: {texts:?}");
         picture.status.nodes.get_mut(&node("n1")).unwrap().gone = false;
         picture.status.nodes.get_mut(&node("n1")).unwrap().heard_ms = Some(0);
-        assert_eq!(verdict(&picture).troubles[0].text, "n2 gets no WAL");
+        assert_eq!(verdict(&picture).troubles[0].text, "n2 receives no WAL");
     }
 
     #[test]

@@ -77,7 +77,7 @@ pub fn sections(picture: &Picture) -> Vec<Section> {
         Section::new("events", "Events", history::events(events)),
         Section::new("alerts", "Alerts", checks::alerts(&status.alerts)),
         Section::new("contracts", "Contracts", cluster::contracts(status)),
-        Section::new("next", "Next in line", cluster::candidates(status)),
+        Section::new("next", "Next writer", cluster::candidates(status)),
         Section::new("commits", "Commits", commits::commits(status, document, traffic)),
         Section::new("words", "Explanation", explanation(picture)),
         Section::new("gateway", "Pools and routes", commits::gateway(status, traffic)),
@@ -315,7 +315,7 @@ mod tests {
     fn the_page_shows_state_zones_roles_and_the_commit_rule() {
         let page = whole(&picture());
         for words in [
-            "All is well: n1 writes, n2 and n3 follow.",
+            "All is well: n1 writes, n2 and n3 stream.",
             "Zone b",
             "takes over when the writer fails",
             "PostgreSQL acknowledges a commit once",

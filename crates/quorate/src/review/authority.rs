@@ -21,7 +21,7 @@ pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
         [] => refuted("no standby can take over now", "`quorate status` shows the reasons"),
         [one] => unknown(
             format!("only {one} can take over"),
-            "add another standby with role ha, so that writes survive a second failure",
+            "add another standby with node role ha, so that writes survive a second failure",
         ),
         several => proved(format!("{} can take over", list(several))),
     };

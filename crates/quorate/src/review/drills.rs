@@ -22,7 +22,7 @@ pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
             "set recovery_ms, switchover_ms and lost_writes in [targets] of the cluster document",
         ),
         false => proved(format!(
-            "recovery within {}, at most {} lost writes",
+            "a write pause of at most {}, and at most {} lost writes",
             seconds(Duration::from_millis(targets.recovery_ms)),
             targets.lost_writes
         )),
@@ -46,7 +46,8 @@ fn disaster_drill(facts: &Facts<'_>) -> Found {
         data(facts).filter(|(_, m)| m.role == Role::Dr).map(|(n, _)| n).collect();
     let (evidence, todo) = match far.is_empty() {
         true => (
-            "not checked: there is no standby with role dr, which could continue alone".to_owned(),
+            "not checked: there is no standby with node role dr, which could continue alone"
+                .to_owned(),
             "add a dr standby elsewhere, or restore a backup on another host. Then attest the \
              drill: [attested] disaster-drill = \"…\"",
         ),
@@ -78,8 +79,8 @@ fn recovery(facts: &Facts<'_>) -> Found {
     let time = |ms| seconds(Duration::from_millis(ms));
     refuted(
         format!(
-            "drill {} ({}) lost {} writes and paused writing for {}. The targets now allow {} lost \
-             writes and a pause of {}",
+            "drill {} ({}) lost {} writes and paused writes for {}. The targets now allow {} lost \
+             writes and a write pause of {}",
             record.id,
             record.drill,
             cost.lost,

@@ -97,7 +97,7 @@ fn reports_of_all<T>(
         }
     }
     let unknown = unknown(
-        format!("{} did not report the values for this check", list(&silent)),
+        format!("{} did not report the values for this item", list(&silent)),
         "`quorate status` shows silent nodes",
     );
     (said, if silent.is_empty() { proved("") } else { unknown })
@@ -199,7 +199,7 @@ fn settings(facts: &Facts<'_>) -> Found {
         ),
         (behind, _) => unknown(
             format!("{} not at cluster document version {version} yet", list_with_verb(behind)),
-            "review again in a moment. Read the node's journal if nothing changes",
+            "review again in a moment. Read the node's log file if nothing changes",
         ),
     }
 }

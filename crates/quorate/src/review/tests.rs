@@ -355,7 +355,10 @@ fn drills_prove_only_what_they_rehearsed() {
     let (verdict, evidence) = look(&drills, "recovery-target");
     assert_eq!(verdict, Verdict::Refuted);
     assert!(
-        evidence.ends_with("for 12 s. The targets now allow 0 lost writes and a pause of 9 s"),
+        evidence.ends_with(
+            "for 12 s. The targets now allow 0 lost writes and a write pause of 9 \
+                            s"
+        ),
         "{evidence}"
     );
 }

@@ -48,7 +48,7 @@ impl Measured {
         let place = if a == b { format!("within {a}") } else { format!("between {a} and {b}") };
         let words = |ms: f64| time_words(Duration::from_secs_f64(ms / 1000.0));
         format!(
-            "a round-trip of {} {place}: the median of {} connections from this host to {}. The \
+            "a round trip of {} {place}: the median of {} connections from this host to {}. The \
              connections took {} to {}",
             words(self.median_ms),
             self.connections,
@@ -65,11 +65,11 @@ pub fn measure(between: [String; 2], address: &str) -> Result<(Duration, Measure
         let [a, b] = &between;
         let why = match why.kind() {
             io::ErrorKind::TimedOut => format!("no answer within {}", time_words(TIMEOUT)),
-            io::ErrorKind::ConnectionRefused => "the port rejects connections".to_owned(),
+            io::ErrorKind::ConnectionRefused => "the port refuses connections".to_owned(),
             _ => why.to_string(),
         };
         Failure::Unreachable(format!(
-            "cannot measure the round-trip {a}:{b}: {address}: {why}. Name an open port, such as a \
+            "cannot measure the round trip {a}:{b}: {address}: {why}. Name an open port, such as a \
              gateway's, or give the time (--rtt {a}:{b}=85ms)"
         ))
     };
@@ -132,7 +132,7 @@ mod tests {
         let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let address = client.local_addr().unwrap().to_string();
         let error = measure(home(), &address).unwrap_err().to_string();
-        assert!(error.contains(&format!("{address}: the port rejects connections")), "{error}");
+        assert!(error.contains(&format!("{address}: the port refuses connections")), "{error}");
         let error = measure(home(), "no-such-host.invalid:5432").unwrap_err().to_string();
         assert!(
             error.contains("no-such-host.invalid:5432") && error.contains("eu:us=85ms"),

@@ -89,8 +89,8 @@ pub fn removal_question(name: &str, heir: &str, peer: &PeerReport) -> String {
         }
     };
     format!(
-        "{missing}\nAll regions permanently stop replicating from {name}, and {heir} will own the \
-         rows of {name}."
+        "{missing}\nAll regions permanently stop their streams from {name}, and {heir} will own \
+         the rows of {name}."
     )
 }
 

@@ -15,7 +15,7 @@ impl Run {
     pub(super) async fn cut_region(&mut self) -> Result<(), Stop> {
         let writer = self.plan.writer;
         let failed = |error: anyhow::Error| Stop::Trouble(format!("{error:#}"));
-        self.note("disconnect this region", true);
+        self.note("cut this region off", true);
         self.hurt = Some(Instant::now());
         self.hurt_nodes.insert(writer);
         let fault = json!({ "fault": Fault::CutRegion });
@@ -63,7 +63,7 @@ fn all_stopped(region: &RegionSummary) -> Result<(), String> {
     match !region.peers.is_empty() && region.peers.values().all(|peer| peer.problem.is_some()) {
         true => Ok(()),
         false => Err(format!(
-            "some streams still run although the drill disconnected this region: {}",
+            "some streams still run although the drill cut this region off: {}",
             region.line()
         )),
     }

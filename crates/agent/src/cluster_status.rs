@@ -311,7 +311,8 @@ pub fn of_slots(status: &ClusterStatus, state: &State) -> Vec<String> {
 pub fn of_validations(state: &State) -> impl Iterator<Item = String> {
     validation::failed(state).into_iter().map(|(name, failure)| {
         format!(
-            "validation {name} failed: {failure}. Fix the cause, then run `quorate validate {name}`"
+            "validation query {name} failed: {failure}. Fix the cause, then run `quorate validate \
+             {name}`"
         )
     })
 }

@@ -405,11 +405,11 @@ fn as_standby(node: &Node, database: &Database) -> Settings {
 async fn bootstrap(node: &Node, database: &Database) -> Outcome {
     let Some(password) = &node.parts.superuser_password else {
         let why = "the superuser's password file is missing: `quorate init` creates it".to_owned();
-        return Outcome::Failed { what: "create the database", why };
+        return Outcome::Failed { what: "create the data directory", why };
     };
     match database.bootstrap(password, &as_standby(node, database)).await {
         Ok(()) => Outcome::Done,
-        Err(e) => failed("create the database", &e),
+        Err(e) => failed("create the data directory", &e),
     }
 }
 
@@ -477,7 +477,7 @@ async fn clone(
     if let Some(failed) = forget_slots(node) {
         return failed;
     }
-    tracing::info!(from = %source.0, "copying the database");
+    tracing::info!(from = %source.0, "copying the data directory");
     let progress = |done: u64, total: u64| {
         let percent = (done * 100).checked_div(total).unwrap_or(0).min(100);
         let text = format!("{percent} % of {} MB copied", total / 1_048_576);
@@ -487,7 +487,7 @@ async fn clone(
     database.copy.set_target(None);
     match result {
         Ok(()) => Outcome::Done,
-        Err(e) => failed("copy the database", &e),
+        Err(e) => failed("copy the data directory", &e),
     }
 }
 
@@ -516,7 +516,7 @@ async fn rewind(
         Ok(()) => Outcome::Done,
         Err(e) if matches!(e.retry(), quorate_postgres::Retry::Never) => match database.spoil() {
             Ok(()) => Outcome::Spoilt { why: e.to_string() },
-            Err(e) => failed("mark the data as unusable", &e),
+            Err(e) => failed("mark the data directory as unusable", &e),
         },
         Err(e) => failed("rewind", &e),
     }
@@ -536,7 +536,7 @@ async fn install(node: &Node, database: &Database, timeline: TimelineId) -> Outc
 /// Deletes the saved state of synchronized slots. Returns the job's outcome if that fails.
 fn forget_slots(node: &Node) -> Option<Outcome> {
     let why = node.carry.forget_all().err()?.to_string();
-    Some(Outcome::Failed { what: "delete the saved state of logical slots", why })
+    Some(Outcome::Failed { what: "delete the saved state of synchronized slots", why })
 }
 
 async fn try_rewind(database: &Database) -> Result<(), quorate_postgres::Error> {

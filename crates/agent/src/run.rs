@@ -264,9 +264,9 @@ fn identify(
     match state.system_id {
         Some(theirs) if theirs != ours => {
             memory.data = Data::Refused(format!(
-                "the data directory holds another database (system identifier {ours}), not the \
-                 cluster's ({theirs}). Move the directory away and restart Quorate to copy the \
-                 cluster's database"
+                "the data directory holds data of another cluster (system identifier {ours}), not \
+                 the cluster's ({theirs}). Move the directory away and restart Quorate to copy the \
+                 writer's data directory"
             ));
         }
         Some(_) => {}
@@ -434,7 +434,7 @@ impl Memory {
             }
             Outcome::Failed { .. } => {}
             Outcome::Spoilt { why } => {
-                tracing::warn!(why, "the rewind failed: copying the whole database")
+                tracing::warn!(why, "the rewind failed: copying the data directory")
             }
         }
     }
@@ -467,7 +467,7 @@ impl Memory {
 
     async fn rebuild(&mut self, node: &Arc<Node>) -> Result<(), String> {
         let Some(database) = &node.parts.database else {
-            return Err("a witness has no data".to_owned());
+            return Err("a witness has no data directory".to_owned());
         };
         let state = node.parts.consensus.state();
         if state.authority.writer == Some(node.parts.me) {

@@ -254,15 +254,15 @@ impl Looker {
         match (done.await, becomes) {
             (_, Reserve::Keep) | (Err(_), _) => {}
             (Ok(Ok(())), Reserve::Make(bytes)) => {
-                tracing::info!(bytes, "reserved space on the disk that holds the WAL");
+                tracing::info!(bytes, "created the reserve file on the WAL disk");
             }
             (Ok(Ok(())), Reserve::Release) => {
-                tracing::warn!("the disk that holds the WAL is full: released the reserved space");
+                tracing::warn!("the WAL disk is full: deleted the reserve file");
             }
             (Ok(Err(e)), _) => {
                 tracing::warn!(
                     error = %e,
-                    "cannot change the reserved space on the disk that holds the WAL. {}",
+                    "cannot change the reserve file on the WAL disk. {}",
                     e.hint()
                 );
             }
@@ -536,7 +536,7 @@ pub async fn acknowledge(node: &Node, name: &str) -> Result<(), String> {
     let old = |s: &Slot| s.name == name && s.restart < gap.resumes;
     if found.iter().any(old) {
         return Err(format!(
-            "slot {name} on {me} predates the gap and lacks changes: drop the slot first \
+            "slot {name} on {me} predates the gap: drop the slot first \
              (`quorate slots drop {name}`)"
         ));
     }

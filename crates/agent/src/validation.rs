@@ -105,7 +105,8 @@ async fn ask(
 pub async fn run_for_person(node: &Node, name: Option<&str>) -> Result<Vec<Ran>, String> {
     let me = node.parts.me;
     let database = node.parts.database.as_ref();
-    let database = database.ok_or_else(|| format!("{me} is a witness: it has no database"))?;
+    let database =
+        database.ok_or_else(|| format!("{me} is a witness: it has no data directory"))?;
     let _turn = node.validation.0.lock().await;
     let state = node.parts.consensus.state();
     let term = node.serves(&state);
@@ -124,7 +125,7 @@ pub async fn run_for_person(node: &Node, name: Option<&str>) -> Result<Vec<Ran>,
     let mut all = Vec::new();
     for (name, spec) in specs {
         let asked = ask(node, database, term, &name, &spec).await;
-        let ran = asked.ok_or("a change of writer ended the query: run it again")?;
+        let ran = asked.ok_or("a change of writer ended the validation query: run it again")?;
         let change = Change::Validate { name: name.clone(), document, ran: ran.clone() };
         match node.propose(change).await {
             Ok(Answer::Done) => all.push(Ran { name, ran }),

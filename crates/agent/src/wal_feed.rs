@@ -179,9 +179,9 @@ impl Target for Copy {
         Box::pin(async move {
             match greet(&self.links, self.writer, &Hello::Copy { term: self.term }).await? {
                 (Answer::Welcome { .. }, stream) => Ok(Box::new(stream) as BoxStream),
-                (Answer::Diverged { .. } | Answer::LogGone, _) => {
-                    Err(io::Error::other("the writer rejected the request to copy its database"))
-                }
+                (Answer::Diverged { .. } | Answer::LogGone, _) => Err(io::Error::other(
+                    "the writer rejected the request to copy its data directory",
+                )),
                 (Answer::NotServing { because }, _) => Err(io::Error::other(because)),
             }
         })
@@ -240,8 +240,8 @@ impl Memory {
                 if matches!(self.feed, Feed::Open { term: t, .. } if t == term) {
                     tracing::warn!(
                         %term,
-                        "the writer no longer has the WAL that this node needs: copying the whole \
-                         database once the writer is ready"
+                        "the writer no longer has the WAL that this node needs: copying the data \
+                         directory once the writer is ready"
                     );
                     self.feed = Feed::LogGone { term };
                     self.stop_asking(node);
@@ -312,7 +312,7 @@ impl Memory {
         }
         self.start_asks = None;
         if let Err(e) = database.lacks_log() {
-            tracing::error!(error = %e, "cannot mark the data as incomplete");
+            tracing::error!(error = %e, "cannot mark the data directory as incomplete");
             return;
         }
         tracing::warn!("PostgreSQL needs more WAL before it accepts connections: stopping it");

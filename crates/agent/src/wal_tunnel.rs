@@ -104,7 +104,10 @@ async fn cascade(node: &Node, peer: NodeId, mut stream: LinkStream, term: Term, 
         ended = serve_wal(stream, serve) => tracing::debug!(%peer, ?ended, "a tunnel ended"),
         // From then on, this node's WAL may not be part of the writer's history.
         _ = follows.wait_for(|follows| *follows != Some(term)) => {
-            tracing::info!(%peer, "stopped sending WAL: this node no longer follows the writer");
+            tracing::info!(
+                %peer,
+                "stopped sending WAL: this node no longer streams from the writer"
+            );
         }
     }
 }
@@ -117,7 +120,7 @@ async fn cascade(node: &Node, peer: NodeId, mut stream: LinkStream, term: Term, 
 async fn admit_below(node: &Node, term: Term, end: &Report) -> Result<(), String> {
     let me = node.parts.me;
     if *node.follows.borrow() != Some(term) {
-        return Err(format!("{me} does not follow the writer of term {term}"));
+        return Err(format!("{me} does not stream from the writer of term {term}"));
     }
     let database = node.parts.database.as_ref().ok_or("a witness has no WAL")?;
     let begun = Instant::now();
@@ -187,7 +190,7 @@ async fn judge(
                 if !database.is_some_and(|d| d.has_log(from, *timeline, forks)) {
                     tracing::warn!(
                         %peer, %from,
-                        "a standby needs WAL that is gone, and must copy the whole database"
+                        "a standby needs WAL that is gone, and must copy the data directory"
                     );
                     return (Answer::LogGone, None);
                 }

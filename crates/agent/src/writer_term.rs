@@ -205,7 +205,7 @@ async fn marker_held(node: &Node, term: Term, timeline: TimelineId) -> bool {
             return false;
         }
         Err(e) => {
-            tracing::debug!(error = %e, "cannot write the new writer's marker row to quorate.term");
+            tracing::debug!(error = %e, "cannot write the term's first commit to quorate.term");
             return false;
         }
     }
@@ -217,15 +217,15 @@ async fn marker_held(node: &Node, term: Term, timeline: TimelineId) -> bool {
 /// WAL. The checkpoint comes first, while clients still work: it shortens this node's recovery.
 async fn drain(node: &Node, target: Option<NodeId>, over: &Over) -> Result<(), String> {
     let parts = &node.parts;
-    let database = parts.database.as_ref().ok_or("no database")?;
+    let database = parts.database.as_ref().ok_or("no data directory")?;
     let standbys = parts.aggregator.snapshot().links;
     if let Some(target) = target
         && !standbys.contains_key(&target)
     {
-        return Err(format!("{target} does not follow the writer now"));
+        return Err(format!("{target} does not stream from the writer now"));
     }
     if standbys.is_empty() {
-        return Err("no standby follows the writer now".to_owned());
+        return Err("no standby streams from the writer now".to_owned());
     }
     let limit = quorate_core::limits::SWITCHOVER_LAG;
     let end = database.admin.current_flush_lsn().await.map_err(|e| e.to_string())?;
@@ -257,7 +257,9 @@ async fn drain(node: &Node, target: Option<NodeId>, over: &Over) -> Result<(), S
     step(|gate| gate.drain(true))?;
     node.wake.notify_one();
     if tokio::time::timeout(CALM_WAIT, calm(database)).await.is_err() {
-        tracing::info!("transactions are still running: ending their sessions for the switchover");
+        tracing::info!(
+            "transactions are still running: terminating their sessions for the switchover"
+        );
     }
     step(Gate::close)?;
     // Sessions end at once, but a running statement continues, and may commit. Gateways send no

@@ -308,7 +308,8 @@ fn claim(store: &dyn Store, record: &ArchiveRecord) -> Result<(), Error> {
                 let describe = |r: &ArchiveRecord| {
                     let (cluster, id, bytes) = identity(r);
                     format!(
-                        "cluster {cluster} with system identifier {id} and segments of {bytes} bytes"
+                        "cluster {cluster} with system identifier {id} and WAL segments of \
+                         {bytes} bytes"
                     )
                 };
                 let (theirs, ours) = (describe(&theirs), describe(record));

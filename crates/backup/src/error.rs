@@ -257,7 +257,8 @@ impl Remote {
                 "Create the bucket, or correct its name or the endpoint in archive.env."
             }
             Cause::Rejected => {
-                "Check the region, endpoint and credentials in archive.env, and the bucket's quota."
+                "Check the cloud region, endpoint and credentials in archive.env, and the \
+                 bucket's quota."
             }
             Cause::TooLarge => "Spread the database over tablespaces, or archive to a directory.",
         }
@@ -383,7 +384,7 @@ impl Error {
                  virtual machine. Then set archive.to to another directory."
             }
             Self::Damaged { .. } => {
-                "Use another backup, take a new full one now, and check the archive's disk or bucket."
+                "Use another backup, take a new full one now, and check the archive's storage."
             }
             Self::WalMissing { .. } => {
                 "Use another backup or take a new one if the archive does not catch up within \

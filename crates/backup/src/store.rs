@@ -138,7 +138,7 @@ pub fn open(to: &str, cluster: &str, access: &Access) -> Result<Arc<dyn Store>, 
     let unusable = |problem: String| StoreError::Unusable { to: to.to_owned(), problem };
     let location = location(to).map_err(unusable)?;
     if cluster.is_empty() || cluster.starts_with('.') || cluster.contains('/') {
-        return Err(unusable(format!("{cluster:?} is not a cluster's id")));
+        return Err(unusable(format!("{cluster:?} is not a cluster's ID")));
     }
     let store: Arc<dyn Store> = match location {
         Location::Directory(path) => Arc::new(Directory::new(path, cluster)),

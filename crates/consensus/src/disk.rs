@@ -325,12 +325,13 @@ fn open_checked(path: &Path) -> Result<(Database, Contents), Error> {
         Some(other) => Err(Error::Foreign {
             path: path.to_owned(),
             because: format!(
-                "the store has format {}, but this Quorate release reads only {}",
+                "the consensus store has storage format {}, but this version of Quorate reads \
+                 only {}",
                 String::from_utf8_lossy(other),
                 String::from_utf8_lossy(FORMAT_NOW),
             ),
         }),
-        None => Err(damaged(path, "the store has no format version")),
+        None => Err(damaged(path, "the consensus store has no format version")),
     }
 }
 
@@ -389,7 +390,7 @@ fn refusal(path: &Path, err: DatabaseError) -> Error {
         DatabaseError::DatabaseAlreadyOpen => Error::InUse { path: path.to_owned() },
         DatabaseError::UpgradeRequired(version) => Error::Foreign {
             path: path.to_owned(),
-            because: format!("the store has version {version} of the file format"),
+            because: format!("the consensus store has version {version} of the file format"),
         },
         DatabaseError::Storage(redb::StorageError::Io(source))
             if !matches!(

@@ -172,14 +172,14 @@ impl Error {
             Kind::TooLarge => "split the change into smaller ones",
             Kind::Behind => "check the link to the node, then add the node again",
             Kind::LastVoter => "add another node first",
-            Kind::Replaced => "remove the node from the cluster and join it again",
+            Kind::Replaced => "remove and rejoin the node",
             Kind::Damaged => {
                 "Quorate changed nothing. Use a healthy node to remove this node from the cluster. \
-                 Then move this node's consensus store aside, and join again"
+                 Then move this node's consensus store aside, and rejoin the node"
             }
             Kind::Foreign => {
-                "check the configured directory and node name; a store from a newer release needs \
-                 that release"
+                "check the configured directory and node name; a consensus store from a newer \
+                 version of Quorate needs that version"
             }
             Kind::InUse => "stop the other process, or give each process its own directory",
             Kind::Io => {

@@ -159,7 +159,7 @@ impl<M: Machine> Log<M> {
         let ask = |within| Ask::Propose { command: command.clone(), within };
         match self.0.ask_leader(ask, self.0.patience).await? {
             Reply::Proposed(answer) => Ok(answer),
-            _ => Err(Error::unknown("the coordinator sent an unexpected response")),
+            _ => Err(Error::unknown("the coordinator sent an unexpected answer")),
         }
     }
 
@@ -170,7 +170,7 @@ impl<M: Machine> Log<M> {
         let ask = |within| Ask::ReadIndex { within };
         let index = match node.ask_leader(ask, node.patience).await? {
             Reply::ReadIndex(index) => index,
-            _ => return Err(Error::not_accepted("the coordinator sent an unexpected response")),
+            _ => return Err(Error::not_accepted("the coordinator sent an unexpected answer")),
         };
         let mut applied = node.indexes.clone();
         let reached = applied.wait_for(|applied| *applied >= index);

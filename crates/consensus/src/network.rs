@@ -74,7 +74,7 @@ impl<M: Machine> Client<M> {
         match result {
             Some(Ok(answer)) => Ok(answer),
             Some(Err(err)) => Err(RPCError::RemoteError(RemoteError::new(Name(self.peer), err))),
-            None => Err(unreachable(format!("{} sent an unexpected response", self.peer))),
+            None => Err(unreachable(format!("{} sent an unexpected answer", self.peer))),
         }
     }
 }

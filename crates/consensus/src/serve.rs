@@ -49,7 +49,7 @@ impl<M: Machine> Log<M> {
                 match wire::encode(&ReplyEnvelope { v: VERSION, id, reply }, Vec::new()) {
                     // A stream that has ended needs no answer.
                     Ok(frame) => drop(replies.send(frame).await),
-                    Err(err) => tracing::warn!(error = %err, "could not encode a response"),
+                    Err(err) => tracing::warn!(error = %err, "could not encode an answer"),
                 }
                 drop(slot);
             });

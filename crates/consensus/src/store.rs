@@ -49,7 +49,7 @@ pub(crate) fn open<M: Machine, N: Id>(path: &Path, me: N) -> Result<Opened<M, N>
     if owner != me {
         return Err(Error::Foreign {
             path: path.to_owned(),
-            because: format!("the store belongs to node {owner}, not to this node, {me}"),
+            because: format!("the consensus store belongs to node {owner}, not to this node, {me}"),
         });
     }
     let id = required(path, &contents, STORE)?;
@@ -80,9 +80,11 @@ pub(crate) fn decode<T: DeserializeOwned>(
         // It is whole: checksums hold, and it is JSON.
         true => Error::Foreign {
             path: path.to_owned(),
-            because: format!("another release of Quorate wrote the store's {what}: {err}"),
+            because: format!(
+                "another version of Quorate wrote the consensus store's {what}: {err}"
+            ),
         },
-        false => damaged(path, format!("the store's {what} is unreadable: {err}")),
+        false => damaged(path, format!("the consensus store's {what} is unreadable: {err}")),
     })
 }
 
@@ -96,7 +98,7 @@ fn optional<T: DeserializeOwned>(
 
 fn required<T: DeserializeOwned>(path: &Path, from: &Contents, name: &str) -> Result<T, Error> {
     optional(path, from, name)?
-        .ok_or_else(|| damaged(path, format!("the store has no field `{name}`")))
+        .ok_or_else(|| damaged(path, format!("the consensus store has no field `{name}`")))
 }
 
 /// The log as it is in memory.
@@ -533,7 +535,7 @@ mod tests {
         opened.log.close();
         let err = open::<State, Number>(&path, Number(1)).err().unwrap();
         assert!(matches!(&err, Error::Foreign { .. }), "{err}");
-        assert!(err.hint().contains("newer release"), "{}", err.hint());
+        assert!(err.hint().contains("newer version"), "{}", err.hint());
     }
 
     #[test]

@@ -112,8 +112,9 @@ pub(crate) async fn serve(
             }
             b'S' => put(&mut end.out, b'Z', |out| out.put_u8(b'I')),
             _ => {
-                let report = Report::error("0A000", "the console accepts simple queries only")
-                    .hint("Use psql, or a driver's simple query mode.");
+                let report =
+                    Report::error("0A000", "the console accepts only the simple query protocol")
+                        .hint("Use psql, or a driver with the simple query protocol.");
                 end.out.put_slice(&report.encode());
             }
         }
@@ -179,7 +180,7 @@ async fn answer(
         && rows.is_empty()
     {
         return Err(Report::error("42704", format!("no client {id} is connected"))
-            .hint("SHOW CLIENTS lists the clients with their ids."));
+            .hint("SHOW CLIENTS lists the clients with their IDs."));
     }
     if columns.is_empty() {
         let tag = statement.split_whitespace().next().unwrap_or_default().to_ascii_uppercase();

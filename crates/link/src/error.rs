@@ -224,7 +224,7 @@ impl Error {
             }
             Error::Listen { .. } => "check the link address in quorate.toml and free the port",
             Error::NoIdentity(_) => "run `quorate join`, or `quorate init` for a new cluster",
-            Error::DamagedIdentity { .. } => "restore the file, or join the node again",
+            Error::DamagedIdentity { .. } => "restore the file, or rejoin the node",
             Error::File { .. } => "check the owner and permissions of the directory, and its disk",
             Error::Certificate(_) => "ask for a new certificate; report a bug if the error recurs",
             Error::BadToken(_) => "copy the whole join token again, or create a new one",
@@ -245,7 +245,7 @@ impl Distrust {
             }
             Distrust::OtherNode { .. } => "correct the node's address in the cluster document",
             Distrust::Expired | Distrust::NotYetValid => {
-                "check the clocks of both hosts; join the node again if the clocks are right"
+                "check the clocks of both hosts; rejoin the node if the clocks are right"
             }
             Distrust::OtherFingerprint => {
                 "check the address, and check that the join token is from this cluster; then try \

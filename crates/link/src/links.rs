@@ -175,7 +175,7 @@ pub(crate) fn handshake_error(call: &Call, far: &Far, source: io::Error) -> Erro
             Error::Refused {
                 far,
                 reason: "the port is not a link port (6433 by default), or the node runs an older \
-                         release"
+                         version of Quorate"
                     .into(),
             }
         }

@@ -118,10 +118,9 @@ fn decode(text: &str) -> Result<[u8; BYTES], Error> {
             'i' | 'l' => '1',
             c => c,
         };
-        let value = ALPHABET
-            .iter()
-            .position(|&a| a as char == c)
-            .ok_or_else(|| Error::BadToken("it has a character that tokens do not use".into()))?;
+        let value = ALPHABET.iter().position(|&a| a as char == c).ok_or_else(|| {
+            Error::BadToken("it has a character that join tokens do not use".into())
+        })?;
         acc = acc << 5 | value as u32;
         bits += 5;
         if bits >= 8 {

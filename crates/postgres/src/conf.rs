@@ -356,13 +356,13 @@ fn check_parameter(name: &str, value: &str, owned: &[&str]) -> Result<(), Error>
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '$');
     if !name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_') || !name.chars().all(plain)
     {
-        return refuse("the parameter name is not valid");
+        return refuse("the setting's name is not valid");
     }
     if name.to_ascii_lowercase().starts_with("include") {
         return refuse("Quorate does not allow include directives");
     }
     if owned.iter().any(|o| o.eq_ignore_ascii_case(name)) {
-        return refuse("Quorate sets this parameter itself");
+        return refuse("Quorate owns this setting");
     }
     if value.contains(['\n', '\r', '\0']) {
         return refuse("the value must be one line");

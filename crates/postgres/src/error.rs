@@ -173,7 +173,7 @@ pub enum Error {
     #[error("the PostgreSQL server is not running: {0}")]
     NotRunning(String),
     /// The server runs, and must not.
-    #[error("the PostgreSQL server is already running with pid {0}")]
+    #[error("the PostgreSQL server is already running with process ID {0}")]
     Running(i32),
     /// A PostgreSQL process of an earlier run could not be ended.
     #[error("process {pid} of an earlier run still exists: {reason}")]
@@ -283,7 +283,7 @@ impl Error {
                 "Run the `install` command on this host; PostgreSQL then starts by itself."
             }
             Self::Past { hint, .. } => hint,
-            Self::Setting { .. } => "Correct the parameter, or remove it.",
+            Self::Setting { .. } => "Correct the setting, or remove it.",
             Self::Io { .. } => "Check the directory's owner, permissions and free space.",
             Self::Tool { .. } => "Read the program's message. Quorate tries again by itself.",
             Self::RewindFailed { .. } => {
@@ -294,7 +294,7 @@ impl Error {
             }
             Self::Running(_) => "Stop the server first.",
             Self::Leftover { .. } => {
-                "End the process of the earlier run, then start Quorate again."
+                "Kill the process of the earlier run, then start Quorate again."
             }
             Self::Promote { .. } => "Do nothing: the cluster holds another election.",
             Self::Unreadable { .. } => "Report this error with your version of PostgreSQL.",

@@ -72,7 +72,7 @@ impl User {
         let uid = rustix::process::geteuid().as_raw().to_string();
         Self::by_field(2, &uid).ok_or_else(|| Error::RunAs {
             name: uid,
-            reason: "this user id has no entry in the user database".to_owned(),
+            reason: "this user ID has no entry in the user database".to_owned(),
         })
     }
 

@@ -410,7 +410,10 @@ fn kill_all_in(dir: DirId, limit: Option<Duration>) -> Result<usize, i32> {
         }
         if begin.elapsed() > warned {
             warned += ORPHAN_WARN_EVERY;
-            tracing::warn!(pid, "a killed PostgreSQL process still exists: its disk may be stuck");
+            tracing::warn!(
+                pid,
+                "a killed PostgreSQL process still exists: its disk may be hanging"
+            );
         }
         std::thread::sleep(pause);
         pause = (pause * 2).min(ORPHAN_POLL_MAX);

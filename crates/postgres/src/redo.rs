@@ -71,7 +71,7 @@ impl SavedWal {
         if let Err(e) = Staging::clear(&beside(options), Self::KIND) {
             tracing::warn!(
                 error = %e,
-                "cannot remove the WAL files that a rewind saved beside the data directory"
+                "cannot remove the WAL segments that a rewind saved beside the data directory"
             );
         }
     }

@@ -292,7 +292,7 @@ pub(crate) fn held(data_dir: &Path, lsn: Lsn, segment_bytes: u64) -> Result<Time
     }
     proven.ok_or_else(|| Error::Unreadable {
         what: "the timeline of this server's WAL",
-        value: format!("no segment at or before {lsn}"),
+        value: format!("no WAL segment at or before {lsn}"),
     })
 }
 
@@ -309,7 +309,7 @@ pub(crate) fn newest_segment(data_dir: &Path, segment_bytes: u64) -> Result<Stri
     });
     found.into_iter().map(|(name, _)| name).max().ok_or_else(|| Error::Unreadable {
         what: "the end of this server's WAL",
-        value: format!("no segment of timeline {timeline}"),
+        value: format!("no WAL segment of timeline {timeline}"),
     })
 }
 

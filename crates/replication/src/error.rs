@@ -43,7 +43,7 @@ pub enum Error {
         doing: &'static str,
     },
     /// The other side took too long.
-    #[error("{doing}: timed out waiting for a response")]
+    #[error("{doing}: timed out waiting for an answer")]
     TimedOut {
         /// The operation that timed out.
         doing: &'static str,

@@ -138,7 +138,7 @@ pub async fn serve_wal<S: Stream>(mut stream: S, serve: Serve) -> Result<Ended, 
     if let Ended::FalseFeedback { claimed, possible } = ended {
         tracing::warn!(
             %peer, %claimed, %possible,
-            "disconnected a standby that acknowledged WAL that this writer never sent (rule R4)"
+            "disconnected a standby that confirmed WAL that this writer never sent (rule R4)"
         );
     }
     Ok(ended)

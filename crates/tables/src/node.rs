@@ -52,7 +52,7 @@ impl Node {
     ) -> io::Result<Self> {
         let state = register(me, &*engine, &*cluster).await?;
         let disk = state.tables.disks.get(&me).copied();
-        let disk = disk.ok_or_else(|| io::Error::other("this node is not a member"))?;
+        let disk = disk.ok_or_else(|| io::Error::other("this node is not in the cluster"))?;
         let replica = Replica::open(me, disk.incarnation, engine, Arc::clone(&cluster), state)?;
         let upkeep = Upkeep::new(Coordinator::new(cluster, network, replica));
         upkeep.collect_reports().await;

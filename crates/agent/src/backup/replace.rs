@@ -14,7 +14,7 @@ use crate::node::Node;
 pub async fn check_restored(node: &Node, timeline: TimelineId) -> Result<Lsn, String> {
     let (me, state) = (node.parts.me, node.parts.consensus.state());
     state.may_replace(me)?;
-    let database = node.parts.database.as_ref().ok_or("a witness has no database")?;
+    let database = node.parts.database.as_ref().ok_or("a witness has no data directory")?;
     if replacement::sealed(&database.options) != Some(timeline) {
         return Err(format!(
             "{me} has no restored database of timeline {timeline}: run `quorate restore --replace` \

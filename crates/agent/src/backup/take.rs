@@ -43,7 +43,8 @@ struct Taken {
 pub fn begin(node: &Arc<Node>, wanted: Kind) -> Result<Progress, String> {
     let me = node.parts.me;
     let database = node.parts.database.clone();
-    let database = database.ok_or_else(|| format!("{me} is a witness: it has no database"))?;
+    let database =
+        database.ok_or_else(|| format!("{me} is a witness: it has no data directory"))?;
     super::Place::of(node)?;
     if let Some((other, copying)) = copier(node) {
         return Err(format!("{other} is taking backup {}: wait until it ends", copying.backup));

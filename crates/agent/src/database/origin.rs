@@ -35,7 +35,8 @@ impl Database {
 /// Describes data that surely belongs to another cluster; `None` for all other data.
 fn foreign(state: &State, control: &ControlData) -> Option<String> {
     let (ours, theirs) = (state.system_id?, control.system_id);
-    (ours != theirs).then(|| format!("another database ({theirs}), not the cluster's ({ours})"))
+    (ours != theirs)
+        .then(|| format!("data of another cluster ({theirs}), not the cluster's ({ours})"))
 }
 
 /// The data's timeline, if the cluster's database is not known and the cluster has not begun this
@@ -80,6 +81,6 @@ mod tests {
         let known = |system_id| State { system_id: Some(system_id), ..State::default() };
         assert_eq!((foreign(&known(7), &control(4)), ahead(&known(7), &control(4))), (None, None));
         let described = foreign(&known(8), &control(4)).unwrap();
-        assert_eq!(described, "another database (7), not the cluster's (8)");
+        assert_eq!(described, "data of another cluster (7), not the cluster's (8)");
     }
 }

@@ -291,14 +291,14 @@ impl Carrier {
                 if self.note_ready(&name, true) {
                     tracing::info!(
                         slot = name,
-                        "a logical slot on this standby is ready for a failover"
+                        "a synchronized slot on this standby is ready for a failover"
                     );
                 }
             }
             CarryStep::Unready { name } => {
                 tracing::info!(
                     slot = name,
-                    "a logical slot on this standby is no longer ready for a failover"
+                    "a synchronized slot on this standby is no longer ready for a failover"
                 );
                 self.note_ready(&name, false);
             }
@@ -323,7 +323,10 @@ impl Carrier {
     fn note<T>(&self, change: impl FnOnce(&mut Notes) -> T) -> bool {
         let done = self.node.carry.change(|notes| drop(change(notes)));
         if let Err(e) = &done {
-            tracing::warn!(error = %e, "cannot save the state of this standby's logical slots");
+            tracing::warn!(
+                error = %e,
+                "cannot save the state of this standby's synchronized slots"
+            );
         }
         done.is_ok()
     }
@@ -362,11 +365,7 @@ impl Carrier {
             why += &format!(": {cause}");
             source = cause.source();
         }
-        tracing::info!(
-            slot = name,
-            why,
-            "cannot keep a logical slot ready on this standby, trying again"
-        );
+        tracing::info!(slot = name, why, "cannot synchronize a slot on this standby, trying again");
         self.failed.insert(name.to_owned(), (clock::now() + CARRY_RETRY, why));
     }
 

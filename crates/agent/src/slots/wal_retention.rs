@@ -70,9 +70,9 @@ async fn archive_skipped(database: &Database, timeline: TimelineId) {
     let asked = move || quorate_postgres::archive_skipped(&options, timeline);
     match tokio::task::spawn_blocking(asked).await {
         Ok(Ok(0)) | Err(_) => {}
-        Ok(Ok(files)) => tracing::info!(files, "archiving history files of skipped timelines"),
+        Ok(Ok(files)) => tracing::info!(files, "archiving history files of unused timelines"),
         Ok(Err(e)) => {
-            tracing::warn!(error = %e, "cannot archive the history files of skipped timelines yet");
+            tracing::warn!(error = %e, "cannot archive the history files of unused timelines yet");
         }
     }
 }

@@ -26,7 +26,7 @@ pub(super) fn describe(error: &object_store::Error, secrets: &[String]) -> Remot
             (Cause::Unreachable, format!("the connection to the archive failed: {deepest}"))
         }
         None if deepest.starts_with("Received redirect") => {
-            (Cause::Rejected, "the bucket is in another region".to_owned())
+            (Cause::Rejected, "the bucket is in another cloud region".to_owned())
         }
         None => (Cause::Failing, deepest),
     };

@@ -53,7 +53,7 @@ impl Multipart {
     fn send(&mut self) -> io::Result<()> {
         self.settle()?;
         if self.parts.len() == PARTS_MAX {
-            let words = format!("the object needs more than {PARTS_MAX} parts");
+            let words = format!("the file needs more than {PARTS_MAX} parts");
             return Err(Remote { cause: Cause::TooLarge, words }.into());
         }
         if self.id.is_none() {
@@ -161,7 +161,7 @@ impl Upload for Multipart {
         let theirs = match cloud.read(name) {
             // S3 also reports a conflict while another request for the name is under way.
             Err(StoreError::NotFound { .. }) => {
-                let words = "another request is writing the same object".to_owned();
+                let words = "another request is writing the same file".to_owned();
                 Err(Remote { cause: Cause::Failing, words }.into())
             }
             theirs => Fingerprint::of(theirs?),

@@ -36,7 +36,7 @@ async fn refused(path: &Path, what: &str) {
     let err = open(path).await.err().unwrap_or_else(|| panic!("{what} was accepted"));
     assert_eq!((err.kind(), err.retry()), (Kind::Damaged, Retry::Operator), "{what}: {err}");
     assert!(err.to_string().contains("consensus.redb"), "{err}");
-    assert!(err.hint().contains("join again"), "{}", err.hint());
+    assert!(err.hint().contains("rejoin the node"), "{}", err.hint());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -57,7 +57,7 @@ pub(crate) fn last_word(worker: &Worker) -> Report {
         return Report::fatal("57P01", "this node's gateway is shutting down")
             .hint("Reconnect, to another node if there is one.");
     }
-    let by_operator = "an operator ended this connection";
+    let by_operator = "an operator terminated this connection";
     report(&worker.view(), "57P01")
         .unwrap_or_else(|| Report::fatal("57P01", by_operator).hint("Reconnect."))
 }

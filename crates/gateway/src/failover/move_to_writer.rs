@@ -68,7 +68,7 @@ pub(crate) async fn goes_on(
         Ok(Some(again)) => reopen_on_writer(worker, client, &again).await,
         Ok(None) => Err(Box::new(
             Report::error("25006", "a transaction on a replica cannot run this statement")
-                .detail("The statement would leave state in the session on the replica.")
+                .detail("The statement would leave session state on the replica.")
                 .hint(
                     "Put the statement first in the transaction, or run it outside of READ ONLY \
                      transactions. Or SET quorate.read_from = 'writer'.",

@@ -123,7 +123,7 @@ pub(crate) async fn is_up(worker: &Rc<Worker>, client: &Client, server: &Server)
 
 /// The error for a client whose read an administrator ended.
 pub(crate) fn dismissed() -> Report {
-    Report::error("57014", "an administrator ended this statement (pg_terminate_backend)")
+    Report::error("57014", "an operator terminated this statement (pg_terminate_backend)")
         .detail("The connection to the gateway stays open.")
 }
 
@@ -179,7 +179,7 @@ pub(crate) async fn lost(
     let made = if sets {
         "the session had just changed a setting"
     } else {
-        "the session had just run code that may have left state behind"
+        "the session had just run code that may have left session state"
     };
     if !server.exchange.owes_client() {
         return match (pinned, in_block) {
@@ -294,7 +294,7 @@ async fn committed(
     };
     let transaction = Transaction { xid, term, pid: server.key.pid };
     let fate = worker.world.fate(transaction).await;
-    tracing::info!(xid, %term, ?fate, "looked up the outcome of a COMMIT whose response was lost");
+    tracing::info!(xid, %term, ?fate, "looked up the outcome of a COMMIT whose answer was lost");
     count(&client.account.counters.fates[fate as usize]);
     match fate {
         Fate::Committed => Outcome::Done(COMMITTED),
@@ -404,13 +404,13 @@ pub(crate) fn ready(client: &mut Client, status: Status) {
 
 pub(crate) fn undone(why: &str) -> Report {
     Report::error("40001", format!("the transaction was rolled back: {why}"))
-        .hint("You can safely run the transaction again on this connection.")
+        .hint("You can safely retry the transaction on this connection.")
 }
 
 fn unknown(why: &str) -> Report {
-    Report::error("08007", format!("the outcome is not known: {why}"))
+    Report::error("08007", format!("the outcome is unknown: {why}"))
         .detail("PostgreSQL may or may not have committed the statement or transaction.")
-        .hint("Check whether the work took effect before running it again.")
+        .hint("Check whether the work took effect before retrying.")
 }
 
 /// The error for a client that loses its session and its work. Both must be in one error: after an
@@ -418,12 +418,12 @@ fn unknown(why: &str) -> Report {
 fn session_and_work_lost(outcome: &Outcome, why: &str, because: &str) -> Report {
     let (code, what, then) = match outcome {
         Outcome::Undone | Outcome::UndoneInBlock => {
-            ("40001", "the transaction was rolled back", "Then run the transaction again.")
+            ("40001", "the transaction was rolled back", "Then retry the transaction.")
         }
         Outcome::Done(_) | Outcome::Unknown => (
             "08007",
-            "the outcome is not known",
-            "Check whether the work took effect before running it again.",
+            "the outcome is unknown",
+            "Check whether the work took effect before retrying.",
         ),
     };
     Report::fatal(code, format!("{what}, and the session was lost with its server: {why}"))

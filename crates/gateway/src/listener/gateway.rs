@@ -465,7 +465,7 @@ async fn accept(
                 let Some(connection) = shared.connection(&worker) else {
                     let now = worker.now();
                     if warned_at.is_none_or(|at| now >= at + limits::TURNED_AWAY_TOLD_MS) {
-                        tracing::warn!(%address, "rejected a client: too many connections");
+                        tracing::warn!(%address, "rejected a client: too many clients");
                         warned_at = Some(now);
                     }
                     if Rc::strong_count(&rejecting) > limits::REJECTING_MAX {
@@ -494,8 +494,8 @@ async fn accept(
 }
 
 fn too_many_connections() -> Report {
-    Report::fatal("53300", "too many connections to this node's gateway")
-        .detail("The limit includes connections that have not logged in yet.")
+    Report::fatal("53300", "too many clients on this node's gateway")
+        .detail("The limit includes clients that have not logged in yet.")
         .hint("Raise gateway.clients_max and the limit of open files, or connect to another node.")
 }
 

@@ -136,8 +136,8 @@ fn wrong(body: &[u8]) -> Report {
         .map(|fields| fields.message().to_owned())
         .unwrap_or_default();
     Report::fatal("22023", message)
-        .detail("PostgreSQL rejected a setting in the connection's parameters.")
-        .hint("Correct the connection string or the driver's options.")
+        .detail("PostgreSQL rejected a setting in the connection parameters.")
+        .hint("Correct the connection string or the driver's connection parameters.")
 }
 
 /// The settings in a startup packet, in the order of their names; the last value of each counts.

@@ -41,7 +41,7 @@ pub async fn fate(
 pub(crate) async fn settled(mut stream: impl Stream, term: Term) -> Result<bool, Error> {
     ask(&mut stream, &stream_header::settled(term)).await?;
     let answer = stream.read_u8().await;
-    answer.map(|held| held == 1).map_err(Error::io("waiting for standbys to get a commit"))
+    answer.map(|held| held == 1).map_err(Error::io("waiting for standbys to hold a commit"))
 }
 
 /// Asks all other gateways to cancel the statement of the client with this key; returns whether one
@@ -81,7 +81,7 @@ pub(crate) async fn ask(stream: &mut impl Stream, frame: &[u8]) -> Result<(), Er
 }
 
 async fn within<T>(answer: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    let doing = "waiting for a response from another gateway";
+    let doing = "waiting for an answer from another gateway";
     match tokio::time::timeout(limits::OPEN_WAIT, answer).await {
         Ok(answer) => answer,
         Err(_) => Err(Error::TimedOut { doing }),

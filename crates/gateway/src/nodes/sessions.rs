@@ -186,7 +186,7 @@ pub(crate) async fn cancel(world: &dyn World, local: &Local, pid: i32, packet: &
         if !world.may_cancel(pid).await {
             tracing::info!(
                 pid,
-                "ignored a cancel request: the backend may be waiting for standbys"
+                "ignored a cancel request: the server process may be waiting for standbys"
             );
             return Ok(false);
         }
@@ -266,7 +266,8 @@ impl Relay<'_> {
                     }
                     Then::CancelledWait(len) => {
                         tracing::info!(
-                            "PostgreSQL cancelled a commit's wait for standbys: the gateway answers the client once enough nodes have the commit"
+                            "PostgreSQL cancelled a commit's wait for standbys: the gateway \
+                             answers the client once enough nodes hold the commit"
                         );
                         if !self.world.settled().await {
                             return Ended::Cut;

@@ -245,7 +245,7 @@ impl Account {
         let spec = self.spec();
         let because = spec.disabled.as_ref()?;
         let message = format!("an operator has disabled this pool: {because}");
-        let hint = "Ask the operator to remove `disabled` from the [[gateway.pools]] rule.";
+        let hint = "Ask the operator to remove `disabled` from the pool rule ([[gateway.pools]]).";
         Some(Report::error("57014", message).hint(hint))
     }
 

@@ -153,7 +153,7 @@ async fn waited(
 
 fn cancelled() -> Report {
     Report::error("57014", "canceling statement due to user request")
-        .detail("The statement was still waiting for a server: nothing ran.")
+        .detail("The statement was still waiting for a server connection: nothing ran.")
 }
 
 /// Warns a client when its replica is later than the contract allows: now and then, as it may read

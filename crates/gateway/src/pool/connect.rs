@@ -62,7 +62,7 @@ fn fill_pool(worker: &Rc<Worker>, account: &Rc<Account>, at: (NodeId, bool), par
                 }
                 Err(gone) => {
                     let why = gone.sentence();
-                    tracing::debug!(node = %at.0, "cannot open an idle connection: {why}");
+                    tracing::debug!(node = %at.0, "cannot open an idle server connection: {why}");
                     if !gone.passes() {
                         pool.fill_from.set(worker.now() + limits::FILL_AGAIN_MS);
                     }
@@ -116,7 +116,7 @@ pub(crate) async fn open(
         opened = opening => opened,
         () = left(worker, node, part) => Err(Gone::Lost(match part {
             Part::Writer(_) => format!("{node} is no longer the writer"),
-            Part::Replica => format!("{node} no longer serves reads"),
+            Part::Replica => format!("{node} no longer answers reads"),
         })),
     }
 }

@@ -74,7 +74,8 @@ pub(crate) async fn settled(end: &mut End, in_use: impl AsyncFn() -> usize) {
             let message =
                 format!("PAUSE waits until no server connection is in use ({left} still in use)");
             let hint = "SHOW CLIENTS lists the clients that use server connections. A pinned \
-                        client keeps its connection until it drops its state or disconnects.";
+                        client keeps its server connection until it drops its session state or \
+                        disconnects.";
             end.out.extend_from_slice(&Report::warning("01000", message).hint(hint).encode());
             if end.drain().await.is_err() {
                 return;

@@ -81,7 +81,7 @@ impl Relay<'_> {
             self.server.exchange.sent(Kind::Query, true, Undo::Nothing);
             put(&mut self.server.end.out, b'Q', |out| out.put_slice(b"ROLLBACK\0"));
         }
-        Some(server_lost::undone("the gateway's own query failed"))
+        Some(server_lost::undone("the gateway's own statement failed"))
     }
 
     /// The error for a statement that surely writes while the writer's disk is almost full. New
@@ -108,7 +108,7 @@ impl Relay<'_> {
     /// Rejects a prepared statement beyond the limits of a client.
     pub(crate) fn too_many_statements(&mut self) {
         let (most, mb) = (limits::NAMED_MAX, limits::NAMED_BYTES_MAX >> 20);
-        let message = "this connection has too many prepared statements";
+        let message = "this session has too many prepared statements";
         let detail = format!("The limits are {most} statements and {mb} MB of statement text.");
         let hint = "Close statements that you no longer need, or let the driver keep fewer.";
         self.fail(&Report::error("54000", message).detail(detail).hint(hint));

@@ -110,7 +110,7 @@ impl Cap {
                 "The limit is {limit} (statement_timeout_ms), whatever the session sets. \
                  The gateway cancelled the statement."
             ))
-            .hint("Split the work, or raise the limit in the [[gateway.pools]] rule.");
+            .hint("Split the work, or raise the limit in the pool rule ([[gateway.pools]]).");
         (fields.code() == report.code).then(|| report.encode().freeze())
     }
 
@@ -151,7 +151,10 @@ impl Cap {
         };
         Report::error("54000", "the result is larger than its pool allows")
             .detail(format!("{limit} {became}"))
-            .hint("Fetch fewer rows (LIMIT), or raise the limit in the [[gateway.pools]] rule.")
+            .hint(
+                "Fetch fewer rows (LIMIT), or raise the limit in the pool rule \
+                 ([[gateway.pools]]).",
+            )
             .encode()
             .freeze()
     }

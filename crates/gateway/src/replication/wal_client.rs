@@ -102,7 +102,7 @@ pub(crate) fn allowed(account: &Account, reads_only: bool) -> Result<(), Report>
     if reads_only {
         let message = "read-only clients cannot use replication connections";
         return Err(Report::fatal("0A000", message)
-            .hint("Use the gateway's main port, and a role without only_reads."));
+            .hint("Use the gateway's port for applications, and a role without only_reads."));
     }
     if account.database.as_ref() == crate::console::DATABASE {
         let message = "the gateway's console has no WAL";
@@ -161,7 +161,7 @@ pub(crate) async fn serve(
         let max = limits::REPLICATION_ACCOUNT_MAX;
         let message = "too many replication connections for this role";
         let hint = format!(
-            "Each gateway allows {max} replication connections for a role and database. End an \
+            "Each gateway allows {max} replication connections for a role and database. Close an \
              unused connection."
         );
         return Some(Report::fatal("53300", message).hint(hint));
@@ -216,7 +216,7 @@ fn ended(worker: &Worker, handle: &Handle) -> Option<Report> {
 fn gone(why: &str) -> Report {
     Report::fatal("57P01", format!("the replication connection ended: {why}"))
         .detail("Replication connections go to the writer, and a slot belongs to one server.")
-        .hint("Reconnect. Create your slot again if a new writer lacks it.")
+        .hint("Reconnect. Recreate your slot if a new writer lacks it.")
 }
 
 /// A server connection after a successful login.

@@ -61,8 +61,9 @@ pub(crate) async fn serve(
     const DOING: &str = "starting a replication connection to the local server";
     let Some(fence) = Fence::before(local, false) else { return Ok(Ended::Refused) };
     let Ok(_place) = local.senders.try_acquire() else {
-        let report = Report::fatal("53300", "too many replication connections to the writer")
-            .hint("The limit on each node is 8 replication connections. End an unused connection.");
+        let report = Report::fatal("53300", "too many replication connections to the writer").hint(
+            "The limit on each node is 8 replication connections. Close an unused connection.",
+        );
         client.write_all(&report.encode()).await.map_err(Error::io(DOING))?;
         client.flush().await.map_err(Error::io(DOING))?;
         return Ok(Ended::Refused);

@@ -242,7 +242,7 @@ fn way_without(
 }
 
 fn no_suitable_replica(client: &Client) -> Report {
-    let report = Report::error("57P03", "no replica can serve this read now").detail(
+    let report = Report::error("57P03", "no replica can answer this read now").detail(
         "There is no suitable replica, or each one has too much replication lag for this read.",
     );
     match client.only_reads.as_deref().filter(|_| client.is_kept_off_writer()) {

@@ -275,7 +275,7 @@ pub(crate) async fn writer(worker: &Rc<Worker>, client: &Client, group: &Group) 
             let detail = match committed {
                 Some(_) => {
                     "A replica has returned data from a commit that too few standbys have \
-                     acknowledged."
+                     confirmed."
                 }
                 None => {
                     "A replica may have returned data from a transaction that is still in progress \

@@ -50,7 +50,7 @@ fn suits_replica(client: &Client, group: &Group) -> bool {
 /// The error for a comment that names a node which cannot run the statement.
 pub(crate) fn misplaced() -> Report {
     Report::error("22023", "the gateway cannot send this statement to the requested node").hint(
-        "Use node= with a single statement, outside a transaction block, in an unpinned session.",
+        "Use node= with a single statement, outside a transaction block, from an unpinned client.",
     )
 }
 
@@ -69,7 +69,7 @@ async fn named(worker: &Rc<Worker>, client: &Client, group: &Group, node: NodeId
         return Err(Box::new(misplaced()));
     }
     let found = view.replicas.iter().find(|r| r.node == node);
-    let found = found.ok_or_else(|| unavailable("the node is unknown or serves no reads"))?;
+    let found = found.ok_or_else(|| unavailable("the node is unknown or answers no reads"))?;
     match replica(worker, (account, &client.settings), &view, (node, found.incarnation)).await {
         Ok(server) => {
             record_replica(worker, client, node, &view);

@@ -35,7 +35,7 @@ pub(crate) fn of_port(writes_at: &str) -> Arc<str> {
 
 /// The hint about writes for roles that this rule of `gateway.pools` makes read-only.
 pub(crate) fn of_rule(at: usize) -> Arc<str> {
-    format!("The rule gateway.pools[{at}] makes this role read-only (only_reads).").into()
+    format!("The pool rule gateway.pools[{at}] makes this role read-only (only_reads).").into()
 }
 
 /// Whether only a replica may serve a group. For read-only clients, that is everything but reads
@@ -87,13 +87,12 @@ pub(crate) fn allows_writer(client: &Client, group: &Group) -> Result<(), Box<Re
         return Ok(());
     };
     let code = if group.elsewhere { "25006" } else { "57P03" };
-    let report = Report::error(code, "no replica can serve this read-only session now")
+    let report = Report::error(code, "no replica can answer this read-only session now")
         .hint(only_reads.to_string());
     Err(Box::new(match client.is_kept_off_writer() {
         true => report,
-        false => {
-            report.detail("This session may use the writer only for reads outside of transactions.")
-        }
+        false => report
+            .detail("This session may use the writer only for reads outside transaction blocks."),
     }))
 }
 
@@ -101,7 +100,7 @@ pub(crate) fn allows_writer(client: &Client, group: &Group) -> Result<(), Box<Re
 pub(crate) fn keeps_nothing(only_reads: &str) -> Report {
     Report::error("25006", "a read-only session cannot run this statement")
         .detail(
-            "The statement would pin the session to one server connection, but later statements \
+            "The statement would pin the client to one server connection, but later statements \
              may run on another.",
         )
         .hint(only_reads)

@@ -172,7 +172,7 @@ pub(super) fn pool_full(account: &Account, full: Full) -> Report {
             let spec = account.spec();
             Report::error("53300", "no server connection was free in time")
                 .detail(format!(
-                    "All {} connections of role {} to database {} were busy for {} ms.",
+                    "All {} server connections of role {} to database {} were busy for {} ms.",
                     spec.size, account.user, account.database, spec.wait_ms
                 ))
                 .hint("Nothing ran. Raise gateway.pool.size, or shorten transactions.")
@@ -199,7 +199,7 @@ fn failed(gone: Gone, account: &Account) -> Failed {
     }
     tracing::info!(
         user = %account.user, database = %account.database,
-        "PostgreSQL rejected the gateway's connection: {}", gone.sentence()
+        "PostgreSQL rejected the gateway's server connection: {}", gone.sentence()
     );
     let message = fields.map(|f| f.message().to_owned()).unwrap_or_default();
     let code = match code {

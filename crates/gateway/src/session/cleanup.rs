@@ -431,7 +431,7 @@ async fn look(
         None => server.insist(&sql).await?,
     };
     if let Some(why) = answer.failed() {
-        return Err(Gone::Lost(format!("cannot check the session for leftover state: {why}")));
+        return Err(Gone::Lost(format!("cannot check for leftover session state: {why}")));
     }
     let pins = [Pin::Temporary, Pin::Advisory, Pin::Listen, Pin::Cursor, Pin::Prepared];
     let may_lead = match answer.column(0, 0) == Some(b"t") {

@@ -110,7 +110,7 @@ impl Pin {
                 "the session has a loaded library, backup, replication origin or temporary slot"
             }
             Pin::Setting => "the session changed a setting that cannot move to another server",
-            Pin::Code => "the session ran code that may have left state behind",
+            Pin::Code => "the session ran code that may have left session state",
             Pin::Long => "the session prepared a very long statement",
             Pin::Replication => "the client uses a replication connection",
         }

@@ -399,7 +399,8 @@ pub(crate) async fn linked(
             Event::Hold => hold(&relay).await,
             Event::CancelledWait(len) => {
                 tracing::info!(
-                    "PostgreSQL cancelled a commit's wait for standbys: the gateway answers the client once enough nodes have the commit"
+                    "PostgreSQL cancelled a commit's wait for standbys: the gateway answers the \
+                     client once enough nodes hold the commit"
                 );
                 if !worker.world.settled().await {
                     return Box::pin(server_lost::lost(worker, client, server, CUT)).await;

@@ -102,10 +102,10 @@ impl Directive {
     /// The error for unknown words: ignoring them could give the client less than it asked for.
     pub(crate) fn trouble(self) -> Option<Report> {
         let message = "unknown option in a comment for the gateway";
-        let hint = "Use a consistency level, a target or a limit (max_staleness=2s) after \
+        let hint = "Use a consistency level, a destination or a limit (max_staleness=2s) after \
                     \"quorate:\". Consistency levels are strong, read_your_writes, monotonic, \
-                    causal, bounded and eventual. Targets are writer, replica, prefer, nearest, \
-                    node=NAME, and the node roles ha, read, reporting, analytics and dr.";
+                    causal, bounded and eventual. Destinations are writer, replica, prefer, \
+                    nearest, node=NAME, and the node roles ha, read, reporting, analytics and dr.";
         self.wrong.then(|| Report::error("22023", message).hint(hint))
     }
 }
@@ -207,7 +207,7 @@ pub(crate) fn no_token() -> Report {
              write.",
         )
         .hint(
-            "Repeat the statement outside of a transaction block: the gateway then gets the \
+            "Repeat the statement outside a transaction block: the gateway then gets the \
              token from the writer.",
         )
 }

@@ -245,8 +245,8 @@ pub(crate) fn forgotten(client: &Client) -> Report {
     let hint = match client.account.functions().gives_ahead {
         true => HINT_WITH_CACHE,
         false => {
-            "Use INSERT ... RETURNING, or run both statements in one transaction, or set mode = \
-             \"session\" for this role (gateway.pools)."
+            "Use INSERT ... RETURNING, or run both statements in one transaction block, or set \
+             mode = \"session\" for this role (gateway.pools)."
         }
     };
     Report::error("55000", message).detail(detail).hint(hint)

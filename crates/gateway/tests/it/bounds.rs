@@ -211,7 +211,7 @@ async fn connections_before_their_login_have_a_limit(mode: Mode) -> Result<()> {
         silent.push(tcp);
         ensure!(silent.len() < 2 * limits::BEYOND_CLIENTS, "the gateway has no limit");
         if let Err(error) = door.raw().await
-            && error.to_string().contains("too many connections")
+            && error.to_string().contains("too many clients on this node's gateway")
         {
             break error.to_string();
         }

@@ -422,7 +422,7 @@ async fn a_slot_with_missing_changes_is_not_read(mode: Mode) -> Result<()> {
     door.change(|view| view.broken_slots = Arc::new(lacks));
     let answer = decoding.ask("START_REPLICATION SLOT \"s\" LOGICAL 0/0").await?;
     assert_eq!(answer.code(), "55000");
-    assert!(answer.errors[0].message.contains("lacks changes"), "{:?}", answer.errors);
+    assert!(answer.errors[0].message.contains("has a gap"), "{:?}", answer.errors);
     let read = "SELECT active FROM pg_replication_slots";
     assert_eq!(door.value(read).await?, "f");
     door.change(|view| view.broken_slots = Arc::default());

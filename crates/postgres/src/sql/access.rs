@@ -92,7 +92,7 @@ impl Admin {
             pool.renew();
         }
         Ok(match (database, open, role && rights) {
-            (false, ..) => Some("the database postgres was missing: Quorate created it again"),
+            (false, ..) => Some("the database postgres was missing: Quorate recreated it"),
             (_, false, _) => Some(
                 "the database postgres accepted no connections: Quorate opened it for its own role",
             ),

@@ -25,8 +25,8 @@ impl Admin {
             return Ok(None);
         }
         Ok(Some(Archive {
-            waiting: need(&row, 1, "a number of segments")?,
-            oldest_ms: need(&row, 2, "the age of a segment")?,
+            waiting: need(&row, 1, "a number of WAL segments")?,
+            oldest_ms: need(&row, 2, "the age of a WAL segment")?,
             failing: is_true(&row, 3),
         }))
     }

@@ -58,7 +58,7 @@ fn parse(row: &[Option<&str>]) -> Result<(Option<Lsn>, Option<Slot>), Error> {
         Some("logical") => Kind::Logical,
         other => return Err(unreadable("a slot's type", other.unwrap_or("null"))),
     };
-    let pid = text(5).map(|t| t.parse().map_err(|_| unreadable("a pid", t))).transpose()?;
+    let pid = text(5).map(|t| t.parse().map_err(|_| unreadable("a process ID", t))).transpose()?;
     let kept = match text(8) {
         None => Kept::Nothing,
         Some("reserved" | "extended") => Kept::Held,

@@ -37,7 +37,7 @@ impl Admin {
             let rows = self.questions.ask("look for its walreceiver", sql).await?.rows;
             let Some(row) = rows.first() else { return Ok(found) };
             found = true;
-            let pid: i32 = need(row, 0, "a pid")?;
+            let pid: i32 = need(row, 0, "a process ID")?;
             // `pg_terminate_backend` ends only client backends.
             let ours = procfs::process(pid).is_some_and(|p| p.name == "postgres");
             if let Some(pid) = Pid::from_raw(pid).filter(|_| ours) {
@@ -86,7 +86,7 @@ impl Admin {
         let Some(lsn) = received.max(replayed) else {
             return Ok(StandbyPosition::NotYet("the server has replayed nothing yet"));
         };
-        let segment_bytes = need(&row, 3, "the segment size")?;
+        let segment_bytes = need(&row, 3, "the WAL segment size")?;
         let dir = self.options.data_dir.clone();
         let read = move || {
             let tli = timelines::held(&dir, lsn, segment_bytes)?;

@@ -133,7 +133,7 @@ impl Admin {
             if let Status::NotRunning { last_exit } = &*status.borrow() {
                 return Err(Error::NotRunning(last_exit.clone().unwrap_or_default()));
             }
-            if self.questions.row("answer a test query", "SELECT 1").await.is_ok() {
+            if self.questions.row("run a test statement", "SELECT 1").await.is_ok() {
                 return Ok(());
             }
             if Instant::now() > deadline {
@@ -148,9 +148,9 @@ impl Admin {
     /// # Errors
     /// [`Error::Connect`].
     pub async fn warm(&self) -> Result<(), Error> {
-        self.questions.row("answer a test query", "SELECT 1").await?;
-        self.marker.row("answer a test query", "SELECT 1").await?;
-        self.slow.row("answer a test query", "SELECT 1").await.map(drop)
+        self.questions.row("run a test statement", "SELECT 1").await?;
+        self.marker.row("run a test statement", "SELECT 1").await?;
+        self.slow.row("run a test statement", "SELECT 1").await.map(drop)
     }
 
     /// Commits an empty transaction that has an id, without waiting for standbys. Standbys that
@@ -159,7 +159,7 @@ impl Admin {
     /// # Errors
     /// [`Error::Connect`], [`Error::Sql`].
     pub async fn end_an_id(&self) -> Result<(), Error> {
-        self.questions.row("assign a transaction id", "SELECT pg_current_xact_id()").await.map(drop)
+        self.questions.row("assign a transaction ID", "SELECT pg_current_xact_id()").await.map(drop)
     }
 
     /// Records the writer in `quorate.term` by one synchronous transaction. Returns when the
@@ -183,7 +183,7 @@ impl Admin {
              timeline = excluded.timeline, node = excluded.node, at = excluded.at \
              WHERE t.term <= excluded.term RETURNING t.term; COMMIT"
         );
-        let answer = self.marker.ask("write the term's marker", &sql).await?;
+        let answer = self.marker.ask("write the term's first commit", &sql).await?;
         Ok(match (answer.rows.is_empty(), answer.local_only) {
             (true, _) => Marker::Outdated,
             (false, true) => Marker::LocalOnly,
@@ -258,7 +258,7 @@ impl Admin {
     /// [`Error::Connect`], [`Error::Sql`].
     pub async fn wait_event_of(&self, pid: i32) -> Result<Option<String>, Error> {
         let sql = format!("SELECT max(wait_event) FROM pg_stat_activity WHERE pid = {pid}");
-        let row = self.questions.row("report a backend's wait event", &sql).await?;
+        let row = self.questions.row("report a server process's wait event", &sql).await?;
         Ok(row.get(0).map(str::to_owned))
     }
 

@@ -181,10 +181,10 @@ impl Admin {
             Some(file) => timelines::of_file_name(file),
             None => field(&row, 6, "a timeline")?.map(TimelineId).or(Some(identity.timeline)),
         };
-        let receiver: Option<i32> = field(&row, 7, "a pid")?;
+        let receiver: Option<i32> = field(&row, 7, "a process ID")?;
         let walreceiver =
             receiver.map(|pid| WalReceiver { pid, status: row.get(8).map(str::to_owned) });
-        let snapshot_end = need(&row, 16, "a transaction id")?;
+        let snapshot_end = need(&row, 16, "a transaction ID")?;
         // The age of an id is the number of ids assigned since. So this needs no new id.
         let assigned_since: u64 = need(&row, 17, "an age")?;
         let names = |column: usize| {
@@ -202,7 +202,7 @@ impl Admin {
             startup_wait: row.get(9).map(str::to_owned),
             replay: Replay {
                 wait: row.get(13).zip(row.get(9)).map(|(kind, event)| format!("{kind}:{event}")),
-                oldest_pid: field(&row, 14, "a pid")?,
+                oldest_pid: field(&row, 14, "a process ID")?,
                 oldest_ms: age(&row, 15)?,
                 holder,
             },
@@ -230,6 +230,6 @@ fn age(row: &SimpleQueryRow, column: usize) -> Result<Option<u64>, Error> {
 
 /// A process and the age of its transaction, from two columns.
 fn transaction(row: &SimpleQueryRow, column: usize) -> Result<Option<OpenTransaction>, Error> {
-    let (pid, ms) = (field(row, column, "a pid")?, age(row, column + 1)?);
+    let (pid, ms) = (field(row, column, "a process ID")?, age(row, column + 1)?);
     Ok(pid.zip(ms).map(|(pid, ms)| OpenTransaction { pid, ms }))
 }

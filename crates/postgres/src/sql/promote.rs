@@ -96,8 +96,8 @@ impl Admin {
             if let Some(file) = field::<String>(&row, 0, "a WAL file name")? {
                 let bad = || Error::Unreadable { what: "a WAL file name", value: file.clone() };
                 let tli = timelines::of_file_name(&file).ok_or_else(bad)?;
-                let row = self.questions.row("report its next transaction id", next).await?;
-                return Ok((tli, need(&row, 0, "the next transaction id")?));
+                let row = self.questions.row("report its next transaction ID", next).await?;
+                return Ok((tli, need(&row, 0, "the next transaction ID")?));
             }
             if Instant::now() > deadline {
                 return Err(Error::Timeout { what: "the promotion", after: within });

@@ -77,7 +77,7 @@ impl Admin {
         let slot = |row| {
             Ok(Slot {
                 name: need(row, 0, "a slot's name")?,
-                active_pid: field(row, 1, "a pid")?,
+                active_pid: field(row, 1, "a process ID")?,
                 restart_lsn: field(row, 2, "a slot's position")?,
                 lost: is_true(row, 3),
             })
@@ -114,17 +114,17 @@ impl Admin {
     pub async fn settings_catalog(&self) -> Result<Vec<Setting>, Error> {
         let sql = "SELECT name, vartype, min_val, max_val, array_to_string(enumvals, ','), \
              context, unit FROM pg_settings ORDER BY name";
-        let rows = self.questions.ask("list its parameters", sql).await?.rows;
+        let rows = self.questions.ask("list its settings", sql).await?.rows;
         let text = |row: &tokio_postgres::SimpleQueryRow, i| row.get(i).map(str::to_owned);
         let setting = |row| {
             let choices = text(row, 4).unwrap_or_default();
             Ok(Setting {
-                name: need(row, 0, "a parameter's name")?,
-                kind: need(row, 1, "a parameter's type")?,
+                name: need(row, 0, "a setting's name")?,
+                kind: need(row, 1, "a setting's type")?,
                 min: text(row, 2),
                 max: text(row, 3),
                 choices: choices.split(',').filter(|c| !c.is_empty()).map(str::to_owned).collect(),
-                context: need(row, 5, "a parameter's context")?,
+                context: need(row, 5, "a setting's context")?,
                 unit: text(row, 6),
             })
         };

@@ -130,8 +130,8 @@ impl Invitation {
         let mut connection = Connection::open(address, &login).await.map_err(|e| match e {
             quorate_logical::Error::Server { code, .. } if code.starts_with("28") => {
                 Error::Refused(format!(
-                    "{address} rejects the token as used, expired or unknown: check the address, or \
-                     run `quorate region token` again"
+                    "{address} rejects the join token as used, expired or unknown: check the \
+                     address, or run `quorate region token` again"
                 ))
             }
             other => Error::peer(address)(other),

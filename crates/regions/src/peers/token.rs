@@ -36,7 +36,7 @@ impl std::str::FromStr for Token {
             let body = text.trim_start_matches('\u{feff}').strip_prefix(PREFIX)?;
             serde_json::from_slice(&URL_SAFE_NO_PAD.decode(body).ok()?).ok()
         };
-        let why = "cannot read the token: give the whole line from `quorate region token`";
+        let why = "cannot read the join token: give the whole line from `quorate region token`";
         read().ok_or_else(|| Error::Refused(why.to_owned()))
     }
 }

@@ -241,7 +241,7 @@ pub async fn resolve(home: &Home, id: i64, keep: Keep) -> Result<(), Error> {
     let Some((name, key, stored)) = open else {
         return Err(Error::Refused(format!(
             "conflict {id} is not open in this region: see `quorate region conflicts --open` in the \
-             judge region"
+             judge"
         )));
     };
     if keep == Keep::Loser {

@@ -43,7 +43,7 @@ pub(super) fn check(action: &Action) -> Result<(), Error> {
             "a keep-all table rejects UpdateItem: read the item, change it, and put it back",
         )),
         Action::Put(item) if item.contains_key(SIBLINGS) => Err(Error::validation(format!(
-            "the item still has {SIBLINGS}: merge these concurrent values, then remove the attribute"
+            "the item still has {SIBLINGS}: merge these siblings, then remove the attribute"
         ))),
         Action::Put(_) | Action::Delete(_) => Ok(()),
     }

@@ -101,8 +101,8 @@ impl Service {
         let (keepers, layout) = (state.table_keepers(), state.tables.layout.number);
         if keepers.len() < table.n.into() {
             let message = format!(
-                "the table needs {} nodes, but only {} have opened their stores: try again, and see \
-                 `quorate tables status`",
+                "the table needs {} nodes, but only {} have opened their stores of quorum tables: \
+                 try again, and see `quorate tables status`",
                 table.n,
                 keepers.len()
             );

@@ -186,7 +186,7 @@ fn unknown(table: &Table) -> Error {
 
 fn crowded() -> Error {
     Error::validation(format!(
-        "the item has {} concurrent values. Read the item, merge the values, and put the result \
+        "the item has {} siblings. Read the item, merge the siblings, and put the result \
          with its attribute quorate:context",
         limits::SIBLINGS_MAX
     ))

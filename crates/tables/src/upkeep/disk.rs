@@ -56,7 +56,10 @@ impl Upkeep {
             match register(store.me, &*store.engine, &*self.node.cluster).await {
                 Ok(_) => covered = commits,
                 Err(error) => {
-                    tracing::debug!(%error, "cannot renew the token that detects a restored disk");
+                    tracing::debug!(
+                        %error,
+                        "cannot renew the disk token that detects a restored disk"
+                    );
                 }
             }
         }

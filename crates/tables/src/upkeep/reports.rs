@@ -81,7 +81,7 @@ impl Upkeep {
                 Some(format!("cannot store items ({error}): check its disk, then restart the node"))
             }
             None if !store.engine.has_room() => Some(
-                "stores no new items, because its disk is nearly full: free up space".to_owned(),
+                "stores no new items, because its disk is almost full: free up space".to_owned(),
             ),
             None => facts.port.clone().and_then(Result::err),
         };

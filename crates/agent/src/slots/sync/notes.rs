@@ -28,7 +28,10 @@ pub(super) fn read(path: &Path, cluster: &str) -> Notes {
         Ok(bytes) => bytes,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Notes::new(),
         Err(e) => {
-            tracing::warn!(error = %e, "recreating logical slots: cannot read their saved state");
+            tracing::warn!(
+                error = %e,
+                "recreating synchronized slots: cannot read their saved state"
+            );
             return Notes::new();
         }
     };
@@ -36,7 +39,10 @@ pub(super) fn read(path: &Path, cluster: &str) -> Notes {
         Ok(content) if content.cluster == cluster => content.slots,
         Ok(_) => Notes::new(),
         Err(e) => {
-            tracing::warn!(error = %e, "recreating logical slots: their saved state is damaged");
+            tracing::warn!(
+                error = %e,
+                "recreating synchronized slots: their saved state is damaged"
+            );
             Notes::new()
         }
     }

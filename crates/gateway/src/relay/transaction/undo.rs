@@ -59,7 +59,7 @@ impl Relay<'_> {
         let why = Fields::parse(error).map(|fields| (fields.code(), fields.message()));
         // With 25P02 the block had failed before, as the client knows.
         if !matches!(why, Ok(("25P02", _))) {
-            tracing::info!(?why, "the gateway's own query made a client's transaction fail");
+            tracing::info!(?why, "the gateway's own statement made a client's transaction fail");
             self.client.block.untold = true;
         }
     }

@@ -31,7 +31,7 @@ const FAILS: &str = "SELECT 'synchronous_commit may not be lowered so far \
                      (gateway.synchronous_commit_floor)'::int";
 
 /// Fails in place of a command that would read a slot with missing changes.
-const FAILS_FOR_SLOT: &str = "SELECT 'the slot lacks changes (quorate slots)'::int";
+const FAILS_FOR_SLOT: &str = "SELECT 'the slot has a gap (quorate slots)'::int";
 
 /// Reads the connection's `application_name`.
 const READ_NAME: &str = "SELECT pg_catalog.current_setting('application_name')";
@@ -299,12 +299,12 @@ fn broken(sql: &[u8], view: &View) -> Option<Report> {
     if view.unjudged_slots.contains(&name) {
         let report =
             Report::error("55000", format!("replication slot \"{name}\" is not ready yet"));
-        let detail = "The new writer has not yet determined whether the slot lacks changes.";
+        let detail = "The new writer has not yet determined whether the slot has a gap.";
         return Some(report.detail(detail).hint("Reconnect in a moment."));
     }
     let lacks = view.broken_slots.get(&name)?;
     Some(
-        Report::error("55000", format!("replication slot \"{name}\" lacks changes"))
+        Report::error("55000", format!("replication slot \"{name}\" has a gap"))
             .detail(lacks.clone())
             .hint(format!(
                 "Copy the tables again, then acknowledge the gap: quorate slots ack {name}"

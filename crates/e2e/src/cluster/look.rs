@@ -197,7 +197,13 @@ impl Cluster {
 }
 
 /// Errors that a node must log after a long time without a majority.
-const ALONE: [&str; 2] = ["and Quorate sends no other alert", "from all voters, but they have no "];
+const ALONE: [&str; 4] = [
+    "and Quorate sends no other alert",
+    "from all voters, but they have no ",
+    // The same errors in the older program that the upgrade test runs.
+    "unless they go on without it, nobody can write",
+    "hears all voters, and they have no leader",
+];
 
 /// Whether `quorate` itself logged this line with the level ERROR. Lines that it forwards from
 /// PostgreSQL have another format.

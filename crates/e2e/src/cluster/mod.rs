@@ -162,9 +162,11 @@ impl Cluster {
         std::fs::write(&file, if document.is_empty() { "# all defaults" } else { document })?;
         let file = file.to_str().context("a path of /tmp is text")?;
         let args = ["config", "apply", file];
+        // The second text is from the older program that the upgrade test runs.
+        let moved = ["changed meanwhile", "was replaced meanwhile"];
         match self.command(node, &args) {
             // The coordinator moves after a failover. Applying a document twice is harmless.
-            Err(error) if error.to_string().contains("changed meanwhile") => {
+            Err(error) if moved.iter().any(|words| error.to_string().contains(words)) => {
                 self.command_until_done(node, &args)
             }
             answer => answer,

@@ -205,7 +205,7 @@ fn a_stream_goes_on_when_the_writer_is_lost() -> Result<()> {
         // A rewind leaves no slots. Otherwise the node still has the slot from its time as the
         // writer.
         let log = cluster.node(&old)?.log();
-        let anew = log.contains("creates it again: the slot is from an earlier term");
+        let anew = log.contains("recreates it: the slot is from an earlier term");
         let rewound = log.contains("rewinding to=");
         scenario.step(format!("{old} was rewound: {rewound}; made its slot anew: {anew}"));
         ensure!(anew || rewound, "{old} goes on with the slot that it had");
@@ -281,7 +281,7 @@ fn what_cannot_be_shown_to_be_whole_is_told_as_a_gap() -> Result<()> {
     ensure!(has(&told, ["slot cdc", "was not ready, and begins at"]), "{told:?}");
     ensure!(has(&told, ["slot plain", &format!("from {old} to {new}")]), "{told:?}");
     cluster.wait_until(limits::RECOVER, "its reader is refused", || {
-        eager.said().contains("lacks changes").then_some(())
+        eager.said().contains("has a gap").then_some(())
     })?;
     ensure!(eager.rows()?.is_empty(), "a slot that is not whole was read");
     drop(eager);
@@ -325,7 +325,7 @@ fn what_cannot_be_shown_to_be_whole_is_told_as_a_gap() -> Result<()> {
     ensure!(left == "cdc plain stray", "of the former writer only cdc is made anew: {left}");
     // The event may be late, or get lost if the coordinator changes after the switchover.
     let log = cluster.node(&new)?.log();
-    let anew = log.matches("creates it again: the slot is from an earlier term").count();
+    let anew = log.matches("recreates it: the slot is from an earlier term").count();
     ensure!(anew == 1, "{new} created its slot again {anew} times");
     cluster.command_until_done(&old, &["switchover", "--to", &new])?;
     flows(&cluster, &workload)?;

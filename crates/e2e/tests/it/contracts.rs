@@ -370,8 +370,8 @@ fn with_delayed_copy(cluster: &Cluster) -> Result<(String, String)> {
 #[test]
 fn a_delayed_copy_still_has_what_was_dropped() -> Result<()> {
     let scenario = Scenario::new(
-        "a table is dropped, but a copy with the role delayed still has it, serves no clients, and \
-         counts for no commit; without this role the copy catches up at once",
+        "a table is dropped, but a standby with node role delayed still has it, serves no \
+         clients, and counts for no commit; without this role the copy catches up at once",
     );
     let cluster = Cluster::of(3).start()?;
     let (writer, delayed) = with_delayed_copy(&cluster)?;
@@ -450,7 +450,7 @@ fn a_dropped_table_is_taken_from_a_delayed_copy() -> Result<()> {
         local::one(&socket, &sql).ok().filter(|caught_up| caught_up == "t")
     })?;
     let refused = to(&after, "again").map(drop).unwrap_err().to_string();
-    ensure!(refused.contains("a node with the role delayed"), "{refused}");
+    ensure!(refused.contains("a node with node role delayed"), "{refused}");
     cluster.check_logs()
 }
 

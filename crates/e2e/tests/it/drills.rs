@@ -47,7 +47,7 @@ fn a_drill_is_aborted() -> Result<()> {
     let writer = cluster.wait_healthy()?.writer.context("no writer")?;
     let other_node = cluster.others(&writer).swap_remove(0);
     let refused = request(&cluster, &writer, "/api/drill/fault", r#"{"fault":"isolate"}"#)?;
-    ensure!(refused.contains("no drill is under way"), "{refused}");
+    ensure!(refused.contains("no drill is running"), "{refused}");
     let drill = ["drill", "partition", "--yes", "--no-html"];
     let ended = std::thread::scope(|scope| -> Result<_> {
         let drilling = scope.spawn(|| cluster.command(&writer, &drill));

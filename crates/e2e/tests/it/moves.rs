@@ -128,7 +128,7 @@ fn price(said: &[(Instant, String)], kills: &[Instant]) -> Result<Price> {
         let runs_again = whose.contains(" got an error ");
         if runs_again && error.starts_with("the transaction was rolled back: ") && command > BEGIN {
             price.again += 1;
-        } else if !runs_again && error.starts_with("the outcome is not known: ") && command == END {
+        } else if !runs_again && error.starts_with("the outcome is unknown: ") && command == END {
             price.unknown += 1;
         } else {
             bail!("no client should get this error: {line}");
@@ -383,7 +383,7 @@ fn commits_that_are_cut_off_get_a_true_answer() -> Result<()> {
 fn found(cluster: &Cluster) -> u64 {
     let lines = |log: String| {
         let known =
-            |l: &&str| l.contains("COMMIT whose response was lost") && !l.contains("fate=Unknown");
+            |l: &&str| l.contains("COMMIT whose answer was lost") && !l.contains("fate=Unknown");
         log.lines().filter(known).count() as u64
     };
     cluster.nodes().iter().map(|n| lines(n.log())).sum()

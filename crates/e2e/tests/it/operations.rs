@@ -324,7 +324,7 @@ fn rebuilt_and_removed() -> Result<()> {
     ensure!(shown["document"]["nodes"].get(&leaving).is_none(), "{shown}");
     cluster.apply(&writer, &named("suspect_after_ms = 1100\n"))?;
     let answer = cluster.apply(&writer, &named(&format!("suspect_after_ms = 1200\n{part}")))?;
-    ensure!(answer["notes"].to_string().contains("no longer a member"), "{answer}");
+    ensure!(answer["notes"].to_string().contains("no longer in the cluster"), "{answer}");
     cluster.wait_until(limits::RECOVER, "the node is no member and no voter any more", || {
         let status = cluster.status_of(&writer).ok()?;
         let part = status.nodes.contains_key(&leaving) || status.voters.contains(&leaving);

@@ -75,7 +75,7 @@ fn diverged_tail(intent: &str, rewind_works: bool) -> Result<()> {
     if rewind_works {
         ensure!(!cluster.node(&old)?.log().contains("the rewind failed"), "the rewind failed");
     }
-    let way = if rewind_works { "rewinding" } else { "copying the database" };
+    let way = if rewind_works { "rewinding" } else { "copying the data directory" };
     ensure!(cluster.node(&old)?.log().contains(way), "the log of {old} does not tell of {way}");
     Ok(())
 }
@@ -202,7 +202,7 @@ fn a_copy_that_needs_log_to_answer_is_asked_first_what_it_has() -> Result<()> {
     })?;
     let log = cluster.node(&new)?.log();
     ensure!(
-        !log.contains("acknowledged WAL that this writer never sent"),
+        !log.contains("confirmed WAL that this writer never sent"),
         "it counted, and claimed what it was never sent"
     );
     ensure!(log.contains("rejected a diverged standby"), "its tail was not noticed");

@@ -229,7 +229,7 @@ fn a_logical_slot_that_a_failover_lost_is_told_and_does_not_pretend() -> Result<
     let start = ["-S", "cdc", "--start", "-n", "-f", "-"];
     let (_, said) = tool(&cluster, &new, &start)?;
     scenario.step(&said);
-    ensure!(said.contains("lacks changes"), "it was read: {said}");
+    ensure!(said.contains("has a gap"), "it was read: {said}");
     cluster.wait_until(limits::RECOVER, "its state says so", || {
         let report = cluster.command(&new, &["slots"]).ok()?;
         (report["slots"][0]["level"] == "lost").then_some(())

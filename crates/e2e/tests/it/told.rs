@@ -110,8 +110,8 @@ fn a_missing_library_is_reported_before_a_failover() -> Result<()> {
 #[test]
 fn who_is_left_alone_follows_nobody() -> Result<()> {
     let scenario = Scenario::new(
-        "the writer and a standby are lost: the last node reports that it gets no WAL, knows no \
-         writer, and knows no copy's lag",
+        "the writer and a standby are lost: the last node reports that it receives no WAL, knows \
+         no writer, and knows no copy's lag",
     );
     let mut cluster = Cluster::of(3).start()?;
     let writer = cluster.wait_healthy()?.writer.context("no writer")?;
@@ -125,7 +125,7 @@ fn who_is_left_alone_follows_nobody() -> Result<()> {
         let knows_none = status["writer"].is_null() && status["nodes"][last]["lag"].is_null();
         (knows_none && row["doing"] == "detached").then(|| row["because"]["sentence"].to_string())
     })?;
-    ensure!(row.contains("gets no WAL: "), "{row}");
+    ensure!(row.contains("receives no WAL: "), "{row}");
     scenario.step(row);
     Ok(())
 }

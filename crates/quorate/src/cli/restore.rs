@@ -361,7 +361,7 @@ mod tests {
         assert_eq!(time("2026-12-21 13:05"), Target::Time("2026-12-21 13:05+00".to_owned()));
         assert_eq!(time("2026-12-21"), Target::Time("2026-12-21 00:00+00".to_owned()));
         assert_eq!(sought(Some(&exact)), RecoveryTarget::Time(1_797_858_300_000));
-        assert!(target("yesterday 14:00").unwrap_err().contains("like this"));
+        assert!(target("yesterday 14:00").unwrap_err().contains("use a time such as"));
         assert_eq!(time("before-migration"), Target::Name("before-migration".to_owned()));
     }
 }

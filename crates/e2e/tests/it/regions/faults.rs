@@ -306,8 +306,11 @@ fn print_figures(scenario: &Scenario, regions: &Regions, writes: &[Write]) -> Re
             "SELECT format('PostgreSQL %s, %s conflicts, %s parked rows', current_setting('server_version_num'),
                  (SELECT count(*) FROM quorate.conflict), (SELECT count(*) FROM quorate.parked))",
         )?;
-        let logs =
-            region.cluster.nodes().iter().map(|node| node.log().matches("has a gap").count());
+        let logs = region
+            .cluster
+            .nodes()
+            .iter()
+            .map(|node| node.log().matches("the stream has a gap").count());
         scenario.step(format!(
             "{}: {figures}, {} copies after a gap",
             region.name,

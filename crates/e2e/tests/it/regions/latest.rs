@@ -210,8 +210,9 @@ fn both_streams_continue_after_a_failover() -> Result<()> {
         let nodes = slots["carried"]["region_eu"]["nodes"].as_object()?;
         (nodes.values().filter(|node| node["stage"] == "ready").count() == 2).then_some(())
     })?;
-    let gaps =
-        |regions: &Regions| regions["eu"].cluster.nodes()[0].log().matches("has a gap").count();
+    let gaps = |regions: &Regions| {
+        regions["eu"].cluster.nodes()[0].log().matches("the stream has a gap").count()
+    };
     let before = gaps(&regions);
     (0..10).try_for_each(|_| write(&regions))?;
     regions.get_mut("us")?.cluster.kill_quorate(&writer)?;

@@ -83,7 +83,10 @@ fn bad_input_is_refused_and_changes_nothing() -> Result<()> {
     eu.refuses(&["create", "eu", "--database", "postgres"], "use another database")?;
     eu.refuses(&join("EU"), "lower-case letters")?;
     eu.refuses(&join("us"), "belongs or belonged to another region")?;
-    eu.refuses(&["join", &address, "--token", "qr1-", "--name", "eu"], "cannot read the token")?;
+    eu.refuses(
+        &["join", &address, "--token", "qr1-", "--name", "eu"],
+        "cannot read the join token",
+    )?;
     eu.run("INSERT INTO t VALUES (1)")?;
     eu.refuses(&join("eu"), "has rows here")?;
     eu.run("DELETE FROM t; ALTER TABLE t ADD more int")?;

@@ -176,7 +176,8 @@ pub fn warnings(status: &ClusterStatus, fault: Option<&str>) -> Vec<String> {
         ));
     }
     if status.leader.is_none() {
-        warnings.push("this node knows no coordinator: a majority of voters must be up".to_owned());
+        warnings
+            .push("this node knows no coordinator: a majority of the voters must be up".to_owned());
     }
     warnings.extend(waiting(status));
     for (name, member) in &status.nodes {
@@ -186,8 +187,8 @@ pub fn warnings(status: &ClusterStatus, fault: Option<&str>) -> Vec<String> {
         {
             let names = server.pending_restart.join(", ");
             warnings.push(format!(
-                "{name}: changes to {names} take effect at the next restart (`quorate restart \
-                 --rolling`)"
+                "{name}: changes to {names} take effect at PostgreSQL's next restart (`quorate \
+                 restart --rolling`)"
             ));
         }
     }

@@ -529,7 +529,7 @@ async fn install(node: &Node, database: &Database, timeline: TimelineId) -> Outc
     }
     match database.install(timeline).await {
         Ok(()) => Outcome::Done,
-        Err(e) => failed("install the restored database", &e),
+        Err(e) => failed("install the restored data", &e),
     }
 }
 

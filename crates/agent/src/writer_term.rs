@@ -201,7 +201,7 @@ async fn marker_held(node: &Node, term: Term, timeline: TimelineId) -> bool {
         Ok(Marker::Held) => {}
         Ok(Marker::LocalOnly) => return false,
         Ok(Marker::Outdated) => {
-            tracing::error!(%term, "the database records a later term than this node's");
+            tracing::error!(%term, "the table quorate.term records a later term than this node's");
             return false;
         }
         Err(e) => {
@@ -229,12 +229,12 @@ async fn drain(node: &Node, target: Option<NodeId>, over: &Over) -> Result<(), S
     }
     let limit = quorate_core::limits::SWITCHOVER_LAG;
     let end = database.admin.current_flush_lsn().await.map_err(|e| e.to_string())?;
-    let unknown = "the target has not reported its WAL position: try again later";
+    let unknown = "the next writer has not reported its WAL position: try again later";
     let behind = end.bytes_since(target_position(node, target).ok_or(unknown)?);
     if behind > limit {
         return Err(format!(
-            "the target lacks {behind} bytes of WAL, and the limit is {limit} bytes: try again \
-             later"
+            "the next writer lacks {behind} bytes of WAL, and the limit is {limit} bytes: try \
+             again later"
         ));
     }
     match tokio::time::timeout(CHECKPOINT_WAIT, database.admin.checkpoint()).await {
@@ -282,7 +282,7 @@ async fn drain(node: &Node, target: Option<NodeId>, over: &Over) -> Result<(), S
     };
     match tokio::time::timeout(DRAIN_WAIT, caught_up).await {
         Ok(()) => Ok(()),
-        Err(_) => Err(format!("the target did not catch up in {} s", DRAIN_WAIT.as_secs())),
+        Err(_) => Err(format!("the next writer did not catch up in {} s", DRAIN_WAIT.as_secs())),
     }
 }
 

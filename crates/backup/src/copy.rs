@@ -336,7 +336,7 @@ impl Part {
             b'm' => Ok(Self::Begin(MANIFEST.to_owned())),
             b'p' => Ok(Self::Progress),
             b'n' => {
-                let name = take_cstr(&mut &body[..], "the name of an archive");
+                let name = take_cstr(&mut &body[..], "the name of a tar file");
                 let name = String::from_utf8_lossy(name.map_err(quorate_replication::Error::from)?);
                 let file = format!("{name}.zst");
                 let is_number = |oid: &str| oid.bytes().all(|b| b.is_ascii_digit());

@@ -260,7 +260,9 @@ impl Remote {
                 "Check the cloud region, endpoint and credentials in archive.env, and the \
                  bucket's quota."
             }
-            Cause::TooLarge => "Spread the database over tablespaces, or archive to a directory.",
+            Cause::TooLarge => {
+                "Spread the cluster's data over tablespaces, or archive to a directory."
+            }
         }
     }
 }

@@ -331,7 +331,7 @@ fn open_checked(path: &Path) -> Result<(Database, Contents), Error> {
                 String::from_utf8_lossy(FORMAT_NOW),
             ),
         }),
-        None => Err(damaged(path, "the consensus store has no format version")),
+        None => Err(damaged(path, "the consensus store does not name its storage format")),
     }
 }
 

@@ -30,7 +30,7 @@ pub enum Error {
         max: usize,
     },
     /// The node stays a learner because it did not catch up in time.
-    #[error("{node} has joined as a learner but has not caught up: {because}")]
+    #[error("{node} has joined without a vote, and has not caught up: {because}")]
     Behind {
         /// The node.
         node: NodeId,

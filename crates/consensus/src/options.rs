@@ -90,9 +90,9 @@ impl Timing {
 
     fn check(&self) -> Result<(), Error> {
         let because = if self.heartbeat < Duration::from_millis(1) {
-            "the heartbeat interval is below 1 ms"
+            "the Raft heartbeat interval is below 1 ms"
         } else if self.vote_within() <= self.heartbeat {
-            "election_min must be more than two heartbeat intervals"
+            "election_min must be more than two Raft heartbeat intervals"
         } else if self.election_max < self.election_min + Duration::from_millis(4) {
             "election_max must be above election_min"
         } else {

@@ -120,7 +120,10 @@ impl<M: Machine, N: Id> Memory<M, N> {
         for (index, bytes) in &contents.entries {
             let entry: Entry<M, N> = decode(path, &format!("Raft log entry {index}"), bytes)?;
             if entry.log_id.index != *index || expected != *index {
-                return Err(damaged(path, format!("the Raft log has a gap before entry {index}")));
+                return Err(damaged(
+                    path,
+                    format!("the Raft log lacks entries before entry {index}"),
+                ));
             }
             expected = index + 1;
             entries.insert(*index, (entry, bytes.len()));
@@ -552,6 +555,6 @@ mod tests {
         opened.log.disk.write(&write).unwrap();
         opened.log.close();
         let err = open::<State, Number>(&path, Number(1)).err().unwrap();
-        assert!(err.to_string().contains("gap before entry 2"), "{err}");
+        assert!(err.to_string().contains("lacks entries before entry 2"), "{err}");
     }
 }

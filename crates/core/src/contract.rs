@@ -173,7 +173,7 @@ impl Contract {
         match (self.max_lag, self.max_bytes) {
             (None, None) => "no replication lag limit".to_owned(),
             (Some(lag), None) => format!("replication lag of at most {}", seconds(lag)),
-            (None, Some(bytes)) => format!("at most {bytes} bytes behind"),
+            (None, Some(bytes)) => format!("replication lag of at most {bytes} bytes"),
             (Some(lag), Some(bytes)) => {
                 format!("replication lag of at most {} and {bytes} bytes", seconds(lag))
             }

@@ -337,7 +337,7 @@ fn electing(view: &ClusterView<'_>, since: Duration) -> Verdict {
         None => text += "; an unknown amount of the former writer's WAL is lost",
     }
     let because = match authority.pending_replacement() {
-        Some(_) => Because::new("R17", format!("{node} has installed the restored database")),
+        Some(_) => Because::new("R17", format!("{node} has installed the restored data")),
         None => Because::new("R5", text),
     };
     let change = Change::Grant { term, node, reports, because: because.clone() };

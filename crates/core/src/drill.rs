@@ -448,7 +448,7 @@ pub fn judge(drill: Drill, measures: &Measures, course: &Course, targets: &Targe
 fn judge_region(measured: Option<Reconnected>) -> [Check; 2] {
     let repaired = measured.and_then(|m| m.repaired);
     let caught_up =
-        measured.map(|m| format!("{} after the partition ended", Millis(m.catch_up_ms)));
+        measured.map(|m| format!("{} after the network partition ended", Millis(m.catch_up_ms)));
     let differed = repaired.map(|rows| format!("{rows} rows differed"));
     [
         Check {

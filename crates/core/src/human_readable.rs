@@ -39,7 +39,7 @@ impl Job {
             Self::Promote => "promoting PostgreSQL",
             Self::Clone => "copying the data directory",
             Self::Rewind => "rewinding diverged WAL",
-            Self::Install => "installing the restored database",
+            Self::Install => "installing the restored data",
         }
     }
 }

@@ -323,11 +323,13 @@ fn electing(view: &NodeView<'_>) -> Decision {
         return act(actions, Doing::Recovering, "R17", Job::Install.words());
     }
     match (&view.data, view.server) {
-        (Data::Replaced, Server::Down) => {
-            idle(Doing::Frozen, "R17", "a restore has replaced the database: waiting for a writer")
-        }
+        (Data::Replaced, Server::Down) => idle(
+            Doing::Frozen,
+            "R17",
+            "a restore has replaced the cluster's data: waiting for a writer",
+        ),
         (Data::Replaced, _) => {
-            let text = "a restore has replaced the database: stopping PostgreSQL";
+            let text = "a restore has replaced the cluster's data: stopping PostgreSQL";
             act(vec![Action::Fence, Action::StopServer], Doing::Fenced, "R17", text)
         }
         (Data::Missing, _) if first_writer(view) => {

@@ -17,7 +17,7 @@ pub async fn check_restored(node: &Node, timeline: TimelineId) -> Result<Lsn, St
     let database = node.parts.database.as_ref().ok_or("a witness has no data directory")?;
     if replacement::sealed(&database.options) != Some(timeline) {
         return Err(format!(
-            "{me} has no restored database of timeline {timeline}: run `quorate restore --replace` \
+            "{me} has no restored data of timeline {timeline}: run `quorate restore --replace` \
              on {me}'s host"
         ));
     }

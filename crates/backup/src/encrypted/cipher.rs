@@ -70,7 +70,7 @@ fn keys(access: &Access) -> Result<(PathBuf, Vec<Identity>), String> {
         Some(path) => path.clone(),
         None => {
             let named = access.variables().map_err(|e| e.to_string())?.remove(KEY_FILE);
-            named.ok_or("this host has no key")?.into()
+            named.ok_or("this host has no secret key")?.into()
         }
     };
     if path.to_string_lossy().contains("AGE-SECRET-KEY-") {

@@ -51,7 +51,9 @@ fn a_writer_needs_no_secret_and_a_reader_needs_one_key() {
     world.reopen(&[&one, &two], None);
     world.archiver_at(at(3, 5000));
     assert!(world.files().iter().all(|name| name.ends_with(".zst.age")), "{:?}", world.files());
-    for (secret, why) in [(None, "this host has no key"), (Some(&other), "can decrypt the file")] {
+    for (secret, why) in
+        [(None, "this host has no secret key"), (Some(&other), "can decrypt the file")]
+    {
         world.reopen(&[], secret);
         let error = world.refused();
         assert!(error.to_string().contains("02.zst.age is encrypted"), "{error}");

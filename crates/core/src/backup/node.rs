@@ -26,7 +26,7 @@ pub fn choose_node(
         |n: &NodeId| view.status(*n).and_then(|s| s.writer.as_ref()).is_some_and(|w| w.serving);
     let writer = state.authority.writer.filter(|_| state.authority.phase == Phase::Serving);
     let Some(writer) = writer.filter(serves) else {
-        return refused("the cluster has no active writer: try again later".to_owned());
+        return refused("there is no writer now: try again later".to_owned());
     };
     if let Some(named) = spec.from {
         return match named == writer || follows(view, named) {

@@ -500,5 +500,5 @@ fn the_copy_that_matters_least_is_copied() {
     let refused = cluster.chosen(Some("n2")).unwrap_err();
     assert!(refused.contains("but does not stream from the writer now"), "{refused}");
     cluster.status("n1").writer = None;
-    assert!(cluster.chosen(None).unwrap_err().contains("no active writer"));
+    assert!(cluster.chosen(None).unwrap_err().contains("no writer now"));
 }

@@ -148,7 +148,7 @@ fn recovery_cannot(needs: &Needs, recovery: &[Recovery]) -> Vec<String> {
     if let Some(wanted) = needs.recover_within {
         for slow in recovery.iter().filter(|r| r.at_most > wanted) {
             list.push(format!(
-                "A pause of at most {} if {}: the pause can last {}.",
+                "A write pause of at most {} if {}: the pause can last {}.",
                 time_words(wanted),
                 slow.fault,
                 time_words(slow.at_most),
@@ -156,7 +156,7 @@ fn recovery_cannot(needs: &Needs, recovery: &[Recovery]) -> Vec<String> {
         }
     }
     list.push(
-        "The planned recovery times in every case: WAL left to replay, slow disks and slowly \
+        "The planned write pauses in every case: WAL left to replay, slow disks and slowly \
          reconnecting applications add time. `quorate switchover` measures a real pause."
             .to_owned(),
     );

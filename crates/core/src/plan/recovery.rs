@@ -89,7 +89,7 @@ fn recoveries(needs: &Needs, layout: &Layout, timing: Timing) -> Recoveries {
     let words = format!(
         "An election takes up to {}. The coordinator checks the writer within {}, and waits {} for \
          late reports. The promotion takes {}, plus {ROUNDS} round trips of {} to a majority of \
-         voters.",
+         the voters.",
         time_words(election),
         time_words(COORDINATE_EVERY),
         time_words(late),
@@ -147,7 +147,7 @@ fn hung(election: Duration) -> Recovery {
         fault: "the writer's PostgreSQL hangs".to_owned(),
         at_most: HUNG_AFTER + PROBE_EVERY + election,
         because: format!(
-            "PostgreSQL answers no probe for {} (one every {}), and an election follows.",
+            "PostgreSQL does not answer for {} (checked every {}), and an election follows.",
             time_words(HUNG_AFTER),
             time_words(PROBE_EVERY),
         ),
@@ -159,7 +159,7 @@ fn stuck(election: Duration) -> Recovery {
         fault: "the writer's disk hangs".to_owned(),
         at_most: DISK_STUCK_AFTER + PROBE_EVERY + election,
         because: format!(
-            "A write does not finish for {} (checked every {}), and an election follows.",
+            "The disk probe does not finish for {} (checked every {}), and an election follows.",
             time_words(DISK_STUCK_AFTER),
             time_words(PROBE_EVERY),
         ),

@@ -67,7 +67,7 @@ fn archive_and_restore(scenario: &Scenario, kind: Kind, encrypts: bool) -> Resul
 
     if encrypts {
         let refused = cluster.command(&new, &["backup", "verify"]).err().context("it was read")?;
-        ensure!(format!("{refused:#}").contains("this host has no key"), "{refused:#}");
+        ensure!(format!("{refused:#}").contains("this host has no secret key"), "{refused:#}");
     }
     command(&cluster, &new, &[&["backup", "verify"], &key_file[..]].concat())?;
     let into = cluster.dir().join("point");
@@ -159,7 +159,7 @@ fn a_chain_of_incremental_backups_is_restored() -> Result<()> {
     apply("")?;
     write(&cluster, TABLE)?;
     expect("full", "no backup to build on")?;
-    expect("full", "this host has no key")?;
+    expect("full", "this host has no secret key")?;
     let env = format!("QUORATE_ARCHIVE_KEY_FILE={}\n", key.display());
     cluster.nodes().iter().for_each(|node| write_env(node.dir(), &env));
     for (node, answer) in [("n1", 43), ("n2", 44), ("n3", 45)] {

@@ -65,7 +65,7 @@ impl World {
             return self.wake(node);
         }
         if now > drain.until {
-            reign.gave_up = Some("the target did not catch up".to_owned());
+            reign.gave_up = Some("the next writer did not catch up".to_owned());
             reign.drain = None;
             agent.gate.draining = false;
             if reign.own.open && agent.gate.term.is_none() && agent.table.asks(term) {

@@ -515,13 +515,13 @@ impl State {
     fn plan_switchover(&mut self, term: Term, target: Option<NodeId>) -> Applied {
         let authority = &mut self.authority;
         if authority.term != term || authority.phase != Phase::Serving {
-            return Err("the cluster has no active writer: try again after the election".to_owned());
+            return Err("the cluster has no writer now: try again after the election".to_owned());
         }
         if authority.switchover.is_some() {
             return Err("a switchover is under way already".to_owned());
         }
         if target.is_some() && target == authority.writer {
-            return Err("the target is the writer already".to_owned());
+            return Err("the requested node is the writer already".to_owned());
         }
         let holds = |n: &NodeId| authority.rule().is_some_and(|r| r.cohort.contains(n));
         if let Some(target) = target.filter(|t| !holds(t)) {

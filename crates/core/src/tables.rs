@@ -109,7 +109,7 @@ impl Tables {
             }
             TablesChange::Create { name, table, layout, sets } => {
                 self.create(name, Table { created: at, ..(**table).clone() }, *layout, sets)?;
-                event("op-tables", format!("an application created the table {name}"))
+                event("op-tables", format!("an application created the quorum table {name}"))
             }
             TablesChange::Alter { name, before, after } => {
                 let table = self.tables.get_mut(name).filter(|table| *table == &**before);
@@ -118,7 +118,7 @@ impl Tables {
             }
             TablesChange::Drop { name, id } => {
                 self.drop_table(name, *id)?;
-                event("op-tables", format!("an application deleted the table {name}"))
+                event("op-tables", format!("an application deleted the quorum table {name}"))
             }
             TablesChange::Register { node, expect, token, intact } => {
                 self.register(*node, *expect, *token, *intact)

@@ -69,7 +69,7 @@ impl ValidationSpec {
         }
         if self.role.starts_with("quorate") || self.role == "postgres" {
             let problem = "use a role that may only read the data of the query, not a superuser \
-                           or a role of Quorate";
+                           or one of Quorate's database roles";
             bad("role", problem);
         }
         if self.sql.len() > VALIDATION_SQL_BYTES_MAX || self.sql.contains('\0') {

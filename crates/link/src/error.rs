@@ -222,7 +222,7 @@ impl Error {
                 "check that the address is a node's link port (6433 by default), not its gateway \
                  or web port"
             }
-            Error::Listen { .. } => "check the link address in quorate.toml and free the port",
+            Error::Listen { .. } => "check listen.link in quorate.toml and free the link port",
             Error::NoIdentity(_) => "run `quorate join`, or `quorate init` for a new cluster",
             Error::DamagedIdentity { .. } => "restore the file, or rejoin the node",
             Error::File { .. } => "check the owner and permissions of the directory, and its disk",

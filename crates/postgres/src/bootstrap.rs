@@ -129,7 +129,7 @@ pub async fn bootstrap(
     let owner = options.run_as.as_ref();
     let staging = Staging::begin(&options.data_dir, "bootstrapping", owner)?;
     if staging.restarted {
-        tracing::info!("an earlier bootstrap did not finish; starting over");
+        tracing::info!("an earlier creation of the data directory did not finish; starting over");
     }
     private_dir(&options.run_dir, owner)?;
     let password = PasswordFile::write(options, &chosen.superuser_password)?;

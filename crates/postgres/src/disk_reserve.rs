@@ -46,7 +46,7 @@ pub(crate) fn room_at(path: &Path) -> Result<Disk, Error> {
 /// removed.
 pub fn reserved(options: &ServerOptions) -> u64 {
     if let Err(error) = remove(&wal(options).join(FORMER)) {
-        tracing::debug!(%error, "cannot remove the reserve file of an earlier version of Quorate");
+        tracing::debug!(%error, "cannot remove the reserve file of an older version of Quorate");
     }
     fs::symlink_metadata(path(options)).map_or(0, |m| m.len())
 }

@@ -293,10 +293,8 @@ impl Error {
                 "Read PostgreSQL's log file on this node."
             }
             Self::Running(_) => "Stop the server first.",
-            Self::Leftover { .. } => {
-                "Kill the process of the earlier run, then start Quorate again."
-            }
-            Self::Promote { .. } => "Do nothing: the cluster holds another election.",
+            Self::Leftover { .. } => "Kill the process of the earlier run, then restart Quorate.",
+            Self::Promote { .. } => "Do nothing: the coordinator runs another election.",
             Self::Unreadable { .. } => "Report this error with your version of PostgreSQL.",
         }
     }

@@ -215,14 +215,14 @@ impl PastSpan {
         };
         if self.passed {
             return wrong(
-                format!("this standby has replayed beyond the target, up to {last}"),
+                format!("this standby has replayed beyond the requested moment, up to {last}"),
                 "The standby's older data is gone: choose a later moment, or restore a backup.",
             );
         }
         if self.to_come {
             return wrong(
                 match target {
-                    Target::Time(_) => "the target time is in the future".to_owned(),
+                    Target::Time(_) => "the requested moment is in the future".to_owned(),
                     Target::Xid(_) | Target::Lsn(_) | Target::Name(_) => {
                         format!("this standby's WAL ends at {}", self.received)
                     }
@@ -274,7 +274,8 @@ mod tests {
         let error = passed.check(&Target::Lsn(Lsn(5))).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "this standby has replayed beyond the target, up to 0/A (2026-11-30 14:00:00+00)"
+            "this standby has replayed beyond the requested moment, up to 0/A \
+             (2026-11-30 14:00:00+00)"
         );
         let mut early = PastSpan { to_come: true, ..span };
         assert!(early.check(&Target::Time("tomorrow".to_owned())).is_err());

@@ -320,7 +320,7 @@ fn regions(request: &Request, assumed: &mut Vec<String>) -> Result<Vec<String>, 
     if names.len() > REGIONS_MAX {
         return Err(Contradiction::new(
             format!("A plan can have at most {REGIONS_MAX} regions, not {}", names.len()),
-            "Leave out regions that need no standby of their own",
+            "Omit regions that need no standby of their own",
         ));
     }
     Ok(names)

@@ -240,8 +240,8 @@ fn lost(
     };
     let text = match is_replaced(view, record) {
         true => format!(
-            "slot {name} was lost when a restore replaced the database. The consumer, {} ({}), may \
-             have read discarded commits. Copy the tables again, then run `quorate slots \
+            "slot {name} was lost when a restore replaced the cluster's data. The consumer, {} \
+             ({}), may have read discarded commits. Copy the tables again, then run `quorate slots \
              ack {name}`",
             spec.consumer, spec.owner
         ),
@@ -411,7 +411,7 @@ mod tests {
             notes: &BTreeMap::new(),
         });
         let [SlotChange::Lost { gap, .. }] = steps.as_slice() else { panic!("{steps:?}") };
-        assert!(gap.because.sentence.contains("a restore replaced the database"));
+        assert!(gap.because.sentence.contains("a restore replaced the cluster's data"));
     }
 
     #[test]

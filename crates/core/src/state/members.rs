@@ -113,7 +113,7 @@ impl State {
         let (copies, zones) = (left().count(), left().map(|(_, node)| &node.zone));
         if let Some(least) = document.min_copies.filter(|least| usize::from(*least) > copies) {
             let problem = format!(
-                "writes need {least} copies, but only {copies} of the nodes that hold copies \
+                "commits need {least} copies, but only {copies} of the nodes that hold copies \
                  would remain without {name}: use a lower number"
             );
             needs("min_copies".to_owned(), problem);
@@ -121,7 +121,7 @@ impl State {
         let zones = zones.collect::<BTreeSet<_>>().len();
         if let Some(least) = document.min_copy_zones.filter(|least| usize::from(*least) > zones) {
             let problem = format!(
-                "writes need copies in {least} zones, but only {zones} of the zones would remain \
+                "commits need copies in {least} zones, but only {zones} of the zones would remain \
                  without {name}: use a lower number"
             );
             needs("min_copy_zones".to_owned(), problem);

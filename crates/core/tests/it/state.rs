@@ -212,7 +212,7 @@ fn a_switchover_goes_only_to_a_node_of_the_commit_rule() {
     s.authority.rules = vec![rule(1, "a", Policy::Copies(1))];
     assert!(refused(&mut s, switch(None)).contains("no other node"));
     s.authority.phase = Phase::Electing;
-    assert!(refused(&mut s, switch(None)).contains("no active writer"));
+    assert!(refused(&mut s, switch(None)).contains("no writer now"));
 }
 
 #[test]

@@ -438,7 +438,7 @@ fn a_dropped_table_is_taken_from_a_delayed_copy() -> Result<()> {
     let refused = to(&after, "after").map(drop).unwrap_err().to_string();
     ensure!(refused.contains("exists already"), "{refused}");
     let refused = to("2020-01-01 00:00:00+00", "early").map(drop).unwrap_err().to_string();
-    ensure!(refused.contains("has replayed beyond the target"), "{refused}");
+    ensure!(refused.contains("has replayed beyond the requested moment"), "{refused}");
     let refused = to("2120-01-01 00:00:00+00", "late").map(drop).unwrap_err().to_string();
     ensure!(refused.contains("in the future"), "{refused}");
     let refused = to("no time", "none").map(drop).unwrap_err().to_string();

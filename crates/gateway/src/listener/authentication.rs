@@ -114,7 +114,7 @@ pub(crate) async fn confirm(
         return Ok(());
     }
     let report = Report::fatal("28000", format!("role \"{user}\" has changed"));
-    Err(report.hint("Log in again: a lagging standby verified this login.").into())
+    Err(report.hint("Log in again: a standby with replication lag verified this login.").into())
 }
 
 fn unknown(because: String) -> Refused {

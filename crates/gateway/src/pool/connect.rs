@@ -160,7 +160,7 @@ async fn log_in(
         let local =
             worker.world.local().ok_or(Gone::Lost("there is no PostgreSQL on this node".into()))?;
         let Some(fence) = Fence::as_meant(&local, part) else {
-            return Err(Gone::Lost(format!("{node} serves no clients now")));
+            return Err(Gone::Lost(format!("{node} answers no clients now")));
         };
         (Io::Local(LocalStream::connect(&local.socket).await?), Some(fence))
     } else {

@@ -100,7 +100,7 @@ async fn replica_of(worker: &Rc<Worker>, client: &Client, pid: i32) -> Option<Ac
         nodes.extend(asked.is_none_or(|(_, has)| has).then_some(at.node));
     }
     if nodes.len() > 1 {
-        let message = format!("{} may each have a process with ID {pid}", list(&nodes));
+        let message = format!("{} may each have a server process with ID {pid}", list(&nodes));
         let hint =
             format!("Nothing ran. Name the node in a comment: /* quorate: node={} */", nodes[0]);
         return Some(Err(Box::new(Report::error("22023", message).hint(hint))));

@@ -87,18 +87,18 @@ pub(crate) fn allows_writer(client: &Client, group: &Group) -> Result<(), Box<Re
         return Ok(());
     };
     let code = if group.elsewhere { "25006" } else { "57P03" };
-    let report = Report::error(code, "no replica can answer this read-only session now")
+    let report = Report::error(code, "no replica can answer this read-only client now")
         .hint(only_reads.to_string());
     Err(Box::new(match client.is_kept_off_writer() {
         true => report,
         false => report
-            .detail("This session may use the writer only for reads outside transaction blocks."),
+            .detail("This client may use the writer only for reads outside transaction blocks."),
     }))
 }
 
 /// The error for a statement that would pin a read-only client.
 pub(crate) fn keeps_nothing(only_reads: &str) -> Report {
-    Report::error("25006", "a read-only session cannot run this statement")
+    Report::error("25006", "a read-only client cannot run this statement")
         .detail(
             "The statement would pin the client to one server connection, but later statements \
              may run on another.",

@@ -128,7 +128,10 @@ pub(crate) fn settle(options: &ServerOptions, into: &Path, size: u64) -> Result<
     if size > free {
         let (size, free) = (bytes(size), bytes(free));
         return Err(Error::Past {
-            reason: format!("the data needs {size}, but {} has only {free} free", there.display()),
+            reason: format!(
+                "the data directory needs {size}, but {} has only {free} free",
+                there.display()
+            ),
             hint: "Choose a directory on another disk.",
         });
     }

@@ -78,7 +78,7 @@ pub fn check_tablespaces(options: &ServerOptions) -> Result<(), Error> {
     match tablespaces::unknown(&options.data_dir, |_| false) {
         None => Ok(()),
         Some(place) => Err(Error::Past {
-            reason: format!("the database has a tablespace in {}", place.display()),
+            reason: format!("the data directory has a tablespace in {}", place.display()),
             hint: "A restore in place supports no tablespaces: restore with --into, then use pg_dump.",
         }),
     }
@@ -105,7 +105,7 @@ pub fn install(node: &ServerOptions, timeline: TimelineId) -> Result<(), Error> 
     let (dir, data) = (directory(node), &node.data_dir);
     if sealed(node) != Some(timeline) {
         return Err(Error::Past {
-            reason: format!("{} no longer has the restored database", dir.display()),
+            reason: format!("{} no longer has the restored data", dir.display()),
             hint: "Run `quorate restore --replace` again, on this or another node.",
         });
     }

@@ -318,7 +318,7 @@ fn effect(words: &Words) -> Effect {
         ),
         "update" | "delete" if !words.has("where") => Effect::rewrite(
             Lock::Rows,
-            "writes every row, and keeps the old versions until the transaction ends",
+            "writes every row, and keeps the old row versions until the transaction ends",
             "`quorate backfill`: changes rows in portions, one transaction each, and waits \
              while a standby lags",
         ),

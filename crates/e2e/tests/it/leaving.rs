@@ -78,7 +78,7 @@ fn the_last_of_three_starts_a_new_epoch() -> Result<()> {
     }
     let running = cluster.command(survivor, &["recover", "--force-new-epoch", "--yes"]);
     let running = format!("{:#}", running.err().context("recovered while running")?);
-    ensure!(running.contains("stop the node first"), "{running}");
+    ensure!(running.contains("stop Quorate first"), "{running}");
     let received = "SELECT pg_catalog.pg_last_wal_receive_lsn()";
     let end = local::one(&cluster.node(survivor)?.socket_dir(), received)?;
     cluster.kill_quorate(survivor)?;

@@ -158,8 +158,9 @@ pub(super) struct ReplaceAsk {
 async fn replace(State(api): State<Api>, Body(ask): Body<ReplaceAsk>) -> Reply {
     let (ReplaceAsk { timeline, lost_bytes }, node) = (ask, api.node.parts.me);
     let end = backup::check_restored(&api.node, timeline).await.map_err(refused)?;
-    let text =
-        format!("an operator replaces the database with one that {node} restored up to {end}");
+    let text = format!(
+        "an operator replaces the cluster's data with data that {node} restored up to {end}"
+    );
     let because = Because::new("R17", text);
     let term = api.node.parts.consensus.state().authority.term;
     propose(&api, Change::Replace { node, timeline, lost_bytes, because }).await?;

@@ -138,7 +138,7 @@ pub async fn report(api: &Api, id: u64) -> Result<Report, Problem> {
     report.map(|r| *r).ok_or_else(|| {
         refused(format!(
             "{conductor} does not have this report any more: a node keeps only its last \
-             report, and only until a restart. Open the file that `quorate drill` wrote"
+             report, and only until Quorate restarts. Open the file that `quorate drill` wrote"
         ))
     })
 }

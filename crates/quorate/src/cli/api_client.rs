@@ -66,7 +66,7 @@ pub async fn call(global: &Global, mut request: Ask) -> Result<Value> {
             let path = config.control();
             let stream = UnixStream::connect(&path).await.map_err(|e| {
                 Failure::Unreachable(format!(
-                    "node {} is not running (no response at {}: {e}). Start the node with `quorate \
+                    "node {} is not running (no response at {}: {e}). Start Quorate with `quorate \
                      run --dir {}`, or use another node's web port with --url http://host:6434",
                     config.file.name,
                     path.display(),

@@ -191,7 +191,7 @@ async fn take(global: &Global, full: bool) -> Result<()> {
         heard = Instant::now();
         if progress.backup != begun.backup {
             bail!(
-                "the backup stopped because {} restarted: run `quorate backup` again",
+                "the backup stopped because Quorate restarted on {}: run `quorate backup` again",
                 begun.node
             );
         }

@@ -16,8 +16,8 @@ use crate::config::{Config, with_hint};
 /// `quorate delayed …`.
 #[derive(Debug, Clone, clap::Subcommand)]
 pub enum DelayedCommand {
-    /// Start a separate server from a delayed standby's data. The server shows the database at an
-    /// earlier moment, to read or dump deleted data. Run the command on the host of a delayed
+    /// Start a separate server from a delayed standby's data. The server shows the cluster's data
+    /// at an earlier moment, to read or dump deleted data. Run the command on the host of a delayed
     /// standby. The standby itself does not change, so that you can try other moments.
     RollForward(RollForwardArgs),
 }

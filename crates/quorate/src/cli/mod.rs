@@ -196,7 +196,8 @@ pub enum Command {
     Restart {
         /// The node. Default: the node that answers this command.
         node: Option<NodeId>,
-        /// Restart every node: standbys first, then a switchover, then the former writer.
+        /// Restart PostgreSQL on every node: standbys first, then a switchover, then the former
+        /// writer.
         #[arg(long, conflicts_with = "node")]
         rolling: bool,
         /// Seconds to wait for each node.
@@ -246,7 +247,7 @@ pub enum Command {
         #[arg(long)]
         full: bool,
     },
-    /// Restore the database to an earlier moment: beside the cluster, or in place.
+    /// Restore the cluster's data to an earlier moment: beside the cluster, or in place.
     Restore(restore::RestoreArgs),
     /// Restore deleted data from a delayed standby.
     Delayed {

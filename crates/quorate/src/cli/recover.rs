@@ -30,7 +30,7 @@ pub async fn release(node: &Node) -> Result<Json<Value>> {
 pub async fn recover(global: &Global, args: RecoverArgs) -> Result<()> {
     let config = Config::load(global.dir())?;
     if tokio::net::UnixStream::connect(config.control()).await.is_ok() {
-        bail!("node {} is running: stop the node first", config.file.name);
+        bail!("node {} is running: stop Quorate first", config.file.name);
     }
     // The node must not start while the question below waits for its answer.
     let _lock = super::lock::take(&config.dir)?;

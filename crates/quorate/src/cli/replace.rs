@@ -60,14 +60,14 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
         Ok(prepared) => prepared,
         Err(error) => {
             discard_restore(&restored, &dir).await.map_err(hinted)?;
-            return Err(anyhow::Error::context(error, "the cluster's database is unchanged"));
+            return Err(anyhow::Error::context(error, "the cluster's data is unchanged"));
         }
     };
     let answer = match api_client::call(global, Ask::post("/api/backups/replace", body)).await {
         Ok(answer) => answer,
         Err(error) if error.downcast_ref::<Failure>().is_some_and(Failure::is_refusal) => {
             discard_restore(&restored, &dir).await.map_err(hinted)?;
-            return Err(error.context("the cluster's database is unchanged"));
+            return Err(error.context("the cluster's data is unchanged"));
         }
         // The cluster may still accept it, and then needs the restored files.
         Err(error) => {
@@ -85,7 +85,7 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
         return Ok(());
     }
     println!(
-        "{writer} serves the restored database (term {term}). The standbys now copy the data \
+        "{writer} serves the restored data (term {term}). The standbys now copy the data \
          directory."
     );
     if former.exists() {
@@ -111,7 +111,7 @@ fn check(
     }
     let is_pending = status.authority.pending_replacement().is_some_and(|r| r.node == me);
     if is_pending && replacement::sealed(node).is_some() {
-        bail!("{me} is installing a restored database now: see `quorate status`");
+        bail!("{me} is installing the restored data now: see `quorate status`");
     }
     if source.listing.record.cluster != status.cluster_id {
         bail!("the archive belongs to another cluster: restore with --into");

@@ -39,7 +39,7 @@ pub struct RestoreArgs {
     /// A new directory for the restored server, on a disk with space for the whole data directory.
     #[arg(long, value_name = "DIR", required_unless_present = "replace")]
     pub into: Option<PathBuf>,
-    /// Replace the cluster's database with the restored one, and discard all later commits. The
+    /// Replace the cluster's data with the restored data, and discard all later commits. The
     /// command shows the restored data and asks first. This host's node becomes the writer.
     #[arg(long, conflicts_with_all = ["into", "postgres_bin"])]
     pub replace: bool,

@@ -90,7 +90,7 @@ impl Conductor {
             writer: state.authority.writer.unwrap_or(me),
             term: state.authority.term,
             outcome: Outcome::Aborted,
-            sentence: "aborted: the node that ran the drill restarted".to_owned(),
+            sentence: "aborted: Quorate restarted on the node that ran the drill".to_owned(),
             measures: Measures::default(),
             checks: Vec::new(),
         };

@@ -141,7 +141,7 @@ fn figures(record: &Record) -> Vec<(String, &'static str)> {
         (time(m.decision_ms), "until the election chose the next writer"),
         (time(m.promotion_ms), "until the next writer accepted clients"),
         (time(m.first_write_ms), "until the next acknowledged write"),
-        (time(m.whole_ms), "until every node had recovered"),
+        (time(m.whole_ms), "until every node had returned to normal"),
     ];
     figures.extend(timed.into_iter().filter_map(|(value, what)| Some((value?, what))));
     figures.push((m.acknowledged.to_string(), "writes acknowledged"));

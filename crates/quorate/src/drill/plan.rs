@@ -130,7 +130,7 @@ pub fn healthy_writer(status: &ClusterStatus, document: &Document) -> Result<Nod
         && status.authority.cohort().len() > 1
         && document.timing != Timing::Async
     {
-        return Err("commits need only the writer now: start the missing standbys".to_owned());
+        return Err("commits need only the writer now: start the absent standbys".to_owned());
     }
     let word = status.nodes.get(&writer).and_then(|m| m.status.as_ref()?.writer.as_ref());
     let attached = |node: &NodeId| word.is_some_and(|w| w.standbys.contains_key(node));

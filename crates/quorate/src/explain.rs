@@ -80,8 +80,8 @@ pub fn rule_words(rule: &Rule) -> String {
 
 fn writes(status: &ClusterStatus, document: &Document) -> String {
     let held = match document.gateway.hold_ms {
-        0 => "Meanwhile, requests fail at once.".to_owned(),
-        ms => format!("Meanwhile, requests wait at the gateways for up to {}.", time(ms)),
+        0 => "Meanwhile, clients get an error at once.".to_owned(),
+        ms => format!("Meanwhile, clients wait at the gateways for up to {}.", time(ms)),
     };
     let heard = |w: NodeId| status.nodes.get(&w).is_some_and(operate::is_heard);
     match (operate::writes(status), status.writer) {
@@ -251,8 +251,8 @@ fn reads(status: &ClusterStatus, document: &Document) -> String {
     if level == Consistency::Strong {
         return format!(
             "Reads go to the writer and see all commits acknowledged so far. {} can answer reads \
-             that may miss the latest writes of other sessions. SET quorate.consistency = \
-             read_your_writes allows replica reads for a session, role or database.",
+             that may miss the latest commits of other sessions. SET quorate.consistency = \
+             read_your_writes allows reads on replicas for a session, role or database.",
             name_list(replicas)
         );
     }
@@ -531,7 +531,7 @@ mod tests {
         let mut document = careful();
         document.gateway.consistency = Consistency::Strong;
         let told = explain(&good(), &document).reads;
-        let how = "n2 and n3 can answer reads that may miss the latest writes of other sessions. \
+        let how = "n2 and n3 can answer reads that may miss the latest commits of other sessions. \
                    SET quorate.consistency = read_your_writes";
         assert!(told.starts_with("Reads go to the writer and see") && told.contains(how), "{told}");
         document.gateway.read_from = ReadFrom::Replica;
@@ -588,7 +588,7 @@ mod tests {
         assert_eq!(
             told.writes,
             "Probably no node takes writes: n1, the writer of term 3, is silent. Meanwhile, \
-             requests wait at the gateways for up to 10 s."
+             clients wait at the gateways for up to 10 s."
         );
         assert!(told.copies.starts_with("Without a writer"), "{}", told.copies);
     }
@@ -602,7 +602,7 @@ mod tests {
         let told = explain(&status, &careful());
         assert_eq!(
             told.writes,
-            "No node takes writes: term 4: not enough promises. Meanwhile, requests wait at the \
+            "No node takes writes: term 4: not enough promises. Meanwhile, clients wait at the \
              gateways for up to 10 s."
         );
         assert_eq!(told.failure, "An election is under way: term 4: not enough promises.");

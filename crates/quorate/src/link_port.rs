@@ -151,7 +151,7 @@ async fn serve_until_lost(node: Arc<Node>, peer: NodeId, serving: impl Future<Ou
     };
     tokio::select! {
         () = serving => {}
-        () = lost => tracing::debug!(%peer, "closed a stream of a lost node"),
+        () = lost => tracing::debug!(%peer, "closed a stream of a silent node"),
     }
 }
 

@@ -209,7 +209,7 @@ impl Snapshot {
         out.one(
             &counter(
                 "quorate_invariant_breaches",
-                "Violations of safety rules that this node has seen since its process started.",
+                "Violations of safety rules that this node has seen since Quorate started.",
             ),
             breaches as f64,
         )

@@ -361,9 +361,10 @@ fn level(facts: &Facts<'_>) -> Found {
     match by_writer || !gateway.split {
         true => proved("by default, the writer answers all reads"),
         false => unknown(
-            "reads on replicas can miss the latest writes of the application's other sessions",
+            "reads on replicas can miss the latest commits of the application's other sessions",
             "set gateway.consistency = \"strong\" in the cluster document. Lower the consistency \
-             level only for roles whose applications may miss commits (SET quorate.consistency)",
+             level only for database roles whose applications may miss commits \
+             (SET quorate.consistency)",
         ),
     }
 }
@@ -522,8 +523,8 @@ fn add_attested(facts: &Facts<'_>, items: &mut Vec<Item>) {
         (
             "idempotency",
             "applications can retry failed transactions safely",
-            "a transaction that fails with error 40001 did not commit. After error 08007, the \
-             outcome is unknown",
+            "a transaction that fails with SQLSTATE 40001 did not commit. After SQLSTATE 08007, \
+             the outcome is unknown",
             "give each request its own key, so that a retry can detect a committed first attempt. \
              Then set [attested] idempotency",
         ),

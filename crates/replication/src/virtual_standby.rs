@@ -195,7 +195,7 @@ impl VirtualStandby {
             if must_answer || quorum.write.is_some() {
                 out.clear();
                 update(&quorum).put(&mut out);
-                let doing = "sending feedback to the local PostgreSQL";
+                let doing = "sending a status update to the local PostgreSQL";
                 writer.write_all(&out).await.map_err(Error::io(doing))?;
             }
             must_answer = false;

@@ -83,7 +83,7 @@ impl Checks {
             return;
         }
         let end = tree.prefix(end, end.depth);
-        self.depend(now, tree, term, end, "a write that a client read");
+        self.depend(now, tree, term, end, "a commit that a client read");
         let stale = self.acknowledged.values().any(|acknowledged| {
             let before = acknowledged.partition_point(|(at, _)| *at < begun);
             before > 0 && !tree.continues(end, acknowledged[before - 1].1)
@@ -91,7 +91,7 @@ impl Checks {
         if stale {
             self.fail(
                 now,
-                "a read missed a write that a writer acknowledged before the read began",
+                "a read missed a commit that a writer acknowledged before the read began",
             );
         }
     }
@@ -219,7 +219,7 @@ impl Checks {
         }
         self.still_denied(now, tree, log);
         if self.survivors.values().any(|survivor| !tree.continues(log, *survivor)) {
-            let text = "serves without a write that a client has seen";
+            let text = "serves without a commit that a client has seen";
             self.fail(now, &format!("n{} {text} (term {term})", node + 1));
         }
     }

@@ -105,8 +105,8 @@ impl Sum {
             self.events,
         );
         println!(
-            "{} writes acknowledged, {} reads. Writes without an answer: {} reported committed, {} \
-             aborted, {} unknown. {} writers began serving, {} messages lost. Slowest recovery \
+            "{} acknowledged commits, {} reads. Writes without an answer: {} reported committed, \
+             {} aborted, {} unknown. {} writers began serving, {} messages lost. Slowest recovery \
              {:.1} s, {} histories need an operator",
             self.acks,
             self.reads,

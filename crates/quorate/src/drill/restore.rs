@@ -160,7 +160,7 @@ impl RestoreRun {
         let mut running = Box::pin(drill.run());
         let excuse = tokio::select! {
             found = &mut running => return (found, None),
-            () = sleep(LONGEST) => "the restore did not end within a day".to_owned(),
+            () = sleep(LONGEST) => "the restore did not finish within a day".to_owned(),
             () = self.short_of_disk() => format!("{} has little free space", self.node.parts.me),
         };
         self.conductor.abort().await;

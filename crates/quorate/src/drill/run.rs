@@ -148,7 +148,8 @@ impl Run {
         let seconds = lasts(self.wait).as_secs();
         let body = json!({ "number": self.id, "verifier": verifier, "seconds": seconds });
         let staged = self.request(self.plan.writer, "/api/drill/stage", body).await?;
-        let role = staged["role"].as_str().context("the writer returned no role")?.to_owned();
+        let role =
+            staged["role"].as_str().context("the writer returned no database role")?.to_owned();
         let state = self.node.parts.consensus.state();
         let gateways = state.nodes.values().map(|n| n.gateway.clone()).collect();
         Ok(Credentials { role, password, gateways })

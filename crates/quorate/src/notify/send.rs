@@ -72,7 +72,10 @@ impl Address {
 /// The first mistake. The error does not quote the token.
 pub(super) fn check_host(receiver: &Receiver) -> Result<()> {
     if receiver.token.as_ref().is_some_and(|token| HeaderValue::try_from(token).is_err()) {
-        bail!("token contains a line break or another control character: remove the character");
+        bail!(
+            "the setting `token` contains a line break or another control character: remove \
+             the character"
+        );
     }
     if let Some(url) = &receiver.url
         && Address::parse(url)?.tls

@@ -263,7 +263,7 @@ pub fn contracts(status: &ClusterStatus) -> Markup {
         }
         @if !kept.is_empty() {
             details #contracts-kept {
-                summary { (kept.len()) " nodes are within their contracts" } (grouped(&kept))
+                summary { (kept.len()) " standbys are within their contracts" } (grouped(&kept))
             }
         }
     }

@@ -68,7 +68,7 @@ fn by_heartbeat(status: &ClusterStatus) -> Markup {
 
 fn disk(standing: Option<&DiskStanding>) -> Markup {
     let Some(standing) = standing else {
-        return html! { "The free space for WAL is unknown." };
+        return html! { "The free space on the WAL disk is unknown." };
     };
     let (level, word) = match standing.level {
         DiskLevel::Fine => (Level::Good, "enough space"),

@@ -179,7 +179,7 @@ fn no_writer(status: &ClusterStatus) -> String {
     let gone = status.nodes.get(&writer).is_none_or(|m| m.gone);
     let lost = match gone {
         true => format!("No node takes writes: the writer {writer} is down"),
-        false => format!("Probably no node takes writes: the writer {writer} does not answer"),
+        false => format!("Probably no node takes writes: the writer {writer} is silent"),
     };
     match (status.paused, gone) {
         (true, _) => format!("{lost}, and automation is paused."),
@@ -446,7 +446,7 @@ mod tests {
         n1.heard_ms = Some(2500);
         let silent = verdict(&picture);
         assert_eq!(silent.level, Level::Critical);
-        let sentence = "Probably no node takes writes: the writer n1 does not answer.";
+        let sentence = "Probably no node takes writes: the writer n1 is silent.";
         assert_eq!(silent.sentence, sentence);
         assert_eq!(silent.troubles[0].text, "the writer n1 has just stopped sending heartbeats");
         picture.status.nodes.get_mut(&node("n1")).unwrap().gone = true;

@@ -82,7 +82,7 @@ fn split_brain(facts: &Facts<'_>) -> Found {
         Some(broken) => refuted(broken, todo),
         None => proved_if_all_report(
             facts,
-            "no node has seen a violated safety rule since its process started",
+            "no node has seen a violated safety rule since Quorate started",
         ),
     }
 }

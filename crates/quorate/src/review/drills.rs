@@ -35,7 +35,7 @@ pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
     let lag = rehearsed(facts, &[Drill::ReplicaLag]);
     items.add("lag-drill", "sessions see their writes while a replica lags", lag);
     let slots = rehearsed(facts, &[Drill::SlotPileUp]);
-    items.add("slot-drill", "an unread slot does not disturb clients", slots);
+    items.add("slot-drill", "a slot that no consumer reads does not disturb clients", slots);
     backups::add(facts, items);
     let disaster = "you have run a drill for the loss of all nodes but one";
     items.add("disaster-drill", disaster, disaster_drill(facts));

@@ -26,7 +26,7 @@ fn collected(facts: &Facts<'_>) -> Found {
     let todo = "let Prometheus read /metrics of each node. `quorate metrics dashboard` prints a \
                 dashboard";
     let Some(at) = facts.scraped else {
-        return unknown(format!("nothing has read /metrics of {me} since {me} started"), todo);
+        return unknown(format!("nothing has read /metrics of {me} since Quorate started"), todo);
     };
     let age = facts.at.saturating_sub(at);
     let said =

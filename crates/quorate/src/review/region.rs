@@ -29,7 +29,8 @@ pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
     add("region-streams", "this region receives the other regions' changes", streams(region));
     add("region-clocks", "the regions' clocks agree", clocks(region));
     add("region-equal", "the last comparison found no differences", equal(region, facts.at));
-    let calm = || proved("there are no open conflicts or parked rows, and all rules are in force");
+    let calm =
+        || proved("there are no open conflicts or parked rows, and all table rules are in force");
     let attention = problems(region, Rule::RegionAttention).unwrap_or_else(calm);
     add("region-attention", "nothing in this region waits for an operator", attention);
     let title = "applications tolerate concurrent changes in two regions";
@@ -79,7 +80,7 @@ fn equal(region: &RegionSummary, now: u64) -> Found {
     let oldest = region.peers.iter().min_by_key(|(_, peer)| peer.compared_at);
     let Some((name, peer)) = oldest else { return no_peer() };
     let Some(age) = peer.compared_at.map(|at| now.saturating_sub(at)) else {
-        return unknown(format!("no comparison with region {name} has ended yet"), compare);
+        return unknown(format!("no comparison with region {name} has finished yet"), compare);
     };
     let ago = seconds(Duration::from_millis(age));
     let evidence =

@@ -201,7 +201,7 @@ impl Link<'_> {
         Ok(Error::Refused(match tables.is_empty() {
             true => "this region has changed [regions.tables]".to_owned(),
             false => format!(
-                "{} has a different rule or primary key for {}: give all regions the same \
+                "{} has a different table rule or primary key for {}: give all regions the same \
                  [regions.tables]",
                 self.peer.name,
                 list(tables)

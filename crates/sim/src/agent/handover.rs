@@ -32,7 +32,7 @@ impl World {
         let behind = best.map_or(u64::MAX, |at| lsn(flushed).bytes_since(lsn(at)));
         let term = reign.own.term;
         if !follows || behind > limits::SWITCHOVER_LAG {
-            reign.gave_up = Some("the switchover target lags too far behind".to_owned());
+            reign.gave_up = Some("the next writer has too much replication lag".to_owned());
             return self.wake(node);
         }
         reign.drain = Some(Drain { target, until: now + DRAIN_WAIT, end: None });

@@ -159,7 +159,10 @@ impl Store {
     /// Records the first error of the disk.
     pub(crate) fn fail(&self, error: &io::Error) {
         if self.failure.set(error.to_string()).is_ok() {
-            tracing::error!(%error, "the store of quorum tables failed: check the disk, then restart this node");
+            tracing::error!(
+                %error,
+                "the store of quorum tables failed: check the disk, then restart Quorate"
+            );
         }
     }
 

@@ -119,9 +119,9 @@ fn bad_input_is_refused_and_changes_nothing() -> Result<()> {
 
     scenario.step("regions with different rules stop applying");
     eu.apply(&regions.document("eu", other))?;
-    us.wait_status("eu has a different rule or primary key for public.t")?;
+    us.wait_status("eu has a different table rule or primary key for public.t")?;
     eu.run("INSERT INTO t VALUES (1)")?;
-    eu.wait_status("us has a different rule or primary key for public.t")?;
+    eu.wait_status("us has a different table rule or primary key for public.t")?;
     ensure!(us.value("SELECT count(*) FROM t")? == "0");
     us.apply(&regions.document("us", other))?;
     us.wait_for("SELECT count(*) FROM t", "1")?;

@@ -75,7 +75,9 @@ fn repaired(region: &RegionSummary, begun: u64) -> Result<u64, String> {
         return Err("the writer reports no other regions".to_owned());
     }
     match region.peers.iter().find(|(_, peer)| peer.compared_at < Some(begun)) {
-        Some((name, _)) => Err(format!("the comparison with {name} has not ended: raise --wait")),
+        Some((name, _)) => {
+            Err(format!("the comparison with {name} has not finished: raise --wait"))
+        }
         None => Ok(region.peers.values().map(|peer| peer.repaired).sum()),
     }
 }

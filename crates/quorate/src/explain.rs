@@ -144,7 +144,7 @@ fn copies(status: &ClusterStatus, document: &Document) -> String {
     }
     let more = late.len().saturating_sub(LATE_MAX);
     let mut late: Vec<String> = late.into_iter().take(LATE_MAX).map(|(_, told)| told).collect();
-    late.extend((more > 0).then(|| format!("Other lagging standbys: {more}")));
+    late.extend((more > 0).then(|| format!("Other standbys with replication lag: {more}")));
     let late = if late.is_empty() { String::new() } else { format!(". {}", late.join(". ")) };
     let mut cascaded: BTreeMap<NodeId, Vec<NodeId>> = BTreeMap::new();
     for (name, member) in &status.nodes {
@@ -521,7 +521,7 @@ mod tests {
         let copies = "n1 streams WAL to n2, n3, n4, n5, n6, n12, n14, n15 and 26 more, and through \
                       n2 to n8, n9, n10, n38 and n44. n17 ";
         assert!(told.copies.starts_with(copies), "{}", told.copies);
-        assert!(told.copies.contains(". Other lagging standbys: "), "{}", told.copies);
+        assert!(told.copies.contains(". Other standbys with replication lag: "), "{}", told.copies);
         let all = told.writes.len() + told.copies.len() + told.reads.len() + told.failure.len();
         assert!(all < 2000, "{all} bytes");
     }

@@ -96,7 +96,7 @@ const fn rule(
 
 /// All rules. Each `hold` is longer than the cluster's own repair takes.
 pub const RULES: &[AlertRule] = &[
-    rule(Rule::WriterDown, Severity::Critical, 10, 3, "no node accepts writes"),
+    rule(Rule::WriterDown, Severity::Critical, 10, 3, "no node takes writes"),
     rule(Rule::FailoverHappened, Severity::Warning, 0, 0, "a failover replaced the writer"),
     rule(
         Rule::NoMajority,

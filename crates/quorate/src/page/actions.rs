@@ -186,7 +186,7 @@ pub fn consequence(action: Action, picture: &Picture) -> Result<Consequence, Str
             action,
             question: "Resume automation?".to_owned(),
             points: vec![
-                "Quorate immediately holds an election if there is no writer, and makes any \
+                "Quorate immediately runs an election if there is no writer, and makes any \
                  postponed changes to the commit rule."
                     .to_owned(),
             ],
@@ -294,7 +294,7 @@ fn rebuild(node: NodeId, status: &ClusterStatus) -> Result<Consequence, String> 
         if left.len() == 1 { "One data node is left" } else { "These data nodes are left" };
     let mut points = vec![
         format!("{node} deletes its data directory, and copies the data directory from {writer}."),
-        format!("Meanwhile {node} serves no clients. {copies}: {}.", list(&left)),
+        format!("Meanwhile {node} answers no clients. {copies}: {}.", list(&left)),
     ];
     if status.authority.rule().is_some_and(|rule| !rule.is_commit_set(&left)) {
         points.push(format!(

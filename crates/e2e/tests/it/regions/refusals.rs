@@ -96,7 +96,7 @@ fn bad_input_is_refused_and_changes_nothing() -> Result<()> {
     ensure!(state(&eu)? == untouched && state(us)? == before, "a refusal has changed something");
     let other = "'public.t' = { writes = 'anywhere', conflict = 'ask', judge = 'us' }";
     eu.apply(&regions.document("eu", other))?;
-    eu.refuses(&join("eu"), "a different rule for public.t")?;
+    eu.refuses(&join("eu"), "a different table rule for public.t")?;
     eu.apply("timing = 'async'")?;
     eu.refuses(&join("eu"), "regions cannot use")?;
     eu.apply("")?;

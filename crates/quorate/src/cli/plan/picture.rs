@@ -59,7 +59,7 @@ fn rows(plan: &Plan) -> Vec<Vec<String>> {
     for (at, node) in plan.nodes.iter().enumerate() {
         let what = match node.purpose {
             Purpose::Ha if at == 0 => "is the first writer",
-            Purpose::Ha => "counts toward the commit quorum, can become the writer, answers reads",
+            Purpose::Ha => "is in the cohort, can become the writer, answers reads",
             Purpose::Read => "answers reads",
             Purpose::Reporting => "answers reads for reports",
             Purpose::Dr => "survives the loss of all other nodes",

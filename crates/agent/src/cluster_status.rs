@@ -130,7 +130,7 @@ fn nobody_writes(status: &ClusterStatus) -> Option<String> {
                 return None;
             }
             let why = reported.map_or("", |reported| reported.because.sentence.as_str());
-            format!("{name} does not serve: {why}")
+            format!("{name} does not serve. Cause: {why}")
         }
         Some((name, None)) => {
             let member = status.nodes.get(&name);
@@ -290,7 +290,7 @@ pub fn of_slots(status: &ClusterStatus, state: &State) -> Vec<String> {
             false => {
                 format!(
                     "{name} is low on disk space; its PostgreSQL may stop, but the writer keeps \
-                     running: {sentence}"
+                     running. {sentence}"
                 )
             }
         });

@@ -250,7 +250,7 @@ pub struct Document {
     pub level: Level,
     /// Copies of a commit before it is acknowledged, the writer's included. Changes live.
     pub copies: u8,
-    /// Writes stop if fewer copies than this are possible. Unset: 2 with three or more data nodes,
+    /// Commits wait if fewer copies than this are possible. Unset: 2 with three or more data nodes,
     /// 1 with two, so that either can be lost. Changes live.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub min_copies: Option<u8>,
@@ -258,7 +258,7 @@ pub struct Document {
     /// of a whole zone loses no commit. Changes live.
     #[serde(skip_serializing_if = "is_one")]
     pub copy_zones: u8,
-    /// Writes stop if copies in fewer zones than this are possible. Unset: 1, so that writes
+    /// Commits wait if copies in fewer zones than this are possible. Unset: 1, so that writes
     /// continue after the loss of a zone. Changes live.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub min_copy_zones: Option<u8>,

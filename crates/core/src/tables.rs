@@ -139,7 +139,9 @@ impl Tables {
     fn add_key(&mut self, at: u64, id: &str, name: &str) -> Result<(), String> {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
         if !(1..=64).contains(&name.len()) || !name.chars().all(is_plain) {
-            return Err("name the key with 1 to 64 letters, digits, '-', '_' or '.'".to_owned());
+            return Err(
+                "name the access key with 1 to 64 letters, digits, '-', '_' or '.'".to_owned()
+            );
         }
         if self.keys.values().any(|key| key.name == name) {
             return Err(format!("the access key {name} exists already: choose another name"));
@@ -156,7 +158,7 @@ impl Tables {
             return Err(format!("the table {name} exists already"));
         }
         if self.tables.len() >= TABLES_MAX {
-            return Err(format!("a cluster has at most {TABLES_MAX} tables: delete one"));
+            return Err(format!("a cluster has at most {TABLES_MAX} quorum tables: delete one"));
         }
         if !self.layout.rings.contains_key(&table.n) {
             self.layout.add_ring(layout, table.n, sets)?;

@@ -53,20 +53,18 @@ pub fn check(history: &History<Action>) -> Report {
     for (index, operation) in history.operations.iter().enumerate() {
         let Action::Transaction { id, at_commit } = operation.action else { continue };
         if tried.insert(id, index).is_some() {
-            report.inconclusive(format!("{id} was written twice"));
+            report.inconclusive(format!("clients wrote {id} twice"));
         }
         let there = held.contains(&id);
         let words = match (operation.outcome, at_commit) {
-            (Outcome::Ok, _) if !there => "was reported as committed, but its row is missing",
-            (Outcome::Failed, true) if there => {
-                "was reported at its COMMIT as rolled back, but its row exists"
-            }
+            (Outcome::Ok, _) if !there => "as committed, but its row is missing",
+            (Outcome::Failed, true) if there => "as rolled back at its COMMIT, but its row exists",
             (Outcome::Failed, false) if there => {
-                "was reported before its COMMIT as rolled back, but its row exists"
+                "as rolled back before its COMMIT, but its row exists"
             }
             _ => continue,
         };
-        let words = format!("transaction {id} {words} ({})", operation.note);
+        let words = format!("the cluster reported transaction {id} {words} ({})", operation.note);
         report.broken(Anomaly::WrongAnswer, vec![index], words);
     }
     for id in held.iter().filter(|id| !tried.contains_key(id)) {

@@ -47,7 +47,7 @@ pub fn check(history: &History<Action>) -> Report {
         let most = begun.before(operation.completed.0 + 1);
         if count < least || count > most {
             let words = format!(
-                "{count} was read at {}, but only {least} to {most} is possible",
+                "a client read {count} at {}, but only {least} to {most} is possible",
                 operation.completed
             );
             report.broken(Anomaly::WrongCount, vec![index], words);

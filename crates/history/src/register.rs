@@ -127,7 +127,7 @@ fn origins(history: &History<Action>, report: &mut Report) {
         if let Action::Write { key, value } = operation.action
             && written.insert((key, value), operation.outcome).is_some()
         {
-            report.inconclusive(format!("{value} was written to {key} twice"));
+            report.inconclusive(format!("clients wrote {value} to {key} twice"));
         }
     }
     for (index, operation) in history.done() {
@@ -254,7 +254,7 @@ impl<'a> Sweep<'a> {
         if let Action::Take(token) = operation.action {
             match self.tokens.get(&token) {
                 Some(floor) => own.join(floor),
-                None => report.inconclusive(format!("token {token} was used and never issued")),
+                None => report.inconclusive(format!("a client used unissued token {token}")),
             }
         }
     }
@@ -332,5 +332,5 @@ fn crossings(mut rows: Vec<Row<'_>>) -> Vec<(Row<'_>, Row<'_>)> {
 }
 
 fn fork(keys: &[i64], a: &Row<'_>, b: &Row<'_>) -> String {
-    format!("{keys:?} was read as {:?} from {}, and as {:?} from {}", a.0, a.2, b.0, b.2)
+    format!("clients read {keys:?} as {:?} from {}, and as {:?} from {}", a.0, a.2, b.0, b.2)
 }

@@ -176,7 +176,7 @@ impl ServerCertVerifier for NodeVerifier {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::Error::General("only TLS 1.3 is supported".into()))
+        Err(rustls::Error::General("Quorate supports only TLS 1.3".into()))
     }
 
     fn verify_tls13_signature(
@@ -243,7 +243,7 @@ impl ServerCertVerifier for PinVerifier {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::Error::General("only TLS 1.3 is supported".into()))
+        Err(rustls::Error::General("Quorate supports only TLS 1.3".into()))
     }
 
     fn verify_tls13_signature(
@@ -288,7 +288,7 @@ impl ClientCertVerifier for ProofOnly {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::Error::General("only TLS 1.3 is supported".into()))
+        Err(rustls::Error::General("Quorate supports only TLS 1.3".into()))
     }
 
     fn verify_tls13_signature(

@@ -276,8 +276,8 @@ impl Error {
                  directory. Load the old data through a gateway, with pg_dump or a subscription."
             }
             Self::Ahead { .. } => {
-                "Quorate checks again by itself. If this message persists for minutes, the data \
-                 belongs to another cluster: move the directory away and restart Quorate."
+                "Quorate checks again by itself. The data belongs to another cluster if this \
+                 message persists for minutes: move the directory away and restart Quorate."
             }
             Self::Place { .. } => {
                 "Run the `install` command on this host; PostgreSQL then starts by itself."

@@ -364,7 +364,7 @@ fn create(words: &Words) -> Effect {
             },
             false => Effect::rewrite(
                 Lock::Writes,
-                "reads the whole table and writes the index",
+                "reads the whole table and builds an index",
                 "CREATE INDEX CONCURRENTLY",
             ),
         };

@@ -319,7 +319,7 @@ fn failure(status: &ClusterStatus) -> String {
             };
             format!(
                 "The next writer is {next} if {writer} fails. The election needs a majority of {}. \
-                 The new writer answers clients only after {writer} has stopped: its process is \
+                 The next writer answers clients only after {writer} has stopped: its process is \
                  gone, or its lease of {lease} has expired.",
                 list(&status.voters)
             )
@@ -492,8 +492,8 @@ mod tests {
         assert_eq!(
             told.failure,
             "The next writer is the standby with the most advanced WAL, now n2, if n1 fails. The \
-             election needs a majority of n1, n2 and n3. The new writer answers clients only after \
-             n1 has stopped: its process is gone, or its lease of 1.5 s has expired."
+             election needs a majority of n1, n2 and n3. The next writer answers clients only \
+             after n1 has stopped: its process is gone, or its lease of 1.5 s has expired."
         );
         assert_eq!(told.worries, Vec::<String>::new());
     }

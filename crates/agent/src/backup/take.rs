@@ -81,7 +81,7 @@ async fn run_one(node: Arc<Node>, database: Arc<Database>, backup: BackupId, wan
         Ok(Taken { record, why_full }) => {
             let kind = match (record.parent, why_full) {
                 (Some(parent), _) => format!("; the backup builds on backup {parent}"),
-                (None, Some(why)) => format!("; the backup is a full one: {why}"),
+                (None, Some(why)) => format!(". The backup is a full one: {why}"),
                 (None, None) => String::new(),
             };
             let (size, stored) = (bytes(record.bytes), bytes(record.stored));

@@ -49,8 +49,8 @@ pub async fn join(node: &Node, name: &str, address: &str, token: &str) -> Result
         (node.parts.consensus.state().document().regions.tables, invitation.rules());
     if let Some(table) = ours.keys().find(|table| ours.get(*table) != theirs.get(*table)) {
         return Err(Error::Refused(format!(
-            "the other regions have a different table rule for {table}. To adopt the other \
-             regions' rules, remove [regions.tables] from the local cluster document"
+            "the other regions have a different table rule for {table}. Remove [regions.tables] \
+             from the local cluster document to adopt the other regions' rules"
         )));
     }
     invitation.check(&home).await?;

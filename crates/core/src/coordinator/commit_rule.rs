@@ -243,7 +243,7 @@ fn explain(current: &Rule, cohort: &BTreeSet<NodeId>, policy: &Policy) -> String
             format!("commits need copies on {copies} of {of}, in {zones} zones")
         }
         Policy::WriterOnly => {
-            format!("commits need the writer's copy only; failover candidates are {of}")
+            format!("commits need the writer's copy only; the cohort is {of}")
         }
     };
     if !joined.is_empty() {

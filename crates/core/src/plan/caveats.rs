@@ -44,8 +44,8 @@ fn commits_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
             loss_time(needs, commits.loss_bytes),
         )),
         Timing::SemiSync => list.push(format!(
-            "Zero loss in every case: after {} without a standby, commits need only the writer's \
-             copy. A failover may then lose up to {loss} of WAL ({}).",
+            "Zero loss in every case: commits need only the writer's copy after {} without a \
+             standby. A failover may then lose up to {loss} of WAL ({}).",
             time_words(Duration::from_millis(Document::default().semi_sync_timeout_ms)),
             loss_time(needs, commits.loss_bytes),
         )),

@@ -150,8 +150,8 @@ fn lossy(needs: &mut Needs, layout: &Layout) -> CommitRule {
     if nearest <= limit {
         let because = format!(
             "A failover may lose {loss}. Waiting for the nearest standby adds {nearest_words} \
-             (limit {limit_words}), and loses nothing while a standby is streaming. After {} \
-             without a standby, commits need only the writer's copy.",
+             (limit {limit_words}), and loses nothing while a standby is streaming. Commits need \
+             only the writer's copy after {} without a standby.",
             time_words(Duration::from_millis(Document::default().semi_sync_timeout_ms)),
         );
         return rule(Timing::SemiSync, because);

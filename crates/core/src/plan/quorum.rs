@@ -57,7 +57,7 @@ impl Quorum {
         }
         if down >= nodes {
             return no(
-                format!("With {down} of {nodes} nodes down, no node remains"),
+                format!("No node remains with {down} of {nodes} nodes down"),
                 "Use a smaller --down",
             );
         }
@@ -282,7 +282,7 @@ fn down(q: &Quorum, with: WithDown) -> String {
         false => format!("STOP (need {need})"),
     };
     let mut text = format!(
-        "With {} of {} nodes permanently lost, {left} remain: reads {}, writes {}",
+        "The permanent loss of {} of {} nodes leaves {left}: reads {}, writes {}",
         q.down,
         q.nodes,
         end(with.reads, q.read),

@@ -128,7 +128,7 @@ fn summary(needs: &Needs, layout: &Layout, usable: u64, needed: usize) -> ReadCa
     );
     let plain = matches!(kind, Reads::Fresh | Reads::Stale(_));
     if plain && extra == 0 {
-        because += " The `ha` nodes are enough for these reads.";
+        because += " The `ha` nodes are enough for the planned reads.";
     } else if plain {
         let answer = if extra == 1 { "answers" } else { "answer" };
         because += &format!(" {extra} of the nodes {answer} only reads.");

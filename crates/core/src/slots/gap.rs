@@ -230,8 +230,8 @@ fn lost(
              slots drop {name}`)"
         ),
         Cause::Unready => format!(
-            "slot {name} was lost in the change of writer from {} to {me}. The slot was \
-             synchronized to {me}, but {why}",
+            "slot {name} was lost in the change of writer from {} to {me}. Quorate had \
+             synchronized the slot to {me}, but {why}",
             record.node
         ),
         Cause::Moved | Cause::Budget | Cause::Person => {

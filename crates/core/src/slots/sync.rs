@@ -130,7 +130,7 @@ pub fn refusal(document: &Document, me: NodeId, major: u32) -> Option<&'static s
     if major < CARRY_MAJOR_MIN {
         Some("logical decoding on standbys needs PostgreSQL 16 or later")
     } else if document.timing == Timing::Async {
-        Some("with timing = \"async\", a failover may lose WAL that a consumer has read")
+        Some("timing = \"async\" lets a failover lose WAL that a consumer has read")
     } else if !spec.counts(document.timing) {
         Some("this node cannot become the writer, or does not count toward the commit quorum")
     } else if spec.feedback == Some(false) {

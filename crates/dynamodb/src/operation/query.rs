@@ -165,7 +165,7 @@ fn compare(comparator: Comparator, value: Value) -> Result<Test, Error> {
 
 fn unsupported() -> Error {
     Error::validation(
-        "this condition is not supported: compare keys with values by =, <, <=, >, >=, BETWEEN or \
-         begins_with, and use one AND at most",
+        "Quorate does not support this condition: compare keys with values by =, <, <=, >, >=, \
+         BETWEEN or begins_with, and use one AND at most",
     )
 }

@@ -74,9 +74,9 @@ fn invalid_key_conditions_are_rejected() {
         ("pk = :0 AND a = :0", "not a key attribute"),
         ("pk = :0 AND pk = :0", "only one condition"),
         ("pk = :0 AND sk = :0", "must have type B"),
-        ("pk = :0 OR sk = :0", "not supported"),
-        ("pk = :0 AND sk <> :0", "not supported"),
-        ("pk = :0 AND sk = a", "not supported"),
+        ("pk = :0 OR sk = :0", "does not support"),
+        ("pk = :0 AND sk <> :0", "does not support"),
+        ("pk = :0 AND sk = a", "does not support"),
         ("pk.a = :0", "nested path"),
     ] {
         assert_invalid(span(text, &json!(["p"]), json!({})), part);

@@ -49,8 +49,8 @@ pub(crate) fn report(worker: &Worker) -> Option<Report> {
         Report::error("53100", "writes have stopped: the writer's disk is almost full")
             .detail(facts.to_owned())
             .hint(
-                "Reads continue. To free space, SET quorate.allow_writes_when_full = on, then DROP \
-                 or TRUNCATE. Run quorate slots to see which slots keep WAL.",
+                "Reads continue. SET quorate.allow_writes_when_full = on, then DROP or TRUNCATE \
+                 to free space. Run quorate slots to see which slots keep WAL.",
             ),
     )
 }

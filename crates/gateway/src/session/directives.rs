@@ -258,8 +258,9 @@ pub(crate) fn wrong_value(name: &[u8], value: &[u8], worker: &Worker) -> Option<
         disk_full::SETTING => (disk_full::flag(value).is_some(), "Use on or off."),
         _ => (
             false,
-            "The gateway's settings are quorate.consistency, read_from, max_staleness, token, \
-             sticky_key and allow_writes_when_full.",
+            "The gateway's settings are quorate.consistency, quorate.read_from, \
+             quorate.max_staleness, quorate.token, quorate.sticky_key and \
+             quorate.allow_writes_when_full.",
         ),
     };
     if good {

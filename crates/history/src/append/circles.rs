@@ -152,15 +152,15 @@ impl Search<'_> {
             let (to, (key, element)) = (edge.to, edge.about);
             match edge.kind {
                 WriteWrite => format!(
-                    "T{from} before T{to}: T{to}'s append of {element} to {key} followed its own"
+                    "T{from} before T{to}: T{to}'s append of {element} to {key} followed T{from}'s"
                 ),
                 WriteRead => {
-                    format!("T{from} before T{to}: T{to} saw its append of {element} to {key}")
+                    format!("T{from} before T{to}: T{to} saw T{from} append {element} to {key}")
                 }
                 ReadWrite => format!(
-                    "T{from} before T{to}: it did not see T{to}'s append of {element} to {key}"
+                    "T{from} before T{to}: T{from} did not see T{to}'s append of {element} to {key}"
                 ),
-                Time => format!("T{from} before T{to}: it had ended when T{to} began"),
+                Time => format!("T{from} before T{to}: T{from} had ended when T{to} began"),
             }
         });
         let steps: Vec<_> = steps.collect();

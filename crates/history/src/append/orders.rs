@@ -64,7 +64,7 @@ impl<'a> Orders<'a> {
                 let again = |s: &Step| matches!(s, Step::Append(k, _) if *k == key);
                 let last = !steps[i + 1..].iter().any(again);
                 if self.writes.insert((key, element), Write { by, last }).is_some() {
-                    report.inconclusive(format!("{element} was appended to {key} twice"));
+                    report.inconclusive(format!("clients appended {element} to {key} twice"));
                 }
             }
         }
@@ -125,7 +125,7 @@ impl<'a> Orders<'a> {
             let longest = self.order[&seen.key];
             if !longest.starts_with(seen.list) {
                 let words = format!(
-                    "{} was read as {} and as {}: no order of its elements explains both",
+                    "clients read {} as {} and as {}: no order of its elements explains both",
                     seen.key,
                     quoted(seen.list),
                     quoted(longest)
@@ -140,7 +140,7 @@ impl<'a> Orders<'a> {
         for (key, list) in &self.order {
             let distinct: BTreeSet<_> = list.iter().collect();
             if distinct.len() < list.len() {
-                let words = format!("{key} was read as {}", quoted(list));
+                let words = format!("a client read {key} as {}", quoted(list));
                 report.broken(Anomaly::Duplicate, Vec::new(), words);
             }
         }
@@ -156,7 +156,8 @@ impl<'a> Orders<'a> {
             for (place, element) in list.iter().enumerate() {
                 let Some(write) = self.writes.get(&(key, *element)).copied() else {
                     if reported.insert((key, *element)) {
-                        let words = format!("{element} was read in {key}, but nobody appended it");
+                        let words =
+                            format!("a client read {element} in {key}, but nobody appended it");
                         report.broken(
                             Anomaly::FromNowhere,
                             vec![by],
@@ -171,7 +172,7 @@ impl<'a> Orders<'a> {
                 }
                 if outcome == Outcome::Failed && reported.insert((key, *element)) {
                     let words = format!(
-                        "T{} was rolled back, but its append of {element} to {key} was read",
+                        "T{} was rolled back, but a client read its append of {element} to {key}",
                         write.by
                     );
                     report.broken(
@@ -182,7 +183,7 @@ impl<'a> Orders<'a> {
                 }
                 if place + 1 == list.len() && !write.last && write.by != by {
                     let words = format!(
-                        "{key} was read with {element} at its end, but T{} appended more to it",
+                        "a client read {key} ending in {element}, but T{} appended more to it",
                         write.by
                     );
                     report.broken(
@@ -220,7 +221,7 @@ impl<'a> Orders<'a> {
                         self.with_transaction(words, write.by),
                     );
                 }
-                None => report.inconclusive(format!("{key} was not read at the end")),
+                None => report.inconclusive(format!("no client read {key} at the end")),
             }
         }
     }
@@ -239,7 +240,7 @@ impl<'a> Orders<'a> {
             let ended = self.history.operations[write.by].ended();
             if ended.is_some_and(|end| end < operation.invoked) && write.by != *by {
                 let words = format!(
-                    "{key} was read as {}, without an earlier append of T{}",
+                    "a client read {key} as {}, without an earlier append of T{}",
                     quoted(list),
                     write.by
                 );

@@ -47,8 +47,8 @@ async fn address(State(api): State<Api>, Body(ask): Body<AddressAsk>) -> Reply {
         state.nodes.get(&name).ok_or_else(|| refused(format!("there is no node {name}")))?;
     if !is_host(&ask.host) || ask.link_port == Some(0) {
         return Err(refused(
-            "give only the host's name or address, such as db4 or 10.0.0.4. If the link port has \
-             changed, set link_port (--link-port)",
+            "give only the host's name or address, such as db4 or 10.0.0.4. Set link_port \
+             (--link-port) if the link port has changed",
         ));
     }
     let node = moved(known, &ask.host, ask.link_port);

@@ -43,7 +43,7 @@ pub enum AlertsCommand {
         #[arg(long)]
         node: Option<String>,
     },
-    /// Print an alert's runbook: the steps to take. Without a name, list all alerts.
+    /// Print an alert's runbook: the steps to take. List all alerts if you give no name.
     Runbook {
         /// The alert, such as lag-over-contract.
         name: Option<String>,

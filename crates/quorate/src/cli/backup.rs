@@ -43,8 +43,8 @@ pub enum BackupCommand {
         /// The restore point's name, such as before-migration.
         name: String,
     },
-    /// Remove the backups and the WAL that no restore needs. Quorate also removes expired files
-    /// daily.
+    /// Remove expired files: the backups and the WAL that no restore needs. Quorate also removes
+    /// expired files daily.
     Expire {
         /// Only list the backups and the WAL that the command would remove.
         #[arg(long)]

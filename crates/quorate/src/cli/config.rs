@@ -98,8 +98,8 @@ pub async fn config(global: &Global, command: ConfigCommand) -> Result<()> {
 }
 
 /// A failed command in a pipe gives an empty document, which would remove all access rules.
-const EMPTY: &str = "the cluster document is empty, so Quorate changed nothing. To reset all \
-                     settings, apply a cluster document that has only a comment";
+const EMPTY: &str = "the cluster document is empty, so Quorate changed nothing. A cluster \
+                     document with only a comment resets all settings";
 /// Most names in the note about settings that a document resets.
 const RESET_NAMES_MAX: usize = 20;
 /// Versions requested at once: all stored versions may be too large for one answer.

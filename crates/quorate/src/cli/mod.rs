@@ -281,7 +281,7 @@ pub enum Command {
     /// Print the cluster's CA certificate, with which applications verify gateways (`sslrootcert`).
     Ca,
     /// Correct the address of a node that the other nodes do not reach any more. First set
-    /// `advertise` in that node's quorate.toml and restart Quorate there.
+    /// `advertise` in the node's quorate.toml and restart Quorate there.
     Address {
         /// The node.
         node: NodeId,
@@ -523,7 +523,7 @@ pub enum SlotsCommand {
     },
     /// Acknowledge the gap of a lost or dropped slot, once its consumer has copied the tables again
     /// or is about to.
-    /// Gateways then let consumers use a new slot of that name.
+    /// Gateways then let consumers use a new slot with the same name.
     Ack {
         /// The slot.
         name: String,

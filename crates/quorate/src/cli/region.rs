@@ -96,9 +96,9 @@ pub enum RegionCommand {
 #[derive(Debug, Clone, Copy, ValueEnum, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Keep {
-    /// The current row.
+    /// The current row version.
     Current,
-    /// The losing row.
+    /// The losing row version.
     Loser,
 }
 

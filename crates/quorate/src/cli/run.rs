@@ -212,7 +212,7 @@ pub(super) fn server_options(config: &Config) -> Result<ServerOptions> {
     if released_mark(&home).exists() {
         bail!(
             "`quorate standalone` released the data directory {}, and Quorate no longer manages \
-             that directory. To use this host again, choose another --dir",
+             that directory. Choose another --dir to use this host again",
             home.display()
         );
     }

@@ -344,7 +344,7 @@ mod tests {
         let n1 = status.nodes.get_mut(&node("n1")).unwrap();
         n1.heard_ms = Some(10);
         n1.status.as_mut().unwrap().writer.as_mut().unwrap().serving = false;
-        assert!(told(&status)[0].contains("n1 does not serve: "), "{:?}", told(&status));
+        assert!(told(&status)[0].contains("n1 does not serve. "), "{:?}", told(&status));
         (status.writer, status.leader) = (None, None);
         assert!(told(&status)[0].ends_with("n1 cannot reach a majority of the voters"));
     }

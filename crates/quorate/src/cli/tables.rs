@@ -40,7 +40,7 @@ pub enum TablesCommand {
 pub enum KeyCommand {
     /// Create an access key for all tables, and print its secret once.
     Create {
-        /// A label for the key, such as the application's name.
+        /// A name for the key, such as the application's name.
         name: String,
     },
     /// Make an access key invalid.

@@ -175,7 +175,7 @@ fn constraint(part: &Part<'_>) -> Effect {
     }
     Effect::rewrite(
         Lock::All,
-        "reads the whole table and writes an index",
+        "reads the whole table and builds an index",
         "CREATE UNIQUE INDEX CONCURRENTLY, then ADD CONSTRAINT … USING INDEX",
     )
 }
@@ -199,7 +199,7 @@ fn column(part: &Part<'_>) -> Effect {
     if part.has("unique") || part.has_run(&["primary", "key"]) {
         return Effect::rewrite(
             Lock::All,
-            "reads the whole table and writes an index",
+            "reads the whole table and builds an index",
             "add the column, then CREATE UNIQUE INDEX CONCURRENTLY and ADD CONSTRAINT … USING \
              INDEX",
         );

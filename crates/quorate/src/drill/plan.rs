@@ -378,7 +378,7 @@ pub(super) fn intent(drill: Drill) -> &'static str {
         }
         Drill::ReplicaLag => {
             "A standby stops replaying. Every session still sees its own writes, because its reads \
-             go to other servers until the standby has caught up."
+             go to other nodes until the standby has caught up."
         }
         Drill::SlotPileUp => {
             "The writer gets a replication slot that nobody reads. The drill shows how fast WAL \

@@ -174,8 +174,7 @@ pub fn consequence(action: Action, picture: &Picture) -> Result<Consequence, Str
             question: "Pause automation?".to_owned(),
             points: vec![
                 "Reads and writes continue.".to_owned(),
-                "While automation is paused, no standby takes over from a failed writer."
-                    .to_owned(),
+                "The pause stops failovers: no standby takes over from a failed writer.".to_owned(),
                 "The commit rule stays the same if standbys are lost, so commits may wait."
                     .to_owned(),
             ],

@@ -76,7 +76,7 @@ pub fn gateway(status: &ClusterStatus, traffic: Option<&Traffic>) -> Markup {
         @if !traffic.pools.is_empty() { (wide("Pools", &pools(&traffic.pools))) }
         @if traffic.more > 0 {
             p.soft {
-                (traffic.more) " pools with less traffic are not shown: see " code { "SHOW POOLS" }
+                (traffic.more) " pools with less traffic do not fit: see " code { "SHOW POOLS" }
                 " in the console."
             }
         }

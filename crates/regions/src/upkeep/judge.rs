@@ -116,7 +116,7 @@ async fn decide(db: &mut Connection, name: &str, key: Key) -> Result<(), Error> 
             db,
             &ids,
             "decided",
-            "the latest change wins: the table no longer has a judge region",
+            "the latest change wins: the table no longer has a judge",
         )
         .await;
     };
@@ -207,7 +207,7 @@ async fn write(db: &mut Connection, locked: Locked<'_>, row: Option<&Row>) -> Re
                 "this region rejects writes to {name} now: see `quorate region status`"
             )));
         }
-        let because = Because::new(locked.table.rule.id(), "the judge region has replaced the row");
+        let because = Because::new(locked.table.rule.id(), "the judge has replaced the row");
         let verdict = State { row: row.cloned(), ..State::default() };
         let record = Record::new("judged", true, because, &locked.state, &verdict);
         record.insert(db, locked.table, &locked.key).await?;

@@ -142,8 +142,8 @@ fn check(table: &Table) -> Result<(), Error> {
     }
     if w < majority && !table.sloppy {
         return Err(Error::validation(format!(
-            "W {w} is not a majority of the {n} copies, so a write could be ordered before an \
-             earlier one. Use W {majority}, or create the table with the tag {SLOPPY}=true"
+            "W {w} is not a majority of the {n} copies, so Quorate could order a write before \
+             an earlier one. Use W {majority}, or create the table with the tag {SLOPPY}=true"
         )));
     }
     Ok(())

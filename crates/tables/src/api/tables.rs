@@ -83,7 +83,7 @@ impl Service {
             ));
         }
         if state.tables.tables.len() >= TABLES_MAX {
-            let message = format!("a cluster has at most {TABLES_MAX} tables: delete one");
+            let message = format!("a cluster has at most {TABLES_MAX} quorum tables: delete one");
             return Err(Error::new(Kind::LimitExceeded, message));
         }
         let attribute = |key: &dynamodb::KeyAttribute| KeyAttribute {

@@ -53,7 +53,7 @@ impl<'a> Batch<'a> {
     }
 
     pub(super) fn value(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
-        self.changes.get(key).map_or_else(|| self.store.recent.get(key), |value| Ok(value.clone()))
+        self.changes.get(key).map_or_else(|| self.store.engine.get(key), |value| Ok(value.clone()))
     }
 
     pub(super) fn get(&self, since: u64, key: &Key) -> io::Result<Held> {
@@ -135,10 +135,10 @@ impl<'a> Batch<'a> {
             changes.insert(stored(DIGEST, *since, &bucket.0), value);
         }
         if Arc::ptr_eq(&self.copies, &store.copies()) {
-            store.recent.commit(changes)?;
+            store.engine.commit(&changes)?;
         } else {
             let mut copies = store.copies.write().unwrap_or_else(PoisonError::into_inner);
-            store.recent.commit(changes)?;
+            store.engine.commit(&changes)?;
             *copies = Arc::clone(&self.copies);
         }
         let mut digests = store.digests();

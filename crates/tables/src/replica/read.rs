@@ -67,7 +67,7 @@ fn page(store: &Store, since: u64, span: &Span) -> io::Result<Records> {
         }
         Span::Keys(keys) => {
             for key in keys {
-                if let Some(value) = store.recent.get(&stored(RECORD, since, &key.0))?
+                if let Some(value) = store.engine.get(&stored(RECORD, since, &key.0))?
                     && !add(key.clone(), &value, usize::MAX)?
                 {
                     break;

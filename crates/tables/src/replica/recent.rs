@@ -12,7 +12,7 @@ use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 
 use super::store::RECORD;
-use crate::engine::{Changes, Engine};
+use crate::engine::{Changes, Engine, Visit};
 use crate::limits::{RECENT_BYTES, RECENT_RECORD_BYTES_MAX};
 
 /// Memory for an entry besides its key and value: the cache's links, and allocation overhead.
@@ -20,6 +20,7 @@ const OVERHEAD_BYTES: u64 = 96;
 /// Memory for a typical entry. The cache sizes its history of evicted keys by this estimate.
 const TYPICAL_BYTES: u64 = 256;
 
+/// An engine with a cache in front.
 pub(super) struct Recent {
     engine: Arc<dyn Engine>,
     records: Cache<Box<[u8]>, Arc<[u8]>, Memory>,
@@ -39,31 +40,37 @@ impl Recent {
         let entries = (RECENT_BYTES / TYPICAL_BYTES) as usize;
         Self { engine, records: Cache::with_weighter(entries, RECENT_BYTES, Memory) }
     }
+}
 
-    /// Returns the same as [`Engine::get`].
-    pub(super) fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+impl Engine for Recent {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
         match self.records.get(key) {
             Some(value) => Ok(Some(Bytes::from_owner(value))),
             None => self.engine.get(key),
         }
     }
 
-    /// Commits to the engine. All changes of records must go through this function.
-    pub(super) fn commit(&self, changes: Changes) -> io::Result<()> {
-        let is_record = |key: &[u8]| key.first() == Some(&RECORD);
+    fn scan(&self, from: &[u8], to: &[u8], reverse: bool, visit: Visit<'_>) -> io::Result<()> {
+        self.engine.scan(from, to, reverse, visit)
+    }
+
+    fn commit(&self, changes: &Changes) -> io::Result<()> {
+        let records = || changes.iter().filter(|(key, _)| key.first() == Some(&RECORD));
         // Scans see the changes before the commit returns. No later read may return an older record.
-        for key in changes.keys().filter(|key| is_record(key)) {
+        for (key, _) in records() {
             self.records.remove(&key[..]);
         }
-        self.engine.commit(&changes)?;
-        for (key, value) in changes {
-            if let Some(value) = value.filter(|value| value.len() <= RECENT_RECORD_BYTES_MAX)
-                && is_record(&key)
-            {
-                self.records.insert(key.into(), value[..].into());
+        self.engine.commit(changes)?;
+        for (key, value) in records() {
+            if let Some(value) = value.as_ref().filter(|v| v.len() <= RECENT_RECORD_BYTES_MAX) {
+                self.records.insert(key[..].into(), value[..].into());
             }
         }
         Ok(())
+    }
+
+    fn has_room(&self) -> bool {
+        self.engine.has_room()
     }
 }
 
@@ -73,7 +80,6 @@ mod tests {
     use std::sync::{Mutex, Weak};
 
     use super::*;
-    use crate::engine::Visit;
 
     const KEY: &[u8] = &[RECORD, 1];
 
@@ -122,7 +128,7 @@ mod tests {
         });
         let (old, new) = (Some(Bytes::from("old")), Some(Bytes::from("new")));
         let large = Some(Bytes::from(vec![0; RECENT_RECORD_BYTES_MAX + 1]));
-        let commit = |value: &Option<Bytes>| recent.commit([(KEY.to_vec(), value.clone())].into());
+        let commit = |value: &Option<Bytes>| recent.commit(&[(KEY.to_vec(), value.clone())].into());
         for (value, engine_reads) in
             [(&old, 0), (&new, 0), (&None, 1), (&old, 0), (&large, 1), (&old, 0)]
         {

@@ -99,7 +99,6 @@ pub(crate) struct Store {
     pub(crate) commits: AtomicU64,
     /// A commit that changes a watermark holds the write lock until the commit is visible.
     pub(super) copies: RwLock<Arc<Copies>>,
-    pub(super) recent: Recent,
     digests: Mutex<Digests>,
     hints: Mutex<BTreeMap<NodeId, Hints>>,
     failure: OnceLock<String>,
@@ -124,11 +123,10 @@ impl Store {
             clock: Clock::new(cluster, incarnation, newest),
             commits: AtomicU64::new(0),
             copies: RwLock::default(),
-            recent: Recent::new(Arc::clone(&engine)),
             digests: Mutex::new(digests),
             hints: Mutex::new(hints::count(&*engine)?),
             failure: OnceLock::new(),
-            engine,
+            engine: Arc::new(Recent::new(engine)),
         })
     }
 

@@ -163,7 +163,7 @@ impl Cluster {
         let file = file.to_str().context("a path of /tmp is text")?;
         let args = ["config", "apply", file];
         // The second text is from the older program that the upgrade test runs.
-        let moved = ["changed meanwhile", "was replaced meanwhile"];
+        let moved = ["the coordinator changed meanwhile", "was replaced meanwhile"];
         match self.command(node, &args) {
             // The coordinator moves after a failover. Applying a document twice is harmless.
             Err(error) if moved.iter().any(|words| error.to_string().contains(words)) => {

@@ -144,9 +144,11 @@ fn steps(options: &Test, times: &mut Times) -> Result<()> {
         if !jobs.is_empty() {
             times.step("end-to-end tests", |times| end_to_end_tests(jobs, load, times))?;
         }
-        times.step("wait for the released program and the models", |_| {
-            beside.join().map_err(|_| anyhow::anyhow!("a build panicked"))?
-        })
+        let join = || beside.join().map_err(|_| anyhow::anyhow!("a build panicked"))?;
+        if upgrades.is_empty() && !has_models {
+            return join();
+        }
+        times.step("wait for the released program and the models", |_| join())
     })?;
     if has_models {
         times.step("results of the models", |times| conclude(&models, times))?;

@@ -201,9 +201,7 @@ impl Block {
             self.holds = self.holds.max(Some(effect.lock));
         }
         match (held, effect.weight) {
-            (true, Weight::Heavy) => {
-                ". Earlier locks of this transaction stay until the statement ends"
-            }
+            (true, Weight::Heavy) => ". The transaction keeps its earlier locks meanwhile",
             _ => "",
         }
     }

@@ -32,6 +32,7 @@ impl Application {
         let [id, secret] =
             ["id", "secret"].map(|name| key[name].as_str().unwrap_or_default().to_owned());
         cluster.wait_tables_quiet()?;
+        let secret = quorate_dynamodb::Secret::new(secret).into();
         Ok(Self { credentials: Credentials { id, secret, ahead: Default::default() } })
     }
 

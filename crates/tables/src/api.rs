@@ -5,18 +5,20 @@ mod http;
 mod items;
 mod keep_all;
 mod pages;
+mod secrets;
 mod settings;
 mod tables;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-pub use http::secret;
 use quorate_core::State;
 use quorate_core::tables::{KeyAttribute, Table};
 use quorate_dynamodb::{
     self as dynamodb, Error, Item, Json, KeyType, Kind, Projection, Request, Schema,
 };
+use secrets::Secrets;
+pub use secrets::secret;
 use serde_json::json;
 pub(crate) use settings::Headers;
 use tokio::sync::{Mutex, Semaphore};
@@ -34,6 +36,7 @@ pub(crate) struct Service {
     room: Semaphore,
     /// The start time of the last completed read from consensus.
     refreshed: Mutex<Option<Instant>>,
+    secrets: Secrets,
 }
 
 /// A successful response.
@@ -53,7 +56,13 @@ struct Target {
 impl Service {
     pub(crate) fn new(upkeep: Arc<Upkeep>) -> Arc<Self> {
         let (node, room) = (Arc::clone(&upkeep.node), Semaphore::new(limits::BODIES_BYTES_MAX));
-        Arc::new(Self { node, upkeep, room, refreshed: Mutex::default() })
+        Arc::new(Self {
+            node,
+            upkeep,
+            room,
+            refreshed: Mutex::default(),
+            secrets: Secrets::default(),
+        })
     }
 
     pub(crate) async fn perform(
@@ -113,7 +122,7 @@ impl Service {
 
     /// Looks up an entry in the state. A miss triggers a read from consensus, because another node
     /// may have just created the entry. Waiting requests share one read.
-    async fn find<T>(&self, look: impl Fn(&State) -> Option<T>) -> Option<T> {
+    async fn find<T>(&self, look: impl Fn(&Arc<State>) -> Option<T>) -> Option<T> {
         if let Some(found) = look(&self.node.state()) {
             return Some(found);
         }

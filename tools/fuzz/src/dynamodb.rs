@@ -4,7 +4,7 @@ use std::ops::Bound::{Excluded, Included};
 
 use quorate_dynamodb::{
     Action, Edit, Error, Item, Json, KeyAttribute, KeyType, Number, Page, Reading, Request, Schema,
-    Signed, Span, Value, Write, check_item, item_json, parse, sign,
+    Secret, Signed, Span, Value, Write, check_item, item_json, parse, sign,
 };
 use serde_json::json;
 
@@ -282,9 +282,9 @@ fn headers(data: &[u8]) -> Result<(), Error> {
         ];
         let request =
             Signed { method: "POST", path: "/", query: "", headers: &headers, body: data };
-        request.verify(&request.claim(NOW)?, "secret")
+        request.verify(&request.claim(NOW)?, &Secret::new("secret"))
     };
-    let (date, authorization) = sign("k", "secret", "h", "t", data, NOW);
+    let (date, authorization) = sign("k", &Secret::new("secret"), "h", "t", data, NOW);
     assert_eq!(verify(date.as_bytes(), authorization.as_bytes()), Ok(()));
 
     // The input is also the body, so a valid signature would have to contain its own hash.

@@ -1,18 +1,19 @@
 //! Computes a signature. The canonical request goes into the hash piece by piece, without a copy.
 
-use hmac::{Hmac, KeyInit, Mac};
+use hmac::Mac;
 use sha2::{Digest, Sha256};
 
-use super::{ALGORITHM, Claim, Signed};
+use super::{ALGORITHM, Claim, Secret, Signed};
 
 /// The correct signature, in hexadecimal.
-pub(super) fn signature(request: &Signed<'_>, claim: &Claim<'_>, secret: &str) -> [u8; 64] {
-    let mut parts = claim.scope.split('/').map(str::as_bytes);
-    let key = mac(&[b"AWS4", secret.as_bytes()].concat(), &[parts.next().unwrap_or_default()]);
-    let key = parts.fold(key, |key, part| mac(&key, &[part]));
+pub(super) fn signature(request: &Signed<'_>, claim: &Claim<'_>, secret: &Secret) -> [u8; 64] {
     let (timestamp, scope) = (claim.timestamp.as_bytes(), claim.scope.as_bytes());
     let hash = hex(request_hash(request, claim.signed_headers));
-    hex(mac(&key, &[ALGORITHM.as_bytes(), b"\n", timestamp, b"\n", scope, b"\n", &hash]))
+    let mut mac = secret.signing_key(claim.scope);
+    for part in [ALGORITHM.as_bytes(), b"\n", timestamp, b"\n", scope, b"\n", &hash] {
+        mac.update(part);
+    }
+    hex(mac.finalize().into_bytes().into())
 }
 
 fn request_hash(request: &Signed<'_>, signed_headers: &str) -> [u8; 32] {
@@ -68,12 +69,6 @@ fn header(hash: &mut Sha256, name: &str, headers: &[(&str, &[u8])]) {
         }
     }
     hash.update("\n");
-}
-
-fn mac(key: &[u8], parts: &[&[u8]]) -> [u8; 32] {
-    let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC accepts keys of any length");
-    parts.iter().for_each(|part| mac.update(part));
-    mac.finalize().into_bytes().into()
 }
 
 fn hex(bytes: [u8; 32]) -> [u8; 64] {

@@ -4,8 +4,10 @@
 //! supported.
 
 mod canonical;
+mod secret;
 mod timestamp;
 
+pub use secret::Secret;
 use subtle::ConstantTimeEq;
 
 use crate::error::{Error, Kind, quote};
@@ -72,7 +74,7 @@ impl<'a> Signed<'a> {
     }
 
     /// Checks the signature. The comparison runs in constant time.
-    pub fn verify(&self, claim: &Claim<'_>, secret: &str) -> Result<(), Error> {
+    pub fn verify(&self, claim: &Claim<'_>, secret: &Secret) -> Result<(), Error> {
         let correct = canonical::signature(self, claim, secret);
         if bool::from(correct.as_slice().ct_eq(claim.signature.as_bytes())) {
             return Ok(());
@@ -91,7 +93,7 @@ impl<'a> Signed<'a> {
 /// `target` is the whole value of `x-amz-target`, such as `DynamoDB_20120810.GetItem`.
 pub fn sign(
     key_id: &str,
-    secret: &str,
+    secret: &Secret,
     host: &str,
     target: &str,
     body: &[u8],

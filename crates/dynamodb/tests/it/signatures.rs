@@ -1,6 +1,6 @@
 //! Signatures. botocore 1.45.8 produced both fixed vectors.
 
-use quorate_dynamodb::{Kind, Signed, sign};
+use quorate_dynamodb::{Kind, Secret, Signed, sign};
 
 /// 2024-02-29 23:59:58 UTC
 const NOW: u64 = 1_709_251_198;
@@ -31,12 +31,12 @@ fn post<'a>(headers: &'a [(&'a str, &'a [u8])]) -> Signed<'a> {
 fn check(request: Signed<'_>, secret: &str, now: u64) -> Result<(), Kind> {
     let claim = Signed { body: b"", ..request }.claim(now).map_err(|error| error.kind)?;
     assert_eq!(claim.key_id, "shop");
-    request.verify(&claim, secret).map_err(|error| error.kind)
+    request.verify(&claim, &Secret::new(secret)).map_err(|error| error.kind)
 }
 
 #[test]
 fn signatures_equal_those_of_botocore() {
-    let (date, authorization) = sign("shop", SECRET, HOST, TARGET, BODY, NOW);
+    let (date, authorization) = sign("shop", &Secret::new(SECRET), HOST, TARGET, BODY, NOW);
     assert_eq!((date.as_str(), authorization.as_str()), ("20240229T235958Z", AUTHORIZATION));
 
     let authorization = "AWS4-HMAC-SHA256 \
@@ -97,9 +97,11 @@ fn malformed_headers_are_rejected() {
 
 #[test]
 fn signatures_are_valid_on_any_date() {
-    assert_eq!(sign("shop", SECRET, HOST, TARGET, BODY, 4_107_542_400).0, "21000301T000000Z");
+    // This secret must derive a new signing key for each date.
+    let reused = Secret::new(SECRET);
+    assert_eq!(sign("shop", &reused, HOST, TARGET, BODY, 4_107_542_400).0, "21000301T000000Z");
     for now in (0..5_000_000_000).step_by(9_999_991) {
-        let (date, authorization) = sign("shop", SECRET, HOST, TARGET, BODY, now);
+        let (date, authorization) = sign("shop", &reused, HOST, TARGET, BODY, now);
         assert_eq!(check(post(&headers(&date, &authorization)), SECRET, now), Ok(()), "{date}");
     }
 }

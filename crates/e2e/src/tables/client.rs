@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
+use quorate_dynamodb::Secret;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -19,7 +20,7 @@ pub struct Credentials {
     /// The key's id.
     pub id: String,
     /// The key's secret.
-    pub secret: String,
+    pub secret: Arc<Secret>,
     /// Seconds by which a test has moved the nodes' clocks.
     pub ahead: Arc<AtomicU64>,
 }

@@ -3,8 +3,6 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::{Body, Incoming};
@@ -12,10 +10,8 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quorate_core::State;
 use quorate_dynamodb::limits::REQUEST_BYTES_MAX;
 use quorate_dynamodb::{Error, Kind, Signed, parse};
-use ring::hmac;
 use tokio::time::timeout;
 
 use super::{Answer, Headers, Service};
@@ -26,20 +22,6 @@ use crate::transport::Stream;
 const TARGET: &str = "DynamoDB_20120810.";
 /// Maximum size of a request's head, and of each connection's buffer.
 const HEAD_BYTES_MAX: usize = 64 << 10;
-
-/// The secret of an access key. Every node derives the secret from the cluster's key, so no node
-/// stores it.
-pub fn secret(state: &State, key_id: &str) -> String {
-    STANDARD.encode(&derive(state, &[b"access key ", key_id.as_bytes()]).as_ref()[..30])
-}
-
-/// A value that only members of the cluster can compute.
-pub(super) fn derive(state: &State, parts: &[&[u8]]) -> hmac::Tag {
-    let mut context =
-        hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, state.ca.key.as_bytes()));
-    parts.iter().for_each(|part| context.update(part));
-    context.sign()
-}
 
 impl Service {
     pub(crate) async fn serve(self: Arc<Self>, stream: Box<dyn Stream>) {
@@ -88,9 +70,7 @@ impl Service {
         let signed =
             Signed { method, path, query: query.unwrap_or_default(), headers: &all, body: &[] };
         let claim = signed.claim(self.node.cluster.wall() / 1_000_000)?;
-        let id = claim.key_id;
-        let known =
-            self.find(|state| state.tables.keys.contains_key(id).then(|| secret(state, id)));
+        let known = self.find(|state| self.secrets.get(state, claim.key_id));
         let secret = known.await.ok_or_else(|| {
             let message =
                 "the access key is unknown or revoked: create one with `quorate tables key create`";

@@ -7,7 +7,7 @@ use quorate_core::State;
 use quorate_core::tables::Table;
 use quorate_dynamodb::{Action, Error, Item, Value};
 
-use super::http::derive;
+use super::secrets::derive;
 use super::{Headers, Service};
 use crate::coordinator::damaged;
 use crate::model::{Context, Key, Record, Siblings, Watermark, decode, encode};

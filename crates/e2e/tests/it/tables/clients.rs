@@ -29,7 +29,7 @@ fn run(app: &Application, program: &Path, args: &[&str]) -> Result<String> {
     let mut command = Command::new(program);
     command.args(args).env("AWS_ACCESS_KEY_ID", &app.credentials.id);
     command
-        .env("AWS_SECRET_ACCESS_KEY", &app.credentials.secret)
+        .env("AWS_SECRET_ACCESS_KEY", app.credentials.secret.text())
         .env("AWS_DEFAULT_REGION", "local");
     command.env("AWS_EC2_METADATA_DISABLED", "true").env("NO_PROXY", "127.0.0.1");
     command.env("NODE_PATH", installed("node_modules")?).env("PYTHONDONTWRITEBYTECODE", "1");

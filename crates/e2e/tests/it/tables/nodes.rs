@@ -49,7 +49,7 @@ fn a_killed_node_comes_back_whole() -> Result<()> {
     wait_held(&cluster, &app, "n3", &keys, "new")?;
 
     let mut stranger = app.clone();
-    stranger.credentials.secret.push('x');
+    stranger.credentials.secret = quorate_dynamodb::Secret::new("wrong").into();
     ensure!(stranger.send(n1, "ListTables", &json!({}), "")?.says("InvalidSignatureException"));
     ensure!(
         app.send(n1, "ListTables", &json!({}), "x-quorate-n: 1\r\n")?

@@ -116,7 +116,7 @@ pub(crate) fn region(document: &Document, writer: Option<&WriterStatus>) -> Opti
 }
 
 /// The beginning of the warning that no writer serves clients.
-pub const NOBODY_WRITES: &str = "no node is known to take writes: ";
+pub const NOBODY_WRITES: &str = "this node knows no serving writer: ";
 
 /// The warning that no node is known to take writes, with the reason. `None` while this node gets
 /// heartbeats from a serving writer.
@@ -240,7 +240,7 @@ fn lacks_libraries(name: NodeId, member: &Member) -> Option<String> {
     let missing = &member.status.as_ref()?.vitals.missing_libraries;
     (!missing.is_empty()).then(|| {
         format!(
-            "{name} lacks libraries that functions need: {}. These functions fail whenever {name} \
+            "{name} lacks libraries that functions need: {}. The functions fail whenever {name} \
              is the writer. Install the extensions' packages on {name}",
             list(missing)
         )

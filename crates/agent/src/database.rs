@@ -333,7 +333,7 @@ impl Database {
         let settings = self.at_least_the_writers(settings, &control);
         let retired = self.retired.lock().await;
         if *retired {
-            let why = "`quorate standalone` has ended Quorate's control of the server";
+            let why = "`quorate standalone` has ended Quorate's control of PostgreSQL";
             return Err(Error::NotRunning(why.to_owned()));
         }
         self.write(&settings, Part::Standby)?;

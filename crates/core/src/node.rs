@@ -302,7 +302,7 @@ fn data_node(view: &NodeView<'_>) -> Decision {
             None => idle(
                 Doing::Broken,
                 "R1",
-                "this node was elected, but the term has no recorded timeline",
+                "this node won the election, but the term has no recorded timeline",
             ),
         },
         Phase::Granted | Phase::Serving => following(view),

@@ -113,7 +113,7 @@ impl Tables {
             }
             TablesChange::Alter { name, before, after } => {
                 let table = self.tables.get_mut(name).filter(|table| *table == &**before);
-                *table.ok_or("the table changed meanwhile: try again")? = (**after).clone();
+                *table.ok_or("the quorum table changed meanwhile: try again")? = (**after).clone();
                 Ok(Vec::new())
             }
             TablesChange::Drop { name, id } => {
@@ -170,7 +170,7 @@ impl Tables {
 
     fn drop_table(&mut self, name: &str, id: u32) -> Result<(), String> {
         let table = self.tables.remove(name).filter(|table| table.id == id);
-        let table = table.ok_or_else(|| format!("table {name} no longer exists"))?;
+        let table = table.ok_or_else(|| format!("the quorum table {name} no longer exists"))?;
         if self.tables.values().all(|other| other.n != table.n) {
             self.layout.remove_ring(table.n);
         }

@@ -294,7 +294,7 @@ fn render(options: &ServerOptions, settings: &Settings) -> Result<String, Error>
     let chosen = chosen(settings);
     let owned: Vec<&str> =
         constant.iter().chain(&chosen).map(|(name, _)| *name).chain(COMMAND_LINE_ONLY).collect();
-    let mut text = String::from("# Written by Quorate; changes made here are lost.\n\n");
+    let mut text = String::from("# Written by Quorate; Quorate overwrites your changes.\n\n");
     for (name, value) in &settings.parameters {
         check_parameter(name, value, &owned)?;
         line(&mut text, name, value);
@@ -379,7 +379,7 @@ fn line(text: &mut String, name: &str, value: &str) {
 /// reach it, because file permissions exclude all others. So no password is needed here: the
 /// gateway, the only other way in, has already checked it.
 const HBA: &str = "\
-# Written by Quorate; changes made here are lost.
+# Written by Quorate; Quorate overwrites your changes.
 local  replication  quorate  peer map=quorate
 local  all          quorate  peer map=quorate
 local  replication  all      trust
@@ -387,7 +387,7 @@ local  all          all      trust
 ";
 
 fn render_ident(me: &User, run_as: Option<&User>) -> String {
-    let mut text = String::from("# Written by Quorate; changes made here are lost.\n");
+    let mut text = String::from("# Written by Quorate; Quorate overwrites your changes.\n");
     let mut names = vec![me.name.as_str()];
     names.extend(run_as.map(|user| user.name.as_str()).filter(|name| *name != me.name));
     for name in names {

@@ -89,7 +89,7 @@ pub(crate) fn provide(options: &ServerOptions, place: &Path) -> Result<bool, Err
             );
             Ok(true)
         }
-        Err(e) => refuse(format!("Quorate cannot create it ({e})")),
+        Err(e) => refuse(format!("Quorate cannot create the directory ({e})")),
     }
 }
 

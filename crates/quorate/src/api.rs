@@ -533,7 +533,7 @@ async fn remove_node(api: &Api, name: NodeId, wait: Duration) -> Reply {
             return Err(Problem(
                 StatusCode::GATEWAY_TIMEOUT,
                 format!(
-                    "{name} is marked as leaving, but commits still need {name}: too \
+                    "{name} is leaving the cluster, but commits still need {name}: too \
                      few other standbys exist. See `quorate status`"
                 ),
             ));

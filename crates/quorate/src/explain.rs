@@ -132,7 +132,7 @@ fn copies(status: &ClusterStatus, document: &Document) -> String {
         format!("PostgreSQL acknowledges a commit once {} {what}.", rules.join(", and "))
     };
     let Some(writer) = operate::writes(status) else {
-        return format!("Without a writer, no standby receives WAL now. {enough}");
+        return format!("No standby receives WAL now: there is no writer. {enough}");
     };
     let links = links(status, writer);
     if links.is_empty() {
@@ -590,7 +590,7 @@ mod tests {
             "Probably no node takes writes: n1, the writer of term 3, is silent. Meanwhile, \
              clients wait at the gateways for up to 10 s."
         );
-        assert!(told.copies.starts_with("Without a writer"), "{}", told.copies);
+        assert!(told.copies.starts_with("No standby receives WAL"), "{}", told.copies);
     }
 
     #[test]

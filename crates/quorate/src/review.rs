@@ -523,8 +523,8 @@ fn add_attested(facts: &Facts<'_>, items: &mut Vec<Item>) {
         (
             "idempotency",
             "applications can retry failed transactions safely",
-            "a transaction that fails with SQLSTATE 40001 did not commit. After SQLSTATE 08007, \
-             the outcome is unknown",
+            "a transaction that fails with SQLSTATE 40001 did not commit. The outcome is unknown \
+             after SQLSTATE 08007",
             "give each request its own key, so that a retry can detect a committed first attempt. \
              Then set [attested] idempotency",
         ),

@@ -111,7 +111,7 @@ impl Database {
             Ok(Written::Changed) => self.server.reload(),
             Ok(Written::Same) => {}
             Err(e) => {
-                tracing::error!(error = %e, "cannot write the server's settings");
+                tracing::error!(error = %e, "cannot write PostgreSQL's settings");
                 return;
             }
         }

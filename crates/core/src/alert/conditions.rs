@@ -178,7 +178,7 @@ fn opening(view: &ClusterView<'_>) -> Option<String> {
     let status = peer.status.as_ref()?;
     let term = authority.term;
     let why = &status.because.sentence;
-    Some(format!("{node} was elected for term {term}, but does not serve yet. Cause: {why}"))
+    Some(format!("{node} won the election for term {term}, but does not serve yet. Cause: {why}"))
 }
 
 /// Checks the copies of commits, and the standbys' contracts.

@@ -154,8 +154,8 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     let condition = world.found().into_values().next().unwrap();
     assert_eq!(
         condition.sentence,
-        "n1 was elected for term 1, but does not serve yet. Cause: waiting until enough standbys \
-         hold the term's first commit"
+        "n1 won the election for term 1, but does not serve yet. Cause: waiting until enough \
+         standbys hold the term's first commit"
     );
 
     let mut world = World::new();

@@ -101,9 +101,9 @@ fn regions_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
                  to get a standby elsewhere."
             ),
             Some(node) if commits.sync_nodes.contains(&node.name) => format!(
-                "Automatic recovery from the loss of {home}: no commit is lost, but the majority \
-                 of the voters is. An operator must decide (`quorate recover --force-new-epoch` on \
-                 {}).",
+                "Automatic recovery from the loss of {home}: the cluster keeps every commit, but \
+                 loses the majority of the voters. An operator must decide \
+                 (`quorate recover --force-new-epoch` on {}).",
                 node.name
             ) + &third_place(needs),
             Some(node) => format!(

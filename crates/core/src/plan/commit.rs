@@ -105,7 +105,7 @@ fn lossless(needs: &Needs, layout: &Layout) -> CommitRule {
     }
     let left = ha - worst;
     let remain = if left == 1 { "remains" } else { "remain" };
-    because += &format!(" After the loss, {left} of {ha} `ha` nodes {remain}");
+    because += &format!(" {left} of {ha} `ha` nodes {remain} after the loss");
     because += match left >= copies {
         true => ", enough for all copies of a commit.",
         false => ". Commits then continue with fewer copies until the lost nodes are back.",

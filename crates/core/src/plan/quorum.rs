@@ -322,7 +322,7 @@ fn down(q: &Quorum, with: WithDown) -> String {
             }
         };
     }
-    text + ". Replace the lost nodes: until then, the quorums still depend on the old N."
+    text + ". Replace the lost nodes: the quorums depend on the old N until you do."
 }
 
 /// Strong choices that survive the loss of one node, or of as many as are down, if N allows it.

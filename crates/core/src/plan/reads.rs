@@ -113,14 +113,13 @@ fn summary(needs: &Needs, layout: &Layout, usable: u64, needed: usize) -> ReadCa
         0 => String::new(),
         all => format!(", at {} % of their capacity", rate * 100 / all),
     };
-    let remain = if after_loss == 1 { "remains" } else { "remain" };
     let whose = match kind {
         Reads::Reporting => "reporting nodes",
         Reads::Fresh | Reads::Stale(_) | Reads::Strong => "replicas",
     };
     let mut because = format!(
-        "{rate} reads/s ÷ {usable} for each replica ({} % of {}) = {}. After the loss of {}, \
-         {after_loss} of {replicas} {whose} {remain}{share}.",
+        "{rate} reads/s ÷ {usable} for each replica ({} % of {}) = {}. The loss of {} leaves \
+         {after_loss} of {replicas} {whose}{share}.",
         needs.share_percent,
         needs.capacity,
         many(needed, "replica"),

@@ -253,7 +253,7 @@ fn sentence(level: DiskLevel, disk: Disk, limits: DiskLimits, full_ms: Option<u6
         DiskLevel::Full => Because::new(
             "disk-03",
             format!(
-                "{free} of {total} are free, less than {stop}. On the writer, Quorate stops writes \
+                "{free} of {total} are free, less than {stop}. Quorate stops writes on the writer \
                  until {resume} are free"
             ),
         ),

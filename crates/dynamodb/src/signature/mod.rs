@@ -46,7 +46,8 @@ impl<'a> Signed<'a> {
     /// the secret nor the body. `now_seconds` counts from 1970.
     pub fn claim(&self, now_seconds: u64) -> Result<Claim<'a>, Error> {
         let Some(authorization) = self.header("authorization") else {
-            let message = "the request is not signed: give the client an access key and its secret";
+            let message =
+                "the request has no signature: give the client an access key and its secret";
             return Err(Error::new(Kind::MissingAuthenticationToken, message));
         };
         let timestamp = self.header("x-amz-date").unwrap_or_default();
@@ -147,7 +148,7 @@ impl<'a> Claim<'a> {
         }
         // Without a signed target, a captured GetItem could be sent again as a DeleteItem.
         match ["host", "x-amz-target"].iter().find(|needed| names().all(|name| name != **needed)) {
-            Some(name) => Err(incomplete(format!("the header {name} is not signed: sign it"))),
+            Some(name) => Err(incomplete(format!("the signature must cover the header {name}"))),
             None => Ok(()),
         }
     }

@@ -61,7 +61,7 @@ fn no_history_is_too_long_to_be_looked_at() -> Result<()> {
     ensure!(show(&[])? == (22, "2".to_owned()));
     let missing = cluster.command("n1", &["config", "show", "--version", "99"]);
     let missing = format!("{:#}", missing.err().context("version 99 is there")?);
-    ensure!(missing.contains("version 99 of the cluster document is not stored"), "{missing}");
+    ensure!(missing.contains("has no version 99 of the cluster document"), "{missing}");
     let history = cluster.command("n1", &["config", "history"])?;
     let versions = history.as_array().into_iter().flatten().filter_map(|v| v["version"].as_u64());
     ensure!(versions.eq(1..=22), "some are missing or twice");

@@ -41,7 +41,7 @@ fn a_cut_off_writer_is_replaced_and_everybody_is_told_so() -> Result<()> {
     cluster.wait_until(limits::RECOVER, "the old writer knows that it knows no writer", || {
         let status = ask(&cluster, &old, "/api/status")?;
         let writes = status["nodes"][&old]["status"]["doing"] == "writing";
-        let warned = status["warnings"].to_string().contains("no node is known to take writes");
+        let warned = status["warnings"].to_string().contains("knows no serving writer");
         (status["writer"].is_null() && !writes && warned).then_some(())
     })?;
     let socket = cluster.node(&new)?.socket_dir();

@@ -426,13 +426,13 @@ fn session_and_work_lost(outcome: &Outcome, why: &str, because: &str) -> Report 
             "Check whether the work took effect before retrying.",
         ),
     };
-    Report::fatal(code, format!("{what}, and the session was lost with its server: {why}"))
+    Report::fatal(code, format!("{what}, and the session ended with its server: {why}"))
         .detail(format!("The gateway could not move the session: {because}."))
         .hint(format!("Reconnect and set the session up again. {then}"))
 }
 
 fn session_lost(why: &str, because: &str, in_block: bool) -> Report {
-    let report = Report::fatal("57P01", format!("the session was lost with its server: {why}"));
+    let report = Report::fatal("57P01", format!("the session ended with its server: {why}"));
     let rolled_back = if in_block { " The session's transaction was rolled back." } else { "" };
     report
         .detail(format!("The gateway could not move the session: {because}.{rolled_back}"))

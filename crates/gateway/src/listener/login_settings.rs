@@ -209,7 +209,7 @@ pub(crate) fn refusal(startup: &Startup) -> Option<Report> {
     if startup.all("user").any(is_reserved) {
         return Some(
             Report::fatal("28000", "roles whose names begin with quorate cannot log in here")
-                .hint("Log in as another role: the prefix quorate is reserved for the cluster."),
+                .hint("Log in as another role: the cluster reserves the prefix quorate."),
         );
     }
     None

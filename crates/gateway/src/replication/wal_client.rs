@@ -91,7 +91,7 @@ pub(crate) fn packet(account: &Account, kind: Kind, wishes: &[Wish]) -> Result<B
     }
     let name = startup.get("application_name").unwrap_or_default();
     if name.trim_ascii().eq_ignore_ascii_case(wal_sender::OWN_STANDBY.as_bytes()) {
-        return Err(Report::fatal("42501", "the name quorate is reserved for the cluster")
+        return Err(Report::fatal("42501", "the cluster reserves the name quorate")
             .hint("Choose another application_name."));
     }
     Ok(startup.encode())

@@ -41,7 +41,7 @@ pub(crate) const OWN_STANDBY: &str = "quorate";
 
 /// The error for a client that uses it.
 fn reserved_name() -> Report {
-    Report::error("42501", "the name quorate is reserved for the cluster")
+    Report::error("42501", "the cluster reserves the name quorate")
         .hint("Choose another application_name.")
 }
 

@@ -245,8 +245,8 @@ pub(crate) fn forgotten(client: &Client) -> Report {
     let hint = match client.account.functions().gives_ahead {
         true => HINT_WITH_CACHE,
         false => {
-            "Use INSERT ... RETURNING, or run both statements in one transaction block, or set \
-             mode = \"session\" for this role (gateway.pools)."
+            "Use INSERT ... RETURNING, or run both statements in one transaction block. Setting \
+             mode = \"session\" for this role (gateway.pools) also keeps the sequence values."
         }
     };
     Report::error("55000", message).detail(detail).hint(hint)
@@ -254,7 +254,7 @@ pub(crate) fn forgotten(client: &Client) -> Report {
 
 /// The hint where connections cannot forget the values of other clients.
 const HINT_WITH_CACHE: &str = "Use INSERT ... RETURNING, or set mode = \"session\" for this role \
-    (gateway.pools), or set CACHE 1 for all sequences of this database.";
+    (gateway.pools). Setting CACHE 1 for all sequences of this database also helps.";
 
 /// Releases the connection that is kept for a client which has left.
 pub(crate) fn leaves(client: &Client) {

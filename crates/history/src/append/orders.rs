@@ -88,7 +88,7 @@ impl<'a> Orders<'a> {
                     let own = own.get(key).map_or(&[][..], |o| o);
                     let Some(others) = list.strip_suffix(own) else {
                         let words = format!(
-                            "after appending {} a transaction read {key} as {}",
+                            "a transaction appended {}, then read {key} as {}",
                             quoted(own),
                             quoted(list)
                         );
@@ -172,7 +172,7 @@ impl<'a> Orders<'a> {
                 }
                 if outcome == Outcome::Failed && reported.insert((key, *element)) {
                     let words = format!(
-                        "T{} was rolled back, but a client read its append of {element} to {key}",
+                        "T{} rolled back, but a client read its append of {element} to {key}",
                         write.by
                     );
                     report.broken(
@@ -183,7 +183,7 @@ impl<'a> Orders<'a> {
                 }
                 if place + 1 == list.len() && !write.last && write.by != by {
                     let words = format!(
-                        "a client read {key} ending in {element}, but T{} appended more to it",
+                        "a client read {key} ending in {element}, but T{} appended more to {key}",
                         write.by
                     );
                     report.broken(

@@ -239,7 +239,7 @@ pub(super) async fn check_archive(
         match ask(node, &done, false).await {
             Ok(_) => done.push(node),
             Err(Problem(StatusCode::SERVICE_UNAVAILABLE, _)) => notes.push(format!(
-                "{node} does not answer. Check that {node} can reach {to} when it is back"
+                "{node} does not answer. Check that {node} can reach {to} when {node} is back"
             )),
             Err(Problem(status, why)) => {
                 // This node may have written its file before it failed.

@@ -87,7 +87,8 @@ async fn lag(State(api): State<Api>, Params(ask): Params<SlotLagAsk>) -> Reply {
     let document = api.node.parts.consensus.state().document();
     if !document.slots.contains_key(&name) {
         return Err(refused(format!(
-            "slot {name} is not adopted, so Quorate does not record its consumer's replication lag"
+            "nobody has adopted slot {name}, so Quorate does not record its consumer's \
+             replication lag"
         )));
     }
     if node != api.node.parts.me {

@@ -79,8 +79,8 @@ pub(super) async fn drain(api: &Api, node: NodeId, deadline: Instant) -> Result<
         }
         if Instant::now() >= deadline {
             let text = format!(
-                "{node} is marked as leaving, and still hands over its copies of quorum tables. See \
-                 `quorate tables status`, then repeat this command"
+                "{node} is leaving the cluster, and still hands over its copies of quorum tables. \
+                 See `quorate tables status`, then repeat this command"
             );
             return Err(Problem(StatusCode::GATEWAY_TIMEOUT, text));
         }

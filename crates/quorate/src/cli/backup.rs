@@ -180,10 +180,7 @@ async fn take(global: &Global, full: bool) -> Result<()> {
             Ok(progress) => progress,
             // The node has restarted and knows of no backup, or has left the cluster.
             Err(error) if error.downcast_ref::<Failure>().is_some_and(Failure::is_refusal) => {
-                bail!(
-                    "backup {} was interrupted: {error}. Run `quorate backup` again",
-                    begun.backup
-                )
+                bail!("backup {} did not finish: {error}. Run `quorate backup` again", begun.backup)
             }
             Err(error) if heard.elapsed() > SILENCE_MAX => return Err(error),
             Err(_) => continue,

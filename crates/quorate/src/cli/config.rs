@@ -122,7 +122,7 @@ async fn find(global: &Global, version: u64) -> Result<DocumentVersion> {
     let newest = versions(global, version.saturating_add(1), 1).await?.pop();
     newest.filter(|v| v.version == version).ok_or_else(|| {
         let text = format!(
-            "version {version} of the cluster document is not stored: see `quorate config \
+            "Quorate has no version {version} of the cluster document: see `quorate config \
              history`"
         );
         Failure::Refused(text).into()

@@ -331,7 +331,7 @@ pub struct NodeArgs {
     /// Name or address by which the other nodes reach this host. Default: the host's name.
     #[arg(long)]
     pub advertise: Option<String>,
-    /// Place whose nodes can fail together, such as a data centre.
+    /// The node's zone, such as a data centre. The nodes of a zone can fail together.
     #[arg(long, default_value = "")]
     pub zone: String,
     /// Listening address for applications.
@@ -358,7 +358,7 @@ pub struct NodeArgs {
 pub struct InitArgs {
     #[command(flatten)]
     pub node: NodeArgs,
-    /// When PostgreSQL acknowledges a commit: quorum, sync, semi_sync or async.
+    /// The timing of commits: quorum, sync, semi_sync or async.
     #[arg(long, value_parser = timing, default_value = "quorum")]
     pub timing: Timing,
     /// File with the password for the superuser `postgres`. Default: a random password.
@@ -484,7 +484,7 @@ pub enum SlotsCommand {
         /// Team or person responsible for the slot, with a way to reach them.
         #[arg(long)]
         owner: Option<String>,
-        /// The system that reads the slot, and misses changes if the slot is dropped.
+        /// The slot's consumer, which misses changes if you or Quorate drop the slot.
         #[arg(long)]
         consumer: Option<String>,
         /// The slot's budget: the most WAL that the slot may keep on the writer, such as 20GB.

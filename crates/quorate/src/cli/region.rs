@@ -27,7 +27,7 @@ const POLLS_STOPPED_MAX: u32 = 60;
 /// The commands of `quorate region`.
 #[derive(Debug, Subcommand)]
 pub enum RegionCommand {
-    /// Make this cluster the first region. The command restarts the servers once, one after
+    /// Make this cluster the first region. The command restarts PostgreSQL once, on one node after
     /// the other.
     Create {
         /// The region's name, such as us-east.
@@ -42,8 +42,8 @@ pub enum RegionCommand {
         #[arg(long, default_value_t = 60)]
         minutes: u32,
     },
-    /// Make this cluster an additional region, and copy the rows. The command restarts the servers
-    /// once, one after the other.
+    /// Make this cluster an additional region, and copy the rows. The command restarts PostgreSQL
+    /// once, on one node after the other.
     Join {
         /// A gateway of the region that created the join token: host:6432.
         address: String,
@@ -164,7 +164,7 @@ async fn join(
         answer = post(global, "join", body).await?;
     }
     if answer["restart"] == true {
-        let why = "a server still runs without track_commit_timestamp: join again";
+        let why = "a node's PostgreSQL still runs without track_commit_timestamp: join again";
         return Err(Failure::Refused(why.to_owned()).into());
     }
     let report = wait(global, "join", |report| report.stage == RegionStage::Active).await?;
@@ -235,7 +235,7 @@ async fn restart_if_asked(global: &Global, answer: &Value) -> Result<bool> {
     let is_needed = answer["restart"] == true;
     if is_needed {
         let restarted = restart(global, None, true, RESTART_WAIT).await;
-        restarted.context("cannot restart the servers: repeat this command")?;
+        restarted.context("cannot restart PostgreSQL: repeat this command")?;
         // The next request needs a writer that serves clients.
         for _ in 0..POLLS_STOPPED_MAX {
             if status(global).await.is_ok() {

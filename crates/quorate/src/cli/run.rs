@@ -131,7 +131,7 @@ fn raise_open_files() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let current = current.max(Some(maximum.unwrap_or(u64::MAX).min(OPEN_FILES_MAX)));
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, maximum }) {
-        tracing::warn!(%error, "cannot raise the limit of open files; each client needs one file descriptor");
+        tracing::warn!(%error, "cannot raise the limit of open files; each client needs one");
     }
 }
 

@@ -339,7 +339,7 @@ mod tests {
         assert_eq!(told(&status), Vec::<String>::new());
         status.nodes.get_mut(&node("n1")).unwrap().heard_ms = Some(20_000);
         let lost =
-            "no node is known to take writes: the last heartbeat of the writer n1 was 20 s ago";
+            "this node knows no serving writer: the last heartbeat of the writer n1 was 20 s ago";
         assert_eq!(told(&status), [lost]);
         let n1 = status.nodes.get_mut(&node("n1")).unwrap();
         n1.heard_ms = Some(10);

@@ -40,12 +40,12 @@ pub enum TablesCommand {
 pub enum KeyCommand {
     /// Create an access key for all tables, and print its secret once.
     Create {
-        /// A name for the key, such as the application's name.
+        /// A name for the access key, such as the application's name.
         name: String,
     },
     /// Make an access key invalid.
     Revoke {
-        /// The key's name.
+        /// The access key's name.
         name: String,
     },
 }
@@ -71,7 +71,7 @@ pub async fn tables(global: &Global, command: TablesCommand) -> Result<()> {
         }
         TablesCommand::Key { command: KeyCommand::Revoke { name } } => {
             let answer = key(global, "revoke", &name).await?;
-            print_result(global, &format!("the access key {name} is revoked"), answer);
+            print_result(global, &format!("revoked the access key {name}"), answer);
         }
     }
     Ok(())

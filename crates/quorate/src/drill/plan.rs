@@ -381,7 +381,7 @@ pub(super) fn intent(drill: Drill) -> &'static str {
              go to other nodes until the standby has caught up."
         }
         Drill::SlotPileUp => {
-            "The writer gets a replication slot that nobody reads. The drill shows how fast WAL \
+            "The writer gets a replication slot without a consumer. The drill shows how fast WAL \
              piles up, and that PostgreSQL can remove the WAL once the slot is gone."
         }
         Drill::ConsensusLeaderLoss => {

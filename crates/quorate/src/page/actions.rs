@@ -118,10 +118,10 @@ impl Action {
 /// The notice after an action started, or after a login or logout. `word` comes from the address.
 pub fn confirmation(word: &str) -> Option<&'static str> {
     Some(match word {
-        "switchover" => "Switchover requested. Progress appears below and under Events.",
+        "switchover" => "You have requested a switchover. Progress appears below and under Events.",
         "pause" => "You have paused automation: no standby takes over until you resume automation.",
         "resume" => "You have resumed automation.",
-        "rebuild" => "Rebuild requested. Progress appears under Cluster.",
+        "rebuild" => "You have requested a rebuild. Progress appears under Cluster.",
         "drill" => {
             "The drill has started, and will undo its changes. The report will appear under Drills."
         }
@@ -297,7 +297,8 @@ fn rebuild(node: NodeId, status: &ClusterStatus) -> Result<Consequence, String> 
     ];
     if status.authority.rule().is_some_and(|rule| !rule.is_commit_set(&left)) {
         points.push(format!(
-            "The commit rule needs {node}: commits wait until the rule changes or {node} is back."
+            "The commit rule needs {node}: commits wait until the commit rule changes or {node} \
+             is back."
         ));
     }
     Ok(Consequence {

@@ -228,7 +228,7 @@ pub async fn check(guard: Arc<Guard>, mut request: Request, next: Next) -> Respo
         }
         Access::Read if by_page => Redirect::to(LOGIN).into_response(),
         Access::WrongToken => Problem::unauthorized(&format!(
-            "this is not the admin token of node {}: each node has its own, in its file \
+            "the value is not the admin token of node {}: each node has its own, in its file \
              admin.token",
             guard.me()
         ))

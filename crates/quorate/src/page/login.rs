@@ -167,7 +167,7 @@ async fn log_in(
             ([(header::SET_COOKIE, cookie)], Redirect::to("/?done=log-in#act")).into_response()
         }
         Err(Denied::WrongToken) => {
-            let page = login_form(&guard, Some("This is not this node's admin token."));
+            let page = login_form(&guard, Some("The value is not this node's admin token."));
             answer(StatusCode::UNAUTHORIZED, page)
         }
         Err(Denied::TooManyWrong) => {

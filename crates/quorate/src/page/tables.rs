@@ -46,7 +46,9 @@ pub fn tables(status: &Status) -> Markup {
         } } }
     } };
     html! {
-        @if !status.serving { p { (prose("The port is closed: `quorate tables on` opens it.")) } }
+        @if !status.serving {
+            p { (prose("The port of quorum tables is closed: `quorate tables on` opens it.")) }
+        }
         @for problem in &status.problems { p { (tag(Level::Warning, "problem")) " " (prose(problem)) } }
         @if status.step != Step::Stable { p { "Copies are moving. Waiting for " (list(&status.awaited)) "." } }
         @if status.tables.is_empty() { p { "There are no tables yet." } }

@@ -44,7 +44,7 @@ fn writer(facts: &Facts<'_>) -> Found {
     let status = facts.status;
     let Some(writer) = writes(status) else {
         return refuted(
-            format!("no node is known to take writes: {}", status.because.sentence),
+            format!("this node knows no serving writer: {}", status.because.sentence),
             "`quorate alerts runbook writer-down`",
         );
     };

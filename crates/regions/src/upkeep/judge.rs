@@ -154,7 +154,9 @@ async fn decide(db: &mut Connection, name: &str, key: Key) -> Result<(), Error> 
             db.batch("ROLLBACK TO verdict").await?;
             (
                 "open",
-                format!("an operator must decide, because the rule has failed: {message} ({code})"),
+                format!(
+                    "an operator must decide, because the table rule has failed: {message} ({code})"
+                ),
             )
         }
         Err(other) => return Err(other),

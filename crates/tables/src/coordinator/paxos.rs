@@ -163,8 +163,8 @@ pub(crate) fn is_expired(item: &Item, attribute: &str, now: u64) -> bool {
 }
 
 fn unknown() -> Error {
-    let message = "a majority of the item's copies did not confirm the write, but it may still take \
-                   effect. Read the item before you send the write again";
+    let message = "no majority of the item's copies confirmed the write, but the write may still \
+                   take effect. Read the item before you send the write again";
     Error::new(Kind::OutcomeUnknown, message)
 }
 

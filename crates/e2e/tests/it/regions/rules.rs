@@ -153,8 +153,8 @@ fn function(regions: &Regions) -> Result<()> {
     )?;
     rows(regions, "plans", "(1,eu+us) (2,eu)")?;
     let open = "SELECT key::text || because FROM quorate.conflict WHERE state = 'open'";
-    let failed =
-        "[\"2\"]an operator must decide, because the rule has failed: division by zero (22012)";
+    let failed = "[\"2\"]an operator must decide, because the table rule has failed: division by zero \
+         (22012)";
     regions["us"].wait_for(open, failed)
 }
 

@@ -27,7 +27,7 @@ pub(super) const READ_SETTING: &str = "SELECT pg_catalog.current_setting('synchr
 
 /// Fails in place of a rejected text, and fails its transaction block. The server logs the error,
 /// so the text explains itself.
-const FAILS: &str = "SELECT 'synchronous_commit may not be lowered so far \
+const FAILS: &str = "SELECT 'a client may not lower synchronous_commit so far \
                      (gateway.synchronous_commit_floor)'::int";
 
 /// Fails in place of a command that would read a slot with missing changes.
@@ -37,7 +37,7 @@ const FAILS_FOR_SLOT: &str = "SELECT 'the slot has a gap (quorate slots)'::int";
 const READ_NAME: &str = "SELECT pg_catalog.current_setting('application_name')";
 
 /// Fails in place of a stream to a client that uses the name of the cluster's own standby.
-const FAILS_FOR_NAME: &str = "SELECT 'the name quorate is reserved for the cluster'::int";
+const FAILS_FOR_NAME: &str = "SELECT 'the cluster reserves the name quorate'::int";
 
 /// Replication commands that are not SQL: none of them commits anything.
 const NO_SQL: [&[u8]; 9] = [

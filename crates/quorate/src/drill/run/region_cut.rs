@@ -21,7 +21,7 @@ impl Run {
         let fault = json!({ "fault": Fault::CutRegion });
         self.request(writer, "/api/drill/fault", fault).await.map_err(failed)?;
         self.wait_for_region(Instant::now() + CUT_NOTICED, all_stopped).await?;
-        self.note("all streams are stopped", false);
+        self.note("all streams have stopped", false);
         self.rest(CUT).await?;
 
         self.note("reconnect this region", true);

@@ -170,7 +170,7 @@ pub fn warnings(status: &ClusterStatus, fault: Option<&str>) -> Vec<String> {
     let voters = status.voters.len();
     if voters > 0 && voters.is_multiple_of(2) {
         warnings.push(format!(
-            "{voters} voters are no safer than {}: add a node, or a witness (`quorate join \
+            "{voters} voters are no safer than {}: add a data node or a witness (`quorate join \
              --witness`)",
             voters - 1
         ));

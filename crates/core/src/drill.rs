@@ -430,11 +430,11 @@ pub fn judge(drill: Drill, measures: &Measures, course: &Course, targets: &Targe
     }
     if drill == Drill::ConsensusLeaderLoss {
         checks.push(check(
-            "Raft elects another coordinator, and the writer stays",
+            "Raft chooses another coordinator, and the writer stays",
             course.led_anew && !course.replaced,
             match (course.led_anew, course.replaced) {
                 (true, false) => "yes".to_owned(),
-                (false, _) => "Raft elected no other coordinator".to_owned(),
+                (false, _) => "Raft chose no other coordinator".to_owned(),
                 (true, true) => "another node became the writer".to_owned(),
             },
         ));

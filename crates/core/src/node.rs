@@ -533,8 +533,8 @@ fn standby(view: &NodeView<'_>, writer: NodeId) -> Decision {
             Doing::Cloning,
             "rejoin",
             format!(
-                "{writer} has too few standbys: copying {writer}'s data directory, and keeping the \
-                 old local one until the copy is complete"
+                "this node copies {writer}'s data directory, because {writer} has too few \
+                 standbys. The old data directory stays until the copy is complete"
             ),
         ),
         Feed::Diverged { term: t } if t == term => {

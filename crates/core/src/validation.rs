@@ -68,8 +68,8 @@ impl ValidationSpec {
             }
         }
         if self.role.starts_with("quorate") || self.role == "postgres" {
-            let problem = "use a role that may only read the data of the query, not a superuser \
-                           or one of Quorate's database roles";
+            let problem = "use a database role that may only read the data of the query, not a \
+                           superuser or one of Quorate's database roles";
             bad("role", problem);
         }
         if self.sql.len() > VALIDATION_SQL_BYTES_MAX || self.sql.contains('\0') {
@@ -204,8 +204,8 @@ pub fn judge(spec: &ValidationSpec, finding: &Finding) -> Judged {
         Finding::Superuser => (
             "validation-04",
             format!(
-                "role {} is a superuser or a member of one: use a role that may only read the data \
-                 of the query",
+                "database role {} is a superuser or a member of one: use a database role that may \
+                 only read the data of the query",
                 spec.role
             ),
         ),

@@ -252,7 +252,7 @@ fn reads(status: &ClusterStatus, document: &Document) -> String {
         return format!(
             "Reads go to the writer and see all commits acknowledged so far. {} can answer reads \
              that may miss the latest commits of other sessions. SET quorate.consistency = \
-             read_your_writes allows reads on replicas for a session, role or database.",
+             read_your_writes allows reads on replicas for a session, database or database role.",
             name_list(replicas)
         );
     }
@@ -371,7 +371,8 @@ fn worries(status: &ClusterStatus, document: &Document) -> Vec<String> {
     let data: Vec<(&NodeId, &Member)> =
         status.nodes.iter().filter(|(_, m)| m.node.kind == NodeKind::Data).collect();
     if data.len() < 2 {
-        worries.push("there is only one copy of the data: add a node (`quorate join`)".to_owned());
+        let worry = "there is only one copy of the data: add a data node (`quorate join`)";
+        worries.push(worry.to_owned());
     }
     if let (Some(writer), Some(rule)) = (serving(status), status.authority.rule()) {
         let held: BTreeSet<NodeId> = links(status, writer).into_keys().chain([writer]).collect();

@@ -227,7 +227,7 @@ fn lowered(facts: &Facts<'_>) -> Found {
         );
     }
     let Some(lowered) = &facts.lowered else {
-        return unknown("this node could not read PostgreSQL's roles", "try on a data node");
+        return unknown("this node could not read the database roles", "try on a data node");
     };
     if !lowered.is_empty() {
         return refuted(
@@ -246,7 +246,8 @@ fn lowered(facts: &Facts<'_>) -> Found {
     match altered.is_empty() {
         true => proved_if_all_report(
             facts,
-            "no role or database lowers synchronous_commit, and gateways raise it for clients",
+            "no database or database role lowers synchronous_commit, and gateways raise it for \
+             clients",
         ),
         false => unknown(
             format!("ALTER SYSTEM has set synchronous_commit on {}", list(&altered)),
@@ -383,9 +384,9 @@ fn separated(facts: &Facts<'_>) -> Found {
             proved("by default, reads go to replicas with a node role other than ha")
         }
         ReadFrom::Replica | ReadFrom::Prefer | ReadFrom::Nearest | ReadFrom::Ha => unknown(
-            "standbys with node role ha also answer reads",
-            "add standbys with node role read and set gateway.read_from = \"read\", so that long \
-             reads avoid the ha standbys",
+            "replicas with node role ha also answer reads",
+            "add replicas with node role read and set gateway.read_from = \"read\", so that long \
+             reads avoid the ha replicas",
         ),
     }
 }
@@ -399,7 +400,10 @@ fn contracts(facts: &Facts<'_>) -> Found {
     let silent = these(&|m| m.lag.is_none() || recent_report(m).is_none());
     if !broken.is_empty() {
         let todo = "`quorate alerts runbook lag-over-contract`";
-        return refuted(format!("{} over the contract's limit now", list_with_verb(&broken)), todo);
+        return refuted(
+            format!("{} in violation of a contract now", list_with_verb(&broken)),
+            todo,
+        );
     }
     if !unlimited.is_empty() {
         let said = format!("{} without a replication lag limit", list_with_verb(&unlimited));
@@ -453,8 +457,8 @@ fn reads(facts: &Facts<'_>, items: &mut Vec<Item>) {
             proved(format!("there are {} access rules", gateway.access.len()))
         }
         Some(_) | None => unknown(
-            "every role can log in from any address",
-            "add access rules ([[gateway.access]]) with roles, databases and addresses",
+            "every database role can log in from any address",
+            "add access rules ([[gateway.access]]) with database roles, databases and addresses",
         ),
     };
     items.add("access", "access rules limit which clients can log in", access);

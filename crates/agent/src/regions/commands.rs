@@ -50,7 +50,7 @@ pub async fn join(node: &Node, name: &str, address: &str, token: &str) -> Result
     if let Some(table) = ours.keys().find(|table| ours.get(*table) != theirs.get(*table)) {
         return Err(Error::Refused(format!(
             "the other regions have a different table rule for {table}. Remove [regions.tables] \
-             from the local cluster document to adopt the other regions' rules"
+             from the local cluster document to adopt the other regions' table rules"
         )));
     }
     invitation.check(&home).await?;

@@ -101,7 +101,7 @@ pub fn no_majority(view: &ClusterView<'_>) -> Condition {
         true => format!("{me} receives heartbeats from all voters, but they have no coordinator"),
         false => format!(
             "{me} cannot reach {}. No client can write and Quorate sends no other alert, \
-             unless the unreachable voters elect a coordinator",
+             unless the unreachable voters choose a coordinator",
             list(&silent)
         ),
     };

@@ -150,12 +150,12 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     let mut world = World::new();
     world.state.authority.phase = Phase::Granted;
     world.status("n1").because =
-        Because::new("R9", "waiting until enough standbys hold the term's first commit");
+        Because::new("R9", "waiting until a commit quorum holds the term's first commit");
     let condition = world.found().into_values().next().unwrap();
     assert_eq!(
         condition.sentence,
-        "n1 won the election for term 1, but does not serve yet. Cause: waiting until enough \
-         standbys hold the term's first commit"
+        "n1 won the election for term 1, but does not serve yet. Cause: waiting until a commit \
+         quorum holds the term's first commit"
     );
 
     let mut world = World::new();

@@ -129,7 +129,7 @@ fn writing(view: &NodeView<'_>) -> Decision {
             actions,
             doing(own),
             "R10",
-            "waiting until enough standbys hold the term's first commit",
+            "waiting until a commit quorum holds the term's first commit",
         );
     }
     if authority.rules.len() > 1 {

@@ -79,8 +79,8 @@ fn only_true_passes_and_each_result_has_its_rule_and_sentence() {
         ),
         (
             Finding::Superuser,
-            "role checker is a superuser or a member of one: use a role that may only read the \
-             data of the query (validation-04)",
+            "database role checker is a superuser or a member of one: use a database role that \
+             may only read the data of the query (validation-04)",
         ),
         (Finding::TimedOut, "the query did not finish within 5 s (validation-05)"),
         (refused(Some("there is no x")), "42P01: there is no x (validation-06)"),

@@ -267,7 +267,7 @@ impl Relay<'_> {
                     Then::CancelledWait(len) => {
                         tracing::info!(
                             "PostgreSQL cancelled a commit's wait for standbys: the gateway \
-                             answers the client once enough nodes hold the commit"
+                             answers the client once a commit quorum holds the commit"
                         );
                         if !self.world.settled().await {
                             return Ended::Cut;

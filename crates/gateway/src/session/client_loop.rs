@@ -400,7 +400,7 @@ pub(crate) async fn linked(
             Event::CancelledWait(len) => {
                 tracing::info!(
                     "PostgreSQL cancelled a commit's wait for standbys: the gateway answers the \
-                     client once enough nodes hold the commit"
+                     client once a commit quorum holds the commit"
                 );
                 if !worker.world.settled().await {
                     return Box::pin(server_lost::lost(worker, client, server, CUT)).await;

@@ -240,8 +240,8 @@ pub(crate) fn has_lost(client: &Client) -> bool {
 /// PostgreSQL would return another client's.
 pub(crate) fn forgotten(client: &Client) -> Report {
     let message = "the gateway no longer has this session's last sequence values";
-    let detail = "The server connection that held the sequence values has ended, or serves other \
-                  clients now.";
+    let detail = "The server connection that held the sequence values has ended, or other clients \
+                  use it now.";
     let hint = match client.account.functions().gives_ahead {
         true => HINT_WITH_CACHE,
         false => {

@@ -67,8 +67,8 @@ pub(super) async fn check(
     }
     if catalog.is_none() {
         notes.push(format!(
-            "no server answers on {me}: run `quorate status` later to see which settings need a \
-             restart"
+            "PostgreSQL does not answer on {me}: run `quorate status` later to see which settings \
+             need a restart"
         ));
     }
     let settings = |document: &Document| {
@@ -112,7 +112,7 @@ async fn check_together(
     let note = |(node, there)| {
         let (memory, there) = (bytes(memory), bytes(there));
         format!(
-            "no server would start on {node}: PostgreSQL would need {memory} of shared memory, \
+            "PostgreSQL would not start on {node}: it would need {memory} of shared memory, \
              but the host of {node} has {there} of memory"
         )
     };

@@ -578,7 +578,7 @@ pub struct PlanArgs {
     /// Number of zones in the writer's region, such as data centres.
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=8))]
     pub zones: Option<u8>,
-    /// Another place, for a witness: a small host that votes and holds no data.
+    /// Another place, for a witness: a small node that votes and holds no data.
     #[arg(long, value_name = "PLACE", value_parser = plan::words::place)]
     pub witness_in: Option<String>,
     /// Round-trip time between two regions, or within one: eu:us=85ms, eu:eu=0.4ms. Or an address

@@ -316,7 +316,7 @@ pub async fn token(global: &Global, minutes: u64) -> Result<()> {
     println!("{token}");
     if std::io::stdout().is_terminal() {
         let link = answer["link"].as_str().unwrap_or("host:6433");
-        eprintln!("\nThis join token admits one node within {minutes} minutes. On the new host:");
+        eprintln!("\nThis join token admits one host within {minutes} minutes. On the new host:");
         eprintln!("  quorate join {link}     (asks for the join token)");
         eprintln!("  quorate run");
     }

@@ -195,8 +195,8 @@ impl HealthyCluster<'_> {
                 }
                 if voters < 3 {
                     return Err(format!(
-                        "{voters} voters cannot elect a writer after losing a node: add a node or \
-                         a witness (`quorate join --witness`)"
+                        "{voters} voters cannot elect a writer after losing a node: add a data \
+                         node or a witness (`quorate join --witness`)"
                     ));
                 }
                 if data - 1 < least {
@@ -217,7 +217,7 @@ impl HealthyCluster<'_> {
             }
             Drill::ConsensusLeaderLoss if voters < 3 => {
                 return Err(format!(
-                    "{voters} voters cannot elect another coordinator: add a node"
+                    "{voters} voters cannot choose another coordinator: add a node"
                 ));
             }
             Drill::ConsensusLeaderLoss | Drill::SlotPileUp | Drill::Restore | Drill::RegionCut => {}
@@ -385,7 +385,7 @@ pub(super) fn intent(drill: Drill) -> &'static str {
              piles up, and that PostgreSQL can remove the WAL once the slot is gone."
         }
         Drill::ConsensusLeaderLoss => {
-            "The coordinator exchanges no Raft messages. The other nodes elect another \
+            "The coordinator exchanges no Raft messages. The other nodes choose another \
              coordinator, and no client notices."
         }
         Drill::RegionCut => {

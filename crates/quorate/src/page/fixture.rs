@@ -89,7 +89,7 @@ pub(crate) fn troubled() -> Picture {
     let mut picture = large(6);
     let status = &mut picture.status;
     status.warnings.push(
-        "4 voters are no safer than 3: add a node, or a witness (`quorate join --witness`)"
+        "4 voters are no safer than 3: add a data node or a witness (`quorate join --witness`)"
             .to_owned(),
     );
     fn of<'a>(status: &'a mut ClusterStatus, name: &str) -> &'a mut Member {

@@ -174,7 +174,7 @@ fn no_writer(status: &ClusterStatus) -> String {
         return "No node takes writes: an election is under way.".to_owned();
     };
     if is_heard(status, writer) {
-        return format!("No node takes writes: {writer} is taking over.");
+        return format!("No node takes writes: {writer} is becoming the writer.");
     }
     let gone = status.nodes.get(&writer).is_none_or(|m| m.gone);
     let lost = match gone {
@@ -428,13 +428,13 @@ mod tests {
         let n1 = picture.status.nodes.get_mut(&node("n1")).unwrap().status.as_mut().unwrap();
         n1.doing = Doing::Opening;
         n1.because =
-            Because::new("R10", "waiting until enough standbys hold the term's first commit");
+            Because::new("R10", "waiting until a commit quorum holds the term's first commit");
         n1.writer = None;
         let verdict = verdict(&picture);
-        assert_eq!(verdict.sentence, "No node takes writes: n1 is taking over.");
+        assert_eq!(verdict.sentence, "No node takes writes: n1 is becoming the writer.");
         let texts: Vec<&str> = verdict.troubles.iter().map(|t| t.text.as_str()).collect();
-        let progress = "n1 is becoming the writer of term 3. n1 is opening: waiting until enough \
-                        standbys hold the term's first commit";
+        let progress = "n1 is becoming the writer of term 3. n1 is opening: waiting until a \
+                        commit quorum holds the term's first commit";
         assert_eq!(texts, [progress], "reported once");
     }
 

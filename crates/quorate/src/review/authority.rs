@@ -100,7 +100,7 @@ fn voters(facts: &Facts<'_>) -> Found {
     if count.is_multiple_of(2) {
         return refuted(
             format!("{count} voters survive no more failures than {} voters", count - 1),
-            "add a node or a witness (`quorate join --witness`)",
+            "add a data node or a witness (`quorate join --witness`)",
         );
     }
     let lost = |voter: &&NodeId| facts.status.nodes.get(*voter).and_then(recent_report).is_none();

@@ -33,7 +33,7 @@ pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
     items.add("fencing", "a former writer that still runs cannot write", fencing);
     items.add("switchover", "a switchover works", rehearsed(facts, &[Drill::Switchover]));
     let lag = rehearsed(facts, &[Drill::ReplicaLag]);
-    items.add("lag-drill", "sessions see their writes while a replica lags", lag);
+    items.add("lag-drill", "sessions see their writes while a standby lags", lag);
     let slots = rehearsed(facts, &[Drill::SlotPileUp]);
     items.add("slot-drill", "a slot that no consumer reads does not disturb clients", slots);
     backups::add(facts, items);

@@ -113,7 +113,7 @@ async fn read(region: &Region, admin: &Admin) -> Result<Stored, Error> {
     let Some(stored) = stored else {
         region.shared().report.peers.clear();
         return refused(
-            "the database is not a region yet: run `quorate region create` or `quorate region join`",
+            "this cluster is not a region: run `quorate region create` or `quorate region join`",
         );
     };
     let home = &region.home;
@@ -123,8 +123,8 @@ async fn read(region: &Region, admin: &Admin) -> Result<Stored, Error> {
         .is_none_or(|me| (&me.name, &me.cluster) != (&home.region, &home.cluster))
     {
         return refused(
-            "the database is a copy of another region. Run DROP SCHEMA quorate CASCADE in this \
-             cluster's database, then create or join a region",
+            "the database is a copy of another region's database. Run DROP SCHEMA quorate CASCADE \
+             in this cluster's database, then create or join a region",
         );
     }
     Ok(stored)

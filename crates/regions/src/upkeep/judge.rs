@@ -257,7 +257,7 @@ pub async fn resolve(home: &Home, id: i64, keep: Keep) -> Result<(), Error> {
     }
     let because = match keep {
         Keep::Current => "an operator has kept the current row",
-        Keep::Loser => "an operator has restored the losing version",
+        Keep::Loser => "an operator has kept the losing row",
     };
     close(&mut db, &[id], "decided", because).await?;
     Ok(db.batch("COMMIT").await?)

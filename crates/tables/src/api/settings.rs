@@ -73,7 +73,8 @@ pub(super) fn create(table: &mut Table, tags: &Tags, keepers: usize) -> Result<(
     table.n = tags.get(N).map_or(Ok(default), |n| count(N, n, COPIES_MAX))?;
     if usize::from(table.n) > keepers {
         return Err(Error::validation(format!(
-            "{N}={} needs as many data nodes, but the cluster has {keepers}: add nodes, or lower {N}",
+            "{N}={} needs as many data nodes, but the cluster has {keepers}: add data nodes, or \
+             lower {N}",
             table.n
         )));
     }

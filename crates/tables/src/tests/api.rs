@@ -17,7 +17,7 @@ fn impossible_settings_are_refused_with_the_reason() {
     play(1, None, async |world| {
         for (tags, words) in [
             (&[("w", "1")][..], "quorate:sloppy=true"),
-            (&[("n", "4")], "add nodes"),
+            (&[("n", "4")], "add data nodes"),
             (&[("r", "0")], "from 1 to 3"),
             (&[("copies", "3")], "\"quorate:copies\" is unknown"),
             (&[("kind", "conditional"), ("r", "1")], "always uses 2"),

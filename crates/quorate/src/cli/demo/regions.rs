@@ -47,7 +47,7 @@ pub(super) async fn run(demo: &mut Demo) -> Result<()> {
     for i in 0..count {
         clients.push((demo.nodes[i], client(demo, i, DATABASE).await?));
     }
-    print_now(&format!("\nall regions have this table and this rule:\n  {TABLE}\n  {RULE}\n"));
+    print_now(&format!("\nall regions have this table and table rule:\n  {TABLE}\n  {RULE}\n"));
     write(&clients[0], "INSERT INTO stock VALUES ('cake', 6, 0), ('tea', 4, 0)").await?;
     wait_for_streams(&clients).await?;
     show_rows(&clients).await?;

@@ -27,7 +27,7 @@ pub fn picture(plan: &Plan, measured: &[Measured]) -> String {
         format!("{fault}: writes pause for up to {time}. {}", r.because)
     }));
     out += &section("Recovery", &recovery);
-    out += &section("This plan cannot promise", &plan.cannot);
+    out += &section("This plan cannot guarantee", &plan.cannot);
     let measured: Vec<String> = measured.iter().map(Measured::sentence).collect();
     out += &section("Measured", &measured);
     out += &section("Assumed for missing options", &plan.assumed);

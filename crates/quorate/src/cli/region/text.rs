@@ -25,7 +25,7 @@ pub fn status(report: &RegionReport) -> String {
     lines.push(String::new());
     let width = report.tables.keys().map(|table| table.chars().count()).max().unwrap_or_default();
     lines.extend(report.tables.iter().map(|(table, rule)| format!("{table:width$}  {rule}")));
-    lines.extend(report.refused.values().map(|why| format!("RULE NOT IN FORCE: {why}")));
+    lines.extend(report.refused.values().map(|why| format!("TABLE RULE NOT IN FORCE: {why}")));
     if !report.local_tables.is_empty() {
         lines.push(format!("not exchanged: {}", list(&report.local_tables)));
     }

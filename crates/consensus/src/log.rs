@@ -350,7 +350,7 @@ impl<M: Machine> Node<M> {
         let fault = metrics.borrow().running_state.as_ref().err().map(ToString::to_string);
         let because = match fault {
             Some(fault) => fault,
-            None => "Quorate shut consensus down".to_owned(),
+            None => "Quorate shut down consensus".to_owned(),
         };
         No::Stopped { because }
     }

@@ -217,7 +217,7 @@ impl HealthyCluster<'_> {
             }
             Drill::ConsensusLeaderLoss if voters < 3 => {
                 return Err(format!(
-                    "{voters} voters cannot choose another coordinator: add a node"
+                    "{voters} voters cannot choose another coordinator: add a voter"
                 ));
             }
             Drill::ConsensusLeaderLoss | Drill::SlotPileUp | Drill::Restore | Drill::RegionCut => {}

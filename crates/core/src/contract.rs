@@ -168,7 +168,7 @@ impl Contract {
         self.breach(&replay).is_none().then(words)
     }
 
-    /// The limits as text, such as `at most 10 s late`.
+    /// The limits as text, such as `replication lag of at most 10 s`.
     pub fn words(&self) -> String {
         match (self.max_lag, self.max_bytes) {
             (None, None) => "no replication lag limit".to_owned(),

@@ -36,7 +36,7 @@ pub enum RegionCommand {
         #[arg(long)]
         database: String,
     },
-    /// Print a join token with which one other cluster joins the regions.
+    /// Print a join token that lets one other cluster join the regions.
     Token {
         /// Minutes until the join token expires.
         #[arg(long, default_value_t = 60)]

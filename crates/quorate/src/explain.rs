@@ -277,7 +277,7 @@ fn reads(status: &ClusterStatus, document: &Document) -> String {
         Consistency::Bounded => {
             format!(", if the replication lag is at most {}", time(gateway.max_staleness_ms))
         }
-        Consistency::Eventual => ", if one is available".to_owned(),
+        Consistency::Eventual => ", if a replica is available".to_owned(),
     };
     let otherwise =
         if spares_writer { "Otherwise reads fail." } else { "Otherwise the writer answers." };

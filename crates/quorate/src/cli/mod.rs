@@ -595,7 +595,7 @@ pub struct PlanArgs {
     ///   1MB   that amount of WAL
     #[arg(long, verbatim_doc_comment, value_name = "LOSS", value_parser = plan::words::loss)]
     pub rpo: Option<Loss>,
-    /// Longest write pause after the loss of a process, host, zone or region (--survive): 5s.
+    /// Longest write pause after a crash or the loss that --survive names, such as 5s.
     #[arg(long, value_name = "TIME", value_parser = plan::words::time)]
     pub rto: Option<Duration>,
     /// Loss that the cluster must survive: host, zone or region.

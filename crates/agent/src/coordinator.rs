@@ -35,7 +35,7 @@ pub async fn run(node: Arc<Node>) {
             let reason = led_by
                 .and_then(|l| node.parts.health.status_of(l))
                 .and_then(|s| s.coordinating)
-                .unwrap_or_else(|| Because::new("leader", "no report from the coordinator yet"));
+                .unwrap_or_else(|| Because::new("leader", "the coordinator has not reported yet"));
             node.set_coordinator_reason(reason);
         }
         tokio::select! {

@@ -440,7 +440,8 @@ async fn promote(
     let promoted = match anew {
         _ if database.data() == Data::Mute => {
             tracing::info!(
-                "starting PostgreSQL as the writer: as a standby it accepts no connections without more WAL"
+                "starting PostgreSQL as the primary: as a standby it accepts no connections \
+                 without more WAL"
             );
             database.promote_mute(timeline, &settings).await
         }

@@ -434,7 +434,7 @@ impl Memory {
             }
             Outcome::Failed { .. } => {}
             Outcome::Spoilt { why } => {
-                tracing::warn!(why, "the rewind failed: copying the data directory")
+                tracing::warn!(why, "the rewind failed: this node copies the data directory")
             }
         }
     }

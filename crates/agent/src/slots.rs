@@ -257,7 +257,7 @@ impl Looker {
                 tracing::info!(bytes, "created the reserve file on the WAL disk");
             }
             (Ok(Ok(())), Reserve::Release) => {
-                tracing::warn!("the WAL disk is full: deleted the reserve file");
+                tracing::warn!("the WAL disk is full: Quorate deleted the reserve file");
             }
             (Ok(Err(e)), _) => {
                 tracing::warn!(

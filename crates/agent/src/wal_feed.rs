@@ -240,8 +240,8 @@ impl Memory {
                 if matches!(self.feed, Feed::Open { term: t, .. } if t == term) {
                     tracing::warn!(
                         %term,
-                        "the writer no longer has the WAL that this node needs: copying the data \
-                         directory once the writer is ready"
+                        "the writer no longer has the WAL that this node needs: this node copies \
+                         the data directory once the writer is ready"
                     );
                     self.feed = Feed::LogGone { term };
                     self.stop_asking(node);
@@ -261,8 +261,8 @@ impl Memory {
                 if !lately && matches!(self.feed, Feed::Open { term: t, .. } if t == term) {
                     tracing::warn!(
                         %term, %timeline,
-                        "PostgreSQL waits for a timeline that the writer never had: restarting \
-                         PostgreSQL"
+                        "PostgreSQL waits for a timeline that the writer never had: Quorate \
+                         restarts PostgreSQL"
                     );
                     self.astray = Some(now);
                     self.feed = Feed::Astray { term };
@@ -315,7 +315,7 @@ impl Memory {
             tracing::error!(error = %e, "cannot mark the data directory as incomplete");
             return;
         }
-        tracing::warn!("PostgreSQL needs more WAL before it accepts connections: stopping it");
+        tracing::warn!("PostgreSQL needs more WAL before it accepts connections: Quorate stops it");
         self.data = Data::Incomplete;
         if let Some(running) = self.job.take() {
             running.cancel();

@@ -258,7 +258,8 @@ async fn drain(node: &Node, target: Option<NodeId>, over: &Over) -> Result<(), S
     node.wake.notify_one();
     if tokio::time::timeout(CALM_WAIT, calm(database)).await.is_err() {
         tracing::info!(
-            "transactions are still running: terminating their sessions for the switchover"
+            "transactions are still running: the writer terminates their sessions for the \
+             switchover"
         );
     }
     step(Gate::close)?;

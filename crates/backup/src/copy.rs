@@ -30,7 +30,7 @@ use crate::listing::{plain_name, to_json};
 use crate::verify::history_of;
 use crate::{Error, Store, StoreError, apart, listing};
 
-const DOING: &str = "copying the local PostgreSQL";
+const DOING: &str = "copying the local data directory";
 
 /// Tag of CopyDone.
 const COPY_DONE: u8 = b'c';

@@ -150,7 +150,7 @@ pub enum Error {
         ours: String,
     },
     /// Another server archives a later timeline: this server was lost, or the other is its clone.
-    #[error("{place} has WAL of timeline {theirs} already, and this server writes timeline {ours}")]
+    #[error("{place} has WAL of timeline {theirs} already, and this node writes timeline {ours}")]
     Overtaken {
         /// The archive's folder.
         place: String,

@@ -18,7 +18,7 @@ use crate::limits::{CHUNK, SERVER_SILENT_MAX, TOOL_LINES};
 use crate::listing::plain_name;
 use crate::{Error, Store, apart};
 
-const DOING: &str = "sending the last backup's manifest";
+const DOING: &str = "sending the newest backup's manifest";
 
 /// Tag of CopyInResponse.
 const COPY_IN: u8 = b'G';

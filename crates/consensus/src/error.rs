@@ -68,7 +68,7 @@ pub enum Error {
         because: String,
     },
     /// Another process has the store open.
-    #[error("the consensus store {path} is in use by another process", path = path.display())]
+    #[error("another process is using the consensus store {path}", path = path.display())]
     InUse {
         /// The file.
         path: PathBuf,
@@ -170,7 +170,7 @@ impl Error {
             }
             Kind::Unknown => "check the cluster before retrying: the change may have happened",
             Kind::TooLarge => "split the change into smaller ones",
-            Kind::Behind => "check the link to the node, then add the node again",
+            Kind::Behind => "check the connection to the node, then add the node again",
             Kind::LastVoter => "add another node first",
             Kind::Replaced => "remove and rejoin the node",
             Kind::Damaged => {

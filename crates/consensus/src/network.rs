@@ -57,7 +57,7 @@ impl<M: Machine> Client<M> {
                 if let No::Replaced { because, .. } = &no {
                     tracing::warn!(peer = %self.peer, %because, "a node has a new consensus store");
                 }
-                Err(unreachable(format!("{} refused: {no:?}", self.peer)))
+                Err(unreachable(format!("{} rejected the request: {no:?}", self.peer)))
             }
             Ok(reply) => Ok(reply),
             // "Unreachable" makes the library pause before the next attempt; the other classes

@@ -95,8 +95,8 @@ impl ContractSpec {
         let (purpose, lag, action) = match role {
             Role::Ha => ("takes over when the writer fails", SECOND * 10, Action::RouteToWriter),
             Role::Read => ("answers reads", SECOND * 10, Action::RouteToWriter),
-            Role::Reporting => ("serves reports", SECOND * 15 * 60, Action::WarnReader),
-            Role::Analytics => ("serves analyses", SECOND * 6 * 60 * 60, Action::WarnReader),
+            Role::Reporting => ("runs reports", SECOND * 15 * 60, Action::WarnReader),
+            Role::Analytics => ("runs analyses", SECOND * 6 * 60 * 60, Action::WarnReader),
             Role::Delayed => ("replays WAL with a delay", SECOND * 10 * 60, Action::None),
             Role::Dr => ("survives the loss of all other nodes", SECOND * 60, Action::Page),
         };

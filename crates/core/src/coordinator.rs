@@ -276,7 +276,7 @@ fn lost_writer(view: &ClusterView<'_>, memory: &mut Memory, writer: NodeId) -> O
         return Some(wait(
             "R5",
             format!(
-                "{why}. No election yet: only {} can report a WAL position, but {} may hold the \
+                "{why}. No election yet: {} can report a WAL position, but {} may hold the \
                  only copies of a commit",
                 list(&could),
                 list(rule.cohort.difference(&could)),

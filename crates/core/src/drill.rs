@@ -425,7 +425,7 @@ pub fn judge(drill: Drill, measures: &Measures, course: &Course, targets: &Targe
         Effect::IsReplaced => checks.push(check(
             "another node takes over during the failure",
             course.replaced,
-            if course.replaced { "one did" } else { "none did" }.to_owned(),
+            if course.replaced { "yes" } else { "no node took over" }.to_owned(),
         )),
     }
     if drill == Drill::ConsensusLeaderLoss {

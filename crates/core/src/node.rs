@@ -326,10 +326,10 @@ fn electing(view: &NodeView<'_>) -> Decision {
         (Data::Replaced, Server::Down) => idle(
             Doing::Frozen,
             "R17",
-            "a restore has replaced the cluster's data: waiting for a writer",
+            "a restore has replaced the cluster's data: this node waits for a writer",
         ),
         (Data::Replaced, _) => {
-            let text = "a restore has replaced the cluster's data: stopping PostgreSQL";
+            let text = "a restore has replaced the cluster's data: this node stops PostgreSQL";
             act(vec![Action::Fence, Action::StopServer], Doing::Fenced, "R17", text)
         }
         (Data::Missing, _) if first_writer(view) => {
@@ -422,7 +422,7 @@ fn following(view: &NodeView<'_>) -> Decision {
     };
     if matches!(view.server, Server::Writer(_)) {
         let text =
-            format!("{writer} writes in term {term}: stopping the former writer's PostgreSQL");
+            format!("{writer} writes in term {term}: this former writer stops its PostgreSQL");
         return act(vec![Action::Fence, Action::StopServer], Doing::Fenced, "R2", text);
     }
     if let Some(job) = view.job {
@@ -443,7 +443,7 @@ fn following(view: &NodeView<'_>) -> Decision {
             vec![Action::CloseFeed, Action::Follow { from: writer, term }, Action::StartServer],
             Doing::Recovering,
             "R14",
-            format!("the data directory needs WAL: starting PostgreSQL to get WAL from {writer}"),
+            format!("starting PostgreSQL to get the data directory's missing WAL from {writer}"),
         ),
         (Data::Incomplete | Data::Mute, _) if view.feed == (Feed::Open { from: writer, term }) => {
             idle(
@@ -458,7 +458,7 @@ fn following(view: &NodeView<'_>) -> Decision {
             vec![Action::ShutServer],
             Doing::Recovering,
             "R14",
-            format!("the data directory needs WAL: restarting PostgreSQL to get WAL from {writer}"),
+            format!("restarting PostgreSQL to get the data directory's missing WAL from {writer}"),
         ),
         (Data::Missing | Data::Spoilt | Data::Replaced | Data::Incomplete | Data::Mute, _)
             if view.writer_open =>
@@ -547,13 +547,15 @@ fn standby(view: &NodeView<'_>, writer: NodeId) -> Decision {
                 Doing::Cloning,
                 "rejoin",
                 format!(
-                    "{writer} lacks WAL that this node needs: copying the data directory again"
+                    "{writer} lacks WAL that this node needs: this node copies the data directory \
+                     again"
                 ),
             )
         }
         Feed::LogGone { term: t } if t == term => {
             let text = format!(
-                "{writer} lacks WAL that this node needs: waiting until {writer} serves clients"
+                "{writer} lacks WAL that this node needs: this node waits until {writer} serves \
+                 clients"
             );
             idle(Doing::Detached, "rejoin", text)
         }
@@ -562,7 +564,8 @@ fn standby(view: &NodeView<'_>, writer: NodeId) -> Decision {
             Doing::Recovering,
             "rejoin",
             format!(
-                "PostgreSQL waits for a timeline that {writer} never had: restarting PostgreSQL"
+                "PostgreSQL waits for a timeline that {writer} never had: this node restarts \
+                 PostgreSQL"
             ),
         ),
         Feed::Closed

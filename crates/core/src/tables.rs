@@ -155,7 +155,7 @@ impl Tables {
 
     fn create(&mut self, name: &str, table: Table, layout: u64, sets: &Sets) -> Result<(), String> {
         if self.tables.contains_key(name) {
-            return Err(format!("the table {name} exists already"));
+            return Err(format!("the quorum table {name} exists already"));
         }
         if self.tables.len() >= TABLES_MAX {
             return Err(format!("a cluster has at most {TABLES_MAX} quorum tables: delete one"));

@@ -41,7 +41,7 @@ pub enum Distrust {
         ours: String,
     },
     /// It names this cluster, but this cluster's authority did not sign it.
-    #[error("claims to belong to this cluster, but the cluster's CA did not sign the certificate")]
+    #[error("has a certificate for this cluster that the cluster's CA did not sign")]
     OtherAuthority,
     /// It is valid, but for another node than the one that was called.
     #[error("is {found}, not {wanted}")]
@@ -112,7 +112,7 @@ pub enum Error {
         why: Distrust,
     },
     /// It rejected this node, for the reason that it sent.
-    #[error("{far} refused the connection: {reason}")]
+    #[error("{far} rejected the connection: {reason}")]
     Refused {
         /// The other end.
         far: Box<Far>,
@@ -248,8 +248,8 @@ impl Distrust {
                 "check the clocks of both hosts; rejoin the node if the clocks are right"
             }
             Distrust::OtherFingerprint => {
-                "check the address, and check that the join token is from this cluster; then try \
-                 again"
+                "check the address, and check that the join token is from the cluster at that \
+                 address; then try again"
             }
             Distrust::Missing | Distrust::Unusable(_) => {
                 "check that the address is the link port of a node of this cluster"

@@ -174,9 +174,10 @@ pub(crate) fn handshake_error(call: &Call, far: &Far, source: io::Error) -> Erro
         Some(rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol)) => {
             Error::Refused {
                 far,
-                reason: "the port is not a link port (6433 by default), or the node runs an older \
+                reason:
+                    "the port is not a link port (6433 by default), or that host runs an older \
                          version of Quorate"
-                    .into(),
+                        .into(),
             }
         }
         _ => Error::Handshake { far, source },

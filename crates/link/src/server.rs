@@ -209,12 +209,12 @@ fn unfinished(from: SocketAddr, err: std::io::Error) -> Refusal {
     let (cause, why) = match alert {
         Some(A::UnknownCA | A::DecryptError) => (
             Cause::Distrusting,
-            "does not know this cluster: the caller's certificate or join token is from another \
+            "does not know this cluster: that host's certificate or join token is from another \
              cluster"
                 .into(),
         ),
         Some(A::BadCertificate) => {
-            (Cause::Distrusting, "expected a different node at this address".into())
+            (Cause::Distrusting, "expected a different node at this node's address".into())
         }
         Some(A::CertificateExpired) => {
             (Cause::Distrusting, "reports that this node's certificate is not valid today".into())

@@ -103,7 +103,8 @@ fn move_aside(target: &Path) -> Result<Option<PathBuf>, Error> {
     }
     let name = |n| with_suffix(target, &format!(".before-{n}"));
     let Some(old) = (1..=BEFORE_DIRS_MAX).map(name).find(|dir| !dir.exists()) else {
-        let reason = "cannot be moved aside: too many .before-N directories exist".to_owned();
+        let reason =
+            "has too many .before-N directories beside it: Quorate cannot move it away".to_owned();
         return Err(Error::Directory { path: target.to_owned(), reason });
     };
     fs::rename(target, &old).map_err(Error::io("move away", target))?;

@@ -135,7 +135,7 @@ pub(crate) async fn claim(options: &ServerOptions, sources: &[Tablespace]) -> Re
     if let Some(source) = sources.iter().find(|source| source.shared) {
         return refused(
             &source.place,
-            "contains tablespace copies of other servers, on the source's host",
+            "contains tablespace copies of other servers, on the writer's host",
         );
     }
     for source in sources {

@@ -229,7 +229,7 @@ fn reads(status: &ClusterStatus, document: &Document) -> String {
     let special = match special.len() {
         0 => String::new(),
         _ => format!(
-            " Reads go to {} only if the session requests that node role.",
+            " Reads go to {} only if the session requests the matching node role.",
             short_list(special)
         ),
     };

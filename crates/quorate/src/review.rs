@@ -277,7 +277,7 @@ fn zones(facts: &Facts<'_>) -> Found {
             "set `zone` in each node's quorate.toml",
         ),
         (_, _) if sure < wanted => refuted(
-            format!("a commit may reach only {sure} zone, and copy_zones requires {wanted}"),
+            format!("a commit may reach only {sure} of {wanted} zones (copy_zones)"),
             "start a standby in another zone: see `quorate status`",
         ),
         (n, _) if sure > 1 => proved(format!(

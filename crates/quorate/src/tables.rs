@@ -90,7 +90,7 @@ impl Tables {
                 Ok(stream) => tables.serve_node(Box::new(stream)).await,
                 Err(error) => error,
             };
-            tracing::debug!(%peer, %error, "a stream of quorum tables ended");
+            tracing::debug!(%peer, %error, "a connection for quorum tables ended");
         });
     }
 

@@ -104,7 +104,7 @@ impl Region {
         };
         let problem = format!("cannot {task}: {failure}");
         if shared.problems.insert(task.to_owned(), problem.clone()).as_ref() != Some(&problem) {
-            tracing::warn!(problem, "a task of this region has failed: trying again");
+            tracing::warn!(problem, "a task of this region has failed: Quorate tries again");
         }
     }
 

@@ -50,7 +50,7 @@ impl Connection {
                     return Err(Error::Server {
                         doing: DOING,
                         code: "28000".into(),
-                        message: "the server asks for a password on its private socket".into(),
+                        message: "that it needs a password on its private socket".into(),
                     });
                 }
                 // Parameters, the cancel key, notices.

@@ -138,7 +138,8 @@ pub async fn serve_wal<S: Stream>(mut stream: S, serve: Serve) -> Result<Ended, 
     if let Ended::FalseFeedback { claimed, possible } = ended {
         tracing::warn!(
             %peer, %claimed, %possible,
-            "disconnected a standby that confirmed WAL that this writer never sent (rule R4)"
+            "this writer disconnected a standby that confirmed WAL that this writer never \
+             sent (rule R4)"
         );
     }
     Ok(ended)
@@ -190,7 +191,7 @@ fn refusal(startup: &Startup, peer: NodeId, purpose: &Purpose) -> Option<&'stati
     let replication = startup.all("replication").last();
     // PostgreSQL compares names of standbys without regard to case.
     if peer.as_str().eq_ignore_ascii_case(VIRTUAL_STANDBY) {
-        return Some("a node must not be named quorate");
+        return Some("a node must not have the name quorate");
     }
     if startup.all("user").any(|user| user != QUORATE_USER.as_bytes()) {
         return Some("only the role quorate may use a WAL tunnel");

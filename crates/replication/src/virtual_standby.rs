@@ -72,7 +72,7 @@ impl VirtualStandby {
     pub async fn run(self) {
         loop {
             let why = match self.stream().await {
-                Ok(()) => "the server ended the stream".to_owned(),
+                Ok(()) => "the local PostgreSQL ended the stream".to_owned(),
                 Err(error) => error_chain(&error),
             };
             let failed = StandbyState::Failed { why };

@@ -90,7 +90,7 @@ async fn connect(
         tokio::select! {
             biased;
             () = silence() => {}
-            Err(error) = connection => tracing::debug!(%node, %error, "a stream of quorum tables ended"),
+            Err(error) = connection => tracing::debug!(%node, %error, "a connection for quorum tables ended"),
         }
         let reject = async {
             while let Some(call) = calls.recv().await {

@@ -160,7 +160,7 @@ async fn take(
         };
         if clock::now() > deadline {
             return Err(format!(
-                "WAL up to {to} did not reach the archive in {}: {why}",
+                "WAL up to {to} did not reach the archive in {}. Cause: {why}",
                 seconds(wait)
             ));
         }

@@ -36,7 +36,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         let all: Vec<_> = all.into_iter().take(LIBRARIES_MAX).collect();
         if node.vitals.set_missing_libraries(all.clone()) && !all.is_empty() {
             tracing::warn!(
-                "this host lacks libraries that functions need: {}. Install the extensions' \
+                "this node lacks libraries that functions need: {}. Install the extensions' \
                  packages here",
                 list(all)
             );

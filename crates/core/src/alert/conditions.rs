@@ -407,7 +407,7 @@ fn clocks(view: &ClusterView<'_>, found: &mut Found) {
         if offset > CLOCK_OFFSET_MAX {
             let side = if wall > right { "ahead of" } else { "behind" };
             let sentence =
-                format!("the node's wall clock is {} {side} the others'", seconds(offset));
+                format!("the node's wall clock is {} {side} the other nodes'", seconds(offset));
             found.add(Rule::Clock, node, Severity::Warning, sentence);
         }
     }
@@ -431,7 +431,9 @@ fn late(
         let limits = contract.words();
         let (standing, until) = match contract.recovers(late, lag.bytes) {
             None => (format!(", more than the standby's contract allows ({limits})"), ""),
-            Some(recovers) => (format!(". The standby {recovers} ({limits})"), " until then"),
+            Some(recovers) => {
+                (format!(". The standby {recovers} ({limits})"), " until the standby recovers")
+            }
         };
         let effect = match contract.action {
             Action::RouteToWriter => format!("Reads go elsewhere{until}"),

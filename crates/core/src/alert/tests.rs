@@ -223,7 +223,7 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     assert_eq!(
         condition.sentence,
         "replication lag is 160 ms (9 B). The standby must stay within its contract for 3 s to \
-         recover (replication lag of at most 10 s). Reads go elsewhere until then"
+         recover (replication lag of at most 10 s). Reads go elsewhere until the standby recovers"
     );
     seen.extend(world.found().keys().map(|k| k.rule));
 

@@ -250,7 +250,7 @@ fn explain(current: &Rule, cohort: &BTreeSet<NodeId>, policy: &Policy) -> String
         text += &format!("; {} caught up and entered the cohort", list(joined));
     }
     if !left.is_empty() {
-        text += &format!("; {} left the rule", list(left));
+        text += &format!("; {} left the cohort", list(left));
     }
     text
 }

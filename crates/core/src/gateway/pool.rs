@@ -276,7 +276,10 @@ impl PoolRule {
             bad("disabled", "is empty: write a reason for clients, or remove the setting");
         }
         if self.only_reads == Some(true) && self.read_from == Some(ReadFrom::Writer) {
-            bad("only_reads", "allows only replicas, but read_from is the writer: change one");
+            bad(
+                "only_reads",
+                "allows only replicas, but read_from is the writer: change either setting",
+            );
         }
         if self.sets_nothing() {
             bad("database", "the rule sets nothing: add a setting, or remove the rule");

@@ -85,11 +85,13 @@ pub(super) fn reigning(view: &NodeView<'_>, reign: &Reign) -> Decision {
 
 fn give_up(term: Term, reason: SurrenderReason) -> Decision {
     let actions = vec![Action::Fence, Action::Surrender { term, reason }];
-    act(actions, Doing::Fenced, "R1", format!("resigning in term {term}: {}", reason.words()))
+    let text = format!("this node resigns in term {term}: {}", reason.words());
+    act(actions, Doing::Fenced, "R1", text)
 }
 
 fn surrendered(view: &NodeView<'_>, surrender: &Surrender) -> Decision {
-    let text = format!("resigned from term {}: {}", surrender.term, surrender.reason.words());
+    let text =
+        format!("this node resigned from term {}: {}", surrender.term, surrender.reason.words());
     let mut actions = vec![Action::Fence];
     if view.server != Server::Down && view.job.is_none() {
         actions.push(Action::StopServer);

@@ -28,7 +28,7 @@ pub(super) fn cannot(
             .to_owned(),
     );
     list.push(
-        "Protection from a wrong DELETE: all standbys repeat it within moments. Only backups help."
+        "Protection from a wrong DELETE: all standbys replay it within moments. Only backups help."
             .to_owned(),
     );
     list
@@ -80,7 +80,7 @@ fn commits_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
 fn loss_time(needs: &Needs, bytes: u64) -> String {
     let rate = needs.log_bytes(Duration::from_secs(1));
     if rate == 0 {
-        return "the plan writes no WAL".to_owned();
+        return "the planned load generates no WAL".to_owned();
     }
     format!(
         "{} at {} writes/s of {}",
@@ -124,7 +124,7 @@ fn regions_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
     let slow = needs.trips.known.iter().find(|(_, time)| **time >= HEARTBEAT_EVERY);
     if let Some(((a, b), time)) = slow {
         list.push(format!(
-            "Stable leases between {a} and {b}: the round trip takes {}, but the limits assume \
+            "Stable leases between {a} and {b}: the round trip takes {}, but the plan assumes \
              less than the heartbeat interval ({}).",
             time_words(*time),
             time_words(HEARTBEAT_EVERY),

@@ -59,7 +59,7 @@ pub(super) fn all(
     } else {
         format!(
             "Allow {} (--rto), or use nearer regions (--rtt). A host counts as lost only after {} \
-             without heartbeats, and its lease lasts {}",
+             without heartbeats, and the writer's lease lasts {}",
             time_words(slow.at_most),
             time_words(suspect_after()),
             time_words(LeaseTiming::default().length),

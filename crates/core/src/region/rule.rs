@@ -117,7 +117,7 @@ impl TableRule {
         ];
         let problem = |(field, is_given, is_needed, with)| match (is_given, is_needed) {
             (false, true) => Some((field, format!("is missing: {with} needs it"))),
-            (true, false) => Some((field, format!("needs {with}: remove it"))),
+            (true, false) => Some((field, format!("needs {with}: remove the setting"))),
             _ => None,
         };
         let mut problems: Vec<_> = fields.into_iter().filter_map(problem).collect();

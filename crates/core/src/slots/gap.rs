@@ -267,7 +267,7 @@ fn lacks(spec: &SlotSpec, confirmed: Option<Lsn>, resumes: Option<Lsn>) -> Strin
              begins, at {from} or later"
         ),
         None => format!(
-            "Quorate does not know which changes {consumer} ({owner}) had confirmed, and a new \
+            "Quorate does not know which changes {consumer} ({owner}) had confirmed. A new \
              slot begins at {from} or later"
         ),
     };

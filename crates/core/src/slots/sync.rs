@@ -304,10 +304,10 @@ fn of_standby(
     match stands {
         _ if slot.synced => blocked("PostgreSQL itself synchronizes the slot"),
         _ if slot.active_pid.is_some() => {
-            blocked("a client is using a slot with this name on this node")
+            blocked("a client is using a slot with the same name on this node")
         }
         _ if slot.kind == Kind::Physical || slot.temporary => {
-            blocked("another slot here has this name")
+            blocked("another slot on this node has the same name")
         }
         None => again("the slot is from an earlier term, and has a gap"),
         _ if !is_whole(slot) => {
@@ -364,7 +364,7 @@ pub(super) fn goes_on(
         return Err("another slot with the same name has replaced the synchronized slot".to_owned());
     }
     let Some(at) = slot.confirmed else {
-        return Err("this node was still creating the slot".to_owned());
+        return Err("that node was still creating the slot".to_owned());
     };
     if !note.ready || consumer.is_some_and(|c| c < at) {
         return Err(format!("the slot was not ready, and begins at {at}"));

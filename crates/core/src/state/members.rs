@@ -147,7 +147,8 @@ impl State {
         }
         self.nodes.remove(&name);
         self.leaving.remove(&name);
-        self.note(at, "node-removed", Because::new("op-remove", format!("{name} was removed")));
+        let text = format!("an operator removed {name}");
+        self.note(at, "node-removed", Because::new("op-remove", text));
         self.forget_table_copies(at);
         Ok(())
     }

@@ -45,7 +45,7 @@ pub(super) fn tags(parameters: &mut Parameters<'_>) -> Result<BTreeMap<String, S
     let mut tags = BTreeMap::new();
     for (key, value) in pairs {
         if tags.contains_key(&key) {
-            reject!("Tags contains the key {} twice: remove one", quote(&key));
+            reject!("Tags contains the key {} twice: send each key once", quote(&key));
         }
         tags.insert(key, value);
     }

@@ -65,7 +65,7 @@ impl<'a> Signed<'a> {
         if signed_at.abs_diff(now_seconds) > CLOCK_SKEW_SECONDS_MAX {
             let verdict = if signed_at < now_seconds { "expired" } else { "not yet current" };
             return Err(invalid(format!(
-                "Signature {verdict}: its time is {timestamp}, and the server's time is {}. Set \
+                "Signature {verdict}: its time is {timestamp}, and this node's time is {}. Set \
                  both clocks to within {} minutes of each other",
                 timestamp::format(now_seconds),
                 CLOCK_SKEW_SECONDS_MAX / 60

@@ -57,7 +57,7 @@ pub(crate) fn learn_role(worker: &Worker, account: &Rc<Account>, role: &[u8]) {
     if !is_same {
         tracing::info!(
             user = %account.user, database = %account.database,
-            "another role has this name now: disconnecting the clients of the former role"
+            "another role has this user name now: the gateway disconnects the former role's clients"
         );
         account.renew(worker.now());
         let clients = worker.clients.borrow();

@@ -189,7 +189,8 @@ async fn log_in(
             let answer = server.ask_catalog(sql.as_bytes()).await?;
             if answer.column(0, 1).is_some_and(|role| !account.rights.is_of(role)) {
                 let why = format!(
-                    "{node} still has a former role of this name because of replication lag"
+                    "{node} still has a former role with the client's user name because of \
+                     replication lag"
                 );
                 return Err(Gone::Lost(why));
             }

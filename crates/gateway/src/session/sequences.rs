@@ -245,8 +245,9 @@ pub(crate) fn forgotten(client: &Client) -> Report {
     let hint = match client.account.functions().gives_ahead {
         true => HINT_WITH_CACHE,
         false => {
-            "Use INSERT ... RETURNING, or run both statements in one transaction block. Setting \
-             mode = \"session\" for this role (gateway.pools) also keeps the sequence values."
+            "Use INSERT ... RETURNING, or generate and read a sequence value in one transaction \
+             block. Setting mode = \"session\" for this role (gateway.pools) also keeps the \
+             sequence values."
         }
     };
     Report::error("55000", message).detail(detail).hint(hint)

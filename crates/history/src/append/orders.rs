@@ -240,7 +240,7 @@ impl<'a> Orders<'a> {
             let ended = self.history.operations[write.by].ended();
             if ended.is_some_and(|end| end < operation.invoked) && write.by != *by {
                 let words = format!(
-                    "a client read {key} as {}, without an earlier append of T{}",
+                    "a client read {key} as {}, without T{}'s earlier append",
                     quoted(list),
                     write.by
                 );

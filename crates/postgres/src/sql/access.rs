@@ -94,7 +94,7 @@ impl Admin {
         Ok(match (database, open, role && rights) {
             (false, ..) => Some("the database postgres was missing: Quorate recreated it"),
             (_, false, _) => Some(
-                "the database postgres accepted no connections: Quorate opened it for its own role",
+                "the database postgres accepted no connections: Quorate opened it for role quorate",
             ),
             (.., false) => Some("role quorate lacked privileges: Quorate restored them"),
             // Earlier releases did not grant `CONNECT` explicitly.

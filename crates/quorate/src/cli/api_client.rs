@@ -95,7 +95,7 @@ async fn encrypted(global: &Global, host: &str, tcp: TcpStream) -> Result<TlsStr
             std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?
         }
         None => {
-            let hint = "https needs the cluster's CA certificate: save the output of `quorate ca` \
+            let hint = "https needs the cluster's CA certificate. Save the output of `quorate ca` \
                         from a node in a file, and name the file with --ca";
             let config = Config::load(global.dir()).context(hint)?;
             Identity::load(&config.identity_dir()).context(hint)?.ca_pem.into_bytes()
@@ -116,8 +116,8 @@ async fn encrypted(global: &Global, host: &str, tcp: TcpStream) -> Result<TlsStr
         .with_context(|| format!("{name:?} is not a host name or address"))?;
     let connector = TlsConnector::from(Arc::new(config));
     connector.connect(name, tcp).await.map_err(|e| {
-        let hint = "check --ca, and that --url has a name in the node's certificate";
-        Failure::Unreachable(format!("this command does not trust {host}: {e}: {hint}")).into()
+        let hint = "Check --ca, and that --url has a name in the node's certificate";
+        Failure::Unreachable(format!("this command does not trust {host}: {e}. {hint}")).into()
     })
 }
 

@@ -251,7 +251,7 @@ fn picture(report: &BackupsReport, now: WallMillis) -> String {
                 let at = now.saturating_sub(lag.as_millis() as u64);
                 format!("{} ({} ago)", clock(at), seconds(lag))
             }
-            (_, _) => format!("position {}", span.until),
+            (_, _) => format!("WAL position {}", span.until),
         };
         let _ = writeln!(out, "you can restore any moment from {} to {until}", clock(span.since));
     }
@@ -364,7 +364,7 @@ BACKUP            KIND  FROM  TOOK  DATA    STORED    WAL SINCE  RESTORABLE
         }
         report.restorable.gaps.push(Gap { from: Lsn(0x2_0000_0000), to: Lsn(0x3_0000_0000) });
         let text = picture(&report, since + 3_600_000);
-        assert!(text.contains("02:30:38.000Z to position 2/0\n"), "WAL is missing then: {text}");
+        assert!(text.contains("02:30:38.000Z to WAL position 2/0\n"), "WAL is missing: {text}");
         report.restorable = Restorable::default();
         assert!(picture(&report, since).contains("you cannot restore anything yet"));
     }

@@ -17,8 +17,8 @@ use crate::config::{Config, with_hint};
 #[derive(Debug, Clone, clap::Subcommand)]
 pub enum DelayedCommand {
     /// Start a separate server from a delayed standby's data. The server shows the cluster's data
-    /// at an earlier moment, to read or dump deleted data. Run the command on the host of a delayed
-    /// standby. The standby itself does not change, so that you can try other moments.
+    /// at an earlier moment, so that you can read or dump deleted data. Run the command on the host
+    /// of a delayed standby. The standby itself does not change, so that you can try other moments.
     RollForward(RollForwardArgs),
 }
 
@@ -130,7 +130,7 @@ fn report(global: &Global, past: &Past) -> Result<()> {
     println!("A separate server with older data is running: {last}.");
     if let Some(why) = missing_commits(past) {
         println!(
-            "Later commits are missing: this node has no later WAL, and could not fetch more \
+            "Later commits are missing. This node has no later WAL, and could not fetch more \
              ({why}). Try again when the cluster has a writer."
         );
     } else if past.all {

@@ -216,7 +216,7 @@ fn check_ports_free(first: u16, count: usize) -> Result<()> {
     for port in first..=last {
         std::net::TcpListener::bind(("127.0.0.1", port)).with_context(|| {
             format!(
-                "cannot listen on 127.0.0.1:{port}. The demo needs ports {first} to {last}: stop \
+                "cannot listen on 127.0.0.1:{port}. The demo needs ports {first} to {last}. Stop \
                  the program that uses port {port}, or choose other ports with --port"
             )
         })?;

@@ -141,8 +141,8 @@ async fn run_one(global: &Global, drill: Drill, args: &DrillArgs) -> Result<Repo
         last_answer = Instant::now();
         if progress.id != id {
             bail!(
-                "the node that ran drill {id} no longer reports its progress: see `quorate drill \
-                 list`"
+                "the node that ran drill {id} no longer reports the drill's progress: see \
+                 `quorate drill list`"
             );
         }
         for line in progress.course.iter().skip(printed).filter(|_| !global.json) {
@@ -248,7 +248,7 @@ async fn list(global: &Global) -> Result<()> {
         );
     }
     if drills.past.is_empty() {
-        println!("no drill has run yet: `quorate drill all --dry-run` shows which are possible");
+        println!("no drill has run yet: `quorate drill all --dry-run` shows possible drills");
         return Ok(());
     }
     print!("{}", table(&rows(&drills.past)));

@@ -76,10 +76,11 @@ pub struct Global {
     #[arg(long, global = true, env = "QUORATE_URL")]
     pub url: Option<String>,
     /// For https: file with the CA certificate that verifies the web port. `quorate ca` prints the
-    /// cluster's certificate [default: the CA certificate of the node in --dir].
+    /// cluster's CA certificate [default: the CA certificate of the node in --dir].
     #[arg(long, global = true, env = "QUORATE_CA")]
     pub ca: Option<PathBuf>,
-    /// Admin token for changes through a web port: the content of that node's `admin.token` file.
+    /// Admin token for changes through a node's web port: the content of that node's `admin.token`
+    /// file.
     #[arg(long, global = true, env = "QUORATE_ADMIN_TOKEN", hide_env_values = true)]
     pub admin_token: Option<String>,
     /// Print JSON.
@@ -281,7 +282,7 @@ pub enum Command {
     /// Print the cluster's CA certificate, with which applications verify gateways (`sslrootcert`).
     Ca,
     /// Correct the address of a node that the other nodes do not reach any more. First set
-    /// `advertise` in the node's quorate.toml and restart Quorate there.
+    /// `advertise` in the node's quorate.toml and restart Quorate on that node.
     Address {
         /// The node.
         node: NodeId,
@@ -341,7 +342,7 @@ pub struct NodeArgs {
     #[arg(long, default_value = "0.0.0.0:6433")]
     pub link: SocketAddr,
     /// Listening address for the web page, the API and metrics. By default only this host can
-    /// connect; use 0.0.0.0:6434 for others.
+    /// connect; use 0.0.0.0:6434 for other hosts.
     #[arg(long, default_value = "127.0.0.1:6434")]
     pub web: SocketAddr,
     /// Listening address for quorum tables, after `quorate tables on`. Default: port 8000 at the
@@ -572,10 +573,10 @@ pub struct PlanArgs {
     ///   reporting  any data, on separate nodes
     #[arg(long, verbatim_doc_comment, value_parser = plan::words::kind)]
     pub kind: Option<Reads>,
-    /// Names of the regions, the writer's first: eu,us,ap. Or the number of regions: 3.
+    /// Names of the regions, the writer's region first: eu,us,ap. Or the number of regions: 3.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = plan::words::region)]
     pub regions: Vec<String>,
-    /// Number of zones in the writer's region, such as data centres.
+    /// Number of zones, such as data centres, in the writer's region.
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=8))]
     pub zones: Option<u8>,
     /// Another place, for a witness: a small node that votes and holds no data.

@@ -40,7 +40,7 @@ pub async fn recover(global: &Global, args: RecoverArgs) -> Result<()> {
     let position = crate::cli::run::local_wal_end(&config).await;
     let question = format!(
         "This command makes {me} the only node of cluster {id} and starts a new epoch.\n\
-         The cluster removes {others}. A removed node that still runs can be a second writer \
+         The command removes {others}. A removed node that still runs can be a second writer \
          (split brain): make sure that removed nodes never come back.\n\
          {me} knows of term {term} (writer {writer}); its WAL ends at {position}. Later commits \
          are lost permanently.",

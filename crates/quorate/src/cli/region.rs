@@ -134,7 +134,7 @@ pub async fn region(global: &Global, command: RegionCommand) -> Result<()> {
         }
         RegionCommand::Resolve { id, keep } => {
             let answer = post(global, "resolve", json!({ "id": id, "keep": keep })).await?;
-            (format!("conflict {id} is decided"), answer)
+            (format!("you decided conflict {id}"), answer)
         }
         RegionCommand::Compare => compare(global).await?,
         RegionCommand::Remove { name, heir, yes } => remove(global, &name, heir, yes).await?,

@@ -216,7 +216,7 @@ fn claim(options: &ServerOptions, into: &Path, size: u64) -> Result<File> {
         );
     }
     if begin_restore(options, into, size).map_err(hinted)? {
-        eprintln!("an earlier restore into {} did not finish: starting again", into.display());
+        eprintln!("an earlier restore into {} did not finish: Quorate starts over", into.display());
     }
     let marker = File::open(&marker)?;
     // Some file systems have no locks.

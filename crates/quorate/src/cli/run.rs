@@ -131,7 +131,7 @@ fn raise_open_files() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let current = current.max(Some(maximum.unwrap_or(u64::MAX).min(OPEN_FILES_MAX)));
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, maximum }) {
-        tracing::warn!(%error, "cannot raise the limit of open files; each client needs one");
+        tracing::warn!(%error, "cannot raise the limit of open files; each client needs a file");
     }
 }
 
@@ -391,7 +391,7 @@ fn renew_once(node: &Node, config: &Config) -> Result<()> {
 async fn stop(node: &Arc<Node>, work: tokio::task::JoinHandle<std::io::Result<()>>) {
     let handed = tokio::time::timeout(STOP_WAIT, hand_over(node)).await;
     if handed.is_err() {
-        tracing::warn!("no other node became the writer in time: stopping without a new writer");
+        tracing::warn!("no other node became the writer in time: this node stops anyway");
     }
     work.abort();
     node.parts.gate.close();

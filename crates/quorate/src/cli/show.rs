@@ -100,7 +100,7 @@ pub fn picture(status: &ClusterStatus) -> String {
     out += &table(&rows(status));
     out.push('\n');
     for c in &status.candidates {
-        let mark = if c.eligible { "could write" } else { "could not write" };
+        let mark = if c.eligible { "can take over" } else { "cannot take over" };
         let _ = writeln!(out, "{} {mark}: {}", c.node, c.because);
     }
     for warning in &status.warnings {

@@ -43,7 +43,7 @@ pub async fn slots(global: &Global, args: SlotsArgs) -> Result<()> {
             .await
         }
         Some(SlotsCommand::Disown { name }) => {
-            edit(global, &name, "removed from the cluster document", |document| {
+            edit(global, &name, "no longer in the cluster document", |document| {
                 let had = document.slots.remove(&name).map(drop);
                 had.ok_or_else(|| Failure::Refused(format!("slot {name} is not adopted")).into())
             })
@@ -159,7 +159,7 @@ fn after_switchover(report: &SlotsReport, to: Option<NodeId>) -> Vec<String> {
                 format!("{slot} will be lost: no standby synchronizes the slot")
             }
             None => {
-                format!("{slot} continues only on a ready standby: {}", carriers.sentence(name))
+                format!("{slot} continues only on a ready standby. Now {}", carriers.sentence(name))
             }
         }
     };
@@ -330,7 +330,7 @@ mod tests {
         assert!(told("n3").contains("On n3, the slot is not ready yet: the slot begins at 0/9"));
         assert!(told("n4").ends_with("will be lost: n4 does not synchronize the slot"));
         assert!(after_switchover(&report, None)[0].contains(
-            "continues only on a ready standby: slot cdc is synchronized to n2 (ready), n3"
+            "continues only on a ready standby. Now slot cdc is synchronized to n2 (ready), n3"
         ));
         let text = picture(&report);
         assert!(

@@ -133,7 +133,7 @@ fn text(status: &Status) -> String {
         row(&[name, &address, &node.partitions, &status.hints_for(*name), &status.activity(*name)])
     }));
     parts.push(show::table(&rows));
-    let awaited = || format!("copies are moving; waiting for {}", list(&status.awaited));
+    let awaited = || format!("copies are moving; the move waits for {}", list(&status.awaited));
     let moving = (status.step != Step::Stable).then(awaited);
     let notes: Vec<_> =
         moving.into_iter().chain(status.problems.iter().map(|p| format!("PROBLEM: {p}"))).collect();
@@ -152,7 +152,7 @@ mod tests {
             "keep-all, sloppy",
             "copying, 25 % of 4",
             "unreachable",
-            "waiting for n2",
+            "the move waits for n2",
             "PROBLEM: n3",
         ] {
             assert!(text.contains(words), "{words}\n{text}");

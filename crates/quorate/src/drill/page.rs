@@ -71,7 +71,7 @@ pub fn page(report: &Report, back: Option<&str>) -> String {
                 p.soft {
                     "Drill number " (record.id) " on the cluster " (report.cluster) ", "
                     (clock(record.at)) ". The drill took " (record.seconds) " s. The writer was "
-                    (record.writer) ", and " (record.conductor) " conducted the drill."
+                    (record.writer) ", and " (record.conductor) " ran the drill."
                 }
                 div.figures { @for (value, what) in figures(record) {
                     div.figure { b { (value) } span { (what) } }

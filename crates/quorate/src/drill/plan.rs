@@ -105,7 +105,7 @@ fn region_steps() -> Vec<String> {
         Step::Wait(CUT).to_string(),
         "reconnect this region".to_owned(),
         "wait until all streams have caught up".to_owned(),
-        "compare all tables with each other region".to_owned(),
+        "compare all exchanged tables with each other region".to_owned(),
     ]
 }
 
@@ -201,8 +201,8 @@ impl HealthyCluster<'_> {
                 }
                 if data - 1 < least {
                     return Err(format!(
-                        "commits need {least} copies (min_copies), and without {victim} there are \
-                         only {}: writes would stop during the drill",
+                        "commits need {least} copies (min_copies), but the cluster has only {} \
+                         without {victim}: writes would stop during the drill",
                         data - 1
                     ));
                 }

@@ -166,8 +166,8 @@ impl Run {
             if Instant::now() > deadline {
                 let reasons = canary.reasons().join("; ");
                 let words = format!(
-                    "{} of the drill's {} clients could not write through the gateways as role \
-                     {}_{}: {reasons}",
+                    "{} of the drill's {} clients could not write through the gateways as database \
+                     role {}_{}: {reasons}",
                     canary.clients() - canary.clients_writing(),
                     canary.clients(),
                     quorate_postgres::DRILL,

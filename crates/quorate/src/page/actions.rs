@@ -175,8 +175,7 @@ pub fn consequence(action: Action, picture: &Picture) -> Result<Consequence, Str
             points: vec![
                 "Reads and writes continue.".to_owned(),
                 "The pause stops failovers: no standby takes over from a failed writer.".to_owned(),
-                "The commit rule stays the same if standbys are lost, so commits may wait."
-                    .to_owned(),
+                "The commit rule stays the same if standbys fail, so commits may wait.".to_owned(),
             ],
             button: "Pause automation".to_owned(),
             grave: false,
@@ -215,7 +214,7 @@ pub fn consequence(action: Action, picture: &Picture) -> Result<Consequence, Str
                 action,
                 question: format!("Abort the drill {} before it has a result?", drill.drill),
                 points: vec![
-                    "Aborting takes a moment: the drill first undoes its changes.".to_owned(),
+                    "The drill takes a moment to undo its changes before it ends.".to_owned(),
                 ],
                 button: "Abort the drill".to_owned(),
                 grave: false,
@@ -237,7 +236,7 @@ fn switchover(to: Option<NodeId>, picture: &Picture) -> Result<Consequence, Stri
         )?,
         Some(to) => match status.candidates.iter().find(|c| c.node == to) {
             None => return Err(format!("{to} cannot become the writer: it holds no data")),
-            Some(c) if !c.eligible => return Err(format!("{to} cannot write now: {}", c.because)),
+            Some(c) if !c.eligible => return Err(format!("{to} cannot take over: {}", c.because)),
             Some(c) => c,
         },
     };
@@ -434,7 +433,7 @@ mod tests {
         let mut picture = picture();
         picture.status.candidates[1] = candidate("n3", false, "it sends no heartbeats");
         let to = Action::Switchover(Some(node("n3")));
-        let silent = "n3 cannot write now: it sends no heartbeats";
+        let silent = "n3 cannot take over: it sends no heartbeats";
         assert_eq!(consequence(to, &picture), Err(silent.to_owned()));
         let to = Action::Switchover(Some(node("n1")));
         assert!(consequence(to, &picture).is_err());

@@ -58,8 +58,9 @@ pub fn charts(
                 } } }
         }
         p.soft {
-            "The highest replication lag of each interval, on a logarithmic scale, as recorded by "
-            (status.me) ". The dashed line is the limit of the standby's contract."
+            "The charts show the highest replication lag that " (status.me)
+            " recorded in each interval, on a logarithmic scale. "
+            "The dashed line is the limit of the standby's contract."
         }
     }
 }

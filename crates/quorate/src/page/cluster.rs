@@ -168,7 +168,7 @@ fn card(status: &ClusterStatus, name: NodeId, member: &Member, many: bool) -> Ma
                 b.name { (name) }
                 (plain(if witness { "witness" } else { member.role.as_str() }))
                 (tag(level, word))
-                @if next { span.tag title="Takes over if the writer fails" { "next" } }
+                @if next { span.tag title="This node takes over if the writer fails" { "next" } }
                 (coordinator(status, name))
             }
             @if !witness { (hop(status, name, member)) }
@@ -191,7 +191,7 @@ fn hop(status: &ClusterStatus, name: NodeId, member: &Member) -> Markup {
             span.arrow aria-hidden="true" { "→" }
             span {
                 @if let Some((by, missing)) = behind_upstream(status, name) {
-                    span.tag title={ "Gets its WAL from " (by) ", not from the writer" } {
+                    span.tag title={ (name) " gets its WAL from " (by) ", not from the writer" } {
                         "via " (by) @if missing > 0 { ", " (bytes(missing)) " behind " (by) }
                         @if let Some(hop) = member.lag.and_then(|l| l.hop_ms).filter(|ms| *ms > 0) {
                             ", " (ms(hop)) " later"
@@ -351,7 +351,7 @@ pub fn candidates(status: &ClusterStatus) -> Markup {
         } } }
     };
     html! {
-        @if status.candidates.is_empty() { p { "No other node has a copy of the data." } }
+        @if status.candidates.is_empty() { p { "There is no standby." } }
         (lines(&open))
         @if !folded.is_empty() {
             details #next-others { summary { (folded.len()) " more" } (lines(&folded)) }

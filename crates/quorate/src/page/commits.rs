@@ -41,7 +41,7 @@ fn waits(status: &ClusterStatus, document: &Document) -> Markup {
     }
     let table = html! { table {
         (head(&[
-            Text("Node"), Text("For commits"), Figure("Missing WAL"), Figure("Disk response"),
+            Text("Node"), Text("For commits"), Figure("Missing WAL"), Figure("Disk probe"),
         ]))
         tbody { @for copy in copies { tr {
             th scope="row" data-label="Node" { (copy.node) }
@@ -51,7 +51,7 @@ fn waits(status: &ClusterStatus, document: &Document) -> Markup {
                 Part::Counts => (plain("counts")),
             } }
             td.n data-label="Missing WAL" { (or_dash(copy.missing.map(bytes))) }
-            td.n data-label="Disk response" { (or_dash(copy.disk_ms.map(ms))) }
+            td.n data-label="Disk probe" { (or_dash(copy.disk_ms.map(ms))) }
         } } }
     } };
     wide("Nodes that commits wait for", &table)

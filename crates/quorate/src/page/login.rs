@@ -105,7 +105,7 @@ fn login_form(guard: &Guard, wrong: Option<&str>) -> Markup {
                 }
                 p.soft {
                     "The admin token is in the file " code { "admin.token" } " of the node's \
-                    directory. Reading needs no login."
+                    directory. You can read without a login."
                 }
             }
         },

@@ -46,7 +46,7 @@ pub fn slots(status: &ClusterStatus, report: Option<&SlotsReport>) -> Markup {
         }
         @for (name, carriers) in &report.carried { p { (prose(&carriers.sentence(name))) } }
         @for gap in report.records.values().filter_map(|r| r.gap.as_ref()) {
-            p { (tag(Level::Warning, "changes lost")) " " (prose(&gap.because.sentence)) }
+            p { (tag(Level::Warning, "gap")) " " (prose(&gap.because.sentence)) }
         }
         (absent(&report.absent))
     }

@@ -50,7 +50,9 @@ pub fn tables(status: &Status) -> Markup {
             p { (prose("The port of quorum tables is closed: `quorate tables on` opens it.")) }
         }
         @for problem in &status.problems { p { (tag(Level::Warning, "problem")) " " (prose(problem)) } }
-        @if status.step != Step::Stable { p { "Copies are moving. Waiting for " (list(&status.awaited)) "." } }
+        @if status.step != Step::Stable {
+            p { "Copies are moving. Quorate waits for " (list(&status.awaited)) "." }
+        }
         @if status.tables.is_empty() { p { "There are no tables yet." } }
         @else { (wide("Quorum tables", &tables)) }
         (wide("Nodes of quorum tables", &nodes))
@@ -62,8 +64,7 @@ mod tests {
     #[test]
     fn the_section_shows_progress_and_problems() {
         let html = super::tables(&crate::fixture::tables()).into_string();
-        for words in ["carts", "copying, 25 % of 4", "unreachable", "Waiting for n2", "n3 does not"]
-        {
+        for words in ["carts", "copying, 25 % of 4", "unreachable", "waits for n2", "n3 does not"] {
             assert!(html.contains(words), "{words}\n{html}");
         }
     }

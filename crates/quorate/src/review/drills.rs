@@ -22,7 +22,7 @@ pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
             "set recovery_ms, switchover_ms and lost_writes in [targets] of the cluster document",
         ),
         false => proved(format!(
-            "a write pause of at most {}, and at most {} lost writes",
+            "the targets allow a write pause of at most {}, and at most {} lost writes",
             seconds(Duration::from_millis(targets.recovery_ms)),
             targets.lost_writes
         )),
@@ -46,14 +46,13 @@ fn disaster_drill(facts: &Facts<'_>) -> Found {
         data(facts).filter(|(_, m)| m.role == Role::Dr).map(|(n, _)| n).collect();
     let (evidence, todo) = match far.is_empty() {
         true => (
-            "not checked: there is no standby with node role dr, which could continue alone"
-                .to_owned(),
+            "there is no standby with node role dr, which could continue alone".to_owned(),
             "add a dr standby elsewhere, or restore a backup on another host. Then attest the \
              drill: [attested] disaster-drill = \"…\"",
         ),
         false => (
             format!("{} could continue alone, but nobody attested a drill", list(&far)),
-            "run a drill on copies of the hosts, and attest it: [attested] disaster-drill = \
+            "run a drill on clones of the hosts, and attest it: [attested] disaster-drill = \
              \"…\"",
         ),
     };

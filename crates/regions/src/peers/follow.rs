@@ -96,7 +96,10 @@ async fn attempt(region: &Region, peer: &Member) -> Result<Infallible, Error> {
         let has_nothing = "DELETE FROM quorate.copy WHERE region = $1";
         applier.db.query(has_nothing, &[Some(&peer.name)]).await?;
     } else if hello.confirmed.is_none_or(|begin| Lsn(begin) > from) {
-        tracing::info!(region = peer.name, "the stream has a gap: copying all differences");
+        tracing::info!(
+            region = peer.name,
+            "the stream has a gap, so this region copies all differences"
+        );
         applier.db.query("SELECT quorate.need_copy($1, NULL)", &[Some(&peer.name)]).await?;
     }
     tracing::info!(region = peer.name, %from, "receiving another region's changes");

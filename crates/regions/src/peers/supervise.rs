@@ -124,7 +124,7 @@ async fn read(region: &Region, admin: &Admin) -> Result<Stored, Error> {
     {
         return refused(
             "the database is a copy of another region's database. Run DROP SCHEMA quorate CASCADE \
-             in this cluster's database, then create or join a region",
+             in this cluster's database, then run `quorate region create` or `quorate region join`",
         );
     }
     Ok(stored)

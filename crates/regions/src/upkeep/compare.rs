@@ -150,7 +150,7 @@ async fn finish(
         tracing::warn!(
             region = peer,
             rows = check.repaired,
-            "repaired rows that differed from another region's"
+            "this region has repaired rows that differed from another region's rows"
         );
     }
     Ok(())

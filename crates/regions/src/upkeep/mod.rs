@@ -98,7 +98,7 @@ fn publish_rules(
 ) {
     let report = &mut region.shared().report;
     for (table, error) in refused.iter().filter(|(name, _)| !report.refused.contains_key(*name)) {
-        tracing::warn!(table, error, "a table rule is not in force: trying again");
+        tracing::warn!(table, error, "a table rule is not in force: Quorate tries again");
     }
     (report.tables, report.refused) = (tables, refused);
 }

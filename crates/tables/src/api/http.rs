@@ -72,8 +72,7 @@ impl Service {
         let claim = signed.claim(self.node.cluster.wall() / 1_000_000)?;
         let known = self.find(|state| self.secrets.get(state, claim.key_id));
         let secret = known.await.ok_or_else(|| {
-            let message =
-                "the access key is unknown or revoked: create one with `quorate tables key create`";
+            let message = "the access key is unknown or revoked: run `quorate tables key create`";
             Error::new(Kind::UnrecognizedClient, message)
         })?;
 

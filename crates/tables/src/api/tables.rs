@@ -79,7 +79,7 @@ impl Service {
         if state.tables.tables.contains_key(name) {
             return Err(Error::new(
                 Kind::ResourceInUse,
-                format!("the table {name} exists already"),
+                format!("the quorum table {name} exists already"),
             ));
         }
         if state.tables.tables.len() >= TABLES_MAX {
@@ -101,8 +101,8 @@ impl Service {
         let (keepers, layout) = (state.table_keepers(), state.tables.layout.number);
         if keepers.len() < table.n.into() {
             let message = format!(
-                "the table needs {} nodes, but only {} have opened their stores of quorum tables: \
-                 try again, and see `quorate tables status`",
+                "the table needs {} data nodes, but only {} have opened their stores of quorum \
+                 tables: try again, and see `quorate tables status`",
                 table.n,
                 keepers.len()
             );

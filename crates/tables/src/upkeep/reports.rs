@@ -78,7 +78,7 @@ impl Upkeep {
         report.address = facts.port.clone().and_then(Result::ok);
         report.problem = match store.failure() {
             Some(error) => {
-                Some(format!("cannot store items ({error}): check its disk, then restart Quorate"))
+                Some(format!("cannot store items ({error}): check the disk, then restart Quorate"))
             }
             None if !store.engine.has_room() => Some(
                 "stores no new items, because its disk is almost full: free up space".to_owned(),

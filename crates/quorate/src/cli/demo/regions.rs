@@ -52,14 +52,12 @@ pub(super) async fn run(demo: &mut Demo) -> Result<()> {
     wait_for_streams(&clients).await?;
     show_rows(&clients).await?;
 
-    print_now(
-        "\n--- the demo cuts the network between the regions, and every region keeps writing",
-    );
+    print_now("\n--- the demo starts a network partition, and every region keeps writing");
     network.send_replace(false);
     write_conflicts(&clients).await?;
     show_rows(&clients).await?;
 
-    print_now("\n--- the network is back");
+    print_now("\n--- the demo ends the network partition");
     network.send_replace(true);
     let healed = Instant::now();
     wait_for_streams(&clients).await?;
@@ -68,7 +66,7 @@ pub(super) async fn run(demo: &mut Demo) -> Result<()> {
     let rows = show_rows(&clients).await?;
     ensure!(rows.iter().all(|row| *row == rows[0]), "the regions have different rows");
     print_now(&format!(
-        "\nall {count} regions have the same rows, {seconds:.1} s after the partition ended"
+        "\nall {count} regions have the same rows, {seconds:.1} s after the network partition ended"
     ));
     Ok(())
 }

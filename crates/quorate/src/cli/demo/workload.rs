@@ -57,7 +57,7 @@ impl Workload {
     pub(super) async fn first_row(&self) -> Result<()> {
         tokio::time::timeout(START_WAIT, self.shared.first.notified())
             .await
-            .context("could not write a row: see the nodes' log files")
+            .context("the demo could not write a row: see the nodes' log files")
     }
 
     pub(super) fn reset_longest_pause(&self) {

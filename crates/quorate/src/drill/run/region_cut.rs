@@ -33,7 +33,7 @@ impl Run {
         self.reconnected = Some(Reconnected { catch_up_ms, repaired: None });
         self.note(&format!("all streams have caught up after {}", Millis(catch_up_ms)), true);
 
-        self.note("compare all tables", true);
+        self.note("compare all exchanged tables", true);
         let answer =
             self.request(writer, "/api/region/compare", json!({})).await.map_err(failed)?;
         let begun = answer["at"].as_u64().unwrap_or(u64::MAX);

@@ -94,7 +94,9 @@ async fn check_together(
     let memory = match check_start(trial, new).await {
         Ok(memory) => memory,
         Err(why) => match check_start(trial, now).await {
-            Ok(_) => return Err(refused(format!("in [postgresql]: no server would start: {why}"))),
+            Ok(_) => {
+                return Err(refused(format!("in [postgresql]: PostgreSQL would not start: {why}")));
+            }
             // The current settings are wrong too: allow the user to correct one mistake after
             // another.
             Err(_) if !runs => {

@@ -84,8 +84,8 @@ fn a_lock_before_a_slow_statement_is_reported() {
         "BEGIN;\nALTER TABLE t ADD a int;\nUPDATE t SET a = 1;\nCOMMIT;\nUPDATE t SET a = 2;";
     let all = check(text, None).unwrap();
     assert_eq!(all.iter().map(|f| f.line).collect::<Vec<_>>(), [1, 2, 3, 4, 5]);
-    assert!(all[2].locks.contains("Earlier locks"), "{}", all[2].locks);
-    assert!(!all[4].locks.contains("Earlier locks"), "{}", all[4].locks);
+    assert!(all[2].locks.contains("its earlier locks"), "{}", all[2].locks);
+    assert!(!all[4].locks.contains("its earlier locks"), "{}", all[4].locks);
 }
 
 #[test]

@@ -46,7 +46,8 @@ fn disaster_drill(facts: &Facts<'_>) -> Found {
         data(facts).filter(|(_, m)| m.role == Role::Dr).map(|(n, _)| n).collect();
     let (evidence, todo) = match far.is_empty() {
         true => (
-            "there is no standby with node role dr, which could continue alone".to_owned(),
+            "not checked: there is no standby with node role dr, which could continue alone"
+                .to_owned(),
             "add a dr standby elsewhere, or restore a backup on another host. Then attest the \
              drill: [attested] disaster-drill = \"…\"",
         ),

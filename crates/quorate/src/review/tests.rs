@@ -349,7 +349,7 @@ fn drills_prove_only_what_they_rehearsed() {
     assert_eq!(look(&drills, "fencing").0, Verdict::Unknown, "its old writer was dead");
     let (verdict, evidence) = look(&drills, "disaster-drill");
     assert_eq!(verdict, Verdict::Unknown);
-    assert!(evidence.starts_with("there is no standby with node role dr"), "{evidence}");
+    assert!(evidence.starts_with("not checked: "), "{evidence}");
     // The drill passed with earlier targets.
     drills[0].measures.write_gap_ms = 12_000;
     let (verdict, evidence) = look(&drills, "recovery-target");

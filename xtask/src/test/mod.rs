@@ -29,10 +29,19 @@ const NEWER: u32 = 18;
 const LONGEST: &str = "gateway::it";
 /// The test program with the model checker. `--soak` builds it again, with optimization.
 const MODELS: &str = "core::it";
-/// Tests that only `--soak` runs: the model checker, and each gateway test's variant in which the
-/// gateway is on the writer's node. The variant with a gateway on another node always runs.
-const SOAK_UNITS: [(&str, &str); 3] =
-    [(MODELS, "model::"), (MODELS, "lease::"), (LONGEST, "::local::")];
+/// Tests that only `--soak` runs, by test program and part of their names.
+const SOAK_UNITS: &[(&str, &str)] = &[
+    // The model checker.
+    (MODELS, "model::"),
+    (MODELS, "lease::"),
+    // The variants with a gateway on the writer's node. Those through another node always run.
+    (LONGEST, "::local::"),
+    // Searches through generated cases, which each take 20 s or more.
+    ("consensus::it", "damage::a_flipped_byte_after_a_kill_"),
+    ("core", "no_removal_ever_breaks_"),
+    ("history::it", "mutations::lists"),
+    ("sim::it", "histories_pass_all_checks"),
+];
 const END_TO_END: &str = "e2e::it";
 /// The end-to-end tests that need the released program. They run last, when it is built.
 const UPGRADES: &str = "upgrade::";

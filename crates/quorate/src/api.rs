@@ -164,7 +164,7 @@ pub fn router(
 }
 
 /// Serves the routes on one stream.
-pub async fn serve_stream(router: Router, stream: LinkStream) {
+pub(crate) async fn serve_stream(router: Router, stream: LinkStream) {
     let service = TowerToHyperService::new(router);
     let served = hyper::server::conn::http1::Builder::new()
         .serve_connection(TokioIo::new(stream), service)
@@ -197,7 +197,7 @@ async fn review(State(api): State<Api>) -> Json<Value> {
 }
 
 /// The checklist of `quorate review`.
-pub async fn checklist(api: &Api) -> Vec<Item> {
+pub(crate) async fn checklist(api: &Api) -> Vec<Item> {
     let state = api.node.parts.consensus.state();
     let lowered = match &api.node.parts.database {
         Some(database) => database.admin.lowered_commits().await.ok(),
@@ -220,7 +220,7 @@ pub async fn checklist(api: &Api) -> Vec<Item> {
 ///
 /// # Errors
 /// The reason if the change did not take effect, or may not have.
-pub async fn propose(api: &Api, change: Change) -> Result<(), Problem> {
+pub(crate) async fn propose(api: &Api, change: Change) -> Result<(), Problem> {
     match api.node.propose(change).await {
         Ok(Answer::Done) => Ok(()),
         Ok(Answer::Refused { because }) => Err(refused(because)),
@@ -291,7 +291,7 @@ async fn switchover(State(api): State<Api>, Body(ask): Body<SwitchoverAsk>) -> R
 ///
 /// # Errors
 /// The reason why it is impossible.
-pub async fn hand_over(api: &Api, to: Option<NodeId>) -> Reply {
+pub(crate) async fn hand_over(api: &Api, to: Option<NodeId>) -> Reply {
     check_target(api, to)?;
     let status = api.node.status();
     if !status.candidates.iter().any(|c| c.eligible) {
@@ -360,7 +360,7 @@ async fn failover(State(api): State<Api>, Body(ask): Body<FailoverAsk>) -> Reply
 ///
 /// # Errors
 /// When the change was not accepted.
-pub async fn set_paused(api: &Api, paused: bool) -> Reply {
+pub(crate) async fn set_paused(api: &Api, paused: bool) -> Reply {
     let text =
         if paused { "an operator paused automation" } else { "an operator resumed automation" };
     propose(api, Change::Pause { paused, because: Because::new("op-pause", text) }).await?;
@@ -483,7 +483,7 @@ async fn rebuild(State(api): State<Api>, Body(ask): Body<RebuildAsk>) -> Reply {
 ///
 /// # Errors
 /// The reason why it is impossible.
-pub async fn rebuild_node(api: &Api, node: Option<NodeId>) -> Reply {
+pub(crate) async fn rebuild_node(api: &Api, node: Option<NodeId>) -> Reply {
     let body = json!({ "node": node });
     if let Some(reply) = forward(api, node, "/api/rebuild", body).await {
         return reply;

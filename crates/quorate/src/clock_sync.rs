@@ -18,7 +18,7 @@ const ASK_AGAIN: Duration = Duration::from_secs(300);
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
 
 /// Checks the clock until the process ends.
-pub async fn watch(node: Arc<Node>) {
+pub(crate) async fn watch(node: Arc<Node>) {
     loop {
         let synchronized = ask().await;
         node.vitals.set_synchronized(synchronized);

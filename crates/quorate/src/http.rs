@@ -39,7 +39,7 @@ impl Ask {
 }
 
 /// Sends a request over a new stream and reads the JSON answer.
-pub async fn ask<S>(stream: S, ask: Ask) -> Result<(StatusCode, Value)>
+pub(crate) async fn ask<S>(stream: S, ask: Ask) -> Result<(StatusCode, Value)>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {

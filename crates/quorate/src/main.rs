@@ -1,6 +1,7 @@
 //! The program `quorate`: parses the arguments, runs the command and prints errors.
 
-// In a binary, `pub` only means "for the other modules".
+// In a binary, `pub` only means "for the other modules". Free async functions are `pub(crate)`,
+// because rustc compiles each `pub` one into the unit tests too, even if no test calls it.
 #![allow(unreachable_pub)]
 
 mod api;

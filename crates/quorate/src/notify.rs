@@ -192,7 +192,7 @@ struct Origin<'a> {
 }
 
 /// Sends alerts until the process ends.
-pub async fn run(node: Arc<Node>, receivers: Vec<Receiver>) {
+pub(crate) async fn run(node: Arc<Node>, receivers: Vec<Receiver>) {
     let mut queues: Vec<tokio::sync::mpsc::Sender<Message>> = Vec::new();
     for receiver in &receivers {
         let (tx, rx) = tokio::sync::mpsc::channel(WAITING_MAX);

@@ -59,7 +59,7 @@ impl Answering {
 ///
 /// # Errors
 /// The reason why it does not.
-pub async fn check(address: &str, word: &str) -> Result<(), String> {
+pub(crate) async fn check(address: &str, word: &str) -> Result<(), String> {
     let asked = async {
         let mut stream = TcpStream::connect(address).await.map_err(|e| e.to_string())?;
         let mut heard = vec![0; word.len().min(WORD_BYTES_MAX)];

@@ -78,7 +78,7 @@ async fn begin(State(api): State<Api>, Body(ask): Body<DrillAsk>) -> Reply {
 ///
 /// # Errors
 /// The reason why the drill cannot run now.
-pub async fn begin_drill(api: &Api, drill: Drill) -> Reply {
+pub(crate) async fn begin_drill(api: &Api, drill: Drill) -> Reply {
     begin_asked(api, DrillAsk { drill, wait_seconds: default_drill_wait(), conductor: None }).await
 }
 
@@ -123,7 +123,7 @@ async fn progress(State(api): State<Api>, Body(ask): Body<NodeQuery>) -> Reply {
 ///
 /// # Errors
 /// When the report does not exist any more.
-pub async fn report(api: &Api, id: u64) -> Result<Report, Problem> {
+pub(crate) async fn report(api: &Api, id: u64) -> Result<Report, Problem> {
     let state = api.node.parts.consensus.state();
     let conductor = match state.drills.iter().find(|d| d.id == id) {
         Some(record) => record.conductor,
@@ -160,7 +160,7 @@ async fn abort(State(api): State<Api>, Body(ask): Body<NodeQuery>) -> Reply {
 ///
 /// # Errors
 /// When no drill is under way, or the conducting node does not answer.
-pub async fn abort_drill(api: &Api, node: Option<NodeId>) -> Reply {
+pub(crate) async fn abort_drill(api: &Api, node: Option<NodeId>) -> Reply {
     let state = api.node.parts.consensus.state();
     let conductor = node.or_else(|| state.drill.as_ref().map(|d| d.conductor));
     if conductor.is_none() {

@@ -41,7 +41,7 @@ pub(super) struct NodeQuery {
 ///
 /// # Errors
 /// When there is no writer, or its node does not answer.
-pub async fn of_writer(api: &Api) -> Result<SlotsReport, Problem> {
+pub(crate) async fn of_writer(api: &Api) -> Result<SlotsReport, Problem> {
     let node = node_or_writer(api, None)?;
     if node == api.node.parts.me {
         return Ok(api.node.slots.report(&api.node));

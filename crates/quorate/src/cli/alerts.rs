@@ -59,7 +59,7 @@ struct Answer {
 }
 
 /// `quorate alerts`.
-pub async fn alerts(global: &Global, command: Option<AlertsCommand>) -> Result<()> {
+pub(crate) async fn alerts(global: &Global, command: Option<AlertsCommand>) -> Result<()> {
     match command {
         None => list(global).await,
         Some(AlertsCommand::Silence { rule, node, minutes, because }) => {

@@ -49,7 +49,7 @@ impl Failure {
 }
 
 /// Sends a request to the node that the options name.
-pub async fn call(global: &Global, mut request: Ask) -> Result<Value> {
+pub(crate) async fn call(global: &Global, mut request: Ask) -> Result<Value> {
     request.token = global.admin_token.clone();
     let (status, value) = match &global.url {
         Some(url) => {
@@ -136,7 +136,7 @@ pub fn answer(status: StatusCode, value: Value) -> Result<Value> {
 }
 
 /// Sends a GET request and reads the answer into a type.
-pub async fn get<T: DeserializeOwned>(global: &Global, path: &str) -> Result<T> {
+pub(crate) async fn get<T: DeserializeOwned>(global: &Global, path: &str) -> Result<T> {
     let value = call(global, Ask::get(path)).await?;
     serde_json::from_value(value).context(OTHER_VERSION)
 }

@@ -59,7 +59,7 @@ struct Progress {
 }
 
 /// Runs until a portion changes no row.
-pub async fn backfill(global: &Global, args: BackfillArgs) -> Result<()> {
+pub(crate) async fn backfill(global: &Global, args: BackfillArgs) -> Result<()> {
     if !args.sql.contains(PORTION) {
         bail!(
             "the statement must contain {PORTION} in place of the number of rows: LIMIT {PORTION}"

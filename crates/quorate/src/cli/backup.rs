@@ -73,7 +73,11 @@ fn time(text: &str) -> Result<WallMillis, String> {
 }
 
 /// Runs `quorate backup` or one of its subcommands.
-pub async fn backup(global: &Global, command: Option<BackupCommand>, full: bool) -> Result<()> {
+pub(crate) async fn backup(
+    global: &Global,
+    command: Option<BackupCommand>,
+    full: bool,
+) -> Result<()> {
     match command {
         None => take(global, full).await,
         Some(BackupCommand::List) => {

@@ -164,7 +164,7 @@ impl Dial for NoPeers {
 }
 
 /// `quorate init`.
-pub async fn init(global: &Global, args: InitArgs) -> Result<()> {
+pub(crate) async fn init(global: &Global, args: InitArgs) -> Result<()> {
     let file = new_file(&args.node, false)?;
     check_postgres(&file)?;
     let name = file.name;
@@ -235,7 +235,7 @@ pub(super) fn read_token(command: &str) -> Result<String> {
 }
 
 /// `quorate join`.
-pub async fn join(global: &Global, args: JoinArgs) -> Result<()> {
+pub(crate) async fn join(global: &Global, args: JoinArgs) -> Result<()> {
     let file = new_file(&args.node, args.witness)?;
     check_postgres(&file)?;
     let token = args.token.map_or_else(|| read_token("quorate token"), Ok)?;

@@ -64,7 +64,7 @@ pub enum ConfigCommand {
 }
 
 /// Runs one `config` command.
-pub async fn config(global: &Global, command: ConfigCommand) -> Result<()> {
+pub(crate) async fn config(global: &Global, command: ConfigCommand) -> Result<()> {
     match command {
         ConfigCommand::Show { version } => show_document(global, version).await,
         ConfigCommand::Edit => edit(global).await,

@@ -10,7 +10,7 @@ use crate::ddl::{self, Finding, Weight};
 use crate::{text_file, visible};
 
 /// `quorate ddl check`.
-pub async fn check(global: &Global, file: &str) -> Result<()> {
+pub(crate) async fn check(global: &Global, file: &str) -> Result<()> {
     let text = text_file::read(file.as_ref())?;
     // Without a cluster the answer is only less exact.
     let document = config::current(global).await.ok().map(|v| v.document);

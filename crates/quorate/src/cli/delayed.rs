@@ -40,7 +40,7 @@ fn target(text: &str) -> Result<Target, String> {
 }
 
 /// Runs one `delayed` command.
-pub async fn delayed(global: &Global, command: DelayedCommand) -> Result<()> {
+pub(crate) async fn delayed(global: &Global, command: DelayedCommand) -> Result<()> {
     let DelayedCommand::RollForward(args) = command;
     let config = Config::load(global.dir())?;
     let me = config.file.name;

@@ -225,7 +225,7 @@ fn check_ports_free(first: u16, count: usize) -> Result<()> {
 }
 
 /// `quorate demo`.
-pub async fn demo(global: &Global, args: DemoArgs) -> Result<()> {
+pub(crate) async fn demo(global: &Global, args: DemoArgs) -> Result<()> {
     let (nodes, ports) = match args.regions.map(usize::from) {
         Some(count) => (&regions::NAMES[..count], 4 * count),
         None => (&NODES[..], 3 * NODES.len()),

@@ -27,7 +27,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(90);
 const PLACE_WAIT: Duration = Duration::from_secs(60);
 
 /// `quorate drill`.
-pub async fn drill(global: &Global, args: DrillArgs) -> Result<()> {
+pub(crate) async fn drill(global: &Global, args: DrillArgs) -> Result<()> {
     match args.what {
         DrillWord::List => list(global).await,
         DrillWord::Abort => abort(global).await,

@@ -108,7 +108,7 @@ pub(super) async fn new_writer(
 }
 
 /// `quorate switchover`.
-pub async fn switchover(global: &Global, to: Option<NodeId>, wait: u64) -> Result<()> {
+pub(crate) async fn switchover(global: &Global, to: Option<NodeId>, wait: u64) -> Result<()> {
     slots::print_moved_slots(global, to).await;
     let since = newest_event(global).await?;
     let answer =
@@ -129,7 +129,7 @@ pub async fn switchover(global: &Global, to: Option<NodeId>, wait: u64) -> Resul
 }
 
 /// `quorate failover`.
-pub async fn failover(
+pub(crate) async fn failover(
     global: &Global,
     to: Option<NodeId>,
     allow_loss: Option<u64>,
@@ -154,7 +154,7 @@ pub async fn failover(
 }
 
 /// `quorate pause` and `quorate resume`.
-pub async fn pause(global: &Global, paused: bool) -> Result<()> {
+pub(crate) async fn pause(global: &Global, paused: bool) -> Result<()> {
     let path = if paused { "/api/pause" } else { "/api/resume" };
     api_client::call(global, Ask::post(path, json!({}))).await?;
     let text = if paused {
@@ -175,7 +175,7 @@ async fn restart_one(global: &Global, node: Option<NodeId>, wait: u64) -> Result
 }
 
 /// `quorate restart`.
-pub async fn restart(
+pub(crate) async fn restart(
     global: &Global,
     node: Option<NodeId>,
     rolling: bool,
@@ -246,7 +246,7 @@ async fn wait_following(global: &Global, node: NodeId, wait: u64) -> Result<()> 
 }
 
 /// `quorate rebuild`.
-pub async fn rebuild(global: &Global, node: NodeId, yes: bool) -> Result<()> {
+pub(crate) async fn rebuild(global: &Global, node: NodeId, yes: bool) -> Result<()> {
     let question = format!(
         "{node} will delete its data directory and copy the writer's. Meanwhile, the \
          cluster has one standby fewer."
@@ -263,7 +263,7 @@ pub async fn rebuild(global: &Global, node: NodeId, yes: bool) -> Result<()> {
 }
 
 /// `quorate remove`.
-pub async fn remove(global: &Global, node: NodeId, yes: bool, wait: u64) -> Result<()> {
+pub(crate) async fn remove(global: &Global, node: NodeId, yes: bool, wait: u64) -> Result<()> {
     let question = format!(
         "{node} will leave the cluster, and keep its data on its disk. The node needs a new join \
          token to return."
@@ -276,7 +276,7 @@ pub async fn remove(global: &Global, node: NodeId, yes: bool, wait: u64) -> Resu
 }
 
 /// `quorate standalone`.
-pub async fn standalone(global: &Global, yes: bool) -> Result<()> {
+pub(crate) async fn standalone(global: &Global, yes: bool) -> Result<()> {
     let status = fetch_status(global).await?;
     let question = format!(
         "{} will leave the cluster and become an ordinary PostgreSQL server with its current data. \
@@ -291,7 +291,7 @@ pub async fn standalone(global: &Global, yes: bool) -> Result<()> {
 }
 
 /// `quorate address`.
-pub async fn address(
+pub(crate) async fn address(
     global: &Global,
     node: NodeId,
     host: &str,
@@ -305,7 +305,7 @@ pub async fn address(
 }
 
 /// `quorate token`.
-pub async fn token(global: &Global, minutes: u64) -> Result<()> {
+pub(crate) async fn token(global: &Global, minutes: u64) -> Result<()> {
     let answer =
         api_client::call(global, Ask::post("/api/token", json!({ "minutes": minutes }))).await?;
     if global.json {
@@ -324,7 +324,7 @@ pub async fn token(global: &Global, minutes: u64) -> Result<()> {
 }
 
 /// Prints the cluster's status, for the demo.
-pub async fn print_status(global: &Global) -> Result<()> {
+pub(crate) async fn print_status(global: &Global) -> Result<()> {
     print!("{}", show::picture(&fetch_status(global).await?));
     Ok(())
 }

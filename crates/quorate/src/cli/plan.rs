@@ -28,7 +28,7 @@ struct Answer {
 }
 
 /// Runs `quorate plan`.
-pub async fn plan(global: &Global, args: &PlanArgs) -> Result<()> {
+pub(crate) async fn plan(global: &Global, args: &PlanArgs) -> Result<()> {
     match args.command {
         Some(PlanCommand::Quorum { table: Some(ref name), .. }) => {
             print_result(global, &table::explain(global, name).await?, table::picture)

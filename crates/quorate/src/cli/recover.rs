@@ -10,7 +10,7 @@ use crate::config::Config;
 
 /// Stops the local server and gives it ordinary settings, so that PostgreSQL's own tools can start
 /// it.
-pub async fn release(node: &Node) -> Result<Json<Value>> {
+pub(crate) async fn release(node: &Node) -> Result<Json<Value>> {
     let database = node.parts.database.as_ref().context("no database")?;
     database.retire().await;
     quorate_postgres::release(&database.options)?;
@@ -27,7 +27,7 @@ pub async fn release(node: &Node) -> Result<Json<Value>> {
 }
 
 /// `quorate recover --force-new-epoch`.
-pub async fn recover(global: &Global, args: RecoverArgs) -> Result<()> {
+pub(crate) async fn recover(global: &Global, args: RecoverArgs) -> Result<()> {
     let config = Config::load(global.dir())?;
     if tokio::net::UnixStream::connect(config.control()).await.is_ok() {
         bail!("node {} is running: stop Quorate first", config.file.name);

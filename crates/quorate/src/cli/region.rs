@@ -103,7 +103,7 @@ pub enum Keep {
 }
 
 /// `quorate region`.
-pub async fn region(global: &Global, command: RegionCommand) -> Result<()> {
+pub(crate) async fn region(global: &Global, command: RegionCommand) -> Result<()> {
     let (text, answer) = match command {
         RegionCommand::Create { name, database } => {
             let answer =

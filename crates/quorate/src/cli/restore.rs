@@ -88,7 +88,7 @@ fn sought(target: Option<&Target>) -> RecoveryTarget {
 }
 
 /// Runs `quorate restore`.
-pub async fn restore(global: &Global, args: RestoreArgs) -> Result<()> {
+pub(crate) async fn restore(global: &Global, args: RestoreArgs) -> Result<()> {
     let Some(into) = &args.into else { return Box::pin(replace::replace(global, &args)).await };
     let into = std::path::absolute(into)?;
     let source = Source::find(global, &args).await?;

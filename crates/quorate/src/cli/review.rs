@@ -9,7 +9,7 @@ use crate::review::{Item, Verdict};
 use crate::visible;
 
 /// `quorate review`.
-pub async fn review(global: &Global, strict: bool) -> Result<()> {
+pub(crate) async fn review(global: &Global, strict: bool) -> Result<()> {
     let items: Vec<Item> = api_client::get(global, "/api/review").await?;
     if global.json {
         let value: Value = serde_json::to_value(&items)?;

@@ -47,7 +47,7 @@ const STOP_WAIT: Duration = Duration::from_secs(30);
 const SESSIONS_MAX: usize = 10_000;
 
 /// `quorate run`.
-pub async fn run(global: &Global) -> Result<()> {
+pub(crate) async fn run(global: &Global) -> Result<()> {
     start_log();
     raise_open_files();
     quorate_postgres::become_subreaper()?;
@@ -437,7 +437,7 @@ impl Dial for NoPeers {
 }
 
 /// The agreed state in a stopped node's store.
-pub async fn read_state(config: &Config) -> Result<State> {
+pub(crate) async fn read_state(config: &Config) -> Result<State> {
     let options = Options::new(config.file.name, config.store());
     let consensus = Consensus::start(options, Arc::new(NoPeers)).await?;
     let state = consensus.state();
@@ -449,7 +449,7 @@ pub async fn read_state(config: &Config) -> Result<State> {
 }
 
 /// The end of a stopped node's WAL, as text.
-pub async fn local_wal_end(config: &Config) -> String {
+pub(crate) async fn local_wal_end(config: &Config) -> String {
     let options = match server_options(config) {
         Ok(options) => options,
         Err(e) => return format!("an unknown position ({e:#})"),
@@ -468,7 +468,7 @@ pub async fn local_wal_end(config: &Config) -> String {
 }
 
 /// Replaces the consensus store by a new one with this node as the only member, in a new epoch.
-pub async fn force_epoch(config: &Config, before: State, position: &str) -> Result<Term> {
+pub(crate) async fn force_epoch(config: &Config, before: State, position: &str) -> Result<Term> {
     let cluster = u64::from_str_radix(&before.cluster_id, 16)?;
     let kept = config.store().with_extension(format!("before-{}", wall_millis()));
     // Build the new store completely before it replaces the old one, so that an interrupted command

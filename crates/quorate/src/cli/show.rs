@@ -21,7 +21,7 @@ use crate::visible;
 const REFRESH: Duration = Duration::from_secs(1);
 
 /// `quorate status`.
-pub async fn status(global: &Global, watch: bool) -> Result<()> {
+pub(crate) async fn status(global: &Global, watch: bool) -> Result<()> {
     loop {
         if global.json {
             let value: serde_json::Value = api_client::get(global, "/api/status").await?;
@@ -43,7 +43,7 @@ pub async fn status(global: &Global, watch: bool) -> Result<()> {
 }
 
 /// `quorate explain`.
-pub async fn explain(global: &Global, long: bool) -> Result<()> {
+pub(crate) async fn explain(global: &Global, long: bool) -> Result<()> {
     let status: ClusterStatus = api_client::get(global, "/api/status").await?;
     let versions: Vec<DocumentVersion> = api_client::get(global, "/api/config?most=1").await?;
     let document = versions.into_iter().next_back().map(|v| v.document).unwrap_or_default();
@@ -241,7 +241,7 @@ pub fn table(rows: &[Vec<String>]) -> String {
 }
 
 /// `quorate metrics`.
-pub async fn metrics(global: &Global, what: MetricsWord, page: Option<&str>) -> Result<()> {
+pub(crate) async fn metrics(global: &Global, what: MetricsWord, page: Option<&str>) -> Result<()> {
     match what {
         MetricsWord::Show => {
             let text: String = api_client::get(global, "/api/metrics").await?;
@@ -256,7 +256,7 @@ pub async fn metrics(global: &Global, what: MetricsWord, page: Option<&str>) -> 
 }
 
 /// `quorate events`.
-pub async fn events(global: &Global, last: usize, follow: bool) -> Result<()> {
+pub(crate) async fn events(global: &Global, last: usize, follow: bool) -> Result<()> {
     let mut seen = 0;
     let mut first = true;
     loop {

@@ -22,7 +22,7 @@ use crate::http::Ask;
 use crate::visible;
 
 /// Runs one `slots` command.
-pub async fn slots(global: &Global, args: SlotsArgs) -> Result<()> {
+pub(crate) async fn slots(global: &Global, args: SlotsArgs) -> Result<()> {
     match args.command {
         None => list(global, args.node).await,
         Some(SlotsCommand::Adopt { name, owner, consumer, max_bytes, max_lag, drop, carry }) => {
@@ -130,7 +130,7 @@ async fn drop_slot(global: &Global, name: &str, node: Option<NodeId>, yes: bool)
 
 /// Prints which logical slots continue after a switchover and which break. Errors are ignored: they
 /// must not prevent the switchover.
-pub async fn print_moved_slots(global: &Global, to: Option<NodeId>) {
+pub(crate) async fn print_moved_slots(global: &Global, to: Option<NodeId>) {
     let Ok(report) = report(global, None).await else { return };
     for line in after_switchover(&report, to) {
         eprintln!("note: {line}");

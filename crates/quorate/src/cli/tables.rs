@@ -51,7 +51,7 @@ pub enum KeyCommand {
 }
 
 /// `quorate tables`.
-pub async fn tables(global: &Global, command: TablesCommand) -> Result<()> {
+pub(crate) async fn tables(global: &Global, command: TablesCommand) -> Result<()> {
     match command {
         TablesCommand::On => {
             let status = switch_on(global).await?;

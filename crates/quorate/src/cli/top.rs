@@ -61,7 +61,7 @@ pub struct Screen {
 }
 
 /// `quorate top`.
-pub async fn top(global: &Global, once: bool) -> Result<()> {
+pub(crate) async fn top(global: &Global, once: bool) -> Result<()> {
     if once || !std::io::stdout().is_terminal() {
         print!("{}", picture(&fetch(global).await?));
         return Ok(());

@@ -15,7 +15,7 @@ struct Answer {
 }
 
 /// `quorate validate`.
-pub async fn validate(global: &Global, name: Option<String>) -> Result<()> {
+pub(crate) async fn validate(global: &Global, name: Option<String>) -> Result<()> {
     let value =
         api_client::call(global, Ask::post("/api/validate", json!({ "name": name }))).await?;
     let read = serde_json::from_value(value.clone());

@@ -281,7 +281,7 @@ impl History {
 ///
 /// # Errors
 /// When no gateway answers.
-pub async fn rows(credentials: &Credentials) -> Result<BTreeSet<(i64, i64)>> {
+pub(crate) async fn rows(credentials: &Credentials) -> Result<BTreeSet<(i64, i64)>> {
     let mut last = None;
     for gateway in &credentials.gateways {
         match rows_at(credentials, gateway).await {

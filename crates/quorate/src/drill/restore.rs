@@ -192,7 +192,7 @@ impl RestoreRun {
 }
 
 /// Begins the drill on this node when it is due. Runs until the process ends.
-pub async fn schedule(node: Arc<Node>, conductor: Arc<Conductor>) {
+pub(crate) async fn schedule(node: Arc<Node>, conductor: Arc<Conductor>) {
     if let Err(why) = backup::clear_drill(&node).await {
         tracing::warn!(why, "cannot remove the files of an interrupted restore drill");
     }

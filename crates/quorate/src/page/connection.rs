@@ -137,7 +137,7 @@ impl Drop for Answered {
 
 /// Middleware that reads the whole request within the timeout, and then stops the timeout until the
 /// response ends: some operations take minutes, and the page's event stream never ends.
-pub async fn answer(request: Request, next: Next) -> Response {
+pub(crate) async fn answer(request: Request, next: Next) -> Response {
     let Some(caller) = web::caller(request.extensions()) else { return next.run(request).await };
     let (head, body) = request.into_parts();
     let Ok(body) = to_bytes(body, REQUEST_BYTES_MAX).await else {

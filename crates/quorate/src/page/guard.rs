@@ -206,7 +206,7 @@ pub fn is_from_own_page(headers: &HeaderMap) -> bool {
 }
 
 /// Passes on requests that may do what they ask for, and rejects the others.
-pub async fn check(guard: Arc<Guard>, mut request: Request, next: Next) -> Response {
+pub(crate) async fn check(guard: Arc<Guard>, mut request: Request, next: Next) -> Response {
     let now = Instant::now();
     let from = web::caller(request.extensions()).map(|Caller { from, .. }| from.ip());
     let headers = request.headers();

@@ -76,7 +76,7 @@ impl Totals {
 }
 
 /// Records the gateway's statistics until the process ends.
-pub async fn keep(meter: Meter, trend: Arc<Trend>) {
+pub(crate) async fn keep(meter: Meter, trend: Arc<Trend>) {
     let mut before = Totals::of(&meter.read().await);
     let mut began = tokio::time::Instant::now();
     loop {

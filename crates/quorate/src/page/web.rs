@@ -137,7 +137,7 @@ async fn accept(
 }
 
 /// Makes the TLS handshake if the client begins with one.
-pub async fn begin(
+pub(crate) async fn begin(
     tcp: TcpStream,
     from: SocketAddr,
     source: Option<&TlsSource>,

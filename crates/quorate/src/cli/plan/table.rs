@@ -26,7 +26,7 @@ pub struct Explained {
     because: Vec<String>,
 }
 
-pub async fn explain(global: &Global, name: &str) -> Result<Explained> {
+pub(crate) async fn explain(global: &Global, name: &str) -> Result<Explained> {
     let Some(table) = tables::fetch(global).await?.tables.remove(name) else {
         let because =
             format!("there is no table {name:?}: `quorate tables status` lists the tables");

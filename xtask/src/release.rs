@@ -1,7 +1,7 @@
 //! `cargo xtask release`: builds a release with profile-guided optimization.
 //!
-//! The first build contains counters and serves a cluster under load. The compiler uses the counts
-//! for the second build.
+//! The first build contains counters and serves SQL and quorum tables under load. The compiler uses
+//! the counts for the second build.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,12 +11,13 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 
 use crate::demo::Demo;
+use crate::run::BENCH;
 use crate::setup::{machine, on_path, postgresql, root, run, target};
 
 /// Options of `cargo xtask release`.
 #[derive(Debug, Args)]
 pub struct Release {
-    /// Seconds for each of the 14 workloads.
+    /// Seconds for each of the 14 workloads of pgbench.
     #[arg(long, default_value_t = 5)]
     seconds: u32,
     /// First of nine consecutive ports on 127.0.0.1 for the demo cluster.
@@ -41,6 +42,9 @@ const WORK: [&[&str]; 7] = [
     &["-S", "-c8", "-C"],
     &["-c2", "-f", concat!(env!("CARGO_MANIFEST_DIR"), "/src/release.sql")],
 ];
+
+/// The workload for quorum tables, as arguments of the benchmark.
+const TABLES: [&str; 3] = ["tables", "--only=speed", "--items=50000"];
 
 /// Builds, measures, and builds again.
 pub fn release(options: &Release) -> Result<()> {
@@ -67,15 +71,21 @@ fn build(there: &Path, machine: &str, flags: &str) -> Result<()> {
     run(&[&words[..], &places].concat(), &[("RUSTFLAGS", flags)])
 }
 
-/// Runs the workloads on a demo cluster, and returns the directory with the counts of its
-/// processes.
+/// Runs all workloads, and returns the directory with the counts of the nodes.
 fn measure(options: &Release, program: &Path, there: &Path) -> Result<PathBuf> {
     let counts = there.join("counts");
     let _ = fs::remove_dir_all(&counts);
     fs::create_dir_all(&counts)?;
     // With `%m`, all processes add their counts to one file.
     let file = counts.join("%m.profraw").display().to_string();
-    let demo = Demo::start(program, options.port, there, &[("LLVM_PROFILE_FILE", &file)])?;
+    let env = [("LLVM_PROFILE_FILE", file.as_str())];
+    run_pgbench(options, &Demo::start(program, options.port, there, &env)?)?;
+    let program = program.display().to_string();
+    run(&[&BENCH[..], &TABLES, &["--bin", &program]].concat(), &env)?;
+    Ok(counts)
+}
+
+fn run_pgbench(options: &Release, demo: &Demo) -> Result<()> {
     let password = fs::read_to_string(demo.dir.join("n1/superuser.password"))?;
     let (port, seconds) = (options.port.to_string(), options.seconds.to_string());
     let bench = |client: &[(&str, &str)], work: &[&str]| {
@@ -89,8 +99,7 @@ fn measure(options: &Release, program: &Path, there: &Path) -> Result<PathBuf> {
             bench(client, &[work, &["-n", "-T", &seconds]].concat())?;
         }
     }
-    demo.end_nodes()?;
-    Ok(counts)
+    demo.end_nodes()
 }
 
 /// Finds or installs llvm-profdata, which merges the counts. It must match the compiler's version.

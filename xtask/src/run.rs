@@ -6,6 +6,10 @@ use crate::setup::{
     build, dynamodb_programs, install, on_path, pgbouncer, postgresql, run, target,
 };
 
+/// The command that builds and runs the benchmarks.
+pub const BENCH: [&str; 8] =
+    ["cargo", "run", "--release", "-p", "quorate-e2e", "--bin", "quorate-bench", "--"];
+
 /// `cargo xtask demo`.
 pub fn demo(args: &[String]) -> Result<()> {
     postgresql()?;
@@ -35,8 +39,7 @@ pub fn bench(args: &[String]) -> Result<()> {
     if args.first().is_some_and(|bench| bench == "backup") && !on_path("pgbackrest") {
         install(&["pgbackrest"])?;
     }
-    let mut words =
-        vec!["cargo", "run", "--release", "-p", "quorate-e2e", "--bin", "quorate-bench", "--"];
+    let mut words = BENCH.to_vec();
     words.extend(args.iter().map(String::as_str));
     let dynalite;
     if args.first().is_some_and(|bench| bench == "tables") {

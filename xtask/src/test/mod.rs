@@ -93,6 +93,10 @@ pub struct Test {
     /// Use a release instead of a debug build for end-to-end tests and drivers.
     #[arg(long)]
     release: bool,
+    /// Use this program for end-to-end tests and drivers, such as the one from `cargo xtask
+    /// release`.
+    #[arg(long, conflicts_with = "release")]
+    bin: Option<PathBuf>,
 }
 
 impl Test {
@@ -130,8 +134,13 @@ fn steps(options: &Test, times: &mut Times) -> Result<()> {
     // The libraries for object stores and encryption take 70 processor seconds to compile.
     words.extend((!options.uses_stores()).then_some("--no-default-features"));
     let suites = times.step(name, |_| suites::build(&[&words[..], packages].concat()))?;
-    let program =
-        if options.release { times.step("build the release", |_| build(true))? } else { built()? };
+    let program = match &options.bin {
+        Some(bin) => {
+            bin.canonicalize().with_context(|| format!("cannot find {}", bin.display()))?
+        }
+        None if options.release => times.step("build the release", |_| build(true))?,
+        None => built()?,
+    };
     let end_to_end = suites.iter().find(|s| s.name == END_TO_END);
     let end_to_end = end_to_end.context("cargo built no end-to-end tests")?;
     let templates = Templates::new()?;

@@ -139,6 +139,8 @@ fn speed(options: &Options, builder: Builder) -> Result<()> {
     cluster.restart("n3")?;
     cluster.wait_tables_quiet()?;
     let repaired = repair(&mut cluster, &app, &keys)?;
+    // `cargo xtask release` profiles this workload, and a killed node writes no profile.
+    NODES.iter().try_for_each(|node| cluster.stop_quorate(node))?;
     drop(cluster);
     if let Some(program) = &options.dynalite {
         rows.push(row("dynalite: one copy, in memory", &dynalite(options, &app, program, &plain)?));

@@ -26,6 +26,7 @@ mod directory;
 mod encrypted;
 
 mod codec;
+mod head;
 mod listing;
 
 mod archiver;
@@ -51,6 +52,7 @@ pub use archiver::{Archiver, Progress};
 pub use copy::{Copied, CopyOptions, copy};
 pub use error::{Error, StoreError};
 pub use feeder::{Feeder, Placed};
+pub use head::head;
 pub use listing::{lineage, listing};
 pub use quorate_wire::Retry;
 pub use readme::readme;

@@ -33,7 +33,7 @@ pub use coverage::{Coverage, Standing};
 pub use name::{BackupId, BadBackupId, Object, Segment};
 pub use node::choose_node;
 pub use parent::{INCREMENTAL_SINCE, choose_parent};
-pub use record::{ARCHIVE_FORMAT, ArchiveRecord, BackupRecord, Kept, Kind};
+pub use record::{ARCHIVE_FORMAT, ArchiveRecord, BackupRecord, Head, Kept, Kind};
 pub use restore::{
     RecoveryTarget, Restorable, Span, chain, choose_backup, restorable, restorable_backups,
 };

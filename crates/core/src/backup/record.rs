@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{BackupId, time};
 use crate::state::WallMillis;
-use crate::{Lsn, NodeId, TimelineId};
+use crate::{Lsn, NodeId, Term, TimelineId};
 
 /// The newest format of these files that this program reads, and the one that it writes.
 pub const ARCHIVE_FORMAT: u32 = 1;
@@ -24,6 +24,26 @@ pub struct ArchiveRecord {
     /// Bytes of a segment of WAL.
     #[serde(deserialize_with = "segment_bytes")]
     pub segment_bytes: u64,
+}
+
+/// `head.json`: the last sign of life of the cluster that archives here. It tells an idle cluster
+/// from a lost one, which both add no WAL.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Head {
+    /// The writer's term.
+    pub term: Term,
+    /// The writer.
+    pub writer: NodeId,
+    /// The writer's timeline.
+    pub timeline: TimelineId,
+    /// The end of the archived WAL.
+    pub end: Lsn,
+    /// When the writer stored this file, by its clock.
+    #[serde(with = "time")]
+    pub at: WallMillis,
+    /// Every commit that was acknowledged before this time lies before `end`.
+    #[serde(with = "time")]
+    pub complete_until: WallMillis,
 }
 
 /// How much a backup holds.

@@ -1,0 +1,27 @@
+//! Reads PostgreSQL's WAL, and finds the record after which a restore must stop.
+//!
+//! PostgreSQL's own recovery targets stop just *before* the first commit that is too late. Replay has
+//! then applied all that this transaction did before its commit, and some of that cannot be undone:
+//!
+//! ```text
+//!   ─ commit ─────── database marked invalid ── its files removed ── commit of DROP DATABASE ─▶
+//!           ▲                    ▲                                  ▲
+//!           Quorate stops here   the requested time                 PostgreSQL would stop here
+//! ```
+//!
+//! So Quorate reads the WAL first, and gives PostgreSQL a position. [`Reader`] turns bytes into
+//! [`Record`]s, and [`Search`] picks the [`Stop`]. Both know only the few kinds of records that
+//! matter for that, whose layout is that of `xlogrecord.h` and `xact.h` in PostgreSQL 15 to 18.
+
+mod event;
+pub mod limits;
+mod reader;
+#[cfg(any(test, feature = "sample"))]
+pub mod sample;
+mod search;
+mod time;
+
+pub use event::{Event, Outcome, Patch, Row, Transaction};
+pub use reader::{Invalid, Reader, Record};
+pub use search::{Dropping, Found, Goal, NewTablespace, Search, Searched, Stop};
+pub use time::Time;

@@ -1,0 +1,328 @@
+//! Turns the bytes of WAL segments into records.
+//!
+//! ```text
+//!   │ page header │ …rest of a record │ record │ record… │ page header │ …its rest │ record │
+//! ```
+//!
+//! Each record begins at a multiple of eight bytes. Its header may cross a page like any other part.
+//! All numbers are in the machine's own byte order.
+
+use std::ops::ControlFlow;
+
+use quorate_core::Lsn;
+use quorate_core::limits::WAL_PAGE_BYTES;
+
+use crate::event::{self, Event, Raw};
+use crate::limits::RECORD_KEPT_MAX;
+
+/// `XLogRecord`, whose last four bytes are the checksum.
+pub(crate) const RECORD_HEADER: usize = 24;
+pub(crate) const CHECKSUM_AT: usize = 20;
+pub(crate) const ALIGN: u64 = 8;
+
+/// Flags of a page: it begins with the rest of a record; the writer crashed before it wrote that rest.
+pub(crate) const CONTINUES: u16 = 0x0001;
+pub(crate) const OVERWRITES: u16 = 0x0008;
+
+/// A complete record with the right checksum.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Record {
+    /// Where it begins.
+    pub at: Lsn,
+    /// A server's replay position after it.
+    pub end: Lsn,
+    /// Where the record before it begins.
+    pub previous: Lsn,
+    /// The transaction that wrote it; 0 for none.
+    pub xid: u32,
+    /// What it means for a restore; `None` for most records.
+    pub event: Option<Event>,
+}
+
+/// Bytes that are no WAL. A server's own WAL ends this way; in an archive this is damage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the WAL at {at} has {problem}")]
+pub struct Invalid {
+    /// The position of the page or record.
+    pub at: Lsn,
+    /// What is wrong there.
+    pub problem: &'static str,
+}
+
+/// Reads consecutive WAL, in portions of any size.
+#[derive(Debug)]
+pub struct Reader {
+    segment_bytes: u64,
+    /// Records that begin before this position are not reported.
+    from: Lsn,
+    /// The position of the next byte.
+    at: u64,
+    /// The bytes before this position are padding.
+    resume: u64,
+    page_header: Vec<u8>,
+    /// The version of the WAL's format, from the last page.
+    magic: u16,
+    /// Bytes that remain of a record that began before the first segment. `None` until the first
+    /// page's header is read.
+    inherited: Option<u64>,
+    /// Where the last complete record began.
+    last: Option<u64>,
+    record: Unfinished,
+}
+
+/// The record that is being read.
+#[derive(Debug, Default)]
+struct Unfinished {
+    at: u64,
+    /// Bytes that were read; 0 between two records.
+    read: u64,
+    /// The header, and for some kinds of records the bytes after it.
+    kept: Vec<u8>,
+    /// Of the bytes after the header.
+    checksum: u32,
+}
+
+/// Bytes of the header of the page that begins here. A segment's first page has a longer one.
+pub(crate) fn page_header_bytes(page: u64, segment_bytes: u64) -> u64 {
+    if page.is_multiple_of(segment_bytes) { 40 } else { 24 }
+}
+
+/// The position of a record's byte, past the page headers in between.
+pub(crate) fn position(record: u64, mut offset: u64, segment_bytes: u64) -> Lsn {
+    let mut at = record;
+    loop {
+        let room = WAL_PAGE_BYTES - at % WAL_PAGE_BYTES;
+        if offset < room {
+            return Lsn(at + offset);
+        }
+        offset -= room;
+        at += room + page_header_bytes(at + room, segment_bytes);
+    }
+}
+
+/// The bytes of a number; `None` if they are not all there.
+pub(crate) fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+    bytes.get(at..)?.first_chunk().copied()
+}
+
+impl Reader {
+    /// Reports the records from `from` on. The first byte to push is that of the segment of `from`.
+    pub fn new(from: Lsn, segment_bytes: u64) -> Self {
+        Self {
+            segment_bytes,
+            from,
+            at: from.0 - from.0 % segment_bytes,
+            resume: 0,
+            page_header: Vec::new(),
+            magic: 0,
+            inherited: None,
+            last: None,
+            record: Unfinished::default(),
+        }
+    }
+
+    /// The position of the next byte to push.
+    pub fn position(&self) -> Lsn {
+        Lsn(self.at)
+    }
+
+    /// Reads the next bytes, and gives each complete record to `see` until that breaks. Push nothing
+    /// after a break or an error.
+    ///
+    /// # Errors
+    /// [`Invalid`] at the first page or record that PostgreSQL would not accept.
+    pub fn push(
+        &mut self,
+        mut bytes: &[u8],
+        see: &mut impl FnMut(Record) -> ControlFlow<()>,
+    ) -> Result<ControlFlow<()>, Invalid> {
+        while !bytes.is_empty() {
+            let offset = self.at % WAL_PAGE_BYTES;
+            let header = page_header_bytes(self.at - offset, self.segment_bytes);
+            let room = WAL_PAGE_BYTES - offset;
+            if self.at < self.resume {
+                self.take(&mut bytes, self.resume - self.at);
+            } else if offset < header {
+                let part = self.take(&mut bytes, header - offset);
+                self.page_header.extend_from_slice(part);
+                if self.page_header.len() as u64 == header {
+                    self.begin_page(self.at - header)?;
+                }
+            } else if let Some(left @ 1..) = self.inherited {
+                let skipped = self.take(&mut bytes, left.min(room)).len() as u64;
+                self.inherited = Some(left - skipped);
+                if skipped == left {
+                    self.resume = self.at.next_multiple_of(ALIGN);
+                }
+            } else if let Some(record) = self.read_record(&mut bytes, room)?
+                && record.at >= self.from
+                && see(record).is_break()
+            {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    fn take<'a>(&mut self, bytes: &mut &'a [u8], most: u64) -> &'a [u8] {
+        let (part, rest) = bytes.split_at(most.min(bytes.len() as u64) as usize);
+        *bytes = rest;
+        self.at += part.len() as u64;
+        part
+    }
+
+    fn begin_page(&mut self, page: u64) -> Result<(), Invalid> {
+        let header = &self.page_header;
+        self.magic = field(header, 0).map_or(0, u16::from_ne_bytes);
+        let flags = field(header, 2).map_or(0, u16::from_ne_bytes);
+        let address = field(header, 8).map_or(0, u64::from_ne_bytes);
+        let rest = field(header, 16).map_or(0, u32::from_ne_bytes);
+        self.page_header.clear();
+        let invalid = |problem| Err(Invalid { at: Lsn(page), problem });
+        if self.magic == 0 || address != page {
+            return invalid("a page of another position");
+        }
+        if flags & OVERWRITES != 0 {
+            (self.record.read, self.inherited) = (0, Some(0));
+        }
+        let rest = if flags & CONTINUES == 0 { 0 } else { u64::from(rest) };
+        let expected = match (*self.inherited.get_or_insert(rest), self.record.read) {
+            (inherited, 0) => inherited,
+            (_, read) => self.record.length().saturating_sub(read),
+        };
+        if rest == expected { Ok(()) } else { invalid("a page that does not continue the last one") }
+    }
+
+    /// Reads a part of a record from one page. Returns the record if it is complete now.
+    fn read_record(&mut self, bytes: &mut &[u8], room: u64) -> Result<Option<Record>, Invalid> {
+        const HEADER: u64 = RECORD_HEADER as u64;
+        if self.record.read == 0 {
+            (self.record.at, self.record.checksum) = (self.at, 0);
+            self.record.kept.clear();
+        }
+        let in_header = self.record.read < HEADER;
+        let wanted = if in_header { HEADER } else { self.record.length() } - self.record.read;
+        let part = self.take(bytes, wanted.min(room));
+        let record = &mut self.record;
+        record.read += part.len() as u64;
+        if !in_header {
+            record.checksum = crc32c::crc32c_append(record.checksum, part);
+        }
+        if in_header || (event::is_decoded(&record.kept) && record.kept.len() < RECORD_KEPT_MAX) {
+            record.kept.extend_from_slice(part);
+        }
+        if record.read < HEADER {
+            return Ok(None);
+        }
+        if record.length() < HEADER {
+            return Err(Invalid { at: Lsn(record.at), problem: "no record" });
+        }
+        if record.read < record.length() { Ok(None) } else { self.finish_record().map(Some) }
+    }
+
+    fn finish_record(&mut self) -> Result<Record, Invalid> {
+        let Unfinished { at, read: length, ref kept, checksum } = self.record;
+        let invalid = |problem| Err(Invalid { at: Lsn(at), problem });
+        let whole = crc32c::crc32c_append(checksum, &kept[..CHECKSUM_AT]);
+        if field(kept, CHECKSUM_AT) != Some(whole.to_ne_bytes()) {
+            return invalid("a record with a wrong checksum");
+        }
+        let previous = field(kept, 8).map_or(0, u64::from_ne_bytes);
+        if self.last.replace(at).is_some_and(|last| last != previous) {
+            return invalid("a record that does not follow the last one");
+        }
+        let unit = if event::is_switch(kept) { self.segment_bytes } else { ALIGN };
+        self.resume = self.at.next_multiple_of(unit);
+        let (magic, segment_bytes) = (self.magic, self.segment_bytes);
+        let record = Record {
+            at: Lsn(at),
+            end: Lsn(self.resume),
+            previous: Lsn(previous),
+            xid: field(kept, 4).map_or(0, u32::from_ne_bytes),
+            event: event::decode(&Raw { bytes: kept, length, at, magic, segment_bytes }),
+        };
+        self.record.read = 0;
+        Ok(record)
+    }
+}
+
+impl Unfinished {
+    /// The record's length, which is always on its first page.
+    fn length(&self) -> u64 {
+        field(&self.kept, 0).map_or(0, u32::from_ne_bytes).into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::sample::{SEGMENT, Sample};
+
+    fn read(bytes: &[u8], from: Lsn, portion: usize) -> (Vec<(Lsn, Lsn)>, Option<Invalid>) {
+        let (mut reader, mut seen) = (Reader::new(from, SEGMENT), Vec::new());
+        let mut see = |record: Record| {
+            seen.push((record.at, record.end));
+            ControlFlow::Continue(())
+        };
+        let invalid = bytes.chunks(portion).find_map(|part| reader.push(part, &mut see).err());
+        (seen, invalid)
+    }
+
+    /// Records of these sizes; 0 switches to the next segment.
+    fn written(sizes: &[usize]) -> (Sample, Vec<(Lsn, Lsn)>) {
+        let mut wal = Sample::new();
+        let write = |size: &usize| if *size == 0 { wal.switch() } else { wal.filler(*size) };
+        let records = sizes.iter().map(write).collect();
+        (wal, records)
+    }
+
+    fn sizes() -> impl Strategy<Value = Vec<usize>> {
+        let size = prop_oneof![1 => Just(0), 20 => 1..300usize, 4 => 8000..200_000usize];
+        prop::collection::vec(size, 1..60)
+    }
+
+    #[test]
+    fn a_record_that_a_crash_cut_short_is_skipped() {
+        let mut wal = Sample::new();
+        let first = wal.filler(10);
+        wal.crash_in_a_record();
+        let second = wal.filler(10);
+        assert_eq!(read(wal.bytes(), wal.begin(), 100), (vec![first, second], None));
+    }
+
+    #[test]
+    fn zeros_are_no_record() {
+        let (wal, records) = written(&[10]);
+        let bytes = [wal.bytes(), &[0; 100]].concat();
+        let end = Invalid { at: records[0].1, problem: "no record" };
+        assert_eq!(read(&bytes, wal.begin(), 7), (records, Some(end)));
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
+
+        #[test]
+        fn every_record_is_found_from_any_start(
+            sizes in sizes(), portion in 1..20_000usize, start: prop::sample::Index,
+        ) {
+            let (wal, records) = written(&sizes);
+            let later = &records[start.index(records.len())..];
+            let from = later[0].0;
+            let skipped = (from.0 - from.0 % SEGMENT - wal.begin().0) as usize;
+            prop_assert_eq!(read(&wal.bytes()[skipped..], from, portion), (later.to_vec(), None));
+        }
+
+        #[test]
+        fn damage_never_yields_a_record_that_was_not_written(
+            sizes in sizes(), place: prop::sample::Index, flip in 1..=255u8,
+        ) {
+            let (wal, records) = written(&sizes);
+            let mut bytes = wal.bytes().to_vec();
+            *place.get_mut(&mut bytes) ^= flip;
+            let (seen, _) = read(&bytes, wal.begin(), 4096);
+            prop_assert!(seen.iter().all(|record| records.contains(record)));
+        }
+    }
+}

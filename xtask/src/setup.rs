@@ -166,15 +166,35 @@ pub fn other_version(major: u32) -> Result<String> {
     Ok(bin.display().to_string())
 }
 
-/// Installs two imitations of object stores below `target/`: moto for S3, Azurite for Azure.
-/// Returns the variables that name their programs to tests.
+/// Installs object stores below `target/`: the imitations moto for S3 and Azurite for Azure, and
+/// the S3 server SeaweedFS. Returns the variables that name their programs to tests.
 pub fn object_stores() -> Result<Vec<(&'static str, String)>> {
     let dir = target()?.join("stores").display().to_string();
     let (venv, azurite) = (format!("{dir}/moto"), format!("{dir}/azurite"));
     // moto[server] would add the libraries of all other services.
     let moto = python_program(&venv, "moto_server", &[&["moto[s3]==5.2.7"], &FLASK[..]].concat())?;
     let blob = node_program(&azurite, "azurite-blob", &["azurite@3.35.0"])?;
-    Ok(vec![("QUORATE_TEST_MOTO", moto), ("QUORATE_TEST_AZURITE", blob)])
+    let mut variables = vec![("QUORATE_TEST_MOTO", moto), ("QUORATE_TEST_AZURITE", blob)];
+    let weed = seaweedfs(&format!("{dir}/seaweedfs"))?;
+    variables.extend(weed.map(|program| ("QUORATE_TEST_SEAWEEDFS", program)));
+    Ok(variables)
+}
+
+/// Installs SeaweedFS from conda-forge, and returns the path of its program. Returns `None` and
+/// prints a hint if micromamba is missing.
+fn seaweedfs(dir: &str) -> Result<Option<String>> {
+    let program = format!("{dir}/bin/weed");
+    if !Path::new(&program).exists() {
+        if !on_path("micromamba") {
+            println!("tests that need SeaweedFS DO NOT RUN: install micromamba to run them");
+            return Ok(None);
+        }
+        run(
+            &["micromamba", "create", "-q", "-y", "-p", dir, "-c", "conda-forge", "seaweedfs"],
+            &[],
+        )?;
+    }
+    Ok(Some(program))
 }
 
 /// Installs clients and other servers for DynamoDB's protocol below `target/`. Returns their

@@ -1,4 +1,4 @@
-//! Builds the first release from the repository's history, for tests that upgrade a cluster.
+//! Builds earlier releases from the repository's history, for tests that upgrade a cluster.
 
 use std::fs;
 use std::path::PathBuf;
@@ -7,26 +7,58 @@ use anyhow::{Context, Result};
 
 use crate::setup::{quiet, root, run, target};
 
-/// Commit of the first release. Later versions must read its files and work with its nodes.
-const RELEASED: &str = "2612401";
-/// Optimized dependencies that the two versions use with different features. Optimizing them again
-/// would take a minute.
-const UNSHARED: [&str; 5] = ["bytes", "postgres-protocol", "rustls", "tokio", "tokio-postgres"];
+/// An earlier release. Later versions must read its files and work with its nodes.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Release {
+    pub version: &'static str,
+    commit: &'static str,
+    /// Options of cargo that shorten the build.
+    options: &'static [&'static str],
+}
 
-/// Builds the program of that commit, unless it exists already. Returns `None` and prints a hint if
-/// the clone lacks the commit.
-pub fn released() -> Result<Option<PathBuf>> {
+const RELEASES: &[Release] = &[
+    Release {
+        version: "0.1.0",
+        commit: "2612401",
+        // This release uses these dependencies with other features than today's version.
+        // Optimizing them again would take a minute.
+        options: &[
+            "--config=profile.dev.package.bytes.opt-level=0",
+            "--config=profile.dev.package.postgres-protocol.opt-level=0",
+            "--config=profile.dev.package.rustls.opt-level=0",
+            "--config=profile.dev.package.tokio.opt-level=0",
+            "--config=profile.dev.package.tokio-postgres.opt-level=0",
+        ],
+    },
+    Release {
+        version: "0.2.0",
+        commit: "136570d0",
+        // Today's tests use this feature. With it, both versions share nearly all dependencies.
+        options: &["--features=tokio/test-util"],
+    },
+];
+
+/// The release with this version.
+pub fn release(version: &str) -> Result<&'static Release> {
+    let found = RELEASES.iter().find(|release| release.version == version);
+    found.with_context(|| format!("release {version} is unknown: add it to xtask/src/upgrade.rs"))
+}
+
+/// Builds the program of a release, unless it exists already. Returns `None` and prints a hint if
+/// the clone lacks its commit.
+pub fn released(release: &Release) -> Result<Option<PathBuf>> {
+    let Release { version, commit, options } = *release;
     let (root, target) = (root()?, target()?);
-    let name = format!("quorate-{RELEASED}");
+    let name = format!("quorate-{commit}");
     let program = target.join("debug").join(&name);
     if program.exists() {
         return Ok(Some(program));
     }
     let repository = root.display().to_string();
-    if !quiet(&["git", "-C", &repository, "cat-file", "-e", &format!("{RELEASED}^{{commit}}")]) {
+    if !quiet(&["git", "-C", &repository, "cat-file", "-e", &format!("{commit}^{{commit}}")]) {
         println!(
-            "upgrades from the first release are NOT TESTED, because this clone lacks commit \
-             {RELEASED}: run `git fetch --unshallow`"
+            "upgrades from {version} are NOT TESTED, because this clone lacks commit \
+             {commit}: run `git fetch --unshallow`"
         );
         return Ok(None);
     }
@@ -37,7 +69,7 @@ pub fn released() -> Result<Option<PathBuf>> {
     }
     fs::create_dir_all(&source)?;
     let unpack = "git -C \"$1\" archive \"$2\" | tar -x -C \"$3\"";
-    run(&["sh", "-c", unpack, "sh", &repository, RELEASED, &source.display().to_string()], &[])?;
+    run(&["sh", "-c", unpack, "sh", &repository, commit, &source.display().to_string()], &[])?;
     // Both versions share a target directory, so that cargo builds their dependencies only once. To
     // tell the crates of this project apart, cargo needs different paths, and different names of
     // programs.
@@ -55,9 +87,7 @@ pub fn released() -> Result<Option<PathBuf>> {
     fs::write(&package, fs::read_to_string(&package)? + &bin)?;
     let (manifest, into) = (manifest.display().to_string(), target.display().to_string());
     let build = ["cargo", "build", "--locked", "-p", "quorate", "--manifest-path", &manifest];
-    let quick = UNSHARED.map(|name| format!("--config=profile.dev.package.{name}.opt-level=0"));
-    let quick = quick.each_ref().map(String::as_str);
-    run(&[&build[..], &["--target-dir", &into], &quick].concat(), &[])?;
+    run(&[&build[..], &["--target-dir", &into], options].concat(), &[])?;
     fs::remove_dir_all(&source)?;
     Ok(Some(program))
 }

@@ -28,6 +28,7 @@ fn every_kind_of_fault_occurs() {
 
 /// `cargo xtask sim` runs more histories.
 #[test]
+#[ignore = "long"]
 fn histories_pass_all_checks() {
     // In the last history a writer is cut off while it begins to serve. It continues with this
     // after another writer serves.

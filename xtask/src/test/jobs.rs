@@ -21,9 +21,11 @@ pub struct Job {
 }
 
 impl Job {
-    /// A job that runs all tests of a program, and prints the duration of each.
-    pub fn new(name: &str, program: PathBuf, dir: PathBuf) -> Self {
-        let args = ["-Z", "unstable-options", "--report-time"].map(str::to_owned).to_vec();
+    /// A job that runs these tests of a program, whatever their marks, and prints the duration of
+    /// each.
+    pub fn new(name: &str, program: PathBuf, dir: PathBuf, tests: &[&str]) -> Self {
+        let options = ["-Z", "unstable-options", "--report-time", "--include-ignored", "--exact"];
+        let args = options.iter().chain(tests).map(|&arg| arg.to_owned()).collect();
         // `--report-time` is unstable. With this variable, a stable compiler's test harness accepts
         // it.
         let env = vec![("RUSTC_BOOTSTRAP".to_owned(), "1".to_owned())];
@@ -33,7 +35,7 @@ impl Job {
     /// The same program and variables, for one test.
     #[must_use]
     pub fn only(self, test: &str) -> Self {
-        let job = Self::new(test, self.program, self.dir).args(&["--exact", test]);
+        let job = Self::new(test, self.program, self.dir, &[test]);
         Self { env: self.env, ..job }
     }
 
@@ -44,8 +46,8 @@ impl Job {
     }
 
     #[must_use]
-    pub fn env(mut self, env: &[(&str, &str)]) -> Self {
-        self.env.extend(env.iter().map(|&(k, v)| (k.to_owned(), v.to_owned())));
+    pub fn env(mut self, env: &[(&str, String)]) -> Self {
+        self.env.extend(env.iter().map(|(k, v)| ((*k).to_owned(), v.clone())));
         self
     }
 }

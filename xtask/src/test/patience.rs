@@ -64,7 +64,7 @@ mod tests {
             output += &format!("---- {name} stdout ----\nscenario: it waits\n{story}\n\n");
         }
         output += "failures:\n    names\n";
-        let job = Job::new("e2e", "it".into(), "/".into());
+        let job = Job::new("e2e", "it".into(), "/".into(), &[]);
         Ended { job, passed: false, took: Duration::ZERO, output }
     }
 

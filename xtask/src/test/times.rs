@@ -1,4 +1,4 @@
-//! Writes the durations of steps and tests to a file, the longest first.
+//! Records the durations of steps and tests, and the groups of tests that were left out.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -13,6 +13,8 @@ use crate::setup::target;
 pub struct Times {
     steps: Vec<(String, Duration)>,
     tests: Vec<(String, Duration)>,
+    /// With their expected durations.
+    left_out: Vec<(String, Duration)>,
 }
 
 impl Times {
@@ -35,14 +37,44 @@ impl Times {
         self.tests.push((name, took));
     }
 
+    /// Records the time that commands before this one have used.
+    pub fn earlier(&mut self, took: Duration) {
+        self.steps.push(("earlier commands".to_owned(), took));
+    }
+
+    pub fn leave_out(&mut self, group: &str, expected: Duration) {
+        self.left_out.push((group.to_owned(), expected));
+    }
+
+    /// The duration of all steps so far.
+    pub fn used(&self) -> Duration {
+        self.steps.iter().map(|(_, took)| *took).sum()
+    }
+
+    /// The steps in their order, and the groups that were left out.
+    pub fn summary(&self) -> String {
+        let row = |(name, took): &(String, Duration)| {
+            format!("{:5}:{:02}  {name}\n", took.as_secs() / 60, took.as_secs() % 60)
+        };
+        let mut text = "durations, in minutes and seconds:\n".to_owned();
+        text.extend(self.steps.iter().chain([&("in all".to_owned(), self.used())]).map(row));
+        if !self.left_out.is_empty() {
+            text +=
+                "LEFT OUT for lack of time, with expected durations (`--soak AREA` runs them):\n";
+            text.extend(self.left_out.iter().map(row));
+        }
+        text
+    }
+
     fn write(&self) -> Result<()> {
         let file = Self::file()?;
         std::fs::write(&file, self.text()).with_context(|| file.display().to_string())
     }
 
+    /// The file's text: steps and tests, the longest first.
     fn text(&self) -> String {
         let mut text = String::new();
-        let sum: f64 = self.steps.iter().map(|(_, took)| took.as_secs_f64()).sum();
+        let sum = self.used().as_secs_f64();
         for (title, rows) in [("steps", &self.steps), ("tests", &self.tests)] {
             let mut rows: Vec<_> = rows.iter().collect();
             rows.sort_by_key(|(name, took)| (std::cmp::Reverse(*took), name));
@@ -77,6 +109,16 @@ mod tests {
         let found: Vec<_> = of_suite(output).collect();
         let seconds = Duration::from_secs;
         assert_eq!(found, [("a::b", Duration::from_millis(250)), ("c", seconds(2))]);
+    }
+
+    #[test]
+    fn the_summary_counts_earlier_commands_and_names_what_was_left_out() {
+        let mut times = Times::default();
+        times.earlier(Duration::from_secs(245));
+        assert!(times.summary().ends_with("    4:05  earlier commands\n    4:05  in all\n"));
+        times.leave_out("gateway: drivers", Duration::from_secs(300));
+        assert!(times.summary().ends_with("runs them):\n    5:00  gateway: drivers\n"));
+        assert_eq!(times.used(), Duration::from_secs(245));
     }
 
     #[test]

@@ -96,6 +96,7 @@ async fn a_flipped_byte_is_noticed_or_harmless() {
 /// The same for the file of a process that was killed. Damage to a write made just before cannot
 /// be distinguished from an incomplete write, so it may be dropped. Older damage is detected.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn a_flipped_byte_after_a_kill_costs_the_write_before_it_at_most() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("consensus.redb");

@@ -387,6 +387,7 @@ proptest! {
 
     /// Also when removal is interrupted anywhere.
     #[test]
+    #[ignore = "long"]
     fn no_removal_ever_breaks_a_moment_of_the_window(
         events in proptest::collection::vec(event(), 5..60), keep_days in 1u16..6, part in 0.0..1.0f64,
     ) {

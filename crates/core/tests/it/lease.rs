@@ -500,6 +500,7 @@ fn needed(flaw: Flaw, scenario: Scenario) {
 }
 
 #[test]
+#[ignore = "long, optimized"]
 fn a_lease_ends_before_another_serves() {
     for scenario in [three("three voters"), restarts(), soon(), later(), lax(), asked_twice()] {
         assert_eq!(explore(scenario, Flaw::None), None);
@@ -509,12 +510,14 @@ fn a_lease_ends_before_another_serves() {
 }
 
 #[test]
+#[ignore = "long, optimized"]
 fn a_lease_counts_from_the_request_and_ends_early() {
     needed(Flaw::CountedFromAnswer, three("three voters"));
     needed(Flaw::NoMargin, three("three voters"));
 }
 
 #[test]
+#[ignore = "long, optimized"]
 fn voters_must_keep_their_promises() {
     needed(Flaw::GrantsBelow, three("three voters"));
     needed(Flaw::GrantsForgottenVoters, later());
@@ -523,6 +526,7 @@ fn voters_must_keep_their_promises() {
 }
 
 #[test]
+#[ignore = "long, optimized"]
 fn the_next_writer_must_wait_for_older_leases() {
     needed(Flaw::NoWait, three("three voters"));
     needed(Flaw::ReleasedOpen, asked_twice());
@@ -530,6 +534,7 @@ fn the_next_writer_must_wait_for_older_leases() {
 
 /// Leases fail if these assumptions are wrong.
 #[test]
+#[ignore = "long, optimized"]
 fn leases_depend_on_clocks_and_refused_connections() {
     needed(Flaw::WildClocks, three("three voters"));
     needed(Flaw::RefusedByAnother, lax());

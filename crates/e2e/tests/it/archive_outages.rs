@@ -9,6 +9,7 @@ use crate::backups::{PRECIOUS, ROWS, archive, forget, now, restore, through, wri
 use crate::common::{ask, flows, patient, settle, wait_alert};
 
 #[test]
+#[ignore = "long"]
 fn commits_go_on_while_the_archive_is_away_and_it_is_whole_afterwards() -> Result<()> {
     let scenario = Scenario::new(
         "the archive is gone for over a minute, and the writer is lost meanwhile: commits go on, an alert \
@@ -43,6 +44,7 @@ fn commits_go_on_while_the_archive_is_away_and_it_is_whole_afterwards() -> Resul
 }
 
 #[test]
+#[ignore = "long"]
 fn a_gap_in_the_archive_is_reported_and_closed_by_a_new_backup() -> Result<()> {
     /// Segments of 4 MB: more than the 512 MB that a node always keeps.
     const SEGMENTS: usize = 150;
@@ -83,6 +85,7 @@ fn a_gap_in_the_archive_is_reported_and_closed_by_a_new_backup() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn pg_receivewal_through_a_gateway_gets_the_same_wal_and_restores_it() -> Result<()> {
     let scenario = Scenario::new(
         "pg_basebackup and pg_receivewal use a standby's gateway while Quorate archives: both archives have \

@@ -8,6 +8,7 @@ use quorate_e2e::{Cluster, Scenario, limits, local, process};
 use rustix::process::Signal;
 
 #[test]
+#[ignore = "long"]
 fn a_skipped_timeline_is_archived_like_the_others() -> Result<()> {
     let scenario = Scenario::new(
         "one node gets a timeline but never writes, and another node writes in the next one: the \
@@ -62,6 +63,7 @@ fn owner(cluster: &Cluster) -> Result<u32> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_delayed_copy_shows_what_came_after_a_change_of_writer() -> Result<()> {
     let scenario = Scenario::new(
         "the writer changes, and a delayed copy requests no WAL until its hour is over: data that \

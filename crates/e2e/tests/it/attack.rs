@@ -46,6 +46,7 @@ fn a_mixed_round_keeps_every_promise() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_round_in_which_rows_vanish_is_caught() -> Result<()> {
     let scenario = Scenario::new(
         "the test deletes acknowledged rows behind the gateways: the attack must report this",

@@ -91,6 +91,7 @@ fn archive_and_restore(scenario: &Scenario, kind: Kind, encrypts: bool) -> Resul
 }
 
 #[test]
+#[ignore = "long"]
 fn an_encrypted_archive_in_s3_is_restored() -> Result<()> {
     let scenario = Scenario::new(
         "nodes without the secret key archive to S3 across a failover: the key restores both writers' \
@@ -100,6 +101,7 @@ fn an_encrypted_archive_in_s3_is_restored() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_archive_in_azure_is_restored() -> Result<()> {
     let scenario = Scenario::new(
         "nodes archive to Azure across a failover: both writers' rows are restored, also on a host \
@@ -140,6 +142,7 @@ fn back_up(cluster: &Cluster) -> Result<(String, String)> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_chain_of_incremental_backups_is_restored() -> Result<()> {
     let scenario = Scenario::new(
         "on PostgreSQL 17 or newer, backups of different nodes build on each other and are restored; \
@@ -183,6 +186,7 @@ fn a_chain_of_incremental_backups_is_restored() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn backups_on_both_sides_of_a_failover_are_restored() -> Result<()> {
     let scenario = Scenario::new(
         "on PostgreSQL 17 or newer, the writer is lost between two backups: the second one builds on the \

@@ -55,6 +55,7 @@ pub(crate) fn restore(
 }
 
 #[test]
+#[ignore = "long"]
 fn a_dropped_table_is_restored() -> Result<()> {
     let scenario = Scenario::new(
         "a table is dropped by mistake: the archive and one backup show it with its last row, to a moment, \
@@ -204,6 +205,7 @@ pub(crate) fn forget(cluster: &Cluster, name: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn old_backups_are_removed() -> Result<()> {
     let scenario = Scenario::new(
         "two of three backups are years old: the first is removed once nobody keeps it, \
@@ -257,6 +259,7 @@ pub(crate) fn age(record: &Path, ended: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_backup_is_taken_by_itself_when_it_is_due() -> Result<()> {
     let scenario = Scenario::new(
         "a cluster gets an archive and a time for its daily backup, which has passed today or yesterday: the \

@@ -166,6 +166,7 @@ impl Run {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_stream_goes_on_when_the_writer_is_lost() -> Result<()> {
     let scenario = Scenario::new(
         "a consumer reads a carried slot while writers are killed, until a former one writes \
@@ -231,6 +232,7 @@ fn a_stream_goes_on_when_the_writer_is_lost() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn what_cannot_be_shown_to_be_whole_is_told_as_a_gap() -> Result<()> {
     let scenario = Scenario::new(
         "an unread slot is not ready on the standbys, and another slot is not carried: after a \
@@ -357,6 +359,7 @@ fn hears_all(cluster: &Cluster, consumer: &Consumer, ledger: &Ledger) -> Result<
 }
 
 #[test]
+#[ignore = "long"]
 fn a_slot_that_is_invalidated_is_made_anew_and_a_planned_move_takes_it_along() -> Result<()> {
     let scenario = Scenario::new(
         "rows that a carried slot needs are removed while its node is cut off, so the node creates \

@@ -23,6 +23,7 @@ fn wait_fed(cluster: &Cluster, node: &str, by: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_replica_follows_another_one_and_the_writer_when_that_is_lost() -> Result<()> {
     let scenario = Scenario::new(
         "n4 streams from n3; n3 is lost, and n4 follows the writer; n3 returns, and n4 follows it \

@@ -147,6 +147,7 @@ fn a_late_replica_gets_no_reads_and_gets_them_back() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn readers_of_a_late_report_copy_are_warned() -> Result<()> {
     let scenario = Scenario::new(
         "a copy with the role reporting serves only reads that request this role; beyond its \
@@ -288,6 +289,7 @@ fn take_post(mut stream: std::net::TcpStream) -> Option<Value> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_backfill_waits_for_late_copies() -> Result<()> {
     let scenario = Scenario::new(
         "replay is paused on a copy during a backfill: reads go elsewhere, the alert fires, and \
@@ -399,6 +401,7 @@ fn a_delayed_copy_still_has_what_was_dropped() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_dropped_table_is_taken_from_a_delayed_copy() -> Result<()> {
     let scenario = Scenario::new(
         "a table is dropped, and a delayed copy is rolled forward to the moment before, in a \
@@ -455,6 +458,7 @@ fn a_dropped_table_is_taken_from_a_delayed_copy() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_alerts_of_a_cluster_fire_and_are_over() -> Result<()> {
     let scenario = Scenario::new(
         "the writer is lost, a copy is cut off, copies and a voter are missing, automation is \
@@ -516,6 +520,7 @@ fn the_alerts_of_a_cluster_fire_and_are_over() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_transaction_that_stands_idle_makes_no_copy_late() -> Result<()> {
     let scenario = Scenario::new(
         "a transaction writes and then stays idle, so that the writer's WAL ends inside a record: \
@@ -551,6 +556,7 @@ fn a_transaction_that_stands_idle_makes_no_copy_late() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn log_that_nobody_archives_is_told() -> Result<()> {
     let scenario = Scenario::new(
         "archive_command fails: an alert fires once a segment has waited for a minute, and ends \

@@ -44,6 +44,7 @@ fn host_gone() -> Result<()> {
 
 /// Only the former writer can know that no lost node has more commits.
 #[test]
+#[ignore = "long"]
 fn a_writer_goes_on_when_nobody_else_can_report() -> Result<()> {
     let scenario = Scenario::new(
         "one host is lost, another node has lost its data, and the writer's PostgreSQL is killed: \
@@ -73,6 +74,7 @@ fn a_writer_goes_on_when_nobody_else_can_report() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn consensus_leader_killed() -> Result<()> {
     let scenario = Scenario::new(
         "the leader of consensus, which is not the writer, is killed: writes go on, and the next \
@@ -155,6 +157,7 @@ fn a_server_that_cannot_answer_on_its_own_log_serves_again() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn servers_that_cannot_answer_on_their_own_logs_serve_again() -> Result<()> {
     let scenario = Scenario::new(
         "all hosts lose power during a transaction with very many subtransactions, so that no \
@@ -175,6 +178,7 @@ fn servers_that_cannot_answer_on_their_own_logs_serve_again() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_writer_that_lacks_a_copy_gets_one_that_cannot_answer() -> Result<()> {
     let scenario = Scenario::new(
         "a host is away for long, and the writer's server crashes during a transaction with very \

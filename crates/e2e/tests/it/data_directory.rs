@@ -72,6 +72,7 @@ fn kept(data: &Path) -> Result<Vec<Vec<u8>>> {
 }
 
 #[test]
+#[ignore = "long"]
 fn data_of_others_is_left_as_it_is() -> Result<()> {
     let scenario = Scenario::new(
         "a standby and a new cluster find the data directory of another PostgreSQL, or of another \

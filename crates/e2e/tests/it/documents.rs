@@ -39,6 +39,7 @@ fn a_setting_with_which_no_server_starts_is_refused_or_corrected() -> Result<()>
 }
 
 #[test]
+#[ignore = "long"]
 fn no_history_is_too_long_to_be_looked_at() -> Result<()> {
     let scenario = Scenario::new(
         "the stored versions of the document are too large for one answer: the document can still \

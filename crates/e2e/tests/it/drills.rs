@@ -38,6 +38,7 @@ fn a_lost_host_is_rehearsed() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_drill_is_aborted() -> Result<()> {
     let scenario = Scenario::new(
         "a drill cuts the writer off and is aborted: it ends at once and restores everything; no \

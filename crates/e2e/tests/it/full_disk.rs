@@ -26,6 +26,7 @@ fn leave(cluster: &Cluster, node: &str, megabytes: u64) -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn what_a_server_writes_by_itself_does_not_fill_the_disk() -> Result<()> {
     let scenario = Scenario::new(
         "little disk space is left, so writes stop; PostgreSQL still writes WAL for checkpoints \

@@ -6,6 +6,7 @@ use rustix::process::Signal;
 use crate::common::writer_is_replaced;
 
 #[test]
+#[ignore = "long"]
 fn postgres_stopped() -> Result<()> {
     writer_is_replaced(
         "the writer's PostgreSQL freezes (SIGSTOP): another node writes; when the old server \

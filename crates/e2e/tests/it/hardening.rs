@@ -18,6 +18,7 @@ fn as_superuser(cluster: &Cluster, node: &str, statements: &[&str]) -> Result<()
 }
 
 #[test]
+#[ignore = "long"]
 fn quorate_is_not_shut_out_of_its_databases() -> Result<()> {
     let scenario = Scenario::new(
         "somebody closes the database postgres, limits the role quorate and sets defaults for all \

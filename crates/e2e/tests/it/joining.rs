@@ -9,6 +9,7 @@ use quorate_e2e::{Cluster, Scenario, limits};
 use crate::common::{flows, patient, settle};
 
 #[test]
+#[ignore = "long"]
 fn interrupted_clone_is_begun_again() -> Result<()> {
     let scenario = Scenario::new(
         "a node is killed in the middle of copying a large database: started again, it completes",

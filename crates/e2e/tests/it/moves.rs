@@ -58,6 +58,7 @@ impl Bench {
 }
 
 #[test]
+#[ignore = "long, alone"]
 fn a_switchover_under_pgbench_is_a_pause() -> Result<()> {
     let scenario = Scenario::new(
         "32 pgbench clients in three protocol modes, half of them through a standby's gateway: two \
@@ -140,6 +141,7 @@ fn price(said: &[(Instant, String)], kills: &[Instant]) -> Result<Price> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_failover_under_pgbench_costs_the_transactions_under_way_and_no_more() -> Result<()> {
     let scenario = Scenario::new(
         "the writer's postmaster is killed under 32 pgbench clients in three protocol modes, half \
@@ -303,6 +305,7 @@ async fn transaction(session: &Client, id: i64, simple: bool, told: &Told) -> Re
 }
 
 #[test]
+#[ignore = "long"]
 fn commits_that_are_cut_off_get_a_true_answer() -> Result<()> {
     let scenario = Scenario::new(
         "the writer's postmaster is killed repeatedly while 32 clients commit over a slow link: \

@@ -47,6 +47,7 @@ fn minority_writer_acknowledges_nothing() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn writer_that_nobody_hears() -> Result<()> {
     writer_is_replaced(
         "the writer gets the others' messages, but they do not get the writer's: another node \
@@ -62,6 +63,7 @@ fn writer_that_nobody_hears() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn writer_that_hears_nobody() -> Result<()> {
     writer_is_replaced(
         "the others get the writer's messages, but the writer does not get theirs: another node \
@@ -102,6 +104,7 @@ fn one_bad_link_deposes_nobody() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn flapping_standby() -> Result<()> {
     let scenario = Scenario::new(
         "a standby's network fails repeatedly: the writer stays, and the standby works again \

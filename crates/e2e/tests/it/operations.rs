@@ -45,6 +45,7 @@ fn switchover_there_and_back() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn switchover_that_is_given_up() -> Result<()> {
     let scenario = Scenario::new(
         "the target of a switchover does not catch up: the switchover is given up, clients \
@@ -79,6 +80,7 @@ fn switchover_that_is_given_up() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn standbys_with_less_than_the_writer() -> Result<()> {
     let scenario = Scenario::new(
         "a node that was restarted alone with a higher max_connections becomes the writer: replay \
@@ -103,6 +105,7 @@ fn standbys_with_less_than_the_writer() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn applications_that_take_every_connection_depose_nobody() -> Result<()> {
     let scenario = Scenario::new(
         "applications take every connection of the writer, and Quorate loses its own: the writer \
@@ -127,6 +130,7 @@ fn applications_that_take_every_connection_depose_nobody() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn read_only_by_default_keeps_no_writer_from_opening() -> Result<()> {
     let scenario = Scenario::new(
         "default_transaction_read_only = on for all sessions: failovers and switchovers still work",
@@ -170,6 +174,7 @@ fn postmasters(cluster: &Cluster) -> Result<Vec<i32>> {
 }
 
 #[test]
+#[ignore = "long"]
 fn paused_cluster_fails_over_only_after_resume() -> Result<()> {
     let scenario = Scenario::new(
         "automation is paused: a lost writer is not replaced until automation is resumed",
@@ -233,6 +238,7 @@ fn config_change_reaches_every_node() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_standbys_timeout_is_none_of_the_writers() -> Result<()> {
     let scenario = Scenario::new(
         "a node's statement_timeout applies while the node is a standby: as the writer it has the \
@@ -266,6 +272,7 @@ fn a_standbys_timeout_is_none_of_the_writers() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn resources_are_raised_and_lowered() -> Result<()> {
     let scenario = Scenario::new(
         "max_connections is raised, lowered and removed from the document, each time with a \
@@ -299,6 +306,7 @@ fn resources_are_raised_and_lowered() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn rebuilt_and_removed() -> Result<()> {
     let scenario = Scenario::new("a standby copies the database again, then leaves the cluster");
     let mut cluster = Cluster::of(3).start()?;

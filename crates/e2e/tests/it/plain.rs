@@ -92,6 +92,7 @@ fn options() -> Options {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_workload_records_the_truth_through_a_crash() -> Result<()> {
     let mut plain = Plain::new("crash")?;
     workload::prepare(&login(), plain.addr())?;
@@ -115,6 +116,7 @@ fn the_workload_records_the_truth_through_a_crash() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_workload_leaves_a_silent_gateway() -> Result<()> {
     let plain = Plain::new("silent")?;
     workload::prepare(&login(), plain.addr())?;

@@ -87,6 +87,7 @@ fn setting(name: &str, default: u64) -> Result<u64> {
 }
 
 #[test]
+#[ignore = "long, 3 min"]
 fn random_faults_in_a_row() -> Result<()> {
     let (count, seed) = (setting("QUORATE_E2E_FAULTS", 30)?, setting("QUORATE_E2E_SEED", 1)?);
     let scenario = Scenario::new(

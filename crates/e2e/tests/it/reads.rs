@@ -152,6 +152,7 @@ fn lag(socket: std::path::PathBuf, stop: Arc<AtomicBool>) -> std::thread::JoinHa
 }
 
 #[test]
+#[ignore = "long"]
 fn every_level_keeps_its_promise_while_a_replica_lags() -> Result<()> {
     let scenario = Scenario::new(
         "writes and reads at every consistency level, through every gateway, while replay is 2 s \

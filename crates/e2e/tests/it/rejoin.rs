@@ -31,6 +31,7 @@ pub(crate) fn cut_off_with_tail(cluster: &Cluster, node: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn late_return_without_a_tail_needs_no_rewind() -> Result<()> {
     let scenario = Scenario::new(
         "an idle writer's host is lost and returns after the others have written much: it has no \
@@ -86,6 +87,7 @@ fn diverged_tail_is_rewound() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn failed_rewind_is_followed_by_a_new_copy() -> Result<()> {
     diverged_tail(
         "an old writer returns with diverged WAL, and pg_rewind fails: it copies the \
@@ -95,6 +97,7 @@ fn failed_rewind_is_followed_by_a_new_copy() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_writer_that_is_lost_soon_after_its_promotion_is_rewound() -> Result<()> {
     let scenario = Scenario::new(
         "a writer with diverged WAL is lost before its first checkpoint is complete, which takes \
@@ -117,6 +120,7 @@ fn a_writer_that_is_lost_soon_after_its_promotion_is_rewound() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn who_asks_for_log_serves_no_reads_before_it_is_admitted() -> Result<()> {
     let scenario = Scenario::new(
         "an old writer returns with diverged WAL, before the next writer knows where that WAL \
@@ -147,6 +151,7 @@ fn who_asks_for_log_serves_no_reads_before_it_is_admitted() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_copy_that_needs_log_to_answer_is_asked_first_what_it_has() -> Result<()> {
     let scenario = Scenario::new(
         "a copy returns with diverged WAL that its control file does not show, and needs more WAL \
@@ -226,6 +231,7 @@ fn bin_without_rewind() -> Result<TempBin> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_log_that_ends_too_early_to_start_is_completed() -> Result<()> {
     let scenario = Scenario::new(
         "a standby died, and its WAL ends before the position that its data needs, because it had \
@@ -293,6 +299,7 @@ fn a_log_that_ends_too_early_to_start_is_completed() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn what_a_copy_had_it_has_after_a_crash_at_the_beginning_of_a_timeline() -> Result<()> {
     let scenario = Scenario::new(
         "a standby receives the first segment of a new timeline from its beginning, and dies: its \

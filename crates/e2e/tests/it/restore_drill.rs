@@ -20,6 +20,7 @@ fn wait_verdict(cluster: &Cluster, id: &str, expected: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_drill_proves_a_restore_and_notices_a_damaged_backup() -> Result<()> {
     let scenario = Scenario::new(
         "the review proves backups only after a drill has restored one; a damaged backup fails the next \
@@ -64,6 +65,7 @@ fn the_drill_proves_a_restore_and_notices_a_damaged_backup() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_tier_takes_a_backup_and_the_drill_runs_by_itself() -> Result<()> {
     let scenario = Scenario::new(
         "one word sets the schedule and the targets: a backup is taken, and once it is an hour old, a drill \

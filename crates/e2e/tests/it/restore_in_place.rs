@@ -7,6 +7,7 @@ use crate::backups::{PRECIOUS, ROWS, THERE, archive, forget, now, restore, write
 use crate::common::{ask, flows, patient, settle};
 
 #[test]
+#[ignore = "long"]
 fn the_cluster_goes_on_from_a_moment_before_a_mistake() -> Result<()> {
     let scenario = Scenario::new(
         "a table is dropped and the writer changes; then a standby restores the moment before, while \

@@ -66,6 +66,7 @@ fn only_wal() -> BTreeSet<&'static str> {
 /// All safety rules are in place, but a node reports wrong facts about itself. Each alert must end
 /// once the reports are correct.
 #[test]
+#[ignore = "long"]
 fn a_node_whose_clock_certificate_and_version_are_wrong_is_told_of() -> Result<()> {
     let Some(binary) = Binary::find_sabotaged()? else {
         eprintln!("not run: QUORATE_SABOTAGE_BIN names no build with the feature `sabotage`");
@@ -94,6 +95,7 @@ fn a_node_whose_clock_certificate_and_version_are_wrong_is_told_of() -> Result<(
 }
 
 #[test]
+#[ignore = "long"]
 fn a_standby_that_breaks_its_promise_is_caught() -> Result<()> {
     caught("promise", &["n3"], promise)
 }
@@ -125,6 +127,7 @@ fn promise(builder: Builder) -> Result<usize> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_diverged_standby_that_acknowledges_is_caught() -> Result<()> {
     caught("lineage", &["n1", "n2", "n3"], lineage)
 }
@@ -273,6 +276,7 @@ fn xid(builder: Builder) -> Result<usize> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_response_that_nobody_asked_the_gate_for_is_caught() -> Result<()> {
     caught("gate", &["n1"], gate)
 }
@@ -410,6 +414,7 @@ fn operation<A>(number: u64, outcome: Outcome, action: A, note: String) -> Opera
 }
 
 #[test]
+#[ignore = "long"]
 fn a_slot_that_is_carried_is_gone_on_with_when_it_is_ready() -> Result<()> {
     match programs(&Scenario::new("a new writer takes every slot that it carried for ready"))? {
         Some(_) => caught("carry", &["n1", "n2", "n3"], untold),

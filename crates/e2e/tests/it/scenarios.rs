@@ -6,6 +6,7 @@ use quorate_e2e::play::play;
 macro_rules! scenarios {
     ($($name:ident $file:literal)*) => {
         $(#[test]
+        #[ignore = "long"]
         fn $name() -> Result<()> {
             play(include_str!(concat!("../../../../scenarios/", $file)))
         })*

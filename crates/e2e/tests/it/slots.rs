@@ -79,6 +79,7 @@ fn warnings(cluster: &Cluster, node: &str) -> Result<String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_slot_over_its_budget_is_dropped_and_nothing_else() -> Result<()> {
     let scenario = Scenario::new(
         "slots keep much WAL: above its budget, a slot with the policy auto is dropped, others \
@@ -137,6 +138,7 @@ fn a_slot_over_its_budget_is_dropped_and_nothing_else() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_person_decides_where_the_policy_says_so() -> Result<()> {
     let scenario = Scenario::new(
         "a slot with the policy approval is over its budget, and another one has no owner: both \
@@ -310,6 +312,7 @@ fn writes_stop_while_the_disk_is_short_and_go_on_by_themselves() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_standby_whose_disk_is_full_suffers_alone() -> Result<()> {
     let scenario = Scenario::new(
         "a standby's disk is full: only this standby is lost, writes continue, and it returns once \

@@ -47,6 +47,7 @@ fn both_standbys_lost_and_back() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn one_standby_lost_is_not_noticed() -> Result<()> {
     let scenario = Scenario::new("one standby is lost: writes continue without a gap of a second");
     let mut cluster = Cluster::of(3).start()?;
@@ -77,6 +78,7 @@ const RESTS: &str = "CREATE FUNCTION rests() RETURNS text STABLE LANGUAGE plpgsq
 const READS_MOVE: Duration = Duration::from_secs(8);
 
 #[test]
+#[ignore = "long"]
 fn reads_leave_a_standby_that_is_lost() -> Result<()> {
     let scenario = Scenario::new(
         "a standby's host is lost while no client writes: another node answers its running reads, \
@@ -124,6 +126,7 @@ fn reads_leave_a_standby_that_is_lost() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn log_is_kept_for_a_standby_that_is_away() -> Result<()> {
     let scenario = Scenario::new(
         "a standby is lost, and much WAL is written: both other nodes keep more WAL until the \

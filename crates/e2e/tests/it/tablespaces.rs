@@ -9,6 +9,7 @@ use quorate_e2e::{Cluster, Scenario, limits, local, postgres};
 use crate::common::{flows, patient, settle, standbys};
 
 #[test]
+#[ignore = "long"]
 fn standbys_make_the_directory_that_replay_misses() -> Result<()> {
     let scenario = Scenario::new(
         "CREATE TABLESPACE is replayed on hosts that do not have its directory: the standbys make it, \

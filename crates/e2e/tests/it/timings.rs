@@ -71,6 +71,7 @@ fn semi_sync_goes_on_alone_and_returns() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn sync_waits_for_the_node_it_names() -> Result<()> {
     let scenario = Scenario::new(
         "sync: while the named node is away, no write is acknowledged, although another standby \
@@ -110,6 +111,7 @@ fn sync_waits_for_the_node_it_names() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_commit_stands_in_two_zones() -> Result<()> {
     let scenario = Scenario::new(
         "copy_zones = 2, and the only standby of the other zone is lost: no commit is \
@@ -137,6 +139,7 @@ fn a_commit_stands_in_two_zones() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_zone_is_lost() -> Result<()> {
     let scenario = Scenario::new(
         "five nodes in three zones, copy_zones = 2: the writer's zone is lost with two of five \
@@ -230,6 +233,7 @@ fn async_loses_no_more_than_allowed_and_keeps_it() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn applied_means_visible_on_every_copy() -> Result<()> {
     let scenario = Scenario::new(
         "level applied, three copies: each standby shows every acknowledged row at once",

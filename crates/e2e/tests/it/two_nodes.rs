@@ -13,6 +13,7 @@ fn cluster() -> Result<Cluster> {
 
 /// Loses each of the three hosts in turn.
 #[test]
+#[ignore = "long"]
 fn each_host_lost_in_turn() -> Result<()> {
     let scenario = Scenario::new(
         "two nodes and a witness: whichever host is lost, writes continue, and the host returns by \
@@ -35,6 +36,7 @@ fn each_host_lost_in_turn() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn link_between_the_copies_cut() -> Result<()> {
     let scenario = Scenario::new(
         "two nodes and a witness that reaches both: the link between the copies is cut; one of \
@@ -68,6 +70,7 @@ fn writer_partitioned_from_both() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn postmaster_of_the_writer_killed() -> Result<()> {
     let scenario = Scenario::new("two nodes and a witness: the writer's postmaster is killed");
     let cluster = cluster()?;
@@ -83,6 +86,7 @@ fn postmaster_of_the_writer_killed() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn slow_line_deposes_nobody() -> Result<()> {
     let scenario = Scenario::new("a line of 60 ms delay: slow commits, and no failover");
     let cluster = cluster()?;

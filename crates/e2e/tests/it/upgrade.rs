@@ -239,6 +239,7 @@ impl Hosts {
 }
 
 #[test]
+#[ignore = "long, release 0.1.0"]
 fn a_released_cluster_is_upgraded_node_by_node() -> Result<()> {
     let scenario = Scenario::new(
         "three nodes of the released program are upgraded one by one under writes, the writer last; \

@@ -40,6 +40,7 @@ macro_rules! in_both_modes {
     ($($name:ident)*) => {
         mod local {
             $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            #[ignore = "long"]
             async fn $name() -> anyhow::Result<()> {
                 super::$name(crate::door::Mode::Local).await
             })*

@@ -51,6 +51,7 @@ fn at<A>(
 }
 
 #[test]
+#[ignore = "long"]
 fn lists() {
     let whole = |isolation| move |seed| run(isolation, 150, seed);
     let check = |isolation| {

@@ -193,6 +193,7 @@ fn answers(session: &mut Session, steps: &[&str], table: &str) -> Result<Vec<Str
 }
 
 #[test]
+#[ignore = "long"]
 fn sequences_are_answered_as_by_the_server() -> Result<()> {
     let rig = Rig::shared()?;
     let schema = rig.schema("CREATE TABLE t (id int);")?;
@@ -244,6 +245,7 @@ fn a_pipeline_that_failed_leaves_no_wrong_statement() -> Result<()> {
 
 /// A second statement with the same name is rejected, without an effect on others.
 #[test]
+#[ignore = "long"]
 fn names_are_not_seen_by_others() -> Result<()> {
     let rig = Rig::shared()?;
     for (_, address) in rig.doors() {
@@ -264,6 +266,7 @@ fn names_are_not_seen_by_others() -> Result<()> {
 
 /// Clients do not notice when an idle connection of the pool ends.
 #[test]
+#[ignore = "long"]
 fn a_server_that_died_idle_is_not_noticed() -> Result<()> {
     let rig = Rig::new("servers of the pool end while they are idle")?;
     let schema = rig.schema("CREATE TABLE t (id int);")?;
@@ -310,6 +313,7 @@ fn end_all(rig: &Rig) -> Result<()> {
 /// A server ends during a sequence. The client must get one error, and the session must continue or
 /// end.
 #[test]
+#[ignore = "long"]
 fn a_server_that_ends_is_told_once() -> Result<()> {
     let rig = Rig::new("servers end themselves under their clients")?;
     for (_, address) in rig.doors() {

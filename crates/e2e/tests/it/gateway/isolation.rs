@@ -397,11 +397,13 @@ fn take(session: &mut Session, client: usize, step: &Step) -> Result<Answer> {
 }
 
 #[test]
+#[ignore = "long"]
 fn clients_do_not_notice_each_other() -> Result<()> {
     at_random("everything that a session can do", step)
 }
 
 #[test]
+#[ignore = "long"]
 fn transactions_at_random() -> Result<()> {
     at_random("transactions that leave nothing behind", traceless)
 }

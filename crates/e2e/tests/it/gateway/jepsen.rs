@@ -153,6 +153,7 @@ fn value(found: Option<String>, wanted: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn its_append_workload() -> Result<()> {
     let rig = Rig::shared()?;
     let schema = rig.schema("")?;
@@ -221,6 +222,7 @@ fn its_indirection() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn its_register_workload_in_all_encodings() -> Result<()> {
     let rig = Rig::shared()?;
     let schema = rig.schema("")?;
@@ -259,6 +261,7 @@ fn its_register_workload_in_all_encodings() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_errors_that_it_knows() -> Result<()> {
     let rig = Rig::shared()?;
     let schema = rig.schema("CREATE TABLE txn (id int PRIMARY KEY, sk int, val text)")?;

@@ -23,6 +23,7 @@ fn finds(ports: [SocketAddr; 2], wanted: &str) -> Result<String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_port_that_only_reads() -> Result<()> {
     let _scenario = Scenario::new("clients of the read-only port");
     let cluster = Cluster::of(2).read_only_ports().start()?;

@@ -28,6 +28,7 @@ fn replicas_serve_reads_that_they_can_prove() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_session_sees_what_it_wrote() -> Result<()> {
     let rig = Rig::new("a replica is two seconds behind: no client may notice this")?;
     let schema = rig.schema(
@@ -73,6 +74,7 @@ fn pairs(session: &mut Session, mode: Mode, schema: &str, steps: &[&str]) -> Res
 }
 
 #[test]
+#[ignore = "long"]
 fn strong_reads_see_what_anybody_wrote() -> Result<()> {
     let rig = Rig::new("strong reads while a replica is two seconds behind")?;
     let schema = rig.schema("CREATE TABLE t (id int);")?;
@@ -137,6 +139,7 @@ const ONLY_THE_WRITER_CAN: &[&str] = &[
 ];
 
 #[test]
+#[ignore = "long"]
 fn a_read_only_transaction_may_do_what_only_the_writer_can() -> Result<()> {
     let rig = Rig::shared()?;
     let mut trouble = Trouble::default();
@@ -203,6 +206,7 @@ fn locks_are_the_same_on_every_node() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_copy_that_has_just_started_shows_what_it_has() -> Result<()> {
     let scenario = Scenario::new(
         "a standby copies the database while a commit waits for copies: the copy contains the \

@@ -238,16 +238,19 @@ const TRANSACTIONS: &[(&str, Script)] = &[
 ];
 
 #[test]
+#[ignore = "long"]
 fn settings_follow_their_client() -> Result<()> {
     same_as_alone(SETTINGS)
 }
 
 #[test]
+#[ignore = "long"]
 fn objects_of_a_session_stay_with_it() -> Result<()> {
     same_as_alone(OBJECTS)
 }
 
 #[test]
+#[ignore = "long"]
 fn transactions_are_answered_as_by_one_server() -> Result<()> {
     same_as_alone(TRANSACTIONS)
 }
@@ -438,6 +441,7 @@ fn copy_goes_both_ways_and_forgives_a_bad_row() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_large_value_goes_in_and_out() -> Result<()> {
     // Larger than any buffer between client and server.
     const BYTES: usize = 24 << 20;

@@ -18,6 +18,7 @@ fn psql(cluster: &Cluster, node: &str, sql: &str) -> Result<String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn slow_transactions_are_told_without_their_text() -> Result<()> {
     let _scenario = Scenario::new("slow statements in the log file and in the console");
     let cluster = Cluster::of(1).reads_on_replicas().start()?;

@@ -68,6 +68,7 @@ struct Write {
 }
 
 #[test]
+#[ignore = "long, alone, faketime, 2 min"]
 fn three_regions_end_equal_after_faults() -> Result<()> {
     let (seconds, seed) =
         (setting("QUORATE_E2E_REGION_SECONDS", 45)?, setting("QUORATE_E2E_SEED", 1)?);

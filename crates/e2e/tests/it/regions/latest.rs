@@ -140,6 +140,7 @@ fn two_regions_end_equal_after_a_partition() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn repairs_replace_a_lost_slot_and_undo_damage() -> Result<()> {
     let scenario = Scenario::new(
         "a region loses its peer's slot, and later some rows: comparisons bring inserts, updates and \
@@ -189,6 +190,7 @@ fn repairs_replace_a_lost_slot_and_undo_damage() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn both_streams_continue_after_a_failover() -> Result<()> {
     let scenario = Scenario::new(
         "the writer of one region is killed while both regions insert rows: its standby has the \

@@ -16,6 +16,7 @@ const RULES: &str = r#"
     "public.totals" = { writes = "anywhere", conflict = "merge", merge = { n = "counter" } }"#;
 
 #[test]
+#[ignore = "long, alone"]
 fn a_copy_ends_although_rows_keep_arriving() -> Result<()> {
     let _scenario = Scenario::new("a region joins while each chunk of its copy finds new rows");
     let mut regions = Regions::start(SCHEMA, RULES, vec![("us", Cluster::of(1))])?;
@@ -49,6 +50,7 @@ fn a_copy_ends_although_rows_keep_arriving() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long, alone"]
 fn a_region_joins_under_load_and_another_is_lost() -> Result<()> {
     let scenario = Scenario::new(
         "a third region joins while the others write; then a region is lost after only one peer has \

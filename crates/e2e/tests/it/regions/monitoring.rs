@@ -12,6 +12,7 @@ const SCHEMA: &str = "CREATE TABLE t (id int PRIMARY KEY, v text UNIQUE)";
 const RULE: &str = r#""public.t" = { writes = "anywhere", conflict = "latest" }"#;
 
 #[test]
+#[ignore = "long, alone"]
 fn every_report_knows_regions_and_the_drill_passes() -> Result<()> {
     let scenario = Scenario::new("a region is cut off by a drill, and later gets a parked row");
     let regions =

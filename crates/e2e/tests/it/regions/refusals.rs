@@ -58,6 +58,7 @@ fn rejects(region: &Region, document: &str, words: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn bad_input_is_refused_and_changes_nothing() -> Result<()> {
     let scenario =
         Scenario::new("rules, documents, tokens and databases that do not fit are refused");

@@ -14,6 +14,7 @@ const RULE: &str =
 const ROWS: &str = "SELECT string_agg(id || ':' || body, ' ' ORDER BY id) FROM invoices";
 
 #[test]
+#[ignore = "long"]
 fn rows_that_must_stay_are_in_no_byte_between_regions() -> Result<()> {
     let scenario = Scenario::new(
         "a tap decrypts all traffic between two regions: a join, the streams and repairs carry \

@@ -50,6 +50,7 @@ fn concurrently(regions: &Regions, us: &str, eu: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_rule_ends_its_conflicts() -> Result<()> {
     let scenario = Scenario::new("two regions change the same rows at once, under each rule");
     let regions = pair(SCHEMA, RULES)?;

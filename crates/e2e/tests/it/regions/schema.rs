@@ -11,6 +11,7 @@ const SCHEMA: &str = "
 const RULE: &str = r#""public.t" = { writes = "anywhere", conflict = "latest" }"#;
 
 #[test]
+#[ignore = "long"]
 fn columns_are_added_and_renamed_under_load() -> Result<()> {
     let scenario = Scenario::new(
         "one region after the other adds, renames and drops columns while both write the same rows: \

@@ -40,6 +40,7 @@ fn run(app: &Application, program: &Path, args: &[&str]) -> Result<String> {
 }
 
 #[test]
+#[ignore = "long, aws"]
 fn boto3_the_command_line_and_javascript_work_while_a_node_is_killed() -> Result<()> {
     let _scenario = Scenario::new("AWS's own clients use tables with W 2 and R 2");
     let mut cluster = Cluster::of(3).tables().start()?;
@@ -82,6 +83,7 @@ fn boto3_the_command_line_and_javascript_work_while_a_node_is_killed() -> Result
 
 /// `QUORATE_E2E_SEEDS` sets the number of runs.
 #[test]
+#[ignore = "long, aws"]
 fn differential_requests_get_the_answers_of_moto_and_dynalite() -> Result<()> {
     let scenario = Scenario::new("three servers get the same generated requests");
     let cluster = Cluster::of(3).tables().start()?;

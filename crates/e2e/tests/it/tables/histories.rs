@@ -215,6 +215,7 @@ fn faults(
 }
 
 #[test]
+#[ignore = "long, alone, faketime, 2 min"]
 fn strict_quorums_keep_their_promises_and_sloppy_ones_do_not() -> Result<()> {
     let scenario = Scenario::new("histories of quorum tables under faults");
     let clocks = tempfile::tempdir()?;

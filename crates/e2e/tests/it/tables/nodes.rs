@@ -80,6 +80,7 @@ fn see_progress(cluster: &Cluster, node: &str) -> Result<()> {
 
 /// `QUORATE_E2E_AWAY_SECONDS` sets how long a node is away, and `QUORATE_E2E_ITEMS` the table's size.
 #[test]
+#[ignore = "long, alone"]
 fn copies_follow_the_nodes_and_clients_get_no_error() -> Result<()> {
     let scenario = Scenario::new("a node is away, is replaced, and two are added, under load");
     let mut cluster = Cluster::of(5).later(2).tables().start()?;

@@ -11,12 +11,13 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_backup::Store;
+use quorate_backup::{Follow, History, RestorePoint, Store, Survey};
 use quorate_core::backup::{
     Archived, BackupId, BackupRecord, Copying, Coverage, Kept, Listing, Object, Restorable,
     choose_node, restorable, restorable_backups,
 };
 use quorate_core::drill::LastRestore;
+use quorate_core::state::WallMillis;
 use quorate_core::{Because, Moment, NodeId, Term};
 use quorate_link::clock;
 use quorate_replication::Quorum;
@@ -113,6 +114,15 @@ pub struct BackupsReport {
     pub copies: Option<NodeId>,
     /// The last restore drill.
     pub drill: Option<LastRestore>,
+    /// The restore points that can be restored, newest first.
+    #[serde(default)]
+    pub points: Vec<RestorePoint>,
+    /// The archive's histories. Restores follow the first.
+    #[serde(default)]
+    pub histories: Vec<History>,
+    /// The time up to which the archive itself promises to have every commit.
+    #[serde(default)]
+    pub complete_until: Option<WallMillis>,
 }
 
 /// One backup of a [`BackupsReport`].

@@ -1,5 +1,6 @@
 //! WAL as the archive has it.
 
+use quorate_core::Lsn;
 use quorate_core::backup::{Object, Segment};
 
 use crate::codec::Unpacker;
@@ -13,6 +14,12 @@ pub(crate) fn segment_of(object: &Object) -> Option<Segment> {
         Object::Whole(segment) | Object::Piece { segment, .. } => Some(*segment),
         _ => None,
     }
+}
+
+/// The position of an object's first byte of WAL.
+pub(crate) fn begin(object: &Object, segment_bytes: u64) -> Lsn {
+    let offset = if let Object::Piece { from, .. } = object { u64::from(*from) } else { 0 };
+    Lsn(segment_of(object).map_or(0, |segment| segment.begin(segment_bytes).0) + offset)
 }
 
 /// Reads the objects of a segment that were listed some time ago. If the pieces have been removed

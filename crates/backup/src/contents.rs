@@ -107,11 +107,8 @@ impl<'a, 'b, S: FnMut(u64, u64)> Contents<'a, 'b, S> {
             let is_tablespace = self.is_tablespace(space, &path);
             match entry.header().entry_type() {
                 EntryType::Regular => self.file((archive, space), entry, &path, mode)?,
-                EntryType::Directory | EntryType::Symlink if is_tablespace => {
-                    if let Some(target) = &mut self.target {
-                        target.link(&path);
-                    }
-                }
+                // The target links the tablespaces of the backup's record.
+                EntryType::Directory | EntryType::Symlink if is_tablespace => {}
                 // A tablespace created during the backup has no files here: replay creates it.
                 EntryType::Symlink if space.is_none() && is_link_of_tablespace(&path) => {}
                 EntryType::Directory => {

@@ -16,12 +16,13 @@ use std::thread;
 
 use quorate_core::Lsn;
 use quorate_core::backup::{Lineage, Listing, Object, Segment, Wal};
+use quorate_wal::Patch;
 use rustix::fs::OFlags;
 
 use crate::archived;
 use crate::limits::{AHEAD_BYTES, AHEAD_SEGMENTS};
 use crate::listing::history_text;
-use crate::{Error, Store, StoreError};
+use crate::{Error, Plan, Store, StoreError};
 
 /// Places the WAL of one history into a server's `pg_wal`, as far as the archive had it when it was listed.
 #[derive(Debug)]
@@ -38,6 +39,9 @@ pub struct Feeder {
     next: Option<u64>,
     /// The end of the placed WAL.
     until: Lsn,
+    /// Objects that begin here or later are not needed. This host may lack their key.
+    end: Lsn,
+    patches: Vec<Patch>,
 }
 
 /// The WAL that a server can replay so far.
@@ -76,9 +80,17 @@ impl Feeder {
             owner,
             next: Some(from.0 / segment_bytes),
             until: from,
+            end: Lsn(u64::MAX),
+            patches: Vec::new(),
         };
         this.place_histories()?;
         Ok(this)
+    }
+
+    /// Places only the WAL that a plan replays, with the plan's changes.
+    #[must_use]
+    pub fn for_plan(self, plan: &Plan) -> Self {
+        Self { end: plan.stop.end, patches: plan.patches.clone(), ..self }
     }
 
     /// Places WAL until enough lies ahead of `replayed`, the server's replay position.
@@ -110,7 +122,8 @@ impl Feeder {
         let mut batch = Vec::new();
         for number in numbers.take(self.store.reads_at_once()) {
             let segment = Wal::file_for(&self.lineage, number, self.segment_bytes);
-            let objects = self.wal.parts_of(segment);
+            let mut objects = self.wal.parts_of(segment);
+            objects.retain(|object| archived::begin(object, self.segment_bytes) < self.end);
             let is_whole = matches!(objects[..], [Object::Whole(_)]);
             batch.push((segment, objects));
             if !is_whole {
@@ -137,6 +150,11 @@ impl Feeder {
             };
             for objects in objects.chunks(self.store.reads_at_once()) {
                 bytes += at_once(objects, fetch).into_iter().sum::<Result<u64, Error>>()?;
+            }
+            let begin = segment.begin(self.segment_bytes).0;
+            for patch in self.patches.iter().filter(|p| (begin..begin + bytes).contains(&p.at.0)) {
+                let written = file.write_all_at(&[patch.byte], patch.at.0 - begin);
+                written.map_err(Error::io("write", path))?;
             }
             file.set_len(self.segment_bytes).map_err(Error::io("write", path))
         })?;
@@ -192,7 +210,7 @@ impl Feeder {
 }
 
 /// Works on all items at the same time: on the first one here, on each other one in a thread.
-fn at_once<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
+pub(crate) fn at_once<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let Some((first, others)) = items.split_first() else { return Vec::new() };
     let work = &work;
     thread::scope(|scope| {

@@ -51,6 +51,16 @@ pub const AHEAD_SEGMENTS: u64 = 64;
 /// Bytes of WAL ahead of replay, for large segments; never fewer than two segments.
 pub const AHEAD_BYTES: u64 = 1 << 30;
 
+/// WAL that is fetched into memory at once while Quorate looks for the end of a restore; at least one
+/// segment.
+pub const SCAN_BYTES: u64 = 32 << 20;
+
+/// Segments before the end of a history in which Quorate looks for its last commit.
+pub const LAST_COMMIT_SEGMENTS: u64 = 256;
+
+/// Restore points that an error about a misspelt name lists.
+pub const POINTS_NAMED: usize = 5;
+
 /// Largest `archive.env` and largest file of keys.
 pub const ENV_FILE_MAX: u64 = 64 * 1024;
 

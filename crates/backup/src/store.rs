@@ -135,12 +135,39 @@ impl Write for Fingerprint {
 /// # Errors
 /// [`StoreError::Unusable`] for a store that this version does not know, [`StoreError::Credentials`].
 pub fn open(to: &str, cluster: &str, access: &Access) -> Result<Arc<dyn Store>, StoreError> {
-    let unusable = |problem: String| StoreError::Unusable { to: to.to_owned(), problem };
-    let location = location(to).map_err(unusable)?;
     if cluster.is_empty() || cluster.starts_with('.') || cluster.contains('/') {
-        return Err(unusable(format!("{cluster:?} is not a cluster's ID")));
+        let problem = format!("{cluster:?} is not a cluster's ID");
+        return Err(StoreError::Unusable { to: to.to_owned(), problem });
     }
-    let store: Arc<dyn Store> = match location {
+    open_folder(to, cluster, access)
+}
+
+/// The folders directly below `to` that are archives; `None` if `to` itself is one.
+///
+/// # Errors
+/// As for [`open`], and [`StoreError::Io`].
+pub fn folders(to: &str, access: &Access) -> Result<Option<Vec<String>>, StoreError> {
+    let store = open_folder(to, "", access)?;
+    let is_archive = |names: &[String]| names.iter().any(|name| name == "archive.json");
+    let names = store.names("")?;
+    if is_archive(&names) {
+        return Ok(None);
+    }
+    let mut archives = Vec::new();
+    for folder in names.iter().filter_map(|name| name.strip_suffix('/')) {
+        // Only root may read this folder of a file system.
+        let is_closed = |e: &io::Error| e.kind() == io::ErrorKind::PermissionDenied;
+        match store.names(folder) {
+            Err(StoreError::Io { source, .. }) if is_closed(&source) && folder == "lost+found" => {}
+            names => archives.extend(is_archive(&names?).then(|| folder.to_owned())),
+        }
+    }
+    Ok(Some(archives))
+}
+
+fn open_folder(to: &str, cluster: &str, access: &Access) -> Result<Arc<dyn Store>, StoreError> {
+    let unusable = |problem: String| StoreError::Unusable { to: to.to_owned(), problem };
+    let store: Arc<dyn Store> = match location(to).map_err(unusable)? {
         Location::Directory(path) => Arc::new(Directory::new(path, cluster)),
         #[cfg(feature = "cloud")]
         Location::Bucket(bucket) => {

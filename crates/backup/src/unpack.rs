@@ -7,6 +7,7 @@
 //! An incremental backup's chain is unpacked into `<data>.chain`, one directory for each backup.
 //! `pg_combinebackup` makes the data directory of those, as PostgreSQL's user.
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, lchown, symlink};
@@ -23,6 +24,11 @@ const CONTROL: &str = "global/pg_control";
 /// The control file's name until all other files are there.
 const CONTROL_BEFORE: &str = "global/pg_control.unfinished";
 
+/// The former directories of the tablespaces. PostgreSQL would link them again, and so write into
+/// the files of a node on this host. It ignores the file under its second name.
+const TABLESPACE_MAP: &str = "tablespace_map";
+const TABLESPACE_MAP_UNUSED: &str = "tablespace_map.old";
+
 /// Where a backup is unpacked to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unpack {
@@ -30,10 +36,42 @@ pub struct Unpack {
     pub data: PathBuf,
     /// Where tablespaces are, each in a directory with its OID as name. Made for the first one.
     pub tablespaces: PathBuf,
+    /// Other directories for some tablespaces, by OID. Each is made, or must be empty.
+    pub mapped: BTreeMap<String, PathBuf>,
     /// User and group of PostgreSQL; `None`: this process's own.
     pub owner: Option<(u32, u32)>,
     /// The programs of PostgreSQL in the backup's major version. Only an incremental backup needs them.
     pub bin_dir: PathBuf,
+}
+
+impl Unpack {
+    /// The directory of a tablespace.
+    pub fn tablespace(&self, oid: &str) -> PathBuf {
+        self.mapped.get(oid).cloned().unwrap_or_else(|| self.tablespaces.join(oid))
+    }
+
+    /// Makes a tablespace's directory, and links it into the data directory.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub fn link(&self, oid: &str) -> Result<(), Error> {
+        let place = self.provide(oid)?;
+        private(&place)?;
+        give(&place, self.owner)?;
+        let link = self.data.join("pg_tblspc").join(oid);
+        symlink(&place, &link).map_err(Error::io("create", &link))?;
+        give(&link, self.owner)
+    }
+
+    /// Returns a tablespace's directory, after making the one above it.
+    fn provide(&self, oid: &str) -> Result<PathBuf, Error> {
+        if !self.mapped.contains_key(oid) && private(&self.tablespaces)? {
+            // PostgreSQL's user only passes through it.
+            let passable = fs::set_permissions(&self.tablespaces, Permissions::from_mode(0o711));
+            passable.map_err(Error::io("create", &self.tablespaces))?;
+        }
+        Ok(self.tablespace(oid))
+    }
 }
 
 /// Unpacks a backup and those that it builds on, and checks each file against PostgreSQL's
@@ -51,7 +89,7 @@ pub fn unpack(
 ) -> Result<(), Error> {
     let chain = whole_chain(listing, backup)?;
     if chain.len() == 1 {
-        let mut target = Target::begin(into, true)?;
+        let mut target = Target::begin(into, backup, true)?;
         Contents::read(store, backup, Some(&mut target), progress)?;
         return target.finish();
     }
@@ -99,8 +137,9 @@ fn unpack_chain(
     let (mut parts, mut before) = (Vec::new(), 0);
     for backup in chain {
         let data = staging.join(backup.id.to_string());
-        let part = Unpack { tablespaces: data.with_extension("tablespaces"), data, ..into.clone() };
-        let mut target = Target::begin(&part, false)?;
+        let (tablespaces, mapped) = (data.with_extension("tablespaces"), BTreeMap::new());
+        let part = Unpack { tablespaces, mapped, data, ..into.clone() };
+        let mut target = Target::begin(&part, backup, false)?;
         Contents::read(store, backup, Some(&mut target), |done, _| progress(before + done, total))?;
         target.finish()?;
         before += backup.bytes;
@@ -111,18 +150,16 @@ fn unpack_chain(
 
 /// Makes the data directory of an unpacked chain. The program makes its files durable.
 fn combine(parts: &[Unpack], backup: &BackupRecord, into: &Unpack) -> Result<(), Error> {
-    let absolute = |path| std::path::absolute(path).map_err(Error::io("find", path));
+    let absolute = |path: &Path| std::path::absolute(path).map_err(Error::io("find", path));
     let mut command = incremental::combiner(&into.bin_dir, into.owner);
     command.arg("--output").arg(absolute(&into.data)?);
     command.args(incremental::links(backup).then_some("--link"));
-    if let Some(last) = parts.last().filter(|_| !backup.tablespaces.is_empty()) {
-        let tablespaces = absolute(&into.tablespaces)?;
-        private(&tablespaces)?;
-        for oid in backup.tablespaces.keys() {
-            let mapping = incremental::mapping(&last.tablespaces.join(oid), &tablespaces.join(oid));
-            command.arg("--tablespace-mapping").arg(mapping);
-        }
-        give(&tablespaces, into.owner)?;
+    for (last, oid) in parts.last().into_iter().cycle().zip(backup.tablespaces.keys()) {
+        let place = into.provide(oid)?;
+        empty(&place)?;
+        give(&place, into.owner)?;
+        let mapping = incremental::mapping(&last.tablespace(oid), &absolute(&place)?);
+        command.arg("--tablespace-mapping").arg(mapping);
     }
     give(&into.data, into.owner)?;
     incremental::run(command.args(parts.iter().map(|part| &part.data)), backup)
@@ -130,16 +167,20 @@ fn combine(parts: &[Unpack], backup: &BackupRecord, into: &Unpack) -> Result<(),
 
 pub(crate) struct Target<'a> {
     into: &'a Unpack,
-    /// The links of tablespaces, which are made last: nothing is written through one.
-    links: Vec<PathBuf>,
+    /// The OIDs of the tablespaces. Their links are made last: nothing is written through one.
+    tablespaces: Vec<String>,
     /// `false` for the backups of a chain, which are removed once they are combined.
     is_durable: bool,
 }
 
 impl<'a> Target<'a> {
-    fn begin(into: &'a Unpack, is_durable: bool) -> Result<Self, Error> {
+    fn begin(into: &'a Unpack, backup: &BackupRecord, is_durable: bool) -> Result<Self, Error> {
         empty(&into.data)?;
-        Ok(Self { into, links: Vec::new(), is_durable })
+        let tablespaces: Vec<String> = backup.tablespaces.keys().cloned().collect();
+        for oid in &tablespaces {
+            empty(&into.provide(oid)?)?;
+        }
+        Ok(Self { into, tablespaces, is_durable })
     }
 
     /// The place for a copy of the manifest, which `pg_verifybackup` reads.
@@ -149,7 +190,7 @@ impl<'a> Target<'a> {
 
     fn place(&self, space: Option<&str>, path: &Path) -> PathBuf {
         match space {
-            Some(oid) => self.into.tablespaces.join(oid).join(path),
+            Some(oid) => self.into.tablespace(oid).join(path),
             None => self.into.data.join(path),
         }
     }
@@ -161,16 +202,7 @@ impl<'a> Target<'a> {
         mode: u32,
     ) -> Result<(), Error> {
         let place = self.place(space, path);
-        // A tablespace's first folder.
-        if let Some(above) = place.parent().filter(|above| space.is_some() && !above.exists()) {
-            private(&self.into.tablespaces)?;
-            empty(above)?;
-        }
         DirBuilder::new().mode(mode & 0o750).create(&place).map_err(Error::io("create", &place))
-    }
-
-    pub(crate) fn link(&mut self, path: &Path) {
-        self.links.push(path.to_owned());
     }
 
     pub(crate) fn file(
@@ -179,23 +211,19 @@ impl<'a> Target<'a> {
         path: &Path,
         mode: u32,
     ) -> Result<(PathBuf, File), Error> {
-        let is_control = space.is_none() && path == Path::new(CONTROL);
-        let path = if is_control { Path::new(CONTROL_BEFORE) } else { path };
+        let path = match path.to_str().filter(|_| space.is_none()) {
+            Some(CONTROL) => Path::new(CONTROL_BEFORE),
+            Some(TABLESPACE_MAP) => Path::new(TABLESPACE_MAP_UNUSED),
+            _ => path,
+        };
         create(self.place(space, path), mode & 0o640)
     }
 
     fn finish(self) -> Result<(), Error> {
-        let Unpack { data, tablespaces, owner, .. } = self.into;
-        for link in &self.links {
-            let (link, place) =
-                (data.join(link), tablespaces.join(link.file_name().unwrap_or_default()));
-            // One without any file has no folder yet.
-            private(tablespaces)?;
-            private(&place)?;
-            symlink(&place, &link).map_err(Error::io("create", &link))?;
-        }
-        if !self.links.is_empty() {
-            settle(tablespaces, *owner, self.is_durable)?;
+        let Unpack { data, owner, .. } = self.into;
+        for oid in &self.tablespaces {
+            settle(&self.into.tablespace(oid), *owner, self.is_durable)?;
+            self.into.link(oid)?;
         }
         settle(data, *owner, self.is_durable)?;
         let (before, control) = (data.join(CONTROL_BEFORE), data.join(CONTROL));

@@ -35,7 +35,8 @@ pub use node::choose_node;
 pub use parent::{INCREMENTAL_SINCE, choose_parent};
 pub use record::{ARCHIVE_FORMAT, ArchiveRecord, BackupRecord, Head, Kept, Kind};
 pub use restore::{
-    RecoveryTarget, Restorable, Span, chain, choose_backup, restorable, restorable_backups,
+    RecoveryTarget, Restorable, Span, Usable, chain, choose_backup, restorable, restorable_backups,
+    usable,
 };
 pub use retention::{Removal, retain};
 pub(crate) use spec::validate;

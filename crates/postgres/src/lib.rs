@@ -17,6 +17,8 @@ mod options;
 mod point_in_time;
 mod postmaster_death;
 mod recovery;
+mod target;
+mod wal_search;
 
 mod bootstrap;
 mod checkpoint;
@@ -61,12 +63,12 @@ pub use fetched_wal::copy_dir;
 pub use hand_back::release;
 pub use install::Install;
 pub use options::{ServerOptions, User};
-pub use point_in_time::{Past, Stage, roll_forward};
+pub use point_in_time::{RolledForward, Stage, roll_forward};
 pub use postmaster_death::Lifeline;
 pub use process::{Mode, Server, Status, kill_leftovers};
 pub use recovery::{
-    RESTORING, Restore, Target, begin_restore, check_beside, discard_restore, home, restore,
-    spare_memory,
+    Past, RESTORING, Restore, SPARE_MEMORY, begin_restore, check_override, clear_restore, discard_restore, home,
+    restore,
 };
 pub use redo::asks_from;
 pub use settings_trial::Trial;
@@ -75,6 +77,8 @@ pub use sql::{
     Admin, Cancelled, DRILL, Decoder, Ended as SlotEnded, KeptLog, Login, Marker, Probe, Promoted,
     Setting, Slot, Slots, StandbyPosition, WalReceiver, checkpoint_behind,
 };
+pub use tablespaces::base as tablespace_location;
+pub use target::Target;
 pub use timelines::{
     Position, begin as begin_timeline, history, keep as keep_log, reserve as reserve_timelines,
     sends,

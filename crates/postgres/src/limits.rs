@@ -65,6 +65,9 @@ pub const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// was copied.
 pub const PAST_START_MAX: Duration = Duration::from_secs(24 * 3600);
 
+/// How long such a copy may wait for WAL after it has got all that it needs. It looks every second.
+pub const PAST_STALLED_MAX: Duration = Duration::from_secs(30);
+
 /// Pause between checks how far such a copy has replayed.
 pub const PAST_POLL: Duration = Duration::from_millis(200);
 
@@ -125,6 +128,9 @@ pub const FETCH_CONNECT_SECONDS: u32 = 10;
 
 /// Attempts to fetch that WAL: a node learns of a new writer within a second.
 pub const FETCH_TRIES: usize = 4;
+
+/// Bytes of a WAL file that are read at once to look for a moment.
+pub const WAL_CHUNK: usize = 128 * 1024;
 
 /// Pause between two tries.
 pub const FETCH_PAUSE: Duration = Duration::from_secs(1);

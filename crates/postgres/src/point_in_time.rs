@@ -10,14 +10,16 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use quorate_core::{Lsn, TimelineId};
+use quorate_wal::{Dropping, Found, Goal, Searched, Stop, Time};
 
 use crate::clone::copy;
 use crate::fetched_wal::{fetch, writers_end};
 use crate::files::remove_tree;
 use crate::limits::{FETCH_PAUSE, FETCH_TRIES, PAUSE_MAX, READY_POLL};
-use crate::recovery::{self, Setup, Target, Wal};
+use crate::recovery::{self, Setup};
 use crate::sql::{Admin, PastSpan};
-use crate::{Error, ServerOptions, tablespaces};
+use crate::wal_search::WalFiles;
+use crate::{Error, Past, ServerOptions, Target, controldata, tablespaces};
 
 /// The progress of [`roll_forward`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,19 +32,13 @@ pub enum Stage {
     Replaying(Lsn, Lsn),
 }
 
-/// A server that shows the past.
+/// The copy of a delayed standby.
 #[derive(Debug, Clone)]
-pub struct Past {
-    /// The server's directories and programs.
-    pub options: ServerOptions,
-    /// The end of the replayed WAL.
-    pub replayed: Lsn,
-    /// When the last replayed transaction committed.
-    pub last_commit: Option<String>,
-    /// Whether replay reached the end of the WAL before any target.
+pub struct RolledForward {
+    /// The running server.
+    pub past: Past,
+    /// Whether it has all commits that the standby has: none came at or after the moment.
     pub all: bool,
-    /// Why later WAL may be missing.
-    pub lacks: Option<String>,
 }
 
 /// Copies the standby behind `of` into the new directory `into`, and replays up to a moment. The
@@ -62,7 +58,7 @@ pub async fn roll_forward(
     target: &Target,
     end: Option<Lsn>,
     mut progress: impl FnMut(Stage),
-) -> Result<Past, Error> {
+) -> Result<RolledForward, Error> {
     let admin = Admin::new(Arc::new(of.clone()));
     hold(&admin).await?;
     let mut span = admin.past_span(target).await?;
@@ -72,7 +68,10 @@ pub async fn roll_forward(
         Some(heard) => Some(writers_end(of).await.unwrap_or(heard)),
         None => end,
     };
-    let missing = end.filter(|end| !streams && *end > span.received);
+    if let Some(end) = end.filter(|_| streams) {
+        span = received(&admin, target, span, end).await?;
+    }
+    let missing = end.filter(|end| *end > span.received);
     if let Some(end) = missing {
         span.reach(target, end);
     }
@@ -90,14 +89,24 @@ pub async fn roll_forward(
         later.lacks = Some("no writer is available to report its current WAL position".to_owned());
     }
     // WAL that was not fetched is read from the standby's directory.
+    let (fetched, own) = (log_dir(into), of.data_dir.join("pg_wal"));
+    let wal = WalFiles { fetched, own, segment_bytes: controldata::read(of).await?.segment_bytes };
+    let searched = wal.search(span.goal(target), span.replayed)?;
+    let stop = stop(target, &searched, later.lacks).or_else(|refusal| {
+        remove_tree(into)?;
+        Err(refusal)
+    })?;
     let log = |done, total| progress(Stage::Copying(done, total));
     let sources = tablespaces::of_server(&of.run_dir).await?.into_iter().enumerate();
     let space = |n: usize| into.join("tablespaces").join(n.to_string());
     let places: Vec<_> = sources.map(|(n, source)| (source.place, space(n))).collect();
     copy(&options, &of.run_dir, (&options.data_dir, "none", None), &places, log).await?;
-    let restore = restore_command(&log_dir(into), &of.data_dir.join("pg_wal"))?;
+    for new in searched.created.iter().filter(|new| new.at < stop.end && !new.location.is_empty()) {
+        wal.relocate(new, &options, &into.join("tablespaces").join(format!("oid-{}", new.oid)))?;
+    }
+    let restore = restore_command(&wal.fetched, &wal.own)?;
     let setup = Setup {
-        target: Some(&span.exact(target)),
+        last_record: stop.record,
         timeline: later.timeline,
         restore_command: &restore,
         retry: "1s",
@@ -105,12 +114,70 @@ pub async fn roll_forward(
     };
     recovery::configure(&options, &setup, &[])?;
     recovery::control(&options, "start").await?;
-    // The standby goes on receiving. A copy without a target would replay that, too.
-    let wal = Wal { feed: |_| Ok(true), is_whole: true, end: &restore_histories(&restore) };
-    let replaying = |at| progress(Stage::Replaying(at, span.received));
-    let past = recovery::replay(options, true, wal, replaying).await?;
+    let replaying = |at| progress(Stage::Replaying(at, stop.end));
+    let past = recovery::replay(options, |_| Ok(true), replaying).await?;
     remove_tree(&log_dir(into))?;
-    Ok(Past { lacks: later.lacks, ..past })
+    Ok(RolledForward { past, all: searched.found.is_none() })
+}
+
+/// Gives a standby that streams a moment to receive the writer's WAL up to `end`.
+async fn received(
+    admin: &Admin,
+    target: &Target,
+    mut span: PastSpan,
+    end: Lsn,
+) -> Result<PastSpan, Error> {
+    for _ in 1..FETCH_TRIES {
+        if span.received >= end {
+            break;
+        }
+        tokio::time::sleep(FETCH_PAUSE).await;
+        span = admin.past_span(target).await?;
+    }
+    Ok(span)
+}
+
+/// Where the copy's replay ends. `lacks` is the reason why later WAL may be missing.
+fn stop(target: &Target, searched: &Searched, lacks: Option<String>) -> Result<Stop, Error> {
+    let refused = |reason: String, hint| Err(Error::Past { reason, hint });
+    let last = searched.last.stop.map_or(String::new(), |Stop { end, last_commit, .. }| {
+        let time = last_commit.map_or(String::new(), |at| format!(", the commit at {at}"));
+        format!(". Its last moment is {end}{time}")
+    });
+    let absent = |what: String| {
+        let reason = format!("the WAL that this standby has not replayed has no {what}{last}");
+        refused(reason, "Check the target, or restore a backup for an earlier moment.")
+    };
+    let Found { stop, dropping, .. } = match (&searched.found, target, lacks) {
+        (Some(found), ..) => found,
+        (None, _, Some(why)) => {
+            let reason = format!("this standby lacks the latest WAL, because {why}{last}");
+            return refused(reason, "Choose that moment, or try again when there is a writer.");
+        }
+        (None, Target::Time(_), None) => &searched.last,
+        (None, Target::Xid(xid), None) => return absent(format!("end of transaction {xid}")),
+        (None, Target::Name(name), None) => return absent(format!("restore point {name}")),
+        (None, Target::Lsn(at), None) => return absent(format!("position {at}")),
+    };
+    match (stop, dropping) {
+        (Some(stop), None) => Ok(*stop),
+        (_, Some(Dropping { statement, before: Some(before), .. })) => refused(
+            format!(
+                "a {statement} had begun at that moment. The last moment before it is {}",
+                before.end
+            ),
+            "Choose that position.",
+        ),
+        // A standby delays only commits.
+        (_, Some(Dropping { statement, before: None, .. })) => refused(
+            format!("this standby has replayed the part of a {statement} that removes the files"),
+            "PostgreSQL does not delay that part: restore a backup with `quorate restore`.",
+        ),
+        (None, None) => refused(
+            "this standby has replayed beyond the requested moment".to_owned(),
+            "The standby's older data is gone: choose a later moment, or restore a backup.",
+        ),
+    }
 }
 
 /// The WAL that the standby has not got yet.
@@ -173,11 +240,6 @@ fn restore_command(fetched: &Path, log: &Path) -> Result<String, Error> {
     Ok(format!("cp {fetched}/%f \"%p\" || cp {log}/%f \"%p\""))
 }
 
-/// The same for a server that has all the WAL it is to replay: it still looks for its timeline's history.
-fn restore_histories(restore: &str) -> String {
-    format!("case %f in *.history) {restore};; *) false;; esac")
-}
-
 /// A directory as a shell reads it.
 fn quoted(dir: &Path) -> Result<String, Error> {
     let text = dir.to_string_lossy();
@@ -189,11 +251,14 @@ fn quoted(dir: &Path) -> Result<String, Error> {
 }
 
 impl PastSpan {
-    /// The target with a time that does not depend on the server's time zone, nor on when it is read.
-    fn exact(&self, target: &Target) -> Target {
-        match (target, &self.time) {
-            (Target::Time(_), Some(time)) => Target::Time(time.clone()),
-            (target, _) => target.clone(),
+    /// The target, with the time as PostgreSQL has read it.
+    fn goal(&self, target: &Target) -> Goal {
+        match target {
+            Target::Time(_) => Goal::Time(Time(self.time.unwrap_or_default())),
+            // The WAL has transaction IDs without their epoch.
+            Target::Xid(xid) => Goal::Transaction(*xid as u32),
+            Target::Lsn(lsn) => Goal::Position(*lsn),
+            Target::Name(name) => Goal::Point(name.clone()),
         }
     }
 
@@ -237,26 +302,6 @@ impl PastSpan {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_copy_without_a_target_gets_histories_and_no_more_log() {
-        let dir = tempfile::tempdir().unwrap();
-        let [fetched, log] = ["fetched", "log"].map(|name| dir.path().join(name));
-        std::fs::create_dir(&log).unwrap();
-        let restore = restore_command(&fetched, &log).unwrap();
-        let gets = |command: &str, name: &str| {
-            std::fs::write(log.join(name), name).unwrap();
-            let to = dir.path().join("restored");
-            let command = command.replace("%f", name).replace("%p", to.to_str().unwrap());
-            let mut shell = std::process::Command::new("/bin/sh");
-            let ended = shell.arg("-c").arg(command).stderr(std::process::Stdio::null()).status();
-            ended.unwrap().success() && std::fs::read_to_string(to).unwrap() == name
-        };
-        let (history, segment) = ("00000003.history", "000000030000000000000005");
-        assert!(gets(&restore, history) && gets(&restore, segment));
-        let restore = restore_histories(&restore);
-        assert!(gets(&restore, history) && !gets(&restore, segment));
-    }
 
     #[test]
     fn a_moment_that_is_not_ahead_is_refused() {

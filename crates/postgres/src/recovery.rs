@@ -1,8 +1,8 @@
 //! A server of its own that replays WAL up to a moment: the past of a delayed standby, or a restored backup.
 //!
 //! The server is no part of a cluster. An operator may read, change or remove it, and make another
-//! for another moment. The server runs as a standby until its target: PostgreSQL stops any other
-//! server that reaches the end of the WAL first.
+//! for another moment. Its target is always a record that the caller has found in the WAL. It runs as
+//! a standby until then, so that it waits for WAL that is still being fetched.
 
 use std::fmt::Write as _;
 use std::fs::Permissions;
@@ -10,8 +10,8 @@ use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Stdio;
-use std::str::FromStr;
 use std::sync::Arc;
+use std::time::Instant;
 
 use quorate_core::backup::Segment;
 use quorate_core::human_readable::bytes;
@@ -20,79 +20,21 @@ use quorate_core::{Lsn, TimelineId};
 use crate::bootstrap::replace_signal;
 use crate::disk_reserve::room_at;
 use crate::files::{make, private_dir, read, remove, remove_tree, replace, sync_dir};
-use crate::limits::{PAST_POLL, PAST_START_MAX, RESTORED_BUFFERS};
+use crate::limits::{PAST_POLL, PAST_STALLED_MAX, PAST_START_MAX, RESTORED_BUFFERS};
 use crate::procfs::{self, DirId};
 use crate::sql::Admin;
 use crate::staging::is_empty;
-use crate::{
-    Error, Install, Past, ServerOptions, User, conf, controldata, kill_leftovers, tablespaces, tool,
-};
+use crate::{Error, Install, ServerOptions, User, conf, controldata, kill_leftovers, tool};
 
-/// A moment of the past: everything before it, and nothing from it on.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Target {
-    /// Commits before this time, which is in PostgreSQL's format.
-    Time(String),
-    /// Commits before that of this transaction.
-    Xid(u64),
-    /// The WAL before this position.
-    Lsn(Lsn),
-    /// The WAL up to a restore point, as `pg_create_restore_point()` makes it.
-    Name(String),
-}
-
-/// Bytes of a restore point's name that PostgreSQL accepts.
-const RESTORE_POINT_MAX: usize = 63;
-
-/// Words that PostgreSQL reads as times.
-const TIMES: [&str; 6] = ["now", "today", "yesterday", "tomorrow", "epoch", "infinity"];
-
-impl FromStr for Target {
-    type Err = String;
-
-    /// Positions have a slash, transactions are numbers, and restore points are single words. One with another
-    /// name follows `name:`.
-    fn from_str(text: &str) -> Result<Self, String> {
-        if let Some(name) = text.strip_prefix("name:") {
-            let is_name = (1..=RESTORE_POINT_MAX).contains(&name.len());
-            return match is_name && !name.contains(char::is_control) {
-                true => Ok(Self::Name(name.to_owned())),
-                false => {
-                    Err(format!("a restore point name must have 1 to {RESTORE_POINT_MAX} bytes"))
-                }
-            };
-        }
-        if let Ok(lsn) = text.parse() {
-            return Ok(Self::Lsn(lsn));
-        }
-        if let Ok(xid) = text.parse() {
-            return Ok(Self::Xid(xid));
-        }
-        let word = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
-        let is_word = text.starts_with(|c: char| c.is_ascii_alphabetic()) && text.chars().all(word);
-        if is_word && !TIMES.contains(&text.to_ascii_lowercase().as_str()) {
-            return Ok(Self::Name(text.to_owned()));
-        }
-        let plain = |c: char| word(c) || " :,+/".contains(c);
-        if !text.is_empty() && text.chars().all(plain) {
-            return Ok(Self::Time(text.to_owned()));
-        }
-        Err("use a time (2026-11-30 14:05:00+01), a transaction ID (730), a WAL position \
-             (0/16B3748) or the name of a restore point"
-            .to_owned())
-    }
-}
-
-impl Target {
-    /// PostgreSQL's setting for it.
-    fn setting(&self) -> (&'static str, String) {
-        match self {
-            Self::Time(text) => ("recovery_target_time", text.clone()),
-            Self::Xid(xid) => ("recovery_target_xid", xid.to_string()),
-            Self::Lsn(lsn) => ("recovery_target_lsn", lsn.to_string()),
-            Self::Name(name) => ("recovery_target_name", name.clone()),
-        }
-    }
+/// A server that shows the past.
+#[derive(Debug, Clone)]
+pub struct Past {
+    /// The server's directories and programs.
+    pub options: ServerOptions,
+    /// The end of the replayed WAL.
+    pub replayed: Lsn,
+    /// When the last replayed transaction committed.
+    pub last_commit: Option<String>,
 }
 
 /// PostgreSQL reads this file last, so it overrides the former server's settings.
@@ -162,33 +104,6 @@ fn enter(options: &ServerOptions, into: &Path) -> Result<(), Error> {
     }
 }
 
-/// Checks that a backup can be replayed on the host of a node. `known` returns whether the backup
-/// has a tablespace.
-///
-/// Replay creates a newer tablespace at the path of its `CREATE TABLESPACE`. The cluster's node
-/// uses the same path, so both servers would write the same files.
-///
-/// # Errors
-/// [`Error::Past`] when the node has a younger tablespace.
-pub async fn check_beside(
-    node: &ServerOptions,
-    system_id: u64,
-    known: impl Fn(&str) -> bool,
-) -> Result<(), Error> {
-    let Some(place) = tablespaces::unknown(&node.data_dir, known) else { return Ok(()) };
-    if controldata::read(node).await?.system_id != system_id {
-        return Ok(());
-    }
-    Err(Error::Past {
-        reason: format!(
-            "the tablespace in {} is newer than this backup, and a restore on this host would \
-             write into that tablespace",
-            place.display()
-        ),
-        hint: "Restore on a host that has no node of this cluster.",
-    })
-}
-
 /// Makes the directories for a restored backup of so many bytes. First removes the leftovers of an
 /// interrupted restore, and returns whether there were any.
 ///
@@ -196,24 +111,33 @@ pub async fn check_beside(
 /// [`Error::Directory`] when there is something else already, [`Error::Past`] when the disk has no room,
 /// [`Error::Leftover`].
 pub fn begin_restore(options: &ServerOptions, into: &Path, size: u64) -> Result<bool, Error> {
-    let marker = into.join(RESTORING);
-    let again = marker.exists();
-    if again {
-        kill_leftovers(options)?;
-        // The marker goes last, so that an interrupted removal can go on.
-        for entry in std::fs::read_dir(into).map_err(Error::io("read", into))?.flatten() {
-            let path = entry.path();
-            match entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                true => remove_tree(&path)?,
-                false if path == marker => {}
-                false => drop(remove(&path)?),
-            }
-        }
-        remove(&marker)?;
-    }
+    let again = clear_restore(options, into)?;
     settle(options, into, size)?;
-    make(&marker, None, |_| Ok(()))?;
+    make(&into.join(RESTORING), None, |_| Ok(()))?;
     Ok(again)
+}
+
+/// Empties the directory of a restore that has not ended. Returns whether it was one.
+///
+/// # Errors
+/// [`Error::Leftover`], [`Error::Io`].
+pub fn clear_restore(options: &ServerOptions, into: &Path) -> Result<bool, Error> {
+    let marker = into.join(RESTORING);
+    if !marker.exists() {
+        return Ok(false);
+    }
+    kill_leftovers(options)?;
+    // The marker goes last, so that an interrupted removal can go on.
+    for entry in std::fs::read_dir(into).map_err(Error::io("read", into))?.flatten() {
+        let path = entry.path();
+        match entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            true => remove_tree(&path)?,
+            false if path == marker => {}
+            false => drop(remove(&path)?),
+        }
+    }
+    remove(&marker)?;
+    Ok(true)
 }
 
 /// Stops a restored server if it runs, and removes its directory.
@@ -235,12 +159,27 @@ pub async fn discard_restore(options: &ServerOptions, into: &Path) -> Result<(),
     tokio::task::spawn_blocking(remove).await.map_err(|e| lost(e.into()))?
 }
 
-/// Lets an unpacked backup start with little memory: the node's own server has the host's.
+/// Settings with which a backup starts beside a node, whose own server has the host's memory.
+pub const SPARE_MEMORY: [(&str, &str); 2] =
+    [("shared_buffers", RESTORED_BUFFERS), ("huge_pages", "off")];
+
+/// Checks that an operator may change a setting of a restored server.
 ///
 /// # Errors
-/// [`Error::Io`].
-pub fn spare_memory(options: &ServerOptions) -> Result<(), Error> {
-    set(options, "", &[("shared_buffers", RESTORED_BUFFERS), ("huge_pages", "off")])
+/// [`Error::Setting`] for a malformed one, and for one that keeps the server apart from its cluster
+/// or defines its moment.
+pub fn check_override(name: &str, value: &str) -> Result<(), Error> {
+    let refused = |reason: &str| Err(Error::Setting { name: name.to_owned(), reason: reason.into() });
+    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "_.".contains(c);
+    if name.is_empty() || !name.chars().all(is_plain) || value.contains(char::is_control) {
+        return refused("use a name in lower case, and a value of one line");
+    }
+    let owned = ["recovery_", "restore_command", "include", "data_directory", "unix_socket_dir"];
+    let is_apart = APART.iter().any(|(own, _)| *own == name);
+    match is_apart || owned.iter().any(|own| name.starts_with(own)) {
+        true => refused("the restore needs its own value"),
+        false => Ok(()),
+    }
 }
 
 /// How a restored backup is brought to a moment.
@@ -248,8 +187,10 @@ pub fn spare_memory(options: &ServerOptions) -> Result<(), Error> {
 pub struct Restore<'a> {
     /// The server, whose data directory has the backup's files.
     pub options: &'a ServerOptions,
-    /// The end of replay; `None`: the end of the WAL.
-    pub target: Option<&'a Target>,
+    /// Where the last record to replay begins.
+    pub last_record: Lsn,
+    /// Settings that differ from the backup's. Later ones prevail.
+    pub settings: &'a [(String, String)],
     /// The timeline that replay follows.
     pub timeline: TimelineId,
     /// The start of replay.
@@ -275,17 +216,18 @@ pub async fn restore(
         conf::write_access(options)?;
         let control = controldata::read(options).await?;
         let setup = Setup {
-            target: restore.target,
+            last_record: restore.last_record,
             timeline: Some(restore.timeline),
             restore_command: "",
             retry: "100ms",
             because: "This directory is a restored backup.",
         };
-        configure(options, &setup, &resources(&control))?;
+        let mut more = resources(&control);
+        more.extend(restore.settings.iter().map(|(name, value)| (name.as_str(), value.clone())));
+        configure(options, &setup, &more)?;
         feed(restore.from)?;
         start(options, (restore.from, control.segment_bytes), &mut feed).await?;
-        let wal = Wal { feed: &mut feed, is_whole: false, end: "" };
-        replay(options.clone(), restore.target.is_some(), wal, progress).await
+        replay(options.clone(), &mut feed, progress).await
     };
     let ended = run.await;
     match &ended {
@@ -301,7 +243,8 @@ pub async fn restore(
 
 /// The settings that differ from those of the original server.
 pub(crate) struct Setup<'a> {
-    pub(crate) target: Option<&'a Target>,
+    /// Where the last record to replay begins.
+    pub(crate) last_record: Lsn,
     /// `None`: the newest one.
     pub(crate) timeline: Option<TimelineId>,
     pub(crate) restore_command: &'a str,
@@ -311,7 +254,28 @@ pub(crate) struct Setup<'a> {
     pub(crate) because: &'a str,
 }
 
-/// Makes a data directory that of a server of its own, which replays up to a target.
+/// Settings that keep a server of its own apart from its former cluster.
+const APART: [(&str, &str); 12] = [
+    ("listen_addresses", ""),
+    ("port", "5432"),
+    ("hot_standby", "on"),
+    ("primary_conninfo", ""),
+    ("primary_slot_name", ""),
+    // The title of the startup process names the WAL that it needs.
+    ("update_process_title", "on"),
+    // The server has no standbys, its WAL belongs to no cluster, and clients must not mistake it
+    // for the cluster's database.
+    ("default_transaction_read_only", "on"),
+    ("synchronous_standby_names", ""),
+    ("archive_mode", "off"),
+    ("archive_cleanup_command", ""),
+    // The database knows its subscriptions: this server would take changes from the cluster's.
+    ("max_logical_replication_workers", "0"),
+    // The cluster may keep much WAL for absent standbys.
+    ("wal_keep_size", "0"),
+];
+
+/// Makes a data directory that of a server of its own, which replays up to a record.
 pub(crate) fn configure(
     options: &ServerOptions,
     setup: &Setup<'_>,
@@ -319,38 +283,22 @@ pub(crate) fn configure(
 ) -> Result<(), Error> {
     let sockets = format!("\"{}\"", options.run_dir.to_string_lossy());
     let timeline = setup.timeline.map_or("latest".to_owned(), |t| t.to_string());
-    let target = setup.target.map(Target::setting);
-    let mut lines: Vec<(&str, &str)> = vec![
-        ("listen_addresses", ""),
-        ("port", "5432"),
-        ("unix_socket_directories", &sockets),
-        ("hot_standby", "on"),
-        ("primary_conninfo", ""),
-        ("primary_slot_name", ""),
+    let last_record = setup.last_record.to_string();
+    let mut lines: Vec<(&str, &str)> = APART.to_vec();
+    lines.extend(more.iter().map(|(name, value)| (*name, value.as_str())));
+    lines.extend([
+        ("unix_socket_directories", sockets.as_str()),
         ("recovery_min_apply_delay", "0"),
         ("restore_command", setup.restore_command),
         ("recovery_target_timeline", &timeline),
         ("wal_retrieve_retry_interval", setup.retry),
-        // The title of the startup process names the WAL that it needs.
-        ("update_process_title", "on"),
         // A standby that pauses at the target still holds the locks of open transactions. Those
         // would block reads of the table that is about to be dropped.
         ("recovery_target_action", "promote"),
-        ("recovery_target_inclusive", "off"),
-        // The server has no standbys, its WAL belongs to no cluster, and clients must not mistake
-        // it for the cluster's database.
-        ("default_transaction_read_only", "on"),
-        ("synchronous_standby_names", ""),
-        ("archive_mode", "off"),
-        // The database knows its subscriptions: this server would take changes from the cluster's.
-        ("max_logical_replication_workers", "0"),
-        // The cluster may keep much WAL for absent standbys.
-        ("wal_keep_size", "0"),
-    ];
-    lines.extend(more.iter().map(|(name, value)| (*name, value.as_str())));
-    lines.extend(target.iter().map(|(name, value)| (*name, value.as_str())));
+        ("recovery_target_inclusive", "on"),
+        ("recovery_target_lsn", &last_record),
+    ]);
     set(options, &format!("\n# {}\n", setup.because), &lines)?;
-    // As a standby it waits at the end of the WAL instead of ending when its target is not there.
     replace_signal(&options.data_dir, options)?;
     sync_dir(&options.data_dir)
 }
@@ -406,18 +354,23 @@ pub(crate) async fn control(options: &ServerOptions, what: &str) -> Result<(), E
 
 /// Adds the reason from the server's log file to the failure of `pg_ctl`, which only names that file.
 fn why(options: &ServerOptions, error: Error) -> Error {
-    let log = read(&options.log_file).unwrap_or_default();
-    let log = String::from_utf8_lossy(&log);
-    let fatal = log.lines().rev().find_map(|line| {
-        let at = line.find("FATAL:").or_else(|| line.find("PANIC:"))?;
-        Some(line[at..].to_owned())
-    });
-    match (error, fatal) {
+    match (error, fatal(options)) {
         (Error::Tool { tool, status, output }, Some(fatal)) => {
             Error::Tool { tool, status, output: format!("{output}; {fatal}") }
         }
         (error, _) => error,
     }
+}
+
+/// The last fatal error in the server's log file, other than a rejected login.
+fn fatal(options: &ServerOptions) -> Option<String> {
+    let log = read(&options.log_file).unwrap_or_default();
+    let log = String::from_utf8_lossy(&log);
+    let mut lines = log.lines().rev().filter(|line| !line.contains("the database system is"));
+    lines.find_map(|line| {
+        let at = line.find("FATAL:").or_else(|| line.find("PANIC:"))?;
+        Some(line[at..].to_owned())
+    })
 }
 
 /// Starts the server. PostgreSQL accepts connections only when its data is consistent, which may
@@ -431,7 +384,13 @@ async fn start(
     tokio::pin!(starting);
     loop {
         tokio::select! {
-            started = &mut starting => return started,
+            started = &mut starting => {
+                return started.map_err(|error| Error::Past {
+                    reason: format!("the restored server does not start: {error}"),
+                    hint: "If this host lacks a library or memory, change settings with --set, \
+                           such as --set shared_preload_libraries= --set shared_buffers=1GB.",
+                });
+            }
             () = tokio::time::sleep(PAST_POLL) => {
                 feed(replaying(options, segment_bytes).unwrap_or(from))?;
             }
@@ -457,36 +416,25 @@ fn in_title(title: &[u8], segment_bytes: u64) -> Option<Lsn> {
     Some(Segment::parse(file, segment_bytes)?.begin(segment_bytes))
 }
 
-/// Where a server gets its WAL from meanwhile.
-pub(crate) struct Wal<'a, F> {
-    /// Gets the position that is replayed; returns whether no more WAL comes.
-    pub(crate) feed: F,
-    /// Whether all WAL was there before the server was started.
-    pub(crate) is_whole: bool,
-    /// `restore_command` of a server that is to get no more WAL.
-    pub(crate) end: &'a str,
-}
-
-/// Lets a running server replay to its target, if it has one, or to the end of the WAL. It is a server of
-/// its own then.
+/// Lets a running server replay to its last record. It is a server of its own then.
+///
+/// `feed` gets the position that is replayed, and returns whether no more WAL comes.
 pub(crate) async fn replay(
     options: ServerOptions,
-    has_target: bool,
-    mut wal: Wal<'_, impl FnMut(Lsn) -> Result<bool, Error>>,
+    mut feed: impl FnMut(Lsn) -> Result<bool, Error>,
     mut progress: impl FnMut(Lsn),
 ) -> Result<Past, Error> {
     let connect = || Admin::new(Arc::new(options.clone()));
     let mut admin = connect();
-    let mut all = false;
+    let mut stalled: Option<(Lsn, Instant)> = None;
     loop {
-        let state = admin.past_state().await?;
+        let state = admin.past_state().await.map_err(|error| ended(&options, error))?;
         progress(state.replayed);
         if state.ended {
-            let (replayed, last_commit) = (state.replayed, state.last_commit);
-            return Ok(Past { options, replayed, last_commit, all, lacks: None });
+            return Ok(Past { options, replayed: state.replayed, last_commit: state.last_commit });
         }
-        let is_fed = (wal.feed)(state.replayed)?;
-        let probe = admin.probe().await?;
+        let is_fed = feed(state.replayed)?;
+        let probe = admin.probe().await.map_err(|error| ended(&options, error))?;
         if probe.startup_wait.as_deref() == Some("RecoveryPause") {
             // The writer got more of a resource than this server has.
             let more = resources(&controldata::read(&options).await?);
@@ -494,44 +442,30 @@ pub(crate) async fn replay(
             set(&options, "", &more)?;
             control(&options, "restart").await?;
             admin = connect();
-        } else if !all && is_fed && probe.is_exhausted() {
-            // Not at the end that was known first: the target may be the next thing that came since.
-            if has_target && !wal.is_whole {
-                // The server may have looked for WAL just before the last of it arrived. After a
-                // restart it finds all WAL that exists.
-                wal.is_whole = true;
-                control(&options, "restart").await?;
-                admin = connect();
-                continue;
-            }
-            if has_target {
-                forget_target(&options, wal.end).await?;
-                // The restart has closed the connections.
-                admin = connect();
-            }
-            // The server may have reached its target just before.
-            all = !admin.past_state().await?.ended;
-            if all {
-                admin.end_past().await?;
+        } else if is_fed && probe.is_exhausted() {
+            let since = stalled.filter(|(at, _)| *at == state.replayed).map(|(_, since)| since);
+            let (at, since) = *stalled.insert((state.replayed, since.unwrap_or(Instant::now())));
+            if since.elapsed() > PAST_STALLED_MAX {
+                let log = options.log_file.display();
+                return Err(Error::Past {
+                    reason: format!("PostgreSQL does not replay the WAL after {at}: see {log}"),
+                    hint: "Restore to that position, or from a later backup.",
+                });
             }
         }
         tokio::time::sleep(PAST_POLL).await;
     }
 }
 
-/// PostgreSQL ends a server whose recovery is to end before its target was met.
-///
-/// Without a target the server would replay any further WAL, so it gets no more.
-async fn forget_target(options: &ServerOptions, restore_command: &str) -> Result<(), Error> {
-    let lines = [
-        ("recovery_target_time", ""),
-        ("recovery_target_xid", ""),
-        ("recovery_target_lsn", ""),
-        ("recovery_target_name", ""),
-        ("restore_command", restore_command),
-    ];
-    set(options, "", &lines)?;
-    control(options, "restart").await
+/// Replaces the error of a lost connection with the reason why the server ended, if it logged one.
+fn ended(options: &ServerOptions, error: Error) -> Error {
+    match fatal(options) {
+        Some(fatal) => Error::Past {
+            reason: format!("the server ended while it replayed WAL: {fatal}"),
+            hint: "Correct the cause, or choose an earlier moment, then try again.",
+        },
+        None => error,
+    }
 }
 
 #[cfg(test)]
@@ -539,21 +473,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_told_apart_by_how_they_are_written() {
-        let lsn = Lsn(0x16B_3748);
-        assert_eq!("0/16B3748".parse(), Ok(Target::Lsn(lsn)));
-        assert_eq!("730".parse(), Ok(Target::Xid(730)));
-        for time in ["2026-11-30 14:05:00.25+01", "yesterday 14:00", "Today", "2026-11-30"] {
-            assert_eq!(time.parse(), Ok(Target::Time(time.to_owned())));
+    fn an_operator_cannot_connect_a_restored_server_to_its_cluster() {
+        for (name, value) in [("shared_preload_libraries", ""), ("pg_cron.x", "it's")] {
+            assert!(check_override(name, value).is_ok(), "{name}");
         }
-        let name = "before-migration_2.0";
-        assert_eq!(name.parse(), Ok(Target::Name(name.to_owned())));
-        for odd in ["2026", "0/1", "now", "before Ida's \"fix\" – 2"] {
-            assert_eq!(format!("name:{odd}").parse(), Ok(Target::Name(odd.to_owned())));
+        for name in ["archive_mode", "recovery_target_time", "primary_conninfo", "a = 1 #", ""] {
+            assert!(check_override(name, "x").is_err(), "{name}");
         }
-        for wrong in ["", "now'; DROP TABLE t; --", "a\nb", "$(id)", "name:", "name:a\nb"] {
-            assert!(wrong.parse::<Target>().is_err(), "{wrong}");
-        }
+        assert!(check_override("work_mem", "1MB'\narchive_mode = 'on").is_err());
     }
 
     #[test]
@@ -600,25 +527,22 @@ mod tests {
         std::fs::create_dir(&options.data_dir).unwrap();
         let file = options.data_dir.join(SETTINGS);
         std::fs::write(&file, "archive_mode = 'on'\n").unwrap();
-        let target = Target::Name("it's".to_owned());
         let setup = Setup {
-            target: Some(&target),
+            last_record: Lsn(0x28),
             timeline: Some(TimelineId(7)),
             restore_command: "",
             retry: "1s",
             because: "A test.",
         };
-        let result = configure(&options, &setup, &[("max_connections", "300".to_owned())]);
+        let result = configure(&options, &setup, &[("max_connections", "300".to_owned()), ("a.b", "it's".into())]);
         // Root alone can give files to another user.
         result.unwrap();
         let text = std::fs::read_to_string(&file).unwrap();
         assert!(text.starts_with("archive_mode = 'on'\n\n# A test.\n"), "{text}");
         assert!(text.contains("\nrecovery_target_timeline = '7'\n"), "{text}");
         assert!(text.contains("\nmax_logical_replication_workers = '0'\n"), "{text}");
-        assert!(
-            text.ends_with("max_connections = '300'\nrecovery_target_name = 'it''s'\n"),
-            "{text}"
-        );
+        assert!(text.contains("\nmax_connections = '300'\na.b = 'it''s'\n"), "{text}");
+        assert!(text.ends_with("inclusive = 'on'\nrecovery_target_lsn = '0/28'\n"), "{text}");
         assert!(options.data_dir.join("standby.signal").exists());
     }
 }

@@ -54,7 +54,7 @@ pub async fn seal(node: &ServerOptions) -> Result<TimelineId, Error> {
         let reason = format!("the restored server is in the state \"{}\"", control.state);
         return Err(Error::Past { reason, hint: "Restore again." });
     }
-    check_tablespaces(&restored)?;
+    check_tablespaces(node)?;
     // The restored file has the settings of a server without a cluster.
     let own = node.data_dir.join(SETTINGS);
     let settings = match read(&own) {
@@ -70,12 +70,10 @@ pub async fn seal(node: &ServerOptions) -> Result<TimelineId, Error> {
     Ok(control.timeline)
 }
 
-/// Rejects a database with tablespaces: its restored ones lie in [`directory`], which is removed.
-///
-/// # Errors
-/// [`Error::Past`].
-pub fn check_tablespaces(options: &ServerOptions) -> Result<(), Error> {
-    match tablespaces::unknown(&options.data_dir, |_| false) {
+/// Rejects a restored database with a tablespace in [`directory`], which is removed.
+fn check_tablespaces(node: &ServerOptions) -> Result<(), Error> {
+    let dir = directory(node);
+    match tablespaces::links(&server(node).data_dir).into_iter().find(|at| at.starts_with(&dir)) {
         None => Ok(()),
         Some(place) => Err(Error::Past {
             reason: format!("the data directory has a tablespace in {}", place.display()),

@@ -86,7 +86,7 @@ pub(crate) fn within(options: &ServerOptions, sources: Vec<Tablespace>) -> Vec<P
 
 /// The place that `CREATE TABLESPACE` named. The source's directory may be that of a copy within
 /// it.
-fn base(place: &Path) -> &Path {
+pub fn base(place: &Path) -> &Path {
     if is_named(place, COPY) { place.parent().unwrap_or(place) } else { place }
 }
 
@@ -224,17 +224,9 @@ fn entries(place: &Path, prefix: &str) -> Vec<PathBuf> {
 }
 
 /// The places of a data directory's tablespaces.
-fn links(data_dir: &Path) -> Vec<PathBuf> {
+pub(crate) fn links(data_dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(data_dir.join("pg_tblspc")).into_iter().flatten().flatten();
     entries.filter_map(|entry| fs::read_link(entry.path()).ok()).collect()
-}
-
-/// The place of a tablespace of a data directory whose OID is not `known`.
-pub(crate) fn unknown(data_dir: &Path, known: impl Fn(&str) -> bool) -> Option<PathBuf> {
-    let entries = fs::read_dir(data_dir.join("pg_tblspc")).into_iter().flatten().flatten();
-    let mut unknown =
-        entries.filter(|entry| entry.file_name().to_str().is_some_and(|oid| !known(oid)));
-    unknown.find_map(|entry| fs::read_link(entry.path()).ok())
 }
 
 async fn remove_all(options: &ServerOptions, places: Vec<PathBuf>) {

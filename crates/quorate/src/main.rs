@@ -92,7 +92,7 @@ async fn dispatch(cli: Cli) -> anyhow::Result<()> {
     let global = &cli.global;
     match cli.command {
         Command::Demo(args) => cli::demo::demo(global, args).await,
-        Command::Init(args) => cli::cluster::init(global, args).await,
+        Command::Init(args) => cli::cluster::init(global, *args).await,
         Command::Join(args) => cli::cluster::join(global, args).await,
         Command::Run => cli::run::run(global).await,
         Command::Status { watch } => cli::show::status(global, watch).await,

@@ -5,18 +5,19 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_backup::Store;
+use quorate_backup::{Follow, PlanError, Request, Store, Survey};
 use quorate_core::backup::drill::Findings;
-use quorate_core::backup::{Listing, RecoveryTarget, chain, choose_backup};
+use quorate_core::backup::chain;
 use quorate_core::drill::Restored;
 use quorate_core::human_readable::{bytes, seconds};
-use quorate_core::{Lsn, Moment, observed, validation};
+use quorate_core::{Lsn, Moment, TimelineId, observed, validation};
 use quorate_link::clock;
-use quorate_postgres::{Admin, Past, ServerOptions};
+use quorate_postgres::{Admin, Past, SPARE_MEMORY, ServerOptions};
+use quorate_wal::Goal;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::restore::{Restore, Stage, explain};
+use super::restore::{Failed, Restore, Stage, explain};
 use super::{Canary, apart, store};
 use crate::limits::{
     ARCHIVE_ANSWER_WAIT, ARCHIVE_RETRY, CANARY_ARCHIVED_WAIT, CANARY_LOOK, RESTORE_ABORT_LOOK,
@@ -62,9 +63,9 @@ impl RestoreDrill {
     /// # Errors
     /// The step that failed, and what to do.
     pub async fn run(&self) -> Result<Findings, String> {
-        let (store, listing, lag) = self.unless_aborted(self.archived()).await?;
+        let (store, survey, lag) = self.unless_aborted(self.archived()).await?;
         (self.note)(format!("the test row reached the archive {} after the commit", seconds(lag)));
-        let (past, restored) = self.restore(store, listing).await?;
+        let (past, restored) = self.restore(store, survey).await?;
         let restored = Restored { archive_lag_ms: lag.as_millis() as u64, ..restored };
         self.unless_aborted(self.check(past, restored)).await
     }
@@ -84,21 +85,27 @@ impl RestoreDrill {
 
     /// Waits until the writer has archived the canary's WAL, and until this node finds it there.
     /// Returns the time that the writer took.
-    async fn archived(&self) -> Result<(Arc<dyn Store>, Listing, Duration), String> {
+    async fn archived(&self) -> Result<(Arc<dyn Store>, Survey, Duration), String> {
         let began = clock::now();
         let every = self.node.parts.consensus.state().document().archive.every_ms;
         let wait = CANARY_ARCHIVED_WAIT + Duration::from_millis(every);
         let look = async {
-            while self.archived_up_to() < Some(self.canary.end) {
-                sleep(CANARY_LOOK).await;
-            }
+            let timeline = loop {
+                match self.archived_up_to() {
+                    Some((timeline, end)) if end >= self.canary.end => break timeline,
+                    _ => sleep(CANARY_LOOK).await,
+                }
+            };
             let lag = clock::now().since(began);
             let store = store(&self.node).await?;
             loop {
                 let read = Arc::clone(&store);
-                let listing = apart(move || quorate_backup::listing(&*read)).await?;
-                if listing.wal.newest(listing.lineage.timeline) >= Some(self.canary.end) {
-                    return Ok((store, listing, lag));
+                let survey = apart(move || {
+                    quorate_backup::survey(&*read)?.following(&*read, Follow::Cluster(timeline))
+                });
+                let survey = survey.await?;
+                if survey.listing.wal.newest(timeline) >= Some(self.canary.end) {
+                    return Ok((store, survey, lag));
                 }
                 sleep(ARCHIVE_RETRY).await;
             }
@@ -111,33 +118,43 @@ impl RestoreDrill {
         })
     }
 
-    fn archived_up_to(&self) -> Option<Lsn> {
-        self.node.with_view(|view| Some(observed::writer_word(view)?.archived.as_ref()?.end))
+    fn archived_up_to(&self) -> Option<(TimelineId, Lsn)> {
+        self.node.with_view(|view| {
+            let archived = observed::writer_word(view)?.archived.as_ref()?;
+            Some((archived.timeline, archived.end))
+        })
     }
 
+    /// Restores the newest backup. Unlike `quorate restore` it tries no other one: the drill must
+    /// report the damage.
     async fn restore(
         &self,
         store: Arc<dyn Store>,
-        listing: Listing,
+        survey: Survey,
     ) -> Result<(Past, Restored), String> {
         let (options, into) = home(&self.node)?;
-        let backup = choose_backup(&listing, &RecoveryTarget::End)?.clone();
-        let size = chain(&listing, &backup).into_iter().flatten().map(|backup| backup.bytes).sum();
-        if let Some(database) = &self.node.parts.database {
-            let known = |oid: &str| backup.tablespaces.contains_key(oid);
-            let system = listing.record.system_id;
-            quorate_postgres::check_beside(&database.options, system, known)
-                .await
-                .map_err(explain)?;
-        }
+        (self.note)("reading the WAL after the newest backup".to_owned());
+        let (began, read) = (clock::now(), Arc::clone(&store));
+        let planned = async {
+            let request = Request { goal: Goal::End, backup: None };
+            apart(move || match quorate_backup::plan(&*read, &survey, &request, &|_| {}) {
+                Ok(plan) => Ok(Ok((plan, survey.listing))),
+                Err(PlanError::Refused(why)) => Ok(Err(why)),
+                Err(PlanError::Archive(error)) => Err(error),
+            })
+            .await?
+        };
+        let (plan, listing) = self.unless_aborted(planned).await?;
+        let (backup, from) = (&plan.backup, plan.backup.from);
+        let size = chain(&listing, backup).into_iter().flatten().map(|backup| backup.bytes).sum();
         clear_drill(&self.node).await?;
-        let room = quorate_backup::room_to_unpack(&listing, &backup);
+        let room = quorate_backup::room_to_unpack(&listing, backup);
         quorate_postgres::begin_restore(&options, &into, room).map_err(explain)?;
         (self.note)(format!("unpacking backup {}: {}", backup.id, bytes(size)));
-        let (began, from) = (clock::now(), backup.from);
-        let (target, timeline, is_beside_node) = (None, None, true);
-        let restore = Restore { store, listing, backup, options, target, timeline, is_beside_node };
-        let mut running = std::pin::pin!(restore.run(self.progress()));
+        let settings = SPARE_MEMORY.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let (timeline, tablespaces) = (None, Default::default());
+        let restore = Restore { store, listing, plan, options, timeline, settings, tablespaces };
+        let mut running = std::pin::pin!(async { restore.run(self.progress()).await.map_err(Failed::text) });
         let past = self.unless_aborted(&mut running).await;
         if past.is_err() && *self.aborted.borrow() {
             // The restore's thread ends when its files are gone.

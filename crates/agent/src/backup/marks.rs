@@ -1,15 +1,16 @@
 //! Marks that the writer puts into its WAL for restores: a drill's canary, and restore points.
 
+use quorate_backup::RestorePoint;
 use quorate_core::state::Change;
 use quorate_core::{Because, Lsn};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::restore::explain;
-use super::{Place, flush};
+use super::{Place, asked, flush};
 use crate::database::Database;
 use crate::limits::CANARY_WAIT;
-use crate::node::Node;
+use crate::node::{Node, wall_millis};
 use crate::slots::record;
 
 /// A committed change of Quorate's own row. A restore of the whole archive must have it.
@@ -42,11 +43,17 @@ pub async fn canary(node: &Node) -> Result<Canary, String> {
 /// The failure and a remedy.
 pub async fn restore_point(node: &Node, name: &str) -> Result<Lsn, String> {
     format!("name:{name}").parse::<quorate_postgres::Target>()?;
-    Place::of(node)?;
+    let place = Place::of(node)?;
+    let reign = || node.parts.consensus.state().authority.reign().map(|reign| reign.timeline);
+    let (timeline, made) = (reign(), wall_millis());
     let at = writer(node)?.admin.restore_point(name).await.map_err(explain)?;
     // PostgreSQL flushes a restore point only with the next commit.
     canary(node).await?;
     flush(node).await?;
+    let timeline = timeline.filter(|_| reign() == timeline);
+    let timeline = timeline.ok_or("the writer changed meanwhile: try again")?;
+    let point = RestorePoint { name: name.to_owned(), timeline, position: at, at: made };
+    asked(node, move || quorate_backup::record_point(&*place.open()?, &point)).await?;
     let because = Because::new("backup", format!("the restore point {name:?} is at {at}"));
     record(node, Change::Note { kind: "restore-point".to_owned(), because }).await;
     Ok(at)

@@ -1,13 +1,15 @@
-//! Runs a restored server: unpacks a backup, and replays the archive's WAL up to a target.
+//! Runs a restored server: unpacks a backup, and replays the archive's WAL as a plan says.
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_backup::{Feeder, Store, Unpack};
-use quorate_core::backup::{BackupRecord, Listing};
+use quorate_backup::{Feeder, Plan, Store, StoreError, Unpack};
+use quorate_core::backup::Listing;
 use quorate_core::{Lsn, TimelineId};
 use quorate_link::clock;
-use quorate_postgres::{Past, ServerOptions, Target};
+use quorate_postgres::{Past, ServerOptions};
 
 use super::{Failure, apart};
 
@@ -18,16 +20,55 @@ pub struct Restore {
     pub store: Arc<dyn Store>,
     /// The archive's contents. Replay follows their history.
     pub listing: Listing,
-    /// The backup to begin with.
-    pub backup: BackupRecord,
+    /// The backup to begin with, and the end of replay.
+    pub plan: Plan,
     /// The server, whose directories exist and are empty.
     pub options: ServerOptions,
-    /// Where replay ends; `None`: at the end of the archive.
-    pub target: Option<Target>,
     /// The timeline that the server begins at the end; `None`: the next one.
     pub timeline: Option<TimelineId>,
-    /// Whether a node's server runs on this host, and needs the memory.
-    pub is_beside_node: bool,
+    /// Settings that differ from the backup's. Later ones prevail.
+    pub settings: Vec<(String, String)>,
+    /// Directories for tablespaces, by OID. Other tablespaces lie beside the data directory.
+    pub tablespaces: BTreeMap<String, PathBuf>,
+}
+
+/// Why a restore failed. Each text has the failure and a remedy.
+#[derive(Debug)]
+pub enum Failed {
+    /// A file of the backup is damaged or missing, so another backup may work.
+    Backup {
+        /// The failure alone.
+        cause: String,
+        /// The same with a remedy.
+        text: String,
+    },
+    /// Any other failure.
+    Other(String),
+}
+
+impl<T: Into<String>> From<T> for Failed {
+    fn from(failure: T) -> Self {
+        Self::Other(failure.into())
+    }
+}
+
+impl Failed {
+    /// The failure and a remedy.
+    pub fn text(self) -> String {
+        match self {
+            Self::Backup { text, .. } | Self::Other(text) => text,
+        }
+    }
+
+    fn unpacking(error: quorate_backup::Error) -> Self {
+        use quorate_backup::Error::{Damaged, Store};
+        match error {
+            Damaged { .. } | Store(StoreError::NotFound { .. }) => {
+                Self::Backup { cause: causes(&error), text: Failure::from(error).text }
+            }
+            other => Failure::from(other).into(),
+        }
+    }
 }
 
 /// The progress of a restore.
@@ -37,7 +78,7 @@ pub enum Stage {
     Copying(u64, u64),
     /// The backup is unpacked, after this time.
     Copied(Duration),
-    /// The position that is replayed, and the bytes of WAL from there to the end of the archive.
+    /// The position that is replayed, and the bytes of WAL that remain.
     Replaying(Lsn, u64),
 }
 
@@ -46,49 +87,58 @@ impl Restore {
     /// restored server outlives this process. Returns the server, and the time that unpacking took.
     ///
     /// # Errors
-    /// The failure and a remedy.
+    /// [`Failed`].
     pub async fn run(
         self,
         report: impl FnMut(Stage) + Send + 'static,
-    ) -> Result<(Past, Duration), String> {
+    ) -> Result<(Past, Duration), Failed> {
         apart(move || Ok(self.blocking(report))).await?
     }
 
-    fn blocking(self, mut report: impl FnMut(Stage)) -> Result<(Past, Duration), String> {
-        let Self { store, listing, backup, options, target, timeline, is_beside_node } = self;
-        let began = clock::now();
+    fn blocking(self, mut report: impl FnMut(Stage)) -> Result<(Past, Duration), Failed> {
+        let Self { store, listing, plan, options, timeline, settings, tablespaces: mapped } = self;
+        let (began, backup) = (clock::now(), &plan.backup);
         let owner = options.run_as.as_ref().map(|user| (user.uid, user.gid));
         let tablespaces = options.data_dir.with_file_name("tablespaces");
         let (data, bin_dir) = (options.data_dir.clone(), options.install.bin_dir.clone());
-        let into = Unpack { data, tablespaces, owner, bin_dir };
+        let into = Unpack { data, tablespaces, mapped, owner, bin_dir };
         let copying = |done, total| report(Stage::Copying(done, total));
-        quorate_backup::unpack(&*store, &listing, &backup, &into, copying)
-            .map_err(Failure::from)?;
+        quorate_backup::unpack(&*store, &listing, backup, &into, copying)
+            .map_err(Failed::unpacking)?;
+        for oid in plan.tablespaces.keys().filter(|oid| !backup.tablespaces.contains_key(*oid)) {
+            into.link(oid).map_err(Failure::from)?;
+        }
         let copied = clock::now().since(began);
         report(Stage::Copied(copied));
         let (wal, lineage) = (options.data_dir.join("pg_wal"), listing.lineage.clone());
         let feeder = Feeder::new(store, &listing, lineage, backup.from, wal, owner);
-        let mut feeder = feeder.map_err(Failure::from)?;
+        let mut feeder = feeder.map_err(Failure::from)?.for_plan(&plan);
         if let Some(timeline) = timeline {
             quorate_postgres::reserve_timelines(&options, timeline).map_err(explain)?;
-        }
-        if is_beside_node {
-            quorate_postgres::spare_memory(&options).map_err(explain)?;
         }
         let feed = |replayed: Lsn| match feeder.place(replayed) {
             Ok(placed) => Ok(placed.all),
             Err(e) => Err(quorate_postgres::Error::Past { reason: causes(&e), hint: e.hint() }),
         };
-        let timeline = listing.lineage.timeline;
-        let end = listing.wal.newest(timeline).unwrap_or_default();
-        let replaying = |at: Lsn| report(Stage::Replaying(at, end.bytes_since(at)));
-        let (options, target, from) = (&options, target.as_ref(), backup.from);
-        let restore = quorate_postgres::Restore { options, target, timeline, from };
+        let replaying = |at: Lsn| report(Stage::Replaying(at, plan.stop.end.bytes_since(at)));
+        let restore = quorate_postgres::Restore {
+            options: &options,
+            last_record: plan.stop.record,
+            settings: &settings,
+            timeline: listing.lineage.timeline,
+            from: backup.from,
+        };
         // The feeder blocks for as long as the archive does.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|e| format!("cannot start the restore: {e}"))?;
         let past = runtime.block_on(quorate_postgres::restore(&restore, feed, replaying));
-        Ok((past.map_err(explain)?, copied))
+        let past = past.map_err(explain)?;
+        if past.replayed != plan.stop.end {
+            let _ = quorate_postgres::kill_leftovers(&options);
+            let (is, planned, log) = (past.replayed, plan.stop.end, options.log_file.display());
+            return Err(format!("PostgreSQL ended replay at {is}, not at {planned}: see {log}").into());
+        }
+        Ok((past, copied))
     }
 }
 

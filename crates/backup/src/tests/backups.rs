@@ -102,6 +102,7 @@ impl Backup {
         };
         let dir = world.dir.path();
         let into = Unpack {
+            mapped: Default::default(),
             data: dir.join("data"),
             tablespaces: dir.join("spaces"),
             owner: None,

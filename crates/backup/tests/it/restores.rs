@@ -249,7 +249,8 @@ async fn a_standby_is_copied_and_restored_while_clients_write() {
     let home = owned(&it.writer, it.root.path().join("restored"));
     let (data, owner) = (home.join("data"), owner(&it.writer));
     let bin_dir = it.writer.options.install.bin_dir.clone();
-    let into = Unpack { data: data.clone(), tablespaces: home.join("tablespaces"), owner, bin_dir };
+    let (tablespaces, mapped) = (home.join("tablespaces"), Default::default());
+    let into = Unpack { data: data.clone(), tablespaces, mapped, owner, bin_dir };
     let began = Instant::now();
     unpack(&*it.store, &list, &backup, &into, |_, _| {}).unwrap();
     report("restore", began);

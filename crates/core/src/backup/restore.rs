@@ -18,8 +18,6 @@ pub enum RecoveryTarget {
     Time(WallMillis),
     /// The WAL before this position.
     Position(Lsn),
-    /// A transaction or a restore point, whose position is unknown until replay reaches it.
-    Searched,
 }
 
 /// Moments that can be restored, one stretch after the other.
@@ -46,9 +44,11 @@ pub struct Span {
 
 /// A backup that can be restored, and how far the WAL leads from there.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Usable<'a> {
-    pub(super) record: &'a BackupRecord,
-    pub(super) until: Lsn,
+pub struct Usable<'a> {
+    /// The backup.
+    pub record: &'a BackupRecord,
+    /// The end of the WAL that follows it without a gap.
+    pub until: Lsn,
 }
 
 /// A backup and those that it needs, the full one first; `None` when one of them is missing.
@@ -65,7 +65,7 @@ pub fn chain<'a>(listing: &'a Listing, backup: &'a BackupRecord) -> Option<Vec<&
 }
 
 /// The backups that can be restored along the listing's history, by their ends.
-pub(super) fn usable(listing: &Listing) -> Vec<Usable<'_>> {
+pub fn usable(listing: &Listing) -> Vec<Usable<'_>> {
     let runs = listing.wal.runs(&listing.lineage);
     let until = |backup: &BackupRecord| {
         let run = runs.iter().find(|(begin, end)| (*begin..*end).contains(&backup.from))?;
@@ -119,11 +119,6 @@ pub fn choose_backup<'a>(
     };
     match target {
         RecoveryTarget::End => Ok(last.record),
-        RecoveryTarget::Searched => {
-            // Replay cannot go back, so the oldest one that leads to the present is the safe choice.
-            let oldest = usable.iter().find(|b| b.until == last.until).unwrap_or(last);
-            Ok(oldest.record)
-        }
         RecoveryTarget::Position(at) => {
             let before = usable.iter().rfind(|b| b.record.to <= *at);
             let Some(Usable { record, until }) = before else {

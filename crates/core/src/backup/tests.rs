@@ -242,7 +242,6 @@ fn the_last_backup_before_a_moment_is_chosen() {
     let chosen = |target| choose_backup(&listing, &target).map(|b| b.id);
     let ended = |n: usize| listing.backups[n].ended;
     assert_eq!(chosen(RecoveryTarget::End), Ok(names[2]));
-    assert_eq!(chosen(RecoveryTarget::Searched), Ok(names[0]));
     assert_eq!(chosen(RecoveryTarget::Time(ended(1) + 6000)), Ok(names[1]));
     assert_eq!(chosen(RecoveryTarget::Time(ended(1) + 1000)), Ok(names[0]), "clocks differ");
     assert_eq!(chosen(RecoveryTarget::Time(ended(0) + 1000)), Ok(names[0]), "there is no other");

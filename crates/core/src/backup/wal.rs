@@ -75,6 +75,14 @@ impl Lineage {
         timeline == self.timeline
             || self.forks.iter().any(|(ancestor, end)| *ancestor == timeline && lsn <= *end)
     }
+
+    /// The position up to which two histories have the same WAL.
+    pub fn shared_until(&self, other: &Self) -> Lsn {
+        let ends = |of: &Self| of.forks.iter().copied().chain([(of.timeline, Lsn(u64::MAX))]).collect();
+        let (ours, theirs): (BTreeMap<_, _>, BTreeMap<_, _>) = (ends(self), ends(other));
+        let shared = |(timeline, end): (TimelineId, Lsn)| Some(end.min(*theirs.get(&timeline)?));
+        ours.into_iter().filter_map(shared).max().unwrap_or_default()
+    }
 }
 
 impl Wal {
@@ -155,6 +163,16 @@ impl Wal {
         let end = stored.pieces.iter().map(|(_, to)| u64::from(*to)).max().unwrap_or(0);
         let end = if stored.is_whole { self.segment_bytes } else { end };
         Some(Lsn(segment.begin(self.segment_bytes).0.saturating_add(end)))
+    }
+
+    /// The end of the newest WAL along a history, whatever is missing before it.
+    pub fn end(&self, lineage: &Lineage) -> Option<Lsn> {
+        self.runs(lineage).last().map(|(_, end)| *end)
+    }
+
+    /// The timelines that have any WAL here.
+    pub fn timelines(&self) -> BTreeSet<TimelineId> {
+        self.segments.keys().map(|segment| segment.timeline).collect()
     }
 
     /// The newest timeline that has any WAL here.
@@ -262,6 +280,17 @@ mod tests {
         assert_eq!(until(objects(), &lineage(1, &[]), 0), 3 * MB + 10);
         // WAL that an ancestor wrote after the fork is on no history.
         assert_eq!(until(whole(1, 0..9), &now, 0), 3 * MB);
+    }
+
+    #[test]
+    fn histories_share_the_wal_before_their_first_difference() {
+        let given_up = lineage(3, &[(1, 10), (2, 50)]);
+        // Restored to position 30 along timeline 3, which had not begun there.
+        let restored = lineage(14, &[(1, 10), (2, 30), (3, 30), (13, 35)]);
+        assert_eq!(given_up.shared_until(&restored), Lsn(30));
+        assert_eq!(restored.shared_until(&given_up), Lsn(30));
+        assert_eq!(given_up.shared_until(&lineage(2, &[(1, 10)])), Lsn(50));
+        assert_eq!(given_up.shared_until(&given_up), Lsn(u64::MAX));
     }
 
     #[test]

@@ -44,6 +44,29 @@ impl Admin {
         need(&row, 0, "a restore point's position")
     }
 
+    /// Removes the former cluster's term from a restored server. A new cluster counts from 1.
+    ///
+    /// # Errors
+    /// [`Error::Connect`], [`Error::Sql`].
+    pub async fn forget_term(&self) -> Result<(), Error> {
+        // A writer recreates the table, and even its database, if they are missing.
+        let sql = "BEGIN READ WRITE; DO $$ BEGIN IF to_regclass('quorate.term') IS NOT NULL THEN \
+                   DELETE FROM quorate.term; END IF; END $$; COMMIT";
+        self.superuser().await.ask("remove the former cluster's term", sql).await.map(drop)
+    }
+
+    /// Sets the password of a restored server's first superuser, and returns that role's name.
+    ///
+    /// # Errors
+    /// [`Error::Connect`], [`Error::Sql`].
+    pub async fn set_superuser_password(&self, verifier: &str) -> Result<String, Error> {
+        let sql = format!(
+            "BEGIN READ WRITE; ALTER ROLE CURRENT_USER PASSWORD {}; SELECT current_user; COMMIT",
+            literal(verifier)
+        );
+        need(&self.superuser().await.row("set the superuser's password", &sql).await?, 0, "a role")
+    }
+
     /// Checks all tables and B-tree indexes of a restored server with `pg_amcheck`. Installs the
     /// extension `amcheck` into its databases.
     ///

@@ -3,8 +3,7 @@
 use quorate_core::Lsn;
 
 use super::{Admin, field, is_true, literal, need};
-use crate::Error;
-use crate::recovery::Target;
+use crate::{Error, Target};
 
 /// Where a standby is, seen from a moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,8 +16,8 @@ pub(crate) struct PastSpan {
     pub(crate) size: u64,
     /// When the last transaction that it shows committed.
     pub(crate) last_commit: Option<String>,
-    /// The moment's time, without a doubt about its zone.
-    pub(crate) time: Option<String>,
+    /// The moment's time, in microseconds since 1970.
+    pub(crate) time: Option<i64>,
     /// It shows more than there was at that moment.
     pub(crate) passed: bool,
     /// The moment is behind the WAL that it has.
@@ -51,7 +50,8 @@ impl Admin {
     pub(crate) async fn past_span(&self, target: &Target) -> Result<PastSpan, Error> {
         let seen = match target {
             Target::Time(text) => format!(
-                "SELECT t::text, t <= pg_last_xact_replay_timestamp(), t > now() \
+                "SELECT CASE WHEN isfinite(t) THEN (extract(epoch FROM t) * 1000000)::bigint END, \
+                 t <= pg_last_xact_replay_timestamp(), t > now() \
                  FROM (SELECT {}::timestamptz) AS v(t)",
                 literal(text)
             ),
@@ -98,14 +98,6 @@ impl Admin {
             to_come: is_true(&row, 5),
             size: need(&row, 6, "the size of the databases")?,
         })
-    }
-
-    /// Ends the replay of a copy of a standby.
-    ///
-    /// # Errors
-    /// [`Error::Connect`], [`Error::Sql`].
-    pub(crate) async fn end_past(&self) -> Result<(), Error> {
-        self.slow.ask("end replay", "SELECT pg_promote(false)").await.map(drop)
     }
 
     /// How far this copy of a standby is.

@@ -499,20 +499,69 @@ async fn a_copy_of_a_delayed_standby_has_its_own_tablespaces() {
     let b = copy_of(&a, root.path(), "b").await;
     b.sql("SELECT pg_wal_replay_pause()").await;
     a.sql("INSERT INTO u VALUES (2)").await;
+    let later = root.path().join("later");
+    std::fs::create_dir(&later).unwrap();
+    let owner = a.options.run_as.as_ref();
+    std::os::unix::fs::chown(&later, owner.map(|user| user.uid), None).unwrap();
+    a.sql(&format!("CREATE TABLESPACE later LOCATION '{}'", later.display())).await;
+    a.sql("CREATE TABLE v TABLESPACE later AS SELECT 1 AS i").await;
     let then = a.admin.current_flush_lsn().await.unwrap();
     a.sql("INSERT INTO u VALUES (3)").await;
     wait_flushed(&b, a.admin.current_flush_lsn().await.unwrap()).await;
 
     let into = root.path().join("past");
     let past = roll_forward(&b.options, &into, &Target::Lsn(then), None, |_| {}).await.unwrap();
-    let past = node_without_data(past.options);
+    let past = node_without_data(past.past.options);
     assert_eq!(past.sql("SELECT count(*) FROM u").await, "2");
+    let place = "SELECT pg_tablespace_location(oid) FROM pg_tablespace WHERE spcname = 'later'";
+    assert!(Path::new(&past.sql(place).await).starts_with(&into), "the writer uses the original");
+    assert_eq!(past.sql("SELECT count(*) FROM v").await, "1");
     assert!(into.join("tablespaces/0").read_dir().unwrap().next().is_some());
     let pid = std::fs::read_to_string(into.join("data/postmaster.pid")).unwrap();
     signal(pid.lines().next().unwrap().parse().unwrap(), rustix::process::Signal::QUIT);
+    assert_eq!(b.sql("SELECT count(*) FROM u").await, "1");
+    for node in [&a, &b] {
+        node.stop().await;
+    }
+}
+
+/// PostgreSQL's own target would stop before the drop's commit, after the files are gone.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_of_a_delayed_standby_has_a_dropped_database_or_is_refused() {
+    let root = directory();
+    let a = node(root.path(), "a").await;
+    a.start().await;
+    a.promote(2).await;
+    a.sql("CREATE DATABASE shop").await;
+    let b = copy_of(&a, root.path(), "b").await;
+    b.sql("SELECT pg_wal_replay_pause()").await;
+    a.sql("CREATE TABLE t ()").await;
+    let before = Target::Time(a.sql("SELECT clock_timestamp()").await);
+    a.sql("DROP DATABASE shop").await;
+    wait_flushed(&b, a.admin.current_flush_lsn().await.unwrap()).await;
+    let into = root.path().join("past");
+    let roll = async |target| roll_forward(&b.options, &into, target, None, |_| {}).await;
+    let misspelt = Target::Name("nowhere".to_owned());
+    let refused = roll(&misspelt).await.unwrap_err().to_string();
+    assert!(refused.contains("has no restore point nowhere. Its last moment is"), "{refused}");
+    let past = node_without_data(roll(&before).await.unwrap().past.options);
+    assert_eq!(past.sql("SELECT datconnlimit FROM pg_database WHERE datname = 'shop'").await, "-1");
+    quorate_postgres::discard_restore(&past.options, &into).await.unwrap();
+
+    // A standby with a delay holds back only the drop's commit.
+    b.sql("ALTER SYSTEM SET recovery_min_apply_delay = '1h'").await;
+    a.sql("CREATE DATABASE other").await;
     b.sql("SELECT pg_wal_replay_resume()").await;
-    let replayed = || async { (b.sql("SELECT count(*) FROM u").await == "3").then_some(()) };
-    until("the standby to go on", replayed).await;
+    let sql = "SELECT string_agg(datconnlimit::text, '') FROM pg_database WHERE datname = 'other'";
+    let limit_is = async |limit| (b.sql(&format!("SELECT ({sql}) = '{limit}' IS TRUE")).await == "t");
+    until("the standby to have it", || async { limit_is(-1).await.then_some(()) }).await;
+    b.sql("SELECT pg_reload_conf()").await;
+    let before = Target::Time(a.sql("SELECT clock_timestamp() FROM pg_sleep(0.2)").await);
+    a.sql("DROP DATABASE other").await;
+    until("the standby to lose it", || async { limit_is(-2).await.then_some(()) }).await;
+    wait_flushed(&b, a.admin.current_flush_lsn().await.unwrap()).await;
+    let refused = roll_forward(&b.options, &into, &before, None, |_| {}).await.unwrap_err();
+    assert!(refused.to_string().contains("has replayed the part of a DROP DATABASE"), "{refused}");
     for node in [&a, &b] {
         node.stop().await;
     }

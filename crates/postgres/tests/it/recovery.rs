@@ -1,4 +1,4 @@
-//! Restored backups: they get their WAL while they replay, up to a target or to its end.
+//! Restored backups: they get their WAL while they replay, up to a record.
 
 use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt;
@@ -7,7 +7,7 @@ use std::process::Command;
 
 use quorate_core::{Lsn, TimelineId};
 use quorate_postgres::{
-    Error, Past, Restore, ServerOptions, Target, begin_restore, home, read_control_data, restore,
+    Error, Past, Restore, ServerOptions, begin_restore, home, read_control_data, restore,
 };
 
 use crate::harness::{Node, directory, node, node_without_data};
@@ -47,9 +47,10 @@ fn feed(from: &ServerOptions, to: &ServerOptions, segments: usize) -> Result<boo
     Ok(all.len() <= segments)
 }
 
-async fn run(of: &Node, options: &ServerOptions, target: Option<&Target>) -> Past {
+async fn run(of: &Node, options: &ServerOptions, last_record: Lsn) -> Past {
     let from = read_control_data(options).await.unwrap().redo;
-    let setup = Restore { options, target, timeline: TimelineId(7), from };
+    let settings = &[("work_mem".to_owned(), "17MB".to_owned())];
+    let setup = Restore { options, last_record, settings, timeline: TimelineId(7), from };
     // One more with each look.
     let mut segments = 0;
     let feed = |_: Lsn| {
@@ -63,31 +64,25 @@ async fn run(of: &Node, options: &ServerOptions, target: Option<&Target>) -> Pas
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_backup_ends_at_its_target_or_with_its_wal() {
+async fn a_restored_backup_ends_with_its_last_record() {
     let root = directory();
     let a = node(root.path(), "a").await;
     a.start().await;
     a.promote(7).await;
     a.sql("CREATE TABLE t AS SELECT 1 AS i").await;
-    let copies = ["point", "end", "missed"].map(|name| copy(&a, &root.path().join(name)));
+    let options = copy(&a, &root.path().join("look"));
     // Several segments, so that it waits for some of them.
     for _ in 0..3 {
         a.sql("INSERT INTO t SELECT 2; SELECT pg_switch_wal()").await;
     }
-    a.sql("SELECT pg_create_restore_point('before-the-mistake')").await;
+    a.sql("INSERT INTO t SELECT 3").await;
+    let last_record = a.sql("SELECT pg_current_wal_insert_lsn()").await.parse().unwrap();
+    a.sql("SELECT pg_create_restore_point('the last record')").await;
     a.sql("DELETE FROM t WHERE i = 1; SELECT pg_switch_wal()").await;
-    let rows = "SELECT string_agg(i::text, ',' ORDER BY i) FROM t";
-    let point = Target::Name("before-the-mistake".to_owned());
-    let nowhere = Target::Name("nowhere".to_owned());
-    let targets =
-        [(Some(&point), "1,2,2,2", false), (None, "2,2,2", true), (Some(&nowhere), "2,2,2", true)];
-    for (options, (target, expected, all)) in copies.iter().zip(targets) {
-        let past = run(&a, options, target).await;
-        assert_eq!(past.all, all, "{target:?}");
-        let server = node_without_data(past.options);
-        assert_eq!(server.sql(rows).await, expected, "{target:?}");
-        let refused = server.try_sql("DELETE FROM t").await.unwrap_err();
-        assert_eq!(refused.code().unwrap().code(), "25006");
-        quorate_postgres::kill_leftovers(options).unwrap();
-    }
+    let server = node_without_data(run(&a, &options, last_record).await.options);
+    assert_eq!(server.sql("SELECT string_agg(i::text, ',' ORDER BY i) FROM t").await, "1,2,2,2,3");
+    assert_eq!(server.sql("SHOW work_mem").await, "17MB");
+    let refused = server.try_sql("DELETE FROM t").await.unwrap_err();
+    assert_eq!(refused.code().unwrap().code(), "25006");
+    quorate_postgres::kill_leftovers(&options).unwrap();
 }

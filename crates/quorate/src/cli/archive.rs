@@ -4,12 +4,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
-use quorate_backup::{Access, ENV_FILE, Error, Store};
-use quorate_core::Lsn;
-use quorate_core::backup::{Listing, location};
+use anyhow::{Context, Result, bail};
+use quorate_agent::cluster_status::ClusterStatus;
+use quorate_agent::node::wall_millis;
+use quorate_backup::{Access, Complete, ENV_FILE, Error, Follow, Store, Survey};
+use quorate_core::TimelineId;
+use quorate_core::backup::location;
+use quorate_wal::Time;
 use serde_json::json;
 
+use super::api_client::Failure;
+use super::show::{clock, table};
 use super::{Global, api_client, config, operate};
 use crate::config::with_hint;
 use crate::http::Ask;
@@ -17,8 +22,9 @@ use crate::http::Ask;
 /// Which archive a command reads.
 #[derive(Debug, Clone, clap::Args)]
 pub struct ArchiveArgs {
-    /// The archive: archive.to and the cluster's ID, such as /mnt/backups/01e708636741a49d or
-    /// s3://acme/shop/01e708636741a49d. Default: the archive of this host's cluster.
+    /// Read this archive, and ask no cluster: the value of archive.to, such as /mnt/backups or
+    /// s3://acme/shop. Add the cluster's folder if several clusters archive there. Default: the
+    /// archive of this host's cluster.
     #[arg(long, value_name = "DIR|URL")]
     pub archive: Option<PathBuf>,
     /// The file with the secret key (from age-keygen) of an encrypted archive. Default: the file
@@ -27,26 +33,58 @@ pub struct ArchiveArgs {
     pub key_file: Option<PathBuf>,
 }
 
-/// Opens the named archive, or that of this host's cluster, and lists its contents.
-pub(super) async fn open(global: &Global, args: &ArchiveArgs) -> Result<(Arc<dyn Store>, Listing)> {
-    let ((to, cluster), end) = match &args.archive {
-        Some(archive) => (parts(archive)?, None),
-        None => of_cluster(global).await?,
-    };
-    let (env_file, key_file) = (Some(global.dir().join(ENV_FILE)), args.key_file.clone());
-    let access = Access { env_file, key_file, encrypt_to: Vec::new() };
-    let store = quorate_backup::open(&to, &cluster, &access).map_err(|e| failed(e.into()))?;
-    let began = Instant::now();
-    loop {
-        let listing = apart(&store, |store| quorate_backup::listing(&**store)).await?;
-        let newest = listing.wal.newest(listing.lineage.timeline);
-        let Some(end) = end.filter(|end| newest < Some(*end)) else { return Ok((store, listing)) };
-        if began.elapsed() > STALE_MAX {
-            eprintln!("note: this host does not see the newest archived WAL, up to {end}");
-            return Ok((store, listing));
+/// An archive that was read.
+pub(super) struct Opened {
+    pub(super) store: Arc<dyn Store>,
+    pub(super) survey: Survey,
+    /// The place that has the cluster's folder, as `archive.to` names it.
+    pub(super) to: String,
+}
+
+/// How this host reaches archives.
+pub(super) fn access(global: &Global, key_file: Option<PathBuf>) -> Access {
+    Access { env_file: Some(global.dir().join(ENV_FILE)), key_file, encrypt_to: Vec::new() }
+}
+
+/// Opens the named archive, or that of this host's cluster. Follows `timeline`, or else the
+/// cluster's own history, or else the newest.
+pub(super) async fn open(
+    global: &Global,
+    args: &ArchiveArgs,
+    timeline: Option<TimelineId>,
+) -> Result<Opened> {
+    let access = access(global, args.key_file.clone());
+    let mut opened = match &args.archive {
+        Some(archive) => {
+            let (to, folder) = locate(archive, &access).await?;
+            read(to, &folder, &access).await?
         }
-        tokio::time::sleep(STALE_LOOK).await;
+        None => of_cluster(global, &access, timeline.is_none()).await?,
+    };
+    let Some(timeline) = timeline else { return Ok(opened) };
+    let Survey { listing, complete, .. } = &opened.survey;
+    if listing.wal.newest(timeline).is_none() {
+        bail!("the archive has no WAL of timeline {timeline}: see `quorate backup list`");
     }
+    let complete = complete.filter(|_| listing.lineage.timeline == timeline);
+    opened = opened.following(Follow::Operator(timeline)).await?;
+    opened.survey.complete = complete.or(opened.survey.complete);
+    Ok(opened)
+}
+
+impl Opened {
+    /// Follows another history.
+    pub(super) async fn following(self, follow: Follow) -> Result<Self> {
+        let Self { store, survey, to } = self;
+        let survey = apart(&store, move |store| survey.following(&**store, follow)).await?;
+        Ok(Self { store, survey, to })
+    }
+}
+
+async fn read(to: String, folder: &str, access: &Access) -> Result<Opened> {
+    let store = quorate_backup::open(&to, folder, access).map_err(|e| failed(e.into()))?;
+    let survey = apart(&store, |store| quorate_backup::survey(&**store)).await?;
+    Ok(Opened { store, survey, to })
 }
 
 /// How long a network file system may show a directory as it was before: NFS, up to a minute.
@@ -54,39 +92,118 @@ const STALE_MAX: Duration = Duration::from_secs(70);
 /// Pause between two looks.
 const STALE_LOOK: Duration = Duration::from_secs(1);
 
-/// Splits an archive's location into its store and its cluster id.
-fn parts(archive: &Path) -> Result<(String, String)> {
-    if let Some(url) = archive.to_str().filter(|text| text.contains("://")) {
-        // The message leaves the URL out: a wrong one may contain a password.
-        location(url).map_err(|problem| anyhow::anyhow!("--archive: {problem}"))?;
-        let parts = url.trim_end_matches('/').rsplit_once('/').filter(|(to, _)| !to.ends_with('/'));
-        let (to, cluster) = parts.with_context(|| format!("add the cluster's ID: {url}/<id>"))?;
-        return Ok((to.to_owned(), cluster.to_owned()));
-    }
-    let archive = std::path::absolute(archive)?;
-    let text = |part: Option<&std::ffi::OsStr>| part?.to_str().map(str::to_owned);
-    let cluster = text(archive.file_name());
-    let to = text(archive.parent().map(Path::as_os_str));
-    to.zip(cluster).with_context(|| format!("{} is not an archive", archive.display()))
+/// The place and the folder of the one archive at or below a location.
+async fn locate(archive: &Path, access: &Access) -> Result<(String, String)> {
+    let (named, access) = (normal(archive)?, access.clone());
+    let find = move || {
+        let folders = quorate_backup::folders(&named, &access).map_err(|e| failed(e.into()))?;
+        match folders.as_deref() {
+            None => parts(&named),
+            Some([]) => bail!(
+                "{named} has no archive: name the value of archive.to, or a cluster's folder there"
+            ),
+            Some([folder]) => Ok((named, folder.clone())),
+            Some(folders) => Err(Failure::Refused(choices(&named, folders, &access)).into()),
+        }
+    };
+    tokio::task::spawn_blocking(find).await?
 }
 
-/// The archive of this host's cluster, with all that was committed until now, and where that ends.
-async fn of_cluster(global: &Global) -> Result<((String, String), Option<Lsn>)> {
-    let hint = "name the archive's directory, such as --archive /mnt/backups/01e708636741a49d";
-    let status = operate::fetch_status(global).await.context(hint)?;
-    let document = config::current(global).await?.document;
+/// A location as `archive.to` has it: a URL or an absolute path, without a slash at its end.
+pub(super) fn normal(archive: &Path) -> Result<String> {
+    let text = match archive.to_str().filter(|text| text.contains("://")) {
+        Some(url) => url.to_owned(),
+        None => {
+            let path = archive.canonicalize().ok().filter(|_| archive.is_relative());
+            let path = path.map_or_else(|| std::path::absolute(archive), Ok)?;
+            path.to_str().context("the archive's path must be UTF-8")?.to_owned()
+        }
+    };
+    // The message leaves the URL out: a wrong one may contain a password.
+    location(&text).map_err(|problem| anyhow::anyhow!("the archive: {problem}"))?;
+    Ok(text.trim_end_matches('/').to_owned())
+}
+
+/// Splits an archive's location into its place and its folder.
+fn parts(archive: &str) -> Result<(String, String)> {
+    let parts = archive.rsplit_once('/').filter(|(to, _)| !to.ends_with('/'));
+    let (to, folder) = parts.with_context(|| format!("move {archive}'s files into a folder"))?;
+    Ok((if to.is_empty() { "/" } else { to }.to_owned(), folder.to_owned()))
+}
+
+/// Lists the clusters that archive in one place.
+fn choices(to: &str, folders: &[String], access: &Access) -> String {
+    let row = |folder: &String| {
+        let store = quorate_backup::open(to, folder, access).ok();
+        let head = store.as_ref().and_then(|store| quorate_backup::head(&**store).ok()?);
+        let backups = store.and_then(|store| store.names("backup").ok()).unwrap_or_default();
+        vec![
+            format!("{to}/{folder}"),
+            head.as_ref().map_or("not known".to_owned(), |head| clock(head.at)),
+            head.map_or("not known".to_owned(), |head| head.writer.to_string()),
+            backups.last().map_or("none", |id| id.trim_end_matches('/')).to_owned(),
+        ]
+    };
+    let head = ["ARCHIVE", "LAST WRITTEN", "BY", "NEWEST BACKUP"].map(str::to_owned).to_vec();
+    let rows: Vec<_> = [head].into_iter().chain(folders.iter().map(row)).collect();
+    format!("{to} holds several clusters. Name one of these:\n{}", table(&rows).trim_end())
+}
+
+/// The archive of this host's cluster, with all that was committed until now.
+async fn of_cluster(global: &Global, access: &Access, needs_own: bool) -> Result<Opened> {
+    let hint = "without a running node, name the archive, such as --archive /mnt/backups";
+    let document = config::current(global).await.context(hint)?.document;
     let to = document.archive.to.context(
         "the cluster has no archive: set archive.to in the cluster document (`quorate config edit`)",
     )?;
-    let flushed = api_client::call(global, Ask::post("/api/backups/flush", json!({}))).await;
-    let end = match flushed {
-        Ok(answer) => serde_json::from_value(answer["archived"].clone()).ok(),
+    let complete = flush(global).await;
+    let (status, began) = (operate::fetch_status(global).await?, Instant::now());
+    loop {
+        let mut opened = read(to.clone(), folder(&status), access).await?;
+        let wal = &opened.survey.listing.wal;
+        let own = own_timelines(&status).find(|timeline| wal.newest(*timeline).is_some());
+        let newest = own.and_then(|timeline| wal.newest(timeline));
+        if complete.is_some_and(|all| newest < Some(all.end)) && began.elapsed() < STALE_MAX {
+            tokio::time::sleep(STALE_LOOK).await;
+            continue;
+        }
+        match own {
+            Some(timeline) => opened = opened.following(Follow::Cluster(timeline)).await?,
+            None if needs_own && !opened.survey.listing.backups.is_empty() => bail!(
+                "the archive has no WAL of the cluster's present history: see `quorate backup \
+                 list`, and choose another history with --timeline"
+            ),
+            None => {}
+        }
+        opened.survey.complete = complete.or(opened.survey.complete);
+        return Ok(opened);
+    }
+}
+
+/// The name of a cluster's folder below `archive.to`.
+pub(super) fn folder(status: &ClusterStatus) -> &str {
+    &status.cluster_id
+}
+
+/// The timelines of the cluster's present history, newest first.
+fn own_timelines(status: &ClusterStatus) -> impl Iterator<Item = TimelineId> {
+    let since = status.authority.replacement.map(|replacement| replacement.timeline);
+    let timelines = status.authority.reigns.iter().rev().map(|reign| reign.timeline);
+    timelines.filter(move |timeline| Some(*timeline) >= since)
+}
+
+/// Lets the writer archive all that is committed.
+async fn flush(global: &Global) -> Option<Complete> {
+    let until = Time::from_millis(wall_millis());
+    match api_client::call(global, Ask::post("/api/backups/flush", json!({}))).await {
+        Ok(answer) => {
+            Some(Complete { until, end: serde_json::from_value(answer["archived"].clone()).ok()? })
+        }
         Err(why) => {
             eprintln!("note: {why:#}");
             None
         }
-    };
-    Ok(((to, status.cluster_id), end))
+    }
 }
 
 /// Runs work that may block as long as the archive does.
@@ -120,11 +237,11 @@ mod tests {
 
     #[test]
     fn an_archive_is_a_place_and_a_cluster() {
-        let (to, cluster) = parts(Path::new("/mnt/backups/01e708636741a49d/")).unwrap();
+        let split = |text: &str| parts(&normal(Path::new(text))?);
+        let (to, cluster) = split("/mnt/backups/01e708636741a49d/").unwrap();
         assert_eq!((to.as_str(), cluster.as_str()), ("/mnt/backups", "01e708636741a49d"));
-        assert!(parts(Path::new("/")).is_err());
-        let (to, cluster) = parts(Path::new("s3://acme/shop/01e7/")).unwrap();
+        let (to, cluster) = split("s3://acme/shop/01e7/").unwrap();
         assert_eq!((to.as_str(), cluster.as_str()), ("s3://acme/shop", "01e7"));
-        assert!(parts(Path::new("s3://acme")).is_err());
+        assert!(split("/").is_err() && split("s3://acme").is_err());
     }
 }

@@ -1,25 +1,24 @@
 //! `quorate backup`: takes a backup, and shows what can be restored.
 
-use std::fmt::Write as _;
 use std::io::{IsTerminal, Write as _};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use quorate_agent::backup::{BackupLine, BackupsReport, Expired, Progress, Removed, Step};
-use quorate_agent::node::wall_millis;
-use quorate_backup::Verified;
-use quorate_core::backup::{BackupId, Kind, parse_time};
-use quorate_core::drill::LastRestore;
+use quorate_agent::backup::{Expired, Progress, Removed, Step};
+use quorate_core::backup::{BackupId, parse_time};
 use quorate_core::human_readable::{bytes, seconds};
 use quorate_core::state::WallMillis;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::api_client::Failure;
-use super::show::{clock, table};
+use super::show::clock;
 use super::{Global, api_client, archive};
 use crate::http::Ask;
-use crate::visible;
+
+mod list;
+mod verify;
 
 /// Pause between two looks at a backup's progress.
 const LOOK: Duration = Duration::from_millis(200);
@@ -29,9 +28,16 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// `quorate backup …`.
 #[derive(Debug, Clone, clap::Subcommand)]
 pub enum BackupCommand {
-    /// Show the archive, its backups, and which moments you can restore.
-    List,
-    /// Check every byte of a backup and of the WAL after it. The check needs no disk space.
+    /// Show the archive, its backups, restore points and histories, and which moments you can
+    /// restore.
+    List {
+        /// Read this archive, and ask no cluster: the value of archive.to, or a cluster's folder
+        /// there.
+        #[arg(long, value_name = "DIR|URL")]
+        archive: Option<PathBuf>,
+    },
+    /// Check every byte of a backup and of the WAL after it, and that no WAL is missing. The check
+    /// needs no disk space.
     Verify {
         /// The backup, as `list` shows it. Default: the newest backup.
         backup: Option<BackupId>,
@@ -80,16 +86,10 @@ pub(crate) async fn backup(
 ) -> Result<()> {
     match command {
         None => take(global, full).await,
-        Some(BackupCommand::List) => {
-            let report: BackupsReport = api_client::get(global, "/api/backups").await?;
-            if global.json {
-                println!("{}", serde_json::to_string_pretty(&report)?);
-            } else {
-                print!("{}", visible::lines(&picture(&report, wall_millis())));
-            }
-            Ok(())
+        Some(BackupCommand::List { archive }) => list::list(global, archive).await,
+        Some(BackupCommand::Verify { backup, archive }) => {
+            verify::verify(global, backup, &archive).await
         }
-        Some(BackupCommand::Verify { backup, archive }) => verify(global, backup, &archive).await,
         Some(BackupCommand::Point { name }) => {
             let ask = Ask::post("/api/backups/point", json!({ "name": name }));
             let answer = api_client::call(global, ask).await?;
@@ -135,39 +135,6 @@ fn removals(expired: &Expired, dry_run: bool) -> String {
         [] => "nothing to remove: restores within backup.keep_days need every file".to_owned(),
         removed => removed.iter().map(line).collect::<Vec<_>>().join("\n"),
     }
-}
-
-async fn verify(
-    global: &Global,
-    id: Option<BackupId>,
-    archive: &archive::ArchiveArgs,
-) -> Result<()> {
-    let (store, listing) = archive::open(global, archive).await?;
-    let chosen = match id {
-        Some(id) => listing.backups.iter().find(|backup| backup.id == id),
-        None => listing.backups.last(),
-    };
-    let backup = chosen.cloned().with_context(|| match id {
-        Some(id) => format!("the archive has no backup {id}: see `quorate backup list`"),
-        None => "the archive has no backup yet: `quorate backup` takes one".to_owned(),
-    })?;
-    let (id, line) = (backup.id, global.clone());
-    let on_progress = move |done, total| {
-        show(&line, &format!("reading backup {id}: {} of {}", bytes(done), bytes(total)));
-    };
-    let verified = archive::apart(&store, move |store| {
-        quorate_backup::verify(&**store, &listing, &backup, on_progress)
-    })
-    .await;
-    show(global, "");
-    let Verified { files, wal_bytes, until, .. } = verified?;
-    let answer = json!({ "backup": id, "files": files, "wal_bytes": wal_bytes, "until": until });
-    let wal = bytes(wal_bytes);
-    let text = format!(
-        "backup {id} is intact: {files} files match PostgreSQL's checksums, and {wal} of WAL have no gap"
-    );
-    print_answer(global, &answer, &text);
-    Ok(())
 }
 
 async fn take(global: &Global, full: bool) -> Result<()> {
@@ -233,143 +200,5 @@ fn line(progress: &Progress) -> String {
         }
         Step::Wal => "waiting until the archive has the WAL that the backup needs".to_owned(),
         Step::Done | Step::Failed => String::new(),
-    }
-}
-
-/// The archive as text.
-fn picture(report: &BackupsReport, now: WallMillis) -> String {
-    let writer = report.writer.map_or("no writer now".to_owned(), |w| format!("written by {w}"));
-    let mut out = format!("archive {}, {writer}\n", report.archive);
-    let archived = report.archived.as_ref();
-    let lag = archived.map(|archived| Duration::from_millis(archived.since_ms));
-    let spans = &report.restorable.spans;
-    if spans.is_empty() {
-        out += "you cannot restore anything yet: `quorate backup` takes the first backup\n";
-    }
-    for (i, span) in spans.iter().enumerate() {
-        let is_cut = report.restorable.gaps.iter().any(|gap| gap.from == span.until);
-        let until = match (lag, i + 1 == spans.len() && !is_cut) {
-            (Some(lag), true) if lag.is_zero() => "now".to_owned(),
-            (Some(lag), true) if lag < LATE => format!("{} ago", seconds(lag)),
-            (Some(lag), true) => {
-                let at = now.saturating_sub(lag.as_millis() as u64);
-                format!("{} ({} ago)", clock(at), seconds(lag))
-            }
-            (_, _) => format!("WAL position {}", span.until),
-        };
-        let _ = writeln!(out, "you can restore any moment from {} to {until}", clock(span.since));
-    }
-    for gap in &report.restorable.gaps {
-        let _ = writeln!(out, "you cannot restore WAL positions {} to {}", gap.from, gap.to);
-    }
-    if let Some(error) = archived.and_then(|archived| archived.error.as_ref()) {
-        let _ = writeln!(out, "Quorate cannot archive new WAL now: {error}");
-    }
-    if !report.backups.is_empty() {
-        let _ = writeln!(out, "{}", LastRestore::words(report.drill.as_ref(), now));
-    }
-    if let Some(node) = report.copies {
-        let _ = writeln!(out, "{node} is taking a backup");
-    }
-    if !report.backups.is_empty() {
-        let head = ["BACKUP", "KIND", "FROM", "TOOK", "DATA", "STORED", "WAL SINCE", "RESTORABLE"];
-        let mut rows = vec![head.map(str::to_owned).to_vec()];
-        rows.extend(report.backups.iter().map(row));
-        let _ = write!(out, "\n{}", table(&rows));
-    }
-    out
-}
-
-/// An archive that is further behind is late, so that its last moment is named.
-const LATE: Duration = Duration::from_secs(60);
-
-fn row(line: &BackupLine) -> Vec<String> {
-    let record = &line.record;
-    let kind = match record.kind {
-        Kind::Full => "full",
-        Kind::Incremental => "incremental",
-    };
-    let took = Duration::from_millis(record.ended.saturating_sub(record.began));
-    let mut row = vec![
-        record.id.to_string(),
-        kind.to_owned(),
-        record.node.to_string(),
-        seconds(took),
-        bytes(record.bytes),
-        bytes(record.stored),
-        bytes(line.wal),
-        if line.restorable { "yes" } else { "no" }.to_owned(),
-    ];
-    row.extend(line.kept.as_ref().map(|kept| format!("kept: {}", kept.because)));
-    row
-}
-
-#[cfg(test)]
-mod tests {
-    use quorate_core::backup::{Archived, BackupRecord, Gap, Restorable, Span};
-    use quorate_core::{Lsn, TimelineId};
-
-    use super::*;
-    use crate::fixture::node;
-
-    fn record(id: &str) -> BackupRecord {
-        serde_json::from_value(json!({
-            "format": 1, "id": id, "kind": "full", "node": "n3", "postgresql": "17.6", "timeline": 2,
-            "from": "1/A3000028", "to": "1/A4288438", "began": "2026-12-21T02:30:00Z",
-            "ended": "2026-12-21T02:30:38Z", "bytes": 2_147_483_648_u64, "stored": 432_013_312,
-            "files": {}, "checksums": true
-        }))
-        .unwrap()
-    }
-
-    #[test]
-    fn the_list_begins_with_what_can_be_restored() {
-        let record = record("20261221T023000Z");
-        let since = record.ended;
-        let span = Span { backup: record.id, since, from: record.to, until: Lsn(0x2_0000_0000) };
-        let mut report = BackupsReport {
-            archive: "/mnt/backups/01e708636741a49d".to_owned(),
-            writer: Some(node("n1")),
-            archived: Some(Archived {
-                timeline: TimelineId(2),
-                end: Lsn(0x2_0000_0000),
-                since_ms: 700,
-                error: None,
-                gap: None,
-            }),
-            restorable: Restorable { spans: vec![span], gaps: Vec::new() },
-            backups: vec![BackupLine { record, wal: 1 << 30, restorable: true, kept: None }],
-            copies: None,
-            drill: None,
-        };
-        let text = picture(&report, since + 3_600_000);
-        let expected = "\
-archive /mnt/backups/01e708636741a49d, written by n1
-you can restore any moment from 2026-12-21 02:30:38.000Z to 700 ms ago
-no restore drill has run yet
-
-BACKUP            KIND  FROM  TOOK  DATA    STORED    WAL SINCE  RESTORABLE
-20261221T023000Z  full  n3    38 s  2.0 GB  412.0 MB  1.0 GB     yes
-";
-        assert_eq!(text, expected);
-        if let Some(archived) = &mut report.archived {
-            (archived.since_ms, archived.error) = (600_000, Some("no space".to_owned()));
-        }
-        report.restorable.gaps.push(Gap { from: Lsn(1), to: Lsn(2) });
-        report.copies = Some(node("n2"));
-        let text = picture(&report, since + 3_600_000);
-        for part in [
-            "to 2026-12-21 03:20:38.000Z (10 min ago)",
-            "positions 0/1 to 0/2",
-            "cannot archive new WAL now: no space",
-            "n2 is taking a backup",
-        ] {
-            assert!(text.contains(part), "{part} in {text}");
-        }
-        report.restorable.gaps.push(Gap { from: Lsn(0x2_0000_0000), to: Lsn(0x3_0000_0000) });
-        let text = picture(&report, since + 3_600_000);
-        assert!(text.contains("02:30:38.000Z to WAL position 2/0\n"), "WAL is missing: {text}");
-        report.restorable = Restorable::default();
-        assert!(picture(&report, since).contains("you cannot restore anything yet"));
     }
 }

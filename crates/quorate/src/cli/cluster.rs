@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::api_client::Failure;
-use super::{Global, InitArgs, JoinArgs, NodeArgs};
+use super::{Global, InitArgs, JoinArgs, NodeArgs, from_archive};
 use crate::config::{Config, ConfigFile, Listen, PostgresFile, with_hint};
 use crate::page::web::WebTls;
 use crate::reachable::Answering;
@@ -107,7 +107,7 @@ fn host_name() -> Result<String> {
 }
 
 /// The configuration file for a new node.
-fn new_file(args: &NodeArgs, witness: bool) -> Result<ConfigFile> {
+pub(super) fn new_file(args: &NodeArgs, witness: bool) -> Result<ConfigFile> {
     let name = match args.name {
         Some(name) => name,
         None => {
@@ -166,62 +166,64 @@ impl Dial for NoPeers {
 /// `quorate init`.
 pub(crate) async fn init(global: &Global, args: InitArgs) -> Result<()> {
     let file = new_file(&args.node, false)?;
+    let password = args.superuser_password_file.as_deref().map(crate::text_file::read).transpose()?;
+    let password = password.map(|text| text.trim_end_matches(['\r', '\n']).to_owned());
+    if args.source.from_archive.is_some() {
+        return Box::pin(from_archive::init(global, &args, file, password)).await;
+    }
     check_postgres(&file)?;
-    let name = file.name;
-    let password = match &args.superuser_password_file {
-        Some(path) => crate::text_file::read(path)?.trim_end_matches(['\r', '\n']).to_owned(),
-        None => random_hex(16)?,
-    };
+    let (name, password) = (file.name, password.map_or_else(|| random_hex(16), Ok)?);
     let config = Config::create(global.dir(), file)?;
-    let cluster_id = random_hex(8)?;
-    let authority = Authority::create(&cluster_id)?;
-    private_dir(&config.identity_dir())?;
-    Identity::issued_by(&authority, name)?.save(&config.identity_dir())?;
     private_file(&config.password_file(), &format!("{password}\n"))?;
-    private_file(&config.admin_token_file(), &format!("{}\n", random_hex(16)?))?;
-    let ca = CertificateAuthority {
-        certificate: authority.cert_pem().to_owned(),
-        key: authority.key_pem().to_owned(),
-    };
-    let gateway = Gateway::of_new_cluster();
-    let document = Document { timing: args.timing, gateway, ..Document::default() };
-    let change = Change::Found {
-        cluster_id: authority.cluster_id().to_owned(),
-        ca,
-        name,
-        node: config.node(),
-        document,
-    };
-    create_store(&config, change).await?;
-    let cluster = u64::from_str_radix(authority.cluster_id(), 16)?;
-    PromiseFile::new(config.promise(), cluster).write(Term(0))?;
+    let (timing, gateway) = (args.timing, Gateway::of_new_cluster());
+    let cluster_id = random_hex(8)?;
+    found(&config, &cluster_id, Document { timing, gateway, ..Document::default() }, []).await?;
     let text = format!(
         "created cluster {} with node {name} in {}\n\
          the superuser's password is in {}\n\
          next: quorate run --dir {}",
-        authority.cluster_id(),
+        cluster_id,
         config.dir.display(),
         config.password_file().display(),
         global.dir().display(),
     );
     if global.json {
-        println!("{}", json!({ "cluster_id": authority.cluster_id(), "node": name }));
+        println!("{}", json!({ "cluster_id": cluster_id, "node": name }));
     } else {
         println!("{text}");
     }
     Ok(())
 }
 
-async fn create_store(config: &Config, change: Change) -> Result<()> {
-    let options = Options::new(config.file.name, config.store());
-    let consensus = Consensus::start(options, Arc::new(NoPeers)).await?;
+/// Gives the first node of a cluster its identity and its consensus store. `more` are changes that
+/// the cluster has from its beginning.
+pub(super) async fn found(
+    config: &Config,
+    cluster_id: &str,
+    document: Document,
+    more: impl IntoIterator<Item = Change>,
+) -> Result<()> {
+    let (name, authority) = (config.file.name, Authority::create(cluster_id)?);
+    private_dir(&config.identity_dir())?;
+    Identity::issued_by(&authority, name)?.save(&config.identity_dir())?;
+    private_file(&config.admin_token_file(), &format!("{}\n", random_hex(16)?))?;
+    let ca = CertificateAuthority {
+        certificate: authority.cert_pem().to_owned(),
+        key: authority.key_pem().to_owned(),
+    };
+    let (node, id) = (config.node(), cluster_id.to_owned());
+    let first = Change::Found { cluster_id: id, ca, name, node, document };
+    let consensus = Consensus::start(Options::new(name, config.store()), Arc::new(NoPeers)).await?;
     consensus.found().await?;
-    let answer = consensus.propose(Command { at: wall_millis(), change }).await?;
-    consensus.shutdown().await;
-    match answer {
-        Answer::Done => Ok(()),
-        Answer::Refused { because } => bail!(because),
+    for change in [first].into_iter().chain(more) {
+        let command = Command { at: wall_millis(), change };
+        if let Answer::Refused { because } = consensus.propose(command).await? {
+            bail!(because);
+        }
     }
+    consensus.shutdown().await;
+    PromiseFile::new(config.promise(), u64::from_str_radix(cluster_id, 16)?).write(Term(0))?;
+    Ok(())
 }
 
 /// Reads the token from the first line of standard input.

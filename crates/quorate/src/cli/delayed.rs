@@ -7,10 +7,10 @@ use std::sync::Arc;
 use anyhow::{Result, bail};
 use quorate_core::human_readable::bytes;
 use quorate_core::role::Role;
-use quorate_postgres::{Admin, Past, Stage, Target, roll_forward};
+use quorate_postgres::{Admin, RolledForward, Stage, Target, roll_forward};
 use serde_json::json;
 
-use super::{Global, operate, run};
+use super::{Global, moment, operate, run};
 use crate::config::{Config, with_hint};
 
 /// `quorate delayed …`.
@@ -25,8 +25,8 @@ pub enum DelayedCommand {
 /// `quorate delayed roll-forward`.
 #[derive(Debug, Clone, clap::Args)]
 pub struct RollForwardArgs {
-    /// The moment: a time ("2026-11-30 14:05:00+01"), a transaction ID (730), or a WAL position
-    /// (0/16B3748). The separate server shows all commits before the moment, and none at or
+    /// The moment: a time ("2026-11-30 14:05:00+01", "10 minutes ago"), a transaction ID (730), a
+    /// WAL position (0/16B3748) or a restore point. The separate server shows all commits before the moment, and none at or
     /// after it.
     #[arg(long, value_parser = target)]
     pub to: Target,
@@ -36,7 +36,11 @@ pub struct RollForwardArgs {
 }
 
 fn target(text: &str) -> Result<Target, String> {
-    text.parse()
+    // PostgreSQL reads all other times, in the server's time zone.
+    match text.trim().ends_with(" ago") {
+        true => Ok(Target::Time(moment::time(text, jiff::Timestamp::now())?.to_string())),
+        false => text.parse(),
+    }
 }
 
 /// Runs one `delayed` command.
@@ -107,17 +111,12 @@ fn clear_line(global: &Global) {
     }
 }
 
-/// Why commits before the moment may be missing. `None` if the copy reached the moment.
-fn missing_commits(past: &Past) -> Option<&String> {
-    past.lacks.as_ref().filter(|_| past.all)
-}
-
-fn report(global: &Global, past: &Past) -> Result<()> {
+fn report(global: &Global, RolledForward { past, all }: &RolledForward) -> Result<()> {
     let (data, socket) = (&past.options.data_dir, &past.options.run_dir);
     if global.json {
-        let lacks = missing_commits(past);
+        // A copy that lacks commits is an error, so `lacks` is always null.
         let answer = json!({ "data_dir": data, "socket_dir": socket, "replayed": past.replayed,
-            "last_commit": past.last_commit, "whole_log": past.all, "lacks": lacks });
+            "last_commit": past.last_commit, "whole_log": all, "lacks": null });
         println!("{answer}");
         return Ok(());
     }
@@ -128,12 +127,7 @@ fn report(global: &Global, past: &Past) -> Result<()> {
         }
     };
     println!("A separate server with older data is running: {last}.");
-    if let Some(why) = missing_commits(past) {
-        println!(
-            "Later commits are missing. This node has no later WAL, and could not fetch more \
-             ({why}). Try again when the cluster has a writer."
-        );
-    } else if past.all {
+    if *all {
         println!(
             "No transaction committed at or after the moment that you chose: the separate server \
              contains all commits that this node has."

@@ -12,8 +12,10 @@ pub mod ddl;
 pub mod delayed;
 pub mod demo;
 pub mod drill;
+mod from_archive;
 pub mod lock;
 mod log_lines;
+mod moment;
 pub mod operate;
 pub mod plan;
 pub mod recover;
@@ -101,8 +103,8 @@ pub enum Command {
     /// Run a three-node cluster with a workload on this host, until Ctrl-C. The data is temporary,
     /// unless --dir keeps it for the next demo.
     Demo(DemoArgs),
-    /// Create a new cluster with this host as its first node.
-    Init(InitArgs),
+    /// Create a new cluster with this host as its first node: empty, or from an archive.
+    Init(Box<InitArgs>),
     /// Add this host to a cluster, with a join token from `quorate token`.
     Join(JoinArgs),
     /// Run the node of --dir in the foreground.
@@ -360,11 +362,14 @@ pub struct InitArgs {
     #[command(flatten)]
     pub node: NodeArgs,
     /// The timing of commits: quorum, sync, semi_sync or async.
-    #[arg(long, value_parser = timing, default_value = "quorum")]
+    #[arg(long, value_parser = timing, default_value = "quorum", conflicts_with = "from_archive")]
     pub timing: Timing,
-    /// File with the password for the superuser `postgres`. Default: a random password.
+    /// File with the password for the superuser `postgres`. Default: a random password, or with
+    /// --from-archive the former one.
     #[arg(long)]
     pub superuser_password_file: Option<PathBuf>,
+    #[command(flatten, next_help_heading = "From an archive")]
+    pub source: from_archive::FromArchive,
 }
 
 /// `quorate join`.

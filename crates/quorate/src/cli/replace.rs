@@ -13,14 +13,18 @@ use quorate_core::document::Document;
 use quorate_core::human_readable::bytes;
 use quorate_core::limits::REPLACE_TIMELINES;
 use quorate_core::{Lsn, TimelineId, validation};
-use quorate_postgres::{Admin, ServerOptions, Target, discard_restore, replacement};
+use quorate_postgres::{Admin, SPARE_MEMORY, ServerOptions, discard_restore, replacement};
 use serde_json::json;
 
 use super::api_client::{self, Failure};
-use super::restore::{RestoreArgs, Shown, Source, hinted};
+use super::restore::server::{self, Unmapped};
+use super::restore::source::{Destination, Shown, Source, say};
+use super::restore::{RestoreArgs, hinted};
 use super::{Global, config, operate, run};
 use crate::config::Config;
 use crate::http::Ask;
+
+const UNCHANGED: &str = "the cluster's data is unchanged";
 
 /// Seconds to wait for the new writer.
 const WRITER_WAIT: u64 = 300;
@@ -39,7 +43,8 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
     let status = operate::fetch_status(global).await?;
     let document = config::current(global).await?.document;
     let node = run::server_options(&Config::load(global.dir())?)?;
-    let source = Source::find(global, args).await?;
+    let source = Source::find(global, &args.archive, &args.recovery).await;
+    let mut source = source.context(UNCHANGED)?;
     check(&status, &document, &node, &source)?;
     let (dir, restored) = (replacement::directory(&node), replacement::server(&node));
     let lock = File::create(dir.with_extension("lock")).context("run this command as root")?;
@@ -47,10 +52,20 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
         bail!("another `quorate restore --replace` runs on this host: wait until it ends");
     }
     discard_restore(&restored, &dir).await.map_err(hinted)?;
-    let newest = source.listing.wal.newest_timeline().max(Some(status.authority.timeline_max));
+    let newest = source.archive.survey.listing.wal.newest_timeline();
+    let newest = newest.max(Some(status.authority.timeline_max));
     let timeline = TimelineId(newest.unwrap_or_default().0.saturating_add(REPLACE_TIMELINES));
+    let into = Destination {
+        options: restored.clone(),
+        timeline: Some(timeline),
+        // A commit while the operator looks would seem to belong to a second running cluster.
+        settings: [&SPARE_MEMORY[..], &[("autovacuum", "off")]].concat(),
+        unmapped: Unmapped::Refused,
+    };
+    let mut tablespaces = Default::default();
     let prepared = async {
-        let shown = source.restore(global, (restored.clone(), Some(&node)), Some(timeline)).await?;
+        let shown = source.restore(global, &into).await?;
+        tablespaces = shown.tablespaces.clone();
         replacement::keep_wal(&node).await.map_err(hinted)?;
         let lost_bytes = decide(global, args, &document, &shown).await?;
         let timeline = replacement::seal(&node).await.map_err(hinted)?;
@@ -60,14 +75,16 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
         Ok(prepared) => prepared,
         Err(error) => {
             discard_restore(&restored, &dir).await.map_err(hinted)?;
-            return Err(anyhow::Error::context(error, "the cluster's data is unchanged"));
+            server::clear(&tablespaces);
+            return Err(anyhow::Error::context(error, UNCHANGED));
         }
     };
     let answer = match api_client::call(global, Ask::post("/api/backups/replace", body)).await {
         Ok(answer) => answer,
         Err(error) if error.downcast_ref::<Failure>().is_some_and(Failure::is_refusal) => {
             discard_restore(&restored, &dir).await.map_err(hinted)?;
-            return Err(error.context("the cluster's data is unchanged"));
+            server::clear(&tablespaces);
+            return Err(error.context(UNCHANGED));
         }
         // The cluster may still accept it, and then needs the restored files.
         Err(error) => {
@@ -78,9 +95,10 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
     let (writer, term) = operate::new_writer(global, term, u64::MAX, WRITER_WAIT).await?;
     let former = replacement::former(&node, timeline);
     if global.json {
-        let Shown { past, .. } = &shown;
+        let (Shown { past, backup, .. }, restored) = (&shown, shown.json());
         let result = json!({ "writer": writer, "term": term, "replayed": past.replayed,
-            "last_commit": past.last_commit, "former_data_dir": former });
+            "last_commit": past.last_commit, "former_data_dir": former, "backup": backup,
+            "target": restored["target"], "notes": restored["notes"] });
         println!("{result}");
         return Ok(());
     }
@@ -113,13 +131,10 @@ fn check(
     if is_pending && replacement::sealed(node).is_some() {
         bail!("{me} is installing the restored data now: see `quorate status`");
     }
-    if source.listing.record.cluster != status.cluster_id {
+    if source.archive.survey.listing.record.cluster != status.cluster_id {
         bail!("the archive belongs to another cluster: restore with --into");
     }
-    if !source.backup.tablespaces.is_empty() {
-        bail!("--replace supports no tablespaces: restore with --into, then use pg_dump");
-    }
-    replacement::check_tablespaces(node).map_err(hinted)
+    Ok(())
 }
 
 /// Shows what the restored server has, and asks the operator. Returns the bytes of WAL that are given
@@ -130,14 +145,7 @@ async fn decide(
     document: &Document,
     shown: &Shown,
 ) -> Result<u64> {
-    // A misspelt name must not replace the database with its own present.
-    if let (Some(Target::Xid(_) | Target::Name(_)), Some(missed)) = (&args.to, &shown.missed) {
-        bail!("{missed}");
-    }
-    if let Some(missed) = shown.missed.as_ref().filter(|_| shown.is_cut) {
-        bail!("{missed}. Accept this result with --to {}", shown.past.replayed);
-    }
-    let print = |line: String| if global.json { eprintln!("{line}") } else { println!("{line}") };
+    let print = |line: String| say(global, &line);
     let admin = Admin::new(Arc::new(shown.past.options.clone()));
     for (name, spec) in &document.validation {
         let Some(finding) = admin.validate(spec, std::future::pending()).await else { continue };

@@ -1,0 +1,223 @@
+//! `quorate backup list`: shows what can be restored.
+
+use std::fmt::Write as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Result;
+use quorate_agent::backup::{BackupLine, BackupsReport};
+use quorate_agent::node::wall_millis;
+use quorate_backup::{History, RestorePoint};
+use quorate_core::backup::Kind;
+use quorate_core::drill::LastRestore;
+use quorate_core::human_readable::{bytes, seconds};
+use quorate_core::state::WallMillis;
+
+use crate::cli::archive::{self, ArchiveArgs, Opened};
+use crate::cli::show::{clock, table};
+use crate::cli::{Global, api_client};
+use crate::visible;
+
+/// The newest restore points that the text shows. The JSON has all.
+const POINTS_SHOWN: usize = 20;
+
+pub(super) async fn list(global: &Global, archive: Option<PathBuf>) -> Result<()> {
+    let has_cluster = archive.is_none();
+    let report: BackupsReport = if has_cluster {
+        api_client::get(global, "/api/backups").await?
+    } else {
+        let args = ArchiveArgs { archive, key_file: None };
+        let Opened { store, survey, .. } = archive::open(global, &args, None).await?;
+        archive::apart(&store, move |store| BackupsReport::of(&**store, &survey)).await?
+    };
+    if global.json {
+        println!("{}", serde_json::to_string_pretty(&report)?);
+    } else {
+        print!("{}", visible::lines(&picture(&report, has_cluster, wall_millis())));
+    }
+    Ok(())
+}
+
+/// The archive as text.
+fn picture(report: &BackupsReport, has_cluster: bool, now: WallMillis) -> String {
+    let writer = match (report.writer, report.histories.first().and_then(|own| own.archived)) {
+        (Some(writer), _) => format!("written by {writer}"),
+        (None, Some(at)) if !has_cluster => format!("with WAL until {}", clock(at)),
+        (None, _) => "no writer now".to_owned(),
+    };
+    let mut out = format!("archive {}, {writer}\n", report.archive);
+    let archived = report.archived.as_ref();
+    let lag = archived.map(|archived| Duration::from_millis(archived.since_ms));
+    let spans = &report.restorable.spans;
+    if spans.is_empty() {
+        out += "you cannot restore anything yet: `quorate backup` takes the first backup\n";
+    }
+    for (i, span) in spans.iter().enumerate() {
+        let is_cut = report.restorable.gaps.iter().any(|gap| gap.from == span.until);
+        let until = match (lag, i + 1 == spans.len() && !is_cut) {
+            (Some(lag), true) if lag.is_zero() => "now".to_owned(),
+            (Some(lag), true) if lag < LATE => format!("{} ago", seconds(lag)),
+            (Some(lag), true) => {
+                let at = now.saturating_sub(lag.as_millis() as u64);
+                format!("{} ({} ago)", clock(at), seconds(lag))
+            }
+            (_, is_last) => {
+                let until = report.complete_until.filter(|_| is_last);
+                until.map_or(format!("WAL position {}", span.until), clock)
+            }
+        };
+        let _ = writeln!(out, "you can restore any moment from {} to {until}", clock(span.since));
+    }
+    for gap in &report.restorable.gaps {
+        let _ = writeln!(out, "you cannot restore WAL positions {} to {}", gap.from, gap.to);
+    }
+    if let Some(error) = archived.and_then(|archived| archived.error.as_ref()) {
+        let _ = writeln!(out, "Quorate cannot archive new WAL now: {error}");
+    }
+    if has_cluster && !report.backups.is_empty() {
+        let _ = writeln!(out, "{}", LastRestore::words(report.drill.as_ref(), now));
+    }
+    if let Some(node) = report.copies {
+        let _ = writeln!(out, "{node} is taking a backup");
+    }
+    if !report.backups.is_empty() {
+        let head = ["BACKUP", "KIND", "FROM", "TOOK", "DATA", "STORED", "WAL SINCE", "RESTORABLE"];
+        let mut rows = vec![head.map(str::to_owned).to_vec()];
+        rows.extend(report.backups.iter().map(row));
+        let _ = write!(out, "\n{}", table(&rows));
+    }
+    out + &points(&report.points) + &histories(&report.histories)
+}
+
+fn points(points: &[RestorePoint]) -> String {
+    if points.is_empty() {
+        return String::new();
+    }
+    let row = |point: &RestorePoint| {
+        let RestorePoint { name, timeline, position, at } = point;
+        vec![name.clone(), clock(*at), position.to_string(), timeline.to_string()]
+    };
+    let head = ["RESTORE POINT", "MADE", "POSITION", "TIMELINE"].map(str::to_owned).to_vec();
+    let rows: Vec<_> = [head].into_iter().chain(points.iter().take(POINTS_SHOWN).map(row)).collect();
+    let more = match points.len().saturating_sub(POINTS_SHOWN) {
+        0 => String::new(),
+        more => format!("--json shows {more} older restore points\n"),
+    };
+    format!("\n{}{more}", table(&rows))
+}
+
+fn histories(histories: &[History]) -> String {
+    let [own, _, ..] = histories else { return String::new() };
+    let row = |History { timeline, fork, end, archived }: &History| {
+        let history = match fork {
+            None => "restores follow this one".to_owned(),
+            Some(fork) => {
+                let how = if *timeline < own.timeline { "given up" } else { "of another server" };
+                let wal = bytes(end.bytes_since(*fork));
+                format!("{how}: {wal} of WAL after {fork}. Restore it with --timeline {timeline}")
+            }
+        };
+        vec![timeline.to_string(), end.to_string(), archived.map_or(String::new(), clock), history]
+    };
+    let head = ["TIMELINE", "WAL END", "LAST ARCHIVED", "HISTORY"].map(str::to_owned).to_vec();
+    format!("\n{}", table(&[head].into_iter().chain(histories.iter().map(row)).collect::<Vec<_>>()))
+}
+
+/// An archive that is further behind is late, so that its last moment is named.
+const LATE: Duration = Duration::from_secs(60);
+
+fn row(line: &BackupLine) -> Vec<String> {
+    let record = &line.record;
+    let kind = match record.kind {
+        Kind::Full => "full",
+        Kind::Incremental => "incremental",
+    };
+    let took = Duration::from_millis(record.ended.saturating_sub(record.began));
+    let mut row = vec![
+        record.id.to_string(),
+        kind.to_owned(),
+        record.node.to_string(),
+        seconds(took),
+        bytes(record.bytes),
+        bytes(record.stored),
+        bytes(line.wal),
+        if line.restorable { "yes" } else { "no" }.to_owned(),
+    ];
+    row.extend(line.kept.as_ref().map(|kept| format!("kept: {}", kept.because)));
+    row
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::backup::{Archived, BackupRecord, Gap, Restorable, Span};
+    use quorate_core::{Lsn, TimelineId};
+
+    use serde_json::json;
+
+    use super::*;
+    use crate::fixture::node;
+
+    fn record(id: &str) -> BackupRecord {
+        serde_json::from_value(json!({
+            "format": 1, "id": id, "kind": "full", "node": "n3", "postgresql": "17.6", "timeline": 2,
+            "from": "1/A3000028", "to": "1/A4288438", "began": "2026-12-21T02:30:00Z",
+            "ended": "2026-12-21T02:30:38Z", "bytes": 2_147_483_648_u64, "stored": 432_013_312,
+            "files": {}, "checksums": true
+        }))
+        .unwrap()
+    }
+
+    #[test]
+    fn the_list_begins_with_what_can_be_restored() {
+        let record = record("20261221T023000Z");
+        let since = record.ended;
+        let span = Span { backup: record.id, since, from: record.to, until: Lsn(0x2_0000_0000) };
+        let mut report = BackupsReport {
+            archive: "/mnt/backups/01e708636741a49d".to_owned(),
+            writer: Some(node("n1")),
+            archived: Some(Archived {
+                timeline: TimelineId(2),
+                end: Lsn(0x2_0000_0000),
+                since_ms: 700,
+                error: None,
+                gap: None,
+            }),
+            restorable: Restorable { spans: vec![span], gaps: Vec::new() },
+            backups: vec![BackupLine { record, wal: 1 << 30, restorable: true, kept: None }],
+            copies: None,
+            drill: None,
+            points: Vec::new(),
+            histories: Vec::new(),
+            complete_until: None,
+        };
+        let text = picture(&report, true, since + 3_600_000);
+        let expected = "\
+archive /mnt/backups/01e708636741a49d, written by n1
+you can restore any moment from 2026-12-21 02:30:38.000Z to 700 ms ago
+no restore drill has run yet
+
+BACKUP            KIND  FROM  TOOK  DATA    STORED    WAL SINCE  RESTORABLE
+20261221T023000Z  full  n3    38 s  2.0 GB  412.0 MB  1.0 GB     yes
+";
+        assert_eq!(text, expected);
+        if let Some(archived) = &mut report.archived {
+            (archived.since_ms, archived.error) = (600_000, Some("no space".to_owned()));
+        }
+        report.restorable.gaps.push(Gap { from: Lsn(1), to: Lsn(2) });
+        report.copies = Some(node("n2"));
+        let text = picture(&report, true, since + 3_600_000);
+        for part in [
+            "to 2026-12-21 03:20:38.000Z (10 min ago)",
+            "positions 0/1 to 0/2",
+            "cannot archive new WAL now: no space",
+            "n2 is taking a backup",
+        ] {
+            assert!(text.contains(part), "{part} in {text}");
+        }
+        report.restorable.gaps.push(Gap { from: Lsn(0x2_0000_0000), to: Lsn(0x3_0000_0000) });
+        let text = picture(&report, true, since + 3_600_000);
+        assert!(text.contains("02:30:38.000Z to WAL position 2/0\n"), "WAL is missing: {text}");
+        report.restorable = Restorable::default();
+        assert!(picture(&report, true, since).contains("you cannot restore anything yet"));
+    }
+}

@@ -1,0 +1,254 @@
+//! Plans a restore and runs it, from an older backup if the newest is damaged.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, bail};
+use quorate_agent::backup::restore::{Failed, Restore, Stage};
+use quorate_agent::node::wall_millis;
+use quorate_backup::{Plan, PlanError, Request};
+use quorate_core::TimelineId;
+use quorate_core::backup::{BackupId, chain};
+use quorate_core::human_readable::{bytes, seconds};
+use quorate_core::limits::BACKUP_CLOCKS_APART_MS;
+use quorate_postgres::{Past, ServerOptions, kill_leftovers};
+use quorate_wal::{Goal, Time};
+use serde_json::{Value, json};
+
+use super::server::{self, Unmapped};
+use super::{Recovery, hinted};
+use crate::cli::api_client::Failure;
+use crate::cli::archive::{self, ArchiveArgs, Opened};
+use crate::cli::backup::show;
+use crate::cli::{Global, moment};
+use crate::visible;
+
+/// The backup and the WAL that lead to a moment.
+pub(in crate::cli) struct Source {
+    pub(in crate::cli) archive: Opened,
+    pub(in crate::cli) plan: Plan,
+    recovery: Recovery,
+    /// The moment, as Quorate understood it.
+    target: String,
+}
+
+/// The server that a restore makes.
+pub(in crate::cli) struct Destination {
+    /// Its programs and directories.
+    pub(in crate::cli) options: ServerOptions,
+    /// The timeline that it begins; `None`: the next one.
+    pub(in crate::cli) timeline: Option<TimelineId>,
+    /// Settings that differ from the backup's. Those of `--set` prevail.
+    pub(in crate::cli) settings: Vec<(&'static str, &'static str)>,
+    pub(in crate::cli) unmapped: Unmapped,
+}
+
+/// A restored server that runs.
+pub(in crate::cli) struct Shown {
+    pub(in crate::cli) past: Past,
+    pub(in crate::cli) backup: BackupId,
+    /// The directories of tablespaces that do not lie beside the data directory.
+    pub(in crate::cli) tablespaces: BTreeMap<String, PathBuf>,
+    target: String,
+    timeline: TimelineId,
+    /// The time to unpack the backup.
+    copied: Duration,
+    notes: Vec<String>,
+}
+
+/// Prints a line for people, apart from the JSON if the command prints that.
+pub(in crate::cli) fn say(global: &Global, line: &str) {
+    let line = visible::lines(line);
+    if global.json { eprintln!("{line}") } else { println!("{line}") }
+}
+
+/// Plans a restore, and shows the progress.
+pub(in crate::cli) async fn plan(
+    global: &Global,
+    opened: &Opened,
+    request: Request,
+) -> Result<Plan> {
+    let (store, survey, line) = (Arc::clone(&opened.store), opened.survey.clone(), global.clone());
+    let reading = move |at| show(&line, &format!("reading the WAL: at {at}"));
+    let planning = move || quorate_backup::plan(&*store, &survey, &request, &reading);
+    let planned = tokio::task::spawn_blocking(planning).await?;
+    show(global, "");
+    planned.map_err(|error| match error {
+        PlanError::Refused(why) => Failure::Refused(why).into(),
+        PlanError::Archive(error) => archive::failed(error),
+    })
+}
+
+impl Source {
+    /// Reads the archive, and finds the moment in its WAL.
+    pub(in crate::cli) async fn find(
+        global: &Global,
+        archive: &ArchiveArgs,
+        recovery: &Recovery,
+    ) -> Result<Self> {
+        for (name, value) in &recovery.set {
+            quorate_postgres::check_override(name, value).map_err(hinted)?;
+        }
+        let (request, now) = (recovery.request(), wall_millis());
+        let target = moment::understood(&request.goal, Time::from_millis(now));
+        if !global.json {
+            say(global, &format!("restoring {target}"));
+        }
+        // The time may come from the writer, whose clock is a little ahead of this host's.
+        if let Goal::Time(at) = request.goal
+            && let Some(ahead @ ..BACKUP_CLOCKS_APART_MS) = at.millis().checked_sub(now)
+        {
+            tokio::time::sleep(Duration::from_millis(ahead + 1)).await;
+        }
+        let archive = archive::open(global, archive, recovery.timeline.map(TimelineId)).await?;
+        let plan = plan(global, &archive, request).await?;
+        Ok(Self { archive, plan, recovery: recovery.clone(), target })
+    }
+
+    /// Restores, and prints progress and the result.
+    pub(in crate::cli) async fn restore(
+        &mut self,
+        global: &Global,
+        into: &Destination,
+    ) -> Result<Shown> {
+        let mut notes = Vec::new();
+        let mut note = |text: String| {
+            if !global.json {
+                say(global, &format!("note: {text}"));
+            }
+            notes.push(text);
+        };
+        self.plan.notes.iter().cloned().for_each(&mut note);
+        loop {
+            let places = server::tablespaces(&self.plan, &self.recovery.tablespace, into.unmapped)?;
+            let failed = match self.attempt(global, into, &places).await? {
+                Ok((past, copied)) => {
+                    let (backup, target) = (self.plan.backup.id, self.target.clone());
+                    let timeline = self.archive.survey.listing.lineage.timeline;
+                    let tablespaces = places;
+                    let shown = Shown { past, backup, tablespaces, target, timeline, copied, notes };
+                    if !global.json {
+                        println!("{}", shown.text());
+                    }
+                    return Ok(shown);
+                }
+                Err(failed) => failed,
+            };
+            server::clear(&places);
+            let Failed::Backup { cause, .. } = failed else { bail!(failed.text()) };
+            let damaged = self.fall_back(global, &cause).await?;
+            note(format!(
+                "{cause}. Quorate restores the same moment from the older backup {} instead of \
+                 {damaged}. Take a new full backup, and check the archive's storage",
+                self.plan.backup.id
+            ));
+        }
+    }
+
+    /// Plans again without a damaged backup, and returns the backup of the former plan.
+    async fn fall_back(&mut self, global: &Global, cause: &str) -> Result<BackupId> {
+        if self.recovery.backup.is_some() {
+            bail!("{cause}. Name another backup, or leave out --backup");
+        }
+        let (listing, failed) = (&mut self.archive.survey.listing, self.plan.backup.id);
+        // The damage may be in a backup that this one builds on, and that others need too.
+        let ids = chain(listing, &self.plan.backup).into_iter().flatten().map(|backup| backup.id);
+        let damaged = ids.into_iter().find(|id| cause.contains(&format!("backup/{id}/")));
+        listing.backups.retain(|backup| backup.id != damaged.unwrap_or(failed));
+        let has_others = !listing.backups.is_empty();
+        self.plan = match plan(global, &self.archive, self.recovery.request()).await {
+            Ok(plan) => plan,
+            Err(why) if has_others => bail!("{cause}. No other backup leads there: {why:#}"),
+            Err(_) => bail!("{cause}. The archive has no other backup"),
+        };
+        Ok(failed)
+    }
+
+    async fn attempt(
+        &self,
+        global: &Global,
+        into: &Destination,
+        tablespaces: &BTreeMap<String, PathBuf>,
+    ) -> Result<Result<(Past, Duration), Failed>> {
+        let (listing, backup) = (&self.archive.survey.listing, &self.plan.backup);
+        let options = &into.options;
+        let dir = options.data_dir.parent().unwrap_or(&options.data_dir);
+        let size = chain(listing, backup).into_iter().flatten().map(|backup| backup.bytes).sum();
+        // Only the compressed size of each tablespace is known.
+        let stored = |oid: &String| backup.files.get(&format!("{oid}.tar.zst"));
+        let elsewhere = tablespaces.keys().filter_map(stored).sum::<u64>() as f64;
+        let elsewhere = backup.bytes as f64 * elsewhere / backup.stored.max(1) as f64;
+        let room = quorate_backup::room_to_unpack(listing, backup).saturating_sub(elsewhere as u64);
+        let _marker = server::claim(options, dir, room)?;
+        let own = into.settings.iter().map(|(name, value)| (name.to_string(), value.to_string()));
+        let restore = Restore {
+            store: Arc::clone(&self.archive.store),
+            listing: listing.clone(),
+            plan: self.plan.clone(),
+            options: options.clone(),
+            timeline: into.timeline,
+            settings: own.chain(self.recovery.set.iter().cloned()).collect(),
+            tablespaces: tablespaces.clone(),
+        };
+        let ran = tokio::select! {
+            ran = restore.run(progress(global.clone(), backup.id, size)) => Ok(ran),
+            _ = tokio::signal::ctrl_c() => {
+                let _ = kill_leftovers(options);
+                server::clear(tablespaces);
+                let dir = dir.display();
+                Err(anyhow!("a signal interrupted the restore: repeat the command, or remove {dir}"))
+            }
+        };
+        show(global, "");
+        if matches!(ran, Ok(Err(Failed::Backup { .. }))) {
+            // No server has started, so no log file tells more.
+            quorate_postgres::clear_restore(options, dir).map_err(hinted)?;
+        }
+        ran
+    }
+}
+
+fn progress(global: Global, id: BackupId, size: u64) -> impl FnMut(Stage) + Send {
+    move |stage| match stage {
+        Stage::Copying(done, total) => {
+            show(&global, &format!("copying backup {id}: {} of {}", bytes(done), bytes(total)));
+        }
+        Stage::Copied(_) if global.json => {}
+        Stage::Copied(took) => {
+            show(&global, "");
+            println!("copied backup {id}: {} in {}", bytes(size), seconds(took));
+        }
+        Stage::Replaying(at, left) => {
+            let left = bytes(left);
+            show(&global, &format!("replaying WAL: at {at}, {left} to go"));
+        }
+    }
+}
+
+impl Shown {
+    pub(in crate::cli) fn json(&self) -> Value {
+        let Self { backup, copied, past, target, timeline, notes, .. } = self;
+        // A restore that misses its target is an error, so `missed` is always null.
+        json!({
+            "backup": backup, "data_dir": past.options.data_dir, "socket_dir": past.options.run_dir,
+            "replayed": past.replayed, "last_commit": past.last_commit, "missed": null,
+            "copy_ms": copied.as_millis() as u64, "target": target, "timeline": timeline,
+            "notes": notes,
+        })
+    }
+
+    fn text(&self) -> String {
+        let last = self.past.last_commit.as_ref();
+        let last = last.map_or(String::new(), |at| format!(": the last commit was at {at}"));
+        format!("replayed WAL up to {}{last}", self.past.replayed)
+    }
+
+    /// The beginning of a command for this server: its directories are closed to other users, and
+    /// `pg_ctl` refuses to run as root.
+    pub(in crate::cli) fn sudo(&self) -> String {
+        let user = self.past.options.run_as.as_ref();
+        user.map_or(String::new(), |user| format!("sudo -u {} ", user.name))
+    }
+}

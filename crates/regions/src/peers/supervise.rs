@@ -107,8 +107,13 @@ async fn read(region: &Region, admin: &Admin) -> Result<Stored, Error> {
             "the writer runs without {COMMIT_TIMESTAMPS}: run `quorate restart --rolling`"
         ));
     }
-    let stored: Option<Stored> =
-        if admin.is_installed().await? { admin.json(READ, &[]).await? } else { None };
+    let stored: Option<Stored> = if admin.is_installed().await? {
+        // All other tasks wait for the first state, so none of them sees an older or newer schema.
+        admin.upgrade().await?;
+        admin.json(READ, &[]).await?
+    } else {
+        None
+    };
     region.shared().is_absent = stored.is_none();
     let Some(stored) = stored else {
         region.shared().report.peers.clear();

@@ -1,6 +1,7 @@
 //! Quorate's objects in the database of a region, and the exchanged tables.
 
 mod enrol;
+mod migrations;
 mod table;
 mod triggers;
 
@@ -12,6 +13,7 @@ use crate::home::Admin;
 /// The publication of all exchanged tables.
 pub(crate) const PUBLICATION: &str = "quorate_regions";
 
+/// The objects of version 0. Changes to them belong in [`migrations`].
 const OBJECTS: [&str; 5] = [
     include_str!("tables.sql"),
     include_str!("writes.sql"),
@@ -40,28 +42,7 @@ impl Admin {
                 self.0.batch_execute(objects).await?;
             }
         }
-        self.0.batch_execute(LOCK).await?;
-        self.add_walks().await
-    }
-
-    /// Creates the objects that an earlier version of Quorate did not create.
-    pub(crate) async fn upgrade(&self) -> Result<(), Error> {
-        self.0.batch_execute(&format!("BEGIN; {LOCK}")).await?;
-        self.add_walks().await?;
-        Ok(self.0.batch_execute("COMMIT").await?)
-    }
-
-    async fn add_walks(&self) -> Result<(), Error> {
-        if self.json("SELECT to_json(to_regproc('quorate.last_key') IS NULL)", &[]).await? {
-            self.0.batch_execute(include_str!("walks.sql")).await?;
-        }
-        let older = "SELECT to_json(ARRAY(
-            SELECT quorate.describe(relid) FROM quorate.exchanged WHERE last_key_sql IS NULL))";
-        for table in self.json::<Vec<Table>>(older, &[]).await? {
-            let record = "UPDATE quorate.exchanged SET last_key_sql = $2 WHERE name = $1";
-            self.0.execute(record, &[&table.name, &table.last_key()]).await?;
-        }
-        Ok(())
+        self.lock_and_migrate().await
     }
 
     pub(crate) async fn is_installed(&self) -> Result<bool, Error> {

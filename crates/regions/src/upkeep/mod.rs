@@ -73,7 +73,6 @@ async fn beat(region: &Region) -> Result<Infallible, Error> {
 
 async fn keep_rules(region: &Region) -> Result<Infallible, Error> {
     let admin = region.home.admin().await?;
-    admin.upgrade().await?;
     loop {
         let begun = Instant::now();
         let refused = admin.keep_rules(&region.cluster.spec().tables).await?;

@@ -25,11 +25,9 @@ fn a_copy_ends_although_rows_keep_arriving() -> Result<()> {
     regions["us"].wait_for("SELECT count(*) FROM quorate.exchanged", "2")?;
     regions["us"].run(
         "DROP FUNCTION quorate.last_key, quorate.read_keys;
-         ALTER TABLE quorate.exchanged DROP last_key_sql",
+         ALTER TABLE quorate.exchanged DROP last_key_sql;
+         DROP TABLE quorate.schema_version",
     )?;
-    let us = &mut regions.get_mut("us")?.cluster;
-    us.kill_quorate("n1")?;
-    us.restart("n1")?;
     let owner = "SELECT proowner::regrole FROM pg_proc WHERE proname = 'last_key'";
     regions["us"].wait_for(owner, "quorate_apply")?;
     // A function in front of the real one inserts a row before each chunk is read.

@@ -15,6 +15,7 @@ mod residency;
 mod rules;
 mod schema;
 mod tap;
+mod versions;
 
 /// Two regions of one node each. `eu` runs the newest PostgreSQL that the tests have.
 fn pair(schema: &str, rules: &str) -> Result<Regions> {

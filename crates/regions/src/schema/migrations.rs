@@ -1,0 +1,84 @@
+//! The version of Quorate's objects in a region's database, and the steps between versions.
+//!
+//! A new database gets the objects of version 0, and then takes the same steps as an old one. To
+//! change an object, raise [`VERSION`] and add a step to [`Admin::migrate_from`]. Peers may still
+//! run the release before, so a step must keep the functions that they call.
+
+use super::{LOCK, Table};
+use crate::Error;
+use crate::home::Admin;
+
+/// The version that this program uses. Quorate 0.2.0 stores none, which counts as version 0.
+const VERSION: i32 = 1;
+
+const VERSION_TABLE: &str = "
+    CREATE TABLE quorate.schema_version AS SELECT 0 AS version;
+    SELECT quorate.make_private('quorate.schema_version')";
+
+impl Admin {
+    /// Brings the objects to this program's version, in one transaction. Takes no lock if they have
+    /// that version. After an error, the connection must be dropped or rolled back.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if a newer Quorate has migrated them.
+    pub(crate) async fn upgrade(&self) -> Result<(), Error> {
+        if self.version().await? < VERSION {
+            self.0.batch_execute("BEGIN").await?;
+            self.lock_and_migrate().await?;
+            self.0.batch_execute("COMMIT").await?;
+        }
+        Ok(())
+    }
+
+    /// Locks the list of exchanged tables, and takes the missing steps in the open transaction.
+    pub(super) async fn lock_and_migrate(&self) -> Result<(), Error> {
+        self.0.batch_execute(LOCK).await?;
+        for version in self.version().await?..VERSION {
+            self.migrate_from(version).await?;
+            let record = "UPDATE quorate.schema_version SET version = $1";
+            self.0.execute(record, &[&(version + 1)]).await?;
+        }
+        Ok(())
+    }
+
+    async fn migrate_from(&self, version: i32) -> Result<(), Error> {
+        match version {
+            0 => {
+                self.add_walks().await?;
+                Ok(self.0.batch_execute(VERSION_TABLE).await?)
+            }
+            _ => Err(Error::Unreadable(format!("version {version} of the schema quorate"))),
+        }
+    }
+
+    /// The stored version, unless it is newer than this program's.
+    async fn version(&self) -> Result<i32, Error> {
+        let is_absent = "SELECT to_json(to_regclass('quorate.schema_version') IS NULL)";
+        if self.json(is_absent, &[]).await? {
+            return Ok(0);
+        }
+        let version = self.json("SELECT version FROM quorate.schema_version", &[]).await?;
+        if version > VERSION {
+            return Err(Error::Refused(format!(
+                "the schema quorate has version {version}, but Quorate {} reads versions up to \
+                 {VERSION}: upgrade Quorate on all nodes of this cluster",
+                env!("CARGO_PKG_VERSION")
+            )));
+        }
+        Ok(version)
+    }
+
+    /// Databases of version 0 exist with and without these functions.
+    async fn add_walks(&self) -> Result<(), Error> {
+        if self.json("SELECT to_json(to_regproc('quorate.last_key') IS NULL)", &[]).await? {
+            self.0.batch_execute(include_str!("walks.sql")).await?;
+        }
+        let older = "SELECT to_json(ARRAY(
+            SELECT quorate.describe(relid) FROM quorate.exchanged WHERE last_key_sql IS NULL))";
+        for table in self.json::<Vec<Table>>(older, &[]).await? {
+            let record = "UPDATE quorate.exchanged SET last_key_sql = $2 WHERE name = $1";
+            self.0.execute(record, &[&table.name, &table.last_key()]).await?;
+        }
+        Ok(())
+    }
+}

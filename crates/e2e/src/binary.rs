@@ -60,7 +60,7 @@ impl Binary {
         std::env::var_os("QUORATE_SABOTAGE_BIN").map(|path| Self::at(path.into())).transpose()
     }
 
-    /// The program of the released commit, named by `QUORATE_RELEASED_BIN`. `None` when that is not
+    /// The program of an earlier release, named by `QUORATE_RELEASED_BIN`. `None` when that is not
     /// set.
     pub fn find_released() -> Result<Option<Self>> {
         std::env::var_os("QUORATE_RELEASED_BIN").map(|path| Self::at(path.into())).transpose()

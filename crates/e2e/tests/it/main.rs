@@ -43,5 +43,6 @@ mod tokens;
 mod told;
 mod two_nodes;
 mod upgrade;
+mod upgrade_data;
 mod validation;
 mod web;

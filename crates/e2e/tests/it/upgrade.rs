@@ -1,4 +1,4 @@
-//! Upgrades from the released program, node by node, while clients write.
+//! Upgrades from the first release, node by node, while clients write.
 
 use std::collections::BTreeSet;
 
@@ -139,34 +139,16 @@ impl Hosts {
         Ok(())
     }
 
-    /// Stops a node as its service does, and starts it with the present program.
+    /// Starts a node again with the present program.
     fn upgrade(&mut self, node: &str) -> Result<()> {
         self.upgraded.insert(node.to_owned());
-        self.install(node, self.new.clone())
+        install(&mut self.cluster, node, self.new.clone())
     }
 
     /// Does the same with the released program.
     fn downgrade(&mut self, node: &str) -> Result<()> {
         self.upgraded.remove(node);
-        self.install(node, self.old.clone())
-    }
-
-    fn install(&mut self, node: &str, program: Binary) -> Result<()> {
-        let before = self.cluster.wait_healthy()?;
-        let writes = before.writer.as_deref() == Some(node);
-        if writes {
-            self.cluster.wait_until(limits::RECOVER, "a standby can take over", || {
-                let status = ask(&self.cluster, node, "/api/status")?;
-                status["candidates"].as_array()?.iter().any(|c| c["eligible"] == true).then_some(())
-            })?;
-        }
-        self.cluster.stop_quorate(node)?;
-        self.cluster.use_binary(program);
-        self.cluster.restart(node)?;
-        if writes {
-            self.cluster.wait_writer_after(before.term)?;
-        }
-        self.cluster.wait_healthy().map(drop)
+        install(&mut self.cluster, node, self.old.clone())
     }
 
     /// Lets a host with this program join through a member, and removes it again.
@@ -236,6 +218,25 @@ impl Hosts {
             events.as_array()?.iter().any(is_it).then_some(())
         })
     }
+}
+
+/// Stops a node as its service does, and starts it with another program.
+pub(crate) fn install(cluster: &mut Cluster, node: &str, program: Binary) -> Result<()> {
+    let before = cluster.wait_healthy()?;
+    let writes = before.writer.as_deref() == Some(node);
+    if writes {
+        cluster.wait_until(limits::RECOVER, "a standby can take over", || {
+            let status = ask(cluster, node, "/api/status")?;
+            status["candidates"].as_array()?.iter().any(|c| c["eligible"] == true).then_some(())
+        })?;
+    }
+    cluster.stop_quorate(node)?;
+    cluster.use_binary(program);
+    cluster.restart(node)?;
+    if writes {
+        cluster.wait_writer_after(before.term)?;
+    }
+    cluster.wait_healthy().map(drop)
 }
 
 #[test]

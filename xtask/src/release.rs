@@ -1,4 +1,4 @@
-//! `cargo xtask release`: builds a release with profile-guided optimization.
+//! `cargo xtask release`: builds the profile `dist` with profile-guided optimization.
 //!
 //! The first build contains counters and serves SQL and quorum tables under load. The compiler uses
 //! the counts for the second build.
@@ -53,7 +53,7 @@ pub fn release(options: &Release) -> Result<()> {
     let machine = machine()?;
     let merge = profdata(&machine)?;
     let there = target()?.join("trained");
-    let program = there.join(&machine).join("release/quorate");
+    let program = there.join(&machine).join("dist/quorate");
     build(&there, &machine, "-Cprofile-generate")?;
     let counts = measure(options, &program, &there)?.display().to_string();
     let profile = there.join("quorate.profdata").display().to_string();
@@ -67,7 +67,7 @@ fn build(there: &Path, machine: &str, flags: &str) -> Result<()> {
     let there = there.display().to_string();
     // With --target, cargo does not apply RUSTFLAGS to build scripts.
     let places = ["--target", machine, "--target-dir", &there];
-    let words = ["cargo", "build", "--release", "--locked", "-p", "quorate"];
+    let words = ["cargo", "build", "--profile", "dist", "--locked", "-p", "quorate"];
     run(&[&words[..], &places].concat(), &[("RUSTFLAGS", flags)])
 }
 

@@ -13,7 +13,7 @@ pub const BENCH: [&str; 8] =
 /// `cargo xtask demo`.
 pub fn demo(args: &[String]) -> Result<()> {
     postgresql()?;
-    // A debug build: linking a release takes many minutes.
+    // A debug build: a release takes several minutes longer.
     let program = build(false)?.display().to_string();
     let default = ["--hurt", "--seconds", "40"].map(str::to_owned);
     let args = if args.is_empty() { &default[..] } else { args };

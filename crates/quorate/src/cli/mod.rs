@@ -40,6 +40,8 @@ use quorate_core::drill::Drill;
 use quorate_core::plan::{Domain, Loss, Reads};
 use quorate_core::slots::DropPolicy;
 
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("QUORATE_COMMIT"), ")");
+
 /// Replication, failover and one address for ordinary PostgreSQL servers.
 ///
 /// Each host runs one process. Start with these commands:
@@ -57,7 +59,7 @@ use quorate_core::slots::DropPolicy;
 ///   3  refused, with the reason
 ///   4  no node reached, or a node was not done in time
 #[derive(Debug, Parser)]
-#[command(name = "quorate", version, verbatim_doc_comment, max_term_width = 100)]
+#[command(name = "quorate", version = VERSION, verbatim_doc_comment, max_term_width = 100)]
 pub struct Cli {
     #[command(flatten)]
     pub global: Global,

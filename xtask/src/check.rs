@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 
-use crate::cycles;
-use crate::setup::run;
+use crate::setup::{root, run};
+use crate::test::mark::Mark;
+use crate::{cycles, scripts};
 
 /// Crates without IO, clock, randomness, async and logging.
 const PURE: [&str; 5] = ["core", "dynamodb", "history", "scenario", "wire"];
@@ -36,7 +37,11 @@ const OWNERS: [(&str, &[&str]); 4] = [
 pub fn check() -> Result<()> {
     run(&["cargo", "fmt", "--all", "--check"], &[])?;
     run(&["cargo", "clippy", "--workspace", "--all-targets", "--", "-D", "warnings"], &[])?;
-    let problems = tidy(Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("no parent")?)?;
+    // Only the plain `cargo xtask test` builds without object stores and encryption.
+    run(&["cargo", "check", "--workspace", "--all-targets", "--no-default-features"], &[])?;
+    let root = root()?;
+    scripts::check(&root)?;
+    let problems = tidy(&root)?;
     if problems.is_empty() {
         println!("all checks passed");
         return Ok(());
@@ -67,12 +72,16 @@ fn tidy(root: &Path) -> Result<Vec<String>> {
                 problems.push(format!("crates/{name}: only {owners:?} may use {library}"));
             }
         }
-        for file in sources(&dir.join("src"))? {
+        for file in sources(&dir.join("src"))?.into_iter().filter(|f| !f.ends_with("tests.rs")) {
             let lines = production(&file)?.lines().count();
             if lines > LINES_MAX {
                 let file = file.display();
                 problems.push(format!("{file}: {lines} lines; split it, {LINES_MAX} are allowed"));
             }
+        }
+        for file in sources(&dir)? {
+            let wrong = wrong_marks(&fs::read_to_string(&file)?);
+            problems.extend(wrong.iter().map(|why| format!("{}: {why}", file.display())));
         }
     }
     problems.extend(cycles::problems(&root.join("crates"))?);
@@ -82,8 +91,45 @@ fn tidy(root: &Path) -> Result<Vec<String>> {
 /// A file without its unit tests and comments.
 pub fn production(file: &Path) -> Result<String> {
     let text = fs::read_to_string(file).with_context(|| file.display().to_string())?;
-    let code = text.split("#[cfg(test)]").next().unwrap_or_default();
-    Ok(code.lines().filter(|l| !l.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n"))
+    Ok(without_tests(&text))
+}
+
+/// Removes comments, and each item that follows `#[cfg(test)]`.
+fn without_tests(text: &str) -> String {
+    let mut lines = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+    let mut kept = Vec::new();
+    while let Some(line) = lines.next() {
+        match line.strip_suffix("#[cfg(test)]").filter(|before| before.trim().is_empty()) {
+            Some(indent) => skip_item(&mut lines, indent),
+            None => kept.push(line),
+        }
+    }
+    kept.join("\n")
+}
+
+/// Consumes the lines of one item. Relies on rustfmt, which closes an item at its own indentation.
+fn skip_item<'a>(lines: impl Iterator<Item = &'a str>, indent: &str) {
+    let mut is_open = false;
+    for line in lines {
+        let own = line.strip_prefix(indent).filter(|rest| !rest.starts_with(' '));
+        let is_complete = own.is_some_and(|own| own.ends_with([';', '}', ',']));
+        let is_last = if is_open {
+            is_complete && own.is_some_and(|own| own.starts_with(['}', ')', ']']))
+        } else {
+            is_complete || line.ends_with(';')
+        };
+        if is_last {
+            return;
+        }
+        is_open |= line.ends_with(['{', '(', '[']);
+    }
+}
+
+/// Why `cargo xtask test` would reject the marks of tests in this text.
+fn wrong_marks(text: &str) -> Vec<String> {
+    let marks = text.lines().filter_map(|line| line.trim_start().strip_prefix("#[ignore"));
+    let reasons = marks.map(|rest| rest.split('"').nth(1).unwrap_or_default());
+    reasons.filter_map(|reason| Some(Mark::parse(reason).err()?.to_string())).collect()
 }
 
 /// Whether the text contains this word, not only as a part of a longer one.
@@ -117,6 +163,29 @@ mod tests {
     fn the_repository_follows_the_rules() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
         assert_eq!(tidy(root).unwrap(), Vec::<String>::new());
+    }
+
+    #[test]
+    fn code_after_an_item_for_tests_is_read() {
+        let items = [
+            "mod tests;",
+            "#[path = \"a/tests.rs\"]\nmod tests;",
+            "const A: &str =\n    \"a\";",
+            "fn f(\n    a: u8,\n) -> u8 {\n    if a > 0 {\n        g();\n    }\n}",
+            "mod tests {\n    const A: &str = r#\"\nSELECT 1;\n\"#;\n    use tokio;\n}",
+        ];
+        for item in items {
+            let text = format!("before\n// why\n#[cfg(test)]\n{item}\nafter");
+            assert_eq!(without_tests(&text), "before\nafter", "{item}");
+        }
+        let field = "struct A {\n    #[cfg(test)]\n    a: u8,\n    b: u8,\n}";
+        assert_eq!(without_tests(field), "struct A {\n    b: u8,\n}");
+    }
+
+    #[test]
+    fn a_test_that_would_never_run_is_reported() {
+        assert_eq!(wrong_marks("    #[ignore = \"long, alone\"]"), Vec::<String>::new());
+        assert_eq!(wrong_marks("#[ignore]\n#[ignore = \"flaky\"]").len(), 2);
     }
 
     #[test]

@@ -17,6 +17,7 @@ mod page;
 mod regress;
 mod release;
 mod run;
+mod scripts;
 mod setup;
 mod test;
 mod upgrade;

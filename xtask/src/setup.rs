@@ -123,7 +123,7 @@ pub fn target() -> Result<PathBuf> {
     Ok(std::env::var_os("CARGO_TARGET_DIR").map_or(root()?.join("target"), PathBuf::from))
 }
 
-/// Builds Quorate and returns the program's path. Linking a release takes many minutes.
+/// Builds Quorate and returns the program's path.
 pub fn build(release: bool) -> Result<PathBuf> {
     let (profile, dir) = if release { ("release", "release") } else { ("dev", "debug") };
     run(&["cargo", "build", "-p", "quorate", "--profile", profile], &[])?;
@@ -211,7 +211,7 @@ pub fn dynamodb_programs() -> Result<String> {
 const FLASK: [&str; 2] = ["flask==3.1.3", "flask-cors==6.0.5"];
 
 /// Installs Python packages into a virtual environment, unless it has this program. Returns its path.
-fn python_program(venv: &str, program: &str, packages: &[&str]) -> Result<String> {
+pub fn python_program(venv: &str, program: &str, packages: &[&str]) -> Result<String> {
     let path = format!("{venv}/bin/{program}");
     if !Path::new(&path).exists() {
         if !quiet(&["python3", "-c", "import ensurepip"]) {
@@ -224,7 +224,7 @@ fn python_program(venv: &str, program: &str, packages: &[&str]) -> Result<String
 }
 
 /// The same for packages of npm.
-fn node_program(dir: &str, program: &str, packages: &[&str]) -> Result<String> {
+pub fn node_program(dir: &str, program: &str, packages: &[&str]) -> Result<String> {
     let path = format!("{dir}/node_modules/.bin/{program}");
     if !Path::new(&path).exists() {
         if !on_path("npm") {

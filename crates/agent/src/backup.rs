@@ -2,14 +2,14 @@
 //!
 //! | where | what |
 //! |---|---|
-//! | the writer's node | [`archive`]: stores WAL; [`expire`]: removes backups and WAL; [`coverage`]: summarizes the archive |
+//! | the writer's node | [`archive`]: stores WAL; [`head`]: shows that the cluster lives; [`expire`]: removes backups and WAL; [`coverage`]: summarizes the archive |
 //! | the node that [`choose_node`] names | [`take`]: copies its database |
 //! | the node with most free space | [`drill`]: restores the archive, and checks the result |
 //!
 //! The archive may be slow, full or unreachable for any time. Blocking calls run in threads of
 //! their own, so no commit, election or switchover waits for the archive.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use quorate_backup::Store;
 use quorate_core::backup::{
@@ -33,6 +33,7 @@ mod archive;
 mod coverage;
 mod drill;
 mod expire;
+mod head;
 mod marks;
 mod replace;
 pub mod restore;
@@ -43,6 +44,7 @@ pub use archive::flush;
 pub(crate) use coverage::standing;
 pub use drill::{RestoreDrill, clear_drill};
 pub use expire::{Expired, Removed, expire_for_operator};
+pub use head::before_stop;
 pub use marks::{Canary, canary, restore_point};
 pub use replace::check_restored;
 pub use store::{end_probe, probe};
@@ -60,6 +62,8 @@ pub struct Backups {
     asks: Arc<()>,
     /// The summary of the archive that this node last read as the writer.
     coverage: Mutex<Option<Coverage>>,
+    /// See [`head::host`].
+    host: OnceLock<Option<String>>,
 }
 
 /// A backup that a node takes, or took last.
@@ -183,6 +187,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub(crate) async fn run(node: Arc<Node>) {
     let Some(database) = node.parts.database.clone() else { return };
     tokio::spawn(archive::run(Arc::clone(&node), Arc::clone(&database)));
+    tokio::spawn(head::run(Arc::clone(&node)));
     tokio::spawn(expire::run(Arc::clone(&node)));
     tokio::spawn(coverage::run(Arc::clone(&node)));
     take::run(node).await;

@@ -106,6 +106,8 @@ pub const ARCHIVE_LOOK: Duration = Duration::from_millis(250);
 pub const ARCHIVE_FLUSH_WAIT: Duration = Duration::from_secs(15);
 /// Pause between looks whether it is.
 pub const ARCHIVE_FLUSH_LOOK: Duration = Duration::from_millis(20);
+/// How long a writer that stops waits for the archive to get its last commits.
+pub const ARCHIVE_STOP_WAIT: Duration = Duration::from_secs(2);
 /// How long an operator waits at the most for what lies in the archive: a large one on a slow file system takes
 /// a minute.
 pub const ARCHIVE_ANSWER_WAIT: Duration = Duration::from_secs(120);

@@ -2,7 +2,7 @@
 
 use quorate_core::backup::{Head, Object};
 
-use crate::listing::{json, plain_name};
+use crate::listing::{json, plain_name, to_json};
 use crate::{Error, Store, StoreError};
 
 /// Reads `head.json`. An archive that only version 0.2.0 wrote has none.
@@ -14,4 +14,20 @@ pub fn head(store: &dyn Store) -> Result<Option<Head>, Error> {
         Err(Error::Store(StoreError::NotFound { .. })) => Ok(None),
         read => read.map(Some),
     }
+}
+
+/// Replaces `head.json`. A writer that is still catching up passes a `complete_until` of 0: the
+/// former head's then stays, and without a former head nothing is written.
+///
+/// # Errors
+/// [`StoreError`].
+pub fn write_head(store: &dyn Store, mut new: Head) -> Result<(), Error> {
+    if new.complete_until == 0 {
+        match head(store) {
+            Ok(Some(former)) => new.complete_until = former.complete_until,
+            Ok(None) | Err(Error::Damaged { .. }) => return Ok(()),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(store.replace(&plain_name(&Object::Head), &to_json(&new))?)
 }

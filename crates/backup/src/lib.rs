@@ -52,7 +52,7 @@ pub use archiver::{Archiver, Progress};
 pub use copy::{Copied, CopyOptions, copy};
 pub use error::{Error, StoreError};
 pub use feeder::{Feeder, Placed};
-pub use head::head;
+pub use head::{head, write_head};
 pub use listing::{lineage, listing};
 pub use quorate_wire::Retry;
 pub use readme::readme;

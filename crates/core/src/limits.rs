@@ -246,6 +246,11 @@ pub const CUT_OFF_AFTER: Duration = Duration::from_secs(5);
 
 /// How often new WAL goes to the archive, unless the cluster document says otherwise.
 pub const ARCHIVE_EVERY_MS: u64 = 1000;
+/// How often the writer replaces the archive's `head.json`, also while it is idle.
+pub const HEAD_EVERY_MS: u64 = 30_000;
+/// How long an acknowledged commit may take to be flushed: with `synchronous_commit = off`, three
+/// times the default `wal_writer_delay`.
+pub const HEAD_FLUSH_MARGIN_MS: u64 = 1000;
 /// Days that can be restored, unless the cluster document says otherwise.
 pub const BACKUP_KEEP_DAYS: u16 = 14;
 /// Most of them: ten years.

@@ -44,6 +44,12 @@ pub struct Head {
     /// Every commit that was acknowledged before this time lies before `end`.
     #[serde(with = "time")]
     pub complete_until: WallMillis,
+    /// The writer's boot and node directory, which no copy of the node shares.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
+    /// Whether the writer stored this file while it stopped in an orderly way.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stopped: bool,
 }
 
 /// How much a backup holds.

@@ -393,6 +393,7 @@ async fn stop(node: &Arc<Node>, work: tokio::task::JoinHandle<std::io::Result<()
     if handed.is_err() {
         tracing::warn!("no other node became the writer in time: this node stops anyway");
     }
+    quorate_agent::backup::before_stop(node).await;
     work.abort();
     node.parts.gate.close();
     node.parts.aggregator.fence();

@@ -59,7 +59,7 @@ pub use copy::{Copied, CopyOptions, copy};
 pub use document::{documents, store_document};
 pub use error::{Error, StoreError};
 pub use feeder::{Feeder, Placed};
-pub use head::head;
+pub use head::{head, write_head};
 pub use listing::{lineage, listing};
 pub use plan::{Plan, PlanError, Request, plan};
 pub use points::{RestorePoint, expire_points, points, record_point};

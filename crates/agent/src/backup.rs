@@ -11,9 +11,9 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use quorate_backup::{Follow, History, RestorePoint, Store, Survey};
+use quorate_backup::{Catalog, Follow, History, RestorePoint, Store};
 use quorate_core::backup::{
-    Archived, BackupId, BackupRecord, Copying, Coverage, Kept, Listing, Object, Restorable,
+    Archived, BackupId, BackupRecord, Copying, Coverage, Gap, Kept, Listing, Object, Restorable,
     choose_node, restorable, restorable_backups,
 };
 use quorate_core::drill::LastRestore;
@@ -32,6 +32,7 @@ use store::{Place, replaced, store};
 
 mod archive;
 mod coverage;
+mod document;
 mod drill;
 mod expire;
 mod head;
@@ -118,7 +119,7 @@ pub struct BackupsReport {
     pub copies: Option<NodeId>,
     /// The last restore drill.
     pub drill: Option<LastRestore>,
-    /// The restore points that can be restored, newest first.
+    /// The recorded restore points of all histories, newest first.
     #[serde(default)]
     pub points: Vec<RestorePoint>,
     /// The archive's histories. Restores follow the first.
@@ -198,6 +199,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let Some(database) = node.parts.database.clone() else { return };
     tokio::spawn(archive::run(Arc::clone(&node), Arc::clone(&database)));
     tokio::spawn(head::run(Arc::clone(&node)));
+    tokio::spawn(document::run(Arc::clone(&node)));
     tokio::spawn(expire::run(Arc::clone(&node)));
     tokio::spawn(coverage::run(Arc::clone(&node)));
     take::run(node).await;
@@ -297,22 +299,50 @@ pub fn copier(node: &Node) -> Option<(NodeId, Copying)> {
 /// One sentence about why the archive cannot be read.
 pub async fn report(node: &Node) -> Result<BackupsReport, String> {
     let place = Place::of(node)?;
-    let (place, listing) = asked(node, move || {
+    let authority = node.parts.consensus.state().authority.clone();
+    let report = asked(node, move || {
         let store = place.open()?;
-        Ok((store.place(""), quorate_backup::listing(&*store)?))
+        let mut catalog = quorate_backup::catalog(&*store)?;
+        if let Some(own) = catalog.timeline_of(&authority) {
+            catalog = catalog.following(&*store, Follow::Cluster(own))?;
+        }
+        BackupsReport::of(&*store, &catalog)
     })
     .await?;
     let status = node.status();
     let word = status.writer.and_then(|writer| status.nodes.get(&writer)?.status.as_ref());
     Ok(BackupsReport {
-        archive: place,
         writer: status.writer,
         archived: word.and_then(|word| word.writer.as_ref()?.archived.clone()),
-        backups: lines(&listing),
-        restorable: restorable(&listing),
         copies: copier(node).map(|(name, _)| name),
         drill: status.backups.and_then(|standing| standing.drill),
+        ..report
     })
+}
+
+impl BackupsReport {
+    /// What an archive tells without its cluster. Blocks for as long as the store does.
+    ///
+    /// # Errors
+    /// The store's.
+    pub fn of(store: &dyn Store, catalog: &Catalog) -> Result<Self, quorate_backup::Error> {
+        let mut restorable = restorable(&catalog.listing);
+        let (listed, end) = (catalog.listing.wal.end(&catalog.listing.lineage), catalog.end());
+        // The archive has lost its last WAL.
+        restorable.gaps.extend(listed.filter(|from| *from < end).map(|from| Gap { from, to: end }));
+        Ok(Self {
+            archive: store.place(""),
+            writer: None,
+            archived: None,
+            restorable,
+            backups: lines(&catalog.listing),
+            copies: None,
+            drill: None,
+            points: catalog.points.clone(),
+            histories: catalog.histories(store)?,
+            complete_until: catalog.complete.map(|all| all.until.millis()).filter(|at| *at > 0),
+        })
+    }
 }
 
 /// Keeps a backup for longer than others, or no longer.

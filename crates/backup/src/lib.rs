@@ -3,7 +3,7 @@
 //! ```text
 //!   pg_wal ─▶ Archiver ─▶ ┌───────┐ ─▶ Feeder ─▶ pg_wal of a restored server
 //!   BASE_BACKUP ─▶ copy ─▶│ Store │ ─▶ unpack ─▶ its data directory
-//!                         └───────┘ ─▶ listing, verify; survey ─▶ plan: where a restore begins and ends
+//!                         └───────┘ ─▶ listing, verify; catalog ─▶ plan: where a restore begins and ends
 //! ```
 //!
 //! `quorate_core::backup` has the names and all decisions; this crate does the blocking IO.
@@ -35,9 +35,9 @@ mod pg_wal;
 mod copy;
 mod incremental;
 
+mod catalog;
 mod document;
 mod points;
-mod survey;
 
 mod archived;
 mod contents;
@@ -55,6 +55,7 @@ mod tests;
 pub use access::{Access, ENV_FILE};
 pub use apart::apart;
 pub use archiver::{Archiver, Progress};
+pub use catalog::{Catalog, Complete, Follow, History, catalog};
 pub use copy::{Copied, CopyOptions, copy};
 pub use document::{documents, store_document};
 pub use error::{Error, StoreError};
@@ -66,6 +67,5 @@ pub use points::{RestorePoint, expire_points, points, record_point};
 pub use quorate_wire::Retry;
 pub use readme::readme;
 pub use store::{Found, Store, Upload, end_probe, folders, open, probe};
-pub use survey::{Complete, Follow, History, Survey, survey};
 pub use unpack::{Unpack, room_to_unpack, unpack};
 pub use verify::{Verified, verify};

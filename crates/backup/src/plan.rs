@@ -12,7 +12,7 @@ use quorate_core::backup::{
 use quorate_wal::{Found, Goal, Patch, Searched, Stop, Time};
 
 use crate::scan::{Scan, Scanned};
-use crate::{Error, Store, Survey};
+use crate::{Catalog, Error, Store};
 
 mod histories;
 mod refusal;
@@ -58,19 +58,19 @@ pub enum PlanError {
     Archive(#[from] Error),
 }
 
-/// Plans a restore along the survey's history. `progress` receives the position that is read.
+/// Plans a restore along the catalog's history. `progress` receives the position that is read.
 ///
 /// # Errors
 /// [`PlanError`].
 pub fn plan(
     store: &dyn Store,
-    survey: &Survey,
+    catalog: &Catalog,
     request: &Request,
     progress: &dyn Fn(Lsn),
 ) -> Result<Plan, PlanError> {
-    let listing = &survey.listing;
+    let listing = &catalog.listing;
     let scan = Scan { store, listing, lineage: &listing.lineage, progress };
-    let planner = Planner { scan, survey, request };
+    let planner = Planner { scan, catalog, request };
     let own = match planner.locate() {
         Ok(plan) => Ok(plan),
         Err(PlanError::Refused(why)) => Err(why),
@@ -81,7 +81,7 @@ pub fn plan(
 
 struct Planner<'a> {
     scan: Scan<'a>,
-    survey: &'a Survey,
+    catalog: &'a Catalog,
     request: &'a Request,
 }
 
@@ -99,7 +99,7 @@ impl<'a> Planner<'a> {
             let is_search = matches!(goal, Goal::Transaction(_) | Goal::Point(_));
             let until = next.filter(|_| is_search).map_or(Lsn(u64::MAX), |next| next.to);
             let mut scanned = self.scan.search(record.from..until, goal.clone(), record.to)?;
-            if is_search && scanned.end < until.min(self.survey.end()) {
+            if is_search && scanned.end < until.min(self.catalog.end()) {
                 unread = Some(refusal::unreadable(&scanned));
             }
             let Some(moment) = scanned.searched.found.take().or_else(|| self.at_end(&scanned))
@@ -133,7 +133,7 @@ impl<'a> Planner<'a> {
 
     /// The backups that may precede the moment, oldest first.
     fn backups(&self) -> Result<Vec<Usable<'a>>, String> {
-        let listing: &'a Listing = &self.survey.listing;
+        let listing: &'a Listing = &self.catalog.listing;
         let mut backups = usable(listing);
         if let Some(id) = self.request.backup {
             backups.retain(|backup| backup.record.id == id);
@@ -157,9 +157,9 @@ impl<'a> Planner<'a> {
     /// The last moment of the WAL, if it is the one that the operator asked for.
     fn at_end(&self, scanned: &Scanned) -> Option<Found> {
         let is_meant = match self.request.goal {
-            Goal::End => scanned.end >= self.survey.end(),
+            Goal::End => scanned.end >= self.catalog.end(),
             Goal::Time(at) => {
-                self.survey.complete.is_some_and(|all| at <= all.until && all.end <= scanned.end)
+                self.catalog.complete.is_some_and(|all| at <= all.until && all.end <= scanned.end)
             }
             Goal::Position(_) | Goal::Transaction(_) | Goal::Point(_) => false,
         };
@@ -192,7 +192,7 @@ impl<'a> Planner<'a> {
         if let Goal::Point(name) = &self.request.goal {
             notes.push(self.chosen_point(name, &moment));
         }
-        let unreadable = self.survey.listing.unreadable.iter().filter(|id| **id > backup.id);
+        let unreadable = self.catalog.listing.unreadable.iter().filter(|id| **id > backup.id);
         notes.extend(unreadable.map(|id| format!("Quorate cannot read the record of backup {id}")));
         let (mut tablespaces, mut patches) = (backup.tablespaces.clone(), Vec::new());
         for new in searched.created.iter().filter(|new| new.at < stop.end) {

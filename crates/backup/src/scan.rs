@@ -74,9 +74,8 @@ impl Scan<'_> {
     /// The time of the first commit at or after a record's position.
     pub(crate) fn first_commit(&self, from: Lsn) -> Result<Option<Time>, Error> {
         let size = self.listing.record.segment_bytes;
-        let commit = |(start, end)| {
-            Ok(self.search(start..end, Goal::End, from)?.searched.first_commit)
-        };
+        let commit =
+            |(start, end)| Ok(self.search(start..end, Goal::End, from)?.searched.first_commit);
         // Segment by segment, so that little is read after that commit.
         let end = self.listing.wal.whole_until(self.lineage, from);
         let ends = (from.0 / size + 1..=end.0.div_ceil(size)).map(|number| Lsn(number * size));

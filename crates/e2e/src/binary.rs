@@ -87,6 +87,13 @@ impl Binary {
         output(&mut command).map(drop)
     }
 
+    /// Makes the first node from an archive, which `args` name. Returns the command's answer.
+    pub fn init_from(&self, dir: &Path, name: &str, ports: Ports, args: &[&str]) -> Result<Value> {
+        let listen = listen(ports);
+        let own = ["init", "--name", name, "--advertise", "127.0.0.1"];
+        self.json(dir, &[&own[..], &listen.each_ref().map(String::as_str), args].concat())
+    }
+
     /// A token that admits one node.
     pub fn token(&self, dir: &Path) -> Result<String> {
         let answer = self.json(dir, &["token"])?;

@@ -67,8 +67,8 @@ pub use point_in_time::{RolledForward, Stage, roll_forward};
 pub use postmaster_death::Lifeline;
 pub use process::{Mode, Server, Status, kill_leftovers};
 pub use recovery::{
-    Past, RESTORING, Restore, SPARE_MEMORY, begin_restore, check_override, clear_restore, discard_restore, home,
-    restore,
+    Past, RESTORING, Restore, SPARE_MEMORY, begin_restore, check_override, clear_restore,
+    discard_restore, home, restore,
 };
 pub use redo::asks_from;
 pub use settings_trial::Trial;

@@ -169,7 +169,8 @@ pub const SPARE_MEMORY: [(&str, &str); 2] =
 /// [`Error::Setting`] for a malformed one, and for one that keeps the server apart from its cluster
 /// or defines its moment.
 pub fn check_override(name: &str, value: &str) -> Result<(), Error> {
-    let refused = |reason: &str| Err(Error::Setting { name: name.to_owned(), reason: reason.into() });
+    let refused =
+        |reason: &str| Err(Error::Setting { name: name.to_owned(), reason: reason.into() });
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "_.".contains(c);
     if name.is_empty() || !name.chars().all(is_plain) || value.contains(char::is_control) {
         return refused("use a name in lower case, and a value of one line");
@@ -534,7 +535,11 @@ mod tests {
             retry: "1s",
             because: "A test.",
         };
-        let result = configure(&options, &setup, &[("max_connections", "300".to_owned()), ("a.b", "it's".into())]);
+        let result = configure(
+            &options,
+            &setup,
+            &[("max_connections", "300".to_owned()), ("a.b", "it's".into())],
+        );
         // Root alone can give files to another user.
         result.unwrap();
         let text = std::fs::read_to_string(&file).unwrap();

@@ -341,9 +341,7 @@ mod tests {
             assert_eq!(location, "/mnt/fast");
             wal.patch(relocation);
             let after = events(&wal);
-            let is_empty = |e: &Event| {
-                matches!(e, Event::CreateTablespace { location, .. } if location.is_empty())
-            };
+            let is_empty = |e: &Event| matches!(e, Event::CreateTablespace { location, .. } if location.is_empty());
             assert!(after.len() == 1 && is_empty(&after[0]), "{after:?}");
         }
     }

@@ -190,7 +190,11 @@ impl Reader {
             (inherited, 0) => inherited,
             (_, read) => self.record.length().saturating_sub(read),
         };
-        if rest == expected { Ok(()) } else { invalid("a page that does not continue the last one") }
+        if rest == expected {
+            Ok(())
+        } else {
+            invalid("a page that does not continue the last one")
+        }
     }
 
     /// Reads a part of a record from one page. Returns the record if it is complete now.

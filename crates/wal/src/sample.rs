@@ -144,7 +144,8 @@ impl Sample {
     /// A record with the right checksum, and with any bytes after its header.
     pub fn raw(&mut self, (manager, info): Kind, xid: u32, body: &[u8]) -> Span {
         let length = (RECORD_HEADER + body.len()) as u32;
-        let (length, xid, last) = (length.to_ne_bytes(), xid.to_ne_bytes(), self.last.to_ne_bytes());
+        let (length, xid, last) =
+            (length.to_ne_bytes(), xid.to_ne_bytes(), self.last.to_ne_bytes());
         let header = [&length[..], &xid, &last, &[info, manager, 0, 0]].concat();
         let checksum = crc32c::crc32c_append(crc32c::crc32c(body), &header);
         let record = [&header, &checksum.to_ne_bytes()[..], body].concat();

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_backup::{Follow, PlanError, Request, Store, Survey};
-use quorate_core::backup::drill::Findings;
+use quorate_backup::{Catalog, Follow, PlanError, Request, Store};
 use quorate_core::backup::chain;
+use quorate_core::backup::drill::Findings;
 use quorate_core::drill::Restored;
 use quorate_core::human_readable::{bytes, seconds};
 use quorate_core::{Lsn, Moment, TimelineId, observed, validation};
@@ -63,9 +63,9 @@ impl RestoreDrill {
     /// # Errors
     /// The step that failed, and what to do.
     pub async fn run(&self) -> Result<Findings, String> {
-        let (store, survey, lag) = self.unless_aborted(self.archived()).await?;
+        let (store, catalog, lag) = self.unless_aborted(self.archived()).await?;
         (self.note)(format!("the test row reached the archive {} after the commit", seconds(lag)));
-        let (past, restored) = self.restore(store, survey).await?;
+        let (past, restored) = self.restore(store, catalog).await?;
         let restored = Restored { archive_lag_ms: lag.as_millis() as u64, ..restored };
         self.unless_aborted(self.check(past, restored)).await
     }
@@ -85,7 +85,7 @@ impl RestoreDrill {
 
     /// Waits until the writer has archived the canary's WAL, and until this node finds it there.
     /// Returns the time that the writer took.
-    async fn archived(&self) -> Result<(Arc<dyn Store>, Survey, Duration), String> {
+    async fn archived(&self) -> Result<(Arc<dyn Store>, Catalog, Duration), String> {
         let began = clock::now();
         let every = self.node.parts.consensus.state().document().archive.every_ms;
         let wait = CANARY_ARCHIVED_WAIT + Duration::from_millis(every);
@@ -100,12 +100,12 @@ impl RestoreDrill {
             let store = store(&self.node).await?;
             loop {
                 let read = Arc::clone(&store);
-                let survey = apart(move || {
-                    quorate_backup::survey(&*read)?.following(&*read, Follow::Cluster(timeline))
+                let catalog = apart(move || {
+                    quorate_backup::catalog(&*read)?.following(&*read, Follow::Cluster(timeline))
                 });
-                let survey = survey.await?;
-                if survey.listing.wal.newest(timeline) >= Some(self.canary.end) {
-                    return Ok((store, survey, lag));
+                let catalog = catalog.await?;
+                if catalog.listing.wal.newest(timeline) >= Some(self.canary.end) {
+                    return Ok((store, catalog, lag));
                 }
                 sleep(ARCHIVE_RETRY).await;
             }
@@ -130,15 +130,15 @@ impl RestoreDrill {
     async fn restore(
         &self,
         store: Arc<dyn Store>,
-        survey: Survey,
+        catalog: Catalog,
     ) -> Result<(Past, Restored), String> {
         let (options, into) = home(&self.node)?;
         (self.note)("reading the WAL after the newest backup".to_owned());
         let (began, read) = (clock::now(), Arc::clone(&store));
         let planned = async {
             let request = Request { goal: Goal::End, backup: None };
-            apart(move || match quorate_backup::plan(&*read, &survey, &request, &|_| {}) {
-                Ok(plan) => Ok(Ok((plan, survey.listing))),
+            apart(move || match quorate_backup::plan(&*read, &catalog, &request, &|_| {}) {
+                Ok(plan) => Ok(Ok((plan, catalog.listing))),
                 Err(PlanError::Refused(why)) => Ok(Err(why)),
                 Err(PlanError::Archive(error)) => Err(error),
             })
@@ -154,7 +154,8 @@ impl RestoreDrill {
         let settings = SPARE_MEMORY.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         let (timeline, tablespaces) = (None, Default::default());
         let restore = Restore { store, listing, plan, options, timeline, settings, tablespaces };
-        let mut running = std::pin::pin!(async { restore.run(self.progress()).await.map_err(Failed::text) });
+        let mut running =
+            std::pin::pin!(async { restore.run(self.progress()).await.map_err(Failed::text) });
         let past = self.unless_aborted(&mut running).await;
         if past.is_err() && *self.aborted.borrow() {
             // The restore's thread ends when its files are gone.

@@ -136,7 +136,9 @@ impl Restore {
         if past.replayed != plan.stop.end {
             let _ = quorate_postgres::kill_leftovers(&options);
             let (is, planned, log) = (past.replayed, plan.stop.end, options.log_file.display());
-            return Err(format!("PostgreSQL ended replay at {is}, not at {planned}: see {log}").into());
+            return Err(
+                format!("PostgreSQL ended replay at {is}, not at {planned}: see {log}").into()
+            );
         }
         Ok((past, copied))
     }

@@ -26,8 +26,8 @@ impl<'a> Planner<'a> {
     pub(super) fn compare_histories(&self, own: Result<Plan, String>) -> Result<Plan, PlanError> {
         let (timeline, mut choices) = (self.scan.lineage.timeline, Vec::new());
         let mut notes = Vec::new();
-        for other in &self.survey.others {
-            match self.survey.follow {
+        for other in &self.catalog.others {
+            match self.catalog.follow {
                 Follow::Operator(_) => {}
                 // The cluster has never had a timeline above its own.
                 Follow::Cluster(_) if other.timeline > timeline => notes.push(format!(
@@ -48,7 +48,7 @@ impl<'a> Planner<'a> {
             plan.notes.extend(notes);
             return Ok(plan);
         }
-        let whose = match self.survey.follow {
+        let whose = match self.catalog.follow {
             Follow::Cluster(_) => "the cluster's present history",
             Follow::Operator(_) | Follow::Newest => "the newest history",
         };
@@ -70,7 +70,7 @@ impl<'a> Planner<'a> {
     fn branch(&self, lineage: &'a Lineage) -> Result<Branch<'a>, Error> {
         let scan = Scan { lineage, ..self.scan };
         let fork = self.scan.lineage.shared_until(lineage);
-        let end = self.survey.listing.wal.newest(lineage.timeline).unwrap_or_default();
+        let end = self.catalog.listing.wal.newest(lineage.timeline).unwrap_or_default();
         let (first, last) = (scan.first_commit(fork)?, scan.last_commit(fork..end)?);
         Ok(Branch { scan, fork, end, first, last })
     }
@@ -88,10 +88,10 @@ impl<'a> Planner<'a> {
             // Each history is searched for these.
             Goal::Transaction(_) | Goal::Point(_) => true,
         };
-        if self.survey.follow != Follow::Newest || is_before {
+        if self.catalog.follow != Follow::Newest || is_before {
             return Ok(false);
         }
-        let head = self.survey.head.as_ref();
+        let head = self.catalog.head.as_ref();
         let wrote_last = head.is_some_and(|head| head.timeline == branch.scan.lineage.timeline);
         let began = self.scan.first_commit(branch.fork)?;
         Ok(wrote_last || (began.is_some() && branch.last > began))
@@ -120,9 +120,9 @@ impl<'a> Planner<'a> {
                 }
             },
             Goal::Transaction(_) => search()?.found.is_some(),
-            Goal::Point(_) => {
-                search()?.found.is_some_and(|point| point.time > own.and_then(|own| own.moment.time))
-            }
+            Goal::Point(_) => search()?
+                .found
+                .is_some_and(|point| point.time > own.and_then(|own| own.moment.time)),
         })
     }
 
@@ -133,8 +133,7 @@ impl<'a> Planner<'a> {
             (None, Some(last)) => format!(", with its own commits up to {last}"),
             (_, None) => String::new(),
         };
-        let is_later =
-            matches!(self.request.goal, Goal::Time(at) if branch.last.is_some_and(|last| last < at));
+        let is_later = matches!(self.request.goal, Goal::Time(at) if branch.last.is_some_and(|last| last < at));
         let without = if is_later { ", and no --to" } else { "" };
         format!("  --timeline {timeline}{without}  the history that leaves it at {fork}{span}")
     }

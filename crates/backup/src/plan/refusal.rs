@@ -22,8 +22,8 @@ pub(super) fn unreadable(scanned: &Scanned) -> String {
 impl Planner<'_> {
     /// The recorded restore points of the followed history, newest first.
     pub(super) fn own_points(&self) -> impl Iterator<Item = &RestorePoint> {
-        let own = &self.survey.listing.lineage;
-        self.survey.points.iter().filter(|point| own.holds(point.timeline, point.position))
+        let own = &self.catalog.listing.lineage;
+        self.catalog.points.iter().filter(|point| own.holds(point.timeline, point.position))
     }
 
     /// The requested moment, as the object of a sentence.
@@ -39,8 +39,8 @@ impl Planner<'_> {
 
     /// The options that restore up to a stop.
     fn options(&self, stop: &Stop) -> String {
-        let timeline = self.survey.listing.lineage.timeline;
-        match self.survey.others.is_empty() {
+        let timeline = self.catalog.listing.lineage.timeline;
+        match self.catalog.others.is_empty() {
             true => format!("--to {}", stop.end),
             false => format!("--to {} --timeline {timeline}", stop.end),
         }
@@ -60,15 +60,16 @@ impl Planner<'_> {
     /// For a time, a position or the end, which the WAL after a backup did not reach.
     pub(super) fn unreached(&self, scanned: &Scanned, backup: &BackupRecord) -> String {
         let (target, last) = (self.target(), self.last_moment(scanned, backup));
-        if scanned.failure.is_none() && scanned.end >= self.survey.end() {
-            let known = match (self.survey.complete, &self.request.goal) {
+        if scanned.failure.is_none() && scanned.end >= self.catalog.end() {
+            let known = match (self.catalog.complete, &self.request.goal) {
                 (Some(all), Goal::Time(_)) => format!("has all commits only up to {}", all.until),
                 (None, Goal::Time(_)) => "may lack commits before that time".to_owned(),
                 (_, _) => format!("ends at {}", scanned.end),
             };
             return format!("cannot restore to {target}: the archive {known}. {last}");
         }
-        let later = usable(&self.survey.listing).into_iter().find(|b| b.record.from >= scanned.end);
+        let later =
+            usable(&self.catalog.listing).into_iter().find(|b| b.record.from >= scanned.end);
         let later = later.map_or(String::new(), |later| {
             let since = Time::from_millis(later.record.ended);
             format!(". Backup {} restores moments from {since} on", later.record.id)
@@ -88,7 +89,9 @@ impl Planner<'_> {
             None => "the oldest backup".to_owned(),
         };
         let mut text = match &self.request.goal {
-            Goal::Transaction(xid) => format!("the WAL since {since} has no end of transaction {xid}"),
+            Goal::Transaction(xid) => {
+                format!("the WAL since {since} has no end of transaction {xid}")
+            }
             _ => format!("the WAL since {since} has no {}", self.target()),
         };
         if let Some(unread) = unread {
@@ -122,17 +125,19 @@ impl Planner<'_> {
 
     /// For a backup that an operator named, and that does not lead along the followed history.
     pub(super) fn unusable(&self, id: BackupId) -> String {
-        let listing = &self.survey.listing;
+        let listing = &self.catalog.listing;
         let Some(backup) = listing.backups.iter().find(|backup| backup.id == id) else {
             return match listing.unreadable.contains(&id) {
-                true => format!("Quorate cannot read the record of backup {id}: use another backup"),
+                true => {
+                    format!("Quorate cannot read the record of backup {id}: use another backup")
+                }
                 false => format!("the archive has no backup {id}: see `quorate backup list`"),
             };
         };
         if chain(listing, backup).is_none() {
             return format!("backup {id} builds on a backup that is damaged or missing");
         }
-        let other = self.survey.others.iter().find(|h| h.holds(backup.timeline, backup.to));
+        let other = self.catalog.others.iter().find(|h| h.holds(backup.timeline, backup.to));
         match other.filter(|_| !listing.lineage.holds(backup.timeline, backup.to)) {
             Some(other) => {
                 format!("backup {id} belongs to another history: add --timeline {}", other.timeline)

@@ -9,7 +9,7 @@ use quorate_wal::sample::{SEGMENT, Sample};
 use super::*;
 use crate::codec::Packer;
 use crate::listing::to_json;
-use crate::{Access, Follow, RestorePoint, open, record_point, survey};
+use crate::{Access, Follow, RestorePoint, catalog, open, record_point};
 
 struct Archive {
     dir: tempfile::TempDir,
@@ -90,13 +90,14 @@ impl Archive {
     fn head(&self, timeline: u32, end: Lsn, n: u32) {
         let (term, writer) = (quorate_core::Term(1), quorate_core::NodeId::new("n1").unwrap());
         let (timeline, at) = (TimelineId(timeline), second(n).millis());
-        let head = Head { term, writer, timeline, end, at, complete_until: at };
+        let (host, stopped) = (None, false);
+        let head = Head { term, writer, timeline, end, at, complete_until: at, host, stopped };
         self.store.replace("head.json", &to_json(&head)).unwrap();
     }
 
     fn ask(&self, follow: Follow, request: &Request) -> Result<Plan, String> {
-        let survey = survey(&*self.store).unwrap().following(&*self.store, follow).unwrap();
-        plan(&*self.store, &survey, request, &|_| {}).map_err(|error| error.to_string())
+        let catalog = catalog(&*self.store).unwrap().following(&*self.store, follow).unwrap();
+        plan(&*self.store, &catalog, request, &|_| {}).map_err(|error| error.to_string())
     }
 
     /// The backup's second and that of the last commit, or the refusal.

@@ -78,7 +78,8 @@ impl Lineage {
 
     /// The position up to which two histories have the same WAL.
     pub fn shared_until(&self, other: &Self) -> Lsn {
-        let ends = |of: &Self| of.forks.iter().copied().chain([(of.timeline, Lsn(u64::MAX))]).collect();
+        let ends =
+            |of: &Self| of.forks.iter().copied().chain([(of.timeline, Lsn(u64::MAX))]).collect();
         let (ours, theirs): (BTreeMap<_, _>, BTreeMap<_, _>) = (ends(self), ends(other));
         let shared = |(timeline, end): (TimelineId, Lsn)| Some(end.min(*theirs.get(&timeline)?));
         ours.into_iter().filter_map(shared).max().unwrap_or_default()

@@ -257,7 +257,7 @@ impl Builder {
     }
 
     /// Adds the harness's settings to the node's file: cables, programs and the disk probe.
-    fn configure(&self, cluster: &Cluster, name: &str) -> Result<()> {
+    pub(super) fn configure(&self, cluster: &Cluster, name: &str) -> Result<()> {
         let node = cluster.node(name)?;
         let file = node.dir.join("quorate.toml");
         let text = std::fs::read_to_string(&file)

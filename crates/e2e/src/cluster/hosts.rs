@@ -48,6 +48,27 @@ impl Cluster {
         Ok(())
     }
 
+    /// All hosts are destroyed. Each node's directory is empty afterwards.
+    pub fn destroy_hosts(&mut self) -> Result<()> {
+        self.power_loss()?;
+        for node in &self.nodes {
+            std::fs::remove_dir_all(&node.dir)?;
+            std::fs::create_dir(&node.dir)?;
+        }
+        Ok(())
+    }
+
+    /// Makes the first node anew with `init` and these options, and starts it. Returns the command's
+    /// answer. [`Self::join`] adds the other nodes.
+    pub fn init_from(&mut self, args: &[&str]) -> Result<serde_json::Value> {
+        let first = &self.nodes[0];
+        let answer = self.binary.init_from(&first.dir, &first.name, first.ports, args)?;
+        let name = first.name.clone();
+        self.builder.configure(self, &name)?;
+        self.restart(&name)?;
+        Ok(answer)
+    }
+
     /// Starts all lost nodes, and all that ended by themselves, as a service manager would. Returns
     /// the names of the latter.
     pub fn revive(&mut self) -> Result<Vec<String>> {

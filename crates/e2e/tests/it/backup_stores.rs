@@ -10,7 +10,7 @@ use serde_json::Value;
 use emulators::{Emulator, Kind, SECRET, keygen, write_env};
 
 #[path = "../../../backup/tests/it/emulators.rs"]
-mod emulators;
+pub(crate) mod emulators;
 
 const TABLE: &str =
     "CREATE TABLE precious AS SELECT 42 AS answer; GRANT SELECT ON precious TO PUBLIC";

@@ -232,7 +232,7 @@ fn old_backups_are_removed() -> Result<()> {
     ensure!(removes(&["--dry-run"])? || !records[0].exists(), "the dry run lists nothing");
     removes(&[])?;
     ensure!(records.iter().map(|record| record.exists()).eq([false, true, true]));
-    let (told, past) = restore(&cluster, "n1", "past", &["--to", "no-such-point"])?;
+    let (told, past) = restore(&cluster, "n1", "past", &["--backup", &name(&records[1])])?;
     ensure!(told["backup"] == name(&records[1]) && local::one(&past, ROWS)? == "42", "{told}");
     scenario.step(format!("{told}"));
     cluster.check_logs()

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use quorate_agent::cluster_status::ClusterStatus;
 use quorate_agent::node::wall_millis;
-use quorate_backup::{Access, Complete, ENV_FILE, Error, Follow, Store, Survey};
+use quorate_backup::{Access, Catalog, Complete, ENV_FILE, Error, Follow, Store};
 use quorate_core::TimelineId;
 use quorate_core::backup::location;
 use quorate_wal::Time;
@@ -36,7 +36,7 @@ pub struct ArchiveArgs {
 /// An archive that was read.
 pub(super) struct Opened {
     pub(super) store: Arc<dyn Store>,
-    pub(super) survey: Survey,
+    pub(super) catalog: Catalog,
     /// The place that has the cluster's folder, as `archive.to` names it.
     pub(super) to: String,
 }
@@ -62,29 +62,29 @@ pub(super) async fn open(
         None => of_cluster(global, &access, timeline.is_none()).await?,
     };
     let Some(timeline) = timeline else { return Ok(opened) };
-    let Survey { listing, complete, .. } = &opened.survey;
+    let Catalog { listing, complete, .. } = &opened.catalog;
     if listing.wal.newest(timeline).is_none() {
         bail!("the archive has no WAL of timeline {timeline}: see `quorate backup list`");
     }
     let complete = complete.filter(|_| listing.lineage.timeline == timeline);
     opened = opened.following(Follow::Operator(timeline)).await?;
-    opened.survey.complete = complete.or(opened.survey.complete);
+    opened.catalog.complete = complete.or(opened.catalog.complete);
     Ok(opened)
 }
 
 impl Opened {
     /// Follows another history.
     pub(super) async fn following(self, follow: Follow) -> Result<Self> {
-        let Self { store, survey, to } = self;
-        let survey = apart(&store, move |store| survey.following(&**store, follow)).await?;
-        Ok(Self { store, survey, to })
+        let Self { store, catalog, to } = self;
+        let catalog = apart(&store, move |store| catalog.following(&**store, follow)).await?;
+        Ok(Self { store, catalog, to })
     }
 }
 
 async fn read(to: String, folder: &str, access: &Access) -> Result<Opened> {
     let store = quorate_backup::open(&to, folder, access).map_err(|e| failed(e.into()))?;
-    let survey = apart(&store, |store| quorate_backup::survey(&**store)).await?;
-    Ok(Opened { store, survey, to })
+    let catalog = apart(&store, |store| quorate_backup::catalog(&**store)).await?;
+    Ok(Opened { store, catalog, to })
 }
 
 /// How long a network file system may show a directory as it was before: NFS, up to a minute.
@@ -160,8 +160,8 @@ async fn of_cluster(global: &Global, access: &Access, needs_own: bool) -> Result
     let (status, began) = (operate::fetch_status(global).await?, Instant::now());
     loop {
         let mut opened = read(to.clone(), folder(&status), access).await?;
-        let wal = &opened.survey.listing.wal;
-        let own = own_timelines(&status).find(|timeline| wal.newest(*timeline).is_some());
+        let wal = &opened.catalog.listing.wal;
+        let own = opened.catalog.timeline_of(&status.authority);
         let newest = own.and_then(|timeline| wal.newest(timeline));
         if complete.is_some_and(|all| newest < Some(all.end)) && began.elapsed() < STALE_MAX {
             tokio::time::sleep(STALE_LOOK).await;
@@ -169,13 +169,13 @@ async fn of_cluster(global: &Global, access: &Access, needs_own: bool) -> Result
         }
         match own {
             Some(timeline) => opened = opened.following(Follow::Cluster(timeline)).await?,
-            None if needs_own && !opened.survey.listing.backups.is_empty() => bail!(
+            None if needs_own && !opened.catalog.listing.backups.is_empty() => bail!(
                 "the archive has no WAL of the cluster's present history: see `quorate backup \
                  list`, and choose another history with --timeline"
             ),
             None => {}
         }
-        opened.survey.complete = complete.or(opened.survey.complete);
+        opened.catalog.complete = complete.or(opened.catalog.complete);
         return Ok(opened);
     }
 }
@@ -183,13 +183,6 @@ async fn of_cluster(global: &Global, access: &Access, needs_own: bool) -> Result
 /// The name of a cluster's folder below `archive.to`.
 pub(super) fn folder(status: &ClusterStatus) -> &str {
     &status.cluster_id
-}
-
-/// The timelines of the cluster's present history, newest first.
-fn own_timelines(status: &ClusterStatus) -> impl Iterator<Item = TimelineId> {
-    let since = status.authority.replacement.map(|replacement| replacement.timeline);
-    let timelines = status.authority.reigns.iter().rev().map(|reign| reign.timeline);
-    timelines.filter(move |timeline| Some(*timeline) >= since)
 }
 
 /// Lets the writer archive all that is committed.

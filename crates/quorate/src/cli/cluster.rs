@@ -166,7 +166,8 @@ impl Dial for NoPeers {
 /// `quorate init`.
 pub(crate) async fn init(global: &Global, args: InitArgs) -> Result<()> {
     let file = new_file(&args.node, false)?;
-    let password = args.superuser_password_file.as_deref().map(crate::text_file::read).transpose()?;
+    let password =
+        args.superuser_password_file.as_deref().map(crate::text_file::read).transpose()?;
     let password = password.map(|text| text.trim_end_matches(['\r', '\n']).to_owned());
     if args.source.from_archive.is_some() {
         return Box::pin(from_archive::init(global, &args, file, password)).await;

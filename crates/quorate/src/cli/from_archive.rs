@@ -67,7 +67,8 @@ pub(super) async fn init(
 ) -> Result<()> {
     let (from, dir) = (&args.source, std::path::absolute(global.dir())?);
     check_new(&dir, password.as_deref())?;
-    let archive = ArchiveArgs { archive: from.from_archive.clone(), key_file: from.key_file.clone() };
+    let archive =
+        ArchiveArgs { archive: from.from_archive.clone(), key_file: from.key_file.clone() };
     let mut source = Source::find(global, &archive, &from.recovery).await?;
     let mut watch = Watch::new(&source.archive, from.yes);
     if watch.before(global).await? {
@@ -82,9 +83,7 @@ pub(super) async fn init(
     passable_dir(&dir)?;
     let _lock = lock::take(&dir)?;
     let node = run::server_options(&Config { dir: dir.canonicalize()?, file: file.clone() })?;
-    let to = new_place(from, &source.archive.to)?;
-    let (document, notes) =
-        document::restore(&source.archive, &node, file.name, to, &from.recovery.set).await?;
+    let (document, notes) = document::restore(&source.archive, &node, file.name, from).await?;
     let cluster_id = random_hex(8)?;
     probe(global, &document, &cluster_id, file.name.to_string()).await?;
 
@@ -130,21 +129,13 @@ fn check_new(dir: &Path, password: Option<&str>) -> Result<()> {
     Ok(())
 }
 
-/// The new cluster's `archive.to`.
-fn new_place(from: &FromArchive, former: &str) -> Result<Option<String>> {
-    match from.archive_to.as_deref() {
-        None => Ok(Some(former.to_owned())),
-        Some(none) if none == Path::new("none") => Ok(None),
-        Some(to) => archive::normal(to).map(Some),
-    }
-}
-
 /// Proves that the new cluster can write its archive, and makes its folder.
 async fn probe(global: &Global, document: &Document, folder: &str, node: String) -> Result<()> {
     let Some(to) = &document.archive.to else { return Ok(()) };
     let store = quorate_backup::open(to, folder, &archive::access(global, None));
     let store = store.map_err(|error| archive::failed(error.into()))?;
-    let probed = archive::apart(&store, move |s| Ok(quorate_backup::probe(&**s, &node, &[])?)).await;
+    let probed =
+        archive::apart(&store, move |s| Ok(quorate_backup::probe(&**s, &node, &[])?)).await;
     probed.map_err(|error| {
         anyhow::anyhow!(
             "the new cluster cannot archive to {to}: {error:#} Or name another place with \
@@ -171,7 +162,7 @@ fn origin(source: &Source, shown: &Shown) -> [Change; 2] {
     let (place, end) = (source.archive.store.place(""), shown.past.replayed);
     let text = format!("the cluster's data comes from the archive {place}, restored up to {end}");
     [
-        Change::SystemId { system_id: source.archive.survey.listing.record.system_id },
+        Change::SystemId { system_id: source.archive.catalog.listing.record.system_id },
         Change::Note { kind: "restored".to_owned(), because: Because::new("op-init", text) },
     ]
 }
@@ -199,7 +190,8 @@ impl Created {
                 "notes": restored["notes"], "document_notes": notes });
             return println!("{answer}");
         }
-        let mut lines = vec![format!("created cluster {cluster_id} with node {name} in {}", dir.display())];
+        let mut lines =
+            vec![format!("created cluster {cluster_id} with node {name} in {}", dir.display())];
         lines.extend(notes.iter().map(|note| format!("note: {note}")));
         lines.push(match self.has_password {
             true => format!("the superuser's password is in {}", config.password_file().display()),
@@ -211,7 +203,9 @@ impl Created {
         });
         lines.push(MISSING.to_owned());
         let dir = global.dir().display();
-        lines.push(format!("next: quorate run --dir {dir}, join the other nodes, then quorate backup"));
+        lines.push(format!(
+            "next: quorate run --dir {dir}, join the other nodes, then quorate backup"
+        ));
         say(global, &lines.join("\n"));
     }
 }

@@ -47,7 +47,8 @@ pub(super) fn time(text: &str, now: Timestamp) -> Result<Time, String> {
         now
     } else if text.ends_with(" ago") {
         let span: Span = text.parse().map_err(|_| EXAMPLES)?;
-        now.to_zoned(TimeZone::UTC).checked_add(span).map_err(|_| EXAMPLES)?.timestamp()
+        let then = now.to_zoned_datetime(TimeZone::UTC).checked_add(span);
+        then.map_err(|_| EXAMPLES)?.timestamp()
     } else {
         let (local, zone) = split(text).ok_or(EXAMPLES)?;
         let local: DateTime = local.parse().map_err(|_| EXAMPLES)?;
@@ -77,22 +78,28 @@ fn offset(zone: &str, local: DateTime) -> Result<Offset, String> {
         return Ok(Offset::UTC);
     }
     if zone.starts_with(['+', '-']) {
-        return numeric(zone).ok_or_else(|| format!("{zone} is not an offset such as +01 or +5:30"));
+        return numeric(zone)
+            .ok_or_else(|| format!("{zone} is not an offset such as +01 or +5:30"));
     }
     if zone.contains(['+', '-']) && !zone.contains('/') {
         // POSIX and PostgreSQL read UTC+1 as one hour behind UTC, and people as one hour ahead.
-        return Err(format!("the sign of {zone} has two meanings: write only the offset, such as +01"));
+        return Err(format!(
+            "the sign of {zone} has two meanings: write only the offset, such as +01"
+        ));
     }
     // A log file's CET means the winter's offset, although a zone of that name has summer time.
     let mut offsets = abbreviated(zone, local);
     if offsets.is_empty() {
-        let unknown = |_| format!("{zone} is no time zone: use a name such as Europe/Berlin, or +01");
+        let unknown =
+            |_| format!("{zone} is no time zone: use a name such as Europe/Berlin, or +01");
         offsets = candidates(&TimeZone::get(zone).map_err(unknown)?, local).into_iter().collect();
     }
     let choices: Vec<String> = offsets.iter().map(ToString::to_string).collect();
     match Vec::from_iter(offsets)[..] {
         [offset] => Ok(offset),
-        [] => Err(format!("the clocks of {zone} skip that time: use an offset instead of the zone")),
+        [] => {
+            Err(format!("the clocks of {zone} skip that time: use an offset instead of the zone"))
+        }
         [..] => Err(format!("that time in {zone} is ambiguous: use {}", choices.join(" or "))),
     }
 }

@@ -52,7 +52,7 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
         bail!("another `quorate restore --replace` runs on this host: wait until it ends");
     }
     discard_restore(&restored, &dir).await.map_err(hinted)?;
-    let newest = source.archive.survey.listing.wal.newest_timeline();
+    let newest = source.archive.catalog.listing.wal.newest_timeline();
     let newest = newest.max(Some(status.authority.timeline_max));
     let timeline = TimelineId(newest.unwrap_or_default().0.saturating_add(REPLACE_TIMELINES));
     let into = Destination {
@@ -131,7 +131,7 @@ fn check(
     if is_pending && replacement::sealed(node).is_some() {
         bail!("{me} is installing the restored data now: see `quorate status`");
     }
-    if source.archive.survey.listing.record.cluster != status.cluster_id {
+    if source.archive.catalog.listing.record.cluster != status.cluster_id {
         bail!("the archive belongs to another cluster: restore with --into");
     }
     Ok(())

@@ -43,7 +43,8 @@ fn a_drop_that_other_commits_overtook_is_reported() {
     wal.commit(730, Time(20));
     wal.commit(734, Time(30));
     let dropping = Some(Dropping { statement: "DROP DATABASE", xid: 730, began, before });
-    for (time, expected) in [(12, None), (13, dropping), (15, dropping), (20, dropping), (21, None)] {
+    for (time, expected) in [(12, None), (13, dropping), (15, dropping), (20, dropping), (21, None)]
+    {
         assert_eq!(found(&wal, Goal::Time(Time(time))).dropping, expected, "at {time}");
     }
     assert_eq!(found(&wal, Goal::Transaction(730)).dropping, dropping);

@@ -262,6 +262,8 @@ fn shapes_of_the_cluster() -> Vec<Shape> {
 fn shapes_of_backups() -> Vec<Shape> {
     vec![
         ("BackupsReport", names::<BackupsReport>()),
+        ("RestorePoint", names::<quorate_backup::RestorePoint>()),
+        ("ArchiveHistory", names::<quorate_backup::History>()),
         ("BackupLine", names::<BackupLine>()),
         ("BackupRecord", names::<backup::BackupRecord>()),
         ("BackupRecord/kind", names::<backup::Kind>()),

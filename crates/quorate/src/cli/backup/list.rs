@@ -27,8 +27,8 @@ pub(super) async fn list(global: &Global, archive: Option<PathBuf>) -> Result<()
         api_client::get(global, "/api/backups").await?
     } else {
         let args = ArchiveArgs { archive, key_file: None };
-        let Opened { store, survey, .. } = archive::open(global, &args, None).await?;
-        archive::apart(&store, move |store| BackupsReport::of(&**store, &survey)).await?
+        let Opened { store, catalog, .. } = archive::open(global, &args, None).await?;
+        archive::apart(&store, move |store| BackupsReport::of(&**store, &catalog)).await?
     };
     if global.json {
         println!("{}", serde_json::to_string_pretty(&report)?);
@@ -98,7 +98,8 @@ fn points(points: &[RestorePoint]) -> String {
         vec![name.clone(), clock(*at), position.to_string(), timeline.to_string()]
     };
     let head = ["RESTORE POINT", "MADE", "POSITION", "TIMELINE"].map(str::to_owned).to_vec();
-    let rows: Vec<_> = [head].into_iter().chain(points.iter().take(POINTS_SHOWN).map(row)).collect();
+    let rows: Vec<_> =
+        [head].into_iter().chain(points.iter().take(POINTS_SHOWN).map(row)).collect();
     let more = match points.len().saturating_sub(POINTS_SHOWN) {
         0 => String::new(),
         more => format!("--json shows {more} older restore points\n"),

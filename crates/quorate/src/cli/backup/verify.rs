@@ -13,16 +13,21 @@ use crate::cli::api_client::Failure;
 use crate::cli::archive::{self, ArchiveArgs, Opened};
 use crate::cli::restore::source::plan;
 
-pub(super) async fn verify(global: &Global, id: Option<BackupId>, args: &ArchiveArgs) -> Result<()> {
+pub(super) async fn verify(
+    global: &Global,
+    id: Option<BackupId>,
+    args: &ArchiveArgs,
+) -> Result<()> {
     let mut opened = archive::open(global, args, None).await?;
-    let backup = choose(&opened.survey.listing, id)?;
-    let is_on = |history: &&quorate_core::backup::Lineage| history.holds(backup.timeline, backup.to);
-    if !is_on(&&opened.survey.listing.lineage)
-        && let Some(timeline) = opened.survey.others.iter().find(is_on).map(|other| other.timeline)
+    let backup = choose(&opened.catalog.listing, id)?;
+    let is_on =
+        |history: &&quorate_core::backup::Lineage| history.holds(backup.timeline, backup.to);
+    if !is_on(&&opened.catalog.listing.lineage)
+        && let Some(timeline) = opened.catalog.others.iter().find(is_on).map(|other| other.timeline)
     {
         opened = opened.following(Follow::Operator(timeline)).await?;
     }
-    let (name, line, listing) = (backup.id, global.clone(), opened.survey.listing.clone());
+    let (name, line, listing) = (backup.id, global.clone(), opened.catalog.listing.clone());
     let on_progress = move |done, total| {
         show(&line, &format!("reading backup {name}: {} of {}", bytes(done), bytes(total)));
     };
@@ -40,7 +45,7 @@ pub(super) async fn verify(global: &Global, id: Option<BackupId>, args: &Archive
         }
         Err(error) => return Err(archive::failed(error)),
     };
-    let (listing, end) = (&opened.survey.listing, opened.survey.end());
+    let (listing, end) = (&opened.catalog.listing, opened.catalog.end());
     // The WAL after a backup that is only kept has expired.
     let is_short = |id: &BackupId, until| until < end && !listing.kept.contains_key(id);
     let older = usable(listing).into_iter().rev().map(|backup| (backup.record.id, backup.until));
@@ -79,7 +84,9 @@ fn choose(listing: &Listing, id: Option<BackupId>) -> Result<BackupRecord> {
         None => Some(**damaged) > chosen.map(|backup| backup.id),
     };
     if let Some(damaged) = listing.unreadable.iter().rfind(is_meant) {
-        anyhow::bail!("a .json file of backup {damaged} is damaged, or of a newer version of Quorate");
+        anyhow::bail!(
+            "a .json file of backup {damaged} is damaged, or of a newer version of Quorate"
+        );
     }
     chosen.cloned().with_context(|| match id {
         Some(id) => format!("the archive has no backup {id}: see `quorate backup list`"),

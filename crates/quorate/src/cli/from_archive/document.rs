@@ -1,5 +1,7 @@
 //! The cluster document of a cluster that continues an archive.
 
+use std::path::Path;
+
 use anyhow::{Result, bail};
 use quorate_backup::{Error, StoreError};
 use quorate_core::NodeId;
@@ -8,6 +10,7 @@ use quorate_core::document::{Document, Timing};
 use quorate_core::gateway::Gateway;
 use quorate_postgres::ServerOptions;
 
+use super::FromArchive;
 use crate::cli::archive::{self, Opened};
 use crate::cli::restore::hinted;
 
@@ -20,8 +23,7 @@ pub(super) async fn restore(
     from: &Opened,
     node: &ServerOptions,
     me: NodeId,
-    archive_to: Option<String>,
-    set: &[(String, String)],
+    args: &FromArchive,
 ) -> Result<(Document, Vec<String>)> {
     let (stored, mut notes) = archive::apart(&from.store, |store| {
         let mut notes = Vec::new();
@@ -45,14 +47,17 @@ pub(super) async fn restore(
         );
         Document { gateway: Gateway::of_new_cluster(), ..Document::default() }
     });
-    // Without the former keys, the new archive would have the data in plain text.
-    let is_known = notes.is_empty();
-    document.archive.to = archive_to.filter(|_| is_known);
+    document.archive.to = match args.archive_to.as_deref() {
+        Some(none) if none == Path::new("none") => None,
+        Some(to) => Some(archive::normal(to)?),
+        // Without the former public keys, the new archive would have the data in plain text.
+        None => notes.is_empty().then(|| from.to.clone()),
+    };
     if document.archive.to.is_none() {
         (document.archive, document.backup) = Default::default();
     }
     notes.extend(adapt(&mut document, me));
-    for (name, value) in set {
+    for (name, value) in &args.recovery.set {
         quorate_postgres::check_setting(node, name, value).map_err(hinted)?;
         document.postgresql.insert(name.clone(), value.clone());
         notes.push(format!("the cluster document has postgresql.{name} from --set"));

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use quorate_agent::node::wall_millis;
-use quorate_backup::{Store, Survey};
+use quorate_backup::{Catalog, Store};
 use quorate_core::Lsn;
 use quorate_core::backup::Head;
 use quorate_core::human_readable::seconds;
@@ -20,7 +20,7 @@ use crate::cli::{Global, operate};
 /// that stopped.
 const GRACE: Duration = Duration::from_secs(8);
 /// A sign of life of this age is from a lost cluster, even if two clocks differ.
-const STALE: Duration = Duration::from_secs(300);
+const STALE: Duration = Duration::from_secs(120);
 /// Pause between two looks.
 const LOOK: Duration = Duration::from_secs(1);
 
@@ -35,8 +35,8 @@ pub(super) struct Watch {
 
 impl Watch {
     pub(super) fn new(archive: &Opened, yes: bool) -> Self {
-        let (store, head) = (Arc::clone(&archive.store), archive.survey.head.clone());
-        Self { store, head, end: end(&archive.survey), is_accepted: yes }
+        let (store, head) = (Arc::clone(&archive.store), archive.catalog.head.clone());
+        Self { store, head, end: end(&archive.catalog), is_accepted: yes }
     }
 
     /// Waits for the next sign of life if one may still come, and asks the operator if it does.
@@ -66,12 +66,13 @@ impl Watch {
         if self.is_accepted {
             return Ok(());
         }
-        let now = archive::apart(&self.store, |store| quorate_backup::survey(&**store)).await?;
+        let now = archive::apart(&self.store, |store| quorate_backup::catalog(&**store)).await?;
         if now.head == self.head && end(&now) == self.end { Ok(()) } else { self.ask() }
     }
 
     fn ask(&mut self) -> Result<()> {
-        let writer = self.head.as_ref().map_or(String::new(), |h| format!(" (writer {})", h.writer));
+        let writer =
+            self.head.as_ref().map_or(String::new(), |h| format!(" (writer {})", h.writer));
         let question = format!(
             "The cluster of {}{writer} still runs and archives. The new cluster would be a copy \
              that lacks its later commits, and both would accept writes.\n\
@@ -85,7 +86,11 @@ impl Watch {
 }
 
 /// The highest position in an archive.
-fn end(survey: &Survey) -> Lsn {
-    let wal = &survey.listing.wal;
-    wal.timelines().into_iter().filter_map(|timeline| wal.newest(timeline)).max().unwrap_or_default()
+fn end(catalog: &Catalog) -> Lsn {
+    let wal = &catalog.listing.wal;
+    wal.timelines()
+        .into_iter()
+        .filter_map(|timeline| wal.newest(timeline))
+        .max()
+        .unwrap_or_default()
 }

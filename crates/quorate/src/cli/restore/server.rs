@@ -98,7 +98,8 @@ pub(super) fn tablespaces(
             (None, Unmapped::Beside) => continue,
             (None, Unmapped::Former) if former.is_absolute() => former.to_owned(),
             (None, Unmapped::Former | Unmapped::Refused) => {
-                problems.push(format!("tablespace {oid} in {} needs a directory", former.display()));
+                problems
+                    .push(format!("tablespace {oid} in {} needs a directory", former.display()));
                 continue;
             }
         };

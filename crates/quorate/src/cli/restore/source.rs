@@ -70,9 +70,10 @@ pub(in crate::cli) async fn plan(
     opened: &Opened,
     request: Request,
 ) -> Result<Plan> {
-    let (store, survey, line) = (Arc::clone(&opened.store), opened.survey.clone(), global.clone());
+    let (store, catalog, line) =
+        (Arc::clone(&opened.store), opened.catalog.clone(), global.clone());
     let reading = move |at| show(&line, &format!("reading the WAL: at {at}"));
-    let planning = move || quorate_backup::plan(&*store, &survey, &request, &reading);
+    let planning = move || quorate_backup::plan(&*store, &catalog, &request, &reading);
     let planned = tokio::task::spawn_blocking(planning).await?;
     show(global, "");
     planned.map_err(|error| match error {
@@ -126,9 +127,10 @@ impl Source {
             let failed = match self.attempt(global, into, &places).await? {
                 Ok((past, copied)) => {
                     let (backup, target) = (self.plan.backup.id, self.target.clone());
-                    let timeline = self.archive.survey.listing.lineage.timeline;
+                    let timeline = self.archive.catalog.listing.lineage.timeline;
                     let tablespaces = places;
-                    let shown = Shown { past, backup, tablespaces, target, timeline, copied, notes };
+                    let shown =
+                        Shown { past, backup, tablespaces, target, timeline, copied, notes };
                     if !global.json {
                         println!("{}", shown.text());
                     }
@@ -152,7 +154,7 @@ impl Source {
         if self.recovery.backup.is_some() {
             bail!("{cause}. Name another backup, or leave out --backup");
         }
-        let (listing, failed) = (&mut self.archive.survey.listing, self.plan.backup.id);
+        let (listing, failed) = (&mut self.archive.catalog.listing, self.plan.backup.id);
         // The damage may be in a backup that this one builds on, and that others need too.
         let ids = chain(listing, &self.plan.backup).into_iter().flatten().map(|backup| backup.id);
         let damaged = ids.into_iter().find(|id| cause.contains(&format!("backup/{id}/")));
@@ -172,7 +174,7 @@ impl Source {
         into: &Destination,
         tablespaces: &BTreeMap<String, PathBuf>,
     ) -> Result<Result<(Past, Duration), Failed>> {
-        let (listing, backup) = (&self.archive.survey.listing, &self.plan.backup);
+        let (listing, backup) = (&self.archive.catalog.listing, &self.plan.backup);
         let options = &into.options;
         let dir = options.data_dir.parent().unwrap_or(&options.data_dir);
         let size = chain(listing, backup).into_iter().flatten().map(|backup| backup.bytes).sum();

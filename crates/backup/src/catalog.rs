@@ -8,6 +8,7 @@
 //!                    └─ timeline 13 ───────────▶ the cluster's present
 //! ```
 
+use quorate_core::authority::Authority;
 use quorate_core::backup::{Head, Lineage, Listing, Object, Segment};
 use quorate_core::state::WallMillis;
 use quorate_core::{Lsn, TimelineId};
@@ -38,7 +39,7 @@ pub struct Complete {
 
 /// The contents of an archive, seen from one history.
 #[derive(Debug, Clone)]
-pub struct Survey {
+pub struct Catalog {
     /// Backups and WAL. Its lineage is the history that is followed.
     pub listing: Listing,
     /// How that history was chosen.
@@ -70,7 +71,7 @@ pub struct History {
 ///
 /// # Errors
 /// Those of [`listing`].
-pub fn survey(store: &dyn Store) -> Result<Survey, Error> {
+pub fn catalog(store: &dyn Store) -> Result<Catalog, Error> {
     // The head comes first, so that the listing has all WAL that the head promises.
     let head = match head(store) {
         Err(Error::Damaged { .. }) => None,
@@ -78,10 +79,10 @@ pub fn survey(store: &dyn Store) -> Result<Survey, Error> {
     };
     let (listing, points) = (listing(store)?, points(store)?);
     let (follow, others) = (Follow::Newest, Vec::new());
-    Survey { listing, follow, others, points, head, complete: None }.following(store, follow)
+    Catalog { listing, follow, others, points, head, complete: None }.following(store, follow)
 }
 
-impl Survey {
+impl Catalog {
     /// Follows another history, whose timeline must have WAL in the archive.
     ///
     /// # Errors
@@ -104,6 +105,15 @@ impl Survey {
             |head: &Head| Complete { until: Time::from_millis(head.complete_until), end: head.end };
         let complete = self.head.as_ref().filter(|head| head.timeline == own.timeline).map(promise);
         Ok(Self { follow, others, complete, ..self })
+    }
+
+    /// The newest timeline of a cluster's present history that has WAL here.
+    pub fn timeline_of(&self, cluster: &Authority) -> Option<TimelineId> {
+        let since = cluster.replacement.map(|replacement| replacement.timeline);
+        let mut own = cluster.reigns.iter().rev().map(|reign| reign.timeline);
+        own.find(|timeline| {
+            Some(*timeline) >= since && self.listing.wal.newest(*timeline).is_some()
+        })
     }
 
     /// Where the followed history ends, even if the archive has lost its last WAL.

@@ -2,7 +2,7 @@
 //!
 //! | where | what |
 //! |---|---|
-//! | the writer's node | [`archive`]: stores WAL; [`head`]: shows that the cluster lives; [`expire`]: removes backups and WAL; [`coverage`]: summarizes the archive |
+//! | the writer's node | [`archive`]: stores WAL; [`folder`]: keeps copies of the cluster apart; [`head`]: shows that the cluster lives; [`expire`]: removes backups and WAL; [`coverage`]: summarizes the archive |
 //! | the node that [`choose_node`] names | [`take`]: copies its database |
 //! | the node with most free space | [`drill`]: restores the archive, and checks the result |
 //!
@@ -11,12 +11,13 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use quorate_backup::Store;
+use quorate_backup::{Store, StoreError};
 use quorate_core::backup::{
-    Archived, BackupId, BackupRecord, Copying, Coverage, Kept, Listing, Object, Restorable,
-    choose_node, restorable, restorable_backups,
+    Archived, BackupFacts, BackupId, BackupRecord, Copying, Coverage, Kept, Listing, Object,
+    Restorable, choose_node, restorable, restorable_backups,
 };
 use quorate_core::drill::LastRestore;
+use quorate_core::state::{Left, State};
 use quorate_core::{Because, Moment, NodeId, Term};
 use quorate_link::clock;
 use quorate_replication::Quorum;
@@ -24,15 +25,17 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use crate::limits::{ARCHIVE_ANSWER_WAIT, ARCHIVE_ASKS_MAX, COPIER_SILENT};
+use crate::limits::{ARCHIVE_ANSWER_WAIT, ARCHIVE_ASKS_MAX, ARCHIVE_FLUSH_WAIT, COPIER_SILENT};
 use crate::node::Node;
 use archive::Archiving;
-use store::{Place, replaced, store};
+use folder::{check_own, writable};
+use store::{Place, own_listing, replaced, store};
 
 mod archive;
 mod coverage;
 mod drill;
 mod expire;
+mod folder;
 mod head;
 mod marks;
 mod replace;
@@ -44,6 +47,7 @@ pub use archive::flush;
 pub(crate) use coverage::standing;
 pub use drill::{RestoreDrill, clear_drill};
 pub use expire::{Expired, Removed, expire_for_operator};
+pub(crate) use folder::folder_status;
 pub use head::before_stop;
 pub use marks::{Canary, canary, restore_point};
 pub use replace::check_restored;
@@ -62,6 +66,8 @@ pub struct Backups {
     asks: Arc<()>,
     /// The summary of the archive that this node last read as the writer.
     coverage: Mutex<Option<Coverage>>,
+    /// The ban on a folder that this node has found as the writer.
+    left: Mutex<Option<Left>>,
     /// See [`head::host`].
     host: OnceLock<Option<String>>,
 }
@@ -200,6 +206,8 @@ struct Failure {
     text: String,
     /// The cause without object names: equal as long as the reason is the same.
     cause: String,
+    /// Whether another writer has stored a file under the same name.
+    is_conflict: bool,
 }
 
 impl From<quorate_backup::Error> for Failure {
@@ -213,13 +221,15 @@ impl From<quorate_backup::Error> for Failure {
         }
         cause += &format!(". {}", error.hint());
         text += &cause;
-        Self { text, cause }
+        let is_conflict =
+            matches!(error, quorate_backup::Error::Store(StoreError::Conflict { .. }));
+        Self { text, cause, is_conflict }
     }
 }
 
 impl From<String> for Failure {
     fn from(text: String) -> Self {
-        Self { cause: text.clone(), text }
+        Self { cause: text.clone(), text, is_conflict: false }
     }
 }
 
@@ -263,6 +273,12 @@ async fn asked<T: Send + 'static>(
     }
 }
 
+/// This node's report on its part in the backups.
+pub(crate) fn facts(node: &Node, state: &State) -> BackupFacts {
+    let has_archive = state.documents.back().is_some_and(|v| v.document.archive.to.is_some());
+    BackupFacts { host: head::host(node).filter(|_| has_archive) }
+}
+
 /// The node that should take the next backup.
 ///
 /// # Errors
@@ -286,10 +302,11 @@ pub fn copier(node: &Node) -> Option<(NodeId, Copying)> {
 /// # Errors
 /// One sentence about why the archive cannot be read.
 pub async fn report(node: &Node) -> Result<BackupsReport, String> {
-    let place = Place::of(node)?;
+    let (place, state) = (Place::of(node)?, node.parts.consensus.state());
+    check_own(node)?;
     let (place, listing) = asked(node, move || {
         let store = place.open()?;
-        Ok((store.place(""), quorate_backup::listing(&*store)?))
+        Ok((store.place(""), quorate_backup::own_listing(&*store, &state.authority)?))
     })
     .await?;
     let status = node.status();
@@ -310,7 +327,7 @@ pub async fn report(node: &Node) -> Result<BackupsReport, String> {
 /// # Errors
 /// One sentence about the failure.
 pub async fn keep(node: &Node, id: BackupId, kept: Option<Kept>) -> Result<(), String> {
-    let place = Place::of(node)?;
+    let place = writable(node, ARCHIVE_FLUSH_WAIT).await?;
     let kept = kept.map(|kept| serde_json::to_vec_pretty(&kept)).transpose();
     let kept = kept.map_err(|e| e.to_string())?;
     let is_there = asked(node, move || {

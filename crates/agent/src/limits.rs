@@ -115,6 +115,12 @@ pub const ARCHIVE_ANSWER_WAIT: Duration = Duration::from_secs(120);
 pub const ARCHIVE_ASKS_MAX: usize = 8;
 /// Pause after an attempt to reach the archive that failed.
 pub const ARCHIVE_RETRY: Duration = Duration::from_secs(5);
+/// How often the writer looks for WAL of another cluster in its folder. A look is one request.
+pub const FOLDER_LOOK: Duration = Duration::from_secs(5);
+/// Pause between looks at `head.json`, while a writer waits whether its predecessor is alive.
+pub const FOLDER_WAIT_LOOK: Duration = Duration::from_secs(1);
+/// How long a backup waits for the writer to begin archiving, which may wait for an overdue head.
+pub const BACKUP_FOLDER_WAIT: Duration = Duration::from_secs(60);
 /// How often a node looks whether it has to take a backup, or to remove old ones.
 pub const BACKUP_LOOK: Duration = Duration::from_secs(10);
 /// Silence after which a node that took a backup counts as lost: another one may take the next.

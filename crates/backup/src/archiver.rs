@@ -19,7 +19,8 @@ use quorate_core::{Lsn, TimelineId};
 
 use crate::archived::{self, segment_of};
 use crate::codec::Packer;
-use crate::limits::{ADVANCE_BYTES, NEWEST_EVERY, PIECES_REMOVED_MAX, PIECES_STAY};
+use crate::folder::timeline_of;
+use crate::limits::{ADVANCE_BYTES, PIECES_REMOVED_MAX, PIECES_STAY};
 use crate::listing::{folder_objects, json, to_json};
 use crate::pg_wal::{PgWal, SegmentFile};
 use crate::{Error, Store, StoreError, readme};
@@ -41,8 +42,6 @@ pub struct Archiver {
     replaced: VecDeque<(Instant, Vec<Object>)>,
     /// A gap that no call has returned yet.
     gap: Option<Gap>,
-    /// When [`Self::check_newest`] succeeded last.
-    checked: Instant,
 }
 
 /// The result of a call of [`Archiver::advance`].
@@ -56,10 +55,10 @@ pub struct Progress {
 
 impl Archiver {
     /// Continues where the archive ends. `wal_dir` is the writer's `pg_wal`, and `lineage` its
-    /// timeline.
+    /// timeline, which the caller has reserved with [`claim_timeline`](crate::claim_timeline).
     ///
     /// # Errors
-    /// [`Error::Foreign`] when the archive is another cluster's, [`Error::Overtaken`].
+    /// [`Error::Foreign`] when the archive is another cluster's.
     pub fn begin(
         store: Arc<dyn Store>,
         record: ArchiveRecord,
@@ -80,9 +79,7 @@ impl Archiver {
             pieces: Vec::new(),
             replaced: VecDeque::new(),
             gap: None,
-            checked: Instant::now(),
         };
-        this.check_newest()?;
         if !this.resume()? {
             let first = this.wal.first(&this.lineage)?;
             this.go_on_at(first);
@@ -99,12 +96,8 @@ impl Archiver {
     /// fails can be repeated.
     ///
     /// # Errors
-    /// [`StoreError::Conflict`] when another server writes the same timeline, [`Error::Overtaken`] when it writes
-    /// a later one, [`Error::NoWal`].
+    /// [`StoreError::Conflict`] when another server writes the same timeline, [`Error::NoWal`].
     pub fn advance(&mut self, end: Lsn) -> Result<Progress, Error> {
-        if self.checked.elapsed() >= NEWEST_EVERY {
-            self.check_newest()?;
-        }
         self.remove_replaced();
         let mut left = ADVANCE_BYTES;
         while self.stored < end && left > 0 {
@@ -122,20 +115,6 @@ impl Archiver {
             left = left.saturating_sub(to);
         }
         Ok(Progress { stored: self.stored, gap: self.gap.take() })
-    }
-
-    /// Checks whether another server writes a later timeline: restores follow the newest one.
-    fn check_newest(&mut self) -> Result<(), Error> {
-        let timeline = |name: &String| {
-            u32::from_str_radix(name.strip_suffix('/')?.get(..8)?, 16).ok().map(TimelineId)
-        };
-        let (ours, theirs) =
-            (self.lineage.timeline, self.store.names("wal")?.iter().filter_map(timeline).max());
-        if let Some(theirs) = theirs.filter(|theirs| *theirs > ours) {
-            return Err(Error::Overtaken { place: self.store.place(""), theirs, ours });
-        }
-        self.checked = Instant::now();
-        Ok(())
     }
 
     /// Stores the next file up to a byte. Returns `false` when PostgreSQL reused it meanwhile.
@@ -288,9 +267,8 @@ impl Archiver {
 
 #[cfg(test)]
 impl Archiver {
-    /// Lets the time pass for which pieces stay, and after which later timelines are noticed.
+    /// Lets the time pass for which pieces stay.
     pub(crate) fn expire_pieces(&mut self) {
-        self.checked = self.checked.checked_sub(NEWEST_EVERY).unwrap_or(self.checked);
         for (since, _) in &mut self.replaced {
             *since = since.checked_sub(PIECES_STAY).unwrap_or(*since);
         }
@@ -298,7 +276,7 @@ impl Archiver {
 }
 
 /// Makes the archive this cluster's, or checks that it is.
-fn claim(store: &dyn Store, record: &ArchiveRecord) -> Result<(), Error> {
+pub(crate) fn claim(store: &dyn Store, record: &ArchiveRecord) -> Result<(), Error> {
     let name = Object::Archive.name(record.segment_bytes);
     match store.create(&name, &to_json(record)) {
         Err(StoreError::Conflict { .. }) => {
@@ -344,17 +322,25 @@ fn store_histories(store: &dyn Store, wal: &PgWal, lineage: &Lineage) -> Result<
             *text = known;
         }
     }
+    let has_wal = |t: &TimelineId| stored.iter().any(|name| timeline_of(name) == Some(*t));
+    let line: Vec<_> = lineage.forks.iter().map(|(ancestor, _)| *ancestor).chain([own]).collect();
+    let begun = line.iter().rev().find(|timeline| has_wal(timeline));
     for (timeline, text) in histories {
         let name = Object::History(timeline).name(wal.segment_bytes);
         let is_stored = name.strip_prefix("wal/").is_some_and(|n| stored.iter().any(|s| s == n));
-        if timeline != own && is_stored {
+        let is_next = line.contains(&timeline) && begun.is_some_and(|begun| timeline > *begun);
+        if timeline != own && !is_next && is_stored {
             continue;
         }
         match store.create(&name, text.as_bytes()) {
-            Err(StoreError::Conflict { place }) if timeline == own => {
-                let theirs = crate::lineage(store, timeline)?;
-                if Ok(&theirs) != Lineage::parse(timeline, &text).as_ref() {
-                    return Err(StoreError::Conflict { place }.into());
+            Err(StoreError::Conflict { place }) if timeline == own || is_next => {
+                match crate::lineage(store, timeline) {
+                    // A copy of the cluster has skipped this timeline, and left a placeholder.
+                    Err(Error::Damaged { .. }) => store.replace(&name, text.as_bytes())?,
+                    Err(error) => return Err(error),
+                    Ok(_) if timeline != own => {}
+                    Ok(theirs) if Ok(&theirs) == Lineage::parse(timeline, &text).as_ref() => {}
+                    Ok(_) => return Err(StoreError::Conflict { place }.into()),
                 }
             }
             // The first one counts: this may be a placeholder for a timeline that another server used.

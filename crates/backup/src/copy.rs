@@ -13,7 +13,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use quorate_core::backup::{ARCHIVE_FORMAT, BackupId, BackupRecord, Kind, Object};
+use quorate_core::authority::Authority;
+use quorate_core::backup::{ARCHIVE_FORMAT, BackupId, BackupRecord, Kind, Listing, Object};
 use quorate_core::state::WallMillis;
 use quorate_core::{Lsn, NodeId, TimelineId};
 use quorate_replication::local_connection::Connection;
@@ -28,7 +29,7 @@ use crate::incremental::upload_manifest;
 use crate::limits::{MESSAGES_QUEUED, NICE, RATE_KB, SERVER_SILENT_MAX};
 use crate::listing::{plain_name, to_json};
 use crate::verify::history_of;
-use crate::{Error, Store, StoreError, apart, listing};
+use crate::{Error, Store, StoreError, apart, listing, own_listing};
 
 const DOING: &str = "copying the local data directory";
 
@@ -113,7 +114,20 @@ impl Copied {
     /// call can be repeated. [`Error::Abandoned`].
     pub fn finish(&self, ended: WallMillis) -> Result<BackupRecord, Error> {
         check_wal(&*self.store, &self.record)?;
-        let record = BackupRecord { ended, ..self.record.clone() };
+        self.store_record(BackupRecord { ended, ..self.record.clone() })
+    }
+
+    /// As [`Self::finish`], by the history of the cluster with this record: a later timeline in the
+    /// folder may be another cluster's.
+    ///
+    /// # Errors
+    /// As for [`Self::finish`].
+    pub fn finish_in(&self, cluster: &Authority, ended: WallMillis) -> Result<BackupRecord, Error> {
+        check_wal_in(&*self.store, &own_listing(&*self.store, cluster)?, &self.record)?;
+        self.store_record(BackupRecord { ended, ..self.record.clone() })
+    }
+
+    fn store_record(&self, record: BackupRecord) -> Result<BackupRecord, Error> {
         self.store.create(&plain_name(&Object::Record(record.id)), &to_json(&record))?;
         Ok(record)
     }
@@ -121,11 +135,15 @@ impl Copied {
 
 /// Whether a backup can be replayed up to its end.
 pub(crate) fn check_wal(store: &dyn Store, backup: &BackupRecord) -> Result<(), Error> {
-    let (listing, timeline, to) = (listing(store)?, backup.timeline, backup.to);
+    check_wal_in(store, &listing(store)?, backup)
+}
+
+fn check_wal_in(store: &dyn Store, listing: &Listing, backup: &BackupRecord) -> Result<(), Error> {
+    let (timeline, to) = (backup.timeline, backup.to);
     if listing.lineage.timeline > timeline && !listing.lineage.holds(timeline, to) {
         return Err(Error::Abandoned { timeline, to });
     }
-    let until = listing.wal.whole_until(&history_of(store, &listing, backup)?, backup.from);
+    let until = listing.wal.whole_until(&history_of(store, listing, backup)?, backup.from);
     if until < to {
         return Err(Error::WalMissing { from: until, to });
     }

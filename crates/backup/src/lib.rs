@@ -26,6 +26,7 @@ mod directory;
 mod encrypted;
 
 mod codec;
+mod folder;
 mod head;
 mod listing;
 
@@ -52,6 +53,7 @@ pub use archiver::{Archiver, Progress};
 pub use copy::{Copied, CopyOptions, copy};
 pub use error::{Error, StoreError};
 pub use feeder::{Feeder, Placed};
+pub use folder::{Claim, claim_timeline, newest_timeline, own_listing, survey};
 pub use head::{head, write_head};
 pub use listing::{lineage, listing};
 pub use quorate_wire::Retry;

@@ -26,9 +26,6 @@ pub const FIRST_WAL_BYTES: u64 = 1 << 30;
 /// them.
 pub const PIECES_STAY: Duration = Duration::from_secs(60);
 
-/// How often an archiver checks whether another server writes a later timeline.
-pub const NEWEST_EVERY: Duration = Duration::from_secs(60);
-
 /// How old an unfinished upload must be before it is removed: its writer has ended.
 pub const UPLOAD_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 

@@ -19,6 +19,7 @@ mod backups;
 mod emulators;
 #[cfg(feature = "encryption")]
 mod encryption;
+mod folders;
 #[cfg(feature = "cloud")]
 mod proxy;
 mod stores;
@@ -227,19 +228,6 @@ fn two_clusters_do_not_share_an_archive() {
     let error = archiver.advance(at(5, 0)).unwrap_err();
     assert!(matches!(error, Error::Store(StoreError::Conflict { .. })), "{error}");
     assert_eq!(archiver.stored(), at(4, 0));
-}
-
-#[test]
-fn a_clone_that_writes_a_later_timeline_is_noticed() {
-    let world = World::new();
-    let mut archiver = world.archiver_at(at(3, 4000));
-    world.store.create("wal/0000000200000000/000000020000000000000003.zst", b"").unwrap();
-    archiver.expire_pieces();
-    let end = world.write(at(3, 5000));
-    for error in [archiver.advance(end).unwrap_err(), world.begin(7).unwrap_err()] {
-        assert!(matches!(error, Error::Overtaken { .. }), "{error}");
-    }
-    assert_eq!(archiver.stored(), at(3, 4000));
 }
 
 #[test]

@@ -13,6 +13,7 @@ mod archive_spec;
 mod copying;
 mod coverage;
 pub mod drill;
+mod folder;
 mod name;
 mod node;
 mod parent;
@@ -28,8 +29,9 @@ mod wal;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use archive_spec::{ArchiveSpec, Bucket, Location, Provider, location};
-pub use copying::Copying;
+pub use copying::{BackupFacts, Copying};
 pub use coverage::{Coverage, Standing};
+pub use folder::{FolderStatus, Former, Newcomer, Owner, Survey, Verdict, own_timeline};
 pub use name::{BackupId, BadBackupId, Object, Segment};
 pub use node::choose_node;
 pub use parent::{INCREMENTAL_SINCE, choose_parent};

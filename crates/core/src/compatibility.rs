@@ -26,10 +26,13 @@ use crate::state::{Change, State};
 use crate::status::NodeStatus;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 4;
+pub const FORMAT: u32 = 5;
 
 /// The first format that has quorum tables.
 const TABLES_FORMAT: u32 = 4;
+
+/// The first format whose nodes tell their archive's folder from that of another copy.
+pub const FOLDER_FORMAT: u32 = 5;
 
 /// Something that older formats lack.
 #[derive(Debug)]
@@ -108,6 +111,19 @@ pub const FEATURES: &[Feature] = &[
             change => matches!(change, Change::Tables { .. }),
         },
     },
+    Feature {
+        format: FOLDER_FORMAT,
+        name: "a change of the archive's folder",
+        is_used: |change| match change {
+            Change::Adopt { state } => !state.archive.is_unused(),
+            change => matches!(change, Change::Archive { .. }),
+        },
+    },
+    Feature {
+        format: FOLDER_FORMAT,
+        name: "the alert `archive-conflict`",
+        is_used: |change| rules(change).contains(&Rule::ArchiveConflict),
+    },
 ];
 
 /// The alert rules that a change names.
@@ -173,11 +189,12 @@ pub fn check<'a>(
     }
 }
 
-/// The newest format that quorum tables or the cluster document in force use. Every member reads
-/// it, also a silent one: the change was accepted only then, and a host that lacks it cannot join.
+/// The newest format that quorum tables, the archive or the cluster document in force use. Every
+/// member reads it, also a silent one: the change was accepted only then, and a host that lacks it cannot join.
 pub fn in_use(state: &State) -> u32 {
     let change = Change::SetDocument { expect_version: 0, document: state.document() };
     let least = if state.tables.is_unused() { 1 } else { TABLES_FORMAT };
+    let least = if state.archive.is_unused() { least } else { FOLDER_FORMAT };
     needed(&change, FEATURES).map_or(1, |feature| feature.format).max(least)
 }
 
@@ -280,6 +297,17 @@ mod tests {
         state.apply(&crate::Command { at: 0, change });
         assert_eq!(in_use(&state), 4);
         assert!(check_joining(&state, FEATURES, NodeId::new("n4").unwrap(), 3).is_err());
+    }
+
+    #[test]
+    fn a_new_folder_needs_format_5_of_members_and_of_hosts_that_join() {
+        let change = crate::state::ArchiveChange::Move { suffix: "0a".to_owned() };
+        let change = Change::Archive { change };
+        assert_eq!(needed(&change, FEATURES).map(|feature| feature.format), Some(5));
+        let mut state = State::default();
+        state.apply(&crate::Command { at: 0, change });
+        assert_eq!(in_use(&state), 5);
+        assert!(check_joining(&state, FEATURES, NodeId::new("n4").unwrap(), 4).is_err());
     }
 
     #[test]

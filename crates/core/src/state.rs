@@ -1,5 +1,6 @@
 //! The replicated state, and the changes that consensus applies to it.
 
+mod archive;
 mod drills;
 mod members;
 mod slots;
@@ -21,6 +22,8 @@ use crate::slots::{SlotChange, SlotRecord};
 use crate::tables::{Tables, TablesChange};
 use crate::validation::Validated;
 use crate::{Lsn, NodeId, Policy, Rule, Term, TimelineId};
+
+pub use archive::{ArchiveChange, ArchiveState, Left, Moved, cluster_of, folder_name};
 
 /// Milliseconds of wall-clock time since 1970, for people. Decisions use it only for the expiry of
 /// tokens, certificates, silences and drills.
@@ -148,6 +151,9 @@ pub struct State {
     /// Quorum tables.
     #[serde(default, skip_serializing_if = "Tables::is_unused")]
     pub tables: Tables,
+    /// The cluster's folder in the archive.
+    #[serde(default, skip_serializing_if = "ArchiveState::is_unused")]
+    pub archive: ArchiveState,
 }
 
 /// The alerts that a silence covers, as text.
@@ -240,6 +246,8 @@ pub enum Change {
     Validate { name: String, document: u64, ran: Validated },
     /// Changes the record of quorum tables.
     Tables { change: TablesChange },
+    /// Changes the cluster's relation to its archive.
+    Archive { change: ArchiveChange },
 }
 
 /// A change and when it was proposed.
@@ -360,6 +368,7 @@ impl State {
             Change::Slot { change } => self.change_slot(at, change),
             Change::Validate { name, document, ran } => self.validate(at, name, *document, ran),
             Change::Tables { change } => self.change_tables(at, change),
+            Change::Archive { change } => self.change_archive(at, change),
             Change::BeginElection { .. }
             | Change::Grant { .. }
             | Change::AllowLoss { .. }

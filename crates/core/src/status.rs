@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup::{Archived, Copying, Coverage};
+use crate::backup::{Archived, BackupFacts, Copying, Coverage, FolderStatus};
 use crate::because::Because;
 use crate::compatibility::FORMAT;
 use crate::invariant::Invariant;
@@ -239,6 +239,9 @@ pub struct WriterStatus {
     /// The restorable time range; `None` until the writer has read the archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub coverage: Option<Coverage>,
+    /// Whether the archive's folder is this cluster's own; `None` without an archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub folder: Option<FolderStatus>,
     /// The state of its region; `None` unless it does a region's work.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<Box<RegionSummary>>,
@@ -301,6 +304,9 @@ pub struct NodeStatus {
     /// The backup that it takes now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copying: Option<Copying>,
+    /// Its part in the cluster's backups.
+    #[serde(default, skip_serializing_if = "BackupFacts::is_empty")]
+    pub backups: BackupFacts,
     /// Version of the cluster document that is in effect on its server.
     pub document: u64,
     /// As the coordinator: its last decision.
@@ -383,6 +389,7 @@ impl NodeStatus {
             disk: None,
             carries: BTreeMap::new(),
             copying: None,
+            backups: BackupFacts::default(),
             document: 0,
             coordinating: None,
             vitals: Vitals::default(),

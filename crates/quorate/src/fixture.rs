@@ -106,6 +106,7 @@ pub fn backups() -> Standing {
         coverage: Some(coverage),
         archived: Some(Archived { timeline, end, since_ms: 700, error: None, gap: None }),
         drill: Some(LastRestore { at: 0, passed: true, took_ms: Some(41_000), sentence }),
+        ..Standing::default()
     }
 }
 

@@ -11,6 +11,7 @@ macro_rules! pages {
 /// Names of alerts with their runbooks.
 const PAGES: &[(&str, &str)] = pages! {
     "archive-behind"
+    "archive-conflict"
     "automation-paused"
     "backup-missing"
     "certificate-expiry"

@@ -15,6 +15,7 @@ use quorate_replication::Quorum;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::folder::{Admission, admit, left};
 use super::{Failure, Place, apart, lock};
 use crate::database::Database;
 use crate::limits::{ARCHIVE_FLUSH_LOOK, ARCHIVE_FLUSH_WAIT, ARCHIVE_LOOK, ARCHIVE_RETRY};
@@ -25,7 +26,13 @@ use crate::node::Node;
 pub(super) struct Archiving {
     pub(super) term: Term,
     /// The archive.
-    to: String,
+    place: Place,
+    /// The place and keys with which the archiver has begun, and its admission to the folder.
+    pub(super) opened: Option<(Place, Admission)>,
+    /// The problem and its remedy, if another copy of the cluster writes to the folder, too.
+    pub(super) shared: Option<String>,
+    /// Whether the last attempt met another writer's file.
+    pub(super) collides: bool,
     pub(super) timeline: TimelineId,
     /// The end of the stored WAL; 0 until the archive was reached.
     pub(super) stored: Lsn,
@@ -43,6 +50,8 @@ struct Work {
     term: Term,
     lineage: Lineage,
     place: Place,
+    /// Whether the cluster must not write there.
+    is_left: bool,
 }
 
 /// Runs until the process ends.
@@ -60,7 +69,7 @@ pub(super) async fn run(node: Arc<Node>, database: Arc<Database>) {
         let archiver = match begun.take().filter(|(of, _)| *of == work) {
             Some((_, archiver)) => Ok(archiver),
             None => tokio::select! {
-                started = start(&database, &work) => started,
+                started = start(&node, &database, &work) => started,
                 () = over(&node, &work) => continue,
             },
         };
@@ -68,7 +77,7 @@ pub(super) async fn run(node: Arc<Node>, database: Arc<Database>) {
             Ok(archiver) => archiver,
             Err(error) => {
                 node.backups.fail(&error);
-                sleep(ARCHIVE_RETRY).await;
+                let _ = timeout(ARCHIVE_RETRY, over(&node, &work)).await;
                 continue;
             }
         };
@@ -117,6 +126,7 @@ pub(super) async fn run(node: Arc<Node>, database: Arc<Database>) {
 pub async fn flush(node: &Node) -> Result<Lsn, String> {
     let (state, me) = (node.parts.consensus.state(), node.parts.me);
     Place::of(node)?;
+    left(node).map_or(Ok(()), |left| Err(left.sentence()))?;
     let database = node.parts.database.as_ref().filter(|_| state.authority.writer == Some(me));
     let database = database.ok_or_else(|| format!("{me} is not the writer: try again"))?;
     let end = database.admin.current_flush_lsn().await.map_err(|e| e.to_string())?;
@@ -144,11 +154,15 @@ pub async fn flush(node: &Node) -> Result<Lsn, String> {
 fn wanted(node: &Node) -> Option<(Work, Duration)> {
     let state = node.parts.consensus.state();
     let archive = state.document().archive;
+    let is_left = left(node).is_some();
     let reigning = node.reigning.borrow();
     let reign = reigning.as_ref().filter(|reign| reign.term == state.authority.term)?;
     let lineage = Lineage { timeline: reign.lineage.timeline, forks: reign.lineage.forks.clone() };
     let place = Place::of(node).ok()?;
-    Some((Work { term: reign.term, lineage, place }, Duration::from_millis(archive.every_ms)))
+    Some((
+        Work { term: reign.term, lineage, place, is_left },
+        Duration::from_millis(archive.every_ms),
+    ))
 }
 
 /// Returns when this node's archiving work changes or ends. The former archive may never answer.
@@ -158,8 +172,8 @@ async fn over(node: &Node, work: &Work) {
     }
 }
 
-/// Finds out where the archive ends.
-async fn start(database: &Database, work: &Work) -> Result<Archiver, Failure> {
+/// Checks that the folder is this cluster's own, and finds out where its WAL ends.
+async fn start(node: &Node, database: &Database, work: &Work) -> Result<Archiver, Failure> {
     let control = quorate_postgres::read_control_data(&database.options).await;
     let control = control.map_err(|e| Failure::from(e.to_string()))?;
     let Work { lineage, place, .. } = work.clone();
@@ -170,14 +184,14 @@ async fn start(database: &Database, work: &Work) -> Result<Archiver, Failure> {
         segment_bytes: control.segment_bytes,
     };
     let wal = database.options.data_dir.join("pg_wal");
-    apart(move || {
-        let store = place.open()?;
-        Archiver::begin(store, record, wal, lineage)
-    })
-    .await
-    .inspect(|archiver| {
-        tracing::info!(to = work.place.to, from = %archiver.stored(), "archiving WAL");
-    })
+    let (store, admission) = admit(node, &place, record.clone(), lineage.clone()).await?;
+    let archiver = apart(move || Archiver::begin(store, record, wal, lineage)).await?;
+    let (to, folder) = (&place.to, &place.cluster);
+    tracing::info!(to, folder, from = %archiver.stored(), "archiving WAL");
+    if let Some(archiving) = lock(&node.backups.archiving).as_mut() {
+        archiving.opened = Some((place, admission));
+    }
+    Ok(archiver)
 }
 
 /// Waits until WAL beyond the stored end satisfies the commit rule, and returns its end. The wait
@@ -202,11 +216,15 @@ async fn advance(
 impl super::Backups {
     fn begin(&self, work: &Work) {
         let mut archiving = lock(&self.archiving);
-        let is_same = |now: &Archiving| now.term == work.term && now.to == work.place.to;
+        let is_same =
+            |now: &Archiving| now.term == work.term && now.place.is_same_folder(&work.place);
         if !archiving.as_ref().is_some_and(is_same) {
             *archiving = Some(Archiving {
                 term: work.term,
-                to: work.place.to.clone(),
+                place: work.place.clone(),
+                opened: None,
+                shared: None,
+                collides: false,
                 timeline: work.lineage.timeline,
                 stored: Lsn(0),
                 ends: Ends::default(),
@@ -223,7 +241,7 @@ impl super::Backups {
         let Some(archiving) = archiving.as_mut() else { return };
         let before = std::mem::replace(&mut archiving.stored, archiver.stored());
         if archiving.stored > before && archiving.error.take().is_some() {
-            archiving.cause = None;
+            (archiving.cause, archiving.collides) = (None, false);
             tracing::info!(up_to = %archiving.stored, "this node archives WAL again");
         }
     }
@@ -238,6 +256,16 @@ impl super::Backups {
             archiving.cause = Some(failure.cause.clone());
         }
         archiving.error = Some(failure.text.clone());
+        archiving.collides = failure.is_conflict;
+    }
+
+    /// Records why the archiver does not begin yet.
+    pub(super) fn waits(&self, why: String) {
+        let mut archiving = lock(&self.archiving);
+        if let Some(archiving) = archiving.as_mut().filter(|a| a.error.as_ref() != Some(&why)) {
+            tracing::info!("{why}");
+            archiving.error = Some(why);
+        }
     }
 
     fn lacks(&self, gap: Gap) {

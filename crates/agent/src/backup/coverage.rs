@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use quorate_core::backup::{Coverage, Gap, Standing};
 use quorate_core::drill::LastRestore;
-use quorate_core::state::State;
+use quorate_core::state::{Left, State};
 use quorate_core::status::WriterStatus;
 use quorate_core::{Moment, Term};
 use quorate_link::clock;
 use tokio::time::sleep;
 
+use super::folder::left;
 use super::{Place, apart, lock, replaced};
 use crate::limits::{ARCHIVE_RETRY, COVERAGE_EVERY, COVERAGE_LOOK};
 use crate::node::{Node, wall_millis};
@@ -42,9 +43,11 @@ pub(super) async fn run(node: Arc<Node>) {
         if last.as_ref().is_some_and(is_fresh) {
             continue;
         }
-        let place = basis.place.clone();
-        let summarize =
-            move || Ok(Coverage::of(&quorate_backup::listing(&*place.open()?)?, wall_millis()));
+        let (place, state) = (basis.place.clone(), node.parts.consensus.state());
+        let summarize = move || {
+            let listing = quorate_backup::own_listing(&*place.open()?, &state.authority)?;
+            Ok(Coverage::of(&listing, wall_millis()))
+        };
         let read = tokio::select! {
             read = apart(summarize) => read,
             () = replaced(&node, Some(&basis.place.to)) => continue,
@@ -61,7 +64,7 @@ pub(super) async fn run(node: Arc<Node>) {
 /// `None` unless this node is the writer, and has reached the archive.
 fn basis(node: &Node) -> Option<Basis> {
     let state = node.parts.consensus.state();
-    let term = node.serves(&state)?;
+    let term = node.serves(&state).filter(|_| left(node).is_none())?;
     let (stored, gap) = lock(&node.backups.archiving).as_ref().map(|a| (a.stored, a.gap))?;
     let has_term = Some(stored) > state.authority.reign()?.fork;
     let event = state.events.iter().rfind(|e| matches!(e.kind.as_str(), "backup" | "expired"));
@@ -72,7 +75,11 @@ fn basis(node: &Node) -> Option<Basis> {
 /// The state of the cluster's backups; `None` if it has no archive.
 pub(crate) fn standing(state: &State, writer: Option<&WriterStatus>) -> Option<Standing> {
     state.documents.back()?.document.archive.to.as_ref()?;
+    let reported = writer.and_then(|writer| writer.folder.clone()).filter(|folder| folder.left);
+    let recorded = state.archive.left.as_ref().filter(|left| left.applies(state));
     Some(Standing {
+        folder: Some(state.archive_folder().to_owned()),
+        left: recorded.map(Left::sentence).or_else(|| reported?.conflict),
         coverage: writer.and_then(|writer| writer.coverage),
         archived: writer.and_then(|writer| writer.archived.clone()),
         drill: LastRestore::of(state.valid_drills()),

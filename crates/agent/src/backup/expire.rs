@@ -11,8 +11,10 @@ use quorate_link::clock;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use super::{apart, copier, replaced, store};
-use crate::limits::{ARCHIVE_ANSWER_WAIT, BACKUP_LOOK, COPIER_SILENT, EXPIRE_EVERY};
+use super::{apart, copier, replaced, writable};
+use crate::limits::{
+    ARCHIVE_ANSWER_WAIT, ARCHIVE_FLUSH_WAIT, BACKUP_LOOK, COPIER_SILENT, EXPIRE_EVERY,
+};
 use crate::node::{Node, wall_millis};
 use crate::slots::record;
 
@@ -104,10 +106,12 @@ pub async fn expire_for_operator(node: &Node, dry_run: bool) -> Result<Expired, 
 }
 
 async fn expire(node: &Node, dry_run: bool) -> Result<Expired, String> {
-    let (spec, now) = (node.parts.consensus.state().document().backup, earliest(node));
-    let store = store(node).await?;
+    let place = writable(node, ARCHIVE_FLUSH_WAIT).await?;
+    let state = node.parts.consensus.state();
+    let (spec, now) = (state.document().backup, earliest(node));
     let expired = apart(move || {
-        let listing = quorate_backup::listing(&*store)?;
+        let store = place.open()?;
+        let listing = quorate_backup::own_listing(&*store, &state.authority)?;
         let mut expired = Expired::default();
         // Without any backup there is nothing to hold, and nothing to remove.
         let Some(newest) = listing.backups.iter().map(|backup| backup.ended).max() else {

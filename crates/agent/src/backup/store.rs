@@ -4,16 +4,21 @@ use std::sync::Arc;
 
 use quorate_backup::{Access, Store, StoreError};
 use quorate_core::NodeId;
-use quorate_core::backup::{Location, location};
+use quorate_core::backup::{Listing, Location, location};
+use quorate_core::state::State;
 
 use super::apart;
+use super::folder::check_own;
 use crate::node::Node;
 
 /// Where the cluster's archive is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) to: String,
+    /// The name of the cluster's folder below `to`.
     pub(super) cluster: String,
+    /// Folders that the cluster has used before.
+    former: Vec<String>,
     access: Access,
 }
 
@@ -32,17 +37,37 @@ impl Place {
         let (env_file, encrypt_to) =
             (Some(node.parts.archive_env.clone()), state.document().archive.encrypt_to);
         let access = Access { env_file, key_file: None, encrypt_to };
-        Self { to, cluster: state.cluster_id.clone(), access }
+        let moved = state.archive.moved.iter();
+        let former = moved.flat_map(|m| [m.former.clone(), state.cluster_id.clone()]).collect();
+        Self { to, cluster: state.archive_folder().to_owned(), former, access }
+    }
+
+    /// Whether both name the same folder, with whatever keys.
+    pub(super) fn is_same_folder(&self, other: &Self) -> bool {
+        (&self.to, &self.cluster) == (&other.to, &other.cluster)
+    }
+
+    /// A hash of the folder and the keys: FNV-1a, which is the same in every build.
+    pub(super) fn fingerprint(&self) -> u32 {
+        let parts = [&self.to, &self.cluster].into_iter().chain(&self.access.encrypt_to);
+        let bytes = parts.flat_map(|part| part.bytes().chain([0]));
+        bytes.fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
     }
 
     /// Opens the archive, which decrypts if this node has the key. Blocks for as long as the store does.
     ///
     /// The archive's folder has had files since the cluster document was accepted. Without any, this node sees
-    /// another store than the others, such as its own disk below a missing mount.
+    /// another store than the others, such as its own disk below a missing mount. A folder that the
+    /// cluster has moved to begins empty, so a former one proves the mount.
     pub(super) fn open(&self) -> Result<Arc<dyn Store>, quorate_backup::Error> {
         let store = self.unchecked()?;
         if !store.names("")?.is_empty() {
             return Ok(store);
+        }
+        for former in &self.former {
+            if !quorate_backup::open(&self.to, former, &self.access)?.names("")?.is_empty() {
+                return Ok(store);
+            }
         }
         let place = store.place("");
         Err(match location(&self.to) {
@@ -62,10 +87,22 @@ pub(super) async fn store(node: &Node) -> Result<Arc<dyn Store>, String> {
     Ok(apart(move || place.open()).await?)
 }
 
-/// Returns when the cluster document names another archive than `to`, which may never answer.
+/// Lists the archive along the cluster's own history, whatever else lies in the folder.
+pub(super) async fn own_listing(node: &Node, store: &Arc<dyn Store>) -> Result<Listing, String> {
+    check_own(node)?;
+    let (store, state) = (Arc::clone(store), node.parts.consensus.state());
+    Ok(apart(move || quorate_backup::own_listing(&*store, &state.authority)).await?)
+}
+
+/// Returns when the cluster document names another archive than `to`, which may never answer, or
+/// when the cluster moves to another folder.
 pub(super) async fn replaced(node: &Node, to: Option<&str>) {
     let mut state = node.parts.consensus.watch();
-    let other = state.wait_for(|state| state.document().archive.to.as_deref() != to).await.is_ok();
+    let folder = state.borrow().archive_folder().to_owned();
+    let is_other = |state: &Arc<State>| {
+        state.document().archive.to.as_deref() != to || state.archive_folder() != folder
+    };
+    let other = state.wait_for(is_other).await.is_ok();
     if !other {
         // Consensus has stopped, and this process ends.
         std::future::pending::<()>().await;
@@ -101,10 +138,15 @@ mod tests {
     fn an_archive_without_files_is_not_mounted() {
         let dir = tempfile::tempdir().unwrap();
         let to = dir.path().to_str().unwrap().to_owned();
-        let place = Place { to, cluster: "c1".to_owned(), access: Access::default() };
+        let place =
+            Place { to, cluster: "c1".to_owned(), former: vec![], access: Access::default() };
+        let moved =
+            Place { cluster: "c1-0a".to_owned(), former: vec!["c1".into()], ..place.clone() };
+        moved.open().unwrap_err();
         let refused = place.open().unwrap_err().to_string();
         assert!(refused.contains("not mounted"), "{refused}");
         quorate_backup::probe(&*place.unchecked().unwrap(), "n1", &[]).unwrap();
         place.open().unwrap();
+        moved.open().unwrap();
     }
 }

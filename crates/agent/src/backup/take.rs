@@ -20,10 +20,14 @@ use quorate_postgres::{ROLE, checkpoint_end};
 use quorate_replication::{RelayOptions, RelaySocket};
 use tokio::time::{sleep, timeout};
 
-use super::{Failure, Progress, Step, apart, chosen, copier, lock, replaced, store};
+use super::{
+    Failure, Progress, Step, apart, check_own, chosen, copier, lock, own_listing, replaced, store,
+    writable,
+};
 use crate::database::Database;
 use crate::limits::{
-    BACKUP_CHECKPOINT_WAIT, BACKUP_LOOK, BACKUP_RETRY, BACKUP_WAL_LOOK, BACKUP_WAL_WAIT,
+    BACKUP_CHECKPOINT_WAIT, BACKUP_FOLDER_WAIT, BACKUP_LOOK, BACKUP_RETRY, BACKUP_WAL_LOOK,
+    BACKUP_WAL_WAIT,
 };
 use crate::node::{Node, wall_millis};
 use crate::slots::record;
@@ -46,6 +50,7 @@ pub fn begin(node: &Arc<Node>, wanted: Kind) -> Result<Progress, String> {
     let database =
         database.ok_or_else(|| format!("{me} is a witness: it has no data directory"))?;
     super::Place::of(node)?;
+    check_own(node)?;
     if let Some((other, copying)) = copier(node) {
         return Err(format!("{other} is taking backup {}: wait until it ends", copying.backup));
     }
@@ -72,7 +77,7 @@ async fn run_one(node: Arc<Node>, database: Arc<Database>, backup: BackupId, wan
     let taken = tokio::select! {
         taken = take(&node, &database, backup, wanted) => taken,
         () = replaced(&node, to.as_deref()) => {
-            Err("the cluster document names another archive now".to_owned())
+            Err("the cluster uses another archive now".to_owned())
         }
     };
     let took = seconds(clock::now().since(began));
@@ -116,11 +121,12 @@ async fn take(
     id: BackupId,
     wanted: Kind,
 ) -> Result<Taken, String> {
+    let place = writable(node, BACKUP_FOLDER_WAIT).await?;
     let state = node.parts.consensus.state();
     let spec = state.document().backup;
-    let store = store(node).await?;
+    let store = apart(move || place.open()).await?;
     let (parent, why_full) = match wanted {
-        Kind::Incremental => parent(&store, &spec, database.options.install.major, id).await,
+        Kind::Incremental => parent(node, &store, &spec, database.options.install.major, id).await,
         Kind::Full => (None, None),
     };
     checkpoint(node, database, &state).await?;
@@ -145,7 +151,9 @@ async fn take(
                 // A failed attempt may have written the record, so each retry must write the same
                 // one.
                 let (copied, ended) = (Arc::clone(&copied), *ended.get_or_insert_with(wall_millis));
-                let finish = move || match copied.finish(ended) {
+                check_own(node)?;
+                let cluster = node.parts.consensus.state();
+                let finish = move || match copied.finish_in(&cluster.authority, ended) {
                     // A short outage of the archive must not cost the whole backup.
                     Err(error) if error.retry() == Retry::Backoff => Ok(Err(error)),
                     finished => finished.map(Ok),
@@ -170,6 +178,7 @@ async fn take(
 
 /// The backup to build on, or why there is none although the server could use one.
 async fn parent(
+    node: &Node,
     store: &Arc<dyn Store>,
     spec: &BackupSpec,
     major: u32,
@@ -178,11 +187,11 @@ async fn parent(
     if major < INCREMENTAL_SINCE {
         return (None, None);
     }
-    let store = Arc::clone(store);
+    let (store, state) = (Arc::clone(store), node.parts.consensus.state());
     // The first backup may begin before the writer has stored anything.
     let list = move || match store.names("backup")?.is_empty() {
         true => Ok(None),
-        false => quorate_backup::listing(&*store).map(Some),
+        false => quorate_backup::own_listing(&*store, &state.authority).map(Some),
     };
     let listing = match apart(list).await {
         Ok(Some(listing)) => listing,
@@ -255,6 +264,7 @@ async fn checkpoint_of(
 struct Memory {
     /// The archive that the other fields describe.
     to: Option<String>,
+    folder: String,
     /// The last gap that a backup follows.
     covered: Option<Gap>,
     /// The term in which the archive was searched for a gap that an earlier writer left.
@@ -270,12 +280,16 @@ pub(super) async fn run(node: Arc<Node>) {
         sleep(BACKUP_LOOK).await;
         let state = node.parts.consensus.state();
         let to = state.document().archive.to;
-        if memory.to != to {
-            memory = Memory { to: to.clone(), ..Memory::default() };
+        let folder = state.archive_folder().to_owned();
+        if memory.to != to || memory.folder != folder {
+            memory = Memory { to: to.clone(), folder, ..Memory::default() };
         }
         let is_ours = || chosen(&node).is_ok_and(|(name, _)| name == node.parts.me);
         let rests = memory.tried.is_some_and(|at| clock::now().since(at) < BACKUP_RETRY);
         if to.is_none() || rests || copier(&node).is_some() || !is_ours() {
+            continue;
+        }
+        if writable(&node, Duration::ZERO).await.is_err() {
             continue;
         }
         let due = tokio::select! {
@@ -304,8 +318,7 @@ impl Memory {
         let coverage = node.with_view(|view| observed::writer_word(view)?.coverage);
         if coverage.is_some_and(|coverage| is_late(&spec, coverage.newest)) {
             // The writer's summary may not have the last backup yet.
-            let store = store(node).await?;
-            let listing = apart(move || quorate_backup::listing(&*store)).await?;
+            let listing = own_listing(node, &store(node).await?).await?;
             let newest = restorable_backups(&listing).into_iter().rfind(has_begun);
             if is_late(&spec, newest) {
                 let at = spec.at.unwrap_or_default();
@@ -325,8 +338,10 @@ impl Memory {
         if gap.is_none() && self.searched == term {
             return Ok(None);
         }
-        let store = store(node).await?;
-        let listing = apart(move || quorate_backup::listing(&*store)).await?;
+        let listing = own_listing(node, &store(node).await?).await?;
+        if state.archive.moved.is_some() && restorable_backups(&listing).is_empty() {
+            return Ok(Some("the archive's new folder has no backup yet".to_owned()));
+        }
         let is_covered = |gap: &Gap| listing.backups.iter().any(|backup| backup.from >= gap.to);
         let open = gap.filter(|gap| !is_covered(gap)).or_else(|| unrestorable(&listing));
         match open {

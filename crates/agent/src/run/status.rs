@@ -54,6 +54,7 @@ pub(super) fn publish(node: &Arc<Node>, memory: &Memory, state: &State, decision
         disk: node.slots.disk(),
         carries: node.carry.reported(),
         copying: node.backups.copying(),
+        backups: crate::backup::facts(node, state),
         document: memory.document,
         coordinating: parts.consensus.is_leader().then(|| node.coordinator_reason()),
         vitals: node.vitals.now(node),
@@ -106,6 +107,7 @@ fn writer_status(node: &Node, reign: &Reign) -> WriterStatus {
         writing: database.and_then(|d| d.facts().borrow().probe.as_ref()?.writing),
         archived: node.backups.archived(reign.own.term, snapshot.quorum),
         coverage: node.backups.coverage(),
+        folder: crate::backup::folder_status(node, reign.own.term),
         region: node.regions.report().map(RegionSummary::of).map(Box::new),
     }
 }

@@ -271,6 +271,9 @@ fn backups(
         let sentence = format!("the restore drill {}", drill.sentence);
         found.of_cluster(Rule::RestoreFailed, Severity::Critical, sentence);
     }
+    if let Some(sentence) = writer.and_then(|(_, word)| word.folder.as_ref()?.conflict.as_ref()) {
+        found.of_cluster(Rule::ArchiveConflict, Severity::Critical, sentence);
+    }
     let Some(coverage) = writer.and_then(|(_, word)| word.coverage) else { return };
     let Some(missing) = coverage.missing(&document.backup, at) else { return };
     let copies = |(node, peer): (&NodeId, &Peer)| {

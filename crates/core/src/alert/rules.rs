@@ -56,6 +56,8 @@ pub enum Rule {
     ValidationFailed,
     /// WAL waits to be archived.
     ArchiveBehind,
+    /// Another copy of the cluster uses the archive's folder.
+    ArchiveConflict,
     /// The archive has no backup that leads to the present, or the daily backup is missing.
     BackupMissing,
     /// The last restore drill failed.
@@ -130,6 +132,7 @@ pub const RULES: &[AlertRule] = &[
     rule(Rule::SlotGap, Severity::Critical, 0, 0, "the consumer of a slot has missed changes"),
     rule(Rule::ValidationFailed, Severity::Critical, 0, 0, "a validation query did not pass"),
     rule(Rule::ArchiveBehind, Severity::Warning, 0, 5, "the archive lacks recent WAL"),
+    rule(Rule::ArchiveConflict, Severity::Critical, 0, 30, "two clusters use one archive folder"),
     rule(Rule::BackupMissing, Severity::Critical, 60, 0, "the archive lacks a backup"),
     rule(Rule::RestoreFailed, Severity::Critical, 0, 0, "the last restore drill failed"),
     rule(Rule::RegionLag, Severity::Warning, 10, 5, "replication lag from another region"),
@@ -163,6 +166,7 @@ impl Rule {
             Self::SlotGap => "slot-gap",
             Self::ValidationFailed => "validation-failed",
             Self::ArchiveBehind => "archive-behind",
+            Self::ArchiveConflict => "archive-conflict",
             Self::BackupMissing => "backup-missing",
             Self::RestoreFailed => "restore-failed",
             Self::RegionLag => "region-lag",

@@ -14,3 +14,18 @@ pub struct Copying {
     /// Bytes of the database, as PostgreSQL estimates them; 0 until there is an estimate.
     pub total: u64,
 }
+
+/// A node's report on its part in the cluster's backups.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct BackupFacts {
+    /// The node's [`Head::host`](super::Head::host).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
+}
+
+impl BackupFacts {
+    /// Whether there is nothing to report.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}

@@ -38,6 +38,13 @@ pub struct Standing {
     pub archived: Option<Archived>,
     /// The last restore drill that ran to its end.
     pub drill: Option<LastRestore>,
+    /// The name of the cluster's folder below `archive.to`. `None`: the node runs version 0.2.0,
+    /// and the name is the cluster's ID.
+    #[serde(default)]
+    pub folder: Option<String>,
+    /// Why the cluster does not use that folder: its history there is another copy's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub left: Option<String>,
 }
 
 impl Coverage {

@@ -157,7 +157,9 @@ fn wal(listing: &Listing, needed: &Needed) -> Option<Removal> {
         n >= first || needed.wal_of_kept.iter().any(of)
     };
     let all = listing.wal.objects().into_iter();
-    let unneeded = all.filter(|(segment, _)| !is_needed(segment.number));
+    // Later timelines are another cluster's, whose backups this listing does not show.
+    let own = all.filter(|(segment, _)| segment.timeline <= listing.lineage.timeline);
+    let unneeded = own.filter(|(segment, _)| !is_needed(segment.number));
     let objects: Vec<Object> = unneeded.flat_map(|(_, objects)| objects).collect();
     let text = format!("no backup needs the WAL before {}", needed.wal_from);
     (!objects.is_empty()).then(|| Removal { objects, because: Because::new("retention", text) })

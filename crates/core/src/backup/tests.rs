@@ -15,6 +15,7 @@ use crate::state::{DocumentVersion, Node, NodeKind, State, WallMillis};
 use crate::status::{Doing, Lag, NodeStatus, WriterStatus};
 use crate::{Lsn, Moment, NodeId, TimelineId};
 
+mod foreign;
 mod parents;
 
 const MB: u64 = 1 << 20;

@@ -14,6 +14,7 @@ impl State {
         let changes = self.documents.iter().zip(newer);
         let mut changes = changes.filter(|(a, b)| a.document.archive.to != b.document.archive.to);
         let since = changes.next_back().map_or(0, |(_, changed)| changed.at);
+        let since = since.max(self.archive.moved.as_ref().map_or(0, |moved| moved.at));
         self.drills
             .iter()
             .filter(move |record| record.drill != Drill::Restore || record.at >= since)

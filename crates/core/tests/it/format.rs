@@ -24,7 +24,8 @@ const FORMAT_1: &str = include_str!("format/1.json");
 ///   it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
-const NEWER: [(&str, &str); 40] = [
+const NEWER: [(&str, &str); 45] = [
+    ("alert::Rule", "archive-conflict"),
     ("alert::Rule", "backup-missing"),
     ("alert::Rule", "region-attention"),
     ("alert::Rule", "region-clock"),
@@ -55,15 +56,19 @@ const NEWER: [(&str, &str); 40] = [
     ("drill::Measures", "restore"),
     ("drill::Targets", "archive_lag_ms"),
     ("drill::Targets", "restore_ms"),
+    ("state::Change", "archive"),
     ("state::Change", "replace"),
     ("state::Change", "tables"),
+    ("state::State", "archive"),
     ("state::State", "tables"),
+    ("status::NodeStatus", "backups"),
     ("status::NodeStatus", "copying"),
     ("status::NodeStatus", "format"),
     ("status::Vitals", "altered"),
     ("status::Vitals", "missing_libraries"),
     ("status::WriterStatus", "archived"),
     ("status::WriterStatus", "coverage"),
+    ("status::WriterStatus", "folder"),
     ("status::WriterStatus", "region"),
 ];
 

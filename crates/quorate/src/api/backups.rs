@@ -10,7 +10,7 @@ use quorate_agent::backup;
 use quorate_agent::node::wall_millis;
 use quorate_core::backup::{BackupId, Kept, Kind};
 use quorate_core::document::Document;
-use quorate_core::state::{Change, WallMillis};
+use quorate_core::state::{ArchiveChange, Change, WallMillis, folder_name};
 use quorate_core::{Because, NodeId, TimelineId};
 use serde::Deserialize;
 use serde_json::json;
@@ -36,6 +36,7 @@ pub(super) fn routes() -> Router<Api> {
         .route("/api/backups/point", post(point))
         .route("/api/backups/expire", post(expire))
         .route("/api/backups/replace", post(replace))
+        .route("/api/backups/new-folder", post(new_folder))
         .route("/api/backups/probe", post(probe))
 }
 
@@ -165,6 +166,18 @@ async fn replace(State(api): State<Api>, Body(ask): Body<ReplaceAsk>) -> Reply {
     let term = api.node.parts.consensus.state().authority.term;
     propose(&api, Change::Replace { node, timeline, lost_bytes, because }).await?;
     Ok(Json(json!({ "term": term })))
+}
+
+/// Moves the cluster to a new folder below `archive.to`. The former one stays as it is.
+async fn new_folder(State(api): State<Api>) -> Reply {
+    let state = api.node.parts.consensus.state();
+    let to = state.document().archive.to;
+    let to = to.ok_or_else(|| refused("the cluster has no archive: set archive.to first"))?;
+    let suffix = crate::cli::recover::folder_suffix().map_err(|e| unavailable(format!("{e:#}")))?;
+    let path = |folder: &str| format!("{}/{folder}", to.trim_end_matches('/'));
+    let archive = path(&folder_name(&state.cluster_id, &suffix));
+    propose(&api, Change::Archive { change: ArchiveChange::Move { suffix } }).await?;
+    Ok(Json(json!({ "archive": archive, "former": path(state.archive_folder()) })))
 }
 
 /// Witnesses need not reach the archive: they ask the writer.

@@ -66,6 +66,8 @@ pub enum BackupCommand {
         /// The backup.
         backup: BackupId,
     },
+    /// Archive into a new folder below archive.to, which no other copy of this cluster uses.
+    NewFolder,
 }
 
 fn time(text: &str) -> Result<WallMillis, String> {
@@ -80,6 +82,7 @@ pub(crate) async fn backup(
 ) -> Result<()> {
     match command {
         None => take(global, full).await,
+        Some(BackupCommand::NewFolder) => super::recover::new_folder(global).await,
         Some(BackupCommand::List) => {
             let report: BackupsReport = api_client::get(global, "/api/backups").await?;
             if global.json {

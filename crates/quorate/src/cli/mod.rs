@@ -537,6 +537,10 @@ pub struct RecoverArgs {
     /// Start a new epoch with this node alone. First stop Quorate on this node.
     #[arg(long, required = true)]
     pub force_new_epoch: bool,
+    /// Continue the cluster's archive and archive_command. Use this only if all other nodes are
+    /// gone for good. Default: archive into a new folder, and turn archive_mode off.
+    #[arg(long)]
+    pub keep_archive: bool,
     /// Do not ask for confirmation.
     #[arg(long)]
     pub yes: bool,

@@ -1,12 +1,20 @@
-//! `quorate standalone`, and `quorate recover --force-new-epoch`.
+//! Ways to leave a cluster: `quorate standalone`, `quorate recover --force-new-epoch`, and
+//! `quorate backup new-folder`.
 
 use anyhow::{Context, Result, bail};
 use axum::Json;
 use quorate_agent::Node;
 use serde_json::{Value, json};
 
-use super::{Global, RecoverArgs, operate};
+use super::{Global, RecoverArgs, api_client, operate};
 use crate::config::Config;
+use crate::http::Ask;
+use parting::Parting;
+
+mod parting;
+
+/// Random bytes in the name of an archive's new folder.
+const FOLDER_SUFFIX_BYTES: usize = 4;
 
 /// Stops the local server and gives it ordinary settings, so that PostgreSQL's own tools can start
 /// it.
@@ -50,12 +58,41 @@ pub(crate) async fn recover(global: &Global, args: RecoverArgs) -> Result<()> {
         term = authority.term,
         writer = authority.writer.map_or("unknown".to_owned(), |w| w.to_string()),
     );
-    operate::confirm(&question, args.yes)?;
-    let term = crate::cli::run::force_epoch(&config, before, &position).await?;
+    let options = crate::cli::run::server_options(&config).ok();
+    let altered = options.as_ref().is_some_and(quorate_postgres::archives_by_own_files);
+    let parting =
+        Parting::of(&before, config.file.name, args.keep_archive, altered, folder_suffix()?);
+    let notes: String = parting.notes.iter().map(|note| format!("\n{note}")).collect();
+    operate::confirm(&(question + &notes), args.yes)?;
+    if let Some(options) = options.filter(|_| altered && !args.keep_archive) {
+        quorate_postgres::stop_own_archiving(&options)?;
+    }
+    let Parting { changes, archive, former, notes: lines } = parting;
+    let term = crate::cli::run::force_epoch(&config, before, changes, &position).await?;
     if global.json {
-        println!("{}", json!({ "term": term, "log_end": position }));
+        let result = json!({ "term": term, "log_end": position, "archive": archive,
+            "former_archive": former, "notes": lines });
+        println!("{result}");
     } else {
+        // The question has shown the notes already.
+        lines.iter().filter(|_| args.yes).for_each(|line| println!("{line}"));
         println!("{} starts over in term {term}; next: quorate run", config.file.name);
     }
     Ok(())
+}
+
+/// `quorate backup new-folder`.
+pub(super) async fn new_folder(global: &Global) -> Result<()> {
+    let answer = api_client::call(global, Ask::post("/api/backups/new-folder", json!({}))).await?;
+    let path = |key: &str| answer[key].as_str().context(api_client::OTHER_VERSION);
+    match global.json {
+        true => println!("{answer}"),
+        false => println!("{}", parting::moved(path("archive")?, path("former")?)),
+    }
+    Ok(())
+}
+
+/// The random end of a new folder's name.
+pub(crate) fn folder_suffix() -> Result<String> {
+    super::cluster::random_hex(FOLDER_SUFFIX_BYTES)
 }

@@ -469,7 +469,13 @@ pub(crate) async fn local_wal_end(config: &Config) -> String {
 }
 
 /// Replaces the consensus store by a new one with this node as the only member, in a new epoch.
-pub(crate) async fn force_epoch(config: &Config, before: State, position: &str) -> Result<Term> {
+/// The new store gets `changes` before the epoch begins.
+pub(crate) async fn force_epoch(
+    config: &Config,
+    before: State,
+    changes: Vec<Change>,
+    position: &str,
+) -> Result<Term> {
     let cluster = u64::from_str_radix(&before.cluster_id, 16)?;
     let kept = config.store().with_extension(format!("before-{}", wall_millis()));
     // Build the new store completely before it replaces the old one, so that an interrupted command
@@ -489,10 +495,11 @@ pub(crate) async fn force_epoch(config: &Config, before: State, position: &str) 
     );
     let because = Because::new("op-recover", text);
     let survivor = config.file.name;
-    let adopted = write_state(&consensus, before).await?;
-    let change = Change::ForceEpoch { survivor, because };
-    let forced = consensus.propose(Command { at: wall_millis(), change }).await?;
-    for answer in [adopted, forced] {
+    let mut answers = vec![write_state(&consensus, before).await?];
+    for change in changes.into_iter().chain([Change::ForceEpoch { survivor, because }]) {
+        answers.push(consensus.propose(Command { at: wall_millis(), change }).await?);
+    }
+    for answer in answers {
         if let Answer::Refused { because } = answer {
             bail!(because);
         }
@@ -554,7 +561,7 @@ mod tests {
             let document = document.clone();
             before.documents.push_back(DocumentVersion { version, at: 0, document });
         }
-        let term = force_epoch(&config, before, "0/1").await.unwrap();
+        let term = force_epoch(&config, before, Vec::new(), "0/1").await.unwrap();
         assert!(term > Term(1000));
         let promise = PromiseFile::new(config.promise(), 0x1f).read().unwrap();
         assert_eq!(promise, Some(Promise::Kept(term)));
@@ -566,7 +573,7 @@ mod tests {
         let mut last = before.documents.pop_back().unwrap();
         last.document.postgresql.insert("search_path".to_owned(), "x".repeat(2_000_000));
         before.documents.push_back(last);
-        force_epoch(&config, before, "0/1").await.unwrap();
+        force_epoch(&config, before, Vec::new(), "0/1").await.unwrap();
         let state = read_state(&config).await.unwrap();
         assert_eq!((state.document_version(), state.documents.len()), (30, 1), "never without one");
         std::fs::remove_dir_all(dir).unwrap();

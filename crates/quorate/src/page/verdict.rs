@@ -216,6 +216,7 @@ fn is_covered(rule: Rule) -> bool {
         | Rule::SlotOverBudget
         | Rule::ValidationFailed
         | Rule::ArchiveBehind
+        | Rule::ArchiveConflict
         | Rule::BackupMissing
         | Rule::RestoreFailed => false,
     }

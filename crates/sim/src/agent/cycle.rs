@@ -359,6 +359,7 @@ impl World {
             disk: None,
             carries: BTreeMap::new(),
             copying: None,
+            backups: Default::default(),
             document: state.document_version(),
             coordinating: agent.leads().then(|| agent.coordinator_reason.clone()),
         };

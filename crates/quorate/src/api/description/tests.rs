@@ -277,6 +277,8 @@ fn shapes_of_backups() -> Vec<Shape> {
         ("DrillRestored", names::<drill::Restored>()),
         ("Replacement", names::<quorate_core::authority::Replacement>()),
         ("BackupSpec/drill", names::<backup::DrillSchedule>()),
+        ("ArchiveFolder", names::<backup::FolderStatus>()),
+        ("BackupFacts", names::<backup::BackupFacts>()),
         ("BackupCopying", names::<backup::Copying>()),
     ]
 }

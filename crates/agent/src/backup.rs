@@ -3,7 +3,7 @@
 //! | where | what |
 //! |---|---|
 //! | the writer's node | [`archive`]: stores WAL; [`folder`]: keeps copies of the cluster apart; [`head`]: shows that the cluster lives; [`expire`]: removes backups and WAL; [`coverage`]: summarizes the archive |
-//! | the node that [`choose_node`] names | [`take`]: copies its database |
+//! | the node that [`choose_node`] names | [`take`]: copies its database; [`damage`]: remembers damaged pages |
 //! | the node with most free space | [`drill`]: restores the archive, and checks the result |
 //!
 //! The archive may be slow, full or unreachable for any time. Blocking calls run in threads of
@@ -13,8 +13,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use quorate_backup::{Store, StoreError};
 use quorate_core::backup::{
-    Archived, BackupFacts, BackupId, BackupRecord, Copying, Coverage, Kept, Listing, Object,
-    Restorable, choose_node, restorable, restorable_backups,
+    Archived, BackupFacts, BackupId, BackupRecord, BadPage, Copying, Coverage, Kept, Listing,
+    Object, Restorable, choose_node, restorable, restorable_backups,
 };
 use quorate_core::drill::LastRestore;
 use quorate_core::state::{Left, State};
@@ -33,6 +33,7 @@ use store::{Place, own_listing, replaced, store};
 
 mod archive;
 mod coverage;
+mod damage;
 mod drill;
 mod expire;
 mod folder;
@@ -62,6 +63,10 @@ pub struct Backups {
     hurry: Notify,
     /// The backup that is being taken here, or the last one.
     taken: Mutex<Option<Progress>>,
+    /// The pages that [`damage`] reports.
+    damaged: Mutex<Vec<BadPage>>,
+    /// Locked while the file of those pages is updated.
+    damage_list: tokio::sync::Mutex<()>,
     /// Shared by all requests of operators that read the archive now.
     asks: Arc<()>,
     /// The summary of the archive that this node last read as the writer.
@@ -189,6 +194,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// FNV-1a: a hash that is the same in every build.
+fn fingerprint(bytes: impl IntoIterator<Item = u8>) -> u32 {
+    let step = |hash: u32, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
+    bytes.into_iter().fold(0x811c_9dc5, step)
+}
+
 /// Runs until the process ends.
 pub(crate) async fn run(node: Arc<Node>) {
     let Some(database) = node.parts.database.clone() else { return };
@@ -276,15 +287,20 @@ async fn asked<T: Send + 'static>(
 /// This node's report on its part in the backups.
 pub(crate) fn facts(node: &Node, state: &State) -> BackupFacts {
     let has_archive = state.documents.back().is_some_and(|v| v.document.archive.to.is_some());
-    BackupFacts { host: head::host(node).filter(|_| has_archive) }
+    let failed = node.backups.progress().filter(|progress| progress.step == Step::Failed);
+    BackupFacts {
+        host: head::host(node).filter(|_| has_archive),
+        failed: failed.map(|progress| progress.backup),
+        damaged: lock(&node.backups.damaged).clone(),
+    }
 }
 
-/// The node that should take the next backup.
+/// The node that should take the next backup, other than those to `avoid`.
 ///
 /// # Errors
 /// The reason why no node can take a backup.
-pub fn chosen(node: &Node) -> Result<(NodeId, Because), Because> {
-    node.with_view(|view| choose_node(view, &view.state.document().backup))
+pub fn chosen(node: &Node, avoid: &[NodeId]) -> Result<(NodeId, Because), Because> {
+    node.with_view(|view| choose_node(view, &view.state.document().backup, avoid))
 }
 
 /// The node that is taking a backup, by the latest reports.

@@ -119,6 +119,10 @@ pub const ARCHIVE_RETRY: Duration = Duration::from_secs(5);
 pub const FOLDER_LOOK: Duration = Duration::from_secs(5);
 /// Pause between looks at `head.json`, while a writer waits whether its predecessor is alive.
 pub const FOLDER_WAIT_LOOK: Duration = Duration::from_secs(1);
+/// How long new keys wait for the started WAL segment to be completed with the former keys.
+pub const ARCHIVE_SEAL_WAIT: Duration = Duration::from_secs(10);
+/// Largest list of damaged pages that is read.
+pub const DAMAGE_FILE_MAX: u64 = 64 * 1024;
 /// How long a backup waits for the writer to begin archiving, which may wait for an overdue head.
 pub const BACKUP_FOLDER_WAIT: Duration = Duration::from_secs(60);
 /// How often a node looks whether it has to take a backup, or to remove old ones.

@@ -92,6 +92,11 @@ impl Archiver {
         self.stored
     }
 
+    /// The end of the segment that the archive has in part, if there is one.
+    pub fn started_until(&self) -> Option<Lsn> {
+        (self.offset > 0).then(|| Lsn((self.next.number + 1) * self.wal.segment_bytes))
+    }
+
     /// Stores the WAL up to `end`, which must be flushed and satisfy the commit rule. A call that
     /// fails can be repeated.
     ///

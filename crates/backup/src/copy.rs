@@ -14,7 +14,9 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use quorate_core::authority::Authority;
-use quorate_core::backup::{ARCHIVE_FORMAT, BackupId, BackupRecord, Kind, Listing, Object};
+use quorate_core::backup::{
+    ARCHIVE_FORMAT, BackupId, BackupRecord, BadPage, Kind, Listing, Object,
+};
 use quorate_core::state::WallMillis;
 use quorate_core::{Lsn, NodeId, TimelineId};
 use quorate_replication::local_connection::Connection;
@@ -26,12 +28,15 @@ use tokio::sync::{mpsc, oneshot};
 use crate::codec::Packer;
 use crate::contents::{BASE, MANIFEST};
 use crate::incremental::upload_manifest;
-use crate::limits::{MESSAGES_QUEUED, NICE, RATE_KB, SERVER_SILENT_MAX};
+use crate::limits::{BAD_PAGES_MAX, MESSAGES_QUEUED, NICE, RATE_KB, SERVER_SILENT_MAX};
 use crate::listing::{plain_name, to_json};
 use crate::verify::history_of;
 use crate::{Error, Store, StoreError, apart, listing, own_listing};
 
 const DOING: &str = "copying the local data directory";
+
+/// The SQLSTATE with which PostgreSQL ends a backup that has met wrong checksums.
+const DATA_CORRUPTED: &str = "XX001";
 
 /// Tag of CopyDone.
 const COPY_DONE: u8 = b'c';
@@ -61,8 +66,8 @@ pub struct Copied {
 /// Dropping the future ends the copy.
 ///
 /// # Errors
-/// [`Error::Server`] when PostgreSQL ends the copy, as it does when a standby is promoted or a page
-/// has a wrong checksum. The files stored so far are removed.
+/// [`Error::Server`] when PostgreSQL ends the copy, as it does when a standby is promoted, and
+/// [`Error::BadPages`]. The files stored so far are removed.
 pub async fn copy(
     pg_socket: &Path,
     user: &str,
@@ -105,6 +110,13 @@ impl Copied {
     /// The timeline of that position.
     pub fn timeline(&self) -> TimelineId {
         self.record.timeline
+    }
+
+    /// Notes the public keys of the store for the backup's record.
+    #[must_use]
+    pub fn encrypted_to(mut self, keys: Vec<String>) -> Self {
+        self.record.encrypted_to = Some(keys);
+        self
     }
 
     /// Writes the backup's record, which makes it count.
@@ -189,7 +201,15 @@ async fn receive(
     };
 
     let files = Files::begin(Arc::clone(&store), id)?;
-    let answer = read(&mut server, begin, &files, &mut progress).await;
+    let mut pages = Vec::new();
+    let answer = match read(&mut server, begin, &files, &mut progress, &mut pages).await {
+        Err(Error::Server(quorate_replication::Error::Server { code, .. }))
+            if code == DATA_CORRUPTED && !pages.is_empty() =>
+        {
+            Err(Error::BadPages { node, pages })
+        }
+        answer => answer,
+    };
     let files = files.end(answer.is_ok()).await;
     let (answer, files) = (answer?, files?);
     let (Some((from, _)), Some((to, timeline))) = (answer.begin, answer.end) else {
@@ -213,6 +233,7 @@ async fn receive(
         tablespaces: answer.tablespaces,
         files,
         checksums,
+        encrypted_to: None,
     };
     Ok(Copied { store, record, why_full })
 }
@@ -252,12 +273,14 @@ async fn next(server: &mut Connection) -> Result<Message, Error> {
     Ok(message)
 }
 
-/// Reads PostgreSQL's whole answer, and passes the files on to the storing thread.
+/// Reads PostgreSQL's whole answer, and passes the files on to the storing thread. `pages` receives
+/// the damaged pages that PostgreSQL warns about.
 async fn read(
     server: &mut Connection,
     mut answer: Answer,
     files: &Files,
     progress: &mut impl FnMut(u64, u64),
+    pages: &mut Vec<BadPage>,
 ) -> Result<Answer, Error> {
     loop {
         let Message { tag, body } = next(server).await?;
@@ -273,6 +296,9 @@ async fn read(
                     }
                 }
             },
+            NOTICE if pages.len() < BAD_PAGES_MAX => {
+                pages.extend(Fields::parse(&body).ok().and_then(|w| BadPage::parse(w.message())));
+            }
             COPY_DONE => answer.is_copied = true,
             // PostgreSQL reports a wrong page checksum before this message, after all files.
             READY => return Ok(answer),

@@ -139,6 +139,14 @@ pub enum Error {
     /// The PostgreSQL server that is copied failed.
     #[error(transparent)]
     Server(#[from] quorate_replication::Error),
+    /// The server that is copied has data pages with wrong checksums.
+    #[error("{node} has a wrong checksum in {}", quorate_core::because::list(pages))]
+    BadPages {
+        /// The node.
+        node: quorate_core::NodeId,
+        /// The first such pages.
+        pages: Vec<quorate_core::backup::BadPage>,
+    },
     /// The archive is another cluster's.
     #[error("the archive {place} belongs to {theirs}. This node belongs to {ours}")]
     Foreign {
@@ -356,6 +364,7 @@ impl Error {
             Self::Store(error) => error.retry(),
             Self::Server(error) if is_promoted(error) => Retry::Backoff,
             Self::Server(error) => error.retry(),
+            Self::BadPages { .. } => Retry::Operator,
             Self::Foreign { .. }
             | Self::Overtaken { .. }
             | Self::Occupied { .. }
@@ -380,6 +389,7 @@ impl Error {
                  writer."
             }
             Self::Server(error) => error.hint(),
+            Self::BadPages { .. } => "Repair that node: `quorate alerts runbook page-damaged`.",
             Self::Foreign { .. } => "Set archive.to to another directory.",
             Self::Overtaken { .. } => {
                 "Stop any copy of this cluster that writes to the archive, such as a cloned \

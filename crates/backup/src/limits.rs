@@ -36,6 +36,9 @@ pub const MESSAGES_QUEUED: usize = 64;
 /// byte.
 pub const SERVER_SILENT_MAX: Duration = Duration::from_secs(60 * 60);
 
+/// Damaged pages that a failed backup names. Heartbeats carry them.
+pub const BAD_PAGES_MAX: usize = 3;
+
 /// Slowest and fastest copy that PostgreSQL accepts, in kilobytes a second.
 pub const RATE_KB: (u32, u32) = (32, 1024 * 1024);
 

@@ -29,12 +29,12 @@ mod wal;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use archive_spec::{ArchiveSpec, Bucket, Location, Provider, location};
-pub use copying::{BackupFacts, Copying};
+pub use copying::{BackupFacts, BadPage, Copying};
 pub use coverage::{Coverage, Standing};
 pub use folder::{FolderStatus, Former, Newcomer, Owner, Survey, Verdict, own_timeline};
 pub use name::{BackupId, BadBackupId, Object, Segment};
 pub use node::choose_node;
-pub use parent::{INCREMENTAL_SINCE, choose_parent};
+pub use parent::{INCREMENTAL_SINCE, choose_parent, has_other_keys};
 pub use record::{ARCHIVE_FORMAT, ArchiveRecord, BackupRecord, Head, Kept, Kind};
 pub use restore::{
     RecoveryTarget, Restorable, Span, chain, choose_backup, restorable, restorable_backups,

@@ -121,8 +121,10 @@ pub const FEATURES: &[Feature] = &[
     },
     Feature {
         format: FOLDER_FORMAT,
-        name: "the alert `archive-conflict`",
-        is_used: |change| rules(change).contains(&Rule::ArchiveConflict),
+        name: "the alerts `archive-conflict` and `page-damaged`",
+        is_used: |change| {
+            rules(change).iter().any(|r| matches!(r, Rule::ArchiveConflict | Rule::PageDamaged))
+        },
     },
 ];
 

@@ -250,6 +250,8 @@ pub const ARCHIVE_EVERY_MS: u64 = 1000;
 pub const HEAD_EVERY_MS: u64 = 30_000;
 /// Age of `head.json` from which its writer counts as lost: one interval, and time for the request.
 pub const HEAD_OVERDUE_MS: u64 = HEAD_EVERY_MS + 10_000;
+/// Bytes of a data page, as every packaged PostgreSQL has it.
+pub const DATA_PAGE_BYTES: u64 = 8192;
 /// Bytes of the header of a WAL segment's first page. Other pages have a shorter one.
 pub const WAL_PAGE_HEADER_MAX: u64 = 40;
 /// How long an acknowledged commit may take to be flushed: with `synchronous_commit = off`, three

@@ -24,6 +24,7 @@ const PAGES: &[(&str, &str)] = pages! {
     "lag-over-contract"
     "no-majority"
     "node-down"
+    "page-damaged"
     "region-attention"
     "region-clock"
     "region-lag"

@@ -18,7 +18,9 @@ use tokio::time::{sleep, timeout};
 use super::folder::{Admission, admit, left};
 use super::{Failure, Place, apart, lock};
 use crate::database::Database;
-use crate::limits::{ARCHIVE_FLUSH_LOOK, ARCHIVE_FLUSH_WAIT, ARCHIVE_LOOK, ARCHIVE_RETRY};
+use crate::limits::{
+    ARCHIVE_FLUSH_LOOK, ARCHIVE_FLUSH_WAIT, ARCHIVE_LOOK, ARCHIVE_RETRY, ARCHIVE_SEAL_WAIT,
+};
 use crate::node::Node;
 
 /// The archiver's progress in one term.
@@ -66,6 +68,13 @@ pub(super) async fn run(node: Arc<Node>, database: Arc<Database>) {
             continue;
         };
         node.backups.begin(&work);
+        let opened = lock(&node.backups.archiving).as_ref().and_then(|a| a.opened.clone());
+        if let Some((place, _)) = opened.filter(|(place, _)| *place != work.place) {
+            let former = Work { place, ..work.clone() };
+            let _ = timeout(ARCHIVE_SEAL_WAIT, seal(&node, &database, &former)).await;
+            lock(&node.backups.archiving).iter_mut().for_each(|a| a.opened = None);
+            begun = None;
+        }
         let archiver = match begun.take().filter(|(of, _)| *of == work) {
             Some((_, archiver)) => Ok(archiver),
             None => tokio::select! {
@@ -192,6 +201,17 @@ async fn start(node: &Node, database: &Database, work: &Work) -> Result<Archiver
         archiving.opened = Some((place, admission));
     }
     Ok(archiver)
+}
+
+/// Completes the started segment with the former keys. PostgreSQL reads a segment from its begin, so
+/// a restore would otherwise need both keys, for moments before the change and after it.
+async fn seal(node: &Node, database: &Database, former: &Work) -> Option<()> {
+    let archiver = start(node, database, former).await.ok()?;
+    let end = archiver.started_until()?;
+    database.admin.end_segment().await.ok()?;
+    let is_released = |q: &Quorum| q.term == former.term && q.flush >= Some(end);
+    node.parts.aggregator.watch().wait_for(is_released).await.ok()?;
+    advance(archiver, end).await.ok().map(drop)
 }
 
 /// Waits until WAL beyond the stored end satisfies the commit rule, and returns its end. The wait

@@ -47,11 +47,15 @@ impl Place {
         (&self.to, &self.cluster) == (&other.to, &other.cluster)
     }
 
-    /// A hash of the folder and the keys: FNV-1a, which is the same in every build.
+    /// A hash of the folder and the keys.
     pub(super) fn fingerprint(&self) -> u32 {
         let parts = [&self.to, &self.cluster].into_iter().chain(&self.access.encrypt_to);
-        let bytes = parts.flat_map(|part| part.bytes().chain([0]));
-        bytes.fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
+        super::fingerprint(parts.flat_map(|part| part.bytes().chain([0])))
+    }
+
+    /// The public keys that new files are encrypted to.
+    pub(super) fn keys(&self) -> &[String] {
+        &self.access.encrypt_to
     }
 
     /// Opens the archive, which decrypts if this node has the key. Blocks for as long as the store does.

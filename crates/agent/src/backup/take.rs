@@ -1,5 +1,5 @@
-//! Takes a backup of the local server: on request, by schedule, or after the archive lost WAL that
-//! older backups need.
+//! Takes a backup of the local server: on request, by schedule, in a new folder, with new keys, or
+//! after the archive lost WAL that older backups need.
 //!
 //! A backup counts only with its record. The record is written last, when the archive has all WAL
 //! that the backup needs.
@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorate_backup::{CopyOptions, Retry, Store};
 use quorate_core::backup::{
     BackupId, BackupRecord, BackupSpec, Gap, INCREMENTAL_SINCE, Kind, Listing, Restorable,
-    choose_parent, restorable, restorable_backups,
+    choose_parent, has_other_keys, restorable, restorable_backups,
 };
 use quorate_core::human_readable::{bytes, seconds};
 use quorate_core::state::{Change, State};
@@ -21,8 +21,8 @@ use quorate_replication::{RelayOptions, RelaySocket};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    Failure, Progress, Step, apart, check_own, chosen, copier, lock, own_listing, replaced, store,
-    writable,
+    Failure, Progress, Step, apart, check_own, chosen, copier, damage, lock, own_listing, replaced,
+    store, writable,
 };
 use crate::database::Database;
 use crate::limits::{
@@ -32,6 +32,8 @@ use crate::limits::{
 use crate::node::{Node, wall_millis};
 use crate::slots::record;
 use crate::wal_feed::Copy;
+
+const NEW_KEYS: &str = "archive.encrypt_to has changed since the newest full backup";
 
 /// A backup that can be restored.
 struct Taken {
@@ -124,6 +126,7 @@ async fn take(
     let place = writable(node, BACKUP_FOLDER_WAIT).await?;
     let state = node.parts.consensus.state();
     let spec = state.document().backup;
+    let keys = place.keys().to_vec();
     let store = apart(move || place.open()).await?;
     let (parent, why_full) = match wanted {
         Kind::Incremental => parent(node, &store, &spec, database.options.install.major, id).await,
@@ -138,7 +141,15 @@ async fn take(
     let socket = database.options.socket();
     let copied =
         quorate_backup::copy(&socket, ROLE, store, id, node.parts.me, options, on_progress).await;
-    let copied = Arc::new(copied.map_err(Failure::from)?);
+    match &copied {
+        Err(quorate_backup::Error::BadPages { pages, .. }) => {
+            damage::update(node, Some(pages.clone())).await;
+        }
+        // A full backup has checked every page.
+        Ok(_) if parent.is_none() => damage::update(node, Some(Vec::new())).await,
+        Ok(_) | Err(_) => {}
+    }
+    let copied = Arc::new(copied.map_err(Failure::from)?.encrypted_to(keys));
     let why_full = why_full.or(copied.why_full().map(str::to_owned));
     node.backups.change(|progress| progress.step = Step::Wal);
     let wait = BACKUP_WAL_WAIT + Duration::from_millis(state.document().archive.every_ms);
@@ -188,10 +199,11 @@ async fn parent(
         return (None, None);
     }
     let (store, state) = (Arc::clone(store), node.parts.consensus.state());
+    let cluster = Arc::clone(&state);
     // The first backup may begin before the writer has stored anything.
     let list = move || match store.names("backup")?.is_empty() {
         true => Ok(None),
-        false => quorate_backup::own_listing(&*store, &state.authority).map(Some),
+        false => quorate_backup::own_listing(&*store, &cluster.authority).map(Some),
     };
     let listing = match apart(list).await {
         Ok(Some(listing)) => listing,
@@ -199,6 +211,7 @@ async fn parent(
         Err(failure) => return (None, Some(failure.text)),
     };
     match choose_parent(&listing, spec, major, id.unix_seconds() * 1000) {
+        Ok(parent) if has_other_keys(&listing, parent, &state) => (None, Some(NEW_KEYS.to_owned())),
         Ok(parent) => (Some(parent.id), None),
         Err(why) => (None, Some(why)),
     }
@@ -265,6 +278,7 @@ struct Memory {
     /// The archive that the other fields describe.
     to: Option<String>,
     folder: String,
+    keys: Vec<String>,
     /// The last gap that a backup follows.
     covered: Option<Gap>,
     /// The term in which the archive was searched for a gap that an earlier writer left.
@@ -277,14 +291,16 @@ struct Memory {
 pub(super) async fn run(node: Arc<Node>) {
     let mut memory = Memory::default();
     loop {
+        damage::update(&node, None).await;
         sleep(BACKUP_LOOK).await;
         let state = node.parts.consensus.state();
         let to = state.document().archive.to;
         let folder = state.archive_folder().to_owned();
-        if memory.to != to || memory.folder != folder {
-            memory = Memory { to: to.clone(), folder, ..Memory::default() };
+        let keys = state.document().archive.encrypt_to;
+        if memory.to != to || memory.folder != folder || memory.keys != keys {
+            memory = Memory { to: to.clone(), folder, keys, ..Memory::default() };
         }
-        let is_ours = || chosen(&node).is_ok_and(|(name, _)| name == node.parts.me);
+        let is_ours = || chosen(&node, &[]).is_ok_and(|(name, _)| name == node.parts.me);
         let rests = memory.tried.is_some_and(|at| clock::now().since(at) < BACKUP_RETRY);
         if to.is_none() || rests || copier(&node).is_some() || !is_ours() {
             continue;
@@ -341,6 +357,11 @@ impl Memory {
         let listing = own_listing(node, &store(node).await?).await?;
         if state.archive.moved.is_some() && restorable_backups(&listing).is_empty() {
             return Ok(Some("the archive's new folder has no backup yet".to_owned()));
+        }
+        let usable = restorable_backups(&listing);
+        let newest = listing.backups.iter().rfind(|b| usable.contains(&b.id) && has_begun(&b.id));
+        if newest.is_some_and(|newest| has_other_keys(&listing, newest, state)) {
+            return Ok(Some(NEW_KEYS.to_owned()));
         }
         let is_covered = |gap: &Gap| listing.backups.iter().any(|backup| backup.from >= gap.to);
         let open = gap.filter(|gap| !is_covered(gap)).or_else(|| unrestorable(&listing));

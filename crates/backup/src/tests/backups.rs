@@ -99,6 +99,7 @@ impl Backup {
             tablespaces: BTreeMap::from([("16401".to_owned(), "/srv/fast".to_owned())]),
             files: BTreeMap::new(),
             checksums: true,
+            encrypted_to: None,
         };
         let dir = world.dir.path();
         let into = Unpack {

@@ -78,6 +78,11 @@ pub fn conditions(
         }
         let Some(status) = &peer.status else { continue };
         vitals(*node, status, at, &mut found);
+        if !status.backups.damaged.is_empty() {
+            let pages = list(&status.backups.damaged);
+            let sentence = format!("a backup found a wrong checksum on {node} in {pages}");
+            found.add(Rule::PageDamaged, node, Severity::Critical, sentence);
+        }
         if let Some(sentence) = endangered(status) {
             found.add(Rule::ClusterDegraded, node, Severity::Warning, sentence);
         }

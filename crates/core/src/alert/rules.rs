@@ -60,6 +60,8 @@ pub enum Rule {
     ArchiveConflict,
     /// The archive has no backup that leads to the present, or the daily backup is missing.
     BackupMissing,
+    /// A backup has found a data page with a wrong checksum on a node.
+    PageDamaged,
     /// The last restore drill failed.
     RestoreFailed,
     /// This region lacks too much of another region's changes.
@@ -134,6 +136,7 @@ pub const RULES: &[AlertRule] = &[
     rule(Rule::ArchiveBehind, Severity::Warning, 0, 5, "the archive lacks recent WAL"),
     rule(Rule::ArchiveConflict, Severity::Critical, 0, 30, "two clusters use one archive folder"),
     rule(Rule::BackupMissing, Severity::Critical, 60, 0, "the archive lacks a backup"),
+    rule(Rule::PageDamaged, Severity::Critical, 0, 0, "a node has a damaged data page"),
     rule(Rule::RestoreFailed, Severity::Critical, 0, 0, "the last restore drill failed"),
     rule(Rule::RegionLag, Severity::Warning, 10, 5, "replication lag from another region"),
     rule(Rule::RegionClock, Severity::Warning, 10, 10, "the clocks of two regions differ"),
@@ -168,6 +171,7 @@ impl Rule {
             Self::ArchiveBehind => "archive-behind",
             Self::ArchiveConflict => "archive-conflict",
             Self::BackupMissing => "backup-missing",
+            Self::PageDamaged => "page-damaged",
             Self::RestoreFailed => "restore-failed",
             Self::RegionLag => "region-lag",
             Self::RegionClock => "region-clock",

@@ -2,22 +2,25 @@
 
 use std::cmp::Reverse;
 
-use super::BackupSpec;
+use super::{BackupId, BackupSpec};
 use crate::NodeId;
 use crate::authority::Phase;
 use crate::because::Because;
+use crate::compatibility::FOLDER_FORMAT;
 use crate::coordinator::ClusterView;
 use crate::role::Role;
 use crate::status::Doing;
 
 /// Chooses the node for a backup: the standby whose load matters least, or the writer if no standby
-/// can take it.
+/// can take it. After a failure, the next node gets its turn. `avoid` are nodes that must not be
+/// chosen.
 ///
 /// # Errors
 /// The reason why no node can take a backup now.
 pub fn choose_node(
     view: &ClusterView<'_>,
     spec: &BackupSpec,
+    avoid: &[NodeId],
 ) -> Result<(NodeId, Because), Because> {
     let state = view.state;
     let chosen = |node, text| Ok((node, Because::new("backup-node", text)));
@@ -30,6 +33,9 @@ pub fn choose_node(
     };
     if let Some(named) = spec.from {
         return match named == writer || follows(view, named) {
+            _ if avoid.contains(&named) => {
+                refused(format!("only {named} takes backups: change or remove backup.from"))
+            }
             true => chosen(named, format!("{named} takes the backup: backup.from names {named}")),
             false => refused(format!(
                 "{named} takes backups (backup.from), but does not stream from the writer now: \
@@ -38,13 +44,26 @@ pub fn choose_node(
         };
     }
     let document = state.document();
-    let best = state.data_nodes().filter(|n| *n != writer && can_copy(view, writer, *n));
-    let best = best.min_by_key(|n| {
+    let standbys = state.data_nodes().filter(|n| *n != writer && can_copy(view, writer, *n));
+    let mut order: Vec<NodeId> = standbys.collect();
+    order.sort_by_key(|n| {
         let spec = document.node(*n);
         // Of equal roles, the one that serves the fewest reads, then the least wanted candidate.
         (state.leaving.contains(n), rank(spec.role), spec.weight, spec.priority, Reverse(*n))
     });
-    match best {
+    order.push(writer);
+    let first = order[0];
+    // An older release begins a scheduled backup only if it is first, whatever fails elsewhere.
+    let steps_in = |n: NodeId| view.status(n).is_some_and(|s| s.format >= FOLDER_FORMAT);
+    order.retain(|n| !avoid.contains(n) && (*n == first || steps_in(*n) || !avoid.is_empty()));
+    match order.into_iter().min_by_key(|n| trouble(view, writer, *n)) {
+        None => refused("the backup has failed on every node that can take one".to_owned()),
+        Some(node) if node != first => {
+            chosen(node, format!("{node} takes the backup: a backup has failed on {first}"))
+        }
+        Some(node) if node == writer => {
+            chosen(writer, format!("the writer {writer} takes the backup: no standby can"))
+        }
         Some(node) => {
             let role = document.node(node).role;
             chosen(
@@ -55,8 +74,20 @@ pub fn choose_node(
                 ),
             )
         }
-        None => chosen(writer, format!("the writer {writer} takes the backup: no standby can")),
     }
+}
+
+/// Orders nodes by their failures since the newest backup, damaged ones last. Once all have failed,
+/// the standbys take turns, so that a lasting fault does not keep the writer busy.
+fn trouble(
+    view: &ClusterView<'_>,
+    writer: NodeId,
+    node: NodeId,
+) -> (bool, Option<(bool, BackupId)>) {
+    let newest = view.status(writer).and_then(|s| s.writer.as_ref()?.coverage?.newest);
+    let Some(facts) = view.status(node).map(|status| &status.backups) else { return (false, None) };
+    let failed = facts.failed.filter(|failed| Some(*failed) > newest);
+    (!facts.damaged.is_empty(), failed.map(|failed| (node == writer, failed)))
 }
 
 /// Whether a standby may be copied: it follows, and is within its contract.

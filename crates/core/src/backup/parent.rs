@@ -2,7 +2,7 @@
 
 use super::restore::usable;
 use super::{BackupRecord, BackupSpec, Listing, chain};
-use crate::state::WallMillis;
+use crate::state::{State, WallMillis};
 
 /// The first major version of PostgreSQL that takes incremental backups.
 pub const INCREMENTAL_SINCE: u32 = 17;
@@ -51,4 +51,20 @@ pub fn choose_parent<'a>(
         return Ok(parent);
     };
     Err(why)
+}
+
+/// Whether the cluster's keys have changed so that it needs a full backup: one of them cannot decrypt
+/// this backup's chain, or encryption has been switched on or off.
+pub fn has_other_keys(listing: &Listing, backup: &BackupRecord, state: &State) -> bool {
+    let now = state.document().archive.encrypt_to;
+    let differs = |backup: &&BackupRecord| {
+        // `began` is rounded down to a second.
+        let in_force = || state.documents.iter().rfind(|v| v.at < backup.began + 1000);
+        let then = backup.encrypted_to.as_ref();
+        let then = then.or_else(|| Some(&in_force()?.document.archive.encrypt_to));
+        then.map_or(!now.is_empty(), |then| {
+            then.is_empty() != now.is_empty() || now.iter().any(|key| !then.contains(key))
+        })
+    };
+    chain(listing, backup).unwrap_or_default().iter().any(differs)
 }

@@ -103,6 +103,9 @@ pub struct BackupRecord {
     pub files: BTreeMap<String, u64>,
     /// Whether the server's data pages have checksums.
     pub checksums: bool,
+    /// The public keys that the backup's files are encrypted to. Version 0.2.0 records none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encrypted_to: Option<Vec<String>>,
 }
 
 impl BackupRecord {

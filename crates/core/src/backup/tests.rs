@@ -15,6 +15,7 @@ use crate::state::{DocumentVersion, Node, NodeKind, State, WallMillis};
 use crate::status::{Doing, Lag, NodeStatus, WriterStatus};
 use crate::{Lsn, Moment, NodeId, TimelineId};
 
+mod failures;
 mod foreign;
 mod parents;
 
@@ -71,6 +72,7 @@ impl Archive {
             tablespaces: BTreeMap::new(),
             files: [("base.tar.zst".to_owned(), 0)].into(),
             checksums: true,
+            encrypted_to: None,
         });
         id
     }
@@ -440,12 +442,14 @@ proptest! {
 struct Cluster {
     state: State,
     peers: BTreeMap<NodeId, Peer>,
+    avoid: Vec<NodeId>,
 }
 
 impl Cluster {
     fn new(roles: &[(&str, Role)]) -> Self {
         let mut document = Document::default();
-        let mut cluster = Self { state: State::default(), peers: BTreeMap::new() };
+        let mut cluster =
+            Self { state: State::default(), peers: BTreeMap::new(), avoid: Vec::new() };
         for (name, role) in roles {
             let place = String::new();
             let (link, gateway, web) = (place.clone(), place.clone(), place.clone());
@@ -473,7 +477,7 @@ impl Cluster {
         let (me, now, voters) = (node("n1"), Moment(1), BTreeSet::new());
         let view = ClusterView { me, now, state: &self.state, voters: &voters, peers: &self.peers };
         let spec = BackupSpec { from: from.map(node), ..BackupSpec::default() };
-        let chosen = choose_node(&view, &spec);
+        let chosen = choose_node(&view, &spec, &self.avoid);
         chosen.map(|(node, _)| node.to_string()).map_err(|because| because.sentence)
     }
 }

@@ -24,9 +24,10 @@ const FORMAT_1: &str = include_str!("format/1.json");
 ///   it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
-const NEWER: [(&str, &str); 45] = [
+const NEWER: [(&str, &str); 46] = [
     ("alert::Rule", "archive-conflict"),
     ("alert::Rule", "backup-missing"),
+    ("alert::Rule", "page-damaged"),
     ("alert::Rule", "region-attention"),
     ("alert::Rule", "region-clock"),
     ("alert::Rule", "region-lag"),

@@ -2,6 +2,7 @@
 //! and the promise to keep, and ends with the checks of `quorate_e2e::check`.
 
 mod archive_copies;
+mod archive_failures;
 mod archive_head;
 mod archive_outages;
 mod archives;

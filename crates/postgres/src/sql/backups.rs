@@ -44,6 +44,14 @@ impl Admin {
         need(&row, 0, "a restore point's position")
     }
 
+    /// Ends this writer's current WAL segment.
+    ///
+    /// # Errors
+    /// [`Error::Connect`], [`Error::Sql`].
+    pub async fn end_segment(&self) -> Result<(), Error> {
+        self.slow.row("end the WAL segment", "SELECT pg_switch_wal()").await.map(drop)
+    }
+
     /// Checks all tables and B-tree indexes of a restored server with `pg_amcheck`. Installs the
     /// extension `amcheck` into its databases.
     ///

@@ -56,12 +56,17 @@ pub(super) struct BackupAsk {
     /// Build on no earlier backup.
     #[serde(default)]
     full: bool,
+    /// Nodes that Quorate must not choose, because the backup has failed there.
+    #[serde(default)]
+    avoid: Vec<NodeId>,
 }
 
 async fn begin(State(api): State<Api>, Body(ask): Body<BackupAsk>) -> Reply {
     let node = match ask.node {
         Some(node) => node,
-        None => backup::chosen(&api.node).map_err(|because| refused(because.sentence))?.0,
+        None => {
+            backup::chosen(&api.node, &ask.avoid).map_err(|because| refused(because.sentence))?.0
+        }
     };
     let body = json!({ "node": node, "full": ask.full });
     if let Some(reply) = forward(&api, Some(node), "/api/backups", body).await {

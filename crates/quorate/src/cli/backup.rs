@@ -2,10 +2,10 @@
 
 use std::fmt::Write as _;
 use std::io::{IsTerminal, Write as _};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
-use quorate_agent::backup::{BackupLine, BackupsReport, Expired, Progress, Removed, Step};
+use anyhow::{Context, Result};
+use quorate_agent::backup::{BackupLine, BackupsReport, Expired, Removed};
 use quorate_agent::node::wall_millis;
 use quorate_backup::Verified;
 use quorate_core::backup::{BackupId, Kind, parse_time};
@@ -15,16 +15,12 @@ use quorate_core::state::WallMillis;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use super::api_client::Failure;
 use super::show::{clock, table};
 use super::{Global, api_client, archive};
 use crate::http::Ask;
 use crate::visible;
 
-/// Pause between two looks at a backup's progress.
-const LOOK: Duration = Duration::from_millis(200);
-/// How long the node that copies may be silent.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+mod take;
 
 /// `quorate backup …`.
 #[derive(Debug, Clone, clap::Subcommand)]
@@ -81,7 +77,7 @@ pub(crate) async fn backup(
     full: bool,
 ) -> Result<()> {
     match command {
-        None => take(global, full).await,
+        None => take::take(global, full).await,
         Some(BackupCommand::NewFolder) => super::recover::new_folder(global).await,
         Some(BackupCommand::List) => {
             let report: BackupsReport = api_client::get(global, "/api/backups").await?;
@@ -173,69 +169,11 @@ async fn verify(
     Ok(())
 }
 
-async fn take(global: &Global, full: bool) -> Result<()> {
-    let began = Instant::now();
-    let answer =
-        api_client::call(global, Ask::post("/api/backups", json!({ "full": full }))).await?;
-    let begun: Progress =
-        serde_json::from_value(answer).context("the node runs another version of Quorate")?;
-    let path = format!("/api/backups/progress?node={}", begun.node);
-    let mut heard = Instant::now();
-    let progress = loop {
-        tokio::time::sleep(LOOK).await;
-        let progress: Progress = match api_client::get(global, &path).await {
-            Ok(progress) => progress,
-            // The node has restarted and knows of no backup, or has left the cluster.
-            Err(error) if error.downcast_ref::<Failure>().is_some_and(Failure::is_refusal) => {
-                bail!("backup {} did not finish: {error}. Run `quorate backup` again", begun.backup)
-            }
-            Err(error) if heard.elapsed() > SILENCE_MAX => return Err(error),
-            Err(_) => continue,
-        };
-        heard = Instant::now();
-        if progress.backup != begun.backup {
-            bail!(
-                "the backup stopped because Quorate restarted on {}: run `quorate backup` again",
-                begun.node
-            );
-        }
-        if progress.step.is_last() {
-            break progress;
-        }
-        show(global, &line(&progress));
-    };
-    show(global, "");
-    if let Some(why) = &progress.failure {
-        bail!("backup {} failed: {why}", progress.backup);
-    }
-    if global.json {
-        println!("{}", json!(progress));
-        return Ok(());
-    }
-    let Progress { backup, node, done, .. } = progress;
-    let took = seconds(began.elapsed());
-    println!("you can restore backup {backup}: {node} copied {} in {took}", bytes(done));
-    Ok(())
-}
-
 /// Replaces the last line of a terminal.
 pub(super) fn show(global: &Global, line: &str) {
     if !global.json && std::io::stderr().is_terminal() {
         eprint!("\r\x1b[K{line}");
         let _ = std::io::stderr().flush();
-    }
-}
-
-fn line(progress: &Progress) -> String {
-    let Progress { node, done, total, .. } = progress;
-    match progress.step {
-        Step::Checkpoint => format!("{node} waits for the writer's checkpoint"),
-        Step::Copy if *total == 0 => format!("{node} takes the backup: {}", bytes(*done)),
-        Step::Copy => {
-            format!("{node} takes the backup: {} of {}", bytes(*done), bytes((*total).max(*done)))
-        }
-        Step::Wal => "waiting until the archive has the WAL that the backup needs".to_owned(),
-        Step::Done | Step::Failed => String::new(),
     }
 }
 

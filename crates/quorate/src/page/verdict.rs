@@ -218,6 +218,7 @@ fn is_covered(rule: Rule) -> bool {
         | Rule::ArchiveBehind
         | Rule::ArchiveConflict
         | Rule::BackupMissing
+        | Rule::PageDamaged
         | Rule::RestoreFailed => false,
     }
 }

@@ -44,3 +44,38 @@ fn a_chain_ends_at_a_gap_at_another_version_and_at_seven_backups() {
     }
     assert!(parent(&archive, 17).unwrap_err().ends_with("the limit of 7 backups"));
 }
+
+#[test]
+fn a_new_key_needs_a_full_backup_and_a_removed_one_does_not() {
+    let keys = |keys: &str| keys.chars().map(String::from).collect::<Vec<_>>();
+    let needs_full = |full: Option<&str>, documents: &[&str]| {
+        let mut archive = Archive::new();
+        let parent = archive.back_up(None);
+        archive.back_up(Some(parent));
+        archive.backups[0].encrypted_to = full.map(keys);
+        archive.backups[1].encrypted_to = documents.last().copied().map(keys);
+        let mut state = State::default();
+        for (version, encrypt_to) in (0..).zip(documents) {
+            let mut document = Document::default();
+            document.archive.encrypt_to = keys(encrypt_to);
+            state.documents.push_back(DocumentVersion { version, at: version * 60_000, document });
+        }
+        has_other_keys(&archive.listing(), &archive.backups[1], &state)
+    };
+    for (full, now, expected) in [
+        ("", "", false),
+        ("ab", "ba", false),
+        ("ab", "b", false),
+        ("a", "b", true),
+        ("a", "ab", true),
+        ("", "a", true),
+        ("a", "", true),
+    ] {
+        assert_eq!(needs_full(Some(full), &[now]), expected, "{full:?} to {now:?}");
+        assert_eq!(
+            needs_full(None, &[full, now]),
+            expected,
+            "by the documents: {full:?} to {now:?}"
+        );
+    }
+}

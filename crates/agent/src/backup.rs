@@ -2,8 +2,8 @@
 //!
 //! | where | what |
 //! |---|---|
-//! | the writer's node | [`archive`]: stores WAL; [`head`]: shows that the cluster lives; [`expire`]: removes backups and WAL; [`coverage`]: summarizes the archive |
-//! | the node that [`choose_node`] names | [`take`]: copies its database |
+//! | the writer's node | [`archive`]: stores WAL; [`folder`]: keeps copies of the cluster apart; [`head`]: shows that the cluster lives; [`expire`]: removes backups and WAL; [`coverage`]: summarizes the archive |
+//! | the node that [`choose_node`] names | [`take`]: copies its database; [`damage`]: remembers damaged pages |
 //! | the node with most free space | [`drill`]: restores the archive, and checks the result |
 //!
 //! The archive may be slow, full or unreachable for any time. Blocking calls run in threads of
@@ -11,13 +11,13 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use quorate_backup::{Catalog, Follow, History, RestorePoint, Store};
+use quorate_backup::{Catalog, History, RestorePoint, Store, StoreError};
 use quorate_core::backup::{
-    Archived, BackupId, BackupRecord, Copying, Coverage, Gap, Kept, Listing, Object, Restorable,
-    choose_node, restorable, restorable_backups,
+    Archived, BackupFacts, BackupId, BackupRecord, BadPage, Copying, Coverage, Gap, Kept, Listing,
+    Object, Restorable, choose_node, restorable, restorable_backups,
 };
 use quorate_core::drill::LastRestore;
-use quorate_core::state::WallMillis;
+use quorate_core::state::{Left, State, WallMillis};
 use quorate_core::{Because, Moment, NodeId, Term};
 use quorate_link::clock;
 use quorate_replication::Quorum;
@@ -25,16 +25,19 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use crate::limits::{ARCHIVE_ANSWER_WAIT, ARCHIVE_ASKS_MAX, COPIER_SILENT};
+use crate::limits::{ARCHIVE_ANSWER_WAIT, ARCHIVE_ASKS_MAX, ARCHIVE_FLUSH_WAIT, COPIER_SILENT};
 use crate::node::Node;
 use archive::Archiving;
-use store::{Place, replaced, store};
+use folder::{check_own, writable};
+use store::{Place, own_listing, replaced, store};
 
 mod archive;
 mod coverage;
+mod damage;
 mod document;
 mod drill;
 mod expire;
+mod folder;
 mod head;
 mod marks;
 mod replace;
@@ -46,6 +49,7 @@ pub use archive::flush;
 pub(crate) use coverage::standing;
 pub use drill::{RestoreDrill, clear_drill};
 pub use expire::{Expired, Removed, expire_for_operator};
+pub(crate) use folder::folder_status;
 pub use head::before_stop;
 pub use marks::{Canary, canary, restore_point};
 pub use replace::check_restored;
@@ -60,10 +64,16 @@ pub struct Backups {
     hurry: Notify,
     /// The backup that is being taken here, or the last one.
     taken: Mutex<Option<Progress>>,
+    /// The pages that [`damage`] reports.
+    damaged: Mutex<Vec<BadPage>>,
+    /// Locked while the file of those pages is updated.
+    damage_list: tokio::sync::Mutex<()>,
     /// Shared by all requests of operators that read the archive now.
     asks: Arc<()>,
     /// The summary of the archive that this node last read as the writer.
     coverage: Mutex<Option<Coverage>>,
+    /// The ban on a folder that this node has found as the writer.
+    left: Mutex<Option<Left>>,
     /// See [`head::host`].
     host: OnceLock<Option<String>>,
 }
@@ -194,6 +204,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// FNV-1a: a hash that is the same in every build.
+fn fingerprint(bytes: impl IntoIterator<Item = u8>) -> u32 {
+    let step = |hash: u32, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
+    bytes.into_iter().fold(0x811c_9dc5, step)
+}
+
 /// Runs until the process ends.
 pub(crate) async fn run(node: Arc<Node>) {
     let Some(database) = node.parts.database.clone() else { return };
@@ -212,6 +228,8 @@ struct Failure {
     text: String,
     /// The cause without object names: equal as long as the reason is the same.
     cause: String,
+    /// Whether another writer has stored a file under the same name.
+    is_conflict: bool,
 }
 
 impl From<quorate_backup::Error> for Failure {
@@ -225,13 +243,15 @@ impl From<quorate_backup::Error> for Failure {
         }
         cause += &format!(". {}", error.hint());
         text += &cause;
-        Self { text, cause }
+        let is_conflict =
+            matches!(error, quorate_backup::Error::Store(StoreError::Conflict { .. }));
+        Self { text, cause, is_conflict }
     }
 }
 
 impl From<String> for Failure {
     fn from(text: String) -> Self {
-        Self { cause: text.clone(), text }
+        Self { cause: text.clone(), text, is_conflict: false }
     }
 }
 
@@ -275,12 +295,23 @@ async fn asked<T: Send + 'static>(
     }
 }
 
-/// The node that should take the next backup.
+/// This node's report on its part in the backups.
+pub(crate) fn facts(node: &Node, state: &State) -> BackupFacts {
+    let has_archive = state.documents.back().is_some_and(|v| v.document.archive.to.is_some());
+    let failed = node.backups.progress().filter(|progress| progress.step == Step::Failed);
+    BackupFacts {
+        host: head::host(node).filter(|_| has_archive),
+        failed: failed.map(|progress| progress.backup),
+        damaged: lock(&node.backups.damaged).clone(),
+    }
+}
+
+/// The node that should take the next backup, other than those to `avoid`.
 ///
 /// # Errors
 /// The reason why no node can take a backup.
-pub fn chosen(node: &Node) -> Result<(NodeId, Because), Because> {
-    node.with_view(|view| choose_node(view, &view.state.document().backup))
+pub fn chosen(node: &Node, avoid: &[NodeId]) -> Result<(NodeId, Because), Because> {
+    node.with_view(|view| choose_node(view, &view.state.document().backup, avoid))
 }
 
 /// The node that is taking a backup, by the latest reports.
@@ -298,14 +329,11 @@ pub fn copier(node: &Node) -> Option<(NodeId, Copying)> {
 /// # Errors
 /// One sentence about why the archive cannot be read.
 pub async fn report(node: &Node) -> Result<BackupsReport, String> {
-    let place = Place::of(node)?;
-    let authority = node.parts.consensus.state().authority.clone();
+    let (place, state) = (Place::of(node)?, node.parts.consensus.state());
+    check_own(node)?;
     let report = asked(node, move || {
         let store = place.open()?;
-        let mut catalog = quorate_backup::catalog(&*store)?;
-        if let Some(own) = catalog.timeline_of(&authority) {
-            catalog = catalog.following(&*store, Follow::Cluster(own))?;
-        }
+        let catalog = quorate_backup::catalog(&*store)?.of_cluster(&*store, &state.authority)?;
         BackupsReport::of(&*store, &catalog)
     })
     .await?;
@@ -350,7 +378,7 @@ impl BackupsReport {
 /// # Errors
 /// One sentence about the failure.
 pub async fn keep(node: &Node, id: BackupId, kept: Option<Kept>) -> Result<(), String> {
-    let place = Place::of(node)?;
+    let place = writable(node, ARCHIVE_FLUSH_WAIT).await?;
     let kept = kept.map(|kept| serde_json::to_vec_pretty(&kept)).transpose();
     let kept = kept.map_err(|e| e.to_string())?;
     let is_there = asked(node, move || {

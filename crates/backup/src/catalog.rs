@@ -9,7 +9,7 @@
 //! ```
 
 use quorate_core::authority::Authority;
-use quorate_core::backup::{Head, Lineage, Listing, Object, Segment};
+use quorate_core::backup::{Head, Lineage, Listing, Object, Segment, own_timeline};
 use quorate_core::state::WallMillis;
 use quorate_core::{Lsn, TimelineId};
 use quorate_wal::Time;
@@ -107,13 +107,17 @@ impl Catalog {
         Ok(Self { follow, others, complete, ..self })
     }
 
-    /// The newest timeline of a cluster's present history that has WAL here.
-    pub fn timeline_of(&self, cluster: &Authority) -> Option<TimelineId> {
-        let since = cluster.replacement.map(|replacement| replacement.timeline);
-        let mut own = cluster.reigns.iter().rev().map(|reign| reign.timeline);
-        own.find(|timeline| {
-            Some(*timeline) >= since && self.listing.wal.newest(*timeline).is_some()
-        })
+    /// Follows the history of the cluster with this record, if the archive has any WAL of it.
+    /// Backups of later timelines belong to another copy of the cluster, and are left out.
+    ///
+    /// # Errors
+    /// [`Error::Store`], [`Error::Damaged`].
+    pub fn of_cluster(mut self, store: &dyn Store, cluster: &Authority) -> Result<Self, Error> {
+        self.listing.backups.retain(|backup| backup.timeline <= cluster.timeline_max);
+        match own_timeline(cluster, &self.listing.wal) {
+            Some(own) => self.following(store, Follow::Cluster(own)),
+            None => Ok(self),
+        }
     }
 
     /// Where the followed history ends, even if the archive has lost its last WAL.

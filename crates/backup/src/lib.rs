@@ -26,6 +26,7 @@ mod directory;
 mod encrypted;
 
 mod codec;
+mod folder;
 mod head;
 mod listing;
 
@@ -60,6 +61,7 @@ pub use copy::{Copied, CopyOptions, copy};
 pub use document::{documents, store_document};
 pub use error::{Error, StoreError};
 pub use feeder::{Feeder, Placed};
+pub use folder::{Claim, claim_timeline, newest_timeline, own_listing, survey};
 pub use head::{head, write_head};
 pub use listing::{lineage, listing};
 pub use plan::{Plan, PlanError, Request, plan};

@@ -26,9 +26,6 @@ pub const FIRST_WAL_BYTES: u64 = 1 << 30;
 /// them.
 pub const PIECES_STAY: Duration = Duration::from_secs(60);
 
-/// How often an archiver checks whether another server writes a later timeline.
-pub const NEWEST_EVERY: Duration = Duration::from_secs(60);
-
 /// How old an unfinished upload must be before it is removed: its writer has ended.
 pub const UPLOAD_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -38,6 +35,9 @@ pub const MESSAGES_QUEUED: usize = 64;
 /// How long PostgreSQL may be silent during a backup, which waits for a checkpoint before the first
 /// byte.
 pub const SERVER_SILENT_MAX: Duration = Duration::from_secs(60 * 60);
+
+/// Damaged pages that a failed backup names. Heartbeats carry them.
+pub const BAD_PAGES_MAX: usize = 3;
 
 /// Slowest and fastest copy that PostgreSQL accepts, in kilobytes a second.
 pub const RATE_KB: (u32, u32) = (32, 1024 * 1024);

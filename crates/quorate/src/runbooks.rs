@@ -11,6 +11,7 @@ macro_rules! pages {
 /// Names of alerts with their runbooks.
 const PAGES: &[(&str, &str)] = pages! {
     "archive-behind"
+    "archive-conflict"
     "automation-paused"
     "backup-missing"
     "certificate-expiry"
@@ -23,6 +24,7 @@ const PAGES: &[(&str, &str)] = pages! {
     "lag-over-contract"
     "no-majority"
     "node-down"
+    "page-damaged"
     "region-attention"
     "region-clock"
     "region-lag"

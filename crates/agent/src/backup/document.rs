@@ -1,11 +1,12 @@
 //! Keeps the cluster document in the archive, for a cluster that is made from the archive alone.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_core::limits::DOCUMENTS_MAX;
 use tokio::time::sleep;
 
-use super::{Place, apart, lock, replaced};
+use super::{Place, apart, lock, replaced, writable};
 use crate::limits::{ARCHIVE_LOOK, ARCHIVE_RETRY};
 use crate::node::Node;
 
@@ -16,12 +17,10 @@ pub(super) async fn run(node: Arc<Node>) {
     loop {
         sleep(ARCHIVE_LOOK).await;
         let state = node.parts.consensus.state();
-        let is_archiving = lock(&node.backups.archiving).as_ref().is_some_and(|a| a.stored.0 > 0);
-        let (Ok(place), Some(version), true) =
-            (Place::of(&node), state.documents.back(), is_archiving)
-        else {
+        let (Some(_), Some(version)) = (node.serves(&state), state.documents.back()) else {
             continue;
         };
+        let Ok(place) = writable(&node, Duration::ZERO).await else { continue };
         let wanted = Some((place.clone(), version.version));
         if stored == wanted {
             continue;

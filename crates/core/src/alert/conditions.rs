@@ -78,6 +78,11 @@ pub fn conditions(
         }
         let Some(status) = &peer.status else { continue };
         vitals(*node, status, at, &mut found);
+        if !status.backups.damaged.is_empty() {
+            let pages = list(&status.backups.damaged);
+            let sentence = format!("a backup found a wrong checksum on {node} in {pages}");
+            found.add(Rule::PageDamaged, node, Severity::Critical, sentence);
+        }
         if let Some(sentence) = endangered(status) {
             found.add(Rule::ClusterDegraded, node, Severity::Warning, sentence);
         }
@@ -270,6 +275,9 @@ fn backups(
     if let Some(drill) = LastRestore::of(view.state.valid_drills()).filter(|drill| !drill.passed) {
         let sentence = format!("the restore drill {}", drill.sentence);
         found.of_cluster(Rule::RestoreFailed, Severity::Critical, sentence);
+    }
+    if let Some(sentence) = writer.and_then(|(_, word)| word.folder.as_ref()?.conflict.as_ref()) {
+        found.of_cluster(Rule::ArchiveConflict, Severity::Critical, sentence);
     }
     let Some(coverage) = writer.and_then(|(_, word)| word.coverage) else { return };
     let Some(missing) = coverage.missing(&document.backup, at) else { return };

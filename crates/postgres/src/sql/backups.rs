@@ -67,6 +67,14 @@ impl Admin {
         need(&self.superuser().await.row("set the superuser's password", &sql).await?, 0, "a role")
     }
 
+    /// Ends this writer's current WAL segment.
+    ///
+    /// # Errors
+    /// [`Error::Connect`], [`Error::Sql`].
+    pub async fn end_segment(&self) -> Result<(), Error> {
+        self.slow.row("end the WAL segment", "SELECT pg_switch_wal()").await.map(drop)
+    }
+
     /// Checks all tables and B-tree indexes of a restored server with `pg_amcheck`. Installs the
     /// extension `amcheck` into its databases.
     ///

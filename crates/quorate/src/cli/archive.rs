@@ -158,31 +158,36 @@ async fn of_cluster(global: &Global, access: &Access, needs_own: bool) -> Result
     )?;
     let complete = flush(global).await;
     let (status, began) = (operate::fetch_status(global).await?, Instant::now());
+    if let Some(why) = status.backups.as_ref().and_then(|standing| standing.left.as_ref()) {
+        bail!("{why}. To read that folder all the same, name it with --archive");
+    }
     loop {
-        let mut opened = read(to.clone(), folder(&status), access).await?;
-        let wal = &opened.catalog.listing.wal;
-        let own = opened.catalog.timeline_of(&status.authority);
-        let newest = own.and_then(|timeline| wal.newest(timeline));
-        if complete.is_some_and(|all| newest < Some(all.end)) && began.elapsed() < STALE_MAX {
+        let Opened { store, catalog, to } = read(to.clone(), folder(&status), access).await?;
+        let authority = status.authority.clone();
+        let mut catalog = apart(&store, move |s| catalog.of_cluster(&**s, &authority)).await?;
+        let own = catalog.listing.lineage.timeline;
+        let is_late = complete.is_some_and(|all| catalog.listing.wal.newest(own) < Some(all.end));
+        if is_late && began.elapsed() < STALE_MAX {
             tokio::time::sleep(STALE_LOOK).await;
             continue;
         }
-        match own {
-            Some(timeline) => opened = opened.following(Follow::Cluster(timeline)).await?,
-            None if needs_own && !opened.catalog.listing.backups.is_empty() => bail!(
+        let is_given_up = status.authority.replacement.is_some_and(|new| own < new.timeline);
+        let is_foreign = catalog.follow == Follow::Newest && !catalog.listing.backups.is_empty();
+        if needs_own && (is_given_up || is_foreign) {
+            bail!(
                 "the archive has no WAL of the cluster's present history: see `quorate backup \
                  list`, and choose another history with --timeline"
-            ),
-            None => {}
+            );
         }
-        opened.catalog.complete = complete.or(opened.catalog.complete);
-        return Ok(opened);
+        catalog.complete = complete.or(catalog.complete);
+        return Ok(Opened { store, catalog, to });
     }
 }
 
 /// The name of a cluster's folder below `archive.to`.
-pub(super) fn folder(status: &ClusterStatus) -> &str {
-    &status.cluster_id
+fn folder(status: &ClusterStatus) -> &str {
+    let folder = status.backups.as_ref().and_then(|standing| standing.folder.as_ref());
+    folder.unwrap_or(&status.cluster_id)
 }
 
 /// Lets the writer archive all that is committed.

@@ -131,7 +131,8 @@ fn check(
     if is_pending && replacement::sealed(node).is_some() {
         bail!("{me} is installing the restored data now: see `quorate status`");
     }
-    if source.archive.catalog.listing.record.cluster != status.cluster_id {
+    // Each folder of a cluster begins with its ID.
+    if !source.archive.catalog.listing.record.cluster.starts_with(&status.cluster_id) {
         bail!("the archive belongs to another cluster: restore with --into");
     }
     Ok(())

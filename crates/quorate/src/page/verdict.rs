@@ -216,7 +216,9 @@ fn is_covered(rule: Rule) -> bool {
         | Rule::SlotOverBudget
         | Rule::ValidationFailed
         | Rule::ArchiveBehind
+        | Rule::ArchiveConflict
         | Rule::BackupMissing
+        | Rule::PageDamaged
         | Rule::RestoreFailed => false,
     }
 }

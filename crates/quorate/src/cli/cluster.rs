@@ -177,8 +177,9 @@ pub(crate) async fn init(global: &Global, args: InitArgs) -> Result<()> {
     let config = Config::create(global.dir(), file)?;
     private_file(&config.password_file(), &format!("{password}\n"))?;
     let (timing, gateway) = (args.timing, Gateway::of_new_cluster());
-    let cluster_id = random_hex(8)?;
-    found(&config, &cluster_id, Document { timing, gateway, ..Document::default() }, []).await?;
+    let authority = new_authority()?;
+    let cluster_id = authority.cluster_id();
+    found(&config, &authority, Document { timing, gateway, ..Document::default() }, []).await?;
     let text = format!(
         "created cluster {} with node {name} in {}\n\
          the superuser's password is in {}\n\
@@ -196,17 +197,22 @@ pub(crate) async fn init(global: &Global, args: InitArgs) -> Result<()> {
     Ok(())
 }
 
+/// The CA of a new cluster, which also chooses the cluster's ID.
+pub(super) fn new_authority() -> Result<Authority> {
+    Ok(Authority::create(&random_hex(8)?)?)
+}
+
 /// Gives the first node of a cluster its identity and its consensus store. `more` are changes that
 /// the cluster has from its beginning.
 pub(super) async fn found(
     config: &Config,
-    cluster_id: &str,
+    authority: &Authority,
     document: Document,
     more: impl IntoIterator<Item = Change>,
 ) -> Result<()> {
-    let (name, authority) = (config.file.name, Authority::create(cluster_id)?);
+    let (name, cluster_id) = (config.file.name, authority.cluster_id());
     private_dir(&config.identity_dir())?;
-    Identity::issued_by(&authority, name)?.save(&config.identity_dir())?;
+    Identity::issued_by(authority, name)?.save(&config.identity_dir())?;
     private_file(&config.admin_token_file(), &format!("{}\n", random_hex(16)?))?;
     let ca = CertificateAuthority {
         certificate: authority.cert_pem().to_owned(),

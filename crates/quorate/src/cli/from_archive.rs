@@ -15,7 +15,7 @@ use quorate_postgres::{Admin, ServerOptions, discard_restore, replacement};
 use serde_json::json;
 
 use super::archive::{self, ArchiveArgs};
-use super::cluster::{found, private_file, random_hex};
+use super::cluster::{found, new_authority, private_file};
 use super::restore::server::{self, Unmapped};
 use super::restore::source::{Destination, Shown, Source, say};
 use super::restore::{Recovery, hinted};
@@ -84,7 +84,8 @@ pub(super) async fn init(
     let _lock = lock::take(&dir)?;
     let node = run::server_options(&Config { dir: dir.canonicalize()?, file: file.clone() })?;
     let (document, notes) = document::restore(&source.archive, &node, file.name, from).await?;
-    let cluster_id = random_hex(8)?;
+    let authority = new_authority()?;
+    let cluster_id = authority.cluster_id().to_owned();
     probe(global, &document, &cluster_id, file.name.to_string()).await?;
 
     let (restored, into) = (replacement::server(&node), replacement::directory(&node));
@@ -109,7 +110,7 @@ pub(super) async fn init(
     if let Some(password) = &password {
         private_file(&config.password_file(), &format!("{password}\n"))?;
     }
-    found(&config, &cluster_id, document.clone(), origin(&source, &shown)).await?;
+    found(&config, &authority, document.clone(), origin(&source, &shown)).await?;
     let created = Created { config, cluster_id, document, notes, has_password: password.is_some() };
     created.report(global, &source, &shown);
     Ok(())

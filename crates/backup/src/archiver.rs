@@ -8,22 +8,27 @@
 //!
 //! The archiver keeps no state on disk: it continues where the archive ends. A new timeline's first
 //! file has all of its segment, the ancestor's part included, so it is stored from byte 0.
+//!
+//! A backlog goes to a bucket several segments at once, which [`tip`] hides from readers.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
-use quorate_core::backup::{ArchiveRecord, Gap, Lineage, Object, Segment, Wal};
+use quorate_core::backup::{ArchiveRecord, Gap, Lineage, Object, Segment, Wal, missing_at_tip};
+use quorate_core::limits::SEGMENTS_AT_ONCE;
 use quorate_core::{Lsn, TimelineId};
 
 use crate::archived::{self, segment_of};
 use crate::codec::Packer;
 use crate::folder::timeline_of;
-use crate::limits::{ADVANCE_BYTES, PIECES_REMOVED_MAX, PIECES_STAY};
+use crate::limits::{
+    ADVANCE_BYTES, PIECES_REMOVED_MAX, PIECES_STAY, SENDING_BYTES_MAX, SENDING_SEGMENTS_MIN,
+};
 use crate::listing::{folder_objects, json, to_json};
 use crate::pg_wal::{PgWal, SegmentFile};
-use crate::{Error, Store, StoreError, readme};
+use crate::{Error, Store, StoreError, readme, tip};
 
 /// Stores the WAL of one writer on one timeline.
 #[derive(Debug)]
@@ -42,6 +47,13 @@ pub struct Archiver {
     replaced: VecDeque<(Instant, Vec<Object>)>,
     /// A gap that no call has returned yet.
     gap: Option<Gap>,
+    /// See [`Self::allow_parallel`].
+    is_parallel: bool,
+    /// The timeline of the object stored last, if `next` follows it without a gap. Only then can a
+    /// reader or the next writer notice that `next` is missing.
+    follows: Option<TimelineId>,
+    /// The writers whose announcement of parallel uploads is in the archive, or may be.
+    announced: BTreeSet<TimelineId>,
 }
 
 /// The result of a call of [`Archiver::advance`].
@@ -70,6 +82,9 @@ impl Archiver {
         let wal = PgWal { dir: wal_dir, segment_bytes };
         store_histories(&*store, &wal, &lineage)?;
         let mut this = Self {
+            announced: tip::announced(&*store, lineage.timeline)?,
+            is_parallel: false,
+            follows: None,
             store,
             next: Segment { timeline: lineage.timeline, number: 0 },
             lineage,
@@ -85,6 +100,12 @@ impl Archiver {
             this.go_on_at(first);
         }
         Ok(this)
+    }
+
+    /// Allows several segments at once. Every node must then be able to fill the holes that a crash
+    /// leaves, which version 0.2.0 is not.
+    pub fn allow_parallel(&mut self, is_parallel: bool) {
+        self.is_parallel = is_parallel;
     }
 
     /// The end of the stored WAL.
@@ -106,24 +127,74 @@ impl Archiver {
         self.remove_replaced();
         let mut left = ADVANCE_BYTES;
         while self.stored < end && left > 0 {
-            let begin = self.next.begin(self.wal.segment_bytes);
-            let to = end.bytes_since(begin).min(self.wal.segment_bytes);
-            let file = self.wal.open(self.next)?;
-            let is_stored = match &file {
-                Some(file) => self.put(file, to)?,
-                None => false,
+            let size = self.wal.segment_bytes;
+            let to = end.bytes_since(self.next.begin(size)).min(size);
+            let several = self.several(end, left);
+            let is_stored = match several.is_empty() {
+                true => self.put(to)?,
+                false => self.put_several(&several)?,
             };
             if !is_stored {
                 self.skip(end)?;
                 continue;
             }
-            left = left.saturating_sub(to);
+            left = left.saturating_sub(to * several.len().max(1) as u64);
+        }
+        if self.stored >= end {
+            // A failed removal is repeated in the next call.
+            self.announced.retain(|t| self.store.remove(&tip::announcement(*t)).is_err());
         }
         Ok(Progress { stored: self.stored, gap: self.gap.take() })
     }
 
-    /// Stores the next file up to a byte. Returns `false` when PostgreSQL reused it meanwhile.
-    fn put(&mut self, file: &SegmentFile, to: u64) -> Result<bool, Error> {
+    /// The whole segments of one timeline that are worth sending at once: those before `end`, up to
+    /// `bytes`.
+    fn several(&self, end: Lsn, bytes: u64) -> Vec<Segment> {
+        let (size, first) = (self.wal.segment_bytes, self.next.number);
+        let is_distant = self.store.reads_at_once() > 1;
+        if !self.is_parallel || !is_distant || self.at_once() < 2 {
+            return Vec::new();
+        }
+        let segments = (first..end.0 / size).take((bytes / size) as usize);
+        let segments = segments.map(|number| Wal::file_for(&self.lineage, number, size));
+        let several: Vec<_> = segments.take_while(|s| Some(s.timeline) == self.follows).collect();
+        if several.len() as u64 >= SENDING_SEGMENTS_MIN { several } else { Vec::new() }
+    }
+
+    fn at_once(&self) -> usize {
+        (SENDING_BYTES_MAX / self.wal.segment_bytes).min(SEGMENTS_AT_ONCE) as usize
+    }
+
+    /// Stores whole segments from `next` on, in a sliding window, and moves on up to the first one
+    /// that fails. Returns `false` when PostgreSQL has removed that one.
+    fn put_several(&mut self, segments: &[Segment]) -> Result<bool, Error> {
+        let own = self.lineage.timeline;
+        // Also if this writer has announced before: a removal that failed may have had its effect.
+        self.announced.insert(own);
+        self.store.replace(&tip::announcement(own), b"")?;
+        let (this, size, mut done) = (&*self, self.wal.segment_bytes, 0);
+        let sent = std::thread::scope(|scope| {
+            let (mut waiting, mut running) = (segments.iter(), VecDeque::new());
+            loop {
+                for segment in waiting.by_ref().take(this.at_once() - running.len()) {
+                    let send = move || this.send(*segment, &Object::Whole(*segment), (0, size));
+                    let thread = std::thread::Builder::new().name("archive-put".to_owned());
+                    let thread = thread.spawn_scoped(scope, send);
+                    running.push_back(thread.map_err(Error::io("archive", &this.wal.dir))?);
+                }
+                let Some(oldest) = running.pop_front() else { return Ok(true) };
+                match oldest.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)) {
+                    Ok(true) => done += 1,
+                    failed => return failed,
+                }
+            }
+        });
+        (0..done).for_each(|_| self.complete());
+        sent
+    }
+
+    /// Stores the next file up to a byte. Returns `false` when PostgreSQL has removed it.
+    fn put(&mut self, to: u64) -> Result<bool, Error> {
         let (segment, size) = (self.next, self.wal.segment_bytes);
         let is_whole = to == size;
         let (from, object) = if is_whole {
@@ -133,26 +204,47 @@ impl Archiver {
             let (from, to) = (byte(self.offset), byte(to));
             (self.offset, Object::Piece { segment, from, to })
         };
-        let mut packer = Packer::new(&*self.store, &object.name(size))?;
-        if !file.read((from, to), |bytes| packer.write(bytes))? {
+        if !self.send(segment, &object, (from, to))? {
             return Ok(false);
         }
-        match packer.finish() {
-            // Another release may have compressed the same WAL to other bytes.
-            Err(Error::Store(StoreError::Conflict { .. }))
-                if self.is_same(&object, file, from)? => {}
-            finished => drop(finished?),
-        }
+        self.follows = Some(segment.timeline);
         if is_whole {
-            let pieces = std::mem::take(&mut self.pieces);
-            self.replaced.push_back((Instant::now(), pieces));
-            self.go_on_at(Lsn((segment.number + 1) * size));
+            self.complete();
         } else {
             self.pieces.push(object);
             self.offset = to;
             self.stored = Lsn(segment.begin(size).0 + to);
         }
         Ok(true)
+    }
+
+    /// Stores bytes of a segment as an object. Returns `false` when PostgreSQL has removed the file,
+    /// or reused it meanwhile.
+    fn send(
+        &self,
+        segment: Segment,
+        object: &Object,
+        (from, to): (u64, u64),
+    ) -> Result<bool, Error> {
+        let Some(file) = self.wal.open(segment)? else { return Ok(false) };
+        let mut packer = Packer::new(&*self.store, &object.name(self.wal.segment_bytes))?;
+        if !file.read((from, to), |bytes| packer.write(bytes))? {
+            return Ok(false);
+        }
+        match packer.finish() {
+            // Another release may have compressed the same WAL to other bytes.
+            Err(Error::Store(StoreError::Conflict { .. }))
+                if self.is_same(object, &file, from)? => {}
+            finished => drop(finished?),
+        }
+        Ok(true)
+    }
+
+    /// Moves on after `next` was stored whole.
+    fn complete(&mut self) {
+        let pieces = std::mem::take(&mut self.pieces);
+        self.replaced.push_back((Instant::now(), pieces));
+        self.go_on_at(Lsn((self.next.number + 1) * self.wal.segment_bytes));
     }
 
     /// Whether an existing object matches the server's file.
@@ -190,6 +282,7 @@ impl Archiver {
     /// Skips the WAL that the server has removed.
     fn skip(&mut self, end: Lsn) -> Result<(), Error> {
         let (size, from) = (self.wal.segment_bytes, self.stored);
+        self.follows = None;
         for number in self.next.number + 1..=end.0 / size {
             if self.wal.open(Wal::file_for(&self.lineage, number, size))?.is_some() {
                 self.go_on_at(Lsn(number * size));
@@ -211,13 +304,22 @@ impl Archiver {
         let line: Vec<_> = self.lineage.forks.iter().copied().chain(own).rev().collect();
         for (timeline, end) in line {
             let prefix = format!("{:08X}", timeline.0);
-            for folder in folders.iter().rev().filter(|name| name.starts_with(&prefix)) {
-                let objects = folder_objects(&*self.store, folder, size)?;
+            let mut own = folders.iter().rev().filter(|name| name.starts_with(&prefix));
+            while let Some(folder) = own.next() {
+                let mut objects = folder_objects(&*self.store, folder, size)?;
                 self.note_replaced(&objects);
                 // WAL that a lost writer stored after the fork does not count.
                 let counts = |s: &Segment| s.timeline == timeline && s.begin(size) < end;
                 let newest = objects.iter().filter_map(segment_of).filter(counts).max();
-                let Some(newest) = newest else { continue };
+                let Some(mut newest) = newest else { continue };
+                if !self.announced.is_empty() {
+                    // A writer was lost while it sent several segments: go on at its first hole.
+                    if let Some(before) = own.next() {
+                        objects.extend(folder_objects(&*self.store, before, size)?);
+                    }
+                    let missing = missing_at_tip(&Wal::new(size, objects.clone()), newest);
+                    newest = missing.first().copied().unwrap_or(newest);
+                }
                 let pieces = objects.iter().filter(|o| segment_of(o) == Some(newest)).cloned();
                 let pieces: Vec<_> = pieces.collect();
                 let reach = match Wal::new(size, objects).parts_of(newest).last() {

@@ -13,7 +13,7 @@ use quorate_core::{Lsn, NodeId, TimelineId};
 use serde::{Deserialize, Serialize};
 
 use crate::listing::{folder_objects, json, to_json};
-use crate::{Error, Store, StoreError, archiver, head, lineage, listing};
+use crate::{Error, Store, StoreError, archiver, head, lineage, listing, settle};
 
 /// The writer of a timeline.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,7 +96,7 @@ pub fn own_listing(store: &dyn Store, authority: &Authority) -> Result<Listing, 
         listing.lineage = lineage(store, own)?;
     }
     listing.backups.retain(|backup| backup.timeline <= authority.timeline_max);
-    Ok(listing)
+    settle(store, listing)
 }
 
 /// The timeline of a folder below `wal/`.

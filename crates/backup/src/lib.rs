@@ -9,6 +9,7 @@
 //! `quorate_core::backup` has the names and all decisions; this crate does the blocking IO.
 //! Everything but [`copy`] belongs on a thread that may wait. Memory stays below 32 MB, and an
 //! upload to a bucket holds two parts more. A listing takes about 100 bytes for each segment.
+//! An archiver that sends several segments at once holds up to 64 MB of them.
 //!
 //! The format is a contract: `README.txt` in each archive restores it with a shell, `tar`, `zstd` and `age`.
 
@@ -32,6 +33,7 @@ mod listing;
 
 mod archiver;
 mod pg_wal;
+mod tip;
 
 mod copy;
 mod incremental;
@@ -69,5 +71,6 @@ pub use points::{RestorePoint, expire_points, points, record_point};
 pub use quorate_wire::Retry;
 pub use readme::readme;
 pub use store::{Found, Store, Upload, end_probe, folders, open, probe};
+pub use tip::settle;
 pub use unpack::{Unpack, room_to_unpack, unpack};
 pub use verify::{Verified, verify};

@@ -18,6 +18,12 @@ pub const MANIFEST_LINE_MAX: u64 = 16 * 1024;
 /// progress.
 pub const ADVANCE_BYTES: u64 = 256 << 20;
 
+/// Bytes of the segments that are sent at once. A bucket's client holds each in memory.
+pub const SENDING_BYTES_MAX: u64 = 64 << 20;
+
+/// Fewest waiting segments that are sent at once: announcing that takes two requests.
+pub const SENDING_SEGMENTS_MIN: u64 = 4;
+
 /// WAL before the archive's own begin that a new archive gets, if the server still has it. The first backup
 /// may begin at a checkpoint from before; PostgreSQL's default distance between checkpoints is 1 GB.
 pub const FIRST_WAL_BYTES: u64 = 1 << 30;

@@ -20,6 +20,7 @@ mod emulators;
 #[cfg(feature = "encryption")]
 mod encryption;
 mod folders;
+mod parallel;
 #[cfg(feature = "cloud")]
 mod proxy;
 mod stores;

@@ -24,6 +24,7 @@ mod spec;
 #[cfg(test)]
 mod tests;
 mod time;
+mod tip;
 mod wal;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,6 +45,7 @@ pub use retention::{Removal, retain};
 pub(crate) use spec::validate;
 pub use spec::{Archived, BackupSpec, DrillSchedule};
 pub use time::{parse as parse_time, utc};
+pub use tip::{maybe_in_flight, missing_at_tip, settled};
 pub use wal::{Gap, Lineage, Wal};
 
 /// The contents of an archive at one moment.

@@ -31,7 +31,8 @@ pub const FORMAT: u32 = 5;
 /// The first format that has quorum tables.
 const TABLES_FORMAT: u32 = 4;
 
-/// The first format whose nodes tell their archive's folder from that of another copy.
+/// The first format whose nodes tell their archive's folder from that of another copy. They also
+/// take over a failed backup, and fill the holes that parallel uploads leave.
 pub const FOLDER_FORMAT: u32 = 5;
 
 /// Something that older formats lack.

@@ -246,6 +246,9 @@ pub const CUT_OFF_AFTER: Duration = Duration::from_secs(5);
 
 /// How often new WAL goes to the archive, unless the cluster document says otherwise.
 pub const ARCHIVE_EVERY_MS: u64 = 1000;
+/// Whole WAL segments that a writer sends to a bucket at once. Readers rely on this number to tell
+/// uploads in flight from a gap, so it must not grow.
+pub const SEGMENTS_AT_ONCE: u64 = 8;
 /// How often the writer replaces the archive's `head.json`, also while it is idle.
 pub const HEAD_EVERY_MS: u64 = 30_000;
 /// Age of `head.json` from which its writer counts as lost: one interval, and time for the request.

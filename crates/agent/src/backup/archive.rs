@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quorate_backup::{Archiver, Progress};
 use quorate_core::backup::{ARCHIVE_FORMAT, ArchiveRecord, Gap, Lineage};
+use quorate_core::compatibility::FOLDER_FORMAT;
 use quorate_core::lag::Ends;
 use quorate_core::{Lsn, Term, TimelineId};
 use quorate_link::clock;
@@ -82,7 +83,7 @@ pub(super) async fn run(node: Arc<Node>, database: Arc<Database>) {
                 () = over(&node, &work) => continue,
             },
         };
-        let archiver = match archiver {
+        let mut archiver = match archiver {
             Ok(archiver) => archiver,
             Err(error) => {
                 node.backups.fail(&error);
@@ -95,6 +96,7 @@ pub(super) async fn run(node: Arc<Node>, database: Arc<Database>) {
             begun = Some((work, archiver));
             continue;
         };
+        archiver.allow_parallel(all_fill_holes(&node));
         let next = clock::now() + every;
         let advanced = tokio::select! {
             advanced = advance(archiver, end) => advanced,
@@ -172,6 +174,14 @@ fn wanted(node: &Node) -> Option<(Work, Duration)> {
         Work { term: reign.term, lineage, place, is_left },
         Duration::from_millis(archive.every_ms),
     ))
+}
+
+/// Whether every data node can continue after parallel uploads. One that was never heard counts as
+/// able: it may be down for days, and an older release would only report a gap and take a backup.
+fn all_fill_holes(node: &Node) -> bool {
+    let is_older =
+        |name| node.parts.health.status_of(name).is_some_and(|s| s.format < FOLDER_FORMAT);
+    !node.parts.consensus.state().data_nodes().any(is_older)
 }
 
 /// Returns when this node's archiving work changes or ends. The former archive may never answer.

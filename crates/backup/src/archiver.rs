@@ -24,7 +24,7 @@ use crate::archived::{self, segment_of};
 use crate::codec::Packer;
 use crate::folder::timeline_of;
 use crate::limits::{
-    ADVANCE_BYTES, PIECES_REMOVED_MAX, PIECES_STAY, SENDING_BYTES_MAX, SENDING_SEGMENTS_MIN,
+    ADVANCE_BYTES, PIECES_REMOVED_MAX, PIECES_STAY, SEAL_BYTES_MAX, SENDING_BYTES_MAX, SENDING_SEGMENTS_MIN,
 };
 use crate::listing::{folder_objects, json, to_json};
 use crate::pg_wal::{PgWal, SegmentFile};
@@ -113,9 +113,13 @@ impl Archiver {
         self.stored
     }
 
-    /// The end of the segment that the archive has in part, if there is one.
-    pub fn started_until(&self) -> Option<Lsn> {
-        (self.offset > 0).then(|| Lsn((self.next.number + 1) * self.wal.segment_bytes))
+    /// The last end of a segment up to `flushed`. With a large backlog, that of the next segment.
+    pub fn boundary(&self, flushed: Lsn) -> Lsn {
+        let size = self.wal.segment_bytes;
+        match flushed.bytes_since(self.stored) > SEAL_BYTES_MAX {
+            true => Lsn(self.stored.0.next_multiple_of(size)),
+            false => Lsn(flushed.0 / size * size),
+        }
     }
 
     /// Stores the WAL up to `end`, which must be flushed and satisfy the commit rule. A call that

@@ -18,6 +18,9 @@ pub const MANIFEST_LINE_MAX: u64 = 16 * 1024;
 /// progress.
 pub const ADVANCE_BYTES: u64 = 256 << 20;
 
+/// Largest backlog of WAL that is still stored with the former keys after a change of keys.
+pub const SEAL_BYTES_MAX: u64 = 64 << 20;
+
 /// Bytes of the segments that are sent at once. A bucket's client holds each in memory.
 pub const SENDING_BYTES_MAX: u64 = 64 << 20;
 

@@ -219,8 +219,8 @@ async fn seal(node: &Node, database: &Database, former: &Work) -> Option<()> {
     let archiver = start(node, database, former).await.ok()?;
     // A restore to a time just before the change needs a later commit to know that it is complete.
     database.admin.write_canary().await.ok()?;
-    let end = archiver.started_until()?;
     database.admin.end_segment().await.ok()?;
+    let end = archiver.boundary(database.admin.current_flush_lsn().await.ok()?);
     let is_released = |q: &Quorum| q.term == former.term && q.flush >= Some(end);
     node.parts.aggregator.watch().wait_for(is_released).await.ok()?;
     advance(archiver, end).await.ok().map(drop)

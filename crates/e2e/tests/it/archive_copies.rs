@@ -141,9 +141,14 @@ fn a_copy_of_an_idle_cluster_stays_out_of_the_folder() -> Result<()> {
          and the original continues its folder after a crash without a wait",
     );
     let (mut cluster, folder) = original("")?;
-    let mut copy = Copy::of(&cluster, Binary::find()?)?;
     // With this interval, the original's background records stay out of the archive.
     cluster.command("n1", &["config", "set", "archive.every_ms", "3600000"])?;
+    cluster.wait_until(limits::RECOVER, "the archiver pauses", || {
+        write(&cluster, "UPDATE precious SET answer = 42").ok()?;
+        let lag = ask(&cluster, "n1", "/api/status")?["backups"]["archived"]["since_ms"].as_u64();
+        lag.filter(|ms| *ms > 2000)
+    })?;
+    let mut copy = Copy::of(&cluster, Binary::find()?)?;
     let before = contents(&folder)?;
     copy.start(&cluster)?;
     let alerts = copy.wait_conflict(&cluster, true)?;
@@ -189,7 +194,8 @@ fn the_original_alerts_and_goes_on_beside_a_foreign_writer() -> Result<()> {
     let mut copy = Copy::of(&cluster, Binary::find()?)?;
     copy.command(&["recover", "--force-new-epoch", "--keep-archive", "--yes"])?;
     copy.start(&cluster)?;
-    let theirs = copy.command(&["backup"])?["backup"].take();
+    let taken = || copy.command(&["backup"]).ok();
+    let theirs = cluster.wait_until(limits::RECOVER, "the copy has a backup", taken)?["backup"].take();
     wait_alert(&cluster, "n1", "archive-conflict/", true)?;
     scenario.step(format!("the original alerts: {}", cluster.command("n1", &["alerts"])?));
     // Its next timeline is one that the copy has skipped.

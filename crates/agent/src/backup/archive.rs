@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quorate_backup::{Archiver, Progress};
 use quorate_core::backup::{ARCHIVE_FORMAT, ArchiveRecord, Gap, Lineage};
+use quorate_core::compatibility::FOLDER_FORMAT;
 use quorate_core::lag::Ends;
 use quorate_core::{Lsn, Term, TimelineId};
 use quorate_link::clock;
@@ -82,7 +83,7 @@ pub(super) async fn run(node: Arc<Node>, database: Arc<Database>) {
                 () = over(&node, &work) => continue,
             },
         };
-        let archiver = match archiver {
+        let mut archiver = match archiver {
             Ok(archiver) => archiver,
             Err(error) => {
                 node.backups.fail(&error);
@@ -95,6 +96,7 @@ pub(super) async fn run(node: Arc<Node>, database: Arc<Database>) {
             begun = Some((work, archiver));
             continue;
         };
+        archiver.allow_parallel(all_fill_holes(&node));
         let next = clock::now() + every;
         let advanced = tokio::select! {
             advanced = advance(archiver, end) => advanced,
@@ -174,6 +176,14 @@ fn wanted(node: &Node) -> Option<(Work, Duration)> {
     ))
 }
 
+/// Whether every data node can continue after parallel uploads. One that was never heard counts as
+/// able: it may be down for days, and an older release would only report a gap and take a backup.
+fn all_fill_holes(node: &Node) -> bool {
+    let is_older =
+        |name| node.parts.health.status_of(name).is_some_and(|s| s.format < FOLDER_FORMAT);
+    !node.parts.consensus.state().data_nodes().any(is_older)
+}
+
 /// Returns when this node's archiving work changes or ends. The former archive may never answer.
 async fn over(node: &Node, work: &Work) {
     while wanted(node).is_some_and(|(now, _)| now == *work) {
@@ -209,8 +219,8 @@ async fn seal(node: &Node, database: &Database, former: &Work) -> Option<()> {
     let archiver = start(node, database, former).await.ok()?;
     // A restore to a time just before the change needs a later commit to know that it is complete.
     database.admin.write_canary().await.ok()?;
-    let end = archiver.started_until()?;
     database.admin.end_segment().await.ok()?;
+    let end = archiver.boundary(database.admin.current_flush_lsn().await.ok()?);
     let is_released = |q: &Quorum| q.term == former.term && q.flush >= Some(end);
     node.parts.aggregator.watch().wait_for(is_released).await.ok()?;
     advance(archiver, end).await.ok().map(drop)

@@ -1,6 +1,6 @@
 //! Provides what tests need, and runs them.
 
-use std::collections::BTreeMap;
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
@@ -140,10 +140,10 @@ impl Runner {
         let names: Vec<_> = tests.iter().map(|test| test.name.as_str()).collect();
         let mut job = Job::new(name, program, suite.dir.clone(), &names);
         for need in needs {
-            if !self.provided.contains_key(&need) {
-                self.provided.insert(need, provide(need)?);
-            }
-            job = job.env(&self.provided[&need]);
+            job = match self.provided.entry(need) {
+                Entry::Occupied(known) => job.env(known.get()),
+                Entry::Vacant(new) => job.env(new.insert(provide(need)?)),
+            };
         }
         Ok(job.args(&["--test-threads", threads]))
     }

@@ -103,6 +103,7 @@ fn three_lost_nodes_return_from_an_encrypted_bucket() -> Result<()> {
     cluster.nodes().iter().for_each(|node| write_env(node.dir(), &env));
     cluster.apply("n1", &document).or_else(|e| cluster.explain(e))?;
     ensure!(through(&cluster, "n1", "pgbench")?.args(["-i", "-q"]).status()?.success());
+    write(&cluster, "GRANT SELECT ON ALL TABLES IN SCHEMA public TO PUBLIC")?;
     let mut pgbench = through(&cluster, "n2", "pgbench")?;
     let mut pgbench = pgbench.args(["-n", "-c", "2", "-R", "100", "-T", "120"]).spawn()?;
     let workload = cluster.workload(Options { clients: 2, ..patient() }, &[]);

@@ -8,7 +8,7 @@ use clap::Args;
 
 use crate::setup::{machine, root, run, target};
 
-const TARGETS: [&str; 4] = ["frames", "sql", "login", "dynamodb"];
+const TARGETS: [&str; 5] = ["frames", "sql", "login", "dynamodb", "wal"];
 
 /// Compiler flags that make libFuzzer see code coverage and the operands of comparisons.
 const FLAGS: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
@@ -26,7 +26,7 @@ pub struct Fuzz {
     /// in the target directory.
     #[arg(long, value_name = "DIR")]
     corpus: Option<PathBuf>,
-    /// Targets: frames, sql, login, dynamodb. Default: all.
+    /// Targets: frames, sql, login, dynamodb, wal. Default: all.
     targets: Vec<String>,
 }
 

@@ -48,8 +48,8 @@ enum Command {
     Drivers(drivers::Drivers),
     /// Run PostgreSQL's regression tests through a gateway.
     Regress(regress::Regress),
-    /// Fuzz the readers of the wire protocol, the SQL classifier, the login and DynamoDB's
-    /// requests, for a minute each.
+    /// Fuzz the readers of the wire protocol, the SQL classifier, the login, DynamoDB's
+    /// requests and WAL records, for a minute each.
     Fuzz(fuzz::Fuzz),
     /// Test the web page in a browser, with a simulated cluster or, with --live, a real one.
     /// Installs Chromium and Node.js if they are missing.

@@ -17,7 +17,7 @@ pub fn head(store: &dyn Store) -> Result<Option<Head>, Error> {
 }
 
 /// Replaces `head.json`. A writer that is still catching up passes a `complete_until` of 0: the
-/// former head's then stays, and without a former head nothing is written.
+/// former head's then stays. Without a former head it promises nothing, and still shows life.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -25,7 +25,7 @@ pub fn write_head(store: &dyn Store, mut new: Head) -> Result<(), Error> {
     if new.complete_until == 0 {
         match head(store) {
             Ok(Some(former)) => new.complete_until = former.complete_until,
-            Ok(None) | Err(Error::Damaged { .. }) => return Ok(()),
+            Ok(None) | Err(Error::Damaged { .. }) => {}
             Err(error) => return Err(error),
         }
     }

@@ -6,6 +6,7 @@ pub mod login;
 pub mod memory;
 pub mod seeds;
 pub mod sql;
+pub mod wal;
 
 /// Takes the first byte off the input. Targets use such bytes as parameters, for instance for
 /// sizes.

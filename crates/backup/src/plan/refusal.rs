@@ -61,7 +61,8 @@ impl Planner<'_> {
     pub(super) fn unreached(&self, scanned: &Scanned, backup: &BackupRecord) -> String {
         let (target, last) = (self.target(), self.last_moment(scanned, backup));
         if scanned.failure.is_none() && scanned.end >= self.catalog.end() {
-            let known = match (self.catalog.complete, &self.request.goal) {
+            let complete = self.catalog.complete.filter(|all| all.until > Time(0));
+            let known = match (complete, &self.request.goal) {
                 (Some(all), Goal::Time(_)) => format!("has all commits only up to {}", all.until),
                 (None, Goal::Time(_)) => "may lack commits before that time".to_owned(),
                 (_, _) => format!("ends at {}", scanned.end),

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Result, bail};
-use quorate_core::Because;
 use quorate_core::document::Document;
 use quorate_core::state::Change;
+use quorate_core::{Because, NodeId};
 use quorate_postgres::{Admin, ServerOptions, discard_restore, replacement};
 use serde_json::json;
 
@@ -86,7 +86,8 @@ pub(super) async fn init(
     let (document, notes) = document::restore(&source.archive, &node, file.name, from).await?;
     let authority = new_authority()?;
     let cluster_id = authority.cluster_id().to_owned();
-    probe(global, &document, &cluster_id, file.name.to_string()).await?;
+    let new_archive = (&document, cluster_id.as_str(), file.name);
+    probe(global, new_archive, false).await?;
 
     let (restored, into) = (replacement::server(&node), replacement::directory(&node));
     discard_restore(&restored, &into).await.map_err(hinted)?;
@@ -99,6 +100,7 @@ pub(super) async fn init(
     let shown = source.restore(global, &destination).await?;
     let sealed = async {
         watch.after().await?;
+        probe(global, new_archive, true).await?;
         seal(&node, &shown, password.as_deref()).await
     };
     if let Err(error) = sealed.await {
@@ -130,13 +132,24 @@ fn check_new(dir: &Path, password: Option<&str>) -> Result<()> {
     Ok(())
 }
 
-/// Proves that the new cluster can write its archive, and makes its folder.
-async fn probe(global: &Global, document: &Document, folder: &str, node: String) -> Result<()> {
+/// Proves that the new cluster can write its archive. If the test file `stays`, it begins the
+/// cluster's folder: a node takes an empty one for a missing mount.
+async fn probe(
+    global: &Global,
+    (document, folder, node): (&Document, &str, NodeId),
+    stays: bool,
+) -> Result<()> {
     let Some(to) = &document.archive.to else { return Ok(()) };
     let store = quorate_backup::open(to, folder, &archive::access(global, None));
     let store = store.map_err(|error| archive::failed(error.into()))?;
-    let probed =
-        archive::apart(&store, move |s| Ok(quorate_backup::probe(&**s, &node, &[])?)).await;
+    let probed = archive::apart(&store, move |store| {
+        quorate_backup::probe(&**store, node.as_str(), &[])?;
+        if !stays {
+            quorate_backup::end_probe(&**store, node.as_str())?;
+        }
+        Ok(())
+    })
+    .await;
     probed.map_err(|error| {
         anyhow::anyhow!(
             "the new cluster cannot archive to {to}: {error:#} Or name another place with \

@@ -1,0 +1,86 @@
+//! The reader of WAL records, and the search for a moment.
+//!
+//! Random bytes never have the right checksum. So the input is also read as a list of records, each
+//! a resource manager, an operation, a transaction, a length and a body, which are then written as
+//! valid WAL.
+
+use std::ops::ControlFlow;
+
+use quorate_wal::sample::{SEGMENT, Sample};
+use quorate_wal::{Event, Goal, Reader, Search, Time};
+
+use crate::knob;
+
+/// Each record that ends a segment adds a megabyte.
+const SEGMENTS_MAX: u64 = 3;
+
+/// Checks the requirements for one input.
+pub fn check(mut data: &[u8]) {
+    let (mut wal, mut written) = (Sample::new(), Vec::new());
+    let (portion, choice) = (usize::from(knob(&mut data)) + 1, knob(&mut data));
+    wal.filler(8000 + portion);
+    let raw = [wal.bytes(), data].concat();
+    let mut reader = Reader::new(wal.begin(), SEGMENT);
+    let _ = raw
+        .chunks(portion)
+        .try_for_each(|part| reader.push(part, &mut |_| ControlFlow::Continue(())).map(drop));
+    while !data.is_empty() && wal.end().0 <= SEGMENTS_MAX * SEGMENT {
+        let (kind, xid) = ((knob(&mut data), knob(&mut data)), knob(&mut data));
+        let length = usize::from(knob(&mut data));
+        let (body, rest) = data.split_at(length.min(data.len()));
+        written.push(if kind.0 == 0 && kind.1 & 0xF0 == 0x40 {
+            wal.switch()
+        } else {
+            wal.raw(kind, xid.into(), body)
+        });
+        data = rest;
+    }
+    let records = wal.records();
+    assert!(records.iter().skip(1).map(|record| (record.at, record.end)).eq(written));
+    let goal = match choice % 4 {
+        0 => Goal::Time(Time(946_684_800_000_000 + i64::from(choice))),
+        1 => Goal::Transaction(u32::from(choice / 4)),
+        2 => Goal::Position(records[usize::from(choice) % records.len()].at),
+        _ => Goal::Point("p".to_owned()),
+    };
+    let mut search = Search::new(goal, records[0].end);
+    let _ = records.iter().try_for_each(|record| search.see(record.clone()));
+    if let Some(found) = search.finish(wal.end()).found
+        && let Some(stop) = found.stop
+    {
+        assert!(stop.end <= found.at, "replay would pass the moment");
+        assert!(records.iter().any(|record| (record.at, record.end) == (stop.record, stop.end)));
+    }
+    for record in &records {
+        if let Some(Event::CreateTablespace { relocation, .. }) = &record.event {
+            wal.patch(relocation);
+        }
+    }
+    assert_eq!(wal.records().len(), records.len(), "a relocation has broken the WAL");
+}
+
+/// A commit, a restore point, a tablespace, and the beginning of a `DROP DATABASE`.
+pub fn seeds() -> Vec<Vec<u8>> {
+    let page = [0, 0, 0, 0, 0x80, 6, 0, 0, 0, 0, 0, 0, 0xEE, 4, 0, 0, 0, 0, 0, 0];
+    let records: [(u8, u8, Vec<u8>); 6] = [
+        (1, 0x80, [&[255, 20][..], &[0; 8], &[2, 0, 0, 0, 1, 0, 0, 0, 9, 0, 0, 0]].concat()),
+        (0, 0x70, [&[255, 10][..], &[0; 8], b"p\0"].concat()),
+        (5, 0x00, [&[255, 7, 1, 64, 0, 0][..], b"/a\0"].concat()),
+        (10, 0x70, [&page[..], &[255, 2, 4, 0]].concat()),
+        (10, 0x10, [&page[..], &[255, 8, 7, 0, 0, 0, 4, 0, 0, 0]].concat()),
+        (1, 0x00, [&[255, 8, 200][..], &[0; 7]].concat()),
+    ];
+    let encode = |(manager, info, body): &(u8, u8, Vec<u8>)| {
+        [&[*manager, *info, 7, body.len() as u8][..], body].concat()
+    };
+    let all: Vec<u8> = records.iter().flat_map(encode).collect();
+    (28..32).map(|choice| [&[100, choice][..], &all].concat()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_seeds_meet_the_requirements() {
+        super::seeds().iter().for_each(|seed| super::check(seed));
+    }
+}

@@ -264,11 +264,11 @@ async fn outcome(
             Outcome::Done(b"ROLLBACK\0")
         }
         (true, Some(Ending::Commit)) => {
-            // Writes to foreign tables commit on their own servers, whatever happens here.
-            let elsewhere = block.wrote && client.account.functions().foreign_tables;
-            if server.part == Part::Replica || block.wrote_nothing() && !elsewhere {
+            if server.part == Part::Replica || block.wrote_nothing() {
                 return Outcome::Done(COMMITTED);
             }
+            // Writes to foreign tables commit on their own servers, whatever happens here.
+            let elsewhere = block.wrote && client.account.functions().foreign_tables;
             match committed(worker, client, server, block).await {
                 Outcome::Undone if elsewhere => Outcome::Unknown,
                 outcome => outcome,

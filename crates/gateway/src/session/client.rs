@@ -296,10 +296,11 @@ impl Block {
         }
     }
 
-    /// Whether it surely has no transaction ID, so that its loss loses nothing.
+    /// Whether its loss surely loses nothing. A writing statement may have had no transaction ID
+    /// here, and still have written to another server, as with Citus.
     pub(crate) fn wrote_nothing(&self) -> bool {
         let asked = self.asked_xid && self.xid_due == 0 && !self.unasked;
-        self.xid.is_none() && asked && !self.acts_at_end
+        self.xid.is_none() && asked && !self.acts_at_end && !self.wrote
     }
 }
 

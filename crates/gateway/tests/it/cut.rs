@@ -742,6 +742,10 @@ async fn a_commit_without_writes_is_reported_as_done(mode: Mode) -> Result<()> {
     door.raw().await?.ask("CREATE TABLE t(i int)").await?.ok();
     for extended in [false, true] {
         let mut raw = unanswered(&door, extended, "DELETE FROM t").await?;
+        // It got no transaction ID, but an extension may have written to another server.
+        assert_eq!(raw.answer().await?.code(), "08007");
+        door.writer(Term(door.cluster_term().0 + 1));
+        let mut raw = unanswered(&door, extended, "SELECT * FROM t").await?;
         let answer = raw.answer().await?.ok();
         assert_eq!((&answer.commands[0][..], answer.status), ("COMMIT", 'I'));
         assert!(door.cluster.fates.lock().unwrap().is_empty());

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_core::alert::{Alert, Condition, Key, Silence, Watch};
 use quorate_core::state::{State, WallMillis};
-use quorate_core::status::Vitals;
+use quorate_core::status::{RefusedCopy, Vitals, Wraparound};
 use serde::{Deserialize, Serialize};
 
 use crate::alerts::no_leader::{Led, look_for_leader};
@@ -160,11 +160,26 @@ impl Host {
         std::mem::replace(&mut known.missing_libraries, names) != known.missing_libraries
     }
 
+    /// Stores how few transaction IDs are left, `None` if there are enough.
+    pub(crate) fn set_wraparound(&self, found: Option<Wraparound>) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).wraparound = found;
+    }
+
     /// These facts for the next heartbeat, with the current time.
     pub(crate) fn now(&self, node: &Node) -> Vitals {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let breaches: BTreeSet<_> =
             node.parts.health.breaches().into_iter().map(|b| b.invariant).collect();
-        Vitals { wall: Some(wall_millis()), breaches, ..known }
+        let refused = node.parts.links.disks().refused().into_iter().map(|(node, copy)| {
+            RefusedCopy { node, at: copy.at.to_string(), accepted_at: copy.accepted_at.to_string() }
+        });
+        let failing = node.parts.database.as_ref().map(|d| d.admin.failing_statements());
+        Vitals {
+            wall: Some(wall_millis()),
+            breaches,
+            refused_copies: refused.collect(),
+            failing_statements: failing.unwrap_or_default(),
+            ..known
+        }
     }
 }

@@ -182,6 +182,12 @@ pub fn warnings(status: &ClusterStatus, fault: Option<&str>) -> Vec<String> {
     warnings.extend(waiting(status));
     for (name, member) in &status.nodes {
         let Some(word) = &member.status else { continue };
+        let failing = word.vitals.failing_statements.iter();
+        warnings.extend(failing.map(|failure| format!("PostgreSQL on {name} {failure}")));
+        if let Some(ids) = word.vitals.wraparound.as_ref().filter(|_| status.writer == Some(*name))
+        {
+            warnings.push(format!("{} (`quorate alerts runbook wraparound`)", ids.sentence()));
+        }
         if let Some(server) = &word.server
             && !server.pending_restart.is_empty()
         {
@@ -202,6 +208,7 @@ pub fn warnings(status: &ClusterStatus, fault: Option<&str>) -> Vec<String> {
             ));
         }
     }
+    warnings.extend(copied(status));
     warnings.extend(altered(status));
     warnings
         .extend(status.nodes.iter().filter_map(|(name, member)| lacks_libraries(*name, member)));
@@ -214,6 +221,15 @@ pub fn warnings(status: &ClusterStatus, fault: Option<&str>) -> Vec<String> {
         );
     }
     warnings
+}
+
+/// One warning for each node of which a copy was refused.
+fn copied(status: &ClusterStatus) -> impl Iterator<Item = String> {
+    let mut by_node = BTreeMap::new();
+    for word in status.nodes.values().filter_map(|member| member.status.as_ref()) {
+        by_node.extend(word.vitals.refused_copies.iter().map(|c| (c.node, c.sentence(word.node))));
+    }
+    by_node.into_values().map(|found| format!("{found} (`quorate alerts runbook node-copied`)"))
 }
 
 /// The warning about settings that `ALTER SYSTEM` has set on some nodes only.

@@ -32,6 +32,7 @@ mod marks;
 mod origin;
 mod settings;
 pub(crate) mod wake_postmaster;
+pub(crate) mod wraparound;
 use marks::{ASKS, FED, MUTE, REWOUND, SPOILT};
 pub use settings::Part;
 

@@ -15,6 +15,7 @@ pub mod cluster_status;
 pub mod coordinator;
 pub mod database;
 mod delayed_copy;
+pub mod disk_mark;
 pub mod durable_file;
 pub mod health;
 pub mod lag;

@@ -158,3 +158,9 @@ pub const RESTORE_ABORT_LOOK: Duration = Duration::from_millis(500);
 pub const REGION_LOOK: Duration = Duration::from_millis(500);
 /// Pause between two checks whether appliers must stop, as for a switchover.
 pub const REGION_STOP_POLL: Duration = Duration::from_millis(100);
+
+/// Time between two ticks of the disk's mark. A copy that lacks less may pass as the node.
+pub const DISK_TICK_EVERY: Duration = Duration::from_millis(500);
+
+/// Time between two checks of how many transaction IDs are left.
+pub const WRAPAROUND_EVERY: Duration = Duration::from_secs(5);

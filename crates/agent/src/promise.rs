@@ -76,7 +76,7 @@ impl PromiseFile {
 }
 
 /// FNV-1a, 64 bits: enough to notice a torn or damaged block.
-fn checksum(bytes: &[u8]) -> u64 {
+pub(crate) fn checksum(bytes: &[u8]) -> u64 {
     bytes
         .iter()
         .fold(0xcbf2_9ce4_8422_2325, |h, b| (h ^ u64::from(*b)).wrapping_mul(0x0000_0100_0000_01b3))

@@ -97,6 +97,7 @@ pub async fn run(node: Arc<Node>, mut orders: mpsc::Receiver<Order>) -> std::io:
     tokio::spawn(crate::validation::run(Arc::clone(&node)));
     tokio::spawn(crate::alerts::run(Arc::clone(&node)));
     tokio::spawn(crate::database::libraries::run(Arc::clone(&node)));
+    tokio::spawn(crate::database::wraparound::run(Arc::clone(&node)));
     tokio::spawn(crate::backup::run(Arc::clone(&node)));
     tokio::spawn(crate::regions::run(Arc::clone(&node)));
     if memory.promise == Promise::Lost {
@@ -265,8 +266,8 @@ fn identify(
         Some(theirs) if theirs != ours => {
             memory.data = Data::Refused(format!(
                 "the data directory holds data of another cluster (system identifier {ours}), not \
-                 the cluster's ({theirs}). Move the directory away and restart Quorate to copy the \
-                 writer's data directory"
+                 the cluster's ({theirs}). If another node is the writer, rename the directory, \
+                 keep it, and restart Quorate to copy the writer's data"
             ));
         }
         Some(_) => {}

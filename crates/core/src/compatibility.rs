@@ -122,9 +122,11 @@ pub const FEATURES: &[Feature] = &[
     },
     Feature {
         format: FOLDER_FORMAT,
-        name: "the alerts `archive-conflict` and `page-damaged`",
+        name: "the alerts `archive-conflict`, `page-damaged`, `node-copied` and `wraparound`",
         is_used: |change| {
-            rules(change).iter().any(|r| matches!(r, Rule::ArchiveConflict | Rule::PageDamaged))
+            let new =
+                [Rule::ArchiveConflict, Rule::PageDamaged, Rule::NodeCopied, Rule::Wraparound];
+            rules(change).iter().any(|rule| new.contains(rule))
         },
     },
 ];

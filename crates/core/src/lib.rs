@@ -13,6 +13,7 @@ pub mod commit_visibility;
 pub mod compatibility;
 pub mod contract;
 pub mod coordinator;
+pub mod disk;
 pub mod document;
 pub mod drill;
 pub mod gateway;

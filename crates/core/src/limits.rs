@@ -300,3 +300,16 @@ pub const REGION_PEERS_SHOWN: usize = 64;
 pub const REGION_TEXT_BYTES: usize = 240;
 /// The first budget of another region's slot. Quorate drops the slot beyond it.
 pub const REGION_SLOT_BYTES: u64 = 10 << 30;
+
+/// Earlier runs that a node's mark lists. The mark must fit into an ALPN name of 255 bytes.
+pub const DISK_RUNS_MAX: usize = 24;
+/// Silence of a node's process after which its disk may continue in another place. A living process
+/// ticks within this time.
+pub const DISK_MOVE_SILENCE: Duration = Duration::from_secs(2);
+/// Ticks by which heartbeats may overtake a handshake of the same process.
+pub const DISK_TICKS_LATE: u32 = 5;
+
+/// Transaction IDs or multixacts left below which an alert fires. A healthy server has 1.9 billion.
+pub const IDS_LEFT_WARNING: u64 = 1_000_000_000;
+/// The same for a critical alert. PostgreSQL's own failsafe begins at 544 million.
+pub const IDS_LEFT_CRITICAL: u64 = 500_000_000;

@@ -1,18 +1,21 @@
 //! The status that a node reports with each heartbeat.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::backup::{Archived, BackupFacts, Copying, Coverage, FolderStatus};
 use crate::because::Because;
 use crate::compatibility::FORMAT;
-use crate::invariant::Invariant;
 use crate::region::RegionSummary;
 use crate::report::Report;
 use crate::slots::{Carried, DiskStanding, SlotsWord};
-use crate::state::{NodeKind, WallMillis};
+use crate::state::NodeKind;
 use crate::{Lsn, Moment, NodeId, Term, TimelineId};
+
+mod vitals;
+
+pub use vitals::{RefusedCopy, Vitals, Wraparound};
 
 /// The state of a node, as in `quorate status`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash, Serialize, Deserialize)]
@@ -314,35 +317,6 @@ pub struct NodeStatus {
     /// Facts about its host.
     #[serde(default)]
     pub vitals: Vitals,
-}
-
-/// Facts about a node's host, and broken invariants that the node has seen.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Vitals {
-    /// Its wall clock at the time of the report.
-    pub wall: Option<WallMillis>,
-    /// Expiry of its certificate for other nodes.
-    pub certificate_until: Option<WallMillis>,
-    /// Expiry of the certificate that applications and browsers see.
-    #[serde(default)]
-    pub front_until: Option<WallMillis>,
-    /// Invariants that it has seen broken since its process began.
-    pub breaches: BTreeSet<Invariant>,
-    /// Processors that it may use.
-    pub processors: Option<u32>,
-    /// Memory of the host, in bytes.
-    pub memory: Option<u64>,
-    /// Number of receivers for alerts in its `quorate.toml`.
-    pub receivers: Option<u32>,
-    /// Whether its wall clock is synchronized, as its kernel reports. `None`: unknown.
-    #[serde(default)]
-    pub synchronized: Option<bool>,
-    /// Parameters that `ALTER SYSTEM` has set only on this server. `None`: unknown.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub altered: Option<Vec<String>>,
-    /// Shared libraries that functions in its databases need, and that its host lacks.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub missing_libraries: Vec<String>,
 }
 
 fn format_1() -> u32 {

@@ -119,6 +119,9 @@ pub enum Error {
         /// The reason that it sent.
         reason: String,
     },
+    /// One of the two processes may not speak for its node, because another one does (rule R18).
+    #[error("{0}")]
+    SecondProcess(String),
     /// The connection failed between connecting and being accepted.
     #[error("the handshake with {far} failed")]
     Handshake {
@@ -192,6 +195,7 @@ impl Error {
             | Error::Unreachable { .. }
             | Error::TimedOut { .. }
             | Error::Handshake { .. }
+            | Error::SecondProcess(_)
             | Error::Ended
             | Error::Stream(_)
             | Error::System(_) => Retry::Backoff,
@@ -222,6 +226,7 @@ impl Error {
                 "check that the address is a node's link port (6433 by default), not its gateway \
                  or web port"
             }
+            Error::SecondProcess(_) => "if this lasts, follow `quorate alerts runbook node-copied`",
             Error::Listen { .. } => "check listen.link in quorate.toml and free the link port",
             Error::NoIdentity(_) => "run `quorate join`, or `quorate init` for a new cluster",
             Error::DamagedIdentity { .. } => "restore the file, or rejoin the node",

@@ -1,14 +1,19 @@
-//! The first bytes that a server sends on every stream: a status, then a reason with its length.
+//! The first bytes that a server sends on every stream: a status, then a body with its length.
 //!
 //! In TLS 1.3, the handshake ends for the client before the server has checked the client's
 //! certificate. From the greeting, `dial` learns whether the server accepts it, and why not.
+//!
+//! Releases without marks ignore the body of an acceptance, and read any other status as a refusal.
 
+use quorate_core::disk::Mark;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use crate::limits;
+use crate::{Sighting, limits, mark_bytes};
 
 const ACCEPTED: u8 = 0;
 const REFUSED: u8 = 1;
+const WAIT: u8 = 2;
+const BEHIND: u8 = 3;
 const HEADER: usize = 3;
 
 /// The longest greeting, in bytes.
@@ -16,31 +21,55 @@ pub(crate) const BYTES_MAX: usize = HEADER + limits::REFUSAL_BYTES_MAX;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Greeting {
-    Accepted,
+    /// With the mark of the server's disk.
+    Accepted(Option<Mark>),
     Refused(String),
+    /// A refusal that ends within seconds, if the node's former process is gone.
+    Wait(String),
+    /// The server has seen a disk ahead of the caller's. Only callers with a mark get this.
+    Behind {
+        server: Mark,
+        seen: Sighting,
+    },
 }
 
 impl Greeting {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let (status, reason) = match self {
-            Greeting::Accepted => (ACCEPTED, ""),
-            Greeting::Refused(reason) => (REFUSED, reason.as_str()),
+        let text = |reason| cut(reason, limits::REFUSAL_BYTES_MAX).as_bytes();
+        let mut body = Vec::new();
+        let status = match self {
+            Greeting::Accepted(mark) => {
+                mark.iter().for_each(|mark| mark_bytes::write(mark, &mut body));
+                ACCEPTED
+            }
+            Greeting::Refused(reason) => {
+                body.extend(text(reason));
+                REFUSED
+            }
+            Greeting::Wait(reason) => {
+                body.extend(text(reason));
+                WAIT
+            }
+            Greeting::Behind { server, seen } => {
+                mark_bytes::write(server, &mut body);
+                mark_bytes::write(&seen.mark, &mut body);
+                body.extend(seen.at.to_string().bytes());
+                BEHIND
+            }
         };
-        let reason = cut(reason, limits::REFUSAL_BYTES_MAX);
-        let mut bytes = vec![status];
-        bytes.extend_from_slice(&(reason.len() as u16).to_be_bytes());
-        bytes.extend_from_slice(reason.as_bytes());
-        bytes
+        [&[status][..], &(body.len() as u16).to_be_bytes(), &body].concat()
     }
 
     /// The greeting at the start of `bytes` and its length, or nothing yet.
     pub(crate) fn decode(bytes: &[u8]) -> Option<(Greeting, usize)> {
         let (&[status, hi, lo], rest) = bytes.split_first_chunk::<HEADER>()?;
         let length = usize::from(u16::from_be_bytes([hi, lo])).min(limits::REFUSAL_BYTES_MAX);
-        let reason = rest.get(..length)?;
+        let mut body = rest.get(..length)?;
         let greeting = match status {
-            ACCEPTED => Greeting::Accepted,
-            _ => Greeting::Refused(printable(reason)),
+            ACCEPTED => Greeting::Accepted(mark_bytes::read(&mut body)),
+            WAIT => Greeting::Wait(printable(body)),
+            BEHIND => behind(body).unwrap_or_else(|| Greeting::Refused(printable(body))),
+            _ => Greeting::Refused(printable(body)),
         };
         Some((greeting, HEADER + length))
     }
@@ -66,6 +95,12 @@ impl Greeting {
     }
 }
 
+fn behind(mut body: &[u8]) -> Option<Greeting> {
+    let (server, mark) = (mark_bytes::read(&mut body)?, mark_bytes::read(&mut body)?);
+    let at = std::str::from_utf8(body).ok()?.parse().ok()?;
+    Some(Greeting::Behind { server, seen: Sighting { mark, at } })
+}
+
 /// The longest beginning of at most `max` bytes that does not split a character.
 pub(crate) fn cut(text: &str, max: usize) -> &str {
     let end = (0..=max.min(text.len())).rev().find(|&at| text.is_char_boundary(at));
@@ -84,7 +119,15 @@ mod tests {
 
     #[tokio::test]
     async fn greetings_read_back_and_leave_the_rest() {
-        for greeting in [Greeting::Accepted, Greeting::Refused("n3 is not welcome".into())] {
+        let mark = (1..100).fold(Mark::default(), |mark, id| mark.next_run(id, 1));
+        let seen = Sighting { mark: mark.brief(), at: [0xffff; 8].into() };
+        for greeting in [
+            Greeting::Accepted(None),
+            Greeting::Accepted(Some(mark.clone())),
+            Greeting::Refused("n3 is not welcome".into()),
+            Greeting::Wait("n3 still runs".into()),
+            Greeting::Behind { server: mark, seen },
+        ] {
             let mut bytes = greeting.encode();
             let length = bytes.len();
             for cut in 0..length {

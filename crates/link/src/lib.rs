@@ -5,8 +5,9 @@
 //! not. The users of a stream define what follows.
 //!
 //! Invariants: a stream of any kind but `Join` is passed on only with the node that its certificate
-//! names. A dialled stream reaches exactly the node that was asked for. Running heartbeats use
-//! neither the disk nor the async runtime.
+//! names. A dialled stream reaches exactly the node that was asked for. All open streams of one
+//! node come from one disk (rule R18). Running heartbeats use neither the disk nor the async
+//! runtime.
 //!
 //! ```text
 //! dial ──TCP──TLS 1.3, ALPN = kind──▶ Listener ──greeting──▶ Arrival::Node { peer, kind, stream }
@@ -18,6 +19,7 @@ pub mod frame;
 pub mod limits;
 
 mod authority;
+mod disks;
 mod error;
 mod greeting;
 mod handshakes;
@@ -25,6 +27,7 @@ mod heartbeat;
 mod identity;
 mod kind;
 mod links;
+mod mark_bytes;
 mod names;
 mod outage;
 mod server;
@@ -33,6 +36,7 @@ mod token;
 mod trust;
 
 pub use authority::Authority;
+pub use disks::{Disks, RefusedCopy, Sighting, Superseded};
 pub use error::{Distrust, Error, Far, Retry};
 pub use handshakes::Handshakes;
 pub use heartbeat::{Heartbeats, PeerLink, Pulse};

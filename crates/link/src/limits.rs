@@ -90,3 +90,7 @@ pub const BEAT_READS_MAX: usize = 16;
 /// Longest rehearsed outage. A longer request most likely has a wrong unit, and a forgotten outage
 /// must end soon.
 pub const OUTAGE_MAX: Duration = Duration::from_secs(120);
+
+/// How long a node reports a copy of a peer that it has refused. The copy stops, and somebody must
+/// still see the alert.
+pub const COPY_REMEMBERED: Duration = Duration::from_secs(3600);

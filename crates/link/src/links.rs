@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 
 use quorate_core::NodeId;
@@ -9,11 +10,12 @@ use rustls::AlertDescription;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use crate::disks::Pass;
 use crate::error::Far;
 use crate::greeting::Greeting;
 use crate::stream::tune;
 use crate::trust::{self, Call, Tls};
-use crate::{Error, Identity, Kind, LinkStream, Outage, limits};
+use crate::{Disks, Error, Identity, Kind, LinkStream, Outage, limits};
 
 /// Where every peer is: `host:port` by node.
 pub(crate) type Peers = Arc<BTreeMap<NodeId, String>>;
@@ -32,8 +34,18 @@ pub struct Links {
 struct Shared {
     tls: RwLock<Arc<Tls>>,
     peers: RwLock<Peers>,
+    /// Locked while `peers` changes.
+    addresses: Mutex<Addresses>,
     watchers: Mutex<Vec<Weak<dyn PeersChanged>>>,
     outage: Outage,
+    disks: Disks,
+}
+
+/// The addresses that the cluster has recorded, and those that an operator has corrected here.
+#[derive(Default)]
+struct Addresses {
+    recorded: BTreeMap<NodeId, String>,
+    redirected: BTreeMap<NodeId, String>,
 }
 
 impl Links {
@@ -43,8 +55,10 @@ impl Links {
             shared: Arc::new(Shared {
                 tls: RwLock::new(Arc::new(Tls::new(identity)?)),
                 peers: RwLock::default(),
+                addresses: Mutex::default(),
                 watchers: Mutex::default(),
                 outage: Outage::default(),
+                disks: Disks::default(),
             }),
         })
     }
@@ -71,7 +85,31 @@ impl Links {
     /// Sets the address of every peer (`host:port`). This node may be among them. Open streams
     /// stay.
     pub fn set_peers(&self, peers: BTreeMap<NodeId, String>) {
+        // A node that has just joined knows no members yet.
+        self.disks().retain(|node| peers.is_empty() || peers.contains_key(&node));
+        self.change_addresses(|Addresses { recorded, redirected }| {
+            redirected.retain(|node, _| peers.get(node) == recorded.get(node));
+            *recorded = peers;
+        });
+    }
+
+    /// Uses this address for a node, until [`Self::set_peers`] changes that node's address.
+    pub fn redirect(&self, node: NodeId, address: String) {
+        self.change_addresses(|addresses| drop(addresses.redirected.insert(node, address)));
+    }
+
+    /// The addresses from [`Self::redirect`] that still hold.
+    pub fn redirects(&self) -> BTreeMap<NodeId, String> {
+        self.shared.addresses.lock().unwrap_or_else(PoisonError::into_inner).redirected.clone()
+    }
+
+    fn change_addresses(&self, change: impl FnOnce(&mut Addresses)) {
+        let mut addresses = self.shared.addresses.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut addresses);
+        let mut peers = addresses.recorded.clone();
+        peers.extend(addresses.redirected.clone());
         *self.shared.peers.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(peers);
+        drop(addresses);
         // Copied, as a watcher may call this object again.
         let watchers = {
             let mut watchers = self.watchers();
@@ -86,13 +124,19 @@ impl Links {
     /// Opens a stream to a peer, which must prove that it is exactly this node of this cluster.
     pub async fn dial(&self, peer: NodeId, kind: Kind) -> Result<LinkStream, Error> {
         let address = self.peers().get(&peer).cloned().ok_or(Error::UnknownPeer(peer))?;
-        let call = self.tls().call(peer, kind)?;
-        Box::pin(connect(call, Far::new(Some(peer), &address), kind, self.outage())).await
+        let call = self.tls().call(peer, kind, self.disks().own().as_ref())?;
+        Box::pin(connect(call, Far::new(Some(peer), &address), kind, self.outage(), self.disks()))
+            .await
     }
 
     /// The switch that rehearses an outage of this node's links.
     pub fn outage(&self) -> &Outage {
         &self.shared.outage
+    }
+
+    /// The marks of this node's disk and of its peers' disks.
+    pub fn disks(&self) -> &Disks {
+        &self.shared.disks
     }
 
     pub(crate) fn tls(&self) -> Arc<Tls> {
@@ -122,7 +166,8 @@ impl std::fmt::Debug for Links {
 /// this fingerprint, and a certificate that the authority signed; its name is the stream's peer.
 pub async fn dial_join(address: &str, fingerprint: [u8; 32]) -> Result<LinkStream, Error> {
     let call = Call::join(fingerprint)?;
-    Box::pin(connect(call, Far::new(None, address), Kind::Join, &Outage::default())).await
+    let (outage, disks) = (Outage::default(), Disks::default());
+    Box::pin(connect(call, Far::new(None, address), Kind::Join, &outage, &disks)).await
 }
 
 async fn connect(
@@ -130,10 +175,11 @@ async fn connect(
     far: Box<Far>,
     kind: Kind,
     outage: &Outage,
+    disks: &Disks,
 ) -> Result<LinkStream, Error> {
     let opened = async {
         outage.passes(kind).await;
-        open(&call, &far, kind, outage).await
+        open(&call, &far, kind, outage, disks).await
     };
     match tokio::time::timeout(limits::DIAL_TIMEOUT, opened).await {
         Ok(result) => result,
@@ -141,27 +187,56 @@ async fn connect(
     }
 }
 
-async fn open(call: &Call, far: &Far, kind: Kind, outage: &Outage) -> Result<LinkStream, Error> {
+async fn open(
+    call: &Call,
+    far: &Far,
+    kind: Kind,
+    outage: &Outage,
+    disks: &Disks,
+) -> Result<LinkStream, Error> {
     let tcp = match TcpStream::connect(&far.address).await {
         Ok(tcp) => tcp,
         Err(source) => return Err(Error::Unreachable { far: Box::new(far.clone()), source }),
     };
     tune(&tcp).map_err(Error::System)?;
+    let at = tcp.peer_addr().map_err(|err| handshake_error(call, far, err))?.ip();
     let connector = TlsConnector::from(Arc::clone(&call.config));
     let mut tls = connector
         .connect(call.name.clone(), tcp)
         .await
         .map_err(|err| handshake_error(call, far, err))?;
-    match Greeting::read(&mut tls).await {
-        Ok(Greeting::Accepted) => {}
-        Ok(Greeting::Refused(reason)) => {
-            return Err(Error::Refused { far: Box::new(far.clone()), reason });
-        }
-        Err(source) => return Err(handshake_error(call, far, source)),
-    }
+    let greeting = Greeting::read(&mut tls).await.map_err(|err| handshake_error(call, far, err))?;
+    let pass = greeted(greeting, far, at, disks)?;
     let shown = tls.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     let peer = far.node.or_else(|| shown.and_then(trust::name).map(|(node, _)| node));
-    Ok(LinkStream::new(tls, peer, kind, outage.clone()))
+    Ok(LinkStream::new(tls, peer, kind, outage.clone(), pass))
+}
+
+/// Acts on the greeting of the server at `at`.
+pub(crate) fn greeted(
+    greeting: Greeting,
+    far: &Far,
+    at: IpAddr,
+    disks: &Disks,
+) -> Result<Pass, Error> {
+    let meet = |mark| match far.node {
+        Some(node) => disks.meet(node, mark, at).map_err(|no| format!("{far} {no}")),
+        None => Ok(Pass::default()),
+    };
+    match &greeting {
+        Greeting::Accepted(mark) => meet(mark.as_ref()).map_err(Error::SecondProcess),
+        Greeting::Refused(reason) => {
+            Err(Error::Refused { far: Box::new(far.clone()), reason: reason.clone() })
+        }
+        Greeting::Wait(reason) => Err(Error::SecondProcess(format!("{far} says: {reason}"))),
+        Greeting::Behind { server, seen } => {
+            // A server that is a copy itself proves nothing.
+            meet(Some(server)).map_err(Error::SecondProcess)?;
+            far.node.iter().for_each(|by| disks.weigh(*by, seen));
+            let text = format!("{far} has seen this node with later data at {}", seen.at);
+            Err(Error::SecondProcess(text))
+        }
+    }
 }
 
 /// Classifies a failed TLS handshake on the calling side.

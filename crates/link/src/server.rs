@@ -10,18 +10,19 @@ use std::sync::Arc;
 
 use quorate_core::NodeId;
 use rustls::AlertDescription;
+use rustls::server::Acceptor;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use crate::disks::{Objection, Pass};
 use crate::greeting::Greeting;
 use crate::handshakes::Handshakes;
 use crate::links::tls_error;
 use crate::stream::tune;
-use crate::trust::Tls;
-use crate::{Error, Kind, LinkStream, Links, Outage, limits};
+use crate::{Error, Kind, LinkStream, Links, limits, mark_bytes};
 
 /// A stream that a node of this cluster has opened to us.
 #[derive(Debug)]
@@ -48,11 +49,12 @@ pub struct Refusal {
 /// Which side rejected a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
-    /// This node rejected the caller's certificate, and sent it the reason.
+    /// This node rejected the caller's certificate or disk, and sent it the reason.
     Distrusted,
     /// The caller rejected this node's certificate.
     Distrusting,
-    /// There was no handshake: a port scan, another protocol, another version, a cut network.
+    /// There was no handshake: a port scan, another protocol, another version, a cut network. Or
+    /// the caller has moved, and must wait a moment.
     Noise,
 }
 
@@ -108,18 +110,17 @@ impl Listener {
                     continue;
                 }
             };
-            let (tls, handler) = (self.links.tls(), Arc::clone(&handler));
-            let outage = self.links.outage().clone();
+            let (links, handler) = (self.links.clone(), Arc::clone(&handler));
             handshakes.begin(async move {
-                handler(Box::pin(receive(&tls, &outage, tcp, from)).await);
+                handler(Box::pin(receive(&links, tcp, from)).await);
             });
         }
     }
 }
 
-async fn receive(tls: &Tls, outage: &Outage, tcp: TcpStream, from: SocketAddr) -> Arrival {
+async fn receive(links: &Links, tcp: TcpStream, from: SocketAddr) -> Arrival {
     let noise = |because: String| Refusal { from, cause: Cause::Noise, because };
-    let result = timeout(limits::HANDSHAKE_TIMEOUT, handshake(tls, outage, tcp, from)).await;
+    let result = timeout(limits::HANDSHAKE_TIMEOUT, handshake(links, tcp, from)).await;
     match result {
         Ok(Ok(arrival)) => arrival,
         Ok(Err(refusal)) => Arrival::Refused(refusal),
@@ -127,20 +128,19 @@ async fn receive(tls: &Tls, outage: &Outage, tcp: TcpStream, from: SocketAddr) -
     }
 }
 
-async fn handshake(
-    tls: &Tls,
-    outage: &Outage,
-    tcp: TcpStream,
-    from: SocketAddr,
-) -> Result<Arrival, Refusal> {
+async fn handshake(links: &Links, tcp: TcpStream, from: SocketAddr) -> Result<Arrival, Refusal> {
     let noise = |err: std::io::Error| Refusal {
         from,
         cause: Cause::Noise,
         because: format!("the handshake with {from} failed: {err}"),
     };
     tune(&tcp).map_err(noise)?;
-    let acceptor = TlsAcceptor::from(Arc::clone(&tls.server));
-    let mut stream = acceptor.accept(tcp).await.map_err(|err| unfinished(from, err))?;
+    let (tls, outage, disks) = (links.tls(), links.outage(), links.disks());
+    let hello = LazyConfigAcceptor::new(Acceptor::default(), tcp).await;
+    let hello = hello.map_err(|err| unfinished(from, err))?;
+    let shown = hello.client_hello().alpn().and_then(|mut all| all.find_map(mark_bytes::from_alpn));
+    let accepted = hello.into_stream(Arc::clone(&tls.server)).await;
+    let mut stream = accepted.map_err(|err| unfinished(from, err))?;
     let connection = stream.get_ref().1;
     // A caller without ALPN passes TLS, but is no node.
     let Some(kind) = connection.alpn_protocol().and_then(Kind::from_alpn) else {
@@ -153,22 +153,36 @@ async fn handshake(
         Kind::Join => Ok(None),
         _ => tls.judge(connection.peer_certificates()).map(Some),
     };
-    match judged {
-        Ok(peer) => {
-            greet(&mut stream, &Greeting::Accepted).await.map_err(noise)?;
-            let stream = LinkStream::new(stream, peer, kind, outage.clone());
-            Ok(match peer {
-                Some(peer) => Arrival::Node(Incoming { peer, kind, stream }),
-                None => Arrival::Joining(stream),
-            })
-        }
+    let (peer, pass) = match judged {
+        Ok(None) => (None, Pass::default()),
+        Ok(Some(peer)) => match disks.meet(peer, shown.as_ref(), from.ip()) {
+            Ok(pass) => (Some(peer), pass),
+            Err(objection) => {
+                let because = format!("{peer} at {} {objection}", from.ip().to_canonical());
+                let (greeting, cause) = match (objection, disks.own()) {
+                    (Objection::Behind(seen), Some(server)) => {
+                        (Greeting::Behind { server, seen }, Cause::Distrusted)
+                    }
+                    _ => (Greeting::Wait(because.clone()), Cause::Noise),
+                };
+                refuse(stream, &greeting).await;
+                return Err(Refusal { from, cause, because });
+            }
+        },
         Err(why) => {
             let who = claimed(&stream, from);
-            refuse(stream, format!("{who} {why}")).await;
+            refuse(stream, &Greeting::Refused(format!("{who} {why}"))).await;
             let because = format!("{who} asked for a {kind} stream but {why}");
-            Err(Refusal { from, cause: Cause::Distrusted, because })
+            return Err(Refusal { from, cause: Cause::Distrusted, because });
         }
-    }
+    };
+    let own = disks.own().filter(|_| peer.is_some());
+    greet(&mut stream, &Greeting::Accepted(own)).await.map_err(noise)?;
+    let stream = LinkStream::new(stream, peer, kind, outage.clone(), pass);
+    Ok(match peer {
+        Some(peer) => Arrival::Node(Incoming { peer, kind, stream }),
+        None => Arrival::Joining(stream),
+    })
 }
 
 async fn greet(stream: &mut TlsStream<TcpStream>, greeting: &Greeting) -> std::io::Result<()> {
@@ -178,8 +192,8 @@ async fn greet(stream: &mut TlsStream<TcpStream>, greeting: &Greeting) -> std::i
 
 /// Sends the reason and closes, then waits for the caller to close, too: a socket that is closed
 /// with unread bytes is reset, which could lose the reason.
-async fn refuse(mut stream: TlsStream<TcpStream>, reason: String) {
-    if greet(&mut stream, &Greeting::Refused(reason)).await.is_err() {
+async fn refuse(mut stream: TlsStream<TcpStream>, reason: &Greeting) {
+    if greet(&mut stream, reason).await.is_err() {
         return;
     }
     let _ = stream.shutdown().await;

@@ -13,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
+use crate::disks::Pass;
 use crate::{Kind, Outage, limits, trust};
 
 /// A byte stream inside mutual TLS. Dropping it ends it.
@@ -21,6 +22,7 @@ pub struct LinkStream {
     peer: Option<NodeId>,
     kind: Kind,
     outage: Outage,
+    pass: Pass,
 }
 
 impl LinkStream {
@@ -29,6 +31,7 @@ impl LinkStream {
         peer: Option<NodeId>,
         kind: Kind,
         outage: Outage,
+        pass: Pass,
     ) -> Self {
         let tls = Box::new(tls.into());
         if matches!(kind, Kind::Sql | Kind::Wal) {
@@ -38,7 +41,7 @@ impl LinkStream {
                 tracing::debug!(%error, "cannot exempt a stream from the timeout for slow readers");
             }
         }
-        Self { tls, peer, kind, outage }
+        Self { tls, peer, kind, outage, pass }
     }
 
     /// The node at the other end, by its certificate. `None` only for an incoming stream of a node
@@ -63,6 +66,10 @@ impl LinkStream {
         let tcp = self.tls.get_mut().0;
         *tcp = TcpStream::from_std(tcp.as_fd().try_clone_to_owned()?.into())?;
         Ok(self)
+    }
+
+    pub(crate) fn pass(&self) -> Pass {
+        self.pass.clone()
     }
 
     /// The connection without the runtime: its socket (non-blocking) and its TLS state.
@@ -105,6 +112,7 @@ impl AsyncRead for LinkStream {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         ready!(self.outage.poll_passes(self.kind, cx));
+        self.pass.check()?;
         Pin::new(&mut *self.tls).poll_read(cx, buf)
     }
 }

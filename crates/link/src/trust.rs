@@ -11,6 +11,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_core::NodeId;
+use quorate_core::disk::Mark;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
@@ -28,7 +29,7 @@ use x509_parser::extensions::GeneralName;
 
 use crate::error::Distrust;
 use crate::greeting::cut;
-use crate::{Error, Identity, Kind, authority, clock, limits, names};
+use crate::{Error, Identity, Kind, authority, clock, limits, mark_bytes, names};
 
 // Passed explicitly: a process-wide default would also affect other libraries.
 static PROVIDER: LazyLock<Arc<CryptoProvider>> =
@@ -66,7 +67,7 @@ impl Tls {
 
     /// Everything for a call of `node`. If its certificate is rejected, [`Call::distrust`] has the
     /// reason.
-    pub(crate) fn call(&self, node: NodeId, kind: Kind) -> Result<Call, Error> {
+    pub(crate) fn call(&self, node: NodeId, kind: Kind, own: Option<&Mark>) -> Result<Call, Error> {
         let name = server_name(node, &self.cluster_id).map_err(|e| Error::Certificate(e.into()))?;
         let verifier = Arc::new(NodeVerifier {
             webpki: verifier(&self.roots)?,
@@ -83,6 +84,7 @@ impl Tls {
                 &self.certified,
             ))));
         config.alpn_protocols = vec![kind.alpn().to_vec()];
+        config.alpn_protocols.extend(own.map(mark_bytes::to_alpn));
         config.resumption = Resumption::disabled();
         config.enable_sni = false; // The network need not see the names of nodes.
         Ok(Call { config: Arc::new(config), name, why: Why::Node(verifier) })

@@ -82,8 +82,8 @@ impl std::fmt::Debug for BootstrapOptions {
 /// Examines the content of the data directory.
 ///
 /// # Errors
-/// [`Error::Foreign`] for a database that Quorate did not create, [`Error::Directory`] for other
-/// files or another major version.
+/// [`Error::Foreign`] for a database that Quorate did not create, [`Error::OtherMajor`],
+/// [`Error::Directory`] for other files, [`Error::Io`].
 pub fn examine(options: &ServerOptions) -> Result<Directory, Error> {
     let dir = &options.data_dir;
     let foreign = |reason: String| Err(Error::Directory { path: dir.clone(), reason });
@@ -95,9 +95,12 @@ pub fn examine(options: &ServerOptions) -> Result<Directory, Error> {
         Ok(version) if version.trim() == options.install.major.to_string() => {
             Ok(Directory::Present)
         }
-        Ok(version) => foreign(format!("holds data of PostgreSQL {}", version.trim())),
+        Ok(version) => Err(Error::other_major(dir, &version, &options.install)),
+        Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
+            Err(Error::io("read", &dir.join("PG_VERSION"))(e))
+        }
         Err(_) if is_empty(dir)? => Ok(Directory::Empty),
-        Err(_) => foreign("is neither empty nor a PostgreSQL data directory".to_owned()),
+        Err(_) => foreign("has files, but no file PG_VERSION".to_owned()),
     }
 }
 
@@ -139,6 +142,7 @@ pub async fn bootstrap(
     let made = staging.open()?;
     conf::write_into(&made.join(""), options, settings)?;
     replace_signal(&made.join(""), options)?;
+    crate::wal_directory::place(options, &made.join(""))?;
     staging.install()?;
     tracing::info!(data_dir = %options.data_dir.display(), "data directory created");
     Ok(())

@@ -13,7 +13,7 @@ use crate::redo::SavedWal;
 use crate::sql::Remote;
 use crate::staging::Staging;
 use crate::tablespaces::{self, Place};
-use crate::{Error, ServerOptions, Settings, conf, controldata, timelines, tool};
+use crate::{Error, ServerOptions, Settings, conf, controldata, timelines, tool, wal_directory};
 
 /// The result of a clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,6 +63,9 @@ pub async fn clone_from(
     let made = staging.open()?;
     conf::write_into(&made.join(""), options, settings)?;
     replace_signal(&made.join(""), options)?;
+    let (node, lost) = (options.clone(), Error::io("move the WAL of", &options.data_dir));
+    let place = move || wal_directory::place(&node, &made.join(""));
+    tokio::task::spawn_blocking(place).await.map_err(|e| lost(e.into()))??;
     let old = staging.install()?;
     let replaced = old.is_some();
     // No later call would do this again, so it continues even if the caller is dropped.
@@ -82,6 +85,7 @@ async fn clean_up(
     tablespaces::hold(&options, &places).await;
     if let Some(old) = old {
         tablespaces::remove_of(&options, &old).await;
+        wal_directory::remove_of(&options, &old);
         remove_in_background(old).await?;
     }
     Ok(())

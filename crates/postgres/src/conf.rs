@@ -289,12 +289,22 @@ impl SynchronousCommit {
     }
 }
 
+/// By default, pg_cron connects to `localhost:5432`, where this server does not listen, and another
+/// one may. Background workers need no connection. A user's own value comes later in the file.
+fn needs_cron_workers(parameters: &BTreeMap<String, String>) -> bool {
+    let preloaded = parameters.get("shared_preload_libraries");
+    preloaded.is_some_and(|list| list.contains("pg_cron")) && !parameters.contains_key("cron.host")
+}
+
 fn render(options: &ServerOptions, settings: &Settings) -> Result<String, Error> {
     let constant = constant(options)?;
     let chosen = chosen(settings);
     let owned: Vec<&str> =
         constant.iter().chain(&chosen).map(|(name, _)| *name).chain(COMMAND_LINE_ONLY).collect();
     let mut text = String::from("# Written by Quorate; Quorate overwrites your changes.\n\n");
+    if needs_cron_workers(&settings.parameters) {
+        line(&mut text, "cron.use_background_workers", "on");
+    }
     for (name, value) in &settings.parameters {
         check_parameter(name, value, &owned)?;
         line(&mut text, name, value);
@@ -413,6 +423,20 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn pg_cron_runs_its_jobs_without_a_connection() {
+        let mut settings = Settings::default();
+        let has = |settings: &Settings| {
+            let text = render(&options(Path::new("/x")), settings).unwrap();
+            text.contains("cron.use_background_workers = 'on'")
+        };
+        assert!(!has(&settings));
+        settings.parameters.insert("shared_preload_libraries".into(), "a, pg_cron".into());
+        assert!(has(&settings));
+        settings.parameters.insert("cron.host".into(), "/run".into());
+        assert!(!has(&settings));
+    }
     use crate::Install;
 
     fn options(dir: &Path) -> ServerOptions {
@@ -422,6 +446,7 @@ mod tests {
             run_dir: dir.join("run"),
             relay_dir: dir.join("relay"),
             log_file: dir.join("log"),
+            wal_dir: None,
             run_as: None,
         }
     }

@@ -128,6 +128,7 @@ mod tests {
             run_dir: dir.path().join("run"),
             relay_dir: dir.path().join("relay"),
             log_file: dir.path().join("log"),
+            wal_dir: None,
             run_as: None,
         };
         assert!(room(&options).is_err(), "there is no data directory yet");

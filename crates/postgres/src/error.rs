@@ -63,6 +63,16 @@ pub enum Error {
         /// The problem, worded to follow the directory's path in the message.
         reason: String,
     },
+    /// A data directory needs another major version than that of the programs.
+    #[error("{} holds data of PostgreSQL {major}, but the programs have version {programs}", path.display())]
+    OtherMajor {
+        /// The directory.
+        path: PathBuf,
+        /// Its major version.
+        major: String,
+        /// The version of the programs.
+        programs: String,
+    },
     /// Another process uses a data directory.
     #[error("{} is in use by {by}", path.display())]
     Occupied {
@@ -215,6 +225,15 @@ pub enum Retry {
 }
 
 impl Error {
+    pub(crate) fn other_major(
+        dir: &std::path::Path,
+        major: &str,
+        install: &crate::Install,
+    ) -> Self {
+        let (major, programs) = (major.trim().to_owned(), install.version.clone());
+        Self::OtherMajor { path: dir.to_owned(), major, programs }
+    }
+
     /// When to try again.
     pub fn retry(&self) -> Retry {
         match self {
@@ -224,6 +243,7 @@ impl Error {
             | Self::RunAs { .. }
             | Self::SocketPath { .. }
             | Self::Directory { .. }
+            | Self::OtherMajor { .. }
             | Self::Occupied { .. }
             | Self::Foreign { .. }
             | Self::Place { .. }
@@ -267,17 +287,27 @@ impl Error {
                  postgres.user in quorate.toml to another user."
             }
             Self::SocketPath { .. } => "Choose a directory with a shorter path.",
-            Self::Directory { .. } => "Move the files away yourself, or use another directory.",
+            Self::Directory { .. } => {
+                "Check the path, and that its disk is mounted. Do not delete files there before \
+                 you know that another node has the data."
+            }
+            Self::OtherMajor { .. } => {
+                "The data is intact: leave it in place. Install that major version, name its \
+                 programs in postgres.bin of quorate.toml or remove that setting, and restart \
+                 Quorate."
+            }
             Self::Occupied { .. } => {
                 "Stop the process that uses the directory, or choose another directory."
             }
             Self::Foreign { .. } => {
-                "Move the directory away and restart Quorate, which then copies the writer's data \
-                 directory. Load the old data through a gateway, with pg_dump or a subscription."
+                "Check that the right disk is mounted. If another node is the writer, rename the \
+                 directory, keep it, and restart Quorate, which then copies the writer's data. Load \
+                 the old data through a gateway, with pg_dump or a subscription."
             }
             Self::Ahead { .. } => {
-                "Quorate checks again by itself. The data belongs to another cluster if this \
-                 message persists for minutes: move the directory away and restart Quorate."
+                "Quorate checks again by itself. If this lasts for minutes while another node is \
+                 the writer, the data is another cluster's: rename the directory, keep it, and \
+                 restart Quorate."
             }
             Self::Place { .. } => {
                 "Run the `install` command on this host; PostgreSQL then starts by itself."

@@ -138,6 +138,22 @@ pub(crate) fn private_dir(dir: &Path, owner: Option<&User>) -> Result<Opened, Er
     make().map_err(Error::io("make", dir))
 }
 
+/// Withdraws the rights with which PostgreSQL refuses to start. A volume manager may have added
+/// them, as Kubernetes does for `fsGroup`.
+pub(crate) fn make_private(dir: &Path) -> Result<(), Error> {
+    const REFUSED: u32 = 0o027;
+    // An operator's link stays as it is.
+    let Ok(opened) = open_dir(dir) else { return Ok(()) };
+    let change = || -> io::Result<()> {
+        if opened.metadata()?.permissions().mode() & REFUSED == 0 {
+            return Ok(());
+        }
+        tracing::info!("setting the mode of {} to 0700, as PostgreSQL requires", dir.display());
+        opened.set_permissions(fs::Permissions::from_mode(0o700))
+    };
+    change().map_err(Error::io("change the mode of", dir))
+}
+
 /// Removes a file if it exists. Returns whether it did.
 pub(crate) fn remove(path: &Path) -> Result<bool, Error> {
     match fs::remove_file(path) {

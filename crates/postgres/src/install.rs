@@ -27,14 +27,25 @@ impl Install {
     /// # Errors
     /// [`Error::NotInstalled`], [`Error::MissingTool`], [`Error::Unsupported`].
     pub fn find(explicit: Option<&Path>) -> Result<Self, Error> {
-        if let Some(dir) = explicit {
-            return Self::inspect(dir);
-        }
+        explicit.map_or_else(|| Self::best(candidates(), None), Self::inspect)
+    }
+
+    /// Like [`Self::find`], but prefers the major version of this data directory: a package update
+    /// may have installed a newer one beside it.
+    ///
+    /// # Errors
+    /// As [`Self::find`].
+    pub fn for_data(explicit: Option<&Path>, data_dir: &Path) -> Result<Self, Error> {
+        explicit.map_or_else(|| Self::best(candidates(), major_of(data_dir)), Self::inspect)
+    }
+
+    fn best(dirs: Vec<PathBuf>, wanted: Option<u32>) -> Result<Self, Error> {
+        let rank = |install: &Self| (Some(install.major) == wanted, install.major);
         let mut best: Option<Self> = None;
         let mut refused = None;
-        for dir in candidates() {
+        for dir in dirs {
             match Self::inspect(&dir) {
-                Ok(found) if best.as_ref().is_none_or(|b| b.major < found.major) => {
+                Ok(found) if best.as_ref().is_none_or(|best| rank(best) < rank(&found)) => {
                     best = Some(found);
                 }
                 Ok(_) => {}
@@ -76,6 +87,11 @@ impl Install {
         }
         Ok(Self { bin_dir, major, version })
     }
+}
+
+fn major_of(data_dir: &Path) -> Option<u32> {
+    let text = crate::files::read(&data_dir.join("PG_VERSION")).ok()?;
+    String::from_utf8_lossy(&text).trim().parse().ok()
 }
 
 /// Directories that contain `postgres`, without duplicates.
@@ -140,6 +156,18 @@ mod tests {
         let err = Install::find(Some(dir.path())).unwrap_err();
         assert!(err.to_string().contains("versions 15 to 18"), "{err}");
         assert!(Install::find(Some(Path::new("/nonexistent"))).is_err());
+    }
+
+    #[test]
+    fn a_data_directory_keeps_its_version_beside_a_newer_one() {
+        let [old, new, data] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        fake(old.path(), "15.9", &TOOLS);
+        fake(new.path(), "18.1", &TOOLS);
+        let dirs = || vec![old.path().to_owned(), new.path().to_owned()];
+        let major = || Install::best(dirs(), major_of(data.path())).unwrap().major;
+        assert_eq!(major(), 18);
+        std::fs::write(data.path().join("PG_VERSION"), "15\n").unwrap();
+        assert_eq!(major(), 15);
     }
 
     #[test]

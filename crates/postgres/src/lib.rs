@@ -28,6 +28,7 @@ mod directory_lock;
 mod disk_reserve;
 mod fetched_wal;
 mod hand_back;
+mod log_rotation;
 mod own_archiving;
 mod process;
 mod redo;
@@ -46,6 +47,7 @@ mod staging;
 mod tablespace_directory;
 mod tablespaces;
 mod tool;
+mod wal_directory;
 
 pub use bootstrap::{BootstrapOptions, Directory, bootstrap, examine};
 pub use checkpoint::checkpoint_end;
@@ -63,6 +65,7 @@ pub use error::{Error, Retry};
 pub use fetched_wal::copy_dir;
 pub use hand_back::release;
 pub use install::Install;
+pub use log_rotation::rotate_log;
 pub use options::{ServerOptions, User};
 pub use own_archiving::{archives_by_own_files, stop_own_archiving};
 pub use point_in_time::{RolledForward, Stage, roll_forward};
@@ -85,6 +88,7 @@ pub use timelines::{
     Position, begin as begin_timeline, history, keep as keep_log, reserve as reserve_timelines,
     sends,
 };
+pub use wal_directory::place_wal;
 
 /// The role that Quorate itself logs in as.
 pub const ROLE: &str = "quorate";

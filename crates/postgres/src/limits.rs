@@ -138,3 +138,21 @@ pub const FETCH_PAUSE: Duration = Duration::from_secs(1);
 pub const RESTORED_BUFFERS: &str = "128MB";
 /// Lines of `pg_amcheck` that a drill's record keeps. It is part of the replicated state.
 pub const AMCHECK_LINES_MAX: usize = 4;
+
+/// Directories of WAL on one WAL disk: one for each data directory, former ones included.
+pub const WAL_DIRS_MAX: u32 = 100;
+
+/// Rotated log files that are kept.
+pub const LOG_FILES_KEPT: u32 = 4;
+
+/// Time for which a statement must keep failing before the status shows its error.
+pub const FAILURE_LASTS: Duration = Duration::from_secs(1);
+
+/// Time after a statement's last failure for which the status shows the error.
+pub const FAILURE_SHOWN: Duration = Duration::from_secs(30);
+
+/// Failing statements in the status, which is part of every heartbeat.
+pub const FAILURES_MAX: usize = 4;
+
+/// Characters of each one's error.
+pub const FAILURE_CHARS_MAX: usize = 240;

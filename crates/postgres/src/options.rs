@@ -19,6 +19,8 @@ pub struct ServerOptions {
     pub relay_dir: PathBuf,
     /// PostgreSQL's log file.
     pub log_file: PathBuf,
+    /// The directory for WAL, if it is to be on a disk of its own.
+    pub wal_dir: Option<PathBuf>,
     /// The user that PostgreSQL runs as; `None` means this process's own.
     pub run_as: Option<User>,
 }
@@ -119,7 +121,8 @@ impl ServerOptions {
     /// # Errors
     /// [`Error::SocketPath`], [`Error::Directory`] for relative paths, [`Error::RunAs`].
     pub fn check(&self) -> Result<(), Error> {
-        for dir in [&self.data_dir, &self.run_dir, &self.relay_dir, &self.log_file] {
+        let paths = [&self.data_dir, &self.run_dir, &self.relay_dir, &self.log_file];
+        for dir in paths.into_iter().chain(&self.wal_dir) {
             if !dir.is_absolute() || dir.to_str().is_none_or(|p| p.contains(['\n', '\r'])) {
                 let reason = "must be an absolute UTF-8 path without line breaks".to_owned();
                 return Err(Error::Directory { path: dir.clone(), reason });
@@ -156,6 +159,7 @@ mod tests {
             run_dir: deep,
             relay_dir: "/tmp/r".into(),
             log_file: "/tmp/l".into(),
+            wal_dir: None,
             run_as: Some(User { uid: 1, gid: 1, name: "x".into() }),
         };
         let err = options.check().unwrap_err();

@@ -23,7 +23,7 @@ use rustix::fs::OFlags;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open};
 use tokio::sync::{oneshot, watch};
 
-use crate::files::{open_or_make, private_dir, remove, replace, sync_dir};
+use crate::files::{make_private, open_or_make, private_dir, remove, replace, sync_dir};
 use crate::limits::{
     FAST_STOP_MAX, IMMEDIATE_STOP_MAX, LEFTOVERS_MAX, LIFELINE_RETRY, LOG_TAIL_BYTES,
     MISSED_TAIL_BYTES, ORPHAN_POLL_MAX, ORPHAN_POLL_MIN, ORPHAN_WARN_EVERY,
@@ -466,13 +466,9 @@ fn prepare(options: &ServerOptions, how: Start) -> Result<(), Error> {
     let version = options.data_dir.join("PG_VERSION");
     let found = fs::read_to_string(&version).map_err(Error::io("read", &version))?;
     if found.trim() != options.install.major.to_string() {
-        let reason = format!(
-            "holds data of PostgreSQL {}, but the installed programs have version {}",
-            found.trim(),
-            options.install.version
-        );
-        return Err(Error::Directory { path: options.data_dir.clone(), reason });
+        return Err(Error::other_major(&options.data_dir, &found, &options.install));
     }
+    make_private(&options.data_dir)?;
     private_dir(&options.run_dir, owner)?;
     let (standby, recovery) =
         (options.data_dir.join("standby.signal"), options.data_dir.join("recovery.signal"));
@@ -534,6 +530,8 @@ fn tail(log: &Path, from: u64, bytes: u64) -> String {
     let read = || -> io::Result<Vec<u8>> {
         let mut file = File::open(log)?;
         let end = file.metadata()?.len();
+        // The file is shorter after a rotation.
+        let from = if from > end { 0 } else { from };
         file.seek(SeekFrom::Start(from.max(end.saturating_sub(bytes))))?;
         let mut found = Vec::new();
         file.take(bytes).read_to_end(&mut found)?;

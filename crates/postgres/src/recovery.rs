@@ -51,6 +51,7 @@ pub fn home(install: Install, run_as: Option<User>, into: &Path) -> ServerOption
         run_dir: into.join("run"),
         relay_dir: into.join("relay"),
         log_file: into.join("postgresql.log"),
+        wal_dir: None,
         run_as,
     }
 }

@@ -64,6 +64,7 @@ pub async fn seal(node: &ServerOptions) -> Result<TimelineId, Error> {
     replace(&restored.data_dir.join(SETTINGS), &settings, node.run_as.as_ref())?;
     remove(&restored.data_dir.join("backup_manifest"))?;
     replace_signal(&restored.data_dir, &restored)?;
+    crate::wal_directory::place(node, &restored.data_dir)?;
     let dir = directory(node);
     replace(&dir.join(SEALED), control.timeline.to_string().as_bytes(), None)?;
     sync_dir(&dir)?;

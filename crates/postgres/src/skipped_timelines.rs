@@ -117,6 +117,7 @@ mod tests {
             run_dir: "/x/run".into(),
             relay_dir: "/x/relay".into(),
             log_file: "/x/log".into(),
+            wal_dir: None,
             run_as: None,
         };
         assert_eq!(timelines::reserve(&options, TimelineId(7)).unwrap(), 4);

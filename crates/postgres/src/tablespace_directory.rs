@@ -169,6 +169,7 @@ mod tests {
             run_dir: "/x/run".into(),
             relay_dir: "/x/relay".into(),
             log_file: "/x/log".into(),
+            wal_dir: None,
             run_as,
         }
     }

@@ -264,6 +264,7 @@ mod tests {
             run_dir: home.join("run"),
             relay_dir: home.join("relay"),
             log_file: home.join("log"),
+            wal_dir: None,
             run_as: None,
         }
     }

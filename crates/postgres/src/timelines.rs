@@ -687,6 +687,7 @@ mod tests {
             run_dir: "/tmp/r".into(),
             relay_dir: "/tmp/r".into(),
             log_file: "/tmp/l".into(),
+            wal_dir: None,
             run_as: None,
         };
         for (name, age) in [("first", 2), ("second", 1), ("third", 0)] {

@@ -2,7 +2,7 @@
 //! document (`quorate config`).
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -112,7 +112,8 @@ impl Default for Listen {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct PostgresFile {
-    /// Directory of PostgreSQL's programs, such as `initdb`. Unset: the newest supported version.
+    /// Directory of PostgreSQL's programs, such as `initdb`. Unset: the version of the data
+    /// directory, or the newest supported one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bin: Option<PathBuf>,
     /// User that runs PostgreSQL if Quorate runs as root. Unset: `postgres`.
@@ -124,6 +125,12 @@ pub struct PostgresFile {
     /// File that Quorate writes to test the disk. Unset: a file in `pg_wal`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk_probe: Option<PathBuf>,
+    /// Directory on a disk of its own for the WAL. Unset: where `pg_wal` is now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wal_dir: Option<PathBuf>,
+    /// Megabytes at which Quorate rotates PostgreSQL's log file. Zero: never. Unset: 256.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_max_mb: Option<u32>,
 }
 
 /// A node's configuration and directory.
@@ -209,6 +216,16 @@ impl Config {
         self.dir.join("promise")
     }
 
+    /// The file with the mark of this node's disk.
+    pub fn disk_file(&self) -> PathBuf {
+        self.dir.join("disk")
+    }
+
+    /// The file that exists once a peer has refused this directory as an outdated copy.
+    pub fn superseded_file(&self) -> PathBuf {
+        self.dir.join("superseded")
+    }
+
     /// The file that exists while this node's alert `no-majority` fires.
     pub fn no_majority_file(&self) -> PathBuf {
         self.dir.join("no-majority")
@@ -241,6 +258,15 @@ pub fn host_and_port(host: &str, port: u16) -> String {
         true => format!("[{host}]:{port}"),
         false => format!("{host}:{port}"),
     }
+}
+
+/// Whether other hosts can reach this name or address only by IPv6.
+pub fn is_ipv6_only(host: &str) -> bool {
+    let found = host_and_port(host, 0).to_socket_addrs().into_iter().flatten();
+    let (v4, v6): (Vec<_>, Vec<_>) = found.map(|at| at.ip()).partition(IpAddr::is_ipv4);
+    // Debian maps a host's own name to 127.0.1.1, beside its real addresses.
+    let is_public = |all: &[IpAddr]| all.iter().any(|ip| !ip.is_loopback());
+    v4.is_empty() && !v6.is_empty() || !is_public(&v4) && is_public(&v6)
 }
 
 /// Creates a directory and its missing parents with mode 711: PostgreSQL's user must pass through

@@ -20,6 +20,7 @@ mod link_port;
 mod metrics;
 mod notify;
 mod page;
+mod postgres_log;
 mod reachable;
 mod review;
 mod runbooks;
@@ -130,8 +131,8 @@ async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Plan(args) => cli::plan::plan(global, &args).await,
         Command::Tables { command } => cli::tables::tables(global, command).await,
         Command::Ca => cli::run::print_ca(global),
-        Command::Address { node, host, link_port } => {
-            cli::operate::address(global, node, &host, link_port).await
+        Command::Address { node, host, more, link_port } => {
+            cli::address::address(global, (node, host), &more, link_port).await
         }
         Command::Token { minutes } => cli::operate::token(global, minutes).await,
     }

@@ -23,6 +23,7 @@ const PAGES: &[(&str, &str)] = pages! {
     "failover-happened"
     "lag-over-contract"
     "no-majority"
+    "node-copied"
     "node-down"
     "page-damaged"
     "region-attention"
@@ -37,6 +38,7 @@ const PAGES: &[(&str, &str)] = pages! {
     "two-writers"
     "validation-failed"
     "version-skew"
+    "wraparound"
     "writer-down"
     "writes-stopped"
 };

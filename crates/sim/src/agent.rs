@@ -263,6 +263,7 @@ impl World {
             AgentEvent::Cycle => self.cycle_event(node),
             AgentEvent::Coordinate => self.coordinate(node),
             AgentEvent::Beat => {
+                self.tick_disk(node);
                 self.beat(node);
                 self.agent_event(node, HEARTBEAT_EVERY, AgentEvent::Beat);
             }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_core::disk::{Mark, Register};
 use quorate_core::state::NodeKind;
 use quorate_core::{Moment, NodeId, Term};
 
@@ -61,6 +62,8 @@ impl Clock {
 #[derive(Debug, Default)]
 pub(crate) struct Disk {
     pub(crate) promise: Option<Term>,
+    pub(crate) mark: Mark,
+    pub(crate) register: Register,
     pub(crate) raft: Stored,
     pub(crate) data: Data,
     pub(crate) stalled: Option<At>,

@@ -11,6 +11,7 @@
 mod agent;
 mod check;
 mod client;
+mod disks;
 mod event;
 mod fate;
 mod faults;

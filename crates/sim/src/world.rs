@@ -307,7 +307,9 @@ impl World {
             }
             return;
         }
-        self.agent_hears(from, to, message);
+        if self.accepts(from, to) {
+            self.agent_hears(from, to, message);
+        }
     }
 
     /// Delivers the events that waited for a frozen host or process.
@@ -334,6 +336,7 @@ impl World {
         let raft = Raft::new(node, voters, host.disk.raft.clone());
         host.agent =
             Some(Agent::new(host.lives, host.name, host.disk.promise, raft, self.applied, now));
+        self.begin_run(node);
         self.trace.say(self.now, node, "the process starts");
         self.set_election_timer(node);
         self.agent_event(node, Duration::ZERO, AgentEvent::Cycle);

@@ -317,6 +317,14 @@ fn vitals(node: NodeId, status: &NodeStatus, at: WallMillis, found: &mut Found) 
         let subject = format!("{node}/{}", invariant.as_str());
         found.add(Rule::TwoWriters, subject, Severity::Critical, sentence);
     }
+    if let Some(ids) = &vitals.wraparound {
+        let is_critical = ids.left < crate::limits::IDS_LEFT_CRITICAL;
+        let severity = if is_critical { Severity::Critical } else { Severity::Warning };
+        found.of_cluster(Rule::Wraparound, severity, ids.sentence());
+    }
+    for copy in &vitals.refused_copies {
+        found.add(Rule::NodeCopied, copy.node, Severity::Warning, copy.sentence(node));
+    }
     certificates(node, vitals, at, found);
     let disk = status.disk.as_ref().map(|standing| standing.disk);
     if let Some(space) = disk.filter(|disk| disk.total > 0) {

@@ -62,6 +62,10 @@ pub enum Rule {
     BackupMissing,
     /// A backup has found a data page with a wrong checksum on a node.
     PageDamaged,
+    /// A second disk with a node's identity was refused.
+    NodeCopied,
+    /// The writer will soon run out of transaction IDs.
+    Wraparound,
     /// The last restore drill failed.
     RestoreFailed,
     /// This region lacks too much of another region's changes.
@@ -137,6 +141,8 @@ pub const RULES: &[AlertRule] = &[
     rule(Rule::ArchiveConflict, Severity::Critical, 0, 30, "two clusters use one archive folder"),
     rule(Rule::BackupMissing, Severity::Critical, 60, 0, "the archive lacks a backup"),
     rule(Rule::PageDamaged, Severity::Critical, 0, 0, "a node has a damaged data page"),
+    rule(Rule::NodeCopied, Severity::Warning, 0, 5, "a copy of a node was refused"),
+    rule(Rule::Wraparound, Severity::Warning, 0, 5, "transaction IDs are running out"),
     rule(Rule::RestoreFailed, Severity::Critical, 0, 0, "the last restore drill failed"),
     rule(Rule::RegionLag, Severity::Warning, 10, 5, "replication lag from another region"),
     rule(Rule::RegionClock, Severity::Warning, 10, 10, "the clocks of two regions differ"),
@@ -172,6 +178,8 @@ impl Rule {
             Self::ArchiveConflict => "archive-conflict",
             Self::BackupMissing => "backup-missing",
             Self::PageDamaged => "page-damaged",
+            Self::NodeCopied => "node-copied",
+            Self::Wraparound => "wraparound",
             Self::RestoreFailed => "restore-failed",
             Self::RegionLag => "region-lag",
             Self::RegionClock => "region-clock",

@@ -24,14 +24,16 @@ const FORMAT_1: &str = include_str!("format/1.json");
 ///   it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
-const NEWER: [(&str, &str); 46] = [
+const NEWER: [(&str, &str); 48] = [
     ("alert::Rule", "archive-conflict"),
     ("alert::Rule", "backup-missing"),
+    ("alert::Rule", "node-copied"),
     ("alert::Rule", "page-damaged"),
     ("alert::Rule", "region-attention"),
     ("alert::Rule", "region-clock"),
     ("alert::Rule", "region-lag"),
     ("alert::Rule", "restore-failed"),
+    ("alert::Rule", "wraparound"),
     ("authority::Authority", "replacement"),
     ("backup::ArchiveSpec", "encrypt_to"),
     ("backup::ArchiveSpec", "every_ms"),

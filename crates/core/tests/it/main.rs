@@ -4,6 +4,7 @@
 
 mod authority;
 mod coordinator;
+mod disk;
 mod fixture;
 mod format;
 mod lease;

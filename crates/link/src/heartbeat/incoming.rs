@@ -8,11 +8,12 @@ use quorate_core::NodeId;
 use super::Pulse;
 use super::channel::Channel;
 use super::wake::Wake;
-use crate::{Kind, Outage, clock, limits};
+use crate::disks::Pass;
+use crate::{Kind, Links, clock, limits};
 
 pub(super) fn run(
     mut channel: Channel,
-    from: (NodeId, &Outage),
+    from: (NodeId, &Pass, &Links),
     pulse: &dyn Pulse,
     wake: &Wake,
     interval: Duration,
@@ -24,7 +25,7 @@ pub(super) fn run(
 
 fn converse(
     channel: &mut Channel,
-    (from, outage): (NodeId, &Outage),
+    (from, pass, links): (NodeId, &Pass, &Links),
     pulse: &dyn Pulse,
     wake: &Wake,
     interval: Duration,
@@ -38,9 +39,11 @@ fn converse(
             && let Some((sequence, beat)) = channel.take_message()?
         {
             heard = clock::now();
-            if outage.holds(Kind::Heartbeat) {
+            if links.outage().holds(Kind::Heartbeat) {
                 continue;
             }
+            pass.check()?;
+            links.disks().tick(from, pass, (sequence >> u32::BITS) as u32);
             let answer = pulse.heard(from, &beat);
             channel.send(sequence, &answer)?;
         }

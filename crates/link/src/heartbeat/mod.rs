@@ -9,6 +9,8 @@
 //! one thread per peer, calling:  beat ─▶ [len u32][seq u64][bytes] ─▶ heard
 //!                            answered ◀─ [len u32][seq u64][bytes] ◀─ its answer   one thread per caller
 //! ```
+//!
+//! The upper half of `seq` is the newest tick of the caller's disk (rule R18).
 
 mod channel;
 mod incoming;
@@ -112,6 +114,7 @@ impl Heartbeats {
     /// an earlier one of the same peer.
     pub fn adopt(&self, incoming: Incoming) -> Result<(), Error> {
         let from = incoming.peer;
+        let pass = incoming.stream.pass();
         let (socket, tls) = incoming.stream.into_parts().map_err(Error::System)?;
         let channel = Channel::new(socket, tls);
         let wake = Arc::new(Wake::new().map_err(Error::System)?);
@@ -121,9 +124,9 @@ impl Heartbeats {
             return Ok(());
         }
         let ear = Arc::clone(&wake);
-        let outage = self.inner.links.outage().clone();
+        let links = self.inner.links.clone();
         let thread = spawn(format!("hb<{from}"), move || {
-            incoming::run(channel, (from, &outage), &*pulse, &ear, interval);
+            incoming::run(channel, (from, &pass, &links), &*pulse, &ear, interval);
         })?;
         let running = Running { address: String::new(), wake, thread };
         let old = threads.incoming.insert(from, running);

@@ -18,9 +18,9 @@ use super::channel::Channel;
 use super::lookup::Lookup;
 use super::wake::Wake;
 use super::{PeerLink, Pulse, Status};
+use crate::disks::Pass;
 use crate::error::Far;
-use crate::greeting::Greeting;
-use crate::links::handshake_error;
+use crate::links::{greeted, handshake_error};
 use crate::stream::tune;
 use crate::{Error, Kind, Links, clock, limits};
 
@@ -49,7 +49,7 @@ enum Failure {
 #[derive(Default)]
 struct InFlight {
     beats: VecDeque<(u64, Moment)>,
-    last: u64,
+    count: u32,
 }
 
 impl Outgoing {
@@ -58,10 +58,10 @@ impl Outgoing {
         for attempt in 0usize.. {
             let started = clock::now();
             let pause = match self.open(attempt) {
-                Ok(mut channel) => {
+                Ok((mut channel, pass)) => {
                     self.note(PeerLink { connected: true, trouble: None });
                     in_flight.beats.clear();
-                    let ended = self.converse(&mut channel, &mut in_flight);
+                    let ended = self.converse(&mut channel, &pass, &mut in_flight);
                     let trouble = ended.err().map(|e| format!("the connection broke: {e}"));
                     channel.close();
                     self.note(PeerLink { connected: false, trouble });
@@ -111,13 +111,19 @@ impl Outgoing {
     }
 
     /// Sends heartbeats and reads answers until the connection breaks, ends or stays silent.
-    fn converse(&self, channel: &mut Channel, in_flight: &mut InFlight) -> io::Result<()> {
+    fn converse(
+        &self,
+        channel: &mut Channel,
+        pass: &Pass,
+        in_flight: &mut InFlight,
+    ) -> io::Result<()> {
         // With a long interval, silence is what lasts longer than a few beats.
         let silence = limits::BEAT_SILENCE.max(self.interval * 3);
         let mut heard = clock::now();
         let mut next_beat = heard;
         while !self.wake.stopped() {
             while let Some((sequence, answer)) = channel.take_message()? {
+                pass.check()?;
                 heard = clock::now();
                 let out = self.links.outage().holds(Kind::Heartbeat);
                 if let Some(sent_at) = in_flight.answered(sequence).filter(|_| !out) {
@@ -136,7 +142,7 @@ impl Outgoing {
                 // While the last heartbeat has not left, another one would not help.
                 if !channel.backlogged() && !self.links.outage().holds(Kind::Heartbeat) {
                     let beat = self.pulse.beat(self.peer);
-                    channel.send(in_flight.sent(now), &beat)?;
+                    channel.send(in_flight.sent(now, self.links.disks().own_tick()), &beat)?;
                 }
                 next_beat = now + self.interval;
             }
@@ -146,7 +152,7 @@ impl Outgoing {
     }
 
     /// A connection past its greeting, on any of the peer's addresses, within the limit.
-    fn open(&self, attempt: usize) -> Result<Channel, Failure> {
+    fn open(&self, attempt: usize) -> Result<(Channel, Pass), Failure> {
         let deadline = clock::now() + limits::BEAT_CONNECT_TIMEOUT;
         let mut addresses = self.lookup.addresses(&self.address);
         if addresses.is_empty() {
@@ -159,7 +165,7 @@ impl Outgoing {
         let mut failure = None;
         for address in addresses {
             match self.open_at(address, deadline) {
-                Ok(channel) => return Ok(channel),
+                Ok(opened) => return Ok(opened),
                 // Refused counts only when every address refuses.
                 Err(Failure::Refused(_)) if failure.is_some() => {}
                 Err(other) => failure = Some(other),
@@ -168,20 +174,21 @@ impl Outgoing {
         Err(failure.unwrap_or(Failure::Lost(Error::UnknownPeer(self.peer))))
     }
 
-    fn open_at(&self, address: SocketAddr, deadline: Moment) -> Result<Channel, Failure> {
+    fn open_at(&self, address: SocketAddr, deadline: Moment) -> Result<(Channel, Pass), Failure> {
         let socket = self.connect(address, deadline)?;
-        let call = self.links.tls().call(self.peer, Kind::Heartbeat).map_err(Failure::Lost)?;
+        let (tls, disks) = (self.links.tls(), self.links.disks());
+        let call = tls.call(self.peer, Kind::Heartbeat, disks.own().as_ref());
+        let call = call.map_err(Failure::Lost)?;
         let tls = ClientConnection::new(Arc::clone(&call.config), call.name.clone())
             .map_err(|e| Failure::Lost(Error::Certificate(e.to_string())))?;
         let mut channel = Channel::new(socket, tls.into());
         loop {
             let turned = channel.turn(&self.wake, deadline, false);
             let greeting = if channel.is_handshaking() { None } else { channel.take_greeting() };
-            match greeting {
-                Some(Greeting::Accepted) => return Ok(channel),
-                Some(Greeting::Refused(reason)) => {
-                    return Err(Failure::Distrust(Error::Refused { far: self.far(), reason }));
-                }
+            match greeting.map(|greeting| greeted(greeting, &self.far(), address.ip(), disks)) {
+                Some(Ok(pass)) => return Ok((channel, pass)),
+                Some(Err(err @ Error::Refused { .. })) => return Err(Failure::Distrust(err)),
+                Some(Err(err)) => return Err(Failure::Lost(err)),
                 None => {}
             }
             let hung_up = turned.is_ok() && channel.ended();
@@ -275,13 +282,14 @@ impl Outgoing {
 }
 
 impl InFlight {
-    fn sent(&mut self, at: Moment) -> u64 {
-        self.last += 1;
+    fn sent(&mut self, at: Moment, tick: u32) -> u64 {
+        self.count = self.count.wrapping_add(1);
+        let sequence = u64::from(tick) << u32::BITS | u64::from(self.count);
         if self.beats.len() == limits::BEATS_IN_FLIGHT_MAX {
             self.beats.pop_front();
         }
-        self.beats.push_back((self.last, at));
-        self.last
+        self.beats.push_back((sequence, at));
+        sequence
     }
 
     /// When the beat was sent, if its answer is still awaited.

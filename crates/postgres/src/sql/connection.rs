@@ -16,6 +16,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::{AsyncMessage, Client, Config, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
 use super::access::{DATABASE, HAS_RIGHTS, TEMPLATE};
+use super::failures::Failures;
 use crate::limits::{CONNECT_TIMEOUT, FALLBACK_MAX, PROBE_TIMEOUT};
 use crate::{Error, PORT, ROLE, SUPERUSER, ServerOptions};
 
@@ -48,6 +49,7 @@ pub(super) struct Pool {
     rights: Rights,
     superuser: Superuser,
     idle: Mutex<Option<Connection>>,
+    failures: Failures,
     /// Connections run on the runtime that created the pool. On a caller's thread that is busy with
     /// clients, they would answer late for all callers.
     runtime: Option<Handle>,
@@ -130,8 +132,14 @@ impl Pool {
             rights: Rights::Quorate,
             superuser: superuser.clone(),
             idle: Mutex::new(None),
+            failures: Failures::default(),
             runtime: Handle::try_current().ok(),
         }
+    }
+
+    /// Notes the errors of its statements there.
+    pub(super) fn noting(self, failures: &Failures) -> Self {
+        Self { failures: failures.clone(), ..self }
     }
 
     /// For statements that role `quorate` may not run.
@@ -204,6 +212,8 @@ impl Pool {
     ) -> Result<Answer, Error> {
         // If the caller is cancelled here, the connection is dropped with its unread answer.
         let result = connection.client.simple_query(sql).await;
+        let rejected = result.as_ref().err().and_then(|error| error.as_db_error());
+        self.failures.note(action, rejected.map(|error| error.message()), Instant::now());
         let local_only = connection.local_only.swap(false, Ordering::AcqRel);
         let messages = match result {
             Ok(messages) => messages,

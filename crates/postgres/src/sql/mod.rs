@@ -12,6 +12,7 @@ mod connection;
 mod consumers;
 mod delayed_replay;
 mod drill;
+mod failures;
 mod freeze;
 mod libraries;
 mod probe;
@@ -19,6 +20,7 @@ mod promote;
 mod slot_sync;
 mod slots;
 mod validation_query;
+mod wraparound;
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -26,6 +28,7 @@ use std::time::{Duration, Instant};
 use quorate_core::{Lsn, NodeId, Term, TimelineId};
 use tokio::sync::{Semaphore, watch};
 use tokio_postgres::SimpleQueryRow;
+use tokio_postgres::error::SqlState;
 
 pub(crate) use connection::Remote;
 pub use connection::checkpoint_behind;
@@ -42,6 +45,7 @@ pub use slots::{Setting, Slot};
 use crate::limits::{LOGIN_QUESTIONS_MAX, READY_POLL};
 use crate::{Error, ServerOptions, Status};
 use connection::{Pool, Superuser};
+use failures::Failures;
 
 /// Quorate's connections to the local server. They cost little while the server is down, and
 /// reconnect by themselves.
@@ -61,6 +65,7 @@ pub struct Admin {
     logins: Pool,
     login_permits: Semaphore,
     superuser: Superuser,
+    failures: Failures,
 }
 
 /// The result of writing a marker.
@@ -101,17 +106,24 @@ pub enum Cancelled {
 impl Admin {
     /// Creates the connections' settings. Connects only when needed.
     pub fn new(options: Arc<ServerOptions>) -> Self {
-        let superuser = Superuser::default();
+        let (superuser, failures) = (Superuser::default(), Failures::default());
+        let pool = |bounded| Pool::new(&options, &superuser, bounded).noting(&failures);
         Self {
             identity: Mutex::default(),
-            questions: Pool::new(&options, &superuser, true),
-            marker: Pool::new(&options, &superuser, false),
-            slow: Pool::new(&options, &superuser, false),
-            logins: Pool::new(&options, &superuser, true),
+            questions: pool(true),
+            marker: pool(false),
+            slow: pool(false),
+            logins: pool(true),
             superuser,
+            failures,
             login_permits: Semaphore::new(LOGIN_QUESTIONS_MAX),
             options,
         }
+    }
+
+    /// One sentence for each of Quorate's statements that PostgreSQL keeps rejecting.
+    pub fn failing_statements(&self) -> Vec<String> {
+        self.failures.lasting(Instant::now())
     }
 
     /// A superuser's login to one database, with the settings of Quorate's sessions.
@@ -183,7 +195,15 @@ impl Admin {
              timeline = excluded.timeline, node = excluded.node, at = excluded.at \
              WHERE t.term <= excluded.term RETURNING t.term; COMMIT"
         );
-        let answer = self.marker.ask("write the term's first commit", &sql).await?;
+        let answer = match self.marker.ask("write the term's first commit", &sql).await {
+            // No transaction ID is left. An operator must be able to log in and repair that.
+            Err(Error::Sql { source, .. })
+                if source.code() == Some(&SqlState::PROGRAM_LIMIT_EXCEEDED) =>
+            {
+                return self.write_bare_marker(term).await;
+            }
+            answer => answer?,
+        };
         Ok(match (answer.rows.is_empty(), answer.local_only) {
             (true, _) => Marker::Outdated,
             (false, true) => Marker::LocalOnly,

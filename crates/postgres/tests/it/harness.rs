@@ -55,6 +55,7 @@ pub(crate) fn options(root: &Path, name: &str) -> ServerOptions {
         run_dir: home.join("run"),
         relay_dir: home.join("relay"),
         log_file: home.join("log"),
+        wal_dir: None,
         run_as: User::for_server(None).unwrap(),
     }
 }

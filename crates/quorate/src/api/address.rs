@@ -1,5 +1,8 @@
 //! `POST /api/address` corrects a node's address on the other nodes. A moved node that no other
 //! node reaches cannot publish its new address itself.
+//!
+//! After all nodes have moved, there is no majority that could record an address. This node then
+//! uses the new addresses by itself, and passes them to the other nodes until they have a leader.
 
 use std::net::Ipv6Addr;
 use std::time::Duration;
@@ -13,15 +16,21 @@ use quorate_core::{Moment, NodeId};
 use quorate_link::clock;
 use serde::Deserialize;
 use serde_json::json;
+use tokio::task::JoinSet;
 
 use super::extract::{self, Body};
-use super::{Api, Problem, Reply, propose, refused};
+use super::{Api, Problem, Reply, propose, refused, send, unavailable};
 use crate::config::host_and_port;
+use crate::http::Ask;
 
 /// How long to wait for the node's first heartbeat from its new address.
 const HEARD_WAIT: Duration = Duration::from_secs(10);
 /// Pause between two checks for that heartbeat.
 const HEARD_POLL: Duration = Duration::from_millis(100);
+/// How long to wait for a leader of consensus once the nodes can reach each other.
+const LEADER_WAIT: Duration = Duration::from_secs(20);
+/// Pause before the new addresses are passed on again.
+const SHARE_EVERY: Duration = Duration::from_secs(1);
 /// Longest host name, as in DNS.
 const HOST_BYTES_MAX: usize = 253;
 
@@ -38,6 +47,8 @@ pub(super) struct AddressAsk {
     host: String,
     #[serde(default)]
     link_port: Option<u16>,
+    #[serde(default)]
+    local: bool,
 }
 
 async fn address(State(api): State<Api>, Body(ask): Body<AddressAsk>) -> Reply {
@@ -53,6 +64,15 @@ async fn address(State(api): State<Api>, Body(ask): Body<AddressAsk>) -> Reply {
     }
     let node = moved(known, &ask.host, ask.link_port);
     let (link, asked) = (node.link.clone(), clock::now());
+    let links = &api.node.parts.links;
+    if ask.local {
+        links.redirect(name, link.clone());
+        return Ok(Json(json!({ "node": name, "link": link })));
+    }
+    if api.node.parts.consensus.leader().borrow().is_none() {
+        links.redirect(name, link.clone());
+        find_leader(&api).await?;
+    }
     propose(&api, Change::PutNode { name, node }).await?;
     if name != api.node.parts.me && !is_heard(&api, name, asked).await {
         let text = format!(
@@ -63,6 +83,38 @@ async fn address(State(api): State<Api>, Body(ask): Body<AddressAsk>) -> Reply {
         return Err(Problem(StatusCode::GATEWAY_TIMEOUT, text));
     }
     Ok(Json(json!({ "node": name, "link": link })))
+}
+
+/// Passes the addresses that this node knows better to the other nodes, until there is a leader.
+async fn find_leader(api: &Api) -> Result<(), Problem> {
+    let share = async {
+        loop {
+            let moved = api.node.parts.links.redirects();
+            let mut calls = JoinSet::new();
+            for to in moved.keys().copied().filter(|to| *to != api.node.parts.me) {
+                for (node, link) in moved.iter().filter(|(node, _)| **node != to) {
+                    let Some((host, port)) = link.rsplit_once(':') else { continue };
+                    let port = port.parse::<u16>().ok();
+                    let body =
+                        json!({ "node": node, "host": host, "link_port": port, "local": true });
+                    let (api, ask) = (api.clone(), Ask::post("/api/address", body));
+                    calls.spawn(async move { send(&api, to, ask).await.is_ok() });
+                }
+            }
+            tokio::join!(calls.join_all(), tokio::time::sleep(SHARE_EVERY));
+            // One round is complete before a leader ends this, so that the others reach this node.
+            if api.node.parts.consensus.leader().borrow().is_some() {
+                return;
+            }
+        }
+    };
+    tokio::time::timeout(LEADER_WAIT, share).await.map_err(|_| {
+        unavailable(format!(
+            "no majority of the voters has answered within {} s. Start Quorate on the other nodes, \
+             and name the new addresses of all: quorate address n2 HOST n3 HOST",
+            LEADER_WAIT.as_secs()
+        ))
+    })
 }
 
 /// Whether a node sends a heartbeat after the given moment, within [`HEARD_WAIT`].

@@ -2,12 +2,14 @@
 
 use std::fs;
 use std::io::{IsTerminal as _, Write as _};
+use std::net::{Ipv6Addr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use quorate_agent::disk_mark;
 use quorate_agent::node::wall_millis;
 use quorate_agent::promise::PromiseFile;
 use quorate_consensus::{Consensus, Dial, Dialling, Options};
@@ -120,6 +122,14 @@ pub(super) fn new_file(args: &NodeArgs, witness: bool) -> Result<ConfigFile> {
         Some(host) => host.clone(),
         None => host_name()?,
     };
+    let ipv6_only = crate::config::is_ipv6_only(&advertise);
+    let at = |given: SocketAddr| match ipv6_only && given.ip().is_unspecified() {
+        true => SocketAddr::from((Ipv6Addr::UNSPECIFIED, given.port())),
+        false => given,
+    };
+    let wal_dir = args.wal_dir.as_ref().map(|dir| {
+        dir.canonicalize().with_context(|| format!("--wal-dir: mount or create {}", dir.display()))
+    });
     Ok(ConfigFile {
         name,
         advertise,
@@ -127,14 +137,18 @@ pub(super) fn new_file(args: &NodeArgs, witness: bool) -> Result<ConfigFile> {
         witness,
         listen: Listen {
             web_names: Vec::new(),
-            gateway: args.gateway,
+            gateway: at(args.gateway),
             read_only: None,
-            link: args.link,
-            web: args.web,
-            tables: args.tables,
+            link: at(args.link),
+            web: at(args.web),
+            tables: args.tables.map(at),
             web_tls: WebTls::default(),
         },
-        postgres: PostgresFile { bin: args.postgres_bin.clone(), ..PostgresFile::default() },
+        postgres: PostgresFile {
+            bin: args.postgres_bin.clone(),
+            wal_dir: wal_dir.transpose()?,
+            ..PostgresFile::default()
+        },
         tls: None,
         notify: Vec::new(),
         routes: Default::default(),
@@ -213,6 +227,7 @@ pub(super) async fn found(
     let (name, cluster_id) = (config.file.name, authority.cluster_id());
     private_dir(&config.identity_dir())?;
     Identity::issued_by(authority, name)?.save(&config.identity_dir())?;
+    disk_mark::create(&config.disk_file(), wall_millis())?;
     private_file(&config.admin_token_file(), &format!("{}\n", random_hex(16)?))?;
     let ca = CertificateAuthority {
         certificate: authority.cert_pem().to_owned(),
@@ -286,6 +301,7 @@ pub(crate) async fn join(global: &Global, args: JoinArgs) -> Result<()> {
     let config = Config::create(global.dir(), file)?;
     private_dir(&config.identity_dir())?;
     Identity::new(&certificate, &key, &authority)?.save(&config.identity_dir())?;
+    disk_mark::create(&config.disk_file(), wall_millis())?;
     private_file(&config.admin_token_file(), &format!("{}\n", random_hex(16)?))?;
     if global.json {
         println!("{}", json!({ "cluster_id": cluster_id, "node": name }));

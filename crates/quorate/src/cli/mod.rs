@@ -1,5 +1,6 @@
 //! The command line: arguments and help texts here, one module for each group of commands.
 
+pub mod address;
 pub mod alerts;
 pub mod api_client;
 mod archive;
@@ -26,6 +27,7 @@ pub mod review;
 pub mod run;
 pub mod show;
 pub mod slots;
+mod superseded;
 pub mod tables;
 mod terminal;
 pub mod top;
@@ -285,13 +287,16 @@ pub enum Command {
     Plan(Box<PlanArgs>),
     /// Print the cluster's CA certificate, with which applications verify gateways (`sslrootcert`).
     Ca,
-    /// Correct the address of a node that the other nodes do not reach any more. First set
-    /// `advertise` in the node's quorate.toml and restart Quorate on that node.
+    /// Correct the addresses of nodes that the other nodes do not reach any more. First set
+    /// `advertise` in each moved node's quorate.toml and restart Quorate there.
     Address {
         /// The node.
         node: NodeId,
         /// New name or address of the node's host.
         host: String,
+        /// More nodes, each followed by its host. Name all other nodes if all have moved.
+        #[arg(value_name = "NODE HOST")]
+        more: Vec<String>,
         /// New link port, if it changed as well.
         #[arg(long)]
         link_port: Option<u16>,
@@ -356,6 +361,9 @@ pub struct NodeArgs {
     /// Directory of PostgreSQL's programs. Default: the newest supported version on this host.
     #[arg(long)]
     pub postgres_bin: Option<PathBuf>,
+    /// Directory on a disk of its own for PostgreSQL's WAL. Default: within the data directory.
+    #[arg(long)]
+    pub wal_dir: Option<PathBuf>,
 }
 
 /// `quorate init`.

@@ -290,20 +290,6 @@ pub(crate) async fn standalone(global: &Global, yes: bool) -> Result<()> {
     Ok(())
 }
 
-/// `quorate address`.
-pub(crate) async fn address(
-    global: &Global,
-    node: NodeId,
-    host: &str,
-    link_port: Option<u16>,
-) -> Result<()> {
-    let body = json!({ "node": node, "host": host, "link_port": link_port });
-    let answer = api_client::call(global, Ask::post("/api/address", body)).await?;
-    let link = answer["link"].as_str().unwrap_or_default().to_owned();
-    print_result(global, &format!("the other nodes connect to {node} at {link}"), answer);
-    Ok(())
-}
-
 /// `quorate token`.
 pub(crate) async fn token(global: &Global, minutes: u64) -> Result<()> {
     let answer =

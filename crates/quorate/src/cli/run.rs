@@ -23,8 +23,8 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use super::Global;
 use super::lock::{self, Lock};
+use super::{Global, superseded};
 use crate::config::{Config, passable_dir, with_hint};
 use crate::drill::conductor::Conductor;
 use crate::drill::faults::Faults;
@@ -54,6 +54,7 @@ pub(crate) async fn run(global: &Global) -> Result<()> {
     let config = Config::load(global.dir())?;
     config.file.notify.iter().try_for_each(crate::notify::Receiver::check_host)?;
     let _lock = lock_node(&config)?;
+    superseded::check(&config)?;
     let (node, orders) = build_node(&config).await?;
     let world = Cluster::follow(&node);
     let [tls, web_tls] = [(); 2].map(|()| Arc::new(TlsSource::new(None)));
@@ -75,6 +76,7 @@ pub(crate) async fn run(global: &Global) -> Result<()> {
         memory(),
         config.file.notify.len() as u32,
     );
+    tokio::spawn(crate::postgres_log::rotate(Arc::clone(&node), config.file.postgres.log_max_mb));
     tokio::spawn(crate::clock_sync::watch(Arc::clone(&node)));
     if !config.file.notify.is_empty() {
         tokio::spawn(crate::notify::run(Arc::clone(&node), config.file.notify.clone()));
@@ -86,6 +88,7 @@ pub(crate) async fn run(global: &Global) -> Result<()> {
     let ended = tokio::select! {
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),
+        proof = node.parts.links.disks().superseded() => Err(superseded::keep(&config, proof)),
         ended = &mut work => match ended {
             Ok(Ok(())) => Ok(()),
             Ok(Err(e)) => Err(anyhow::Error::from(e).context("the node's loop ended")),
@@ -93,6 +96,10 @@ pub(crate) async fn run(global: &Global) -> Result<()> {
         },
     };
     tracing::info!("stopping");
+    // No peer listens to a superseded node.
+    if !config.superseded_file().exists() {
+        leave(&node).await;
+    }
     stop(&node, work).await;
     drop(listening);
     tokio::task::spawn_blocking(move || drop(gateway)).await?;
@@ -151,6 +158,8 @@ async fn build_node(config: &Config) -> Result<(Arc<Node>, mpsc::Receiver<Order>
     let identity = Identity::load(&config.identity_dir()).map_err(|e| with_hint(&e, e.hint()))?;
     let cluster = cluster_number(&config.identity_dir(), &identity)?;
     let links = Links::new(&identity)?;
+    quorate_agent::disk_mark::start(config.disk_file(), links.disks().clone())
+        .with_context(|| format!("cannot read {}", config.disk_file().display()))?;
     let kind = if config.file.witness { NodeKind::Witness } else { NodeKind::Data };
     let server = match kind {
         NodeKind::Witness => None,
@@ -172,7 +181,12 @@ async fn build_node(config: &Config) -> Result<(Arc<Node>, mpsc::Receiver<Order>
         Some(Promise::Lost) | None => Term::default(),
     };
     let health = Health::new(me, promised, clock::now, Arc::clone(&gate));
-    links.set_peers(peers(config, &consensus.state()));
+    let state = consensus.state();
+    links.set_peers(peers(config, &state));
+    // Other nodes learn this address from here if no majority can record it.
+    if state.nodes.get(&me).is_some_and(|recorded| recorded.link != config.node().link) {
+        links.redirect(me, config.node().link);
+    }
     let pulse: Arc<dyn quorate_link::Pulse> = Arc::clone(&health) as _;
     let every = quorate_agent::limits::HEARTBEAT_EVERY;
     let heartbeats = Heartbeats::start(links.clone(), every, pulse);
@@ -206,9 +220,9 @@ fn cluster_number(dir: &std::path::Path, identity: &Identity) -> Result<u64> {
 pub(super) fn server_options(config: &Config) -> Result<ServerOptions> {
     let file = &config.file.postgres;
     let hint = |e: quorate_postgres::Error| with_hint(&e, e.hint());
-    let install = Install::find(file.bin.as_deref()).map_err(hint)?;
-    let run_as = User::for_server(file.user.as_deref()).map_err(hint)?;
     let home = config.postgres_dir();
+    let install = Install::for_data(file.bin.as_deref(), &home.join("data")).map_err(hint)?;
+    let run_as = User::for_server(file.user.as_deref()).map_err(hint)?;
     if released_mark(&home).exists() {
         bail!(
             "`quorate standalone` released the data directory {}, and Quorate no longer manages \
@@ -223,6 +237,7 @@ pub(super) fn server_options(config: &Config) -> Result<ServerOptions> {
         run_dir: sockets.join("run"),
         relay_dir: sockets.join("relay"),
         log_file: home.join("postgresql.log"),
+        wal_dir: file.wal_dir.clone(),
         run_as,
     };
     options.check().map_err(hint)?;
@@ -243,6 +258,7 @@ fn claim(config: &Config) -> Result<(ServerOptions, Claim)> {
         std::os::unix::fs::chown(&home, Some(user.uid), Some(user.gid))?;
     }
     std::fs::set_permissions(&home, std::fs::Permissions::from_mode(0o700))?;
+    quorate_postgres::place_wal(&options).map_err(|e| with_hint(&e, e.hint()))?;
     Ok((options, claim))
 }
 
@@ -387,13 +403,16 @@ fn renew_once(node: &Node, config: &Config) -> Result<()> {
     Ok(())
 }
 
-/// Stops the node. A writer first hands over, if a standby can take over.
-async fn stop(node: &Arc<Node>, work: tokio::task::JoinHandle<std::io::Result<()>>) {
+/// Prepares a stop. A writer hands over, if a standby can take over.
+async fn leave(node: &Arc<Node>) {
     let handed = tokio::time::timeout(STOP_WAIT, hand_over(node)).await;
     if handed.is_err() {
         tracing::warn!("no other node became the writer in time: this node stops anyway");
     }
     quorate_agent::backup::before_stop(node).await;
+}
+
+async fn stop(node: &Arc<Node>, work: tokio::task::JoinHandle<std::io::Result<()>>) {
     work.abort();
     node.parts.gate.close();
     node.parts.aggregator.fence();
@@ -512,6 +531,7 @@ pub(crate) async fn force_epoch(
     // A node without a promise file must wait for others, and there are none. The new term is above
     // any that the node can have promised.
     PromiseFile::new(config.promise(), cluster).write(term)?;
+    superseded::lift(config)?;
     Ok(term)
 }
 

@@ -219,6 +219,8 @@ fn is_covered(rule: Rule) -> bool {
         | Rule::ArchiveConflict
         | Rule::BackupMissing
         | Rule::PageDamaged
+        | Rule::NodeCopied
+        | Rule::Wraparound
         | Rule::RestoreFailed => false,
     }
 }

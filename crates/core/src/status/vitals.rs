@@ -1,0 +1,96 @@
+//! What a node reports about its host, for alerts and warnings.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::NodeId;
+use crate::invariant::Invariant;
+use crate::state::WallMillis;
+
+/// Facts about a node's host, and broken invariants that the node has seen.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Vitals {
+    /// Its wall clock at the time of the report.
+    pub wall: Option<WallMillis>,
+    /// Expiry of its certificate for other nodes.
+    pub certificate_until: Option<WallMillis>,
+    /// Expiry of the certificate that applications and browsers see.
+    #[serde(default)]
+    pub front_until: Option<WallMillis>,
+    /// Invariants that it has seen broken since its process began.
+    pub breaches: BTreeSet<Invariant>,
+    /// Processors that it may use.
+    pub processors: Option<u32>,
+    /// Memory of the host, in bytes.
+    pub memory: Option<u64>,
+    /// Number of receivers for alerts in its `quorate.toml`.
+    pub receivers: Option<u32>,
+    /// Whether its wall clock is synchronized, as its kernel reports. `None`: unknown.
+    #[serde(default)]
+    pub synchronized: Option<bool>,
+    /// Parameters that `ALTER SYSTEM` has set only on this server. `None`: unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub altered: Option<Vec<String>>,
+    /// Shared libraries that functions in its databases need, and that its host lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_libraries: Vec<String>,
+    /// Processes with the identity of a peer that it has refused lately (rule R18).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refused_copies: Vec<RefusedCopy>,
+    /// Statements of Quorate that its PostgreSQL keeps rejecting, each with the error.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failing_statements: Vec<String>,
+    /// On the writer, if few transaction IDs are left.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wraparound: Option<Wraparound>,
+}
+
+/// A process that was refused, because its disk is behind another one of the same node.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct RefusedCopy {
+    /// The node.
+    pub node: NodeId,
+    /// The address of the refused process.
+    pub at: String,
+    /// The address of the accepted one.
+    pub accepted_at: String,
+}
+
+impl RefusedCopy {
+    /// The finding of the node `by`.
+    pub fn sentence(&self, by: NodeId) -> String {
+        let Self { node, at, accepted_at } = self;
+        format!(
+            "{by} refused a copy of {node} at {at}, because {node} has run with later data at \
+             {accepted_at}"
+        )
+    }
+}
+
+/// How far PostgreSQL is from rejecting writes, because `VACUUM` has not frozen old rows.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Wraparound {
+    /// The number of IDs that it can still assign.
+    pub left: u64,
+    /// Whether these are multixacts, not transaction IDs.
+    pub multixacts: bool,
+    /// The database with the oldest ID.
+    pub database: String,
+    /// The slot, prepared transaction or process that keeps `VACUUM` from freezing rows.
+    pub holder: Option<String>,
+}
+
+impl Wraparound {
+    /// The problem and its cause.
+    pub fn sentence(&self) -> String {
+        let ids = if self.multixacts { "multixacts" } else { "transaction IDs" };
+        let vacuum = format!("a VACUUM of database {}", self.database);
+        let cause = self.holder.as_ref().unwrap_or(&vacuum);
+        let problem = match self.left {
+            0 => format!("PostgreSQL rejects writes, because no {ids} are left"),
+            left => format!("{left} {ids} are left until PostgreSQL rejects writes"),
+        };
+        format!("{problem}. Freezing waits for {cause}")
+    }
+}

@@ -1,0 +1,28 @@
+//! Keeps PostgreSQL's log file from filling the disk.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_agent::Node;
+
+/// Size in megabytes at which the log file is rotated, unless `postgres.log_max_mb` is set.
+const LOG_MAX_MB: u32 = 256;
+/// Pause between two checks of the size.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// Pause after a failure, most likely a full disk.
+const RETRY: Duration = Duration::from_secs(300);
+
+/// Runs until the process ends, unless the limit is zero.
+pub(crate) async fn rotate(node: Arc<Node>, max_mb: Option<u32>) {
+    let bytes = u64::from(max_mb.unwrap_or(LOG_MAX_MB)) << 20;
+    let Some(database) = node.parts.database.as_ref().filter(|_| bytes > 0) else { return };
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let options = Arc::clone(&database.options);
+        let rotate = move || quorate_postgres::rotate_log(&options, bytes);
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(rotate).await {
+            tracing::warn!("{:#}. Quorate tries again later", anyhow::Error::from(error));
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+}

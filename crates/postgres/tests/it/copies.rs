@@ -553,8 +553,7 @@ async fn a_copy_of_a_delayed_standby_has_a_dropped_database_or_is_refused() {
     a.sql("CREATE DATABASE other").await;
     b.sql("SELECT pg_wal_replay_resume()").await;
     let sql = "SELECT string_agg(datconnlimit::text, '') FROM pg_database WHERE datname = 'other'";
-    let limit_is =
-        async |limit| b.sql(&format!("SELECT ({sql}) = '{limit}' IS TRUE")).await == "t";
+    let limit_is = async |limit| b.sql(&format!("SELECT ({sql}) = '{limit}' IS TRUE")).await == "t";
     until("the standby to have it", || async { limit_is(-1).await.then_some(()) }).await;
     b.sql("SELECT pg_reload_conf()").await;
     let before = Target::Time(a.sql("SELECT clock_timestamp() FROM pg_sleep(0.2)").await);

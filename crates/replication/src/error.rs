@@ -75,10 +75,34 @@ impl Error {
             }
             Error::Wire(error) => error.hint(),
             Error::Unexpected { .. } => "check that the socket belongs to PostgreSQL 15 or newer",
-            Error::Server { .. } => {
+            // A rejected login, a missing privilege, or too many connections.
+            Error::Server { code, .. }
+                if code.starts_with("28") || matches!(code.as_str(), "42501" | "53300") =>
+            {
                 "check that role quorate exists with LOGIN and REPLICATION, that pg_hba.conf \
                  accepts the role locally, and that max_wal_senders is large enough"
             }
+            Error::Server { code, .. } if code.starts_with("57") => {
+                "try again when the local PostgreSQL accepts connections"
+            }
+            Error::Server { .. } => {
+                "correct the cause that PostgreSQL names, then try again: its log file has the details"
+            }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_rejected_login_points_to_the_role() {
+        let blames_role = |code: &str| {
+            let error = Error::Server { doing: "", code: code.to_owned(), message: String::new() };
+            error.hint().contains("role")
+        };
+        assert_eq!(["28000", "42501", "53300"].map(blames_role), [true; 3]);
+        assert_eq!(["54000", "58P01", "57P03"].map(blames_role), [false; 3]);
     }
 }

@@ -12,8 +12,8 @@ use quorate_core::backup::{
 use quorate_core::{Lsn, NodeId, TimelineId};
 use serde::{Deserialize, Serialize};
 
-use crate::listing::{folder_objects, json, to_json};
-use crate::{Error, Store, StoreError, archiver, head, lineage, listing, settle};
+use crate::listing::{folder_objects, json, listing_after, to_json};
+use crate::{Error, FullFolders, Store, StoreError, archiver, head, lineage, settle};
 
 /// The writer of a timeline.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,9 +88,22 @@ pub fn newest_timeline(store: &dyn Store) -> Result<Option<TimelineId>, Error> {
 /// belong to another copy of the cluster, and are left out.
 ///
 /// # Errors
-/// As for [`listing`].
+/// As for [`listing`](crate::listing()).
 pub fn own_listing(store: &dyn Store, authority: &Authority) -> Result<Listing, Error> {
-    let mut listing = listing(store)?;
+    periodic_listing(store, authority, &mut FullFolders::default())
+}
+
+/// As [`own_listing`], with a cost that does not grow with the WAL. It trusts earlier listings for
+/// most folders, so no restore or removal may rely on it.
+///
+/// # Errors
+/// As for [`own_listing`].
+pub fn periodic_listing(
+    store: &dyn Store,
+    authority: &Authority,
+    full: &mut FullFolders,
+) -> Result<Listing, Error> {
+    let mut listing = listing_after(store, full)?;
     let own = own_timeline(authority, &listing.wal).unwrap_or(TimelineId(1));
     if own != listing.lineage.timeline {
         listing.lineage = lineage(store, own)?;

@@ -28,6 +28,7 @@ mod encrypted;
 
 mod codec;
 mod folder;
+mod full_folders;
 mod head;
 mod listing;
 
@@ -63,7 +64,9 @@ pub use copy::{Copied, CopyOptions, copy};
 pub use document::{documents, store_document};
 pub use error::{Error, StoreError};
 pub use feeder::{Feeder, Placed};
+pub use folder::periodic_listing;
 pub use folder::{Claim, claim_timeline, newest_timeline, own_listing, survey};
+pub use full_folders::FullFolders;
 pub use head::{head, write_head};
 pub use listing::{lineage, listing};
 pub use plan::{Plan, PlanError, Request, plan};

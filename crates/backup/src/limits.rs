@@ -80,6 +80,13 @@ pub const PIECES_REMOVED_MAX: usize = 4;
 /// Objects of WAL that a restore fetches from a bucket at once: a store answers in 20 to 100 ms.
 pub const FETCHES_AT_ONCE: usize = 4;
 
+/// Folders or records that a listing reads from a bucket at once.
+pub const LISTS_AT_ONCE: usize = 16;
+
+/// Complete folders of WAL that a periodic listing reads again, to notice a deleted segment. Each has
+/// 4 GB of WAL.
+pub const FOLDERS_RECHECKED: usize = 4;
+
 /// How long a TCP connection to a store may take.
 pub const CONNECT_MAX: Duration = Duration::from_secs(5);
 

@@ -20,6 +20,7 @@ mod emulators;
 #[cfg(feature = "encryption")]
 mod encryption;
 mod folders;
+mod listings;
 mod parallel;
 #[cfg(feature = "cloud")]
 mod proxy;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_backup::{FullFolders, periodic_listing};
 use quorate_core::backup::{Coverage, Gap, Standing};
 use quorate_core::drill::LastRestore;
 use quorate_core::state::{Left, State};
@@ -30,6 +31,7 @@ struct Basis {
 /// Runs until the process ends.
 pub(super) async fn run(node: Arc<Node>) {
     let mut last: Option<(Basis, Moment)> = None;
+    let mut full = FullFolders::default();
     loop {
         sleep(COVERAGE_LOOK).await;
         let basis = basis(&node);
@@ -44,17 +46,21 @@ pub(super) async fn run(node: Arc<Node>) {
             continue;
         }
         let (place, state) = (basis.place.clone(), node.parts.consensus.state());
+        // Retention removes WAL from folders that were full, so any change forgets them.
+        let is_periodic = last.as_ref().is_some_and(|(old, _)| *old == basis);
+        let mut known = if is_periodic { full.clone() } else { FullFolders::default() };
         let summarize = move || {
-            let listing = quorate_backup::own_listing(&*place.open()?, &state.authority)?;
-            Ok(Coverage::of(&listing, wall_millis()))
+            let listing = periodic_listing(&*place.open()?, &state.authority, &mut known)?;
+            Ok((Coverage::of(&listing, wall_millis()), known))
         };
         let read = tokio::select! {
             read = apart(summarize) => read,
             () = replaced(&node, Some(&basis.place.to)) => continue,
         };
         // After a failure, the coverage is unknown. The archiver reports the cause.
-        *lock(&node.backups.coverage) = read.as_ref().ok().copied();
+        *lock(&node.backups.coverage) = read.as_ref().ok().map(|(coverage, _)| *coverage);
         last = read.is_ok().then(|| (basis, clock::now()));
+        full = read.map(|(_, known)| known).unwrap_or_default();
         if last.is_none() {
             sleep(ARCHIVE_RETRY).await;
         }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_backup::{CopyOptions, Retry, Store};
+use quorate_backup::{CopyOptions, FullFolders, Retry, Store, periodic_listing};
 use quorate_core::backup::{
     BackupId, BackupRecord, BackupSpec, Gap, INCREMENTAL_SINCE, Kind, Listing, Restorable,
     choose_parent, has_other_keys, restorable, restorable_backups,
@@ -285,6 +285,8 @@ struct Memory {
     searched: Option<Term>,
     /// When the last attempt began.
     tried: Option<Moment>,
+    /// From the previous check, while checks follow each other.
+    full: FullFolders,
 }
 
 /// Begins backups that are due, while this node is the one that copies. Runs until the process ends.
@@ -332,9 +334,14 @@ impl Memory {
     async fn is_due(&mut self, node: &Node, state: &State) -> Result<Option<String>, String> {
         let spec = state.document().backup;
         let coverage = node.with_view(|view| observed::writer_word(view)?.coverage);
+        let mut full = std::mem::take(&mut self.full);
         if coverage.is_some_and(|coverage| is_late(&spec, coverage.newest)) {
             // The writer's summary may not have the last backup yet.
-            let listing = own_listing(node, &store(node).await?).await?;
+            check_own(node)?;
+            let (store, cluster) = (store(node).await?, node.parts.consensus.state());
+            let list =
+                move || Ok((periodic_listing(&*store, &cluster.authority, &mut full)?, full));
+            let (listing, full) = apart(list).await?;
             let newest = restorable_backups(&listing).into_iter().rfind(has_begun);
             if is_late(&spec, newest) {
                 let at = spec.at.unwrap_or_default();
@@ -345,6 +352,7 @@ impl Memory {
                     None => "the archive has no backup yet".to_owned(),
                 }));
             }
+            self.full = full;
         }
         let writer = state.authority.writer;
         let status = writer.and_then(|writer| node.parts.health.peers().remove(&writer)?.status);

@@ -5,6 +5,7 @@
 
 use std::fmt;
 use std::io::{self, Read};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -15,7 +16,7 @@ use quorate_core::backup::Bucket;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::error::{Cause, Remote};
-use crate::limits::{FETCHES_AT_ONCE, RESOLVER_THREADS};
+use crate::limits::{FETCHES_AT_ONCE, PART_PAUSE, PART_RETRIES, RESOLVER_THREADS};
 use crate::{Access, Found, Store, StoreError, Upload};
 use client::{Client, Objects};
 use download::Download;
@@ -26,6 +27,9 @@ mod download;
 mod failure;
 mod http;
 mod upload;
+
+/// Failures that other settings may avoid.
+const REJECTIONS: [Cause; 4] = [Cause::Denied, Cause::Expired, Cause::NoChecksum, Cause::Rejected];
 
 /// The folder of one cluster in a bucket.
 #[derive(Clone)]
@@ -38,6 +42,8 @@ struct Shared {
     access: Access,
     /// `None` after a failure, so that the next request reads the credentials again.
     client: Mutex<Option<Arc<Client>>>,
+    /// Whether the bucket has rejected an upload without a checksum.
+    needs_checksum: AtomicBool,
 }
 
 /// A request under way.
@@ -50,12 +56,29 @@ impl Cloud {
     /// Reads the credentials. Sends no request.
     pub(crate) fn new(bucket: Bucket, cluster: &str, access: Access) -> Result<Self, StoreError> {
         let home = format!("{}/{cluster}", bucket.prefix).trim_start_matches('/').to_owned();
-        let client = Mutex::new(Some(Arc::new(Client::new(&bucket, &access)?)));
-        Ok(Self(Arc::new(Shared { bucket, home, access, client })))
+        let client = Mutex::new(Some(Arc::new(Client::new(&bucket, &access, false)?)));
+        Ok(Self(Arc::new(Shared {
+            bucket,
+            home,
+            access,
+            client,
+            needs_checksum: AtomicBool::new(false),
+        })))
     }
 
     fn client(&self) -> MutexGuard<'_, Option<Arc<Client>>> {
         self.0.client.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The client for the next request.
+    fn current(&self) -> io::Result<Arc<Client>> {
+        if let Some(client) = self.client().clone() {
+            return Ok(client);
+        }
+        let Shared { bucket, access, needs_checksum, .. } = &*self.0;
+        let new = Client::new(bucket, access, needs_checksum.load(Ordering::Relaxed))
+            .map_err(|e| Remote { cause: Cause::Denied, words: e.to_string() })?;
+        Ok(Arc::clone(self.client().insert(Arc::new(new))))
     }
 
     /// Starts a request about an object or folder.
@@ -67,15 +90,7 @@ impl Cloud {
     where
         F: Future<Output = object_store::Result<T>> + Send + 'static,
     {
-        let known = self.client().clone();
-        let client = match known {
-            Some(client) => client,
-            None => {
-                let new = Client::new(&self.0.bucket, &self.0.access)
-                    .map_err(|e| Remote { cause: Cause::Denied, words: e.to_string() })?;
-                Arc::clone(self.client().insert(Arc::new(new)))
-            }
-        };
+        let client = self.current()?;
         let path = Path::from(format!("{}/{name}", self.0.home));
         let request = request(Arc::clone(&client.objects), path);
         let (done, answer) = sync_channel(1);
@@ -91,6 +106,9 @@ impl Cloud {
         })?;
         answer.map_err(|error| {
             let remote = failure::describe(&error, &client.secrets);
+            if remote.cause == Cause::NoChecksum {
+                self.0.needs_checksum.store(true, Ordering::Relaxed);
+            }
             if !matches!(remote.cause, Cause::Absent | Cause::Exists) {
                 *self.client() = None;
             }
@@ -98,15 +116,33 @@ impl Cloud {
         })
     }
 
+    /// Sends a request and waits for the answer.
     fn call<T: Send + 'static, F>(
         &self,
         name: &str,
-        request: impl FnOnce(Arc<dyn Objects>, Path) -> F,
+        request: impl FnOnce(Arc<dyn Objects>, Path) -> F + Clone,
     ) -> io::Result<T>
     where
         F: Future<Output = object_store::Result<T>> + Send + 'static,
     {
-        self.wait(self.start(name, request)?)
+        self.wait_or_repeat(self.start(name, request.clone())?, || self.start(name, request))
+    }
+
+    /// Waits for the answer. A rejected request is repeated once if the settings have changed since,
+    /// as when `archive.env` has a new token.
+    fn wait_or_repeat<T>(
+        &self,
+        pending: Pending<T>,
+        repeat: impl FnOnce() -> io::Result<Pending<T>>,
+    ) -> io::Result<T> {
+        let used = Arc::clone(&pending.client);
+        let is_outdated = || self.current().is_ok_and(|new| new.variables != used.variables);
+        match self.wait(pending) {
+            Err(e) if REJECTIONS.iter().any(|cause| is(&e, *cause)) && is_outdated() => {
+                self.wait(repeat()?)
+            }
+            answer => answer,
+        }
     }
 
     fn failed(&self, action: &'static str, name: &str) -> impl FnOnce(io::Error) -> StoreError {
@@ -129,6 +165,20 @@ fn runtime() -> io::Result<&'static Runtime> {
         unused.shutdown_background();
     }
     Ok(runtime)
+}
+
+/// Repeats work that fails for one of these causes. A short outage or a late token must not cost a
+/// transfer of hours.
+fn patiently<T>(causes: &[Cause], mut work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    let mut retries = 0..PART_RETRIES;
+    loop {
+        match work() {
+            Err(e) if causes.iter().any(|cause| is(&e, *cause)) && retries.next().is_some() => {
+                std::thread::sleep(PART_PAUSE);
+            }
+            result => return result,
+        }
+    }
 }
 
 /// Whether the store reported this cause.
@@ -154,7 +204,15 @@ impl Store for Cloud {
     }
 
     fn upload(&self, name: &str) -> Result<Box<dyn Upload>, StoreError> {
-        Ok(Box::new(Multipart::new(self.clone(), name)))
+        self.upload_of(name, 0)
+    }
+
+    fn upload_of(&self, name: &str, bytes: u64) -> Result<Box<dyn Upload>, StoreError> {
+        Ok(Box::new(Multipart::new(self.clone(), name, bytes)))
+    }
+
+    fn object_bytes_max(&self) -> u64 {
+        upload::ANNOUNCED_BYTES_MAX
     }
 
     fn read(&self, name: &str) -> Result<Box<dyn Read + Send>, StoreError> {
@@ -196,10 +254,26 @@ impl Store for Cloud {
     }
 
     fn remove(&self, name: &str) -> Result<(), StoreError> {
-        match self.call(name, |objects, path| async move { objects.delete(&path).await }) {
-            Err(e) if !is(&e, Cause::Absent) => Err(self.failed("remove", name)(e)),
-            _ => Ok(()),
+        self.remove_all(&[name])
+    }
+
+    /// Looks first, because a versioned bucket adds a delete marker also for a name without an object.
+    fn remove_all(&self, names: &[&str]) -> Result<(), StoreError> {
+        let look = |name: &&str| {
+            self.start(name, |objects, path| async move { objects.head(&path).await })
+        };
+        let looks: Vec<_> = names.iter().map(look).collect();
+        for (name, look) in names.iter().zip(looks) {
+            // After another failure, the removal's answer has the better message.
+            if look.and_then(|look| self.wait(look)).is_err_and(|e| is(&e, Cause::Absent)) {
+                continue;
+            }
+            match self.call(name, |objects, path| async move { objects.delete(&path).await }) {
+                Err(e) if !is(&e, Cause::Absent) => return Err(self.failed("remove", name)(e)),
+                _ => {}
+            }
         }
+        Ok(())
     }
 }
 

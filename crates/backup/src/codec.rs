@@ -15,8 +15,13 @@ pub(crate) struct Packer {
 
 impl Packer {
     pub(crate) fn new(store: &dyn Store, name: &str) -> Result<Self, Error> {
+        Self::of(store, name, 0)
+    }
+
+    /// For content of about this size.
+    pub(crate) fn of(store: &dyn Store, name: &str, bytes: u64) -> Result<Self, Error> {
         let place = store.place(name);
-        let upload = store.upload(name)?;
+        let upload = store.upload_of(name, bytes)?;
         let begin = || {
             let mut encoder = write::Encoder::new(upload, ZSTD_LEVEL)?;
             encoder.include_checksum(true)?;

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use quorate_core::authority::Authority;
 use quorate_core::backup::{
-    ARCHIVE_FORMAT, BackupId, BackupRecord, BadPage, Kind, Listing, Object,
+    ARCHIVE_FORMAT, ArchiveRecord, BackupId, BackupRecord, BadPage, Kind, Listing, Object,
 };
 use quorate_core::state::WallMillis;
 use quorate_core::{Lsn, NodeId, TimelineId};
@@ -26,12 +26,15 @@ use quorate_wire::replication::text_columns;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::codec::Packer;
-use crate::contents::{BASE, MANIFEST};
+use crate::contents::{BASE, MANIFEST, TAR};
 use crate::incremental::upload_manifest;
-use crate::limits::{BAD_PAGES_MAX, MESSAGES_QUEUED, NICE, RATE_KB, SERVER_SILENT_MAX};
-use crate::listing::{plain_name, to_json};
+use crate::limits::{BAD_PAGES_MAX, MESSAGES_QUEUED, NICE, SERVER_SILENT_MAX};
+use crate::listing::{json, plain_name, to_json};
 use crate::verify::history_of;
-use crate::{Error, Store, StoreError, apart, listing, own_listing};
+use crate::{Error, Store, StoreError, apart, listing, own_listing, readme};
+use request::{Request, check_sizes, command};
+
+mod request;
 
 const DOING: &str = "copying the local data directory";
 
@@ -40,6 +43,12 @@ const DATA_CORRUPTED: &str = "XX001";
 
 /// Tag of CopyDone.
 const COPY_DONE: u8 = b'c';
+
+/// Tag of CopyOutResponse.
+const COPY_OUT: u8 = b'H';
+
+/// The longest target of a link in PostgreSQL's tar files.
+const LINK_BYTES_MAX: usize = 99;
 
 /// Options of a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -140,6 +149,11 @@ impl Copied {
     }
 
     fn store_record(&self, record: BackupRecord) -> Result<BackupRecord, Error> {
+        if record.format > ARCHIVE_FORMAT {
+            // The script that version 0.2.0 wrote would restore into the original tablespaces.
+            let archive: ArchiveRecord = json(&*self.store, &plain_name(&Object::Archive))?;
+            self.store.replace(&plain_name(&Object::Readme), readme(&archive).as_bytes())?;
+        }
         self.store.create(&plain_name(&Object::Record(record.id)), &to_json(&record))?;
         Ok(record)
     }
@@ -170,8 +184,8 @@ struct Answer {
     tablespaces: BTreeMap<String, String>,
     /// Whether all files have come.
     is_copied: bool,
-    /// Bytes of all files, as PostgreSQL estimates them.
-    total: u64,
+    /// Bytes of each tar file by its name in the archive, as PostgreSQL estimates them.
+    sizes: BTreeMap<String, u64>,
     /// Bytes received so far.
     bytes: u64,
 }
@@ -190,17 +204,24 @@ async fn receive(
     let mut server = connect().await?;
     let version = show(&mut server, "SHOW server_version").await?;
     let checksums = show(&mut server, "SHOW data_checksums").await? == "on";
-    let (begin, parent, why_full) = match start(&mut server, &store, id, options).await {
-        Ok(begin) => (begin, options.parent, None),
-        Err(error) if options.parent.is_some() => {
-            server = connect().await?;
-            let full = CopyOptions { parent: None, ..options };
-            (start(&mut server, &store, id, full).await?, None, Some(error.to_string()))
+    let (mut request, mut why_full) = (Request { id, options, has_map: false }, None);
+    let begin = loop {
+        match start(&mut server, &store, request).await {
+            Ok(begin) if begin.needs_map() && !request.has_map => request.has_map = true,
+            Ok(begin) => break begin,
+            Err(error) if request.options.parent.is_some() => {
+                (request.options.parent, why_full) = (None, Some(error.to_string()));
+            }
+            Err(error) => return Err(error),
         }
-        Err(error) => return Err(error),
+        // Only the end of its connection stops a running command.
+        drop(server);
+        server = connect().await?;
     };
+    check_sizes(&*store, id, &begin.sizes)?;
 
-    let files = Files::begin(Arc::clone(&store), id)?;
+    let (parent, files) =
+        (request.options.parent, Files::begin(Arc::clone(&store), id, begin.sizes.clone())?);
     let mut pages = Vec::new();
     let answer = match read(&mut server, begin, &files, &mut progress, &mut pages).await {
         Err(Error::Server(quorate_replication::Error::Server { code, .. }))
@@ -216,7 +237,7 @@ async fn receive(
         return Err(unexpected(READY));
     };
     let record = BackupRecord {
-        format: ARCHIVE_FORMAT,
+        format: if request.has_map { BackupRecord::TABLESPACE_MAP_FORMAT } else { ARCHIVE_FORMAT },
         id,
         kind: if parent.is_some() { Kind::Incremental } else { Kind::Full },
         parent,
@@ -238,28 +259,27 @@ async fn receive(
     Ok(Copied { store, record, why_full })
 }
 
-/// Sends the command, and reads where the backup begins. PostgreSQL rejects an incremental backup
-/// before that, such as when it lacks the WAL summaries since the parent.
+/// Sends the command, and reads where the backup begins and its tablespaces. PostgreSQL rejects an
+/// incremental backup before that, such as when it lacks the WAL summaries since the parent.
 async fn start(
     server: &mut Connection,
     store: &Arc<dyn Store>,
-    id: BackupId,
-    options: CopyOptions,
+    request: Request,
 ) -> Result<Answer, Error> {
-    if let Some(parent) = options.parent {
+    if let Some(parent) = request.options.parent {
         upload_manifest(server, Arc::clone(store), parent).await?;
     }
-    server.send_query(&command(id, options), DOING).await?;
+    server.send_query(&command(request), DOING).await?;
     let mut answer = Answer::default();
-    while answer.begin.is_none() {
+    loop {
         let Message { tag, body } = next(server).await?;
         match tag {
             DATA_ROW => answer.row(&body)?,
+            COPY_OUT => return Ok(answer),
             READY | COPY_DATA => return Err(unexpected(tag)),
             _ => {}
         }
     }
-    Ok(answer)
 }
 
 /// The server's next message. Warnings are logged.
@@ -282,12 +302,13 @@ async fn read(
     progress: &mut impl FnMut(u64, u64),
     pages: &mut Vec<BadPage>,
 ) -> Result<Answer, Error> {
+    let total: u64 = answer.sizes.values().sum();
     loop {
         let Message { tag, body } = next(server).await?;
         match tag {
             DATA_ROW => answer.row(&body)?,
             COPY_DATA => match Part::parse(body)? {
-                Part::Progress => progress(answer.bytes, answer.total.max(answer.bytes)),
+                Part::Progress => progress(answer.bytes, total.max(answer.bytes)),
                 part => {
                     answer.bytes += part.bytes();
                     if files.parts.send(part).await.is_err() {
@@ -308,17 +329,6 @@ async fn read(
     }
 }
 
-/// The command. Without `TABLESPACE_MAP` the archives have links for tablespaces, which `tar` understands.
-fn command(id: BackupId, options: CopyOptions) -> String {
-    let rate = options.max_rate_mb.map(|mb| mb.saturating_mul(1024).clamp(RATE_KB.0, RATE_KB.1));
-    let rate = rate.map_or(String::new(), |kb| format!(", MAX_RATE {kb}"));
-    let incremental = if options.parent.is_some() { ", INCREMENTAL" } else { "" };
-    format!(
-        "BASE_BACKUP (LABEL 'quorate {id}', PROGRESS, CHECKPOINT 'fast', WAIT 0, MANIFEST 'yes', \
-         MANIFEST_CHECKSUMS 'CRC32C'{incremental}{rate})"
-    )
-}
-
 async fn show(server: &mut Connection, sql: &str) -> Result<String, Error> {
     let row = server.query_row(sql, DOING).await?;
     text(&row, 0)?.ok_or_else(|| unexpected(DATA_ROW))
@@ -336,13 +346,19 @@ fn unexpected(tag: u8) -> Error {
 }
 
 impl Answer {
+    /// Whether a tablespace's path is too long for a link in a tar file.
+    fn needs_map(&self) -> bool {
+        self.tablespaces.values().any(|path| path.len() > LINK_BYTES_MAX)
+    }
+
     /// Reads a row. The first row has the backup's start, one row follows for each tablespace, and
     /// the row after the files has the end.
     fn row(&mut self, row: &Bytes) -> Result<(), Error> {
         let columns = (text(row, 0)?, text(row, 1)?);
         if self.begin.is_some() && !self.is_copied {
             let kilobytes = text(row, 2)?.and_then(|size| size.parse::<u64>().ok());
-            self.total += kilobytes.unwrap_or(0) * 1024;
+            let file = columns.0.as_ref().map_or(BASE.to_owned(), |oid| format!("{oid}{TAR}"));
+            self.sizes.insert(file, kilobytes.unwrap_or(0) * 1024);
             // The data directory has neither.
             if let (Some(oid), Some(place)) = columns {
                 self.tablespaces.insert(oid, place);
@@ -410,14 +426,18 @@ struct Files {
 }
 
 impl Files {
-    fn begin(store: Arc<dyn Store>, id: BackupId) -> Result<Self, Error> {
+    fn begin(
+        store: Arc<dyn Store>,
+        id: BackupId,
+        sizes: BTreeMap<String, u64>,
+    ) -> Result<Self, Error> {
         let (parts, received) = mpsc::channel(MESSAGES_QUEUED);
         let (done, result) = oneshot::channel();
         let run = move || {
             let own = rustix::thread::gettid();
             // The server has priority. The backup also works if this call fails.
             let _ = rustix::process::setpriority_process(Some(own), NICE);
-            let _ = done.send(store_files(&*store, id, received));
+            let _ = done.send(store_files(&*store, id, &sizes, received));
         };
         let thread = std::thread::Builder::new().name("quorate-backup".to_owned()).spawn(run);
         thread.map_err(Error::io("start a thread for", Path::new("the backup")))?;
@@ -443,6 +463,7 @@ fn ended() -> Error {
 fn store_files(
     store: &dyn Store,
     id: BackupId,
+    sizes: &BTreeMap<String, u64>,
     mut parts: mpsc::Receiver<Part>,
 ) -> Result<BTreeMap<String, u64>, Error> {
     let mut files = BTreeMap::new();
@@ -460,7 +481,8 @@ fn store_files(
                 }
                 let Part::Begin(file) = part else { return Ok(files) };
                 let name = plain_name(&Object::Part { backup: id, file: file.clone() });
-                open = Some((file, Packer::new(store, &name)?));
+                let packer = Packer::of(store, &name, sizes.get(&file).copied().unwrap_or(0))?;
+                open = Some((file, packer));
             }
         }
     }
@@ -490,13 +512,5 @@ mod tests {
         for wrong in [&b""[..], b"n../x.tar\0\0", b"nbase.tar", b"x"] {
             assert!(parse(wrong).is_err());
         }
-    }
-
-    #[test]
-    fn a_rate_stays_within_postgresqls_limits() {
-        let command = |mb| command(BackupId::at(0), CopyOptions { max_rate_mb: mb, parent: None });
-        assert!(!command(None).contains("MAX_RATE"));
-        assert!(command(Some(20)).ends_with(", MAX_RATE 20480)"));
-        assert!(command(Some(5000)).ends_with(", MAX_RATE 1048576)"));
     }
 }

@@ -75,11 +75,19 @@ impl Store for Encrypted {
     }
 
     fn upload(&self, name: &str) -> Result<Box<dyn Upload>, StoreError> {
+        self.upload_of(name, 0)
+    }
+
+    fn object_bytes_max(&self) -> u64 {
+        self.store.object_bytes_max()
+    }
+
+    fn upload_of(&self, name: &str, bytes: u64) -> Result<Box<dyn Upload>, StoreError> {
         if self.access.encrypt_to.is_empty() || !name.ends_with(COMPRESSED) {
-            return self.store.upload(name);
+            return self.store.upload_of(name, bytes);
         }
         let (store, name) = (Arc::clone(&self.store), format!("{name}{AGE}"));
-        let (upload, place) = (store.upload(&name)?, store.place(&name));
+        let (upload, place) = (store.upload_of(&name, bytes)?, store.place(&name));
         let writer = Encrypting::new(upload, &self.access.encrypt_to, place)?;
         let (access, written) = (self.access.clone(), Fingerprint::default());
         Ok(Box::new(EncryptedUpload {
@@ -119,7 +127,7 @@ impl Store for Encrypted {
 
     fn remove(&self, name: &str) -> Result<(), StoreError> {
         if name.ends_with(COMPRESSED) {
-            self.store.remove(&format!("{name}{AGE}"))?;
+            return self.store.remove_all(&[&format!("{name}{AGE}"), name]);
         }
         self.store.remove(name)
     }

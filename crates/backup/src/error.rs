@@ -119,6 +119,12 @@ pub(crate) enum Cause {
     Failing,
     /// The credentials are wrong, or lack a permission.
     Denied,
+    /// Temporary credentials have expired.
+    Expired,
+    /// The bucket accepts only uploads with a checksum, as under S3's Object Lock.
+    NoChecksum,
+    /// The bucket's retention policy forbids replacing or deleting the object.
+    Locked,
     /// The object or the bucket does not exist.
     Absent,
     /// The object exists already.
@@ -243,6 +249,7 @@ impl Remote {
         match self.cause {
             Cause::Unreachable | Cause::Failing | Cause::Exists => Retry::Backoff,
             Cause::Denied | Cause::Absent | Cause::Rejected | Cause::TooLarge => Retry::Operator,
+            Cause::Expired | Cause::NoChecksum | Cause::Locked => Retry::Operator,
         }
     }
 
@@ -260,6 +267,18 @@ impl Remote {
                 "Check the host's clock and the credentials in archive.env, which must allow \
                  reading, writing, listing and deleting. Quorate rereads archive.env without a \
                  restart."
+            }
+            Cause::Expired => {
+                "Write new credentials into archive.env before the old ones expire, then try \
+                 again. Quorate rereads archive.env without a restart."
+            }
+            Cause::NoChecksum => {
+                "The bucket has Object Lock, which needs checksums: set \
+                 AWS_CHECKSUM_ALGORITHM=sha256 in archive.env, then try again."
+            }
+            Cause::Locked => {
+                "The bucket's retention policy forbids replacing and deleting files. Use a bucket \
+                 that locks versions instead, then try again."
             }
             Cause::Absent => {
                 "Create the bucket, or correct its name or the endpoint in archive.env."

@@ -115,22 +115,23 @@ pub const RESOLVER_THREADS: usize = 4;
 /// Characters of a store's error message that are kept.
 pub const STORE_WORDS_MAX: usize = 400;
 
-/// Bytes of a part of an upload. A segment of 16 MB fits into one, even if it does not compress.
+/// Bytes of the smallest part of an upload. A segment of 16 MB fits into one, even if it does not
+/// compress.
 pub const PART_BYTES: usize = 17 << 20;
 
-/// Parts of that size: 85 GB. Some imitations of S3 accept only parts of equal size.
-pub const PARTS_EQUAL: usize = 5000;
+/// Bytes of the largest part. All parts then stay below Google's and Cloudflare's 5 TB for one object.
+pub const PART_BYTES_MAX: usize = 500 << 20;
 
-/// Further parts double in size after this many, up to 544 MB.
-pub const PARTS_PER_SIZE: usize = 1000;
+/// Room in an upload's parts, in percent of the announced size: a database grows during its backup.
+pub const UPLOAD_ROOM_PERCENT: u64 = 150;
 
-/// Parts of one object, which S3 and Google allow: 1.1 TB in all.
+/// Parts of one object, which S3 and Google allow.
 pub const PARTS_MAX: usize = 10_000;
 
-/// How often a part is sent again after its request has used up its own retries.
+/// How often a request of a long transfer is repeated after it has used up its own retries.
 pub const PART_RETRIES: usize = 12;
 
-/// Pause before a part is sent again.
+/// Pause before such a request is repeated.
 pub const PART_PAUSE: Duration = Duration::from_secs(5);
 
 /// The last lines of a failed program's output that an error contains.

@@ -37,7 +37,7 @@ pub trait Store: Send + Sync + Debug {
         upload.finish().map(drop)
     }
 
-    /// Creates an object, or replaces the one that is there. For `head.json` and `kept.json` only.
+    /// Creates an object, or replaces the one that is there. Never for WAL or a backup's content.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -48,6 +48,19 @@ pub trait Store: Send + Sync + Debug {
     /// # Errors
     /// [`StoreError`].
     fn upload(&self, name: &str) -> Result<Box<dyn Upload>, StoreError>;
+
+    /// As [`Self::upload`], for an object of about this size or less.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    fn upload_of(&self, name: &str, _bytes: u64) -> Result<Box<dyn Upload>, StoreError> {
+        self.upload(name)
+    }
+
+    /// The largest size that [`Self::upload_of`] has room for.
+    fn object_bytes_max(&self) -> u64 {
+        u64::MAX
+    }
 
     /// Reads an object.
     ///
@@ -74,6 +87,14 @@ pub trait Store: Send + Sync + Debug {
     /// # Errors
     /// [`StoreError`].
     fn remove(&self, name: &str) -> Result<(), StoreError>;
+
+    /// Removes those of a few objects that exist, in this order.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    fn remove_all(&self, names: &[&str]) -> Result<(), StoreError> {
+        names.iter().try_for_each(|name| self.remove(name))
+    }
 }
 
 /// An object that is being written. The object exists from `finish` on; dropping the upload earlier
@@ -185,13 +206,15 @@ fn test_object(node: &str) -> String {
     format!("test/{node}")
 }
 
-/// Proves that this node can write and read the archive, and finds the test files of `others`
+/// Proves that this node can write, read and delete in the archive, and finds the test files of `others`
 /// there. [`end_probe`] removes this node's test file.
 ///
 /// # Errors
 /// [`StoreError::NotShared`] when the others write elsewhere.
 pub fn probe(store: &dyn Store, mine: &str, others: &[String]) -> Result<(), StoreError> {
     let name = test_object(mine);
+    // Only the removal of an existing file shows a retention policy.
+    store.replace(&name, mine.as_bytes())?;
     store.remove(&name)?;
     store.create(&name, mine.as_bytes())?;
     let unusable = |problem: &str| {

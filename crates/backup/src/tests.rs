@@ -16,7 +16,7 @@ mod backups;
 #[cfg(feature = "cloud")]
 #[path = "../tests/it/emulators.rs"]
 #[allow(dead_code)] // shared with other test programs
-mod emulators;
+pub(crate) mod emulators;
 #[cfg(feature = "encryption")]
 mod encryption;
 mod folders;
@@ -370,7 +370,7 @@ fn a_listing_needs_every_record() {
     world.archiver_at(at(3, 0));
     let id = "20261221T023000Z".parse().unwrap();
     let name = Object::Record(id).name(SIZE);
-    world.store.create(&name, br#"{"format": 2}"#).unwrap();
+    world.store.create(&name, br#"{"format": 3}"#).unwrap();
     let error = listing(&*world.store).unwrap_err().to_string();
     assert!(error.contains(&name) && error.contains("upgrade Quorate"), "{error}");
     assert!(Path::new(&name).starts_with("backup"));

@@ -19,6 +19,10 @@ use crate::{Access, StoreError};
 /// Allows the client to ask the provider's metadata address for the credentials of the host's role.
 const HOST_ROLE: &str = "QUORATE_ARCHIVE_HOST_ROLE";
 
+/// Makes S3's client send a checksum with each upload. Object Lock needs one, but some imitations of
+/// S3 reject it.
+const CHECKSUM: &str = "AWS_CHECKSUM_ALGORITHM";
+
 /// Parts of the names of variables whose values no message may contain.
 const SECRET: [&str; 4] = ["KEY", "SECRET", "TOKEN", "SAS"];
 
@@ -50,11 +54,21 @@ pub(super) struct Client {
     pub(super) objects: Arc<dyn Objects>,
     /// Values to remove from error messages.
     pub(super) secrets: Vec<String>,
+    /// The settings that the client was made of.
+    pub(super) variables: Variables,
 }
 
 impl Client {
-    pub(super) fn new(bucket: &Bucket, access: &Access) -> Result<Self, StoreError> {
-        let variables = access.variables()?;
+    /// `needs_checksum`: the bucket has rejected an upload without one.
+    pub(super) fn new(
+        bucket: &Bucket,
+        access: &Access,
+        needs_checksum: bool,
+    ) -> Result<Self, StoreError> {
+        let mut variables = access.variables()?;
+        if needs_checksum || is_amazon(&variables) {
+            variables.entry(CHECKSUM.to_owned()).or_insert_with(|| "sha256".to_owned());
+        }
         let wrong = |problem| StoreError::Credentials { to: bucket.to_string(), problem };
         check(bucket.provider, &variables).map_err(wrong)?;
         let is_secret =
@@ -62,10 +76,17 @@ impl Client {
         let secrets = variables.iter().filter(|(name, _)| is_secret(name));
         let secrets: Vec<String> = secrets.map(|(_, value)| value.clone()).collect();
         match build(bucket, &variables) {
-            Ok(objects) => Ok(Self { objects, secrets }),
+            Ok(objects) => Ok(Self { objects, secrets, variables }),
             Err(error) => Err(wrong(without(&error.to_string(), &secrets))),
         }
     }
+}
+
+/// Whether S3's client would talk to Amazon itself.
+fn is_amazon(variables: &Variables) -> bool {
+    let own = URLS.iter().filter(|name| name.starts_with(family(Provider::S3)));
+    let is_amazon = |uri: hyper::Uri| uri.host().is_some_and(|h| h.ends_with(".amazonaws.com"));
+    own.filter_map(|name| variables.get(*name)).all(|url| url.parse().is_ok_and(is_amazon))
 }
 
 /// Rejects variables without credentials. The library would ask a metadata address then, and on
@@ -175,6 +196,13 @@ mod tests {
             assert!(refused.ends_with("nor QUORATE_ARCHIVE_HOST_ROLE=true"), "{refused}");
             checked(provider, &["QUORATE_ARCHIVE_HOST_ROLE=true"]).unwrap();
         }
+    }
+
+    #[test]
+    fn only_amazon_gets_checksums_unasked() {
+        let at = |url: &str| is_amazon(&[("AWS_ENDPOINT_URL".to_owned(), url.to_owned())].into());
+        assert!(is_amazon(&Variables::new()) && at("https://s3.eu-central-1.amazonaws.com"));
+        assert!(!at("https://storage.example.com:9000"));
     }
 
     #[test]

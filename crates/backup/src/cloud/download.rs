@@ -7,7 +7,7 @@ use futures_util::TryStreamExt;
 use futures_util::stream::BoxStream;
 use object_store::{GetOptions, GetRange};
 
-use super::Cloud;
+use super::{Cloud, patiently};
 use crate::error::{Cause, Remote};
 use crate::limits::REQUEST_RETRIES;
 
@@ -50,13 +50,14 @@ impl Download {
     fn next(&mut self) -> io::Result<Bytes> {
         let (body, range) = (self.body.take(), Some(GetRange::Offset(self.received)));
         let rest = GetOptions { range, if_match: self.e_tag.clone(), ..GetOptions::default() };
-        let (chunk, body) = self.cloud.call(&self.name, |objects, path| async move {
+        let pending = self.cloud.start(&self.name, |objects, path| async move {
             let mut body = match body {
                 Some(body) => body,
                 None => objects.get_opts(&path, rest).await?.into_stream(),
             };
             Ok((body.try_next().await?, body))
         })?;
+        let (chunk, body) = self.cloud.wait(pending)?;
         let words = "the archive's response ended early".to_owned();
         let chunk = chunk.ok_or(Remote { cause: Cause::Failing, words })?;
         self.received += chunk.len() as u64;
@@ -68,7 +69,7 @@ impl Download {
 impl Read for Download {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         while self.chunk.is_empty() && self.received < self.size {
-            self.chunk = self.receive()?;
+            self.chunk = patiently(&[Cause::Expired], || self.receive())?;
         }
         let n = buf.len().min(self.chunk.len());
         self.chunk.copy_to_slice(&mut buf[..n]);

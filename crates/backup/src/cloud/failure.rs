@@ -13,6 +13,13 @@ use crate::limits::STORE_WORDS_MAX;
 /// How the library's message begins for an answer that is no success. Its type is private.
 const STATUS: &str = "Server returned non-2xx status code: ";
 
+/// Texts by which answers name a cause that their status does not.
+const EXPIRED: [&str; 3] = ["ExpiredToken", "TokenRefreshRequired", "in the specified time frame"];
+const NO_CHECKSUM: [&str; 3] =
+    ["with Object Lock parameters", "MissingContentMD5", "Content-MD5 OR x-amz-checksum"];
+const LOCKED: [&str; 4] =
+    ["BlobImmutableDueTo", "RetentionPolicyNotMet", "ObjectLocked", "WORM protected"];
+
 /// Values below this length are no secrets, but switches such as `true`.
 const SECRET_BYTES_MIN: usize = 6;
 
@@ -31,6 +38,8 @@ pub(super) fn describe(error: &object_store::Error, secrets: &[String]) -> Remot
         None => (Cause::Failing, deepest),
     };
     let cause = match error {
+        // Azure reports a lock with the status of a conflict.
+        _ if cause == Cause::Locked => cause,
         object_store::Error::AlreadyExists { .. } => Cause::Exists,
         object_store::Error::NotFound { .. } => Cause::Absent,
         _ => cause,
@@ -43,7 +52,11 @@ pub(super) fn describe(error: &object_store::Error, secrets: &[String]) -> Remot
 /// Reads `403 Forbidden: <body>`. All three stores send XML with a code and a message.
 fn answered(answer: &str) -> (Cause, String) {
     let (status, body) = answer.split_once(": ").unwrap_or((answer, ""));
+    let has = |signs: &[&str]| signs.iter().any(|sign| body.contains(sign));
     let cause = match status.get(..3).and_then(|digits| digits.parse().ok()) {
+        Some(400 | 403) if has(&EXPIRED) => Cause::Expired,
+        Some(400) if has(&NO_CHECKSUM) => Cause::NoChecksum,
+        Some(400 | 403 | 409) if has(&LOCKED) => Cause::Locked,
         Some(401 | 403) => Cause::Denied,
         Some(404) => Cause::Absent,
         Some(408 | 429 | 500..) | None => Cause::Failing,
@@ -71,6 +84,16 @@ pub(super) fn without(text: &str, secrets: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_lock_is_no_conflict_and_no_wrong_password() {
+        let source = |answer| format!("{STATUS}{answer}").into();
+        let azure = source("409 Conflict: <Code>BlobImmutableDueToPolicy</Code>");
+        let azure = object_store::Error::AlreadyExists { path: String::new(), source: azure };
+        let google = source("403 Forbidden: <Code>RetentionPolicyNotMet</Code>");
+        let google = object_store::Error::Generic { store: "GCS", source: google };
+        assert_eq!([azure, google].map(|error| describe(&error, &[]).cause), [Cause::Locked; 2]);
+    }
 
     #[test]
     fn an_answer_keeps_its_code_and_message_only() {

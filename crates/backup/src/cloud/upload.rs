@@ -1,21 +1,33 @@
 //! Creates an object: a small one by one conditional request, a large one in parts.
 //!
-//! One part is on its way while the next one fills, so memory holds two parts.
+//! One part is on its way while the next one fills, so memory holds two parts. All parts but the
+//! last have one size, because some stores reject other uploads at their very end.
 
 use std::io::{self, Write};
+use std::sync::Arc;
 
 use object_store::multipart::PartId;
+use object_store::path::Path;
 use object_store::{MultipartId, ObjectStoreExt, PutMode, PutPayload};
 
-use super::{Cloud, Pending, is};
+use super::client::Objects;
+use super::{Cloud, Pending, is, patiently};
 use crate::error::{Cause, Remote};
-use crate::limits::{PART_BYTES, PART_PAUSE, PART_RETRIES, PARTS_EQUAL, PARTS_MAX, PARTS_PER_SIZE};
+use crate::limits::{PART_BYTES, PART_BYTES_MAX, PARTS_MAX, UPLOAD_ROOM_PERCENT};
 use crate::store::Fingerprint;
 use crate::{Store, StoreError, Upload};
+
+/// The largest announced size that leaves an upload its room to grow.
+pub(super) const ANNOUNCED_BYTES_MAX: u64 =
+    PART_BYTES_MAX as u64 * PARTS_MAX as u64 * 100 / UPLOAD_ROOM_PERCENT;
+
+/// Failures that may be over within a minute.
+const PASSING: [Cause; 3] = [Cause::Failing, Cause::Unreachable, Cause::Expired];
 
 pub(super) struct Multipart {
     cloud: Cloud,
     name: String,
+    part_bytes: usize,
     buffer: Vec<u8>,
     written: Fingerprint,
     /// The upload in parts, from the first full part until the object exists.
@@ -25,17 +37,19 @@ pub(super) struct Multipart {
     sending: Option<(PutPayload, io::Result<Pending<PartId>>)>,
 }
 
-/// The size of a part. Parts grow, because stores limit their number.
-fn part_bytes(index: usize) -> usize {
-    PART_BYTES << (index + 1).saturating_sub(PARTS_EQUAL).div_ceil(PARTS_PER_SIZE)
+/// The size of the parts for an object of about this size. Stores limit the number of parts.
+fn part_bytes(announced: u64) -> usize {
+    let room = announced.min(ANNOUNCED_BYTES_MAX) * UPLOAD_ROOM_PERCENT / 100;
+    (room.div_ceil(PARTS_MAX as u64) as usize).max(PART_BYTES)
 }
 
 impl Multipart {
-    pub(super) fn new(cloud: Cloud, name: &str) -> Self {
+    pub(super) fn new(cloud: Cloud, name: &str, announced: u64) -> Self {
         let (name, written) = (name.to_owned(), Fingerprint::default());
         Self {
             cloud,
             name,
+            part_bytes: part_bytes(announced),
             buffer: Vec::new(),
             written,
             id: None,
@@ -44,22 +58,18 @@ impl Multipart {
         }
     }
 
-    /// The size of the part that fills now.
-    fn capacity(&self) -> usize {
-        part_bytes(self.parts.len() + usize::from(self.sending.is_some()))
-    }
-
     /// Starts to send the buffer as the next part.
     fn send(&mut self) -> io::Result<()> {
         self.settle()?;
         if self.parts.len() == PARTS_MAX {
-            let words = format!("the file needs more than {PARTS_MAX} parts");
+            let words =
+                format!("the file has outgrown {PARTS_MAX} parts of {} bytes", self.part_bytes);
             return Err(Remote { cause: Cause::TooLarge, words }.into());
         }
         if self.id.is_none() {
-            self.id = Some(self.cloud.call(&self.name, |objects, path| async move {
-                objects.create_multipart(&path).await
-            })?);
+            self.id = Some(
+                self.call(|objects, path| async move { objects.create_multipart(&path).await })?,
+            );
         }
         let part = PutPayload::from(std::mem::take(&mut self.buffer));
         self.sending = Some((part.clone(), self.start(part)));
@@ -73,23 +83,26 @@ impl Multipart {
         })
     }
 
-    /// Waits until the store has the part that is on its way. A short outage must not cost a backup
-    /// of hours.
+    /// Waits until the store has the part that is on its way.
     fn settle(&mut self) -> io::Result<()> {
-        let Some((part, mut pending)) = self.sending.take() else { return Ok(()) };
-        let mut retries = 0..PART_RETRIES;
-        loop {
-            match pending.and_then(|pending| self.cloud.wait(pending)) {
-                Ok(id) => {
-                    self.parts.push(id);
-                    return Ok(());
-                }
-                Err(e) if !is(&e, Cause::Failing) && !is(&e, Cause::Unreachable) => return Err(e),
-                Err(e) if retries.next().is_none() => return Err(e),
-                Err(_) => std::thread::sleep(PART_PAUSE),
-            }
-            pending = self.start(part.clone());
-        }
+        let Some((part, pending)) = self.sending.take() else { return Ok(()) };
+        let (mut first, start) = (Some(pending), || self.start(part.clone()));
+        let id = patiently(&PASSING, || {
+            self.cloud.wait_or_repeat(first.take().unwrap_or_else(start)?, start)
+        })?;
+        self.parts.push(id);
+        Ok(())
+    }
+
+    /// Sends a request of an upload in parts.
+    fn call<T: Send + 'static, F>(
+        &self,
+        request: impl FnOnce(Arc<dyn Objects>, Path) -> F + Clone,
+    ) -> io::Result<T>
+    where
+        F: Future<Output = object_store::Result<T>> + Send + 'static,
+    {
+        patiently(&PASSING, || self.cloud.call(&self.name, request.clone()))
     }
 
     /// Returns whether the object is new.
@@ -113,7 +126,7 @@ impl Multipart {
             return Ok(false);
         }
         let (id, parts) = (self.id.clone().unwrap_or_default(), std::mem::take(&mut self.parts));
-        let completed = self.cloud.call(&self.name, |objects, path| async move {
+        let completed = self.call(|objects, path| async move {
             objects.complete_multipart(&path, &id, parts).await
         });
         match completed {
@@ -126,21 +139,21 @@ impl Multipart {
     }
 
     fn exists(&self) -> io::Result<bool> {
-        match self.cloud.call(&self.name, |objects, path| async move { objects.head(&path).await })
-        {
+        // The answer to HEAD has no text, so it would not show that a token has expired.
+        match self.call(|objects, path| async move { objects.get(&path).await.map(drop) }) {
             Err(e) if is(&e, Cause::Absent) => Ok(false),
-            found => found.map(|_| true),
+            found => found.map(|()| true),
         }
     }
 }
 
 impl Write for Multipart {
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
-        if self.buffer.len() == self.capacity() && !buf.is_empty() {
+        if self.buffer.len() == self.part_bytes && !buf.is_empty() {
             self.send()?;
-            self.buffer.reserve_exact(self.capacity());
+            self.buffer.reserve_exact(self.part_bytes);
         }
-        let taken = &buf[..buf.len().min(self.capacity() - self.buffer.len())];
+        let taken = &buf[..buf.len().min(self.part_bytes - self.buffer.len())];
         self.buffer.extend_from_slice(taken);
         self.written.add(taken);
         Ok(taken.len())
@@ -192,9 +205,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_parts_hold_a_terabyte() {
-        assert_eq!(part_bytes(PARTS_EQUAL - 1), PART_BYTES);
-        assert_eq!(part_bytes(PARTS_EQUAL), 2 * PART_BYTES);
-        assert!((0..PARTS_MAX).map(part_bytes).sum::<usize>() > 1 << 40);
+    fn equal_parts_hold_the_announced_size_and_half_as_much_again() {
+        assert_eq!([0, 100 << 30].map(part_bytes), [PART_BYTES; 2]);
+        for bytes in [200 << 30, 1 << 40, ANNOUNCED_BYTES_MAX] {
+            assert!((part_bytes(bytes) * PARTS_MAX) as u64 >= bytes + bytes / 2, "{bytes}");
+        }
+        assert_eq!(part_bytes(u64::MAX), PART_BYTES_MAX);
     }
 }

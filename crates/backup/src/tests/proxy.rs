@@ -13,6 +13,8 @@ use super::emulators::SECRET;
 pub(super) enum Fault {
     /// The proxy answers with this status, and the store gets nothing.
     Status(u16),
+    /// The proxy answers with this status and error code.
+    Code(u16, &'static str),
     /// The store does the work, and its answer is lost.
     Lost,
     /// The second half of the answer is lost.
@@ -29,21 +31,32 @@ type Plan = Arc<Mutex<VecDeque<(&'static str, Fault)>>>;
 pub(super) struct Proxy {
     pub(super) address: SocketAddr,
     plan: Plan,
+    seen: Arc<Mutex<Vec<String>>>,
 }
 
 impl Proxy {
     /// Runs until the tests end.
     pub(super) fn start(store: SocketAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let this = Self { address: listener.local_addr().unwrap(), plan: Plan::default() };
-        let plan = Arc::clone(&this.plan);
+        let this = Self {
+            address: listener.local_addr().unwrap(),
+            plan: Plan::default(),
+            seen: Arc::default(),
+        };
+        let (plan, seen) = (Arc::clone(&this.plan), Arc::clone(&this.seen));
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                let plan = Arc::clone(&plan);
-                std::thread::spawn(move || serve(client, store, &plan));
+                let (plan, seen) = (Arc::clone(&plan), Arc::clone(&seen));
+                std::thread::spawn(move || serve(client, store, &plan, &seen));
             }
         });
         this
+    }
+
+    /// The heads of the requests with this method since the last call.
+    pub(super) fn take(&self, method: &str) -> Vec<String> {
+        let seen = std::mem::take(&mut *self.seen.lock().unwrap());
+        seen.into_iter().filter(|request| request.starts_with(method)).collect()
     }
 
     /// Runs work with these faults, and checks that it met all of them.
@@ -59,9 +72,15 @@ impl Proxy {
     }
 }
 
-fn serve(mut client: TcpStream, store: SocketAddr, plan: &Plan) -> io::Result<()> {
+fn serve(
+    mut client: TcpStream,
+    store: SocketAddr,
+    plan: &Plan,
+    seen: &Mutex<Vec<String>>,
+) -> io::Result<()> {
     let mut reader = BufReader::new(client.try_clone()?);
     let (first, head, length) = head(&mut reader)?;
+    seen.lock().unwrap().push(format!("{first}{head}"));
     let mut body = vec![0; length];
     reader.read_exact(&mut body)?;
     let fault = {
@@ -76,13 +95,15 @@ fn serve(mut client: TcpStream, store: SocketAddr, plan: &Plan) -> io::Result<()
         let mut answer = Vec::new();
         store.read_to_end(&mut answer).map(|_| answer)
     };
+    let error = |status: u16, code: &str| {
+        let xml = format!("<Error><Code>{code}</Code><Message>Not {SECRET}.</Message></Error>");
+        let head = format!("content-length: {}\r\nconnection: close", xml.len());
+        format!("HTTP/1.1 {status} Fault\r\n{head}\r\n\r\n{xml}").into_bytes()
+    };
     match fault {
         None => client.write_all(&forward()?),
-        Some(Fault::Status(status)) => {
-            let xml = format!("<Error><Code>Test</Code><Message>Not {SECRET}.</Message></Error>");
-            let head = format!("content-length: {}\r\nconnection: close", xml.len());
-            write!(client, "HTTP/1.1 {status} Fault\r\n{head}\r\n\r\n{xml}")
-        }
+        Some(Fault::Status(status)) => client.write_all(&error(status, "Test")),
+        Some(Fault::Code(status, code)) => client.write_all(&error(status, code)),
         Some(Fault::Lost) => forward().map(drop),
         Some(Fault::Cut) => forward().and_then(|all| client.write_all(&all[..all.len() / 2])),
         Some(Fault::Slow) => {

@@ -170,6 +170,77 @@ mod buckets {
         survives_faults(Kind::Azure);
     }
 
+    /// moto behind a proxy.
+    fn proxied() -> Option<(Emulator, Proxy, World)> {
+        let emulator = Emulator::start(Kind::S3)?;
+        let proxy = Proxy::start(emulator.address);
+        let world = world_at(emulator.to(), &emulator.env(proxy.address));
+        Some((emulator, proxy, world))
+    }
+
+    const EXPIRED: Fault = Fault::Code(400, "ExpiredToken");
+
+    #[test]
+    #[ignore = "long, stores"]
+    fn a_transfer_outlasts_its_token() {
+        let Some((emulator, proxy, world)) = proxied() else { return };
+        let (store, large) = (&*world.store, pattern(PART_BYTES + 5));
+        let steps = ["?uploads", "partNumber=1", "partNumber=2", "GET", "?uploadId", "PUT"];
+        for (n, step) in steps.into_iter().enumerate() {
+            let token = format!("AWS_SESSION_TOKEN=token-{n}");
+            write_env(world.dir.path(), &(emulator.env(proxy.address) + &token));
+            let content = if step == "PUT" { &large[..5] } else { &large };
+            proxy.with((step, &[EXPIRED]), || store.create(&n.to_string(), content)).unwrap();
+            assert!(proxy.take("").last().unwrap().contains(&format!("token-{n}")), "{step}");
+        }
+        // No new token comes for a while.
+        proxy.with(("?uploadId", &[EXPIRED]), || store.create("late", &large)).unwrap();
+        let late = [&[Fault::Cut][..], &[EXPIRED; TRIES]].concat();
+        assert!(proxy.with(("GET", &late), || read(store, "late")).unwrap() == large);
+        let error = proxy.with(("PUT", &[EXPIRED]), || store.create("small", b"")).unwrap_err();
+        assert!(error.hint().starts_with("Write new credentials"), "{}", words(&error));
+    }
+
+    #[test]
+    #[ignore = "long, stores"]
+    fn a_bucket_with_object_lock_gets_checksums_and_no_needless_delete_marker() {
+        let Some((_emulator, proxy, world)) = proxied() else { return };
+        let (store, large) = (&*world.store, pattern(PART_BYTES + 5));
+        let checksums = || -> Vec<bool> {
+            proxy.take("PUT").iter().map(|put| put.contains("x-amz-checksum-sha256")).collect()
+        };
+        let demand = [Fault::Code(400, "MissingContentMD5")];
+        proxy.with(("PUT", &demand), || store.create("a.zst", b"1")).unwrap();
+        store.create("b", &large).unwrap();
+        assert_eq!(checksums(), [false, true, true, true]);
+        assert!(read(store, "b").unwrap() == large);
+
+        for deletes in [1, 0] {
+            store.remove("a.zst").unwrap();
+            assert_eq!(proxy.take("DELETE").len(), deletes);
+        }
+        let locked = [Fault::Code(403, "RetentionPolicyNotMet")];
+        let error = proxy.with(("DELETE", &locked), || probe(store, "n1", &[])).unwrap_err();
+        assert!(error.hint().contains("retention policy"), "{}", words(&error));
+    }
+
+    #[test]
+    #[ignore = "long, stores"]
+    fn the_announced_size_sets_the_size_of_all_parts() {
+        let Some((_emulator, proxy, world)) = proxied() else { return };
+        let mut upload = world.store.upload_of("a.zst", 120_000_000_000).unwrap();
+        upload.write_all(&pattern(36_000_005)).unwrap();
+        upload.finish().unwrap();
+        let puts = proxy.take("PUT");
+        let length = |put: &String| {
+            put.lines().find_map(|l| l.strip_prefix("content-length: ")?.parse().ok())
+        };
+        assert_eq!(
+            puts.iter().filter_map(length).collect::<Vec<u64>>(),
+            [18_000_000, 18_000_000, 5]
+        );
+    }
+
     /// On a runtime's thread, as `quorate restore` calls. Azurite checks signatures; moto does not.
     #[tokio::test]
     async fn corrected_credentials_need_no_restart() {

@@ -59,7 +59,14 @@ fn command(node: &Node, program: impl AsRef<std::ffi::OsStr>) -> Command {
 /// Lets PostgreSQL compare a data directory with the manifest in it.
 fn judge(node: &Node, data: &Path) {
     let judge = node.options.install.tool("pg_verifybackup");
-    assert!(command(node, judge).arg("-n").arg(data).status().unwrap().success());
+    assert!(
+        command(node, judge)
+            .args(["-n", "-i", "tablespace_map", "-i", "tablespace_map.old"])
+            .arg(data)
+            .status()
+            .unwrap()
+            .success()
+    );
 }
 
 fn line(node: &Node, timeline: u32) -> Lineage {
@@ -290,7 +297,12 @@ async fn a_standby_is_copied_and_restored_while_clients_write() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_text_in_an_archive_restores_it() {
-    restore_by_the_text(&Access::default()).await;
+    restore_by_the_text(&Access::default(), ("fast", 1)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tablespace_with_a_long_path_is_restored_apart_from_the_original() {
+    restore_by_the_text(&Access::default(), (&"long-path-".repeat(11), 2)).await;
 }
 
 #[cfg(feature = "encryption")]
@@ -300,20 +312,24 @@ async fn the_text_in_an_encrypted_archive_restores_it() {
     let key = dir.path().join("age.key");
     let encrypt_to = vec![crate::emulators::keygen(&key)];
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
-    restore_by_the_text(&Access { env_file: None, key_file: Some(key), encrypt_to }).await;
+    restore_by_the_text(&Access { env_file: None, key_file: Some(key), encrypt_to }, ("fast", 1))
+        .await;
 }
 
 /// The text is a shell script. It needs no program of ours, and no setting but those that it names.
-async fn restore_by_the_text(access: &Access) {
+async fn restore_by_the_text(access: &Access, (tablespace, format): (&str, u32)) {
     assert!(Command::new("zstd").arg("-V").output().is_ok(), "install the program zstd");
     let mut it = Archived::with(access).await;
-    let place = owned(&it.writer, it.root.path().join("fast"));
+    if format > 1 {
+        it.store.replace("README.txt", b"exit 1 # an older version's script").unwrap();
+    }
+    let place = owned(&it.writer, it.root.path().join(tablespace));
     it.writer.sql(&format!("CREATE TABLESPACE fast LOCATION '{}'", place.display())).await;
     it.writer.sql("CREATE TABLE t (i int, x text)").await;
     it.writer.sql("CREATE TABLE f TABLESPACE fast AS SELECT 3 AS i").await;
     it.writer.sql("INSERT INTO t VALUES (1, 'before the backup')").await;
     let socket = it.writer.options.run_dir.clone();
-    it.backup(&socket).await;
+    assert_eq!(it.backup(&socket).await.format, format);
     if it.writer.options.install.major >= INCREMENTAL_SINCE {
         for _ in 0..2 {
             it.writer.sql("INSERT INTO f VALUES (4); UPDATE t SET x = x || '!'").await;
@@ -355,6 +371,24 @@ async fn restore_by_the_text(access: &Access) {
     restored.start();
     restored.promoted().await;
     assert_eq!(sql_at(&data, SUMS).await.unwrap(), sums);
+    let places = "SELECT pg_tablespace_location(oid) FROM pg_tablespace WHERE spcname = 'fast'";
+    assert!(sql_at(&data, places).await.unwrap().contains("/restored/"));
+
+    let home = owned(&it.writer, it.root.path().join("unpacked"));
+    let into = Unpack {
+        data: home.join("data"),
+        tablespaces: home.join("tablespaces"),
+        mapped: Default::default(),
+        owner: owner(&it.writer),
+        bin_dir: it.writer.options.install.bin_dir.clone(),
+    };
+    let list = listing(&*it.store).unwrap();
+    let last = list.backups.last().unwrap();
+    unpack(&*it.store, &list, last, &into, |_, _| {}).unwrap();
+    judge(&it.writer, &into.data);
+    let link = into.data.join("pg_tblspc").join(last.tablespaces.keys().next().unwrap());
+    assert!(fs::read_link(link).unwrap().starts_with(&home));
+    assert!(!into.data.join("tablespace_map").exists());
     let timeline = sql_at(&data, "SELECT timeline_id FROM pg_control_checkpoint()").await.unwrap();
     assert!(timeline.parse::<u32>().unwrap() >= 5, "{timeline}");
 }

@@ -8,14 +8,14 @@ use super::{BackupId, time};
 use crate::state::WallMillis;
 use crate::{Lsn, NodeId, Term, TimelineId};
 
-/// The newest format of these files that this program reads, and the one that it writes.
+/// The format of an archive, and of most backups.
 pub const ARCHIVE_FORMAT: u32 = 1;
 
 /// `archive.json`: whose WAL this is. Written once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchiveRecord {
     /// The format of all that lies in the folder.
-    #[serde(deserialize_with = "known_format")]
+    #[serde(deserialize_with = "known_format::<_, ARCHIVE_FORMAT>")]
     pub format: u32,
     /// The cluster's id.
     pub cluster: String,
@@ -66,8 +66,8 @@ pub enum Kind {
 /// up to `to`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRecord {
-    /// The format of this file.
-    #[serde(deserialize_with = "known_format")]
+    /// The format of the backup.
+    #[serde(deserialize_with = "known_format::<_, { BackupRecord::TABLESPACE_MAP_FORMAT }>")]
     pub format: u32,
     /// The backup's name.
     pub id: BackupId,
@@ -109,6 +109,10 @@ pub struct BackupRecord {
 }
 
 impl BackupRecord {
+    /// The format of a backup with the file `tablespace_map`. Version 0.2.0 must reject it: its
+    /// restored server would link the original directories, and write into a running node's files.
+    pub const TABLESPACE_MAP_FORMAT: u32 = 2;
+
     /// The major version of the server that was copied.
     pub fn major(&self) -> Option<u32> {
         self.postgresql.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
@@ -128,14 +132,14 @@ pub struct Kept {
     pub until: Option<WallMillis>,
 }
 
-fn known_format<'de, D: Deserializer<'de>>(d: D) -> Result<u32, D::Error> {
+fn known_format<'de, D: Deserializer<'de>, const NEWEST: u32>(d: D) -> Result<u32, D::Error> {
     let format = u32::deserialize(d)?;
-    if format <= ARCHIVE_FORMAT {
+    if format <= NEWEST {
         return Ok(format);
     }
     Err(serde::de::Error::custom(format!(
         "the file has format {format}, but this version of Quorate reads formats up to \
-         {ARCHIVE_FORMAT}: upgrade Quorate"
+         {NEWEST}: upgrade Quorate"
     )))
 }
 
@@ -171,9 +175,11 @@ mod tests {
 
     #[test]
     fn a_newer_format_is_refused_with_a_sentence() {
-        let newer = RECORD.replacen(r#""format":1"#, r#""format":2"#, 1);
+        let archive = r#"{"format":2,"cluster":"c1","system_id":7,"segment_bytes":4194304}"#;
+        assert!(serde_json::from_str::<ArchiveRecord>(archive).is_err());
+        let newer = RECORD.replacen(r#""format":1"#, r#""format":3"#, 1);
         let refused = serde_json::from_str::<BackupRecord>(&newer).unwrap_err().to_string();
-        let expected = "the file has format 2, but this version of Quorate reads formats up to 1: \
+        let expected = "the file has format 3, but this version of Quorate reads formats up to 2: \
             upgrade Quorate";
         assert!(refused.starts_with(expected), "{refused}");
     }

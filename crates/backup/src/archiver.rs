@@ -24,7 +24,8 @@ use crate::archived::{self, segment_of};
 use crate::codec::Packer;
 use crate::folder::timeline_of;
 use crate::limits::{
-    ADVANCE_BYTES, PIECES_REMOVED_MAX, PIECES_STAY, SEAL_BYTES_MAX, SENDING_BYTES_MAX, SENDING_SEGMENTS_MIN,
+    ADVANCE_BYTES, PIECES_REMOVED_MAX, PIECES_STAY, SEAL_BYTES_MAX, SENDING_BYTES_MAX,
+    SENDING_SEGMENTS_MIN,
 };
 use crate::listing::{folder_objects, json, to_json};
 use crate::pg_wal::{PgWal, SegmentFile};

@@ -156,13 +156,13 @@ async fn take(
     let deadline = clock::now() + wait;
     let mut ended = None;
     loop {
+        check_own(node)?;
         let to = copied.to();
         let (why, pause) = match archived_up_to(node) {
             Ok(end) if end >= to => {
                 // A failed attempt may have written the record, so each retry must write the same
                 // one.
                 let (copied, ended) = (Arc::clone(&copied), *ended.get_or_insert_with(wall_millis));
-                check_own(node)?;
                 let cluster = node.parts.consensus.state();
                 let finish = move || match copied.finish_in(&cluster.authority, ended) {
                     // A short outage of the archive must not cost the whole backup.

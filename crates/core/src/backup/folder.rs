@@ -116,12 +116,12 @@ impl Newcomer<'_> {
             Owner::Nobody => {}
         }
         if let Some(former) = &survey.former {
+            if self.is_member(former.host.as_ref()) {
+                return Verdict::Own;
+            }
             if self.has_other_ancestors(former) {
                 let timeline = former.timeline;
                 return Verdict::Left(format!("the folder holds another timeline {timeline}"));
-            }
-            if self.is_member(former.host.as_ref()) {
-                return Verdict::Own;
             }
         }
         if let Some(why) = self.outran(survey).or_else(|| self.stranger(survey)) {
@@ -179,12 +179,11 @@ impl Newcomer<'_> {
     }
 
     fn has_other_ancestors(&self, former: &Former) -> bool {
-        let ours = self.lineage.forks.iter().take_while(|(t, _)| *t != former.timeline);
-        let (_, left_at) =
-            self.lineage.forks.get(ours.clone().count()).copied().unwrap_or_default();
-        // A history counts no WAL beyond the next fork.
-        let cut = |(timeline, end): &(TimelineId, Lsn)| (*timeline, left_at.min(*end));
-        former.forks.as_ref().is_some_and(|theirs| !theirs.iter().map(cut).eq(ours.map(cut)))
+        let forks = &self.lineage.forks;
+        let at = forks.iter().position(|(timeline, _)| *timeline == former.timeline);
+        let (Some(at), Some(theirs)) = (at, &former.forks) else { return false };
+        let end = forks[at..].iter().map(|(_, end)| *end).min().unwrap_or_default();
+        written(theirs, end) != written(&forks[..at], end)
     }
 
     fn is_member(&self, host: Option<&String>) -> bool {
@@ -211,6 +210,18 @@ impl Newcomer<'_> {
                 && (next.lost_bytes > 0 || next.lossy && next.node != before.node)
         })
     }
+}
+
+/// The ancestors that have written any WAL before `end`, and where that of each ends. Two histories
+/// of one timeline may differ in the rest.
+fn written(forks: &[(TimelineId, Lsn)], mut end: Lsn) -> Vec<(TimelineId, Lsn)> {
+    let mut forks = forks.to_vec();
+    for (_, fork) in forks.iter_mut().rev() {
+        end = end.min(*fork);
+        *fork = end;
+    }
+    forks.dedup_by_key(|(_, fork)| *fork);
+    forks
 }
 
 /// The newest timeline of the cluster's own that has WAL in the archive.

@@ -195,7 +195,8 @@ fn the_original_alerts_and_goes_on_beside_a_foreign_writer() -> Result<()> {
     copy.command(&["recover", "--force-new-epoch", "--keep-archive", "--yes"])?;
     copy.start(&cluster)?;
     let taken = || copy.command(&["backup"]).ok();
-    let theirs = cluster.wait_until(limits::RECOVER, "the copy has a backup", taken)?["backup"].take();
+    let theirs =
+        cluster.wait_until(limits::RECOVER, "the copy has a backup", taken)?["backup"].take();
     wait_alert(&cluster, "n1", "archive-conflict/", true)?;
     scenario.step(format!("the original alerts: {}", cluster.command("n1", &["alerts"])?));
     // Its next timeline is one that the copy has skipped.

@@ -153,3 +153,13 @@ fn the_own_timeline_is_not_the_newest_in_the_folder() {
         [Some(2), Some(3), Some(1), None]
     );
 }
+
+#[test]
+fn an_ancestor_that_wrote_nothing_makes_no_other_history() {
+    let written = |forks: &[(u32, u64)]| {
+        let forks: Vec<_> = forks.iter().map(|(t, at)| (TimelineId(*t), Lsn(*at))).collect();
+        written(&forks, Lsn(900))
+    };
+    assert_eq!(written(&[(1, 500), (2, 400), (3, 700)]), written(&[(1, 400), (3, 700)]));
+    assert_ne!(written(&[(1, 400), (2, 500), (3, 700)]), written(&[(1, 400), (3, 700)]));
+}

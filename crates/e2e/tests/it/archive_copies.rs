@@ -93,9 +93,12 @@ fn original(more: &str) -> Result<(Cluster, PathBuf)> {
 /// The folder's timelines and backups.
 fn contents(folder: &Path) -> Result<Vec<PathBuf>> {
     let mut all = Vec::new();
-    for part in ["wal", "backup", "timelines"] {
+    for part in ["wal", "backup"] {
         all.extend(folder.join(part).read_dir()?.flatten().map(|entry| entry.path()));
     }
+    all.extend(
+        folder.join("timelines").read_dir().into_iter().flatten().flatten().map(|e| e.path()),
+    );
     all.sort();
     Ok(all)
 }

@@ -125,7 +125,7 @@ fn an_idle_original_shows_itself_by_its_head() {
 
 #[test]
 fn timelines_of_another_copy_ban_the_folder_unless_this_cluster_wrote_it_last() {
-    let foreign = |case: &mut Case| drop(case.survey.timelines.insert(TimelineId(103)));
+    let foreign = |case: &mut Case| case.survey.timelines.extend([TimelineId(103)]);
     let left = "the folder has timeline 103, which this cluster never had";
     assert_eq!(verdict(foreign, |_| {}), "own", "the head is this cluster's");
     assert_eq!(verdict(foreign, |c| c.survey.head = None), left);

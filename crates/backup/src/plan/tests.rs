@@ -55,6 +55,7 @@ impl Archive {
             tablespaces: BTreeMap::new(),
             files: BTreeMap::new(),
             checksums: true,
+            encrypted_to: None,
         };
         self.store.create(&Object::Record(id).name(SEGMENT), &to_json(&record)).unwrap();
         id

@@ -103,9 +103,9 @@ fn the_next_writer_fills_the_holes_of_a_lost_one() {
     let mut archiver = world.archiver();
     archiver.allow_parallel(true);
     assert_eq!(archiver.stored(), at(3, 100));
-    let progress = archiver.advance(world.write(at(19, 5))).unwrap();
-    assert_eq!(progress, Progress { stored: at(19, 5), gap: None });
-    assert_eq!(world.restored(at(2, 0)), at(19, 5));
+    let progress = archiver.advance(world.write(at(19, 500))).unwrap();
+    assert_eq!(progress, Progress { stored: at(19, 500), gap: None });
+    assert_eq!(world.restored(at(2, 0)), at(19, 500));
     assert_eq!(world.store.names("sending").unwrap(), [""; 0]);
 }
 

@@ -365,6 +365,13 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     let mut world = World::with_archive();
     world.word().coverage = Some(Coverage::default());
     world.state.drills.push_back(backups::restore_drill(Outcome::Failed));
+    let conflict = Some("another copy".to_owned());
+    world.word().folder = Some(crate::backup::FolderStatus { conflict, ..Default::default() });
+    let page = crate::backup::BadPage { file: "base/5/16384".to_owned(), block: 1 };
+    world.status("n3").backups.damaged.push(page);
+    let damaged = &world.found()[&Key { rule: Rule::PageDamaged, subject: "n3".to_owned() }];
+    let expected = "a backup found a wrong checksum on n3 in block 1 of file base/5/16384";
+    assert_eq!(damaged.sentence, expected);
     seen.extend(world.found().keys().map(|k| k.rule));
 
     let table: BTreeSet<Rule> = RULES.iter().map(|r| r.rule).collect();

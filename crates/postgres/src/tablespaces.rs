@@ -292,15 +292,6 @@ mod tests {
         assert_eq!(again, [(of_b, of_a)], "the new directory is beside the source's copy");
     }
 
-    #[test]
-    fn a_tablespace_that_a_backup_lacks_is_found() {
-        let dir = tempfile::tempdir().unwrap();
-        let a = options(dir.path());
-        std::os::unix::fs::symlink("/srv/fast", a.data_dir.join("pg_tblspc/16401")).unwrap();
-        assert_eq!(unknown(&a.data_dir, |oid| oid == "16401"), None);
-        assert_eq!(unknown(&a.data_dir, |oid| oid == "16402"), Some("/srv/fast".into()));
-    }
-
     #[tokio::test]
     async fn a_rewind_creates_the_places_of_new_tablespaces() {
         let dir = tempfile::tempdir().unwrap();

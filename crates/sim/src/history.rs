@@ -298,7 +298,7 @@ impl World {
         }
     }
 
-    fn run_until(&mut self, until: At) {
+    pub(crate) fn run_until(&mut self, until: At) {
         while self.checks.failure.is_none() && self.step(until) {}
     }
 

@@ -195,6 +195,19 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     seen.extend(world.found().keys().map(|k| k.rule));
 
     let mut world = World::new();
+    let [at, accepted_at] = ["10.0.0.9", "10.0.0.3"].map(str::to_owned);
+    let vitals = &mut world.status("n1").vitals;
+    vitals.refused_copies.push(crate::status::RefusedCopy { node: node("n3"), at, accepted_at });
+    let (left, database) = (499_000_000, "shop".to_owned());
+    vitals.wraparound =
+        Some(crate::status::Wraparound { left, multixacts: false, database, holder: None });
+    assert_eq!(world.names(), ["node-copied/n3", "wraparound"]);
+    let [copy, ids] = [0, 1].map(|at| world.found().into_values().nth(at).unwrap());
+    assert!(copy.sentence.contains("n3 at 10.0.0.9") && copy.sentence.ends_with("at 10.0.0.3"));
+    assert!(ids.severity == Severity::Critical && ids.sentence.ends_with("of database shop"));
+    seen.extend(world.found().keys().map(|k| k.rule));
+
+    let mut world = World::new();
     world.peers.get_mut(&node("n3")).unwrap().gone = true;
     assert_eq!(world.names(), ["node-down/n3"]);
     seen.extend(world.found().keys().map(|k| k.rule));

@@ -24,7 +24,7 @@ const FORMAT_1: &str = include_str!("format/1.json");
 ///   it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
-const NEWER: [(&str, &str); 48] = [
+const NEWER: [(&str, &str); 51] = [
     ("alert::Rule", "archive-conflict"),
     ("alert::Rule", "backup-missing"),
     ("alert::Rule", "node-copied"),
@@ -68,7 +68,10 @@ const NEWER: [(&str, &str); 48] = [
     ("status::NodeStatus", "copying"),
     ("status::NodeStatus", "format"),
     ("status::Vitals", "altered"),
+    ("status::Vitals", "failing_statements"),
     ("status::Vitals", "missing_libraries"),
+    ("status::Vitals", "refused_copies"),
+    ("status::Vitals", "wraparound"),
     ("status::WriterStatus", "archived"),
     ("status::WriterStatus", "coverage"),
     ("status::WriterStatus", "folder"),

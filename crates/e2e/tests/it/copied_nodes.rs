@@ -94,13 +94,14 @@ fn a_snapshot_of_the_only_confirming_standby_elects_no_writer() -> Result<()> {
     flows(&cluster, &workload)?;
     std::thread::sleep(TICKS);
 
+    let term = cluster.term();
     cluster.kill_quorate(&writer)?;
     cluster.kill_quorate(&rolled_back)?;
     swap(cluster.node(&rolled_back)?.dir(), &old)?;
     is_refused(&mut cluster, &rolled_back)?;
     cluster.heal();
     cluster.restart(&writer)?;
-    let through = cluster.wait_writer_within(limits::REJOIN)?;
+    let through = cluster.wait_writer_after(term)?;
     cluster.restart(&rolled_back)?;
     cluster.replace(&rolled_back, &through)?;
     cluster.wait_healthy_within(limits::REJOIN)?;

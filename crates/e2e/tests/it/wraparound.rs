@@ -49,6 +49,7 @@ fn an_operator_can_repair_the_stop_through_the_gateway() -> Result<()> {
          names the slot, a standby joins and takes over, and the runbook brings writes back",
     );
     let mut cluster = Cluster::of(3).later(2).start()?;
+    cluster.apply("n1", "[postgresql]\nautovacuum_naptime = \"1s\"\n")?;
     write(&cluster, PRECIOUS)?;
     let socket = cluster.node("n1")?.socket_dir();
     local::query(&socket, "SELECT pg_create_logical_replication_slot('forgotten', 'pgoutput')")?;
@@ -62,24 +63,25 @@ fn an_operator_can_repair_the_stop_through_the_gateway() -> Result<()> {
         &cluster,
         "no transaction IDs are left. Freezing waits for replication slot forgotten",
     )?;
-    wait_alert(&cluster, "n1", "wraparound", true)?;
+    wait_alert(&cluster, "n1", "wraparound/", true)?;
 
     for name in ["n2", "n3"] {
         cluster.join(name)?;
     }
     cluster.wait_healthy_within(limits::REJOIN)?;
+    let term = cluster.term();
     cluster.kill_postmaster("n1")?;
-    let writer = cluster.wait_writer_after(cluster.term())?;
+    let writer = cluster.wait_writer_after(term)?;
     write(&cluster, ROWS)?;
     scenario.step(format!("{writer} serves reads after an election"));
 
     cluster.wait_healthy_within(limits::REJOIN)?;
     cluster.command_until_done(&writer, &["slots", "drop", "forgotten", "--yes"])?;
-    cluster.wait_until(limits::REJOIN * 3, "writes work again", || {
+    cluster.wait_until(limits::REJOIN, "writes work again", || {
         write(&cluster, "VACUUM").ok()?;
         write(&cluster, "INSERT INTO precious VALUES (43)").ok()
     })?;
-    Ok(())
+    wait_alert(&cluster, &writer, "wraparound/", false)
 }
 
 #[test]

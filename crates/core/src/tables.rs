@@ -192,10 +192,13 @@ impl Tables {
         if intact {
             return Ok(Vec::new());
         }
-        let sentence = format!(
-            "{node} started with an empty or restored store of quorum tables, and fetches its \
-             items from the other nodes again"
-        );
+        let is_alone = self.layout.ranges().any(|range| self.layout.is_only_copy(range, node));
+        let outcome = match is_alone {
+            true => "It has the only copy of some items, which may lack confirmed writes",
+            false => "It fetches its items from the other nodes again",
+        };
+        let sentence =
+            format!("{node} has an empty, restored or damaged store of quorum tables. {outcome}");
         Ok([vec![Because::new("tables-disk", sentence)], self.layout.lose(node, true)].concat())
     }
 }

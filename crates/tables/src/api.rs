@@ -1,6 +1,7 @@
 //! DynamoDB's protocol: turns an application's requests into operations of the coordinator.
 
 mod batches;
+mod health;
 mod http;
 mod items;
 mod keep_all;
@@ -8,10 +9,12 @@ mod pages;
 mod secrets;
 mod settings;
 mod tables;
+mod upload;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+pub(crate) use http::serve;
 use quorate_core::State;
 use quorate_core::tables::{KeyAttribute, Table};
 use quorate_dynamodb::{
@@ -23,6 +26,7 @@ use serde_json::json;
 pub(crate) use settings::Headers;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::{Instant, timeout};
+use upload::Uploads;
 
 use crate::coordinator::Coordinator;
 use crate::limits;
@@ -32,7 +36,8 @@ use crate::upkeep::Upkeep;
 pub(crate) struct Service {
     node: Arc<Coordinator>,
     upkeep: Arc<Upkeep>,
-    /// The remaining memory budget for request bodies, in bytes.
+    uploads: Uploads,
+    /// The remaining memory budget for requests with a valid signature, in bytes.
     room: Semaphore,
     /// The start time of the last completed read from consensus.
     refreshed: Mutex<Option<Instant>>,
@@ -59,6 +64,7 @@ impl Service {
         Arc::new(Self {
             node,
             upkeep,
+            uploads: Uploads::new(),
             room,
             refreshed: Mutex::default(),
             secrets: Secrets::default(),

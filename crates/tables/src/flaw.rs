@@ -15,6 +15,7 @@ pub(crate) enum Flaw {
     WriteOneSet,
     CopyFromOne,
     TrustRestoredDisk,
+    TrustDamagedJournal,
     RetryAfterAccept,
     NoAntiEntropy,
 }

@@ -9,17 +9,20 @@
 //!
 //! Invariants: a copy confirms only writes that are on its disk. A write's version never changes. A
 //! copy rejects requests with an older layout number. A delete is forgotten only when all copies
-//! hold it. `docs/decisions/0017-quorum-tables.md` gives the reasons.
+//! hold it. A copy that may have lost a confirmed write fetches its items again before it counts.
+//! `docs/decisions/0017-quorum-tables.md` gives the reasons.
 
 mod api;
 mod cluster;
 mod coordinator;
 mod engine;
 mod flaw;
+mod instance;
 pub mod limits;
 mod message;
 mod model;
 mod node;
+mod recovery;
 mod replica;
 pub mod status;
 mod transport;
@@ -27,6 +30,7 @@ mod upkeep;
 
 pub use api::secret;
 pub use cluster::{Cluster, Rejection};
+pub use engine::distrust;
 pub use node::Node;
 pub use transport::{Dial, Stream};
 

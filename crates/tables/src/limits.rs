@@ -88,7 +88,25 @@ pub const REPAIRS_MAX: usize = 4;
 /// Interval at which a disk that receives writes gets a new token. An earlier token reveals that
 /// the disk was restored.
 pub const TOKEN_EVERY: Duration = Duration::from_secs(60);
+/// First pause between two attempts to open a failed store again. The pause doubles each time.
+pub const REOPEN_PAUSE_MIN: Duration = Duration::from_secs(1);
+/// Longest such pause. Each attempt replays the journal and writes to consensus.
+pub const REOPEN_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// A store that fails again within this time probably has a lasting fault, such as damage.
+pub const RELAPSE_WITHIN: Duration = Duration::from_secs(600);
+/// Time during which a repeated message of the engine is not logged again.
+pub const ENGINE_MESSAGE_EVERY: Duration = Duration::from_secs(60);
 
+/// Size up to which a body reserves no memory. The limit of connections bounds the total.
+pub const UPLOAD_SMALL_BYTES: usize = 32 << 10;
+/// Size up to which a body does not wait for larger ones. Almost every single item fits.
+pub const UPLOAD_MEDIUM_BYTES: usize = 1 << 20;
+/// Memory for medium bodies on their way, and again for large ones. Further uploads wait.
+pub const UPLOADS_BYTES_MAX: usize = 32 << 20;
+/// Longest pause within a body, during which its reserved memory is lost to other clients.
+pub const UPLOAD_SILENCE_MAX: Duration = Duration::from_secs(10);
+/// Longest wait of `GET /` behind other requests. After it, the node counts as overloaded.
+pub const HEALTH_WITHIN: Duration = Duration::from_secs(2);
 /// Bytes of requests that a node works on. Further requests wait.
 pub const BODIES_BYTES_MAX: usize = 32 << 20;
 /// Minimum weight of a request in [`BODIES_BYTES_MAX`], so that at most 256 run at a time.

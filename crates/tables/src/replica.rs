@@ -99,6 +99,9 @@ impl Replica {
     }
 
     fn dispatch(self: &Arc<Self>, envelope: Arc<Envelope>, responder: Responder) {
+        if self.store.is_closed() {
+            return responder.send(Reply::Failed);
+        }
         let is_quick = match &envelope.request {
             Request::Clock { .. } => true,
             Request::Read { range, watermark, span: Span::Keys(keys) } => {

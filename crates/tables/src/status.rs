@@ -7,6 +7,9 @@ use quorate_core::tables::{Layout, Range, Step, TableKind};
 use quorate_core::{NodeId, State};
 use serde::{Deserialize, Serialize};
 
+/// The beginning of a report's problem while the node's store has failed.
+pub(crate) const CANNOT_STORE: &str = "cannot store items";
+
 /// All tables and nodes, as one node sees them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
@@ -71,7 +74,7 @@ pub struct Report {
     pub deletes: u64,
     /// Hints that the node keeps, by target node.
     pub hints: BTreeMap<NodeId, Hints>,
-    /// The node's progress while it fetches the items of new copies.
+    /// The node's progress while it fetches the items of new copies, or waits to replace lost ones.
     pub copying: Option<Progress>,
     /// Partitions of tables that anti-entropy has found different and not yet repaired.
     pub to_repair: usize,
@@ -150,10 +153,11 @@ impl Status {
         reports.filter_map(|report| report.hints.get(&node)).map(|hints| hints.count).sum()
     }
 
-    /// Whether a node answers and has no pending copying, repairs or hints.
+    /// Whether a node answers and has no problem and no pending copying, repairs or hints.
     pub fn is_current(&self, node: NodeId) -> bool {
         let report = self.nodes.get(&node).and_then(|node| node.report.as_ref());
-        report.is_some_and(|r| r.copying.is_none() && r.to_repair == 0) && self.hints_for(node) == 0
+        report.is_some_and(|r| r.copying.is_none() && r.to_repair == 0 && r.problem.is_none())
+            && self.hints_for(node) == 0
     }
 
     /// A node's current activity, in a few words.
@@ -162,10 +166,12 @@ impl Status {
             return "unreachable".to_owned();
         };
         match report.copying {
+            Some(Progress { total: 0, .. }) => "waiting to copy".to_owned(),
             Some(Progress { bytes, total }) => {
                 let percent = (100 * bytes / total.max(1)).min(99);
                 format!("copying, {percent} % of {}", quorate_core::human_readable::bytes(total))
             }
+            None if report.problem.is_some() => "has a problem".to_owned(),
             None if report.to_repair > 0 => {
                 format!("repairing, {} partitions left", report.to_repair)
             }

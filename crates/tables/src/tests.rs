@@ -4,5 +4,7 @@ mod api;
 mod counterexamples;
 mod histories;
 mod host;
+mod http;
 mod laws;
+mod stores;
 mod world;

@@ -33,6 +33,10 @@ struct Facts {
     reports: BTreeMap<NodeId, Report>,
     /// This node's address for applications, or the reason why the node cannot listen.
     port: Option<Result<String, String>>,
+    /// The reason why the last attempt to open the store again failed.
+    obstacle: Option<String>,
+    /// The directories of damaged stores that an operator has not removed yet.
+    damaged_stores: Vec<String>,
     /// For each range that this node joins, the bytes that the old copies hold.
     joining_bytes: BTreeMap<Range, u64>,
     to_repair: usize,

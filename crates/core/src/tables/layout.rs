@@ -117,6 +117,12 @@ impl Layout {
         self.step == Step::Copy && self.place(range, node).is_some_and(is_new)
     }
 
+    /// Whether no other node could give a node the items of its copy of a range.
+    pub fn is_only_copy(&self, range: Range, node: NodeId) -> bool {
+        let live = self.readers(range).iter().filter(|place| !place.lost);
+        live.map(|place| place.node).eq([node])
+    }
+
     /// The nodes that have not done their part of the step.
     pub fn awaited(&self) -> BTreeSet<NodeId> {
         let mut nodes = BTreeSet::new();
@@ -174,10 +180,7 @@ impl Layout {
     /// Marks a node's copies as lost. With `spare_last`, a range's only copy stays, because old
     /// items are better than none.
     pub(super) fn lose(&mut self, node: NodeId, spare_last: bool) -> Vec<Because> {
-        let is_last = |range| {
-            let live = self.readers(range).iter().filter(|place| !place.lost);
-            live.map(|place| place.node).eq([node])
-        };
+        let is_last = |range| self.is_only_copy(range, node);
         let lost: Vec<Range> = self.ranges().filter(|r| !(spare_last && is_last(*r))).collect();
         let was_joining = lost.iter().any(|range| self.is_joining(*range, node));
         for Range { n, partition } in lost {

@@ -4,15 +4,13 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
-use hyper::body::{Body, Incoming};
+use http_body_util::Full;
+use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quorate_dynamodb::limits::REQUEST_BYTES_MAX;
 use quorate_dynamodb::{Error, Kind, Signed, parse};
-use tokio::time::timeout;
 
 use super::{Answer, Headers, Service};
 use crate::limits;
@@ -23,29 +21,28 @@ const TARGET: &str = "DynamoDB_20120810.";
 /// Maximum size of a request's head, and of each connection's buffer.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
-impl Service {
-    pub(crate) async fn serve(self: Arc<Self>, stream: Box<dyn Stream>) {
-        let service = hyper::service::service_fn(|request| {
-            let service = Arc::clone(&self);
-            async move { Ok::<_, Infallible>(service.respond(request).await) }
-        });
-        let mut builder = http1::Builder::new();
-        builder
-            // Most responses are small, and a copy costs less than a vectored write.
-            .writev(false)
-            .timer(TokioTimer::new())
-            .header_read_timeout(limits::CLIENT_WAIT)
-            .max_buf_size(HEAD_BYTES_MAX);
-        if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
-            tracing::debug!(%error, "a connection to the port of quorum tables ended");
-        }
+/// Answers a connection's requests, each with the service that is `current` at its start.
+pub(crate) async fn serve(stream: Box<dyn Stream>, current: impl Fn() -> Arc<Service>) {
+    let service = hyper::service::service_fn(move |request| {
+        let service = current();
+        async move { Ok::<_, Infallible>(service.respond(request).await) }
+    });
+    let mut builder = http1::Builder::new();
+    builder
+        // Most responses are small, and a copy costs less than a vectored write.
+        .writev(false)
+        .timer(TokioTimer::new())
+        .header_read_timeout(limits::CLIENT_WAIT)
+        .max_buf_size(HEAD_BYTES_MAX);
+    if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
+        tracing::debug!(%error, "a connection to the port of quorum tables ended");
     }
+}
 
+impl Service {
     async fn respond(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
-        if request.method() == Method::GET {
-            return Response::new(
-                "healthy: Quorate's quorum tables, for DynamoDB's clients\n".into(),
-            );
+        if matches!(*request.method(), Method::GET | Method::HEAD) {
+            return health_response(self.health().await);
         }
         let (status, answer) = match self.answer(request).await {
             Ok(answer) => (200, answer),
@@ -79,13 +76,11 @@ impl Service {
         let text = |name| head.headers.get(name).map(|v| String::from_utf8_lossy(v.as_bytes()));
         let target = text("x-amz-target").unwrap_or_default();
         let operation = target.strip_prefix(TARGET).unwrap_or(&target);
-        let length = body.size_hint().upper().map_or(REQUEST_BYTES_MAX, |bytes| bytes as usize);
-        if length > REQUEST_BYTES_MAX {
-            return Err(too_large());
-        }
-        let _room = self.room.acquire_many(weight(operation).max(length) as u32).await;
-        let body = &read(body).await?;
+        let upload = self.uploads.receive(body).await?;
+        let body = &upload.bytes;
         Signed { body, ..signed }.verify(&claim, &secret)?;
+        let _room = self.room.acquire_many(weight(operation).max(body.len()) as u32).await;
+        drop(upload.reservation);
 
         let known = ["x-quorate-w", "x-quorate-r", "x-quorate-context"];
         if let Some((name, _)) =
@@ -109,17 +104,13 @@ fn weight(operation: &str) -> usize {
     }
 }
 
-async fn read(body: Incoming) -> Result<Bytes, Error> {
-    match timeout(limits::CLIENT_WAIT, Limited::new(body, REQUEST_BYTES_MAX).collect()).await {
-        Ok(Ok(body)) => Ok(body.to_bytes()),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
-        _ => {
-            Err(Error::new(Kind::Serialization, "the request's body is incomplete: send it again"))
-        }
-    }
-}
-
-fn too_large() -> Error {
-    let most = REQUEST_BYTES_MAX >> 20;
-    Error::new(Kind::RequestTooLarge, format!("the request is over {most} MB: split it"))
+fn health_response(health: Result<(), &str>) -> Response<Full<Bytes>> {
+    let Err(because) = health else {
+        return Response::new("healthy: Quorate's quorum tables, for DynamoDB's clients\n".into());
+    };
+    let text =
+        format!("unavailable: {because}. Use another node, and see `quorate tables status`\n");
+    let mut response = Response::new(text.into());
+    *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+    response
 }

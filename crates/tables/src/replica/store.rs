@@ -6,6 +6,7 @@
 //! | `d`, since, bucket | its digest |
 //! | `h`, node, 0, key | a hint |
 //! | `i`, since, key | a record |
+//! | `n`, number | marks the newest commit |
 //! | `token` | the disk's tokens |
 //! | `w`, since, range | the range's watermark |
 //!
@@ -14,7 +15,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
 use bytes::Bytes;
@@ -26,7 +27,7 @@ use super::digests::Digests;
 use super::hints;
 use super::recent::Recent;
 use crate::cluster::Cluster;
-use crate::engine::Engine;
+use crate::engine::{Engine, is_damage};
 use crate::flaw::{self, Flaw};
 use crate::message::Reply;
 use crate::model::{Key, Watermark, decode};
@@ -102,6 +103,8 @@ pub(crate) struct Store {
     digests: Mutex<Digests>,
     hints: Mutex<BTreeMap<NodeId, Hints>>,
     failure: OnceLock<String>,
+    damage: Mutex<Option<String>>,
+    is_closed: AtomicBool,
 }
 
 impl Store {
@@ -126,6 +129,8 @@ impl Store {
             digests: Mutex::new(digests),
             hints: Mutex::new(hints::count(&*engine)?),
             failure: OnceLock::new(),
+            damage: Mutex::default(),
+            is_closed: AtomicBool::new(false),
             engine: Arc::new(Recent::new(engine)),
         })
     }
@@ -154,18 +159,36 @@ impl Store {
         self.engine.scan(&from, &to, reverse, &mut |key, value| visit(split(key)?.1, value))
     }
 
-    /// Records the first error of the disk.
+    /// Records an error of the disk, after which the node opens its store again.
     pub(crate) fn fail(&self, error: &io::Error) {
+        if is_damage(error) {
+            *self.damage() = Some(error.to_string());
+        }
         if self.failure.set(error.to_string()).is_ok() {
             tracing::error!(
                 %error,
-                "the store of quorum tables failed: check the disk, then restart Quorate"
+                "the store of quorum tables failed: check the disk. Quorate opens the store again \
+                 when the disk has room"
             );
         }
     }
 
     pub(crate) fn failure(&self) -> Option<&String> {
         self.failure.get()
+    }
+
+    /// Damage that a read has found in the engine's files.
+    pub(crate) fn damage(&self) -> MutexGuard<'_, Option<String>> {
+        self.damage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Stops all answers, also those from memory, which a successor's writes would outdate.
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::SeqCst)
     }
 
     /// Adopts the places that a layout assigns to this node. Only the writing thread calls this.

@@ -231,7 +231,7 @@ fn moved_copies_and_deleted_tables_free_their_space() {
         sleep(Duration::from_secs(6)).await;
         let stored = || (1..=4).map(|node| records(world, node)).sum::<usize>();
         assert!(stored() == 160 && records(world, 4) > 20);
-        let status = world.node(2).unwrap().status();
+        let status = world.node(2).unwrap().upkeep.status();
         assert!(
             status.tables.values().all(|table| table.items == 40) && status.problems.is_empty()
         );
@@ -256,11 +256,11 @@ fn hints_survive_a_restart_and_show_in_the_status() {
         settle().await;
         world.crash(1);
         world.start(1).await;
-        let status = world.node(1).unwrap().status();
+        let status = world.node(1).unwrap().upkeep.status();
         assert_eq!((status.hints_for(name(3)), status.tables["table"].down), (2, 1));
         world.start(3).await;
         world.rest().await;
         assert_eq!(world.get_from(1, 3, "table", "a").await, Ok(2));
-        assert!(world.node(2).unwrap().status().is_current(name(3)));
+        assert!(world.node(2).unwrap().upkeep.status().is_current(name(3)));
     });
 }

@@ -180,6 +180,34 @@ fn a_restored_disk_answers_no_read() {
     });
 }
 
+/// n1 and n2 confirm a write, n2's journal loses it, and only n2 and n3 run. Returns whether no read
+/// misses the write.
+async fn survives_a_damaged_journal(world: &World, table: &str) -> bool {
+    world.isolate(3);
+    world.put(1, table, K, 1).await.unwrap();
+    world.isolate(1);
+    // Also the promise of a conditional write is lost, but not the registration of the disk.
+    world.crash_losing(2, if table == T { 1 } else { 2 });
+    world.start(2).await;
+    sleep(Duration::from_secs(3)).await;
+    let early = world.get(3, table, K).await;
+    let is_called_current = world.node(3).unwrap().upkeep.status().is_current(name(2));
+    world.isolate(0);
+    world.rest().await;
+    assert!(world.node(3).unwrap().upkeep.status().is_current(name(2)));
+    world.isolate(1);
+    early != Ok(0) && !is_called_current && world.get(3, table, K).await == Ok(1)
+}
+
+#[test]
+fn a_copy_that_lost_a_confirmed_write_does_not_count() {
+    needs(Flaw::TrustDamagedJournal, async |world| survives_a_damaged_journal(world, T).await);
+    needs(Flaw::TrustDamagedJournal, async |world| {
+        world.create("agreed", &[("kind", "conditional")]).await.unwrap();
+        survives_a_damaged_journal(world, "agreed").await
+    });
+}
+
 #[test]
 fn quiet_copies_become_equal() {
     needs(Flaw::NoAntiEntropy, async |world| {

@@ -148,7 +148,7 @@ async fn fault(world: &World) {
     let is_whole = layout.step == Step::Stable
         && layout.ranges().all(|range| layout.nodes(range).count() == usize::from(range.n));
     let hosts = world.lock().hosts.len();
-    match below(world, 12) {
+    match below(world, 14) {
         0 => world.crash(node),
         1 => world.isolate(node),
         2 => world.with(name(node), |host| host.is_deaf = true),
@@ -169,6 +169,10 @@ async fn fault(world: &World) {
         }
         9 if is_whole => {
             world.crash_with(node, Default::default());
+            world.start(node).await;
+        }
+        10 | 11 if is_whole => {
+            world.crash_losing(node, 1 + below(world, 60));
             world.start(node).await;
         }
         _ => heal(world).await,
@@ -266,4 +270,14 @@ fn strict_quorums_keep_their_promises() {
 fn sloppy_quorums_show_anomalies() {
     let sloppy = [("sloppy", "true"), ("w", "2"), ("r", "2")];
     assert!((0..10).any(|seed| !history(seed, None, &sloppy)[0].broken.is_empty()));
+}
+
+#[test]
+#[ignore = "long"]
+fn histories_show_a_lost_journal_that_is_trusted() {
+    let is_broken = |seed| {
+        let reports = history(seed, Some(Flaw::TrustDamagedJournal), &[]);
+        reports.iter().any(|report| !report.broken.is_empty())
+    };
+    assert!((0..40).any(is_broken));
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -12,21 +13,69 @@ use tokio::sync::watch;
 
 use super::world::World;
 use crate::cluster::{Cluster, Rejection};
-use crate::engine::{Changes, Engine, Visit};
+use crate::engine::{Changes, Engine, Receipt, Visit};
 use crate::message::{Envelope, Network, Responder};
+use crate::model::{decode, encode};
 
 pub(super) type Contents = BTreeMap<Vec<u8>, Bytes>;
 
+/// The receipt's place in [`Contents`], beyond the engine's keys, so that snapshots include it.
+const RECEIPT: &[u8] = &[u8::MAX];
+
 #[derive(Default)]
-pub(super) struct Disk(pub(super) Mutex<Contents>);
+pub(super) struct Disk {
+    pub(super) contents: Mutex<Contents>,
+    /// For each commit since the start, the changes that undo it.
+    undo: Mutex<Vec<Changes>>,
+    pub(super) is_full: AtomicBool,
+}
+
+impl Disk {
+    pub(super) fn holding(contents: Contents) -> Self {
+        Self { contents: Mutex::new(contents), ..Self::default() }
+    }
+
+    /// The contents after the journal has lost its newest commits.
+    pub(super) fn without_last(&self, commits: usize) -> Contents {
+        let mut contents = self.contents.lock().unwrap().clone();
+        for undo in self.undo.lock().unwrap().iter().rev().take(commits) {
+            apply(&mut contents, undo);
+        }
+        contents
+    }
+}
+
+/// Returns the changes that undo these.
+fn apply(contents: &mut Contents, changes: &Changes) -> Changes {
+    let replace = |(key, value): (&Vec<u8>, &Option<Bytes>)| match value {
+        Some(value) => (key.clone(), contents.insert(key.clone(), value.clone())),
+        None => (key.clone(), contents.remove(key)),
+    };
+    changes.iter().map(replace).collect()
+}
+
+impl Receipt for Disk {
+    fn read(&self) -> io::Result<Option<u64>> {
+        self.get(RECEIPT)?.map(|bytes| decode(&bytes)).transpose()
+    }
+
+    fn write(&self, commits: u64) -> io::Result<()> {
+        self.contents.lock().unwrap().insert(RECEIPT.to_vec(), encode(&commits));
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
+    }
+}
 
 impl Engine for Disk {
     fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
-        Ok(self.0.lock().unwrap().get(key).cloned())
+        Ok(self.contents.lock().unwrap().get(key).cloned())
     }
 
     fn scan(&self, from: &[u8], to: &[u8], reverse: bool, visit: Visit<'_>) -> io::Result<()> {
-        let contents = self.0.lock().unwrap();
+        let contents = self.contents.lock().unwrap();
         let mut entries = contents.range(from.to_vec()..to.max(from).to_vec());
         while let Some((key, value)) = if reverse { entries.next_back() } else { entries.next() } {
             if !visit(key, value)? {
@@ -37,18 +86,16 @@ impl Engine for Disk {
     }
 
     fn commit(&self, changes: &Changes) -> io::Result<()> {
-        let mut contents = self.0.lock().unwrap();
-        for (key, value) in changes {
-            match value {
-                Some(value) => contents.insert(key.clone(), value.clone()),
-                None => contents.remove(key),
-            };
+        if self.is_full.load(Ordering::Relaxed) {
+            return Err(io::ErrorKind::StorageFull.into());
         }
+        let undo = apply(&mut self.contents.lock().unwrap(), changes);
+        self.undo.lock().unwrap().push(undo);
         Ok(())
     }
 
     fn has_room(&self) -> bool {
-        true
+        !self.is_full.load(Ordering::Relaxed)
     }
 }
 

@@ -14,9 +14,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::host::{Contents, Disk, Process};
-use crate::Node;
 use crate::api::{self, Headers};
+use crate::engine::Counted;
 use crate::flaw::{FLAW, Flaw};
+use crate::instance::Instance;
 use crate::message::{Envelope, Reply, Request, Responder};
 use crate::model::Key;
 
@@ -36,7 +37,7 @@ pub(super) enum Fate {
 type Rule = Arc<dyn Fn(usize, usize, &Request) -> Fate + Send + Sync>;
 
 pub(super) struct Host {
-    pub(super) node: Option<Arc<Node>>,
+    pub(super) node: Option<Arc<Instance>>,
     pub(super) disk: Arc<Disk>,
     pub(super) run: u32,
     pub(super) skew: i64,
@@ -107,7 +108,7 @@ impl World {
         work(self.lock().hosts.get_mut(&node).unwrap())
     }
 
-    pub(super) fn node(&self, number: usize) -> Option<Arc<Node>> {
+    pub(super) fn node(&self, number: usize) -> Option<Arc<Instance>> {
         self.lock().hosts.get(&name(number))?.node.clone()
     }
 
@@ -159,27 +160,36 @@ impl World {
         let me = name(number);
         self.with(me, |host| host.is_deaf = false);
         self.edit(|_| ());
-        let (run, state, disk) =
-            self.with(me, |h| (h.run, h.state.subscribe(), Arc::clone(&h.disk)));
-        let process = Arc::new(Process { world: self.clone(), me, run, state });
-        let node = Node::start(me, disk, process.clone(), process).await.unwrap();
+        let (process, disk) = (self.process(number), self.with(me, |host| Arc::clone(&host.disk)));
+        let engine = Arc::new(Counted::open(disk.clone(), disk, None).unwrap());
+        let node = Instance::start(me, engine, process.clone(), process).await.unwrap();
         self.with(me, |host| host.node = Some(Arc::new(node)));
     }
 
+    pub(super) fn process(&self, number: usize) -> Arc<Process> {
+        let (run, state) = self.with(name(number), |host| (host.run, host.state.subscribe()));
+        Arc::new(Process { world: self.clone(), me: name(number), run, state })
+    }
+
     pub(super) fn contents(&self, number: usize) -> Contents {
-        self.with(name(number), |host| host.disk.0.lock().unwrap().clone())
+        self.with(name(number), |host| host.disk.contents.lock().unwrap().clone())
     }
 
     /// Crashes a node, and leaves these contents on its disk for the next start.
     pub(super) fn crash_with(&self, number: usize, contents: Contents) {
         drop(self.with(name(number), |host| {
-            (host.run, host.disk) = (host.run + 1, Arc::new(Disk(Mutex::new(contents))));
+            (host.run, host.disk) = (host.run + 1, Arc::new(Disk::holding(contents)));
             host.node.take()
         }));
     }
 
     pub(super) fn crash(&self, number: usize) {
         self.crash_with(number, self.contents(number));
+    }
+
+    /// Crashes a node, whose journal loses its newest commits although the node confirmed them.
+    pub(super) fn crash_losing(&self, number: usize, commits: usize) {
+        self.crash_with(number, self.with(name(number), |host| host.disk.without_last(commits)));
     }
 
     /// Partitions one host from the others. The number 0 heals the partition.
@@ -198,7 +208,7 @@ impl World {
         }
     }
 
-    pub(super) fn running(&self) -> Vec<Arc<Node>> {
+    pub(super) fn running(&self) -> Vec<Arc<Instance>> {
         self.lock().hosts.values().filter_map(|host| host.node.clone()).collect()
     }
 

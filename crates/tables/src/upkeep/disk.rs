@@ -1,4 +1,5 @@
-//! Recognizes an empty or restored disk, which may lack writes that it has confirmed.
+//! Recognizes an empty or restored disk, which may lack writes that it has confirmed. A store that
+//! finds a loss by itself removes its tokens, and so gets the same treatment.
 //!
 //! The disk holds two tokens: the registered one, and the one to register next. So a crash at any
 //! moment leaves the disk with the token that consensus has recorded.
@@ -13,12 +14,10 @@ use tokio::time::sleep;
 
 use super::Upkeep;
 use crate::cluster::Cluster;
-use crate::engine::{Engine, blocking};
+use crate::engine::{Engine, TOKENS, blocking};
 use crate::flaw::{self, Flaw};
 use crate::limits;
 use crate::model::{decode, encode};
-
-const TOKENS: &[u8] = b"token";
 
 /// Registers a new token and incarnation. Returns the state afterwards.
 pub(crate) async fn register(

@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use quorate_core::NodeId;
+use quorate_core::because::list;
 use tokio::time::sleep;
 
 use super::Upkeep;
 use crate::limits;
 use crate::message::{Reply, Request};
-use crate::status::{Progress, Report, Status};
+use crate::status::{CANNOT_STORE, Progress, Report, Status};
 
 impl Upkeep {
     pub(super) async fn exchange_reports(self: Arc<Self>) {
@@ -48,8 +50,29 @@ impl Upkeep {
         Status::new(&self.node.state(), &reports)
     }
 
+    /// The nodes that answer, and whose stores have not failed.
+    pub(crate) fn working_nodes(&self) -> Vec<NodeId> {
+        let has_failed =
+            |r: &Report| r.problem.as_ref().is_some_and(|p| p.starts_with(CANNOT_STORE));
+        let facts = self.facts();
+        let working = facts.reports.iter().filter(|(_, report)| !has_failed(report));
+        working.map(|(node, _)| *node).filter(|node| self.node.is_alive(*node)).collect()
+    }
+
     pub(crate) fn set_port(&self, port: Option<Result<String, String>>) {
         self.facts().port = port;
+    }
+
+    pub(crate) fn port(&self) -> Option<Result<String, String>> {
+        self.facts().port.clone()
+    }
+
+    pub(crate) fn set_obstacle(&self, obstacle: String) {
+        self.facts().obstacle = Some(obstacle);
+    }
+
+    pub(crate) fn set_damaged_stores(&self, directories: Vec<String>) {
+        self.facts().damaged_stores = directories;
     }
 
     fn measure(&self) -> Report {
@@ -72,19 +95,34 @@ impl Upkeep {
         report.hints = store.hints().clone();
         let facts = self.facts();
         let is_joining = layout.ranges().any(|range| layout.is_joining(range, store.me));
+        let is_lost = |range| layout.readers(range).iter().any(|p| p.node == store.me && p.lost);
         let total = facts.joining_bytes.values().sum();
-        report.copying = is_joining.then_some(Progress { bytes: fetched, total });
+        report.copying = (is_joining || layout.ranges().any(is_lost))
+            .then_some(Progress { bytes: fetched, total });
         (report.to_repair, report.repaired) = (facts.to_repair, facts.repaired);
         report.address = facts.port.clone().and_then(Result::ok);
-        report.problem = match store.failure() {
-            Some(error) => {
-                Some(format!("cannot store items ({error}): check the disk, then restart Quorate"))
-            }
-            None if !store.engine.has_room() => Some(
+        let has_room = store.engine.has_room();
+        report.problem = match (store.failure(), &facts.obstacle) {
+            (Some(error), _) if !has_room => Some(format!(
+                "{CANNOT_STORE} ({error}): free up disk space, and the node recovers by itself"
+            )),
+            (Some(_), Some(obstacle)) => Some(format!("{CANNOT_STORE}: {obstacle}")),
+            (Some(error), None) => Some(format!(
+                "{CANNOT_STORE} ({error}), and is about to open its store again: check the disk"
+            )),
+            (None, _) if !has_room => Some(
                 "stores no new items, because its disk is almost full: free up space".to_owned(),
             ),
-            None => facts.port.clone().and_then(Result::err),
+            (None, _) => facts.port.clone().and_then(Result::err),
         };
+        // Until the copies are complete, a damaged store may hold the only record of a write.
+        if report.problem.is_none() && report.copying.is_none() && !facts.damaged_stores.is_empty()
+        {
+            report.problem = Some(format!(
+                "has replaced a damaged store of quorum tables: check the disk, then remove {}",
+                list(&facts.damaged_stores)
+            ));
+        }
         report
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use quorate_e2e::status::get_within;
 use quorate_e2e::tables::Application;
 use quorate_e2e::tables::load::{Load, Options};
@@ -64,6 +64,36 @@ fn a_killed_node_comes_back_whole() -> Result<()> {
         std::net::TcpStream::connect(n1).err()
     })?;
     cluster.check_logs()
+}
+
+#[test]
+fn a_damaged_store_is_reported_and_refilled() -> Result<()> {
+    let _scenario = Scenario::new("a byte of a journal changes, and the node replaces its store");
+    let mut cluster = Cluster::of(3).tables().start()?;
+    let app = Application::start(&cluster)?;
+    let n3 = cluster.tables_at("n3")?;
+    app.create(n3, TABLE, &[("w", "3")])?;
+    let keys: Vec<u64> = (0..200).collect();
+    app.fill(&[n3], TABLE, &keys, |_| "precious".to_owned())?;
+
+    cluster.kill_quorate("n3")?;
+    let journal = cluster.node("n3")?.dir().join("tables/0.jnl");
+    let mut bytes = std::fs::read(&journal)?;
+    let at = bytes.windows(8).position(|bytes| bytes == b"precious");
+    bytes[at.context("the journal has no item")?] ^= 1;
+    std::fs::write(&journal, bytes)?;
+    cluster.restart("n3")?;
+
+    cluster.wait_until(limits::REJOIN, "the status names the damaged store", || {
+        let status = cluster.tables_status()?;
+        let is_named = status["problems"].to_string().contains("tables/damaged-1");
+        (is_named && status["step"] == "stable").then_some(())
+    })?;
+    let log = cluster.node("n3")?.log();
+    ensure!(log.contains("checksum check failed") && !log.contains("precious"), "{log}");
+    std::fs::remove_dir_all(journal.with_file_name("damaged-1"))?;
+    cluster.wait_tables_quiet()?;
+    wait_held(&cluster, &app, "n3", &keys, "precious")
 }
 
 /// Waits until the status and the page have shown that a node copies items.

@@ -102,6 +102,16 @@ impl Write {
         attributes.map_or_else(|| json!({}), |item| Json::from_iter([("Attributes", item)]))
     }
 
+    /// Whether a repetition leaves the same item and gets the same response.
+    pub fn is_repeatable(&self) -> bool {
+        let returns_old = matches!(self.returns, ReturnValues::AllOld | ReturnValues::UpdatedOld);
+        let is_blind = match &self.action {
+            Action::Update(_, update) => update.needs_old_item().is_none(),
+            Action::Put(_) | Action::Delete(_) => true,
+        };
+        self.condition.is_none() && !returns_old && is_blind
+    }
+
     /// Names the first part of the write that needs the old item. Returns `None` for a blind write.
     /// Every `ReturnValues` except `NONE` counts as such a part.
     pub fn needs_old_item(&self) -> Option<String> {

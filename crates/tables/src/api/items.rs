@@ -1,7 +1,7 @@
 //! Reads and writes of one item, for each kind of table.
 
 use quorate_core::tables::{Table, TableKind};
-use quorate_dynamodb::{Action, Error, Item, Write};
+use quorate_dynamodb::{Action, Error, Item, Kind, Write};
 use serde_json::json;
 
 use super::{Answer, Headers, Service, Target, keep_all};
@@ -55,7 +55,8 @@ impl Service {
             TableKind::Latest => self.write_latest(table, key, &write).await?,
             TableKind::KeepAll => self.write_keep_all(table, key, write.action, headers).await?,
             TableKind::Conditional => {
-                let changed = self.node.change(&key, Change::Write(write.clone())).await?;
+                let changed = self.node.change(&key, Change::Write(write.clone())).await;
+                let changed = changed.map_err(|error| let_sdks_retry(error, &write))?;
                 return Ok(write.response(changed.old.as_ref(), changed.new.as_ref()).into());
             }
         };
@@ -86,4 +87,15 @@ impl Service {
         }
         self.node.write(table, key, |version| Cells::update(names, &edits, version)).await
     }
+}
+
+/// Turns an unknown outcome into an error that SDKs retry, if a repetition does no harm. Quorate
+/// does not repeat the write itself: one request could then take effect twice, around another.
+fn let_sdks_retry(error: Error, write: &Write) -> Error {
+    if error.kind != Kind::OutcomeUnknown || !write.is_repeatable() {
+        return error;
+    }
+    let message = "no majority of the item's copies confirmed the write in time. The write may \
+                   still take effect: send it again, and see `quorate tables status`";
+    Error::new(Kind::InternalServerError, message)
 }

@@ -7,7 +7,7 @@ use quorate_dynamodb::{Json, Kind};
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::world::{HOUR, World, name, named, play, settle};
+use super::world::{HOUR, World, name, named, number, play, settle};
 use crate::api::Headers;
 use crate::limits::SIBLINGS_MAX;
 use crate::message::Request;
@@ -262,5 +262,37 @@ fn hints_survive_a_restart_and_show_in_the_status() {
         world.rest().await;
         assert_eq!(world.get_from(1, 3, "table", "a").await, Ok(2));
         assert!(world.node(2).unwrap().upkeep.status().is_current(name(3)));
+    });
+}
+
+#[test]
+fn sdks_retry_a_lost_write_only_if_a_repetition_does_no_harm() {
+    play(1, None, async |world| {
+        world.create("agreed", &[("kind", "conditional")]).await.unwrap();
+        let (key, layout) = (world.key("agreed", "k"), world.state().tables.layout.clone());
+        let preferred = number(layout.readers(key.range())[key.bucket() % 3].node);
+        let values = json!({ ":v": { "N": "1" } });
+        let update = |how| json!({ "UpdateExpression": how, "ExpressionAttributeValues": values });
+        let (retried, unknown) = (Kind::InternalServerError, Kind::OutcomeUnknown);
+        // The item's coordinator is frozen, or else no other copy confirms.
+        for through in [preferred % 3 + 1, preferred] {
+            world.lose(|_, _, r| matches!(r, Request::Change { .. } | Request::Accept { .. }));
+            assert_eq!(world.put(through, "agreed", "k", 7).await.unwrap_err().kind, retried);
+            for (operation, mut body, kind) in [
+                ("DeleteItem", json!({}), retried),
+                ("UpdateItem", update("SET v = :v"), retried),
+                ("UpdateItem", update("ADD v :v"), unknown),
+                ("DeleteItem", json!({ "ReturnValues": "ALL_OLD" }), unknown),
+                ("DeleteItem", json!({ "ConditionExpression": "attribute_exists(k)" }), unknown),
+            ] {
+                (body["TableName"], body["Key"]) = (json!("agreed"), json!({ "k": { "S": "k" } }));
+                // Without an item to delete, a failed ballot would be known to change nothing.
+                world.lose(|_, _, _| false);
+                world.put(through, "agreed", "k", 5).await.unwrap();
+                world.lose(|_, _, r| matches!(r, Request::Change { .. } | Request::Accept { .. }));
+                let error = world.ask(through, operation, body.clone()).await.unwrap_err();
+                assert_eq!(error.kind, kind, "{body}");
+            }
+        }
     });
 }

@@ -24,12 +24,16 @@ use crate::document::Document;
 use crate::drill::Drill;
 use crate::state::{Change, State};
 use crate::status::NodeStatus;
+use crate::tables::TablesChange;
 
 /// The newest format that this program reads.
 pub const FORMAT: u32 = 5;
 
 /// The first format that has quorum tables.
 const TABLES_FORMAT: u32 = 4;
+
+/// The first format whose quorum tables can store a set's name once for all its elements.
+const PACKED_SETS_FORMAT: u32 = 5;
 
 /// The first format whose nodes tell their archive's folder from that of another copy. They also
 /// take over a failed backup, and fill the holes that parallel uploads leave.
@@ -110,6 +114,14 @@ pub const FEATURES: &[Feature] = &[
         is_used: |change| match change {
             Change::Adopt { state } => !state.tables.is_unused(),
             change => matches!(change, Change::Tables { .. }),
+        },
+    },
+    Feature {
+        format: PACKED_SETS_FORMAT,
+        name: "large sets with long names in quorum tables",
+        is_used: |change| match change {
+            Change::Adopt { state } => state.tables.packs_sets,
+            change => matches!(change, Change::Tables { change: TablesChange::PackSets }),
         },
     },
     Feature {
@@ -197,6 +209,7 @@ pub fn check<'a>(
 pub fn in_use(state: &State) -> u32 {
     let change = Change::SetDocument { expect_version: 0, document: state.document() };
     let least = if state.tables.is_unused() { 1 } else { TABLES_FORMAT };
+    let least = if state.tables.packs_sets { PACKED_SETS_FORMAT } else { least };
     let least = if state.archive.is_unused() { least } else { FOLDER_FORMAT };
     needed(&change, FEATURES).map_or(1, |feature| feature.format).max(least)
 }
@@ -293,8 +306,18 @@ mod tests {
     }
 
     #[test]
+    fn packed_sets_need_format_5_of_members_and_of_hosts_that_join() {
+        let change = Change::Tables { change: TablesChange::PackSets };
+        assert_eq!(needed(&change, FEATURES).map(|feature| feature.format), Some(5));
+        let mut state = State::default();
+        state.tables.apply(0, &TablesChange::PackSets).unwrap();
+        assert_eq!(in_use(&state), 5);
+        assert!(check_joining(&state, FEATURES, NodeId::new("n4").unwrap(), 4).is_err());
+    }
+
+    #[test]
     fn quorum_tables_need_format_4_of_members_and_of_hosts_that_join() {
-        let change = Change::Tables { change: crate::tables::TablesChange::Serve { on: true } };
+        let change = Change::Tables { change: TablesChange::Serve { on: true } };
         assert_eq!(needed(&change, FEATURES).map(|feature| feature.format), Some(4));
         let mut state = State::default();
         state.apply(&crate::Command { at: 0, change });

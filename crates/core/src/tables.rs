@@ -35,6 +35,9 @@ pub struct Tables {
     pub disks: BTreeMap<NodeId, Disk>,
     /// The assignment of ranges to nodes.
     pub layout: Layout,
+    /// Whether nodes may store items in the packed form, which has each set's name only once.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub packs_sets: bool,
 }
 
 /// An application's access key.
@@ -79,6 +82,8 @@ pub enum TablesChange {
     Move { layout: u64, next: BTreeMap<u8, Sets> },
     /// Reports that a node has done its part of the step that began with this layout number.
     Done { node: NodeId, step_since: u64 },
+    /// Allows the packed form of items, for good.
+    PackSets,
 }
 
 impl Tables {
@@ -125,6 +130,10 @@ impl Tables {
             }
             TablesChange::Move { layout, next } => self.layout.begin(*layout, next),
             TablesChange::Done { node, step_since } => self.layout.finish(*node, *step_since),
+            TablesChange::PackSets => {
+                self.packs_sets = true;
+                Ok(Vec::new())
+            }
         }
     }
 

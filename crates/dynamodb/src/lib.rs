@@ -21,7 +21,7 @@ mod value;
 pub use error::{Error, Kind};
 pub use expression::{Condition, Edit, Projection, Update};
 pub use operation::{Action, Page, Query, Reading, ReturnValues, Span, Write};
-pub use request::{BatchGet, Request, parse};
+pub use request::{BatchGet, CONTEXT_ATTRIBUTE, Request, parse};
 pub use signature::{Claim, Secret, Signed, sign};
 pub use table::{Description, Key, KeyAttribute, KeyType, Schema, table_arn};
 pub use value::{Binary, Item, Number, Value, check_item, item_bytes, item_json};

@@ -5,6 +5,7 @@ mod health;
 mod http;
 mod items;
 mod keep_all;
+mod packing;
 mod pages;
 mod secrets;
 mod settings;

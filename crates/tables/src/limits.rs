@@ -59,6 +59,11 @@ pub const LISTING_BYTES_MAX: usize = 8 << 20;
 pub const SCAN_WIDTH_MAX: usize = 8;
 /// Longest message between nodes: a full page, and an item with all its siblings.
 pub const MESSAGE_BYTES_MAX: usize = 32 << 20;
+/// Bytes of repeated set names above which an item is stored packed. Smaller items stay readable
+/// for older releases.
+pub const REPEATED_BYTES_PACKED: usize = 4 << 20;
+/// Bytes of repeated set names that fit into a message, while the cluster cannot pack items.
+pub const REPEATED_BYTES_MAX: usize = 24 << 20;
 /// Bytes of requests to one node that await an answer. Further requests fail at once.
 pub const PEER_BYTES_MAX: usize = 32 << 20;
 /// Pause before a node that could not be reached is dialled again.

@@ -6,5 +6,6 @@ mod histories;
 mod host;
 mod http;
 mod laws;
+mod shapes;
 mod stores;
 mod world;

@@ -1,7 +1,7 @@
 //! Requests for one item.
 
 use super::parameters::Parameters;
-use super::{Request, attribute};
+use super::{CONTEXT_ATTRIBUTE, Request, attribute};
 use crate::error::{Error, reject};
 use crate::expression::{Condition, Placeholders, Projection, Update};
 use crate::operation::{Action, ReturnValues, Write};
@@ -49,7 +49,8 @@ pub(super) fn projection(parameters: &mut Parameters<'_>) -> Result<Option<Proje
 
 pub(super) fn whole_item(parameters: &mut Parameters<'_>) -> Result<Item, Error> {
     let item = parameters.required("Item", attribute::item)?;
-    check_bytes(item_bytes(&item))?;
+    let context = item.get(CONTEXT_ATTRIBUTE).map_or(0, |v| CONTEXT_ATTRIBUTE.len() + v.bytes());
+    check_bytes(item_bytes(&item) - context)?;
     Ok(item)
 }
 

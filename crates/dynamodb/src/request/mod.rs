@@ -23,6 +23,10 @@ use crate::operation::{Query, Reading, Write};
 use crate::table::Schema;
 use crate::value::Item;
 
+/// The attribute in which a `keep-all` table returns an item's context. A put may exceed the size
+/// limit by this attribute, so the caller must check the size again if it stores the attribute.
+pub const CONTEXT_ATTRIBUTE: &str = "quorate:context";
+
 /// A valid request. `table` is always a name, even if the client sent an ARN. `capacity` is true if
 /// the response must contain `ConsumedCapacity`.
 #[derive(Debug, Clone, PartialEq)]

@@ -1,9 +1,10 @@
 //! Reads and writes of one item, for each kind of table.
 
 use quorate_core::tables::{Table, TableKind};
-use quorate_dynamodb::{Action, Error, Item, Kind, Write};
+use quorate_dynamodb::{Action, CONTEXT_ATTRIBUTE, Error, Item, Kind, Write, check_item};
 use serde_json::json;
 
+use super::packing::{repeated_by_edit, repeated_bytes};
 use super::{Answer, Headers, Service, Target, keep_all};
 use crate::coordinator::damaged;
 use crate::message::Change;
@@ -21,8 +22,11 @@ impl Target {
                  quorate:kind=conditional"
             )));
         }
-        if self.table.kind == TableKind::KeepAll {
-            keep_all::check(&write.action)?;
+        match &write.action {
+            action if self.table.kind == TableKind::KeepAll => keep_all::check(action)?,
+            // Other tables store a context like any attribute, so it counts towards the size.
+            Action::Put(item) if item.contains_key(CONTEXT_ATTRIBUTE) => check_item(item)?,
+            _ => {}
         }
         Ok(key)
     }
@@ -66,26 +70,30 @@ impl Service {
     async fn write_latest(&self, table: &Table, key: Key, write: &Write) -> Result<usize, Error> {
         let nothing = Item::new();
         let (names, update) = match &write.action {
-            Action::Put(item) => return self.node.write(table, key, |v| Cells::put(item, v)).await,
+            Action::Put(item) => {
+                let packs = self.packs(item.iter().map(repeated_bytes).sum()).await?;
+                return self.node.write(table, key, |v| Cells::put(item, v).packed(packs)).await;
+            }
             Action::Delete(_) => {
                 return self.node.write(table, key, |v| Cells::put(&nothing, v)).await;
             }
             Action::Update(names, update) => (names, update),
         };
         // The write does not depend on this read, which only finds wrong types and oversized items.
-        let old = match self.node.get(table, key.clone()).await {
-            Ok(record) => {
-                record.map(|record| record.item()).transpose().map_err(damaged)?.flatten()
-            }
+        let record = match self.node.get(table, key.clone()).await {
             Err(_) if table.sloppy => None,
-            Err(error) => return Err(error),
+            record => record?,
         };
+        let old = record.as_ref().map(Record::item).transpose().map_err(damaged)?.flatten();
         let names = if write.apply(old.as_ref())?.is_some() { names } else { &nothing };
         let edits = update.edits().unwrap_or_default();
         if names.is_empty() && edits.is_empty() {
             return Ok(0);
         }
-        self.node.write(table, key, |version| Cells::update(names, &edits, version)).await
+        let held =
+            if let Some(Record::Cells(cells)) = &record { cells.repeated_bytes() } else { 0 };
+        let packs = self.packs(held + edits.iter().map(repeated_by_edit).sum::<usize>()).await?;
+        self.node.write(table, key, |v| Cells::update(names, &edits, v).packed(packs)).await
     }
 }
 

@@ -5,14 +5,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use quorate_core::State;
 use quorate_core::tables::Table;
-use quorate_dynamodb::{Action, Error, Item, Value};
+use quorate_dynamodb::{Action, CONTEXT_ATTRIBUTE as CONTEXT, Error, Item, Value};
 
 use super::secrets::derive;
 use super::{Headers, Service};
 use crate::coordinator::damaged;
 use crate::model::{Context, Key, Record, Siblings, Watermark, decode, encode};
 
-const CONTEXT: &str = "quorate:context";
 const SIBLINGS: &str = "quorate:siblings";
 /// Bytes of the signature in a context.
 const SEAL_BYTES: usize = 9;

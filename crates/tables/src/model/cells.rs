@@ -1,84 +1,92 @@
 //! An item of a `latest` table: each attribute and each element of a set has its own version.
+//!
+//! An item has two stored forms. The **flat** form repeats a set's name for each element, so 400 KB
+//! can grow to gigabytes. The **packed** form has each name once, but needs storage format 5.
 
 use std::collections::BTreeMap;
 use std::io;
 
 use bytes::Bytes;
 use quorate_dynamodb::{Edit, Item, Value};
-use serde::{Deserialize, Serialize};
+use serde::ser::SerializeSeq;
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::{Version, decode, encode};
 
-/// An attribute's name, and an element of its set. Without an element: the whole attribute.
-type Name = (String, Option<Bytes>);
 /// A version, and a value unless the write removed it. An element's value is empty.
 type Cell = (Version, Option<Bytes>);
 
 /// An item or a write to it. The key's attributes are cells too, so an item without other
-/// attributes still exists.
+/// attributes still exists. The derived encoding is the packed form.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Cells {
     /// A put or a delete removed everything older than this.
     cleared: Version,
-    cells: BTreeMap<Name, Cell>,
+    attributes: BTreeMap<String, Attribute>,
+    /// Spreads with each merge, so that equal copies have equal bytes.
+    #[serde(skip)]
+    pub(super) is_packed: bool,
+}
+
+/// At least one cell.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Attribute {
+    /// The write to the whole attribute, which removed all older elements.
+    whole: Option<Cell>,
+    elements: BTreeMap<Bytes, Cell>,
 }
 
 impl Cells {
     /// The write that replaces an item. An empty item deletes it.
     pub(crate) fn put(item: &Item, version: Version) -> Self {
-        let mut write = Self { cleared: version, cells: BTreeMap::new() };
-        item.iter().for_each(|(name, value)| write.insert(name, value, version));
+        let mut write = Self { cleared: version, ..Self::default() };
+        item.iter().for_each(|(name, value)| write.attribute(name).insert(value, version));
         write
     }
 
     /// The write that changes some attributes.
     pub(crate) fn update(key: &Item, edits: &[Edit], version: Version) -> Self {
         let mut write = Self::default();
-        key.iter().for_each(|(name, value)| write.insert(name, value, version));
+        key.iter().for_each(|(name, value)| write.attribute(name).insert(value, version));
         for edit in edits {
             if let Edit::Set(name, _) | Edit::Remove(name) = edit {
-                write.cells.insert((name.clone(), None), (version, None));
+                write.attribute(name).whole = Some((version, None));
             }
             match edit {
                 Edit::Set(name, value) | Edit::Add(name, value) => {
-                    write.insert(name, value, version)
+                    write.attribute(name).insert(value, version)
                 }
-                Edit::Delete(name, set) => write.insert_elements(name, set, &(version, None)),
+                Edit::Delete(name, set) => {
+                    write.attribute(name).insert_elements(set, &(version, None))
+                }
                 Edit::Remove(_) => {}
             }
         }
         write
     }
 
-    fn insert(&mut self, name: &str, value: &Value, version: Version) {
-        if matches!(value, Value::SS(_) | Value::NS(_) | Value::BS(_)) {
-            self.insert_elements(name, value, &(version, Some(Bytes::new())));
-        } else {
-            self.cells.insert((name.to_owned(), None), (version, Some(encode(value))));
-        }
+    /// Chooses the stored form.
+    pub(crate) fn packed(self, is_packed: bool) -> Self {
+        Self { is_packed, ..self }
     }
 
-    fn insert_elements(&mut self, name: &str, set: &Value, cell: &Cell) {
-        for element in set.elements().unwrap_or_default() {
-            self.cells.insert((name.to_owned(), Some(encode(&element))), cell.clone());
-        }
+    fn attribute(&mut self, name: &str) -> &mut Attribute {
+        self.attributes.entry(name.to_owned()).or_default()
     }
 
     pub(super) fn merge(&mut self, other: &Self) {
         self.cleared = self.cleared.max(other.cleared);
-        for (name, cell) in &other.cells {
-            if self.cells.get(name).is_none_or(|held| held < cell) {
-                self.cells.insert(name.clone(), cell.clone());
+        self.is_packed |= other.is_packed;
+        for (name, attribute) in &other.attributes {
+            match self.attributes.get_mut(name) {
+                Some(held) => held.merge(attribute),
+                None => drop(self.attributes.insert(name.clone(), attribute.clone())),
             }
         }
-        // A write to a whole attribute removes its older elements, which follow it in the map.
-        let mut whole = (String::new(), Version::default());
-        self.cells.retain(|(name, element), (version, _)| {
-            if element.is_none() {
-                whole.0.clone_from(name);
-                whole.1 = *version;
-            }
-            *version >= self.cleared && (whole.0 != *name || *version >= whole.1)
+        let cleared = self.cleared;
+        self.attributes.retain(|_, attribute| {
+            let oldest = attribute.whole.as_ref().map_or(cleared, |cell| cell.0.max(cleared));
+            attribute.retain(|(version, _)| *version >= oldest)
         });
     }
 
@@ -86,50 +94,148 @@ impl Cells {
     /// concurrently.
     pub(crate) fn item(&self) -> io::Result<Option<Item>> {
         let mut item = Item::new();
-        let mut sets: BTreeMap<&String, Vec<Value>> = BTreeMap::new();
-        for ((name, element), (_, value)) in &self.cells {
-            match (element, value) {
-                (_, None) => {}
-                (None, Some(value)) => drop(item.insert(name.clone(), decode(value)?)),
-                (Some(element), Some(_)) => sets.entry(name).or_default().push(decode(element)?),
-            }
-        }
-        for (name, elements) in sets {
-            if let Some(set) = Value::set_of(elements) {
-                item.entry(name.clone()).or_insert(set);
-            }
+        for (name, attribute) in &self.attributes {
+            let value = match &attribute.whole {
+                Some((_, Some(value))) => Some(decode(value)?),
+                _ => {
+                    let live = attribute.elements.iter().filter(|(_, cell)| cell.1.is_some());
+                    let elements = live.map(|(element, _)| decode(element));
+                    Value::set_of(elements.collect::<io::Result<_>>()?)
+                }
+            };
+            item.extend(value.map(|value| (name.clone(), value)));
         }
         Ok(Some(item).filter(|item| !item.is_empty()))
     }
 
+    fn cells(&self) -> impl Iterator<Item = &Cell> {
+        self.attributes.values().flat_map(Attribute::cells).map(|(_, cell)| cell)
+    }
+
     pub(super) fn newest(&self) -> Version {
-        self.cells.values().map(|(version, _)| *version).fold(self.cleared, Version::max)
+        self.cells().map(|(version, _)| *version).fold(self.cleared, Version::max)
     }
 
     pub(super) fn is_live(&self) -> bool {
-        self.cells.values().any(|(_, value)| value.is_some())
+        self.cells().any(|(_, value)| value.is_some())
     }
 
     pub(super) fn bytes(&self) -> usize {
-        let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
-        let cells = self.cells.iter();
-        cells
-            .map(|((name, element), (_, value))| name.len() + length(element) + length(value))
-            .sum()
+        let length = |bytes: Option<&Bytes>| bytes.map_or(0, Bytes::len);
+        let cells = self.attributes.values().flat_map(Attribute::cells);
+        let values: usize = cells.map(|(e, (_, value))| length(e) + length(value.as_ref())).sum();
+        let names: usize = self.attributes.keys().map(String::len).sum();
+        values + names + if self.is_packed { 0 } else { self.repeated_bytes() }
+    }
+
+    /// The bytes that the flat form spends on the names of sets.
+    pub(crate) fn repeated_bytes(&self) -> usize {
+        self.attributes.iter().map(|(name, attribute)| name.len() * attribute.elements.len()).sum()
     }
 
     /// A live item keeps `cleared`: forgetting it would cost every put a round of messages.
     pub(super) fn newest_delete(&self) -> Option<Version> {
-        let removed = self.cells.values().filter(|(_, value)| value.is_none());
+        let removed = self.cells().filter(|(_, value)| value.is_none());
         removed.map(|(version, _)| *version).chain((!self.is_live()).then_some(self.cleared)).max()
     }
 
     pub(super) fn forget_deletes(&mut self) {
-        self.cells.retain(|_, (_, value)| value.is_some());
+        self.attributes.retain(|_, attribute| attribute.retain(|(_, value)| value.is_some()));
     }
 
     pub(super) fn gained_value_until(&self, before: Option<&Self>, time: u64) -> bool {
-        let is_new = |name, cell| before.and_then(|before| before.cells.get(name)) != Some(cell);
-        self.cells.iter().any(|(name, c)| c.1.is_some() && c.0.time <= time && is_new(name, c))
+        self.attributes.iter().any(|(name, attribute)| {
+            let before = before.and_then(|before| before.attributes.get(name));
+            attribute.cells().any(|(element, cell)| {
+                let held = || before.and_then(|before| before.cell(element));
+                cell.1.is_some() && cell.0.time <= time && held() != Some(cell)
+            })
+        })
+    }
+}
+
+impl Attribute {
+    fn insert(&mut self, value: &Value, version: Version) {
+        if matches!(value, Value::SS(_) | Value::NS(_) | Value::BS(_)) {
+            self.insert_elements(value, &(version, Some(Bytes::new())));
+        } else {
+            self.whole = Some((version, Some(encode(value))));
+        }
+    }
+
+    fn insert_elements(&mut self, set: &Value, cell: &Cell) {
+        let elements = set.elements().unwrap_or_default();
+        let mut cells = elements.iter().map(|element| (encode(element), cell.clone())).collect();
+        self.elements.append(&mut cells);
+    }
+
+    fn merge(&mut self, other: &Self) {
+        if self.whole < other.whole {
+            self.whole.clone_from(&other.whole);
+        }
+        for (element, cell) in &other.elements {
+            if self.elements.get(element).is_none_or(|held| held < cell) {
+                self.elements.insert(element.clone(), cell.clone());
+            }
+        }
+    }
+
+    /// Returns whether any cell remains.
+    fn retain(&mut self, stays: impl Fn(&Cell) -> bool) -> bool {
+        self.whole.take_if(|cell| !stays(cell));
+        self.elements.retain(|_, cell| stays(cell));
+        self.whole.is_some() || !self.elements.is_empty()
+    }
+
+    /// Each cell with its element. The whole attribute's cell comes first, and has no element.
+    fn cells(&self) -> impl Iterator<Item = (Option<&Bytes>, &Cell)> {
+        let elements = self.elements.iter().map(|(element, cell)| (Some(element), cell));
+        self.whole.iter().map(|cell| (None, cell)).chain(elements)
+    }
+
+    fn cell(&self, element: Option<&Bytes>) -> Option<&Cell> {
+        element.map_or(self.whole.as_ref(), |element| self.elements.get(element))
+    }
+}
+
+/// The flat form, as it is read: each cell with its attribute's name and its element.
+#[derive(Deserialize)]
+pub(super) struct Flat {
+    cleared: Version,
+    cells: Vec<(String, Option<Bytes>, Cell)>,
+}
+
+impl From<Flat> for Cells {
+    fn from(flat: Flat) -> Self {
+        let mut cells = Self { cleared: flat.cleared, ..Self::default() };
+        for (name, element, cell) in flat.cells {
+            let attribute = cells.attributes.entry(name).or_default();
+            match element {
+                Some(element) => drop(attribute.elements.insert(element, cell)),
+                None => attribute.whole = Some(cell),
+            }
+        }
+        cells
+    }
+}
+
+impl Cells {
+    /// The flat form, for writing.
+    pub(super) fn flat(&self) -> impl Serialize {
+        (self.cleared, FlatCells(self))
+    }
+}
+
+struct FlatCells<'a>(&'a Cells);
+
+impl Serialize for FlatCells<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut cells = serializer.serialize_seq(Some(self.0.cells().count()))?;
+        for (name, attribute) in &self.0.attributes {
+            for (element, cell) in attribute.cells() {
+                cells.serialize_element(&(name, element, cell))?;
+            }
+        }
+        cells.end()
     }
 }

@@ -4,17 +4,52 @@ use std::io;
 
 use bytes::Bytes;
 use quorate_dynamodb::Item;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
+use super::cells::Flat;
 use super::{Cells, Register, Siblings, Watermark, decode};
 use crate::flaw::{self, Flaw};
 
 /// An item with its versions and deletes. All records of a table have the same variant.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(from = "Stored")]
 pub(crate) enum Record {
     Cells(Cells),
     Siblings(Siblings),
     Register(Register),
+}
+
+/// The stored form of a [`Record`]. The encoding numbers the variants.
+#[derive(Deserialize)]
+enum Stored {
+    Flat(Flat),
+    Siblings(Siblings),
+    Register(Register),
+    Packed(Cells),
+}
+
+impl From<Stored> for Record {
+    fn from(stored: Stored) -> Self {
+        match stored {
+            Stored::Flat(flat) => Self::Cells(flat.into()),
+            Stored::Siblings(siblings) => Self::Siblings(siblings),
+            Stored::Register(register) => Self::Register(register),
+            Stored::Packed(cells) => Self::Cells(cells.packed(true)),
+        }
+    }
+}
+
+impl Serialize for Record {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Cells(cells) if !cells.is_packed => {
+                to.serialize_newtype_variant("Stored", 0, "Flat", &cells.flat())
+            }
+            Self::Siblings(all) => to.serialize_newtype_variant("Stored", 1, "Siblings", all),
+            Self::Register(one) => to.serialize_newtype_variant("Stored", 2, "Register", one),
+            Self::Cells(cells) => to.serialize_newtype_variant("Stored", 3, "Packed", cells),
+        }
+    }
 }
 
 impl Record {

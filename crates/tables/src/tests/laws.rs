@@ -37,7 +37,7 @@ fn cells(choice: u8, time: u64) -> Record {
         5 => Edit::Delete(name, set(&["x"])),
         _ => Edit::Remove(name),
     };
-    Record::Cells(Cells::update(&key(), &[edit], version(time)))
+    Record::Cells(Cells::update(&key(), &[edit], version(time)).packed(choice >= 224))
 }
 
 /// Records of one kind, as a history of writes leaves them.
@@ -118,6 +118,15 @@ fn the_stored_format_stays() {
             "02030102010106010176000132"
         ]
     );
+}
+
+#[test]
+fn the_packed_form_does_not_change() {
+    let item = [("a".to_owned(), set(&["x", "y"]))].into();
+    let record = Record::Cells(Cells::put(&item, version(2)).packed(true));
+    let stored = b"\x03\x02\x01\x01\x01a\0\x02\x03\0\x01x\x02\x01\x01\0\x03\0\x01y\x02\x01\x01\0";
+    assert_eq!(encode(&record), &stored[..]);
+    assert_eq!(crate::model::decode::<Record>(stored).unwrap(), record);
 }
 
 #[test]

@@ -55,6 +55,8 @@ pub(super) struct Inner {
     pub(super) is_stormy: bool,
     /// Whether a layout change stays in its step.
     pub(super) holds_steps: bool,
+    /// Whether a member cannot read the newest storage format.
+    pub(super) has_old_node: bool,
     state: Arc<State>,
     rule: Rule,
     held: Vec<(NodeId, NodeId, Arc<Envelope>, Responder)>,
@@ -83,6 +85,7 @@ pub(super) fn play<T>(seed: u64, flaw: Option<Flaw>, story: impl AsyncFnOnce(&Wo
             random: Random::new(seed),
             is_stormy: false,
             holds_steps: false,
+            has_old_node: false,
             state: Arc::default(),
             rule: Arc::new(|_, _, _| Fate::Pass),
             held: Vec::new(),

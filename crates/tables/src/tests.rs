@@ -4,5 +4,8 @@ mod api;
 mod counterexamples;
 mod histories;
 mod host;
+mod http;
 mod laws;
+mod shapes;
+mod stores;
 mod world;

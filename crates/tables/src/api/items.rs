@@ -1,9 +1,10 @@
 //! Reads and writes of one item, for each kind of table.
 
 use quorate_core::tables::{Table, TableKind};
-use quorate_dynamodb::{Action, Error, Item, Write};
+use quorate_dynamodb::{Action, CONTEXT_ATTRIBUTE, Error, Item, Kind, Write, check_item};
 use serde_json::json;
 
+use super::packing::{repeated_by_edit, repeated_bytes};
 use super::{Answer, Headers, Service, Target, keep_all};
 use crate::coordinator::damaged;
 use crate::message::Change;
@@ -21,8 +22,11 @@ impl Target {
                  quorate:kind=conditional"
             )));
         }
-        if self.table.kind == TableKind::KeepAll {
-            keep_all::check(&write.action)?;
+        match &write.action {
+            action if self.table.kind == TableKind::KeepAll => keep_all::check(action)?,
+            // Other tables store a context like any attribute, so it counts towards the size.
+            Action::Put(item) if item.contains_key(CONTEXT_ATTRIBUTE) => check_item(item)?,
+            _ => {}
         }
         Ok(key)
     }
@@ -55,7 +59,8 @@ impl Service {
             TableKind::Latest => self.write_latest(table, key, &write).await?,
             TableKind::KeepAll => self.write_keep_all(table, key, write.action, headers).await?,
             TableKind::Conditional => {
-                let changed = self.node.change(&key, Change::Write(write.clone())).await?;
+                let changed = self.node.change(&key, Change::Write(write.clone())).await;
+                let changed = changed.map_err(|error| let_sdks_retry(error, &write))?;
                 return Ok(write.response(changed.old.as_ref(), changed.new.as_ref()).into());
             }
         };
@@ -65,25 +70,40 @@ impl Service {
     async fn write_latest(&self, table: &Table, key: Key, write: &Write) -> Result<usize, Error> {
         let nothing = Item::new();
         let (names, update) = match &write.action {
-            Action::Put(item) => return self.node.write(table, key, |v| Cells::put(item, v)).await,
+            Action::Put(item) => {
+                let packs = self.packs(item.iter().map(repeated_bytes).sum()).await?;
+                return self.node.write(table, key, |v| Cells::put(item, v).packed(packs)).await;
+            }
             Action::Delete(_) => {
                 return self.node.write(table, key, |v| Cells::put(&nothing, v)).await;
             }
             Action::Update(names, update) => (names, update),
         };
         // The write does not depend on this read, which only finds wrong types and oversized items.
-        let old = match self.node.get(table, key.clone()).await {
-            Ok(record) => {
-                record.map(|record| record.item()).transpose().map_err(damaged)?.flatten()
-            }
+        let record = match self.node.get(table, key.clone()).await {
             Err(_) if table.sloppy => None,
-            Err(error) => return Err(error),
+            record => record?,
         };
+        let old = record.as_ref().map(Record::item).transpose().map_err(damaged)?.flatten();
         let names = if write.apply(old.as_ref())?.is_some() { names } else { &nothing };
         let edits = update.edits().unwrap_or_default();
         if names.is_empty() && edits.is_empty() {
             return Ok(0);
         }
-        self.node.write(table, key, |version| Cells::update(names, &edits, version)).await
+        let held =
+            if let Some(Record::Cells(cells)) = &record { cells.repeated_bytes() } else { 0 };
+        let packs = self.packs(held + edits.iter().map(repeated_by_edit).sum::<usize>()).await?;
+        self.node.write(table, key, |v| Cells::update(names, &edits, v).packed(packs)).await
     }
+}
+
+/// Turns an unknown outcome into an error that SDKs retry, if a repetition does no harm. Quorate
+/// does not repeat the write itself: one request could then take effect twice, around another.
+fn let_sdks_retry(error: Error, write: &Write) -> Error {
+    if error.kind != Kind::OutcomeUnknown || !write.is_repeatable() {
+        return error;
+    }
+    let message = "no majority of the item's copies confirmed the write in time. The write may \
+                   still take effect: send it again, and see `quorate tables status`";
+    Error::new(Kind::InternalServerError, message)
 }

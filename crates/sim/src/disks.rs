@@ -52,7 +52,7 @@ mod tests {
     fn rolled_back(seed: u64, with_rule: bool) -> World {
         let shape = Shape { data: 3, witness: false };
         let mut world = World::new(shape, Document::default(), seed, Flaw::None, Trace::default());
-        world.begin_clients(3);
+        world.begin_clients(10);
         world.run_until(5 * SECOND);
         world.network.cut.extend([(0, 1), (1, 0)]);
         world.run_until(5 * SECOND + SECOND / 10);
@@ -65,19 +65,19 @@ mod tests {
             register: disk.register.clone(),
             ..Disk::default()
         };
-        world.run_until(6 * SECOND);
+        world.run_until(10 * SECOND);
         world.end_host(0);
         world.end_host(2);
         world.hosts[2].disk = snapshot;
-        world.run_until(7 * SECOND);
+        world.run_until(11 * SECOND);
         if !with_rule {
             world.hosts[1].disk.register = Register::default();
         }
         world.start(2);
-        world.run_until(20 * SECOND);
+        world.run_until(30 * SECOND);
         world.network.cut.clear();
         world.start(0);
-        world.run_until(40 * SECOND);
+        world.run_until(50 * SECOND);
         world
     }
 
@@ -87,7 +87,7 @@ mod tests {
             let sound = rolled_back(seed, true);
             assert_eq!(sound.checks.failure, None, "seed {seed}");
             assert!(sound.hosts[2].agent.is_none(), "seed {seed}");
-            assert!(sound.checks.write_begun > 20 * SECOND, "seed {seed}");
+            assert!(sound.checks.write_begun > 30 * SECOND, "seed {seed}");
             assert!(rolled_back(seed, false).checks.failure.is_some(), "seed {seed}");
         }
     }

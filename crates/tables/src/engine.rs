@@ -12,7 +12,8 @@ use bytes::Bytes;
 pub(crate) use counted::TOKENS;
 #[cfg(test)]
 pub(crate) use counted::{Counted, Receipt};
-pub use directory::distrust;
+#[cfg(test)]
+pub(crate) use directory::distrust;
 pub(crate) use directory::{Directory, damaged_stores, set_aside};
 #[cfg(test)]
 pub(crate) use lsm::Fjall;

@@ -30,7 +30,6 @@ mod upkeep;
 
 pub use api::secret;
 pub use cluster::{Cluster, Rejection};
-pub use engine::distrust;
 pub use node::Node;
 pub use transport::{Dial, Stream};
 

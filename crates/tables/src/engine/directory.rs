@@ -31,7 +31,7 @@ const DAMAGED: &str = "damaged-";
 ///
 /// # Errors
 /// If the record cannot be written. Do not open the store then.
-pub fn distrust(dir: &Path, why: &str) -> io::Result<()> {
+pub(crate) fn distrust(dir: &Path, why: &str) -> io::Result<()> {
     let mut file = match File::create(dir.join(DISTRUSTED)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         file => file?,

@@ -14,9 +14,10 @@ use tokio::time::sleep;
 
 use super::host::Disk;
 use super::world::{World, name, named, play};
+use crate::Node;
+use crate::engine::distrust;
 use crate::engine::{Counted, Engine, Fjall, TOKENS};
 use crate::message::{Reply, Request, Span};
-use crate::{Node, distrust};
 
 const T: &str = "table";
 const ITEMS: i64 = 30;

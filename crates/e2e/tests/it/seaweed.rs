@@ -70,6 +70,22 @@ impl Seaweed {
         )
     }
 
+    /// The filer's listing of a folder below [`TO`], as text.
+    pub(crate) fn listing(&self, folder: &str) -> Result<String> {
+        let mut filer = TcpStream::connect(("127.0.0.1", self.port("filer")))?;
+        filer.set_read_timeout(Some(limits::PAGE))?;
+        let path = format!("/buckets/backups/shop/{folder}/");
+        write!(filer, "GET {path} HTTP/1.0\r\nAccept: application/json\r\n\r\n")?;
+        // The filer keeps the connection open for seconds after its answer.
+        let (mut answer, mut chunk) = (Vec::new(), [0; 4096]);
+        while !answer.trim_ascii_end().ends_with(b"}") {
+            let read = filer.read(&mut chunk)?;
+            ensure!(read > 0, "the filer's answer is cut off");
+            answer.extend(&chunk[..read]);
+        }
+        Ok(String::from_utf8(answer)?)
+    }
+
     fn port(&self, service: &str) -> u16 {
         self.ports[2 * SERVICES.iter().position(|name| *name == service).unwrap_or_default()]
     }

@@ -15,7 +15,7 @@ use quorate_core::{Lsn, TimelineId};
 use quorate_wal::Time;
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, RestorePoint, Store, head, lineage, listing, points};
+use crate::{Error, RestorePoint, Store, head, lineage, listing, points, settle};
 
 /// Which history a restore follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,7 +77,7 @@ pub fn catalog(store: &dyn Store) -> Result<Catalog, Error> {
         Err(Error::Damaged { .. }) => None,
         head => head?,
     };
-    let (listing, points) = (listing(store)?, points(store)?);
+    let (listing, points) = (settle(store, listing(store)?)?, points(store)?);
     let (follow, others) = (Follow::Newest, Vec::new());
     Catalog { listing, follow, others, points, head, complete: None }.following(store, follow)
 }

@@ -163,16 +163,6 @@ pub enum Error {
         /// The database that was to be archived.
         ours: String,
     },
-    /// Another server archives a later timeline: this server was lost, or the other is its clone.
-    #[error("{place} has WAL of timeline {theirs} already, and this node writes timeline {ours}")]
-    Overtaken {
-        /// The archive's folder.
-        place: String,
-        /// The newest timeline there.
-        theirs: TimelineId,
-        /// The timeline that was to be archived.
-        ours: TimelineId,
-    },
     /// An object of the archive differs from the bytes that PostgreSQL wrote.
     #[error("{place} is damaged: {reason}")]
     Damaged {
@@ -385,7 +375,6 @@ impl Error {
             Self::Server(error) => error.retry(),
             Self::BadPages { .. } => Retry::Operator,
             Self::Foreign { .. }
-            | Self::Overtaken { .. }
             | Self::Occupied { .. }
             | Self::Combine { .. } => Retry::Operator,
             Self::Damaged { .. } | Self::ChainBroken { .. } => Retry::Never,
@@ -410,10 +399,6 @@ impl Error {
             Self::Server(error) => error.hint(),
             Self::BadPages { .. } => "Repair that node: `quorate alerts runbook page-damaged`.",
             Self::Foreign { .. } => "Set archive.to to another directory.",
-            Self::Overtaken { .. } => {
-                "Stop any copy of this cluster that writes to the archive, such as a cloned \
-                 virtual machine. Then set archive.to to another directory."
-            }
             Self::Damaged { .. } => {
                 "Use another backup, take a new full one now, and check the archive's storage."
             }

@@ -82,6 +82,8 @@ fn a_hole_in_flight_is_no_gap_and_a_lost_segment_is_one() {
     let has = |number| world.names().contains(&whole(number));
     assert_eq!([3, 4, 6, 10, 11].map(has), [false, true, false, true, false], "a window of 8");
     assert_eq!(now(), (at(3, 100), at(3, 100)));
+    let for_restores = crate::catalog(&*world.store).unwrap().listing;
+    assert_eq!(for_restores.wal.newest(TimelineId(1)), Some(at(3, 100)));
 
     let before = listing(&*world.store).unwrap();
     archiver.advance(at(14, 0)).unwrap();

@@ -98,7 +98,7 @@ impl Model for Check {
             }
             Step::Meet { disk, peer, after_silence } => {
                 let (shown, (register, accepted)) = (&world.disks[disk], &mut world.peers[peer]);
-                let node = NodeId::new("n3").unwrap();
+                let node = NodeId::default();
                 let now = if after_silence { Moment(0) + DISK_MOVE_SILENCE } else { Moment(0) };
                 let seen = register.seen(node).map_or(0, |mark| mark.run.tick);
                 let verdict = register.meet(node, Some(&shown.mark), now);

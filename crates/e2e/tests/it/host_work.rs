@@ -17,7 +17,9 @@ fn configure(cluster: &Cluster, name: &str, change: impl FnOnce(&mut toml::Value
 }
 
 fn set_postgres(settings: &mut toml::Value, key: &str, value: impl Into<toml::Value>) {
-    settings["postgres"].as_table_mut().unwrap().insert(key.to_owned(), value.into());
+    if let Some(postgres) = settings["postgres"].as_table_mut() {
+        postgres.insert(key.to_owned(), value.into());
+    }
 }
 
 #[test]

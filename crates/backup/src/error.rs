@@ -374,9 +374,7 @@ impl Error {
             Self::Server(error) if is_promoted(error) => Retry::Backoff,
             Self::Server(error) => error.retry(),
             Self::BadPages { .. } => Retry::Operator,
-            Self::Foreign { .. }
-            | Self::Occupied { .. }
-            | Self::Combine { .. } => Retry::Operator,
+            Self::Foreign { .. } | Self::Occupied { .. } | Self::Combine { .. } => Retry::Operator,
             Self::Damaged { .. } | Self::ChainBroken { .. } => Retry::Never,
             Self::WalMissing { .. }
             | Self::Abandoned { .. }

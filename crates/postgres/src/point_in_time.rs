@@ -115,7 +115,7 @@ pub async fn roll_forward(
     recovery::configure(&options, &setup, &[])?;
     recovery::control(&options, "start").await?;
     let replaying = |at| progress(Stage::Replaying(at, stop.end));
-    let past = recovery::replay(options, |_| Ok(true), replaying).await?;
+    let past = recovery::replay(options, |_| Ok(true), replaying).await?.ending_at(&stop);
     remove_tree(&log_dir(into))?;
     Ok(RolledForward { past, all: searched.found.is_none() })
 }

@@ -37,6 +37,14 @@ pub struct Past {
     pub last_commit: Option<String>,
 }
 
+impl Past {
+    /// Corrects the last commit: PostgreSQL does not note the time of the record at which it stops.
+    #[must_use]
+    pub fn ending_at(self, stop: &quorate_wal::Stop) -> Self {
+        Self { last_commit: stop.last_commit.map(|at| at.to_string()).or(self.last_commit), ..self }
+    }
+}
+
 /// PostgreSQL reads this file last, so it overrides the former server's settings.
 pub(crate) const SETTINGS: &str = "postgresql.auto.conf";
 

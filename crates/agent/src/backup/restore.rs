@@ -132,7 +132,7 @@ impl Restore {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|e| format!("cannot start the restore: {e}"))?;
         let past = runtime.block_on(quorate_postgres::restore(&restore, feed, replaying));
-        let past = past.map_err(explain)?;
+        let past = past.map_err(explain)?.ending_at(&plan.stop);
         if past.replayed != plan.stop.end {
             let _ = quorate_postgres::kill_leftovers(&options);
             let (is, planned, log) = (past.replayed, plan.stop.end, options.log_file.display());

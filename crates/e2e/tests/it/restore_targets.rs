@@ -59,6 +59,7 @@ fn a_dropped_database_comes_back_and_a_name_means_its_newest_point() -> Result<(
     let (cluster, _, _) = backed_up()?;
     let socket = cluster.node("n1")?.socket_dir();
     write(&cluster, "CREATE DATABASE shop")?;
+    let begun = crate::backups::now(&cluster)?;
     value(&socket, "shop", "CREATE TABLE orders AS SELECT generate_series(1, 1000)")?;
     let before = value(
         &socket,
@@ -72,6 +73,8 @@ fn a_dropped_database_comes_back_and_a_name_means_its_newest_point() -> Result<(
         let rows = restored(&cluster, &["--to", to], "shop", "SELECT count(*) FROM orders")?;
         ensure!(rows == "1000", "at {to}: {rows}");
     }
+    let (told, _) = restore(&cluster, "n1", "last", &["--to", &before])?;
+    ensure!(told["last_commit"].as_str() > Some(begun.as_str()), "after {begun}: {told}");
     scenario.step(format!("the database is back at {before} and at transaction {xid}"));
 
     cluster.command("n1", &["backup", "point", "deploy"])?;

@@ -36,6 +36,7 @@ pub mod tables;
 pub mod time;
 pub mod upstream;
 pub mod validation;
+mod vitals;
 
 pub use authority::commit_rule::{Policy, Rule};
 pub use because::Because;

@@ -13,9 +13,7 @@ use crate::slots::{Carried, DiskStanding, SlotsWord};
 use crate::state::NodeKind;
 use crate::{Lsn, Moment, NodeId, Term, TimelineId};
 
-mod vitals;
-
-pub use vitals::{RefusedCopy, Vitals, Wraparound};
+pub use crate::vitals::{RefusedCopy, Vitals, Wraparound};
 
 /// The state of a node, as in `quorate status`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash, Serialize, Deserialize)]

@@ -34,6 +34,7 @@ HARMLESS = {
     "do nothing unless the cluster is a region": [
         "/api/region", "/api/region/token", "/api/region/check", "/api/region/conflicts",
         "/api/region/resolve", "/api/region/compare", "/api/region/remove",
+        "/api/region/parked", "/api/region/discard",
     ],
     "do nothing unless a drill is running": [
         "/api/drill/abort", "/api/drill/fault", "/api/drill/heal", "/api/drill/stage",

@@ -11,7 +11,7 @@ use quorate_core::region::{RegionReport, RegionsSpec, slot_of};
 use quorate_core::slots::{DiskLevel, DropPolicy, SlotChange, SlotSpec};
 
 use quorate_core::state::Change;
-use quorate_core::{Answer, Lsn, Term};
+use quorate_core::{Answer, Lsn, NodeId, Term};
 use quorate_regions::{Admin, Cluster, Error, Home, Region};
 use tokio::time::sleep;
 
@@ -22,7 +22,10 @@ use crate::slots::{gaps, unjudged};
 
 mod commands;
 
-pub use commands::{admin, check_tables, create, join, report, resolve, token};
+pub use commands::{admin, check_tables, create, discard, join, parked, report, resolve, token};
+
+/// The first storage format whose nodes open a sealed password.
+const SEAL_FORMAT: u32 = 5;
 
 const SLOTS: &str = "keep the slots of the other regions";
 
@@ -75,6 +78,17 @@ impl Cluster for Writer {
 
     fn is_disk_full(&self) -> bool {
         self.0.slots.disk().is_some_and(|disk| disk.level == DiskLevel::Full)
+    }
+
+    fn secret(&self) -> String {
+        self.0.parts.consensus.state().ca.key.clone()
+    }
+
+    fn opens_seals(&self) -> bool {
+        let (state, peers) = (self.0.parts.consensus.state(), self.0.parts.health.peers());
+        let format = |name: &NodeId| Some(peers.get(name)?.status.as_ref()?.format);
+        let mut others = state.nodes.keys().filter(|name| **name != self.0.parts.me);
+        !state.ca.key.is_empty() && others.all(|name| format(name) >= Some(SEAL_FORMAT))
     }
 }
 

@@ -14,8 +14,8 @@ const WHAT: &str = "a pgoutput message";
 /// One message. Rows name their table by the `id` of an earlier [`Message::Relation`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Message<'a> {
-    /// A transaction begins.
-    Begin,
+    /// The transaction with this ID begins.
+    Begin(u32),
     /// The transaction ends.
     Commit(Commit),
     /// Describes a table, before its first row and after its definition has changed.
@@ -78,7 +78,7 @@ impl<'a> Message<'a> {
     pub fn parse(mut data: &'a [u8]) -> Result<Self, Error> {
         let data = &mut data;
         Ok(match data.try_get_u8().map_err(cut)? {
-            b'B' => Self::Begin,
+            b'B' => Self::Begin(begin(data)?),
             b'C' => Self::Commit(commit(data)?),
             b'R' => Self::Relation(relation(data)?),
             b'I' => Self::Insert { table: data.try_get_u32().map_err(cut)?, new: new_row(data)? },
@@ -110,6 +110,12 @@ fn text(bytes: &[u8]) -> Result<&str, Error> {
 
 fn name<'a>(data: &mut &'a [u8]) -> Result<&'a str, Error> {
     text(take_cstr(data, WHAT)?)
+}
+
+fn begin(data: &mut &[u8]) -> Result<u32, Error> {
+    // The commit's position and timestamp.
+    take(data, 16)?;
+    data.try_get_u32().map_err(cut)
 }
 
 fn commit(data: &mut &[u8]) -> Result<Commit, Error> {
@@ -176,6 +182,7 @@ mod tests {
         let old = Some(vec![Value::Text("7"), Value::Text("ä")]);
         let new = vec![Value::Null, Value::Unchanged];
         assert_eq!(Message::parse(UPDATE), Ok(Message::Update { table: 16384, old, new }));
+        assert_eq!(Message::parse(&[&b"B"[..], &[0; 19], &[7]].concat()), Ok(Message::Begin(7)));
         let at = 946_684_800_000_005;
         assert_eq!(Message::parse(COMMIT), Ok(Message::Commit(Commit { end: Lsn(0x40), at })));
     }

@@ -19,6 +19,14 @@ pub enum Error {
         /// The server's message, which may quote a value.
         message: String,
     },
+    /// The local server returned an error for a change of one table.
+    #[error("cannot write table {table}: {source}")]
+    Table {
+        /// `schema.table`.
+        table: String,
+        /// The cause.
+        source: Box<Error>,
+    },
     /// The connection to the local server failed. Another attempt may work.
     #[error("the local PostgreSQL failed: {0}")]
     Local(String),
@@ -48,7 +56,7 @@ impl Error {
     /// Whether another attempt would end alike.
     pub fn is_final(&self) -> bool {
         match self {
-            Self::Refused(_) | Self::Sql { .. } | Self::Unreadable(_) => true,
+            Self::Refused(_) | Self::Sql { .. } | Self::Table { .. } | Self::Unreadable(_) => true,
             Self::Peer { source, .. } => source.is_answer(),
             Self::Local(_) | Self::NoWriter | Self::Busy | Self::Spool(_) => false,
         }
@@ -56,6 +64,14 @@ impl Error {
 
     pub(crate) fn peer(address: &str) -> impl Fn(Wire) -> Self {
         move |source| Self::Peer { address: address.to_owned(), source }
+    }
+
+    /// Names the table in an error of the local server.
+    pub(crate) fn in_table(self, table: &str) -> Self {
+        match self {
+            Self::Sql { .. } => Self::Table { table: table.to_owned(), source: Box::new(self) },
+            other => other,
+        }
     }
 
     fn of_server(code: &str, message: &str) -> Self {

@@ -77,7 +77,13 @@ impl Home {
         // The task ends with the client.
         tokio::spawn(connection);
         let wait = ENROL_LOCK_WAIT.as_millis().to_string();
-        let own = [("synchronous_commit", "on"), ("jit", "off"), ("lock_timeout", &wait)];
+        let own = [
+            ("synchronous_commit", "on"),
+            ("jit", "off"),
+            ("lock_timeout", &wait),
+            // This session calls `quorate.adapt` itself, once for all statements of a table rule.
+            ("quorate.adapting", "on"),
+        ];
         let set = |(name, value): &(&str, &str)| format!("SET {name} = {};", escape_literal(value));
         client
             .batch_execute(&TEXT_SETTINGS.iter().chain(&own).map(set).collect::<String>())

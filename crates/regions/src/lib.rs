@@ -13,6 +13,8 @@
 //! - A peer's transaction is applied as one transaction.
 //! - A peer forgets only changes that a failover in this region cannot lose.
 //! - A tombstone stays until all regions have all older changes. That time is the *horizon*.
+//! - A version stays known until the horizon has passed it, even if PostgreSQL freezes the row.
+//! - No value enters a column whose type differs from the peer's.
 //! - Every rejected change has a row in `quorate.conflict`.
 
 mod apply;
@@ -29,4 +31,4 @@ pub use error::Error;
 pub use home::{Admin, Home};
 pub use peers::{Invitation, Token};
 pub use region::{Cluster, Region};
-pub use upkeep::{Conflict, ConflictFilter, Keep, resolve};
+pub use upkeep::{Conflict, ConflictFilter, Keep, ParkedRow, discard, resolve};

@@ -46,6 +46,10 @@ pub const TOMBSTONE_KEEP: Duration = Duration::from_secs(60);
 pub const FORGET_EVERY: Duration = Duration::from_secs(10);
 /// Most tombstones of a table that one transaction removes.
 pub const FORGET_ROWS: usize = 10_000;
+/// Most commit timestamps that one transaction saves.
+pub const SAVE_COMMITS: i64 = 100_000;
+/// Most saved commit timestamps in one row. PostgreSQL stores such a row without compression.
+pub const SAVE_COMMITS_PER_ROW: i64 = 128;
 /// Most keys in one chunk of a copy or a comparison.
 pub const CHUNK_KEYS: usize = 5000;
 /// Bytes after which a chunk ends.
@@ -62,5 +66,7 @@ pub const BACKGROUND_PAUSE: u32 = 19;
 pub const JOIN_LAG_MAX: Duration = Duration::from_secs(15);
 /// Most conflicts that one request returns, and that the judge reads for one key.
 pub const CONFLICTS_MAX: u32 = 1000;
+/// Most parked rows that one request returns.
+pub const PARKED_MAX: u32 = 1000;
 /// Random bytes of a password.
 pub const PASSWORD_BYTES: usize = 24;

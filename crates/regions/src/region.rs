@@ -24,6 +24,10 @@ pub trait Cluster: Send + Sync {
     fn held(&self) -> Option<Lsn>;
     /// Whether an almost full disk stops writes.
     fn is_disk_full(&self) -> bool;
+    /// A secret that all nodes have, that never changes, and that is in no database.
+    fn secret(&self) -> String;
+    /// Whether every node could open a password that is sealed with that secret.
+    fn opens_seals(&self) -> bool;
 }
 
 /// A region, on its writer in one term.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_core::document::Document;
 use quorate_core::region::{COMMIT_TIMESTAMPS, RegionReport, RegionsSpec, TableRule, check_kept};
-use quorate_regions::{Admin, Error, Home, Invitation, Keep, Token};
+use quorate_regions::{Admin, Error, Home, Invitation, Keep, ParkedRow, Token};
 
 use super::{change_document, gateways, home};
 use crate::node::Node;
@@ -110,6 +110,31 @@ pub async fn check_tables(
 /// The reason and a remedy.
 pub async fn resolve(node: &Node, id: i64, keep: Keep) -> Result<(), Error> {
     quorate_regions::resolve(&region(node)?, id, keep).await
+}
+
+/// The parked rows of one table, or of all. With `retry`, all are placed again first.
+///
+/// # Errors
+/// The reason and a remedy.
+pub async fn parked(
+    node: &Node,
+    table: Option<&str>,
+    retry: bool,
+) -> Result<Vec<ParkedRow>, Error> {
+    let admin = admin(node).await?;
+    if retry {
+        let running = node.regions.lock().clone();
+        Box::pin(running.ok_or(Error::NoWriter)?.retry_parked()).await?;
+    }
+    admin.parked(table).await
+}
+
+/// Deletes a parked row in all regions.
+///
+/// # Errors
+/// The reason and a remedy.
+pub async fn discard(node: &Node, table: &str, key: &[String]) -> Result<(), Error> {
+    Box::pin(quorate_regions::discard(&region(node)?, table, key.to_vec())).await
 }
 
 fn rename(document: &mut Document, name: &str, database: &str) {

@@ -27,6 +27,8 @@ pub(super) fn routes() -> Router<Api> {
         .route("/api/region/check", post(check))
         .route("/api/region/conflicts", post(conflicts))
         .route("/api/region/resolve", post(resolve))
+        .route("/api/region/parked", post(parked))
+        .route("/api/region/discard", post(discard))
         .route("/api/region/compare", post(compare))
         .route("/api/region/remove", post(remove))
 }
@@ -156,6 +158,36 @@ async fn resolve(State(api): State<Api>, Body(ask): Body<ResolveAsk>) -> Reply {
         Ok(json!({ "id": ask.id }))
     };
     on_writer(&api, Ask::post("/api/region/resolve", json!(ask)), work).await
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ParkedAsk {
+    #[serde(default)]
+    table: Option<String>,
+    #[serde(default)]
+    retry: bool,
+}
+
+async fn parked(State(api): State<Api>, Body(ask): Body<ParkedAsk>) -> Reply {
+    let work =
+        async { Ok(json!(regions::parked(&api.node, ask.table.as_deref(), ask.retry).await?)) };
+    on_writer(&api, Ask::post("/api/region/parked", json!(ask)), work).await
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct DiscardAsk {
+    table: String,
+    key: Vec<String>,
+}
+
+async fn discard(State(api): State<Api>, Body(ask): Body<DiscardAsk>) -> Reply {
+    let work = async {
+        regions::discard(&api.node, &ask.table, &ask.key).await?;
+        Ok(json!({ "discarded": true }))
+    };
+    on_writer(&api, Ask::post("/api/region/discard", json!(ask)), work).await
 }
 
 async fn compare(State(api): State<Api>) -> Reply {

@@ -77,6 +77,23 @@ pub enum RegionCommand {
         #[arg(long)]
         keep: Keep,
     },
+    /// Show the rows that a unique key or a constraint keeps from being visible, retry them, or
+    /// discard one.
+    Parked {
+        /// Only rows of this table, such as public.users.
+        #[arg(long)]
+        table: Option<String>,
+        /// Try to make all parked rows visible first.
+        #[arg(long, conflicts_with = "discard")]
+        retry: bool,
+        /// Delete the parked row with this primary key in all regions. Give one value for each
+        /// column of the key.
+        #[arg(long, requires = "table", num_args = 1.., value_name = "KEY", allow_negative_numbers = true)]
+        discard: Vec<String>,
+        /// Do not ask for confirmation.
+        #[arg(long, requires = "discard")]
+        yes: bool,
+    },
     /// Compare all exchanged tables with each other region now, and repair this region's rows.
     Compare,
     /// Permanently remove a lost region, and give its rows to another region.
@@ -135,6 +152,18 @@ pub(crate) async fn region(global: &Global, command: RegionCommand) -> Result<()
         RegionCommand::Resolve { id, keep } => {
             let answer = post(global, "resolve", json!({ "id": id, "keep": keep })).await?;
             (format!("you decided conflict {id}"), answer)
+        }
+        RegionCommand::Parked { table: Some(table), discard: key, yes, .. } if !key.is_empty() => {
+            let row = format!("the parked row ({}) of {table}", key.join(", "));
+            confirm(&format!("All regions delete {row}."), yes)?;
+            let answer = post(global, "discard", json!({ "table": table, "key": key })).await?;
+            (format!("you discarded {row}: `quorate region conflicts` shows its values"), answer)
+        }
+        RegionCommand::Parked { table, retry, .. } => {
+            let answer = post(global, "parked", json!({ "table": table, "retry": retry })).await?;
+            let rows: Vec<_> =
+                serde_json::from_value(answer.clone()).context(api_client::OTHER_VERSION)?;
+            (text::parked(&rows), answer)
         }
         RegionCommand::Compare => compare(global).await?,
         RegionCommand::Remove { name, heir, yes } => remove(global, &name, heir, yes).await?,

@@ -19,7 +19,7 @@ use super::fast::{self, Piece, Statements};
 use super::keys::Locked;
 use super::spool::Spool;
 use super::steps::{KeyPart, Relations, Step, parse};
-use super::{TURN, parts, wait_for_clock};
+use super::{TURN, parts, twins, wait_for_clock};
 use crate::home::json;
 use crate::limits::{
     APPLY_SLICE, ARRAY_ROWS_MIN, BATCH_TRANSACTIONS, LOCK_ATTEMPTS, LOCK_WAIT, STREAK_MAX,
@@ -318,6 +318,7 @@ impl Applier {
                     Step::Part(part) => {
                         self.apply_merge(merging.take(), Some(part), is_joining).await?
                     }
+                    Step::Discard(row) => twins::follow(&mut self.db, &self.peer, row).await?,
                     Step::Heartbeat { received, rules } => {
                         self.check(&rules, &version)?;
                         self.db
@@ -348,7 +349,8 @@ impl Applier {
         let piece = std::mem::take(piece);
         if piece.rows() < ARRAY_ROWS_MIN || !self.try_piece(&piece, at).await? {
             for (table, change) in piece.changes() {
-                self.apply_change(table, change, None, is_joining).await?;
+                let done = self.apply_change(table, change, None, is_joining).await;
+                done.map_err(|error| error.in_table(&table.name))?;
             }
         }
         Ok(())
@@ -378,13 +380,15 @@ impl Applier {
         if let Some((table, change)) = change {
             let own =
                 part.take_if(|it| it.table == table.name && it.key == table.changed_key(&change));
-            self.apply_change(&table, &change, own.map(|it| it.part), is_joining).await?;
+            let done = self.apply_change(&table, &change, own.map(|it| it.part), is_joining).await;
+            done.map_err(|error| error.in_table(&table.name))?;
         }
         let Some(KeyPart { table, key, part }) = part else { return Ok(()) };
         let Some(table) = self.tables.get(&table) else { return Ok(()) };
-        let locked = Locked::new(&mut self.db, table, key).await?;
+        let named = |error: Error| error.in_table(&table.name);
+        let locked = Locked::new(&mut self.db, table, key).await.map_err(named)?;
         let state = locked.state.clone();
-        parts::store(&mut self.db, locked, state, vec![part], Arrival::Stream).await
+        parts::store(&mut self.db, locked, state, vec![part], Arrival::Stream).await.map_err(named)
     }
 
     /// Applies or rejects the change of one key, and records a conflict.

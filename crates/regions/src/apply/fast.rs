@@ -6,6 +6,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use postgres_protocol::escape::escape_literal;
 use quorate_logical::{Connection, Pipeline, Statement, literal};
 
 use crate::Error;
@@ -108,8 +109,8 @@ impl Piece {
     ) -> Result<(), Error> {
         for (table, run) in &self.runs {
             let as_arrays = run.len() >= ARRAY_ROWS_MIN;
-            let (write, check) =
-                statements.get(db, table, Operation::of(&run[0]), as_arrays).await?;
+            let prepared = statements.get(db, table, Operation::of(&run[0]), as_arrays).await;
+            let (write, check) = prepared.map_err(|error| error.in_table(&table.name))?;
             for group in run.chunks(if as_arrays { run.len() } else { 1 }) {
                 let width = values(&group[0]).count();
                 let mut rows: Vec<_> = group.iter().map(values).collect();
@@ -202,10 +203,11 @@ fn write(table: &Table, Form { operation, as_arrays, reads_keys }: Form) -> Stri
     let (source, count) = source(&columns, as_arrays);
     let at = format!("${}::bigint", columns.len() + 1);
     let first_row = table.each(|n, _| format!("c.v{n}"));
-    // A commit timestamp is null for very old rows, and for rows of this transaction.
+    // A commit timestamp is null for rows behind the horizon, and for rows of this transaction.
     let mut is_expected = format!(
         "{} AND {} AND record_image_eq(ROW({}), ROW({first_row}))
-         AND (pg_xact_commit_timestamp(t.xmin) < quorate.moment({at})) IS NOT FALSE",
+         AND (coalesce(pg_xact_commit_timestamp(t.xmin), quorate.saved_time(t.xmin))
+             < quorate.moment({at})) IS NOT FALSE",
         table.each_key(" AND ", |_, n, column| format!("t.{} = c.v{n}", column.sql())),
         table.is_unchanged(),
         table.each(|_, column| format!("t.{}", column.sql())),
@@ -216,6 +218,14 @@ fn write(table: &Table, Form { operation, as_arrays, reads_keys }: Form) -> Stri
                  WHERE {} AND (kind = 'parked' OR kind = 'missing' AND k.at >= {at}))",
             table.keys(),
             table.each_key(" AND ", |k, n, _| format!("k.key{k} = c.v{n}")),
+        );
+    }
+    if reads_keys && table.may_have_twins() {
+        is_expected += &format!(
+            " AND NOT EXISTS (SELECT FROM quorate.twin
+                 WHERE table_name = {} AND original = jsonb_build_array({}))",
+            escape_literal(&table.name),
+            table.each_key(", ", |_, n, _| format!("format('%s', c.v{n})")),
         );
     }
     let assignments = table.assignments(|n, _| format!("c.v{}", width + n));

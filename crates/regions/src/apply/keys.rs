@@ -10,6 +10,7 @@ use quorate_logical::{Connection, literal};
 use serde::Deserialize;
 
 use super::conflicts::Record;
+use super::twins;
 use crate::Error;
 use crate::home::{json, single};
 use crate::rules::unique::{self, Placement};
@@ -17,8 +18,10 @@ use crate::rules::{Row, State, Version};
 use crate::schema::{Column, Key, Table};
 
 const UNIQUE_VIOLATION: &str = "23505";
-/// Classes of errors that depend on a row's values: data, constraints, limits, and `RAISE`.
-const ERRORS_OF_ROWS: [&str; 4] = ["22", "23", "54", "P0"];
+/// Errors that depend on a row's values: data, constraints, limits, and `RAISE`. A constraint's
+/// function may also fail otherwise, or miss a right, a function, a table or a type.
+const ERRORS_OF_ROWS: [&str; 13] =
+    ["22", "23", "54", "P0", "20", "21", "2F", "38", "39", "42501", "42883", "42P01", "42704"];
 
 /// A key that is locked until the transaction ends. The holder must call [`Self::store`] or
 /// [`Self::leave`].
@@ -108,6 +111,9 @@ impl<'a> Locked<'a> {
     /// Makes a parked row visible if it fits now, and deletes a row that is older than its tombstone.
     pub(crate) async fn settle(self, db: &mut Connection) -> Result<(), Error> {
         let state = self.state.clone();
+        if self.is("parked") && twins::is_marked(db, &self).await? {
+            return Ok(());
+        }
         if self.is("parked") || state.row.is_none() && self.visible.is_some() {
             if state.row.is_none() {
                 let because = Because::new("latest", "the delete is later than the insert");
@@ -127,6 +133,9 @@ impl<'a> Locked<'a> {
 
     /// Gives the key a new state. A row that cannot become visible is parked.
     pub(crate) async fn store(self, db: &mut Connection, state: &State) -> Result<(), Error> {
+        if state.row.as_ref() != self.visible_row() || self.is("parked") {
+            twins::release(db, &self, &state.version).await?;
+        }
         let Some(row) = &state.row else {
             self.delete_visible(db).await?;
             let kind = if self.visible.is_some() { "deleted" } else { "missing" };
@@ -156,13 +165,23 @@ impl<'a> Locked<'a> {
         let collision = || ("unique_key", unique::explain());
         if let Placement::Parked(at) = unique::place(others.iter().map(|(_, smaller)| *smaller)) {
             self.delete_visible(db).await?;
-            return self.park(db, state, None, collision(), &others[at].0.state).await;
+            let original = &others[at].0;
+            twins::mark(db, (self, state), &original.key, original.visible_row()).await?;
+            return self.park(db, state, None, collision(), &original.state).await;
         }
         for (other, _) in others {
             other.delete_visible(db).await?;
+            twins::mark(db, (&other, &other.state), &self.key, Some(row)).await?;
             other.park(db, &other.state, None, collision(), state).await?;
         }
         let xmin = self.write_visible(db, row).await?;
+        if self.is("parked") {
+            let because = Because::new("parked", "the parked row fits now, and is visible again");
+            let before = State { row: self.visible_row().cloned(), ..State::default() };
+            Record::new("unparked", true, because, &before, state)
+                .insert(db, self.table, &self.key)
+                .await?;
+        }
         self.write_record(db, "version", xmin.as_deref(), state, None).await
     }
 
@@ -285,6 +304,15 @@ impl<'a> Locked<'a> {
             format!("DELETE FROM {} WHERE {} AND {only}", self.table.keys(), self.record_has_key());
         db.defer(&sql, &self.values(&[])).await?;
         Ok(())
+    }
+
+    /// Whether the key has a parked row, and no visible one.
+    pub(crate) fn is_only_parked(&self) -> bool {
+        self.is("parked") && self.visible.is_none()
+    }
+
+    fn visible_row(&self) -> Option<&Row> {
+        self.visible.as_ref().map(|(_, row)| row)
     }
 
     fn is(&self, kind: &str) -> bool {

@@ -19,6 +19,7 @@ pub(crate) mod parts;
 mod spool;
 mod steps;
 mod stream;
+pub(crate) mod twins;
 
 pub(crate) use applier::{Applier, KnownRules};
 pub(crate) use stream::receive;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use quorate_logical::Connection;
 use quorate_logical::pgoutput::{self, Message, Relation, Value};
 
+use super::twins::Discard;
 use crate::Error;
 use crate::error::from_json;
 use crate::rules::conflict::Change;
@@ -30,6 +31,7 @@ enum Target {
 pub(super) enum Step {
     Change(Arc<Table>, Change),
     Part(KeyPart),
+    Discard(Discard),
     Heartbeat { received: String, rules: String },
 }
 
@@ -143,6 +145,11 @@ fn own(
                 value: from_json(Some(&get("value")?))?,
                 version: version.clone(),
             },
+        })],
+        "discarded" => vec![Step::Discard(Discard {
+            table: get("table_name")?,
+            key: from_json(Some(&get("key")?))?,
+            version: Version { at: from_json(Some(&get("at")?))?, region: get("region")? },
         })],
         _ => Vec::new(),
     })

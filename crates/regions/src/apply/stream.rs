@@ -13,6 +13,7 @@ use super::applier::{Applier, Transaction};
 use super::spool::Spool;
 use super::steps::parse;
 use crate::limits::{BATCH_EVERY, BATCH_TRANSACTIONS, FEEDBACK_EVERY, PIECE_BYTES, SILENCE_MAX};
+use crate::peers::Questions;
 use crate::{Error, Region};
 
 /// Applies a peer's changes until something fails.
@@ -20,9 +21,9 @@ pub(crate) async fn receive(
     region: &Region,
     mut applier: Applier,
     mut stream: Stream,
-    address: &str,
+    questions: &Questions,
 ) -> Result<Infallible, Error> {
-    let failed = Error::peer(address);
+    let failed = Error::peer(&questions.address);
     let (mut inbox, mut feedback, begun) = (Inbox::default(), Feedback::default(), Instant::now());
     let (mut heard, mut next_batch) = (begun, begun);
     let mut ticks = interval(FEEDBACK_EVERY);
@@ -49,7 +50,13 @@ pub(crate) async fn receive(
             () = sleep_until(next_batch), if !inbox.whole.is_empty() => {
                 next_batch = Instant::now() + BATCH_EVERY;
                 let is_joining = region.own().stage == RegionStage::Joining;
-                let applying = applier.apply(&mut inbox.whole, is_joining);
+                let Described { tables, by } = std::mem::take(&mut inbox.described);
+                let applying = async {
+                    if !tables.is_empty() {
+                        questions.check_types(&mut applier.db, &tables, &by).await?;
+                    }
+                    applier.apply(&mut inbox.whole, is_joining).await
+                };
                 let done = keep_alive(&mut stream, feedback.confirmed, applying).await?;
                 inbox.remove(done);
             }
@@ -86,6 +93,17 @@ struct Inbox {
     is_foreign: Option<bool>,
     /// The position before which all transactions have arrived.
     end: Lsn,
+    /// The ID of the transaction that has begun last.
+    id: u32,
+    described: Described,
+}
+
+/// The tables that the peer has described since the last batch. Their types may have changed.
+#[derive(Default)]
+struct Described {
+    tables: Vec<String>,
+    /// The IDs of the transactions that came with the descriptions.
+    by: Vec<String>,
 }
 
 impl Inbox {
@@ -100,7 +118,7 @@ impl Inbox {
             }
         };
         match parse(&data)? {
-            Message::Begin => self.is_foreign = Some(false),
+            Message::Begin(id) => (self.is_foreign, self.id) = (Some(false), id),
             Message::Origin => self.is_foreign = Some(true),
             Message::Commit(commit) => {
                 self.end = commit.end;
@@ -110,7 +128,13 @@ impl Inbox {
                 }
             }
             // The peer describes a table only once, so the next transaction needs this.
-            Message::Relation(_) => self.next.push(&data, dir)?,
+            Message::Relation(table) => {
+                if table.schema != "quorate" {
+                    self.described.tables.push(format!("{}.{}", table.schema, table.name));
+                    self.described.by.push(self.id.to_string());
+                }
+                self.next.push(&data, dir)?;
+            }
             _ if self.is_foreign == Some(false) => self.next.push(&data, dir)?,
             _ => {}
         }

@@ -9,18 +9,16 @@ use quorate_core::because::list;
 use quorate_core::region::{PeerReport, RegionStage, role_of, slot_of};
 use quorate_logical::{Connection, Login, Stream};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use super::Member;
+use super::{Member, Questions};
 use crate::apply::{self, Applier, KnownRules};
-use crate::error::from_json;
-use crate::home::{json, single};
-use crate::limits::{HELLO_WAIT, TICK};
+use crate::home::json;
+use crate::limits::TICK;
 use crate::region::micros;
-use crate::schema::PUBLICATION;
+use crate::schema::{PUBLICATION, types};
 use crate::{Error, Region, upkeep};
 
 /// A peer's answer to `quorate.hello`.
@@ -42,8 +40,9 @@ struct Hello {
 struct Link<'a> {
     region: &'a Region,
     peer: &'a Member,
-    address: String,
-    connection: Connection,
+    questions: &'a Questions,
+    /// The defaults of the peer's added columns, as this region has last recorded them.
+    defaults: Option<Value>,
     /// The digest of this region's rules when the stream began.
     rules: String,
 }
@@ -77,10 +76,12 @@ async fn attempt(region: &Region, peer: &Member) -> Result<Infallible, Error> {
         password: own.password,
     };
     let (address, connection) = connect(&peer.gateways, &login).await?;
-    let mut link = Link { region, peer, address: address.clone(), connection, rules: own.rules };
+    let questions = Questions::new(&peer.name, &address, connection);
+    let mut link = Link { region, peer, questions: &questions, defaults: None, rules: own.rules };
     let hello = link.hello(true).await?;
     let rules = KnownRules { digest: hello.rules, at: hello.now };
     let mut applier = Applier::open(home, &peer.name, rules).await?;
+    upkeep::agree(&mut applier.db, &questions).await?;
     let slot_made = hello.slot_made;
     applier.use_slot(slot_made.unwrap_or_default()).await?;
     let (slot, from) = (slot_of(&home.region), applier.applied());
@@ -115,7 +116,7 @@ async fn attempt(region: &Region, peer: &Member) -> Result<Infallible, Error> {
     };
     let task = upkeep::compare_task(&peer.name);
     tokio::select! {
-        failed = Box::pin(apply::receive(region, applier, stream, &address)) => failed,
+        failed = Box::pin(apply::receive(region, applier, stream, &questions)) => failed,
         failed = polling => failed,
         never = region.keep(&task, || upkeep::compare(region, &peer.name, &address, &login)) => match never {},
     }
@@ -159,7 +160,8 @@ impl Link<'_> {
     /// Asks for the peer's state, and fails unless the stream may run.
     async fn hello(&mut self, frees_slot: bool) -> Result<Hello, Error> {
         let (region, name, asked) = (self.region, &self.peer.name, Instant::now());
-        let hello: Hello = self.ask(&format!("SELECT quorate.hello({frees_slot})")).await?;
+        let hello: Hello =
+            self.questions.ask(&format!("SELECT quorate.hello({frees_slot})"), &[]).await?;
         if hello
             .members
             .first()
@@ -167,7 +169,7 @@ impl Link<'_> {
         {
             return Err(Error::Refused(format!(
                 "{} is not a gateway of region {name}: correct [regions.addresses]",
-                self.address
+                self.questions.address
             )));
         }
         let own = region.own();
@@ -190,13 +192,14 @@ impl Link<'_> {
         if hello.confirmed.is_none() {
             return Err(Error::Refused(format!("{name} is creating the slot for this region")));
         }
+        self.learn_defaults().await?;
         Ok(hello)
     }
 
     /// The error that names the tables whose rules differ.
-    async fn other_rules(&mut self) -> Result<Error, Error> {
+    async fn other_rules(&self) -> Result<Error, Error> {
         type Rules = BTreeMap<String, Value>;
-        let theirs: Rules = self.ask("SELECT quorate.rules_for_peer()").await?;
+        let theirs: Rules = self.questions.ask("SELECT quorate.rules_for_peer()", &[]).await?;
         let mut db = self.region.home.session("rules").await?;
         let ours: Rules = json(&mut db, "SELECT quorate.rules()", &[]).await?;
         let differs = |name: &&String| ours.get(*name) != theirs.get(*name);
@@ -212,9 +215,13 @@ impl Link<'_> {
         }))
     }
 
-    async fn ask<T: DeserializeOwned>(&mut self, sql: &str) -> Result<T, Error> {
-        let answer = timeout(HELLO_WAIT, self.connection.query(sql, &[])).await;
-        let rows = answer.unwrap_or(Err(quorate_logical::Error::Silent(HELLO_WAIT)));
-        from_json(single(rows.map_err(Error::peer(&self.address))?).as_deref())
+    async fn learn_defaults(&mut self) -> Result<(), Error> {
+        let defaults: Value = self.questions.ask(types::DEFAULTS, &[]).await?;
+        if self.defaults.as_ref() != Some(&defaults) {
+            let mut db = self.region.home.session("defaults").await?;
+            types::record_defaults(&mut db, &self.peer.name, &defaults.to_string()).await?;
+            self.defaults = Some(defaults);
+        }
+        Ok(())
     }
 }

@@ -19,6 +19,7 @@ use super::{Member, Token};
 use crate::error::from_json;
 use crate::home::{Admin, single};
 use crate::limits::PASSWORD_BYTES;
+use crate::schema::ENCODING;
 use crate::{Error, Home};
 
 /// A connection to the region that made a token, which would accept this cluster.
@@ -26,6 +27,8 @@ pub struct Invitation {
     connection: Connection,
     address: String,
     from: String,
+    /// The encoding of that region's database.
+    encoding: String,
     tables: BTreeMap<String, Offered>,
 }
 
@@ -139,7 +142,9 @@ impl Invitation {
         let me = [Some(home.region.as_str()), Some(home.cluster.as_str())];
         let answer = connection.query("SELECT quorate.invitation($1, $2)", &me).await;
         let tables = from_json(single(answer.map_err(Error::peer(address))?).as_deref())?;
-        Ok(Self { connection, address: address.to_owned(), from, tables })
+        let answer = connection.query(ENCODING, &[]).await;
+        let encoding = from_json(single(answer.map_err(Error::peer(address))?).as_deref())?;
+        Ok(Self { connection, address: address.to_owned(), from, encoding, tables })
     }
 
     /// The rules of the regions.
@@ -198,6 +203,14 @@ impl Invitation {
         home: &Home,
         gateways: &[String],
     ) -> Result<Value, Error> {
+        let encoding: String = admin.json(ENCODING, &[]).await?;
+        if encoding != self.encoding {
+            return Err(Error::Refused(format!(
+                "database {} has the encoding {encoding} here, but {} in {}: create the database \
+                 with the same encoding",
+                home.database, self.encoding, self.from
+            )));
+        }
         admin.begin_change().await?;
         let me = admin.set_home(home, "joining", gateways).await?;
         // Tombstones from before the join would delete the regions' rows.

@@ -10,8 +10,8 @@ use serde_json::json;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::Member;
 use super::follow::follow;
+use super::{Member, seal};
 use crate::apply::TURN;
 use crate::home::{Admin, application_name};
 use crate::limits::{JOIN_LAG_MAX, TICK, TOMBSTONE_KEEP};
@@ -41,6 +41,7 @@ const END_COPY: &str = "
 #[derive(Deserialize)]
 struct Stored {
     stage: RegionStage,
+    /// As stored: plain or sealed.
     password: String,
     /// All regions, this one first.
     members: Vec<Member>,
@@ -88,7 +89,8 @@ pub(crate) async fn supervise(region: &Arc<Region>) -> Result<Infallible, Error>
     let mut tasks = BTreeMap::new();
     loop {
         let stored = read(region, &admin).await?;
-        publish(region, &stored);
+        let password = open_password(region, &stored)?;
+        publish(region, &stored, password);
         keep_tasks(region, &stored, &mut tasks).await;
         region.note("follow the other regions", None);
         let done = change(region, &admin, &stored).await;
@@ -135,13 +137,25 @@ async fn read(region: &Region, admin: &Admin) -> Result<Stored, Error> {
     Ok(stored)
 }
 
+fn open_password(region: &Region, stored: &Stored) -> Result<String, Error> {
+    let opened =
+        seal::open(&stored.password, &region.cluster.secret(), &stored.members[0].verifier);
+    opened.ok_or_else(|| {
+        Error::Refused(
+            "another cluster has sealed the password in quorate.home: remove this region, and join \
+             under a new name"
+                .to_owned(),
+        )
+    })
+}
+
 /// Hands the state to the other tasks, and to the report.
-fn publish(region: &Region, stored: &Stored) {
+fn publish(region: &Region, stored: &Stored, password: String) {
     let mut shared = region.shared();
     shared.own = Own {
         stage: stored.stage,
         rules: stored.rules.clone(),
-        password: stored.password.clone(),
+        password,
         is_cut: stored.is_cut,
         clock: Some((stored.now, Instant::now())),
     };
@@ -194,6 +208,12 @@ async fn change(region: &Region, admin: &Admin, stored: &Stored) -> Result<(), E
     let gateways = region.cluster.gateways();
     if stored.members[0].gateways != gateways {
         admin.0.execute("UPDATE quorate.home SET gateways = $1", &[&gateways]).await?;
+    }
+    let sealed =
+        seal::seal(&stored.password, &region.cluster.secret(), &stored.members[0].verifier);
+    if let Some(sealed) = sealed.filter(|_| region.cluster.opens_seals()) {
+        let sql = "UPDATE quorate.home SET password = $1 WHERE password = $2";
+        admin.0.execute(sql, &[&sealed, &stored.password]).await?;
     }
     if let Some(after) = stored.unsent_after {
         list_unsent(region, admin, after).await?;

@@ -53,10 +53,45 @@ pub fn decide(change: &Change, local: &State, merged: &[usize]) -> Decision {
     Decision { applies, conflict: (!is_expected && !is_repeated && !is_merged).then_some(kind) }
 }
 
-/// Whether a state that a repair has read replaces the local one. Between equal versions the values
-/// decide, so a tombstone removes only a strictly older row. Both rows must order columns by name.
-pub fn repairs(remote: &State, local: &State) -> bool {
-    remote > local
+/// The regions of a repair.
+#[derive(Debug, Clone, Copy)]
+pub struct Sides<'a> {
+    /// The region that repairs its rows.
+    pub home: &'a str,
+    /// The region that it reads from.
+    pub peer: &'a str,
+    /// The further regions that are not removed.
+    pub others: &'a [String],
+    /// All regions had all changes before this time when the repair read the peer's state.
+    pub horizon: i64,
+}
+
+/// Whether a state that a repair has read replaces the local one. Both rows must order columns by name.
+///
+/// Between two rows of one version, the region that wrote the version is right: the other one may
+/// have rounded a value. That region may also have lost the timestamp of an old row by freezing it.
+/// Otherwise the values decide between equal versions, so a tombstone removes only a strictly older row.
+pub fn repairs(remote: &State, local: &State, sides: Sides<'_>) -> bool {
+    if remote.row.is_none() || local.row.is_none() || remote.row == local.row {
+        return remote > local;
+    }
+    let is_frozen_by = |writer: &str, own: &State, copy: &State| {
+        own.version == Version::default()
+            && copy.version.region == writer
+            && copy.version.at < sides.horizon
+    };
+    let writer = &local.version.region;
+    if is_frozen_by(sides.home, local, remote) {
+        false
+    } else if is_frozen_by(sides.peer, remote, local) {
+        true
+    } else if remote.version == local.version
+        && (writer == sides.home || writer == sides.peer || sides.others.contains(writer))
+    {
+        writer == sides.peer
+    } else {
+        remote > local
+    }
 }
 
 /// Why the change of `winner` is visible after a conflict.
@@ -73,6 +108,8 @@ pub fn explain(rule: &TableRule, winner: &Version) -> Because {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const SIDES: Sides<'_> = Sides { home: "a", peer: "b", others: &[], horizon: 30 };
 
     fn row(values: &str) -> Option<Row> {
         (!values.is_empty()).then(|| values.chars().map(|c| Some(c.to_string())).collect())
@@ -114,7 +151,31 @@ mod tests {
 
     #[test]
     fn a_repaired_tombstone_removes_only_a_strictly_older_row() {
-        assert!(repairs(&state(21, "b", ""), &state(20, "b", "1")));
-        assert!(!repairs(&state(21, "b", ""), &state(21, "b", "1")));
+        assert!(repairs(&state(21, "b", ""), &state(20, "b", "1"), SIDES));
+        assert!(!repairs(&state(21, "b", ""), &state(21, "b", "1"), SIDES));
+    }
+
+    #[test]
+    fn between_equal_versions_the_writer_is_right() {
+        let others = ["c".to_owned()];
+        let takes = |writer: &str, theirs: &str, ours: &str| {
+            let sides = Sides { others: &others, ..SIDES };
+            repairs(&state(21, writer, theirs), &state(21, writer, ours), sides)
+        };
+        for (theirs, ours) in [("1", "2"), ("2", "1")] {
+            assert_eq!(
+                ["a", "b", "c"].map(|writer| takes(writer, theirs, ours)),
+                [false, true, false]
+            );
+            assert_eq!(takes("removed", theirs, ours), theirs > ours);
+        }
+    }
+
+    #[test]
+    fn a_writer_that_has_frozen_its_row_is_still_right() {
+        assert!(!repairs(&state(21, "a", "2"), &state(0, "", "1"), SIDES));
+        assert!(repairs(&state(0, "", "1"), &state(21, "b", "2"), SIDES));
+        // The peer may have written this version after the repair read its row.
+        assert!(!repairs(&state(0, "", "1"), &state(30, "b", "2"), SIDES));
     }
 }

@@ -5,10 +5,12 @@
 
 use serde::{Deserialize, Serialize};
 
+pub mod agreement;
 pub mod conflict;
 pub mod judge;
 pub mod merge;
 pub mod removal;
+pub mod types;
 pub mod unique;
 
 /// The values of a row as text, in the order of the table's columns.

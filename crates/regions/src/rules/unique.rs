@@ -2,8 +2,13 @@
 //!
 //! The other row is parked. It keeps its version, receives further changes, and is placed again
 //! regularly. Regions therefore end with the same visible rows in any order of arrival.
+//!
+//! A parked *twin* states the same fact as the visible row. It must not return when an application
+//! ends that fact, so it is discarded.
 
 use quorate_core::Because;
+
+use super::{Row, Version};
 
 /// Where a row goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,4 +28,15 @@ pub fn place(is_smaller: impl IntoIterator<Item = bool>) -> Placement {
 /// Why a row is parked.
 pub fn explain() -> Because {
     Because::new("unique", "a row with a smaller primary key has the same unique value")
+}
+
+/// Whether two rows are equal but for the places of a generated key.
+pub fn are_twins(one: &Row, other: &Row, generated: &[usize]) -> bool {
+    !generated.is_empty()
+        && (0..one.len()).all(|at| generated.contains(&at) || one.get(at) == other.get(at))
+}
+
+/// The version of a discarded row's tombstone. It ends only that row: any later change of the key wins.
+pub fn discarded(row: &Version) -> Version {
+    Version { at: row.at + 1, region: row.region.clone() }
 }

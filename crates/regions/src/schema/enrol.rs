@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use quorate_core::region::TableRule;
 use serde_json::json;
 
-use super::{PUBLICATION, Table};
+use super::{ENCODING, PUBLICATION, Table};
 use crate::Error;
 use crate::home::{APPLIER, Admin};
 
@@ -18,6 +18,7 @@ const MARK: &str = "UPDATE quorate.heartbeat
 
 const RECORD: &str = "
     INSERT INTO quorate.exchanged
+        (id, name, relid, rule, used, shape, states_sql, is_copied, was_empty, last_key_sql)
     SELECT $1, $2, relid, $3::text::jsonb, used, quorate.shape(relid, used), $4,
         NOT EXISTS (SELECT FROM quorate.region WHERE heir IS NULL) OR $5, $6, $7
     FROM quorate.relid($2) relid, LATERAL (SELECT ARRAY(
@@ -26,6 +27,15 @@ const RECORD: &str = "
             OR $3::text::jsonb -> 'merge' ? attname
             OR attnum IN (SELECT refobjsubid FROM pg_depend WHERE refobjid = relid
                           AND classid = 'pg_publication_rel'::regclass)) AS used) columns";
+
+const ENROLLED: &str = "
+    INSERT INTO quorate.enrolment (table_name) VALUES ($1)
+    ON CONFLICT (table_name) DO UPDATE SET token = excluded.token";
+
+const WITHDRAWN: &str = "
+    INSERT INTO quorate.enrolment (table_name, is_repeated)
+    SELECT $1, EXISTS (SELECT FROM quorate.region WHERE heir IS NULL)
+    ON CONFLICT (table_name) DO UPDATE SET is_repeated = excluded.is_repeated";
 
 impl Admin {
     /// The rules in force.
@@ -125,7 +135,9 @@ impl Admin {
             .execute("DELETE FROM quorate.column_name WHERE relid = quorate.relid($1)", &[name])
             .await?;
         self.0.execute("DELETE FROM quorate.copy WHERE table_name = $1", &[name]).await?;
-        Ok(())
+        self.0.execute("DELETE FROM quorate.twin WHERE table_name = $1", &[name]).await?;
+        self.0.execute(WITHDRAWN, &[name]).await?;
+        Ok(self.0.batch_execute("SELECT quorate.allow_foreign_keys()").await?)
     }
 
     /// Gives a table its rule. `former` has the table's ID under the rule before, and whether it
@@ -160,6 +172,8 @@ impl Admin {
             None => self.json("SELECT to_json(nextval('quorate.exchanged_id'))", &[]).await?,
         };
         if former.is_none() {
+            self.check_encoding().await?;
+            self.0.execute(ENROLLED, &[&name]).await?;
             self.0.batch_execute(&table.create_keys()).await?;
             self.0.execute("SELECT quorate.step_sequences(quorate.relid($1))", &[&name]).await?;
         }
@@ -183,8 +197,21 @@ impl Admin {
             .execute(RECORD, &[&id, &name, &rule, &states, &is_copied, &is_empty, &last_key])
             .await?;
         self.0.execute("SELECT quorate.record_columns(quorate.relid($1))", &[&name]).await?;
+        self.0.execute("SELECT quorate.adapt(quorate.relid($1))", &[&name]).await?;
         // A new condition in `stays` may let old rows travel.
         self.0.execute("SELECT quorate.need_copy(NULL, $1)", &[&name]).await?;
+        Ok(())
+    }
+
+    /// PostgreSQL cannot send arbitrary bytes as UTF-8, so one such value would stop a stream.
+    async fn check_encoding(&self) -> Result<(), Error> {
+        if self.json::<String>(ENCODING, &[]).await? == "SQL_ASCII" {
+            return Err(Error::Refused(
+                "the database has the encoding SQL_ASCII, whose values other regions may be unable \
+                 to read: use a database with the encoding UTF8"
+                    .to_owned(),
+            ));
+        }
         Ok(())
     }
 

@@ -9,7 +9,18 @@ use crate::Error;
 use crate::home::Admin;
 
 /// The version that this program uses. Quorate 0.2.0 stores none, which counts as version 0.
-const VERSION: i32 = 1;
+const VERSION: i32 = 2;
+
+/// The objects that version 2 adds or replaces.
+const VERSION_2: [&str; 7] = [
+    include_str!("columns.sql"),
+    include_str!("commit_times.sql"),
+    include_str!("twins.sql"),
+    include_str!("sequences.sql"),
+    include_str!("agreements.sql"),
+    include_str!("access.sql"),
+    include_str!("rights.sql"),
+];
 
 const VERSION_TABLE: &str = "
     CREATE TABLE quorate.schema_version AS SELECT 0 AS version;
@@ -47,6 +58,7 @@ impl Admin {
                 self.add_walks().await?;
                 Ok(self.0.batch_execute(VERSION_TABLE).await?)
             }
+            1 => self.add_guards().await,
             _ => Err(Error::Unreadable(format!("version {version} of the schema quorate"))),
         }
     }
@@ -66,6 +78,18 @@ impl Admin {
             )));
         }
         Ok(version)
+    }
+
+    /// Adds the objects of version 2, and gives the exchanged tables what new ones get.
+    async fn add_guards(&self) -> Result<(), Error> {
+        for objects in VERSION_2 {
+            self.0.batch_execute(objects).await?;
+        }
+        let all = "SELECT to_json(ARRAY(SELECT quorate.describe(relid) FROM quorate.exchanged))";
+        for table in self.json::<Vec<Table>>(all, &[]).await? {
+            self.0.batch_execute(&table.create_after_write()).await?;
+        }
+        Ok(self.0.batch_execute("SELECT quorate.adapt(NULL)").await?)
     }
 
     /// Databases of version 0 exist with and without these functions.

@@ -4,6 +4,7 @@ mod enrol;
 mod migrations;
 mod table;
 mod triggers;
+pub(crate) mod types;
 
 pub(crate) use table::{Column, Key, Layout, Table, key_json};
 
@@ -12,6 +13,9 @@ use crate::home::Admin;
 
 /// The publication of all exchanged tables.
 pub(crate) const PUBLICATION: &str = "quorate_regions";
+
+/// The query for the database's encoding.
+pub(crate) const ENCODING: &str = "SELECT to_json(current_setting('server_encoding'))";
 
 /// The objects of version 0. Changes to them belong in [`migrations`].
 const OBJECTS: [&str; 5] = [

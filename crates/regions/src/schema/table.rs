@@ -9,8 +9,8 @@ use serde::Deserialize;
 
 use crate::Error;
 use crate::home::json;
-use crate::rules::Row;
 use crate::rules::conflict::Change;
+use crate::rules::{Row, unique};
 
 /// The values of a primary key, in the order of its index.
 pub(crate) type Key = Vec<String>;
@@ -55,6 +55,12 @@ pub(crate) struct Column {
 #[derive(Debug, Clone)]
 pub(crate) struct Layout(Vec<Option<usize>>);
 
+impl Layout {
+    pub(crate) fn places(&self) -> impl Iterator<Item = Option<usize>> {
+        self.0.iter().copied()
+    }
+}
+
 impl Column {
     /// The name in SQL.
     pub(crate) fn sql(&self) -> String {
@@ -95,6 +101,21 @@ impl Table {
     pub(crate) fn changed_key(&self, change: &Change) -> Key {
         let row = change.old.as_ref().or(change.new.row.as_ref());
         row.map(|row| self.key_of(row)).unwrap_or_default()
+    }
+
+    /// The places of the key's columns whose values mean nothing: serial numbers and UUIDs.
+    fn generated(&self) -> Vec<usize> {
+        let is_generated = |column: &Column| column.is_serial || column.type_name == "uuid";
+        self.key_places().filter(|at| is_generated(&self.columns[*at])).collect()
+    }
+
+    /// Whether two regions can store one fact under two keys, in rows that collide.
+    pub(crate) fn may_have_twins(&self) -> bool {
+        !self.collisions.is_empty() && !self.generated().is_empty()
+    }
+
+    pub(crate) fn are_twins(&self, one: &Row, other: &Row) -> bool {
+        unique::are_twins(one, other, &self.generated())
     }
 
     /// The merged columns, with their places.
@@ -152,6 +173,11 @@ impl Table {
         }
         let place = |c: &Column| theirs.iter().position(|name| has(&c.names, name.as_ref()));
         Ok(Layout(self.columns.iter().map(place).collect()))
+    }
+
+    /// The layout of local rows.
+    pub(crate) fn own_layout(&self) -> Layout {
+        Layout((0..self.columns.len()).map(Some).collect())
     }
 
     /// A local row from a peer's values. `None` if `value` has none for one of the peer's places.

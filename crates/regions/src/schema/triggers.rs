@@ -63,7 +63,7 @@ impl Table {
         let (row, statement) =
             (format!("ROW WHEN ({is_local})"), format!("STATEMENT WHEN ({is_application})"));
         let written = format!("written_{}", self.id);
-        let mut sql = self.function(&written, &self.after_write());
+        let mut sql = self.create_after_write();
         sql += &trigger("aa_quorate_row", "AFTER INSERT OR UPDATE OR DELETE", &row, &written);
         let all = "BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE";
         sql += &trigger("aa_quorate_statement", all, &statement, "check_write");
@@ -76,6 +76,11 @@ impl Table {
         sql
     }
 
+    /// Creates or replaces the function that runs after each changed row.
+    pub(super) fn create_after_write(&self) -> String {
+        self.function(&format!("written_{}", self.id), &self.after_write())
+    }
+
     fn function(&self, name: &str, body: &str) -> String {
         let set = |(name, value): &(&str, &str)| format!("SET {name} = {} ", escape_literal(value));
         // Only parts store values as text.
@@ -83,7 +88,8 @@ impl Table {
             !self.rule.merge.is_empty() && !["client_encoding", "search_path"].contains(name)
         };
         format!(
-            "CREATE FUNCTION quorate.{name}() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER
+            "CREATE OR REPLACE FUNCTION quorate.{name}() RETURNS trigger
+                 LANGUAGE plpgsql SECURITY DEFINER
                  SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off
                  SET plan_cache_mode = force_generic_plan {} AS {};
              REVOKE ALL ON FUNCTION quorate.{name} FROM PUBLIC;
@@ -152,6 +158,7 @@ impl Table {
                      PERFORM quorate.wait_for_clock(quorate_newest);
                  END IF;
                  {owner}
+                 {key}
                  IF {is_buried} THEN {bury}; END IF;
                  {parts}
                  RETURN NULL;
@@ -160,6 +167,7 @@ impl Table {
             old = has_key("OLD"),
             new = has_key("NEW"),
             owner = self.check_owner(),
+            key = self.check_key(),
             bury = self.bury(&format!("SELECT {old_key}")),
             parts = self.write_parts(),
         )
@@ -169,6 +177,19 @@ impl Table {
         self.travels
             .as_ref()
             .map_or("true".into(), |is| format!("(SELECT {is} FROM (SELECT {row}.*) t)"))
+    }
+
+    /// Checks an integer key that a sequence may have given. Owned rows have a stricter check.
+    fn check_key(&self) -> String {
+        let key: Vec<_> = self.key_places().map(|at| &self.columns[at]).collect();
+        let is_integer = |name: &str| ["smallint", "integer", "bigint"].contains(&name);
+        let drawn = key.iter().find(|c| c.is_serial || key.len() == 1 && is_integer(&c.type_name));
+        drawn.filter(|_| self.rule.owner.is_none()).map_or(String::new(), |column| {
+            format!(
+                "IF TG_OP = 'INSERT' THEN PERFORM quorate.check_key(TG_RELID, NEW.{}); END IF;",
+                column.sql()
+            )
+        })
     }
 
     fn check_owner(&self) -> String {

@@ -8,15 +8,17 @@
 
 use std::convert::Infallible;
 
-use quorate_logical::{Connection, Login, Row};
+use quorate_logical::{Connection, Login, Row, literal};
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use super::repair::{self, Purpose};
+use crate::error::from_json;
 use crate::home::{json, single};
 use crate::limits::{CHUNK_BYTES, CHUNK_KEYS, COMPARE_EVERY, HORIZON_WAIT, TICK};
 use crate::region::{micros, rest};
 use crate::schema::Table;
+use crate::schema::types::{self, TYPES};
 use crate::{Error, Region};
 
 const DUE: &str = "
@@ -26,6 +28,9 @@ const DUE: &str = "
         'copy', (SELECT json_build_array(id, table_name, after::text) FROM quorate.copy
                  WHERE region = $1 ORDER BY id LIMIT 1))
     FROM quorate.progress WHERE region = $1";
+
+const OTHERS: &str =
+    "SELECT to_json(ARRAY(SELECT name FROM quorate.region WHERE heir IS NULL AND name <> $1))";
 
 #[derive(Deserialize)]
 struct Due {
@@ -186,7 +191,10 @@ impl Reader<'_> {
             None => region.home.session_with("quorate:repair").await?,
         };
         let done = match Table::find(&mut db, name).await? {
-            Some(table) => self.compare_chunk(&mut db, table, after, purpose).await?,
+            Some(table) => {
+                let done = self.compare_chunk(&mut db, table, after, purpose).await;
+                done.map_err(|error| error.in_table(name))?
+            }
             None => (None, 0),
         };
         *repairs = Some(db);
@@ -225,10 +233,15 @@ impl Reader<'_> {
             return Ok((None, 0));
         };
         self.rows_read += theirs.len() as u64;
+        let types = single(self.ask(TYPES, &[Some(&literal::array([Some(&*name)]))]).await?);
+        types::check(db, self.peer, &from_json(types.as_deref())?).await?;
+        let others = json(db, OTHERS, &[Some(self.peer)]).await?;
         let ours = db.query(&local("states"), &[&asked[..], &[Some(&last)]].concat()).await?;
         let chunk = repair::Chunk {
             table: table.into(),
             home: self.region.home.region.clone(),
+            peer: self.peer.to_owned(),
+            others,
             horizon,
             purpose,
             stage: self.region.own().stage,

@@ -11,20 +11,26 @@ use crate::apply::keys::Locked;
 use crate::apply::{begin_now, begin_turn};
 use crate::home::{Admin, json};
 use crate::limits::{
-    FORGET_EVERY, FORGET_ROWS, HORIZON_MARGIN, KEYS_AT_ONCE, LOCK_WAIT, TICK, TOMBSTONE_KEEP,
+    FORGET_EVERY, FORGET_ROWS, HORIZON_MARGIN, KEYS_AT_ONCE, LOCK_WAIT, SAVE_COMMITS,
+    SAVE_COMMITS_PER_ROW, TICK, TOMBSTONE_KEEP,
 };
 use crate::region::{micros, rest};
 use crate::schema::{Key, Table};
 use crate::{Error, Region};
 
+mod agreement;
 mod compare;
 mod conflicts;
 mod judge;
+mod parked;
 mod repair;
+mod twins;
 
+pub(crate) use agreement::agree;
 pub(crate) use compare::{compare, compare_task};
 pub use conflicts::{Conflict, ConflictFilter};
 pub use judge::{Keep, resolve};
+pub use parked::{ParkedRow, discard};
 
 /// A removed region holds the horizon back until the remaining ones have all that it has sent.
 const BEAT: &str = "
@@ -46,6 +52,7 @@ const COUNT: &str = "
                   AND c.oid NOT IN (SELECT relid FROM quorate.exchanged) ORDER BY 1 LIMIT $1))";
 
 const HEARTBEATS: &str = "write heartbeats";
+const COMMITS: &str = "save commit timestamps";
 const RULES: &str = "apply [regions.tables]";
 const PARKED: &str = "place parked rows";
 const COUNTS: &str = "count conflicts";
@@ -54,6 +61,8 @@ const COUNTS: &str = "count conflicts";
 pub(crate) async fn run(region: &Region) -> Infallible {
     tokio::join!(
         region.keep(HEARTBEATS, || beat(region)),
+        region.keep(COMMITS, || save_commits(region)),
+        region.keep(twins::TASK, || twins::run(region)),
         region.keep(RULES, || keep_rules(region)),
         region.keep(PARKED, || settle(region)),
         region.keep(COUNTS, || keep_counts(region)),
@@ -71,6 +80,19 @@ async fn beat(region: &Region) -> Result<Infallible, Error> {
     }
 }
 
+/// Saves commit timestamps before PostgreSQL can discard them. They stay until the horizon has passed.
+async fn save_commits(region: &Region) -> Result<Infallible, Error> {
+    let admin = region.home.admin().await?;
+    // A failover that loses saved timestamps loses the mark too, so they are saved again.
+    admin.0.batch_execute("SET synchronous_commit = off").await?;
+    let save = "SELECT to_json(quorate.save_commits($1, $2))";
+    loop {
+        while admin.json(save, &[&SAVE_COMMITS, &SAVE_COMMITS_PER_ROW]).await? {}
+        region.note(COMMITS, None);
+        sleep(TICK).await;
+    }
+}
+
 async fn keep_rules(region: &Region) -> Result<Infallible, Error> {
     let admin = region.home.admin().await?;
     loop {
@@ -78,6 +100,7 @@ async fn keep_rules(region: &Region) -> Result<Infallible, Error> {
         let refused = admin.keep_rules(&region.cluster.spec().tables).await?;
         let rules = admin.rules().await?;
         admin.drop_expired_tokens().await?;
+        admin.0.batch_execute("SELECT quorate.allow_dumps()").await?;
         region.note(RULES, None);
         // A refused rule may have locked its table, so applications get time before the next attempt.
         let pause = if refused.is_empty() { TICK / 2 } else { TICK.max(begun.elapsed() * 5) };
@@ -133,13 +156,7 @@ async fn settle(region: &Region) -> Result<Infallible, Error> {
     let mut forget_at = Instant::now() + FORGET_EVERY;
     loop {
         let begun = Instant::now();
-        let names: Vec<String> =
-            json(&mut db, "SELECT to_json(ARRAY(SELECT quorate.unsettled()))", &[]).await?;
-        for name in names {
-            if let Some(table) = Table::find(&mut db, &name).await? {
-                settle_table(&mut db, &table).await?;
-            }
-        }
+        settle_tables(&mut db).await?;
         if Instant::now() >= forget_at {
             while forget(region, &mut db).await? {}
             forget_at = Instant::now() + FORGET_EVERY;
@@ -147,6 +164,18 @@ async fn settle(region: &Region) -> Result<Infallible, Error> {
         region.note(PARKED, None);
         sleep(TICK.max(begun.elapsed() * 4)).await;
     }
+}
+
+/// Places the parked rows of all tables again, in a session with a replication origin.
+async fn settle_tables(db: &mut Connection) -> Result<(), Error> {
+    let names: Vec<String> =
+        json(db, "SELECT to_json(ARRAY(SELECT quorate.unsettled()))", &[]).await?;
+    for name in names {
+        if let Some(table) = Table::find(db, &name).await? {
+            settle_table(db, &table).await.map_err(|error| error.in_table(&name))?;
+        }
+    }
+    Ok(())
 }
 
 /// Settles the keys of one table in their order, so that the smaller key is placed first.

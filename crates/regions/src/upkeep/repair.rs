@@ -15,7 +15,7 @@ use crate::apply::keys::Locked;
 use crate::apply::{TURN, begin_now, parts, wait_for_clock};
 use crate::error::from_json;
 use crate::limits::{KEYS_AT_ONCE, LOCK_WAIT};
-use crate::rules::conflict::{Change, repairs};
+use crate::rules::conflict::{Change, Sides, repairs};
 use crate::rules::merge::{Arrival, Part};
 use crate::rules::{Row, State, Version};
 use crate::schema::{Key, Layout, Table};
@@ -34,16 +34,42 @@ pub(super) struct Chunk {
     pub(super) table: Arc<Table>,
     /// This region's name.
     pub(super) home: String,
+    pub(super) peer: String,
+    /// The further regions that are not removed.
+    pub(super) others: Vec<String>,
     pub(super) horizon: i64,
     pub(super) purpose: Purpose,
     pub(super) stage: RegionStage,
 }
 
 /// A row of `quorate.states`.
-struct Entry {
-    key: Key,
-    state: State,
+pub(super) struct Entry {
+    pub(super) key: Key,
+    pub(super) state: State,
     parts: Vec<Part>,
+}
+
+impl Entry {
+    pub(super) fn read(table: &Table, row: Row, layout: &Layout) -> Result<Self, Error> {
+        let unreadable = || Error::Unreadable(format!("a row of {}", table.name));
+        let [key, at, region, literal, parked, parts] = row.try_into().map_err(|_| unreadable())?;
+        let row = match (literal, parked) {
+            (Some(literal), _) => {
+                let mut values = literal::parse_record(&literal).ok_or_else(unreadable)?;
+                let row = table.row(layout, |at| values.get_mut(at).map(Option::take));
+                Some(row.ok_or_else(unreadable)?)
+            }
+            (None, Some(parked)) => Some(table.named_row(from_json(Some(&parked))?)?),
+            (None, None) => None,
+        };
+        let version = Version { at: from_json(at.as_deref())?, region: region.unwrap_or_default() };
+        let parts: Option<Vec<Part>> = from_json(parts.as_deref())?;
+        Ok(Self {
+            key: from_json(key.as_deref())?,
+            state: State { version, row },
+            parts: parts.unwrap_or_default(),
+        })
+    }
 }
 
 impl Chunk {
@@ -57,13 +83,14 @@ impl Chunk {
         ours: Vec<Row>,
     ) -> Result<u64, Error> {
         let table = &self.table;
-        let own = table.layout(&table.columns.iter().map(|c| &c.name).collect::<Vec<_>>())?;
-        let ours = ours.into_iter().map(|row| self.entry(row, &own).map(|e| (e.key.clone(), e)));
+        let own = table.own_layout();
+        let ours =
+            ours.into_iter().map(|row| Entry::read(table, row, &own).map(|e| (e.key.clone(), e)));
         let ours = ours.collect::<Result<HashMap<_, _>, _>>()?;
         let layout = table.layout(&from_json::<Vec<String>>(columns)?)?;
         let (mut absent, mut differing) = (Vec::new(), Vec::new());
         for row in theirs {
-            let entry = self.entry(row, &layout)?;
+            let entry = Entry::read(table, row, &layout)?;
             let is_old = entry.state.version.at < self.horizon;
             match ours.get(&entry.key) {
                 _ if self.purpose == Purpose::Check && !is_old => {}
@@ -93,27 +120,6 @@ impl Chunk {
             db.batch("COMMIT").await?;
         }
         Ok(changed)
-    }
-
-    fn entry(&self, row: Row, layout: &Layout) -> Result<Entry, Error> {
-        let unreadable = || Error::Unreadable(format!("a row of {}", self.table.name));
-        let [key, at, region, literal, parked, parts] = row.try_into().map_err(|_| unreadable())?;
-        let row = match (literal, parked) {
-            (Some(literal), _) => {
-                let mut values = literal::parse_record(&literal).ok_or_else(unreadable)?;
-                let row = self.table.row(layout, |at| values.get_mut(at).map(Option::take));
-                Some(row.ok_or_else(unreadable)?)
-            }
-            (None, Some(parked)) => Some(self.table.named_row(from_json(Some(&parked))?)?),
-            (None, None) => None,
-        };
-        let version = Version { at: from_json(at.as_deref())?, region: region.unwrap_or_default() };
-        let parts: Option<Vec<Part>> = from_json(parts.as_deref())?;
-        Ok(Entry {
-            key: from_json(key.as_deref())?,
-            state: State { version, row },
-            parts: parts.unwrap_or_default(),
-        })
     }
 
     /// Whether a peer's entry may change the local one, or needs a record.
@@ -152,7 +158,13 @@ impl Chunk {
         if theirs.row == ours.row {
             return theirs.version.at >= self.horizon && theirs.version > ours.version;
         }
-        repairs(&comparable(theirs), &comparable(ours))
+        let sides = Sides {
+            home: &self.home,
+            peer: &self.peer,
+            others: &self.others,
+            horizon: self.horizon,
+        };
+        repairs(&comparable(theirs), &comparable(ours), sides)
     }
 
     /// Inserts rows from behind the horizon with few statements, and without versions. Returns `false`
@@ -199,7 +211,10 @@ impl Chunk {
         }
         let is_due = |part: &&Part| self.purpose == Purpose::Copy || part.version.at < self.horizon;
         let parts = parts.iter().filter(is_due).cloned().collect();
-        let state = if is_newer { state.clone() } else { locked.state.clone() };
+        // The writer's row may have lost its version.
+        let version = (&state.version).max(&locked.state.version).clone();
+        let state =
+            if is_newer { State { version, ..state.clone() } } else { locked.state.clone() };
         parts::store(db, locked, state, parts, Arrival::Repair).await?;
         Ok(is_changed)
     }

@@ -8,7 +8,7 @@ use quorate_regions::rules::{Row, State, judge};
 use crate::region::Edit::{self, Delete, Put, Transfer};
 use crate::region::{Kind, NAMES, Region, Rule, Status, row};
 use crate::world::Event::{self, Clock, Copy, Deliver, Hello, LoseStream, Remove, Repeat, Write};
-use crate::world::World;
+use crate::world::{Guard, World};
 
 /// The regions in their order. `A` is the judge.
 const A: usize = 0;
@@ -286,4 +286,33 @@ fn the_heir_does_not_write_a_row_that_the_removed_region_has_given_away() {
         write(A, Put(1, 2, 0)),
     ];
     assert_eq!(outcome(Rule::Owner, 1, &events), Some(row(1, NAMES[C])));
+}
+
+/// Checks the row of key 0 after a history, and that the history breaks an invariant without a guard.
+fn needs(guard: Guard, events: &[Event], expected: Option<Row>) {
+    let play = |without| {
+        let mut world = World::narrow(Rule::Latest, 3);
+        world.without = without;
+        world.run(events).regions[B].entries[0].visible().cloned()
+    };
+    assert_eq!(play(None), expected);
+    assert!(std::panic::catch_unwind(|| play(Some(guard))).is_err(), "{guard:?} is not needed");
+}
+
+#[test]
+fn a_frozen_tombstone_still_beats_the_older_row() {
+    let events = [write(A, Delete(0)), Event::Freeze(A), LoseStream(A, B), LoseStream(B, A)];
+    needs(Guard::SavedTimestamps, &events, None);
+}
+
+#[test]
+fn a_frozen_update_still_beats_an_older_one() {
+    let events = [write(B, Put(0, 0, 0)), Clock(A, 5), write(A, Put(0, 2, 0)), Event::Freeze(A)];
+    needs(Guard::SavedTimestamps, &events, Some(row(2, 0)));
+}
+
+#[test]
+fn a_value_waits_until_the_column_is_wide_enough() {
+    let events = [Event::Widen(A), write(A, Put(0, 3, 0)), Deliver(B, A)];
+    needs(Guard::EqualTypes, &events, Some(row(3, 0)));
 }

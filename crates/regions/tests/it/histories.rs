@@ -40,6 +40,22 @@ fn history(keys: usize, removes: bool) -> impl Strategy<Value = Vec<Event>> {
     vec(event, 0..80)
 }
 
+/// Histories in which regions freeze rows, and widen a column one after the other.
+fn freezing_and_widening() -> impl Strategy<Value = Vec<Event>> {
+    let upkeep = (0..8u8, 0..REGIONS).prop_map(|(kind, at)| match kind {
+        0..2 => Event::Drain,
+        2..4 => Event::Widen(at),
+        _ => Event::Freeze(at),
+    });
+    let round = (history(3, false), 0..16usize, vec(upkeep, 0..5)).prop_map(
+        |(mut events, most, upkeep)| {
+            events.truncate(most);
+            [events, upkeep].concat()
+        },
+    );
+    vec(round, 0..12).prop_map(|rounds| rounds.concat())
+}
+
 /// Region 1 gives key 0 away and is lost, so each peer may or may not have received the transfer.
 fn removal_after_a_transfer() -> impl Strategy<Value = Vec<Event>> {
     let events = (0..10u8, 0..REGIONS, 0..REGIONS).prop_map(|(kind, at, peer)| match kind {
@@ -90,6 +106,15 @@ proptest! {
         events in any::<bool>().prop_flat_map(|removes| history(2, removes)),
     ) {
         World::play(Rule::Latest, count, &events);
+    }
+
+    #[test]
+    fn frozen_timestamps_and_differing_types_lose_nothing(
+        rule in prop::sample::select(vec![Rule::Latest, Rule::Owner, Rule::Unique(1)]),
+        count in 3..=5usize,
+        events in freezing_and_widening(),
+    ) {
+        World::narrow(rule, count).run(&events);
     }
 
     #[test]

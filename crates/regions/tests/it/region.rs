@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::region::Merge;
-use quorate_regions::rules::conflict::{Change, decide, repairs};
+use quorate_regions::rules::conflict::{Change, Sides, decide, repairs};
 use quorate_regions::rules::judge::{first_in_order, is_concurrent, needs_judge};
 use quorate_regions::rules::merge::{self, Arrival, Part};
 use quorate_regions::rules::removal::{Record, Step};
@@ -102,6 +102,10 @@ pub(crate) struct Region {
     pub(crate) removal: Option<(&'static str, Record<'static>)>,
     /// The number of conflicts that the judge has found concurrent.
     pub(crate) verdicts: usize,
+    /// For each key, the version whose timestamp the region has lost. Only invariants still know it.
+    pub(crate) frozen: [Version; KEYS],
+    /// Whether the first column has a narrow type, which rounds odd values down.
+    pub(crate) is_narrow: bool,
 }
 
 impl Rule {
@@ -163,7 +167,33 @@ impl Region {
             own_keys: Vec::new(),
             removal: None,
             verdicts: 0,
+            frozen: Default::default(),
+            is_narrow: false,
         }
+    }
+
+    /// The state of a key as the region can read it.
+    pub(crate) fn known(&self, key: usize) -> State {
+        let state = self.entries[key].state.clone();
+        let is_frozen = state.version == self.frozen[key];
+        if is_frozen { State { version: Version::default(), ..state } } else { state }
+    }
+
+    /// Loses the timestamps before a time. A tombstone without one is as good as forgotten.
+    pub(crate) fn freeze(&mut self, before: i64) {
+        for (entry, frozen) in self.entries.iter().zip(&mut self.frozen) {
+            if entry.state.version.at < before {
+                frozen.clone_from(&entry.state.version);
+            }
+        }
+    }
+
+    /// A row as this region's table stores it.
+    fn stored(&self, mut row: Row) -> Row {
+        if self.is_narrow {
+            row[0] = row[0].as_deref().map(|value| (parts::number(value) / 2 * 2).to_string());
+        }
+        row
     }
 
     /// Imitates `quorate.check_write` and `quorate.check_owner`.
@@ -200,7 +230,7 @@ impl Region {
         let merged: &[usize] = if self.rule.merge().is_some() { &[SPECIAL] } else { &[] };
         for (key, change, parts) in &transaction.changes {
             let local = &self.entries[*key].state;
-            let decision = decide(change, local, merged);
+            let decision = decide(change, &self.known(*key), merged);
             stores_end |= decision.conflict.is_some();
             if decision.conflict.is_some() && !self.is_joining {
                 let waits = self.is_judge() && needs_judge(change, decision);
@@ -218,14 +248,20 @@ impl Region {
         stores_end
     }
 
-    /// Takes over a key that a copy has read, as `upkeep::repair` does.
-    pub(crate) fn offer(&mut self, key: usize, theirs: &Entry) {
+    /// Takes over a key that a copy has read, as `upkeep::repair` does. `known` is what the peer could
+    /// read of the entry's state.
+    pub(crate) fn offer(&mut self, key: usize, (theirs, known): &(Entry, State), sides: Sides<'_>) {
+        // A forgotten tombstone is not copied. Only the invariants need its version.
+        if *known == State::default() && self.entries[key].state == *known {
+            self.frozen[key].clone_from(&theirs.state.version);
+            self.entries[key].state.clone_from(&theirs.state);
+        }
         let (rule, new, ours) = (self.rule, &theirs.state, &self.entries[key].state);
         let comparable = |state: &State| State {
             version: state.version.clone(),
             row: rule.unmerged(&state.row).map(<[_]>::to_vec),
         };
-        let is_newer = repairs(&comparable(new), &comparable(ours));
+        let is_newer = repairs(&comparable(known), &comparable(&self.known(key)), sides);
         let has_seen = *ours == State::default()
             || new.version.region == ours.version.region && new.version != ours.version;
         let may_lose = is_newer && new.row != ours.row && !has_seen && !self.is_joining;
@@ -242,6 +278,9 @@ impl Region {
         }
         if is_newer {
             self.pass(new.version.at);
+            if known.version != new.version {
+                self.frozen[key].clone_from(&new.version);
+            }
         }
         self.receive(key, is_newer.then_some(new), &theirs.parts, Arrival::Repair);
     }
@@ -338,6 +377,7 @@ impl Region {
             }
             (Edit::Put(_, plain, value), _) => row(plain, value),
         };
+        let new = self.stored(new);
         self.collisions(key, &new).is_empty().then_some(Some(new))
     }
 
@@ -416,7 +456,8 @@ impl Region {
             version: tombstone.version.clone(),
         });
         if let Some(state) = state {
-            self.store(key, state.clone());
+            let row = state.row.clone().map(|row| self.stored(row));
+            self.store(key, State { row, ..state.clone() });
         }
         let (Some(how), entry) = (self.rule.merge(), &mut self.entries[key]) else { return };
         for part in new.iter().cloned().chain(end) {

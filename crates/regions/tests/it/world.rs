@@ -1,6 +1,8 @@
 //! All regions, the streams and copies between them, a join and a removal.
 
+use quorate_regions::rules::conflict::Sides;
 use quorate_regions::rules::removal::{self, Record, Step};
+use quorate_regions::rules::{State, types};
 
 use crate::invariants;
 use crate::region::{Edit, Entry, KEYS, NAMES, Region, Rule, Status};
@@ -36,6 +38,19 @@ pub(crate) enum Event {
     },
     /// The region reads a peer's record of the removal, and takes its next step if that is due.
     Hello(usize, usize),
+    /// All streams and copies run as far as they can.
+    Drain,
+    /// PostgreSQL discards all commit timestamps of the region.
+    Freeze(usize),
+    /// The region widens the type of the first column.
+    Widen(usize),
+}
+
+/// A protection that a test leaves out, to show that the invariants need it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Guard {
+    SavedTimestamps,
+    EqualTypes,
 }
 
 /// A region's progress with one peer.
@@ -47,7 +62,7 @@ struct Link {
     can_repeat: bool,
     /// The number of keys that the copy has yet to write.
     to_copy: usize,
-    read: Option<Entry>,
+    read: Option<(Entry, State)>,
     view: Option<Record<'static>>,
 }
 
@@ -57,6 +72,9 @@ pub(crate) struct World {
     pub(crate) regions: Vec<Region>,
     /// The region that writes nothing any more. Peers read from it until they close its streams.
     pub(crate) lost: Option<usize>,
+    pub(crate) without: Option<Guard>,
+    /// The stored horizon. Regions keep later timestamps, and no clock goes back further.
+    floor: i64,
     /// By receiver, then by sender.
     links: [[Link; NAMES.len()]; NAMES.len()],
 }
@@ -71,15 +89,25 @@ impl World {
             region
         };
         let regions = (0..count).map(region).collect();
-        Self { rule, regions, lost: None, links: Default::default() }
+        Self { rule, regions, lost: None, without: None, floor: 1, links: Default::default() }
+    }
+
+    /// Regions whose first column has a narrow type at first.
+    pub(crate) fn narrow(rule: Rule, count: usize) -> Self {
+        let mut world = Self::new(rule, count);
+        world.regions.iter_mut().for_each(|region| region.is_narrow = true);
+        world
     }
 
     /// Plays a history, lets the regions become quiet, and checks all invariants.
     pub(crate) fn play(rule: Rule, count: usize, events: &[Event]) -> Self {
-        let mut world = Self::new(rule, count);
-        events.iter().for_each(|event| world.step(event));
-        world.finish();
-        world
+        Self::new(rule, count).run(events)
+    }
+
+    pub(crate) fn run(mut self, events: &[Event]) -> Self {
+        events.iter().for_each(|event| self.step(event));
+        self.finish();
+        self
     }
 
     pub(crate) fn remaining(&self) -> impl Iterator<Item = &Region> {
@@ -106,7 +134,7 @@ impl World {
             Event::Copy(to, from) => _ = self.copy(to % count, from % count),
             Event::Clock(at, by) => {
                 let clock = &mut self.regions[at % count].clock;
-                *clock = (*clock + by).max(1);
+                *clock = (*clock + by).max(self.floor);
             }
             Event::Settle(at) => self.regions[at % count].settle(),
             Event::Judge => self.judge(),
@@ -117,12 +145,16 @@ impl World {
                 self.remove(at % count, (lost % count).max(1), heir % count);
             }
             Event::Hello(to, from) => self.hello(to % count, from % count),
+            Event::Drain => self.drain(),
+            Event::Freeze(at) => self.freeze(at % count),
+            Event::Widen(at) => self.regions[at % count].is_narrow = false,
         }
         invariants::always(self);
     }
 
     /// Runs all background work until none is left, and checks the invariants of quiet regions.
     pub(crate) fn finish(&mut self) {
+        self.regions.iter_mut().for_each(|region| region.is_narrow = false);
         for _ in 0..ROUNDS_MAX {
             let before = self.entries();
             for to in self.numbers() {
@@ -161,9 +193,34 @@ impl World {
         to != from && self.lost != Some(to) && !(self.lost == Some(from) && is_closed)
     }
 
+    fn have_equal_types(&self, to: usize, from: usize) -> bool {
+        let of = |at: usize| if self.regions[at].is_narrow { "narrow" } else { "wide" };
+        self.without == Some(Guard::EqualTypes)
+            || types::first_difference([("plain", of(to), of(from))]).is_none()
+    }
+
+    fn drain(&mut self) {
+        for to in self.numbers() {
+            for from in self.numbers() {
+                while self.copy(to, from) || self.deliver(to, from) {}
+            }
+        }
+    }
+
+    /// Imitates `quorate.save_commits` and `quorate.forget`: only timestamps behind the horizon go.
+    fn freeze(&mut self, at: usize) {
+        let clocks = self.regions.iter().map(|region| region.clock);
+        self.floor = self.floor.max(clocks.fold(self.horizon(), i64::min));
+        // The heartbeats that move the horizon follow the transactions that could be repeated.
+        self.links.iter_mut().flatten().for_each(|link| link.can_repeat = false);
+        let is_unsaved = self.without == Some(Guard::SavedTimestamps);
+        self.regions[at].freeze(if is_unsaved { i64::MAX } else { self.floor });
+    }
+
     fn deliver(&mut self, to: usize, from: usize) -> bool {
         let next = self.regions[from].wal.get(self.links[to][from].next);
-        let Some(transaction) = next.filter(|_| self.follows(to, from)).cloned() else {
+        let runs = self.follows(to, from) && self.have_equal_types(to, from);
+        let Some(transaction) = next.filter(|_| runs).cloned() else {
             return false;
         };
         let stores_end = self.regions[to].apply(&transaction);
@@ -181,16 +238,23 @@ impl World {
     }
 
     fn copy(&mut self, to: usize, from: usize) -> bool {
-        if self.links[to][from].to_copy == 0 {
+        if self.links[to][from].to_copy == 0 || !self.have_equal_types(to, from) {
             return false;
         }
+        let others = self.numbers().into_iter().filter(|number| ![to, from].contains(number));
+        let others: Vec<_> = others.map(|number| NAMES[number].to_owned()).collect();
+        let sides =
+            Sides { home: NAMES[to], peer: NAMES[from], others: &others, horizon: self.floor };
         let link = &mut self.links[to][from];
         let key = KEYS - link.to_copy;
         match link.read.take() {
-            None => link.read = Some(self.regions[from].entries[key].clone()),
+            None => {
+                let peer = &self.regions[from];
+                link.read = Some((peer.entries[key].clone(), peer.known(key)));
+            }
             Some(entry) => {
                 link.to_copy -= 1;
-                self.regions[to].offer(key, &entry);
+                self.regions[to].offer(key, &entry, sides);
             }
         }
         self.regions[to].is_joining &= self.is_copying(to);
@@ -221,7 +285,8 @@ impl World {
     fn join(&mut self) {
         let number = self.regions.len();
         if number < NAMES.len() && self.lost.is_none() {
-            self.regions.push(Region::new(number, self.rule));
+            let (clock, is_narrow) = (self.floor, self.regions[0].is_narrow);
+            self.regions.push(Region { clock, is_narrow, ..Region::new(number, self.rule) });
             (0..number).for_each(|from| self.lose_stream(number, from));
         }
     }

@@ -501,6 +501,8 @@ fn routes_read_the_bodies_that_are_described() {
         takes::<regions::CheckAsk>(&d, "/api/region/check"),
         takes::<quorate_regions::ConflictFilter>(&d, "/api/region/conflicts"),
         takes::<regions::ResolveAsk>(&d, "/api/region/resolve"),
+        takes::<regions::ParkedAsk>(&d, "/api/region/parked"),
+        takes::<regions::DiscardAsk>(&d, "/api/region/discard"),
         takes::<regions::RemoveAsk>(&d, "/api/region/remove"),
         takes::<tables::KeyAsk>(&d, "/api/tables/key/create"),
         takes::<tables::KeyAsk>(&d, "/api/tables/key/revoke"),

@@ -7,7 +7,7 @@ use quorate_core::because::list;
 use quorate_core::human_readable::seconds;
 use quorate_core::limits::REGION_CLOCK_SKEW_MS;
 use quorate_core::region::{PeerReport, RegionReport, RegionStage, Removal};
-use quorate_regions::Conflict;
+use quorate_regions::{Conflict, ParkedRow};
 use serde_json::Value;
 
 /// `quorate region status`.
@@ -127,6 +127,8 @@ pub fn conflicts(conflicts: &[Conflict]) -> String {
         match kind.as_str() {
             "judged" => lines.extend([format!("  verdict {winner}"), format!("  before  {loser}")]),
             "unsent" => lines.push(format!("  unsent  {winner}")),
+            "unparked" => lines.push(format!("  visible {winner}")),
+            "discarded" => lines.push(format!("  deleted {loser}")),
             "unique_key" | "apply_error" => {
                 lines.extend([format!("  visible {winner}"), format!("  parked  {loser}")])
             }
@@ -135,6 +137,18 @@ pub fn conflicts(conflicts: &[Conflict]) -> String {
         lines.push(format!("  rule    {rule}: {because}"));
     }
     if lines.is_empty() { "no conflicts".to_owned() } else { printable(&lines) }
+}
+
+/// `quorate region parked`.
+pub fn parked(rows: &[ParkedRow]) -> String {
+    let lines_of = |parked: &ParkedRow| {
+        [
+            format!("{} ({}): {}", parked.table_name, parked.key.join(", "), parked.because),
+            format!("  {}", version(&parked.region, &parked.at, &parked.row)),
+        ]
+    };
+    let lines: Vec<_> = rows.iter().flat_map(lines_of).collect();
+    if lines.is_empty() { "no parked rows".to_owned() } else { printable(&lines) }
 }
 
 fn version(region: &Option<String>, at: &Option<String>, row: &Value) -> String {

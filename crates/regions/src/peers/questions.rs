@@ -1,0 +1,67 @@
+//! A connection for short questions to a peer, which several tasks share.
+
+use quorate_logical::{Connection, Row, literal};
+use serde::de::DeserializeOwned;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::Error;
+use crate::error::from_json;
+use crate::home::single;
+use crate::limits::{BATCH_EVERY, HELLO_WAIT};
+use crate::schema::types::{self, TYPES};
+
+const ARE_VISIBLE: &str =
+    "SELECT to_json(NOT EXISTS (SELECT FROM pg_locks WHERE transactionid = ANY ($1::xid[])))";
+
+/// After an error, the connection must be dropped.
+pub(crate) struct Questions {
+    /// The peer's name.
+    pub(crate) peer: String,
+    pub(crate) address: String,
+    connection: Mutex<Connection>,
+}
+
+impl Questions {
+    pub(super) fn new(peer: &str, address: &str, connection: Connection) -> Self {
+        Self { peer: peer.to_owned(), address: address.to_owned(), connection: connection.into() }
+    }
+
+    pub(crate) async fn rows(&self, sql: &str, values: &[Option<&str>]) -> Result<Vec<Row>, Error> {
+        let mut connection = self.connection.lock().await;
+        let answer = timeout(HELLO_WAIT, connection.query(sql, values)).await;
+        answer.unwrap_or(Err(silent())).map_err(Error::peer(&self.address))
+    }
+
+    /// Runs a query that returns one JSON value.
+    pub(crate) async fn ask<T: DeserializeOwned>(
+        &self,
+        sql: &str,
+        values: &[Option<&str>],
+    ) -> Result<T, Error> {
+        from_json(single(self.rows(sql, values).await?).as_deref())
+    }
+
+    /// Fails unless these tables have the same types in both regions. A stream can bring a transaction
+    /// before the peer's catalogs show its schema changes, so this waits for the transactions `after`.
+    pub(crate) async fn check_types(
+        &self,
+        db: &mut Connection,
+        tables: &[String],
+        after: &[String],
+    ) -> Result<(), Error> {
+        let array = |all: &[String]| literal::array(all.iter().map(|one| Some(one.as_str())));
+        let (ids, until) = (array(after), Instant::now() + HELLO_WAIT);
+        while !after.is_empty() && !self.ask::<bool>(ARE_VISIBLE, &[Some(&ids)]).await? {
+            if Instant::now() > until {
+                return Err(Error::peer(&self.address)(silent()));
+            }
+            sleep(BATCH_EVERY).await;
+        }
+        types::check(db, &self.peer, &self.ask(TYPES, &[Some(&array(tables))]).await?).await
+    }
+}
+
+fn silent() -> quorate_logical::Error {
+    quorate_logical::Error::Silent(HELLO_WAIT)
+}

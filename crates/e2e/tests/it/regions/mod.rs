@@ -6,20 +6,32 @@ use anyhow::Result;
 use quorate_e2e::regions::{Region, Regions};
 use quorate_e2e::{Builder, Cluster, postgres};
 
+mod access;
 mod faults;
+mod frozen;
+mod keys;
 mod latest;
 mod lost;
 mod monitoring;
+mod parked;
 mod refusals;
 mod residency;
 mod rules;
 mod schema;
 mod tap;
+mod types;
 mod versions;
 
 /// Two regions of one node each. `eu` runs the newest PostgreSQL that the tests have.
 fn pair(schema: &str, rules: &str) -> Result<Regions> {
     Regions::start(schema, rules, vec![("us", Cluster::of(1)), ("eu", newest(1)?)])
+}
+
+/// The rule `latest` for these tables.
+fn latest_for(tables: &str) -> String {
+    let rule =
+        |table| format!("'public.{table}' = {{ writes = 'anywhere', conflict = 'latest' }}\n");
+    tables.split_whitespace().map(rule).collect()
 }
 
 /// A cluster with PostgreSQL 16 or newer, if the tests have it.

@@ -22,6 +22,7 @@ mod error;
 mod home;
 pub mod limits;
 mod peers;
+mod questions;
 mod region;
 pub mod rules;
 mod schema;

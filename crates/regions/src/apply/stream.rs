@@ -13,7 +13,7 @@ use super::applier::{Applier, Transaction};
 use super::spool::Spool;
 use super::steps::parse;
 use crate::limits::{BATCH_EVERY, BATCH_TRANSACTIONS, FEEDBACK_EVERY, PIECE_BYTES, SILENCE_MAX};
-use crate::peers::Questions;
+use crate::questions::Questions;
 use crate::{Error, Region};
 
 /// Applies a peer's changes until something fails.

@@ -13,10 +13,11 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::{Member, Questions};
+use super::Member;
 use crate::apply::{self, Applier, KnownRules};
 use crate::home::json;
 use crate::limits::TICK;
+use crate::questions::Questions;
 use crate::region::micros;
 use crate::schema::{PUBLICATION, types};
 use crate::{Error, Region, upkeep};

@@ -7,13 +7,11 @@ use crate::rules::removal::{Record, Step};
 mod commands;
 mod follow;
 mod join;
-mod questions;
 mod seal;
 mod supervise;
 mod token;
 
 pub use join::Invitation;
-pub(crate) use questions::Questions;
 pub(crate) use supervise::supervise;
 pub use token::Token;
 

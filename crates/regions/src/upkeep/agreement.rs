@@ -12,7 +12,7 @@ use crate::Error;
 use crate::error::from_json;
 use crate::home::json;
 use crate::limits::{CHUNK_BYTES, CHUNK_KEYS};
-use crate::peers::Questions;
+use crate::questions::Questions;
 use crate::rules::agreement::{Need, Standing, fits, need};
 use crate::schema::Table;
 

@@ -23,7 +23,7 @@ pub(crate) struct Questions {
 }
 
 impl Questions {
-    pub(super) fn new(peer: &str, address: &str, connection: Connection) -> Self {
+    pub(crate) fn new(peer: &str, address: &str, connection: Connection) -> Self {
         Self { peer: peer.to_owned(), address: address.to_owned(), connection: connection.into() }
     }
 

@@ -293,6 +293,7 @@ fn shapes_of_regions() -> Vec<Shape> {
         ("RegionPeer", names::<region::PeerReport>()),
         ("RegionRemoval", names::<region::Removal>()),
         ("RegionConflict", names::<quorate_regions::Conflict>()),
+        ("ParkedRow", names::<quorate_regions::ParkedRow>()),
         ("RegionResolveRequest/keep", names::<quorate_regions::Keep>()),
         ("DrillReconnected", names::<drill::Reconnected>()),
     ]

@@ -8,7 +8,7 @@ const ROOT: &str = "../..";
 /// `git archive` replaces this file's placeholder with the commit.
 const ARCHIVED: &str = include_str!("commit.txt");
 /// Crates that are no part of the program.
-const TEST_CRATES: [&str; 3] = ["e2e", "history", "sim"];
+const TEST_CRATES: [&str; 4] = ["e2e", "fixture", "history", "sim"];
 
 fn main() {
     let archived = Some(ARCHIVED.trim().to_owned()).filter(|text| !text.starts_with('$'));

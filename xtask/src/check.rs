@@ -10,7 +10,8 @@ use crate::test::mark::Mark;
 use crate::{cycles, scripts};
 
 /// Crates without IO, clock, randomness, async and logging.
-const PURE: [&str; 6] = ["core", "dynamodb", "history", "scenario", "wal", "wire"];
+const PURE: [&str; 8] =
+    ["advisor", "api", "core", "dynamodb", "history", "scenario", "wal", "wire"];
 /// Words that the sources and manifests of pure crates must not contain.
 const IMPURE: [&str; 9] = [
     "tokio",

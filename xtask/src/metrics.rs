@@ -11,7 +11,7 @@ pub fn metrics() -> Result<()> {
         install(&["prometheus"])?;
     }
     run(
-        &["cargo", "test", "-q", "-p", "quorate", "--bins", "metrics::"],
+        &["cargo", "test", "-q", "-p", "quorate-server", "--lib", "metrics::"],
         &[("QUORATE_PROMTOOL", "promtool")],
     )
 }

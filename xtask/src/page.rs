@@ -53,7 +53,7 @@ fn script(name: &str) -> Result<Vec<String>> {
 }
 
 fn simulated() -> Result<Vec<String>> {
-    run(&["cargo", "test", "-q", "-p", "quorate", "--bins", "--no-run"], &[])?;
+    run(&["cargo", "test", "-q", "-p", "quorate-server", "--lib", "--no-run"], &[])?;
     script("browse.mjs")
 }
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quorate_core::alert::{Alert, Condition, Key, Silence, Watch};
+use quorate_api::status::{Stage, Told};
+use quorate_core::alert::{Alert, Condition, Key, Watch};
 use quorate_core::state::{State, WallMillis};
 use quorate_core::status::{RefusedCopy, Vitals, Wraparound};
-use serde::{Deserialize, Serialize};
 
 use crate::alerts::no_leader::{Led, look_for_leader};
 use crate::database::alter_system;
@@ -18,31 +18,6 @@ pub mod no_leader;
 /// Conditions that have not lasted long enough to fire. Empty unless this node leads consensus.
 #[derive(Debug, Default)]
 pub struct Pending(Mutex<Vec<(Key, Condition)>>);
-
-/// The state of an alert.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Stage {
-    /// Its condition holds, and receivers are notified.
-    Firing,
-    /// Its condition holds, but somebody silenced it.
-    Silenced,
-    /// Its condition has not held for long enough.
-    Pending,
-}
-
-/// An alert as `quorate alerts`, the API and the web page show it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Told {
-    /// Its state.
-    pub stage: Stage,
-    /// The alert. While it is pending, `since` is the current time.
-    #[serde(flatten)]
-    pub alert: Alert,
-    /// The operator who silenced it, and the end of the silence.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub silence: Option<Silence>,
-}
 
 /// All alerts: firing, then silenced, then pending ones, each group with the most severe first.
 pub fn told(node: &Node, state: &State) -> Vec<Told> {

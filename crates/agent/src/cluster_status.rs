@@ -3,110 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_core::authority::{Authority, Phase};
-use quorate_core::backup::Standing;
+use quorate_api::status::{ClusterStatus, Member};
+use quorate_core::authority::Phase;
 use quorate_core::because::list;
-use quorate_core::candidates::Candidate;
-use quorate_core::contract::Contract;
 use quorate_core::document::Document;
 use quorate_core::human_readable::seconds;
 use quorate_core::invariant::Breach;
-use quorate_core::lag::{Cause, Percentiles};
-use quorate_core::limits::WORD_FRESH;
 use quorate_core::region::RegionSummary;
-use quorate_core::role::Role;
 use quorate_core::slots::DiskLevel;
-use quorate_core::state::{Node, State, WallMillis};
-use quorate_core::status::{Lag, NodeStatus, WriterStatus};
-use quorate_core::{Because, NodeId, Policy, Term, validation};
-use serde::{Deserialize, Serialize};
-
-use crate::alerts::Told;
-
-/// The cluster as one node sees it.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct ClusterStatus {
-    /// Identity of the cluster.
-    pub cluster_id: String,
-    /// The node that answers.
-    pub me: NodeId,
-    /// Wall clock of the node that answers.
-    pub at: WallMillis,
-    /// The current term.
-    pub term: Term,
-    /// The phase of this term.
-    pub phase: Phase,
-    /// Its writer, when one is granted. `None`: there is none, or this node cannot know
-    /// ([`ClusterStatus::is_cut_off`]).
-    pub writer: Option<NodeId>,
-    /// Leader of consensus, which is the coordinator.
-    pub leader: Option<NodeId>,
-    /// Voters of consensus.
-    pub voters: BTreeSet<NodeId>,
-    /// Whether automation is paused.
-    pub paused: bool,
-    /// The reason for the coordinator's last decision, as known here.
-    pub because: Because,
-    /// Version of the cluster document.
-    pub document_version: u64,
-    /// The authority record.
-    pub authority: Authority,
-    /// The candidates for the next promotion, best first, and why the others are none.
-    pub candidates: Vec<Candidate>,
-    /// Problems that an operator should know.
-    pub warnings: Vec<String>,
-    /// Violations of safety rules that this node has seen since its process began.
-    #[serde(default)]
-    pub breaches: Vec<Breach>,
-    /// Firing alerts. On the leader of consensus, pending ones, too.
-    #[serde(default)]
-    pub alerts: Vec<Told>,
-    /// The restorable time range. `None`: the cluster has no archive.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub backups: Option<Standing>,
-    /// The region's state. `None`: the cluster is no region.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub region: Option<RegionSummary>,
-    /// Members.
-    pub nodes: BTreeMap<NodeId, Member>,
-}
-
-impl ClusterStatus {
-    /// Whether this node hears no majority, so that another writer may have been elected long ago.
-    pub fn is_cut_off(&self) -> bool {
-        self.writer.is_none() && self.phase != Phase::Electing && self.leader.is_none()
-    }
-
-    /// A member, if it was heard lately.
-    fn hears(&self, name: NodeId) -> Option<&Member> {
-        let fresh = |ms| Duration::from_millis(ms) <= WORD_FRESH;
-        self.nodes.get(&name).filter(|m| !m.gone && m.heard_ms.is_some_and(fresh))
-    }
-}
-
-/// One member.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Member {
-    /// Its entry in the cluster's state.
-    #[serde(flatten)]
-    pub node: Node,
-    /// The node role. Meaningless for a witness.
-    pub role: Role,
-    /// How late the copy may be, and what Quorate does beyond that. Means nothing for a witness.
-    pub contract: Contract,
-    /// Its replication lag, as the writer reports it. `None` for the writer, and while unknown.
-    pub lag: Option<Lag>,
-    /// Why it is late.
-    pub late_because: Option<Cause>,
-    /// Its replication lag in the last minutes.
-    pub lately: Option<Percentiles>,
-    /// Milliseconds since it was last heard; `None`: never.
-    pub heard_ms: Option<u64>,
-    /// Its host refuses connections: its process is gone.
-    pub gone: bool,
-    /// The last status that it reported.
-    pub status: Option<NodeStatus>,
-}
+use quorate_core::state::State;
+use quorate_core::status::WriterStatus;
+use quorate_core::{NodeId, Policy, validation};
 
 /// The region as its writer reports it. `None`: the cluster is no region.
 pub(crate) fn region(document: &Document, writer: Option<&WriterStatus>) -> Option<RegionSummary> {

@@ -13,8 +13,8 @@ use quorate_core::health::{Beat, BeatAnswer, Effect, GateWord, Table};
 use quorate_core::invariant::{Breach, Watch};
 use quorate_core::status::NodeStatus;
 use quorate_core::{Lsn, Moment, NodeId, Term};
-use quorate_gateway::{Gate, Verdict};
 use quorate_link::Pulse;
+use quorate_replication::{Gate, Verdict};
 use tokio::sync::{Notify, watch};
 
 /// The health table of a node.
@@ -211,9 +211,10 @@ impl Pulse for Health {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use quorate_core::invariant::Invariant;
     use quorate_core::status::WriterStatus;
+
+    use super::*;
 
     #[test]
     fn a_report_of_a_new_writer_finds_an_old_writers_open_gate() {

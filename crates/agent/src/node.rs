@@ -5,23 +5,21 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use quorate_api::status::{ClusterStatus, Member};
 use quorate_consensus::Consensus;
 use quorate_core::candidates::candidates;
-use quorate_core::compatibility;
 use quorate_core::coordinator::{ClusterView, Peer};
 use quorate_core::lag::{self, Cause};
 use quorate_core::state::{Change, Command, NodeKind, State, WallMillis};
 use quorate_core::status::{Lag, NodeStatus, WriterStatus};
-use quorate_core::{Answer, Because, Lsn, NodeId, Term, observed};
-use quorate_gateway::Gate;
+use quorate_core::{Answer, Because, Lsn, NodeId, Term, compatibility, observed};
 use quorate_link::{Heartbeats, Links, clock};
-use quorate_replication::Aggregator;
+use quorate_replication::{Aggregator, Gate};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::alerts::no_leader::Alone;
 use crate::alerts::{Host, Pending};
 use crate::backup::Backups;
-use crate::cluster_status::{ClusterStatus, Member};
 use crate::database::Database;
 use crate::health::Health;
 use crate::lag::Lags;

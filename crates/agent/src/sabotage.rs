@@ -7,7 +7,7 @@ use quorate_core::invariant::Invariant;
 use quorate_core::slots::CarryNote;
 use quorate_core::status::NodeStatus;
 use quorate_core::{Lsn, Moment};
-pub use quorate_gateway::sabotage::is;
+pub use quorate_replication::sabotage::is;
 
 /// Whether a standby without its promise still follows the writer of an older term. It does so for
 /// a while, so that this writer confirms commits to applications.

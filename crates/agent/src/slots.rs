@@ -8,8 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quorate_api::slots::SlotsReport;
 use quorate_core::because::Because;
-use quorate_core::lag::{History, Percentiles, Point};
+use quorate_core::lag::{History, Point};
 use quorate_core::limits::{DISK_HAND_OVER_RETRY, LAG_LEVELS, SLOTS_ADOPTED_MAX, SLOTS_EVERY};
 use quorate_core::node::Server as ServerFact;
 use quorate_core::slots::{
@@ -21,13 +22,12 @@ use quorate_core::state::{Change, State, WallMillis};
 use quorate_core::{Answer, Lsn, Moment, NodeId, Term};
 use quorate_link::clock;
 use quorate_postgres::SlotEnded;
-use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use crate::database::Database;
 use crate::limits::SLOT_END_WAIT;
 use crate::node::{Node, wall_millis};
-use crate::slots::sync::{Carriers, carriers};
+use crate::slots::sync::carriers;
 
 pub mod sync;
 pub(crate) mod wal_retention;
@@ -49,31 +49,6 @@ struct Found {
     end: Lsn,
     standings: Vec<SlotStanding>,
     disk: Option<DiskStanding>,
-}
-
-/// All slots of one node, for `quorate slots`, the API and the web page.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct SlotsReport {
-    /// The node.
-    pub node: NodeId,
-    /// Whether it is the writer.
-    pub writer: bool,
-    /// Where its WAL ends.
-    pub end: Lsn,
-    /// The disk that holds its WAL.
-    pub disk: Option<DiskStanding>,
-    /// Its slots, by name.
-    pub slots: Vec<SlotStanding>,
-    /// The replicated records of adopted logical slots, with the gaps of lost ones.
-    pub records: BTreeMap<String, SlotRecord>,
-    /// Adopted slots that are not on this node.
-    pub absent: BTreeMap<String, SlotSpec>,
-    /// The nodes that carry the writer's slots, and the state of each copy.
-    #[serde(default)]
-    pub carried: BTreeMap<String, Carriers>,
-    /// The lag of adopted slots' consumers in the last minutes, where known.
-    #[serde(default)]
-    pub lately: BTreeMap<String, Percentiles>,
 }
 
 impl Slots {

@@ -7,10 +7,9 @@ use std::time::Duration;
 use quorate_core::node::OwnReign;
 use quorate_core::status::SurrenderReason;
 use quorate_core::{Lsn, Moment, NodeId, Rule, Term, TimelineId};
-use quorate_gateway::Gate;
 use quorate_link::clock;
 use quorate_postgres::{Marker, Promoted, ROLE};
-use quorate_replication::{Level, VirtualStandby};
+use quorate_replication::{Gate, Level, VirtualStandby};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 

@@ -25,7 +25,6 @@ pub mod lag;
 pub mod limits;
 pub mod node;
 pub mod observed;
-pub mod plan;
 pub mod region;
 pub mod report;
 pub mod role;
@@ -36,6 +35,7 @@ pub mod tables;
 pub mod time;
 pub mod upstream;
 pub mod validation;
+pub mod visible;
 mod vitals;
 
 pub use authority::commit_rule::{Policy, Rule};

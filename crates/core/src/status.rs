@@ -11,9 +11,8 @@ use crate::region::RegionSummary;
 use crate::report::Report;
 use crate::slots::{Carried, DiskStanding, SlotsWord};
 use crate::state::NodeKind;
-use crate::{Lsn, Moment, NodeId, Term, TimelineId};
-
 pub use crate::vitals::{RefusedCopy, Vitals, Wraparound};
+use crate::{Lsn, Moment, NodeId, Term, TimelineId};
 
 /// The state of a node, as in `quorate status`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash, Serialize, Deserialize)]
@@ -365,6 +364,28 @@ impl NodeStatus {
             document: 0,
             coordinating: None,
             vitals: Vitals::default(),
+        }
+    }
+}
+
+impl Doing {
+    /// The state's name for people and metrics.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Starting => "starting",
+            Self::Witness => "witness",
+            Self::Recovering => "recovering",
+            Self::Freezing => "freezing",
+            Self::Frozen => "frozen",
+            Self::Promoting => "promoting",
+            Self::Opening => "opening",
+            Self::Writing => "writing",
+            Self::Following => "following",
+            Self::Detached => "detached",
+            Self::Cloning => "cloning",
+            Self::Rewinding => "rewinding",
+            Self::Fenced => "fenced",
+            Self::Broken => "BROKEN",
         }
     }
 }

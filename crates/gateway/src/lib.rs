@@ -25,12 +25,11 @@ mod relay;
 mod replication;
 mod routing;
 #[cfg(feature = "sabotage")]
-pub mod sabotage;
+pub use quorate_replication::sabotage;
 mod session;
 mod stream;
 
 pub use error::Error;
-pub use failover::gate::{Gate, Verdict};
 pub use listener::gateway::{Door, Gateway, Meter, Port};
 pub use listener::tls::{Tls, TlsSource};
 pub use metrics::counters::{AccountMetrics, Metrics, PoolMetrics, RouteMetrics};
@@ -40,5 +39,6 @@ pub use nodes::world::{
     Alive, Broken, Distance, Fate, Found, Local, Made, Replica, Role, Token, Transaction, View,
     World, Writer,
 };
+pub use quorate_replication::gate::{Gate, Verdict};
 pub use quorate_wire::Retry;
 pub use stream::{BoxFuture, BoxStream, Stream};

@@ -75,9 +75,6 @@ pub const TURNED_AWAY_TOLD_MS: u64 = 10_000;
 /// Default number of sessions that a node serves for gateways of other nodes.
 pub const SESSIONS_MAX: usize = 1_000;
 
-/// How often a held response asks its gate again. A renewed lease wakes it at once.
-pub const HOLD_POLL: Duration = Duration::from_millis(5);
-
 /// How long a client may take to read why its session ends.
 pub const GOODBYE_WAIT: Duration = Duration::from_secs(1);
 

@@ -4,37 +4,13 @@
 // because rustc compiles each `pub` one into the unit tests too, even if no test calls it.
 #![allow(unreachable_pub)]
 
-mod api;
 mod cli;
-mod clock_sync;
-mod commit_waits;
-mod config;
-mod ddl;
-mod drill;
-mod explain;
-mod explain_region;
-#[cfg(test)]
-mod fixture;
-mod http;
-mod link_port;
-mod metrics;
-mod notify;
-mod page;
-mod postgres_log;
-mod reachable;
-mod review;
-mod runbooks;
-mod tables;
-mod text_file;
-mod tier;
-mod tls;
-mod visible;
-mod world;
 
 use std::process::ExitCode;
 
 use clap::Parser;
 use cli::{Cli, Command, DdlCommand};
+use quorate_core::visible;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -95,7 +71,7 @@ async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Demo(args) => cli::demo::demo(global, args).await,
         Command::Init(args) => cli::cluster::init(global, *args).await,
         Command::Join(args) => cli::cluster::join(global, args).await,
-        Command::Run => cli::run::run(global).await,
+        Command::Run => quorate_server::start::run(global.dir()).await,
         Command::Status { watch } => cli::show::status(global, watch).await,
         Command::Top { once } => cli::top::top(global, once).await,
         Command::Explain { long } => cli::show::explain(global, long).await,
@@ -130,7 +106,7 @@ async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Metrics { what, page } => cli::show::metrics(global, what, page.as_deref()).await,
         Command::Plan(args) => cli::plan::plan(global, &args).await,
         Command::Tables { command } => cli::tables::tables(global, command).await,
-        Command::Ca => cli::run::print_ca(global),
+        Command::Ca => cli::cluster::print_ca(global),
         Command::Address { node, host, more, link_port } => {
             cli::address::address(global, (node, host), &more, link_port).await
         }

@@ -16,15 +16,19 @@
 
 pub mod aggregator;
 pub mod error;
+pub mod gate;
 pub mod limits;
 pub mod local_connection;
 pub mod relay_socket;
+#[cfg(feature = "sabotage")]
+pub mod sabotage;
 pub mod serve;
 pub mod stream;
 pub mod virtual_standby;
 
 pub use aggregator::{Aggregator, Heard, Lagging, Level, LinkGuard, Positions, Quorum, Snapshot};
 pub use error::Error;
+pub use gate::{Gate, Verdict};
 pub use quorate_wire::Retry;
 pub use relay_socket::{RelayOptions, RelaySocket, Target};
 pub use serve::{Ended, Purpose, Serve, serve_wal};

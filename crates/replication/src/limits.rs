@@ -47,3 +47,6 @@ pub const TUNNEL_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Pause after a failed accept, which is mostly a lack of file descriptors.
 pub const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// How often a held response asks its gate again. A renewed lease wakes it at once.
+pub const HOLD_POLL: Duration = Duration::from_millis(5);

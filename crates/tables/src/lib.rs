@@ -24,7 +24,6 @@ mod model;
 mod node;
 mod recovery;
 mod replica;
-pub mod status;
 mod transport;
 mod upkeep;
 

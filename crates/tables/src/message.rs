@@ -6,13 +6,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_api::tables::Report;
 use quorate_core::NodeId;
 use quorate_core::tables::Range;
 use quorate_dynamodb::{Error, Item, Write};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Context, Key, Record, Segment, Version, Watermark};
-use crate::status::Report;
 
 /// A request, and the number of the layout under which its sender works.
 #[derive(Debug, Clone, Serialize, Deserialize)]

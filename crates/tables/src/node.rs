@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use quorate_api::tables::Status;
 use quorate_core::NodeId;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -14,7 +15,6 @@ use crate::cluster::Cluster;
 use crate::instance::Instance;
 use crate::message::Network;
 use crate::recovery::Recovery;
-use crate::status::Status;
 use crate::transport::{self, Dial, Stream, Transport};
 
 /// The quorum tables of one node. Dropping the `Node` ends its background tasks.

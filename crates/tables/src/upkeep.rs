@@ -12,12 +12,12 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub(crate) use disk::register;
+use quorate_api::tables::Report;
 use quorate_core::NodeId;
 use quorate_core::tables::Range;
 use tokio::task::JoinSet;
 
 use crate::coordinator::Coordinator;
-use crate::status::Report;
 
 /// The state that the background tasks share.
 pub(crate) struct Upkeep {

@@ -7,11 +7,13 @@
 //! deletes all notes before its data is rewound or copied. A slot without a note counts as a
 //! leftover of an earlier term.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use notes::Notes;
+use quorate_api::slots::Carriers;
 use quorate_core::because::Because;
 use quorate_core::document::Document;
 use quorate_core::node::Server as ServerFact;
@@ -23,7 +25,6 @@ use quorate_core::state::{Change, State};
 use quorate_core::{Lsn, Moment, NodeId, Term};
 use quorate_link::clock;
 use quorate_postgres::{Decoder, Slots};
-use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -32,7 +33,6 @@ use crate::limits::{
     CARRY_EVERY, CARRY_HEARD, CARRY_HELP_WAIT, CARRY_REST, CARRY_RETRY, SLOT_END_WAIT,
 };
 use crate::node::Node;
-use notes::Notes;
 
 mod notes;
 
@@ -49,35 +49,6 @@ struct SavedNotes {
     file: Option<PathBuf>,
     cluster: String,
     notes: Notes,
-}
-
-/// A slot of the writer, and the nodes that carry it.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Carriers {
-    /// The position that its consumer has confirmed, as the writer reports it.
-    pub consumer: Option<Lsn>,
-    /// The state of each node's copy.
-    pub nodes: BTreeMap<NodeId, Carried>,
-}
-
-impl Carriers {
-    /// Nodes on which its consumer could continue if they became the writer.
-    pub fn ready(&self) -> BTreeSet<NodeId> {
-        let ready = self.nodes.iter().filter(|(_, c)| c.stage == CarryStage::Ready);
-        ready.map(|(node, _)| *node).collect()
-    }
-
-    /// Which nodes carry a slot, and how far they are.
-    pub fn sentence(&self, slot: &str) -> String {
-        let each = |(node, carried): (&NodeId, &Carried)| {
-            format!("{node} ({})", carried.words(self.consumer))
-        };
-        let nodes = self.nodes.iter().map(each).collect::<Vec<_>>().join(", ");
-        match self.nodes.values().all(|c| c.stage == CarryStage::Missing) {
-            true => format!("no standby synchronizes slot {slot}: {nodes}"),
-            false => format!("slot {slot} is synchronized to {nodes}"),
-        }
-    }
 }
 
 impl Carry {

@@ -10,5 +10,4 @@ mod format;
 mod lease;
 mod model;
 mod node;
-mod plan;
 mod state;

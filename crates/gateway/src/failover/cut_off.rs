@@ -44,7 +44,7 @@ pub(crate) async fn dismiss_idle(worker: &Worker) {
     worker.clients.borrow().values().filter(|c| is_idle(c)).for_each(|c| console::cut(c));
     let sent = async {
         while worker.clients.borrow().values().any(|client| client.killed.get()) {
-            sleep(limits::HOLD_POLL).await;
+            sleep(quorate_replication::limits::HOLD_POLL).await;
         }
     };
     let _ = timeout(limits::GOODBYE_WAIT, sent).await;

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use quorate_core::Term;
+use quorate_replication::gate::{Clock, Gate, Verdict};
 
-use crate::failover::gate::{Clock, Gate, Verdict};
 use crate::nodes::world::{Alive, Local};
 use crate::pool::server::Part;
 

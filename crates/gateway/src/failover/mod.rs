@@ -3,7 +3,6 @@
 pub(crate) mod cancelled_sync_wait;
 pub(crate) mod cut_off;
 pub(crate) mod fence;
-pub mod gate;
 pub(crate) mod lost_transactions;
 pub(crate) mod move_to_writer;
 pub mod recorded_statements;

@@ -8,9 +8,9 @@ use std::time::Instant;
 use quorate_core::contract::Action;
 use quorate_core::gateway::Gateway;
 use quorate_core::{Lsn, NodeId, Term};
+use quorate_replication::gate::{Clock, Gate};
 use tokio::sync::{Semaphore, watch};
 
-use crate::failover::gate::{Clock, Gate};
 use crate::stream::{BoxFuture, BoxStream};
 
 /// The cluster as a gateway sees it.

@@ -9,11 +9,11 @@ use std::task::{Context, Poll};
 
 use bytes::{BufMut, BytesMut};
 use quorate_core::gateway::PoolMode;
+use quorate_replication::gate::Verdict;
 use quorate_wire::backend::Status;
 use quorate_wire::frame::{HEADER, body_len, put, take_cstr};
 use quorate_wire::sql::{Access, Script, Why};
 
-use crate::failover::gate::Verdict;
 use crate::failover::server_lost::After;
 use crate::limits;
 use crate::listener::worker::Worker;
@@ -25,8 +25,7 @@ use crate::pool::server::{Part, Server};
 use crate::relay::message_group::Group;
 use crate::relay::pending_answers::whole;
 use crate::relay::to_server::put_bind;
-use crate::routing::acquire;
-use crate::routing::monotonic_reads;
+use crate::routing::{acquire, monotonic_reads};
 use crate::session::client::Client;
 use crate::session::client_loop::{link, release};
 use crate::session::prepared_statements::Statement;

@@ -2,11 +2,11 @@
 
 use anyhow::{Context, Result, bail};
 use quorate_core::NodeId;
+use quorate_server::web::client::Ask;
 use serde_json::json;
 
 use super::operate::print_result;
 use super::{Global, api_client};
-use crate::http::Ask;
 
 /// Corrects the address of each named node.
 pub(crate) async fn address(

@@ -5,18 +5,17 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Subcommand;
-use quorate_agent::alerts::{Stage, Told};
+use quorate_advisor::runbooks;
+use quorate_api::status::{Stage, Told};
 use quorate_core::alert::{RULES, Rule, Silence};
-use quorate_core::human_readable::seconds;
+use quorate_core::human_readable::{clock, seconds, table};
+use quorate_core::visible;
+use quorate_server::web::client::Ask;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::Global;
 use super::api_client::{self, Failure};
-use super::show::{clock, table};
-use crate::http::Ask;
-use crate::runbooks;
-use crate::visible;
 
 /// `quorate alerts …`.
 #[derive(Debug, Clone, Subcommand)]

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use hyper::StatusCode;
 use quorate_link::Identity;
+use quorate_server::config::Config;
+use quorate_server::web::client::{Ask, ask};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -15,8 +17,6 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::Global;
-use crate::config::Config;
-use crate::http::{Ask, ask};
 
 /// Error when a node's response has unexpected fields.
 pub const OTHER_VERSION: &str =
@@ -152,3 +152,5 @@ mod tests {
         assert_eq!(host_of("https://[::1]:6434"), ("[::1]:6434", true));
     }
 }
+#[cfg(test)]
+mod web_port_tests;

@@ -5,19 +5,19 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use quorate_agent::cluster_status::ClusterStatus;
 use quorate_agent::node::wall_millis;
+use quorate_api::status::ClusterStatus;
 use quorate_backup::{Access, Catalog, Complete, ENV_FILE, Error, Follow, Store};
 use quorate_core::TimelineId;
 use quorate_core::backup::location;
+use quorate_core::human_readable::{clock, table};
+use quorate_server::config::with_hint;
+use quorate_server::web::client::Ask;
 use quorate_wal::Time;
 use serde_json::json;
 
 use super::api_client::Failure;
-use super::show::{clock, table};
 use super::{Global, api_client, config, operate};
-use crate::config::with_hint;
-use crate::http::Ask;
 
 /// Which archive a command reads.
 #[derive(Debug, Clone, clap::Args)]

@@ -4,10 +4,12 @@ use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use quorate_agent::cluster_status::ClusterStatus;
+use quorate_api::status::ClusterStatus;
 use quorate_core::NodeId;
 use quorate_core::backfill::{PORTION_MAX, Throttle, used};
 use quorate_core::human_readable::seconds;
+use quorate_server::config;
+use quorate_server::drill::encryption::Encryption;
 use serde_json::json;
 use tokio::net::TcpStream;
 use tokio_postgres::config::Host;
@@ -15,8 +17,6 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, SimpleQueryMessage};
 
 use super::{Global, api_client};
-use crate::config;
-use crate::drill::encryption::Encryption;
 
 /// Placeholder in the statement for the number of rows of a portion.
 const PORTION: &str = ":portion";
@@ -247,9 +247,9 @@ fn progress(
 #[cfg(test)]
 mod tests {
     use quorate_core::status::Lag;
+    use quorate_fixture::{good, node};
 
     use super::*;
-    use crate::fixture::{good, node};
 
     #[test]
     fn the_standby_nearest_to_its_limit_sets_the_pace() {

@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use quorate_agent::backup::{Expired, Removed};
 use quorate_core::backup::{BackupId, parse_time};
+use quorate_core::human_readable::clock;
 use quorate_core::state::WallMillis;
+use quorate_server::web::client::Ask;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use super::show::clock;
 use super::{Global, api_client, archive};
-use crate::http::Ask;
 
 mod list;
 mod take;

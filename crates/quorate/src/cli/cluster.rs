@@ -19,54 +19,18 @@ use quorate_core::gateway::Gateway;
 use quorate_core::state::{CertificateAuthority, Change, Command};
 use quorate_core::{Answer, NodeId, Term};
 use quorate_link::{Authority, Identity, Token, dial_join, frame};
-use serde::{Deserialize, Serialize};
+use quorate_server::config::{Config, ConfigFile, Listen, PostgresFile, with_hint};
+use quorate_server::join::{JoinAnswer, JoinRequest, join_bytes_max};
+use quorate_server::random::random_hex;
+use quorate_server::reachable::Answering;
+use quorate_server::web::WebTls;
 use serde_json::json;
 
 use super::api_client::Failure;
 use super::{Global, InitArgs, JoinArgs, NodeArgs, from_archive};
-use crate::config::{Config, ConfigFile, Listen, PostgresFile, with_hint};
-use crate::page::web::WebTls;
-use crate::reachable::Answering;
 
-/// Largest message of a join.
-const JOIN_BYTES_MAX: usize = 256 * 1024;
 /// How long a join may take: a round of consensus and a signature.
 const JOIN_WAIT: Duration = Duration::from_secs(20);
-
-/// A new host's request to join.
-#[derive(Serialize, Deserialize)]
-pub struct JoinRequest {
-    /// The join token from `quorate token`.
-    pub token: String,
-    /// Name of the new node.
-    pub name: NodeId,
-    /// Entry of the new node in the cluster's state.
-    pub node: quorate_core::state::Node,
-    /// Certificate request of the new node, PEM.
-    pub request: String,
-    /// Secret that the new host sends to whoever connects to its link port, so that the cluster can
-    /// check the address. `None`: the cluster does not check it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub word: Option<String>,
-    /// The newest [format](quorate_core::compatibility) that it reads. Programs of format 1 do not
-    /// report it.
-    #[serde(default = "format_1")]
-    pub format: u32,
-}
-
-fn format_1() -> u32 {
-    1
-}
-
-/// The cluster's answer to a [`JoinRequest`].
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum JoinAnswer {
-    /// The node is a member now.
-    Welcome { certificate: String, authority: String, cluster_id: String },
-    /// The node is not admitted, with the reason and what to do.
-    Refused { because: String },
-}
 
 /// Creates a directory that only its owner can read.
 pub fn private_dir(path: &Path) -> Result<()> {
@@ -89,14 +53,6 @@ pub fn private_file(path: &Path, text: &str) -> Result<()> {
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
     Ok(())
-}
-
-/// Random bytes as hexadecimal digits.
-pub fn random_hex(bytes: usize) -> Result<String> {
-    let mut buffer = vec![0; bytes];
-    let mut file = fs::File::open("/dev/urandom").context("no source of randomness")?;
-    std::io::Read::read_exact(&mut file, &mut buffer)?;
-    Ok(buffer.iter().map(|b| format!("{b:02x}")).collect())
 }
 
 fn host_name() -> Result<String> {
@@ -122,7 +78,7 @@ pub(super) fn new_file(args: &NodeArgs, witness: bool) -> Result<ConfigFile> {
         Some(host) => host.clone(),
         None => host_name()?,
     };
-    let ipv6_only = crate::config::is_ipv6_only(&advertise);
+    let ipv6_only = quorate_server::config::is_ipv6_only(&advertise);
     let at = |given: SocketAddr| match ipv6_only && given.ip().is_unspecified() {
         true => SocketAddr::from((Ipv6Addr::UNSPECIFIED, given.port())),
         false => given,
@@ -181,7 +137,7 @@ impl Dial for NoPeers {
 pub(crate) async fn init(global: &Global, args: InitArgs) -> Result<()> {
     let file = new_file(&args.node, false)?;
     let password =
-        args.superuser_password_file.as_deref().map(crate::text_file::read).transpose()?;
+        args.superuser_password_file.as_deref().map(quorate_server::text_file::read).transpose()?;
     let password = password.map(|text| text.trim_end_matches(['\r', '\n']).to_owned());
     if args.source.from_archive.is_some() {
         return Box::pin(from_archive::init(global, &args, file, password)).await;
@@ -264,7 +220,7 @@ pub(crate) async fn join(global: &Global, args: JoinArgs) -> Result<()> {
     check_postgres(&file)?;
     let token = args.token.map_or_else(|| read_token("quorate token"), Ok)?;
     let token: Token = token.trim().parse().context("the join token")?;
-    if global.dir().join(crate::config::FILE).exists() {
+    if global.dir().join(quorate_server::config::FILE).exists() {
         let config = Config::load(global.dir())?;
         bail!(
             "{} already holds node {}: choose another --dir",
@@ -316,11 +272,14 @@ async fn request_join(address: &str, token: &Token, ask: &JoinRequest) -> Result
     let mut stream = dial_join(address, token.fingerprint)
         .await
         .map_err(|e| Failure::Unreachable(with_hint(&e, e.hint()).to_string()))?;
-    frame::write_json(&mut stream, ask, JOIN_BYTES_MAX).await?;
-    Ok(frame::read_json(&mut stream, JOIN_BYTES_MAX).await?)
+    frame::write_json(&mut stream, ask, join_bytes_max()).await?;
+    Ok(frame::read_json(&mut stream, join_bytes_max()).await?)
 }
 
-/// Largest message of a join, for the node that answers.
-pub const fn join_bytes_max() -> usize {
-    JOIN_BYTES_MAX
+/// `quorate ca`.
+pub fn print_ca(global: &Global) -> Result<()> {
+    let config = Config::load(global.dir())?;
+    let identity = Identity::load(&config.identity_dir()).map_err(|e| with_hint(&e, e.hint()))?;
+    print!("{}", identity.ca_pem);
+    Ok(())
 }

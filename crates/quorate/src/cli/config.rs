@@ -5,15 +5,17 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 use clap::Subcommand;
+use quorate_api::tier;
 use quorate_core::document::{Document, Tier};
 use quorate_core::gateway::Gateway;
 use quorate_core::state::DocumentVersion;
+use quorate_core::visible;
+use quorate_server::text_file;
+use quorate_server::web::client::Ask;
 use serde_json::{Value, json};
 
 use super::api_client::{self, Failure};
-use super::{Global, config_keys, show};
-use crate::http::Ask;
-use crate::{text_file, tier, visible};
+use super::{Global, config_keys};
 
 /// `quorate config …`.
 #[derive(Debug, Clone, Subcommand)]
@@ -150,7 +152,11 @@ async fn show_document(global: &Global, version: Option<u64>) -> Result<()> {
     if global.json {
         println!("{}", serde_json::to_string_pretty(&shown)?);
     } else {
-        println!("# version {} of {}", shown.version, show::clock(shown.at));
+        println!(
+            "# version {} of {}",
+            shown.version,
+            quorate_core::human_readable::clock(shown.at)
+        );
         print!("{}", to_toml(&shown.document)?);
     }
     Ok(())
@@ -165,7 +171,7 @@ async fn history(global: &Global) -> Result<()> {
     let mut before = String::new();
     for v in versions {
         let text = in_full(&v.document)?;
-        println!("version {}  {}", v.version, show::clock(v.at));
+        println!("version {}  {}", v.version, quorate_core::human_readable::clock(v.at));
         if !before.is_empty() {
             print!("{}", visible::lines(&difference(&before, &text)));
         }

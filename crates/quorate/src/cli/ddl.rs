@@ -3,11 +3,12 @@
 use std::fmt::Write as _;
 
 use anyhow::Result;
+use quorate_advisor::ddl::{self, Finding, Weight};
+use quorate_core::visible;
+use quorate_server::text_file;
 
 use super::api_client::Failure;
 use super::{Global, config};
-use crate::ddl::{self, Finding, Weight};
-use crate::{text_file, visible};
 
 /// `quorate ddl check`.
 pub(crate) async fn check(global: &Global, file: &str) -> Result<()> {

@@ -8,10 +8,10 @@ use anyhow::{Result, bail};
 use quorate_core::human_readable::bytes;
 use quorate_core::role::Role;
 use quorate_postgres::{Admin, RolledForward, Stage, Target, roll_forward};
+use quorate_server::config::{Config, with_hint};
 use serde_json::json;
 
-use super::{Global, moment, operate, run};
-use crate::config::{Config, with_hint};
+use super::{Global, moment, operate};
 
 /// `quorate delayed …`.
 #[derive(Debug, Clone, clap::Subcommand)]
@@ -60,7 +60,7 @@ pub(crate) async fn delayed(global: &Global, command: DelayedCommand) -> Result<
     let writer = status.writer.and_then(|writer| status.nodes.get(&writer)?.status.as_ref());
     let end = writer.and_then(|writer| writer.server.as_ref()).map(|server| server.flushed);
     let into = std::path::absolute(&args.into)?;
-    let options = run::server_options(&config)?;
+    let options = quorate_server::database::server_options(&config)?;
     let admin = Admin::new(Arc::new(options.clone()));
     let rolled = tokio::select! {
         rolled = roll_forward(&options, &into, &args.to, end, |stage| progress(global, stage)) => {

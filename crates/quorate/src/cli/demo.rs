@@ -8,13 +8,13 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use quorate_agent::cluster_status::ClusterStatus;
+use quorate_api::status::ClusterStatus;
 use quorate_core::NodeId;
 use quorate_core::state::Event;
 use tokio::process::{Child, Command};
+use workload::Workload;
 
 use super::{DemoArgs, Global, api_client, operate, show};
-use workload::Workload;
 
 mod regions;
 mod tables;
@@ -234,7 +234,7 @@ pub(crate) async fn demo(global: &Global, args: DemoArgs) -> Result<()> {
     let began = Instant::now();
     let (dir, temporary) = match &global.dir {
         Some(dir) => {
-            if dir.join(crate::config::FILE).exists() {
+            if dir.join(quorate_server::config::FILE).exists() {
                 bail!("{} holds a node: choose another --dir for the demo", dir.display());
             }
             fs::create_dir_all(dir)?;
@@ -243,7 +243,7 @@ pub(crate) async fn demo(global: &Global, args: DemoArgs) -> Result<()> {
         None => (std::env::temp_dir().join(format!("quorate-demo-{}", std::process::id())), true),
     };
     fs::create_dir_all(&dir)?;
-    let _lock = super::lock::take(&dir)?;
+    let _lock = quorate_server::lock::take(&dir)?;
     fs::set_permissions(&dir, fs::Permissions::from_mode(0o755))?;
     let mut demo = Demo {
         program: std::env::current_exe()?,
@@ -327,7 +327,7 @@ async fn wait_until_complete(demo: &Demo) -> Result<()> {
     loop {
         if let Some(status) = demo.status().await {
             let cohort = status.authority.cohort();
-            if operate::serving(&status).is_some()
+            if quorate_api::status::serving(&status).is_some()
                 && cohort.len() == NODES.len()
                 && status.voters.len() == NODES.len()
             {
@@ -391,7 +391,7 @@ async fn watch(demo: &mut Demo, args: &DemoArgs, workload: &Workload) -> Result<
                 continue;
             }
             seen = event.seq;
-            let at = show::clock(event.at);
+            let at = quorate_core::human_readable::clock(event.at);
             let time = at.split(' ').nth(1).unwrap_or_default();
             print_now(&format!("{time} term {} {}: {}", event.term, event.kind, event.because));
         }
@@ -401,7 +401,7 @@ async fn watch(demo: &mut Demo, args: &DemoArgs, workload: &Workload) -> Result<
         }
         if Instant::now() >= next_report {
             next_report += REPORT_EVERY;
-            let writer = demo.status().await.and_then(|s| operate::serving(&s));
+            let writer = demo.status().await.and_then(|s| quorate_api::status::serving(&s));
             let writer = writer.map_or("none".to_owned(), |w: NodeId| w.to_string());
             let (rows, pause) = workload.rows_and_pause();
             print_now(&format!(

@@ -7,17 +7,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use quorate_core::drill::{Drill, Measures, Millis, Outcome, Record, Running};
+use quorate_core::human_readable::{bytes, clock, table};
+use quorate_server::drill::plan::{Plan, words};
+use quorate_server::drill::{Progress, Report, page};
+use quorate_server::web::client::Ask;
 use serde::Deserialize;
 use serde_json::json;
 
 use super::api_client::{self, Failure};
-use quorate_core::human_readable::bytes;
-
-use super::show::{clock, table};
 use super::{DrillArgs, DrillWord, Global, operate};
-use crate::drill::plan::{Plan, words};
-use crate::drill::{Progress, Report, page};
-use crate::http::Ask;
 
 /// Pause between two looks at a drill's progress.
 const LOOK: Duration = Duration::from_millis(200);

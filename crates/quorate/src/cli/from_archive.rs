@@ -8,10 +8,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Result, bail};
+use liveness::Watch;
 use quorate_core::document::Document;
 use quorate_core::state::Change;
 use quorate_core::{Because, NodeId};
 use quorate_postgres::{Admin, ServerOptions, discard_restore, replacement};
+use quorate_server::config::{Config, ConfigFile, FILE, passable_dir};
 use serde_json::json;
 
 use super::archive::{self, ArchiveArgs};
@@ -19,9 +21,7 @@ use super::cluster::{found, new_authority, private_file};
 use super::restore::server::{self, Unmapped};
 use super::restore::source::{Destination, Shown, Source, say};
 use super::restore::{Recovery, hinted};
-use super::{Global, InitArgs, lock, run};
-use crate::config::{Config, ConfigFile, FILE, passable_dir};
-use liveness::Watch;
+use super::{Global, InitArgs};
 
 mod document;
 mod liveness;
@@ -81,8 +81,11 @@ pub(super) async fn init(
         file.postgres.bin = Some(programs.bin_dir);
     }
     passable_dir(&dir)?;
-    let _lock = lock::take(&dir)?;
-    let node = run::server_options(&Config { dir: dir.canonicalize()?, file: file.clone() })?;
+    let _lock = quorate_server::lock::take(&dir)?;
+    let node = quorate_server::database::server_options(&Config {
+        dir: dir.canonicalize()?,
+        file: file.clone(),
+    })?;
     let (document, notes) = document::restore(&source.archive, &node, file.name, from).await?;
     let authority = new_authority()?;
     let cluster_id = authority.cluster_id().to_owned();

@@ -14,8 +14,6 @@ pub mod delayed;
 pub mod demo;
 pub mod drill;
 mod from_archive;
-pub mod lock;
-mod log_lines;
 mod moment;
 pub mod operate;
 pub mod plan;
@@ -24,10 +22,8 @@ pub mod region;
 mod replace;
 pub mod restore;
 pub mod review;
-pub mod run;
 pub mod show;
 pub mod slots;
-mod superseded;
 pub mod tables;
 mod terminal;
 pub mod top;
@@ -38,10 +34,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
+use quorate_advisor::plan::{Domain, Loss, Reads};
 use quorate_core::NodeId;
 use quorate_core::document::Timing;
 use quorate_core::drill::Drill;
-use quorate_core::plan::{Domain, Loss, Reads};
 use quorate_core::slots::DropPolicy;
 
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("QUORATE_COMMIT"), ")");
@@ -169,7 +165,7 @@ pub enum Command {
         what: MetricsWord,
         /// With `rules`: address of a node's web page, such as https://db.example.org:6434, for
         /// links from alerts to their runbooks.
-        #[arg(long, value_parser = crate::notify::page_address)]
+        #[arg(long, value_parser = quorate_server::notify::page_address)]
         page: Option<String>,
     },
     /// Make another node the writer. No commit is lost, and writes pause for a fraction of a
@@ -448,7 +444,7 @@ pub struct DrillArgs {
     pub no_html: bool,
     /// Longest time in seconds for the cluster to return to normal: a former writer may have to
     /// copy the data directory.
-    #[arg(long, default_value_t = crate::drill::WAIT.as_secs())]
+    #[arg(long, default_value_t = quorate_server::drill::WAIT.as_secs())]
     pub wait: u64,
 }
 

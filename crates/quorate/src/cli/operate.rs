@@ -4,16 +4,15 @@ use std::io::{BufRead, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use quorate_agent::cluster_status::{ClusterStatus, Member};
+use quorate_api::status::{ClusterStatus, Member, serving};
 use quorate_core::NodeId;
-use quorate_core::authority::Phase;
 use quorate_core::state::{Event, NodeKind};
 use quorate_core::status::Doing;
+use quorate_server::web::client::Ask;
 use serde_json::{Value, json};
 
 use super::api_client::{self, Failure};
 use super::{Global, show, slots};
-use crate::http::Ask;
 
 /// Pause between two checks of an operation's progress.
 const LOOK: Duration = Duration::from_millis(100);
@@ -43,26 +42,6 @@ pub(super) fn print_result(global: &Global, text: &str, value: Value) {
     } else {
         println!("{text}");
     }
-}
-
-/// The current writer, if it says that it serves clients.
-pub fn serving(status: &ClusterStatus) -> Option<NodeId> {
-    let writer = status.writer.filter(|_| status.phase == Phase::Serving)?;
-    let writer_status = status.nodes.get(&writer)?.status.as_ref()?.writer.as_ref()?;
-    (writer_status.serving && writer_status.term == status.term).then_some(writer)
-}
-
-/// Milliseconds without a heartbeat after which a node counts as silent.
-pub const SILENT_MS: u64 = 1000;
-
-/// Whether a node's process runs and its last heartbeat is recent.
-pub fn is_heard(member: &Member) -> bool {
-    !member.gone && member.heard_ms.is_some_and(|ms| ms <= SILENT_MS)
-}
-
-/// The node that takes writes. `None` also if the writer is silent, because it may have stopped.
-pub fn writes(status: &ClusterStatus) -> Option<NodeId> {
-    serving(status).filter(|w| status.nodes.get(w).is_some_and(is_heard))
 }
 
 /// Number of the newest event. Later events belong to the operation that follows.

@@ -1,21 +1,19 @@
-//! `quorate plan`: passes the options to the calculation in `core` and prints its result. Contacts
+//! `quorate plan`: passes the options to the calculation in `advisor` and prints its result. Contacts
 //! a node only for `--table`; measures round-trips if `--rtt` names an address.
 
 use std::io::{ErrorKind, Write};
 
 use anyhow::Result;
-use quorate_core::plan::{self, Contradiction, Plan, Request, quorum};
+use quorate_advisor::plan::{self, Contradiction, Plan, Request, quorum};
+use quorate_advisor::plan_text::{Measured, calculator, picture};
 use serde::Serialize;
 
-use self::measure::{Measured, Trip, measure};
+use self::measure::{Trip, measure};
 use super::api_client::Failure;
 use super::{Global, PlanArgs, PlanCommand};
 
-mod calculator;
 pub mod measure;
-mod picture;
 mod table;
-mod text;
 pub mod words;
 
 /// A plan and the round-trips measured for it.

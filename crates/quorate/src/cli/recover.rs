@@ -1,38 +1,17 @@
-//! Ways to leave a cluster: `quorate standalone`, `quorate recover --force-new-epoch`, and
-//! `quorate backup new-folder`.
+//! Ways to leave a cluster: `quorate recover --force-new-epoch`, and `quorate backup new-folder`.
 
 use anyhow::{Context, Result, bail};
-use axum::Json;
-use quorate_agent::Node;
-use serde_json::{Value, json};
+use parting::Parting;
+use quorate_server::config::Config;
+use quorate_server::database::server_options;
+use quorate_server::offline;
+use quorate_server::random::folder_suffix;
+use quorate_server::web::client::Ask;
+use serde_json::json;
 
 use super::{Global, RecoverArgs, api_client, operate};
-use crate::config::Config;
-use crate::http::Ask;
-use parting::Parting;
 
 mod parting;
-
-/// Random bytes in the name of an archive's new folder.
-const FOLDER_SUFFIX_BYTES: usize = 4;
-
-/// Stops the local server and gives it ordinary settings, so that PostgreSQL's own tools can start
-/// it.
-pub(crate) async fn release(node: &Node) -> Result<Json<Value>> {
-    let database = node.parts.database.as_ref().context("no database")?;
-    database.retire().await;
-    quorate_postgres::release(&database.options)?;
-    if let Some(home) = database.options.data_dir.parent() {
-        quorate_agent::durable_file::replace(&crate::cli::run::released_mark(home), b"")?;
-    }
-    let dir = database.options.data_dir.display().to_string();
-    let text = format!(
-        "this node left the cluster. {dir} holds an ordinary PostgreSQL server now: stop Quorate \
-         here, then start the server with `pg_ctl -D {dir} start`. The file \
-         {dir}/postgresql.conf sets the listening address."
-    );
-    Ok(Json(json!({ "text": text, "data_dir": dir })))
-}
 
 /// `quorate recover --force-new-epoch`.
 pub(crate) async fn recover(global: &Global, args: RecoverArgs) -> Result<()> {
@@ -41,11 +20,11 @@ pub(crate) async fn recover(global: &Global, args: RecoverArgs) -> Result<()> {
         bail!("node {} is running: stop Quorate first", config.file.name);
     }
     // The node must not start while the question below waits for its answer.
-    let _lock = super::lock::take(&config.dir)?;
-    let before = crate::cli::run::read_state(&config).await?;
+    let _lock = quorate_server::lock::take(&config.dir)?;
+    let before = offline::read_state(&config).await?;
     let authority = &before.authority;
     let others: Vec<_> = before.nodes.keys().filter(|n| **n != config.file.name).collect();
-    let position = crate::cli::run::local_wal_end(&config).await;
+    let position = offline::local_wal_end(&config).await;
     let question = format!(
         "This command makes {me} the only node of cluster {id} and starts a new epoch.\n\
          The command removes {others}. A removed node that still runs can be a second writer \
@@ -58,7 +37,7 @@ pub(crate) async fn recover(global: &Global, args: RecoverArgs) -> Result<()> {
         term = authority.term,
         writer = authority.writer.map_or("unknown".to_owned(), |w| w.to_string()),
     );
-    let options = crate::cli::run::server_options(&config).ok();
+    let options = server_options(&config).ok();
     let altered = options.as_ref().is_some_and(quorate_postgres::archives_by_own_files);
     let parting =
         Parting::of(&before, config.file.name, args.keep_archive, altered, folder_suffix()?);
@@ -68,7 +47,7 @@ pub(crate) async fn recover(global: &Global, args: RecoverArgs) -> Result<()> {
         quorate_postgres::stop_own_archiving(&options)?;
     }
     let Parting { changes, archive, former, notes: lines } = parting;
-    let term = crate::cli::run::force_epoch(&config, before, changes, &position).await?;
+    let term = offline::force_epoch(&config, before, changes, &position).await?;
     if global.json {
         let result = json!({ "term": term, "log_end": position, "archive": archive,
             "former_archive": former, "notes": lines });
@@ -90,9 +69,4 @@ pub(super) async fn new_folder(global: &Global) -> Result<()> {
         false => println!("{}", parting::moved(path("archive")?, path("former")?)),
     }
     Ok(())
-}
-
-/// The random end of a new folder's name.
-pub(crate) fn folder_suffix() -> Result<String> {
-    super::cluster::random_hex(FOLDER_SUFFIX_BYTES)
 }

@@ -5,13 +5,13 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::{Subcommand, ValueEnum};
 use quorate_core::region::{RegionReport, RegionStage};
+use quorate_server::web::client::Ask;
 use serde_json::{Value, json};
 
 use super::Global;
 use super::api_client::{self, Failure};
 use super::cluster::read_token;
 use super::operate::{confirm, print_result, restart};
-use crate::http::Ask;
 
 pub mod text;
 

@@ -8,21 +8,21 @@ use std::io::{BufRead as _, IsTerminal as _, Write as _};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
-use quorate_agent::cluster_status::ClusterStatus;
+use quorate_api::status::ClusterStatus;
 use quorate_core::document::Document;
 use quorate_core::human_readable::bytes;
 use quorate_core::limits::REPLACE_TIMELINES;
 use quorate_core::{Lsn, TimelineId, validation};
 use quorate_postgres::{Admin, SPARE_MEMORY, ServerOptions, discard_restore, replacement};
+use quorate_server::config::Config;
+use quorate_server::web::client::Ask;
 use serde_json::json;
 
 use super::api_client::{self, Failure};
 use super::restore::server::{self, Unmapped};
 use super::restore::source::{Destination, Shown, Source, say};
 use super::restore::{RestoreArgs, hinted};
-use super::{Global, config, operate, run};
-use crate::config::Config;
-use crate::http::Ask;
+use super::{Global, config, operate};
 
 const UNCHANGED: &str = "the cluster's data is unchanged";
 
@@ -42,7 +42,7 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
     }
     let status = operate::fetch_status(global).await?;
     let document = config::current(global).await?.document;
-    let node = run::server_options(&Config::load(global.dir())?)?;
+    let node = quorate_server::database::server_options(&Config::load(global.dir())?)?;
     let source = Source::find(global, &args.archive, &args.recovery).await;
     let mut source = source.context(UNCHANGED)?;
     check(&status, &document, &node, &source)?;

@@ -6,12 +6,12 @@ use anyhow::Result;
 use quorate_backup::Request;
 use quorate_core::backup::BackupId;
 use quorate_postgres::SPARE_MEMORY;
+use quorate_server::config::{Config, with_hint};
 use quorate_wal::Goal;
-
-use super::{Global, archive, moment, replace, run};
-use crate::config::{Config, with_hint};
 use server::Unmapped;
 use source::{Destination, Source};
+
+use super::{Global, archive, moment, replace};
 
 pub(super) mod server;
 pub(super) mod source;
@@ -96,7 +96,9 @@ pub(crate) async fn restore(global: &Global, args: RestoreArgs) -> Result<()> {
     let into = std::path::absolute(into)?;
     let mut source = Source::find(global, &args.archive, &args.recovery).await?;
     // A witness without PostgreSQL or a damaged quorate.toml must not prevent a restore.
-    let node = Config::load(global.dir()).and_then(|config| run::server_options(&config)).ok();
+    let node = Config::load(global.dir())
+        .and_then(|config| quorate_server::database::server_options(&config))
+        .ok();
     let settings = if node.is_some() { SPARE_MEMORY.to_vec() } else { Vec::new() };
     let options = server::server(node, args.postgres_bin.as_deref(), &source.plan.backup, &into)?;
     let destination = Destination { options, timeline: None, settings, unmapped: Unmapped::Beside };

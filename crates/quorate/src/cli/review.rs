@@ -1,12 +1,12 @@
 //! `quorate review`: prints the checklist. The exit code shows whether an item is refuted.
 
 use anyhow::Result;
+use quorate_advisor::review::{Item, Verdict};
+use quorate_core::visible;
 use serde_json::Value;
 
 use super::api_client::Failure;
 use super::{Global, api_client};
-use crate::review::{Item, Verdict};
-use crate::visible;
 
 /// `quorate review`.
 pub(crate) async fn review(global: &Global, strict: bool) -> Result<()> {

@@ -5,17 +5,15 @@ use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
 use anyhow::Result;
-use quorate_agent::cluster_status::{ClusterStatus, Member};
-use quorate_core::NodeId;
+use quorate_advisor::explain;
+use quorate_api::status::{ClusterStatus, Member};
 use quorate_core::authority::Phase;
 use quorate_core::drill::LastRestore;
-use quorate_core::human_readable::{bytes, seconds};
+use quorate_core::human_readable::{bytes, clock, seconds, table};
 use quorate_core::state::{DocumentVersion, Event, NodeKind};
-use quorate_core::status::Doing;
+use quorate_core::{NodeId, visible};
 
 use super::{Global, MetricsWord, api_client};
-use crate::explain;
-use crate::visible;
 
 /// Pause between two updates with `--watch` or `--follow`.
 const REFRESH: Duration = Duration::from_secs(1);
@@ -144,7 +142,7 @@ fn row(status: &ClusterStatus, name: NodeId, member: &Member) -> Vec<String> {
         (true, _, _) => "gone".to_owned(),
         (_, None, _) | (_, _, None) => "never heard".to_owned(),
         (_, Some(ms), _) if ms > 1000 => "silent".to_owned(),
-        (_, _, Some(s)) => doing_word(s.doing).to_owned(),
+        (_, _, Some(s)) => s.doing.as_str().to_owned(),
     };
     let state_words = state.as_str();
     // Only standbys have a lag, which may be unknown. The writer and witnesses have none.
@@ -199,47 +197,6 @@ fn role_word(member: &Member) -> &'static str {
     }
 }
 
-/// The name of a node's state.
-pub fn doing_word(doing: Doing) -> &'static str {
-    match doing {
-        Doing::Starting => "starting",
-        Doing::Witness => "witness",
-        Doing::Recovering => "recovering",
-        Doing::Freezing => "freezing",
-        Doing::Frozen => "frozen",
-        Doing::Promoting => "promoting",
-        Doing::Opening => "opening",
-        Doing::Writing => "writing",
-        Doing::Following => "following",
-        Doing::Detached => "detached",
-        Doing::Cloning => "cloning",
-        Doing::Rewinding => "rewinding",
-        Doing::Fenced => "fenced",
-        Doing::Broken => "BROKEN",
-    }
-}
-
-/// Text with aligned columns.
-pub fn table(rows: &[Vec<String>]) -> String {
-    let escaped = |row: &Vec<String>| row.iter().map(|cell| visible::line(cell)).collect();
-    let rows: Vec<Vec<String>> = rows.iter().map(escaped).collect();
-    let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let width = |c: usize| {
-        rows.iter().filter_map(|r| r.get(c)).map(|s| s.chars().count()).max().unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..columns).map(width).collect();
-    let mut out = String::new();
-    for row in &rows {
-        let mut line = String::new();
-        for (cell, width) in row.iter().zip(&widths) {
-            let _ = write!(line, "{cell:width$}  ");
-        }
-        out += line.trim_end();
-        out.push('\n');
-    }
-    out
-}
-
 /// `quorate metrics`.
 pub(crate) async fn metrics(global: &Global, what: MetricsWord, page: Option<&str>) -> Result<()> {
     match what {
@@ -247,9 +204,9 @@ pub(crate) async fn metrics(global: &Global, what: MetricsWord, page: Option<&st
             let text: String = api_client::get(global, "/api/metrics").await?;
             print!("{text}");
         }
-        MetricsWord::Rules => print!("{}", crate::metrics::rules(page)),
+        MetricsWord::Rules => print!("{}", quorate_server::metrics::rules(page)),
         MetricsWord::Dashboard => {
-            println!("{}", serde_json::to_string_pretty(&crate::metrics::dashboard())?);
+            println!("{}", serde_json::to_string_pretty(&quorate_server::metrics::dashboard())?);
         }
     }
     Ok(())
@@ -282,31 +239,13 @@ fn line(global: &Global, event: &Event) -> Result<String> {
     Ok(format!("{}  term {:<4} {:<18} {because}", clock(event.at), event.term, event.kind))
 }
 
-/// Wall-clock time in UTC, to the millisecond.
-pub fn clock(at: u64) -> String {
-    let (days, ms) = (at / 86_400_000, at % 86_400_000);
-    // Civil date from days since 1970 (Howard Hinnant, "chrono-compatible low-level date
-    // algorithms").
-    let z = days + 719_468;
-    let era = z / 146_097;
-    let doe = z % 146_097;
-    let yoe = (doe - doe / 1460 + doe / 36_524 - doe / 146_096) / 365;
-    let doy = doe - (365 * yoe + yoe / 4 - yoe / 100);
-    let mp = (5 * doy + 2) / 153;
-    let day = doy - (153 * mp + 2) / 5 + 1;
-    let month = if mp < 10 { mp + 3 } else { mp - 9 };
-    let year = yoe + era * 400 + u64::from(month <= 2);
-    let (h, m, s) = (ms / 3_600_000, ms / 60_000 % 60, ms / 1000 % 60);
-    format!("{year:04}-{month:02}-{day:02} {h:02}:{m:02}:{s:02}.{:03}Z", ms % 1000)
-}
-
 #[cfg(test)]
 mod tests {
     use quorate_agent::cluster_status::warnings;
     use quorate_core::status::Lag;
+    use quorate_fixture::{good, node};
 
     use super::*;
-    use crate::fixture::{good, node};
 
     fn row_of(status: &ClusterStatus, name: &str) -> String {
         let text = picture(status);
@@ -362,7 +301,7 @@ mod tests {
     #[test]
     fn a_region_has_one_line_and_its_warnings() {
         assert!(!picture(&good()).contains("region"));
-        let mut region = crate::fixture::region();
+        let mut region = quorate_fixture::region();
         region.conflicts_open = 2;
         let status = ClusterStatus { region: Some(region), ..good() };
         let line = "region us takes writes; from ap: lag 1.2 s; from eu: lag 400 ms";

@@ -4,22 +4,19 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use quorate_agent::slots::SlotsReport;
-use quorate_agent::slots::sync::Carriers;
-use quorate_core::NodeId;
+use quorate_api::slots::{Carriers, SlotsReport};
 use quorate_core::document::Document;
-use quorate_core::human_readable::{bytes, seconds};
+use quorate_core::human_readable::{bytes, seconds, table};
 use quorate_core::lag::Percentiles;
 use quorate_core::slots::{Kind, Level, Next, SlotSpec, SlotStanding};
 use quorate_core::state::DocumentVersion;
+use quorate_core::{NodeId, visible};
+use quorate_server::web::client::Ask;
 use serde_json::{Value, json};
 
 use super::api_client::{self, Failure};
 use super::operate::confirm;
-use super::show::table;
 use super::{Global, SlotsArgs, SlotsCommand};
-use crate::http::Ask;
-use crate::visible;
 
 /// Runs one `slots` command.
 pub(crate) async fn slots(global: &Global, args: SlotsArgs) -> Result<()> {
@@ -102,7 +99,7 @@ async fn edit(
     if !problems.is_empty() {
         return Err(Failure::Refused(problems.join("\n")).into());
     }
-    let document = crate::tier::spelled_out(&document);
+    let document = quorate_api::tier::spelled_out(&document);
     let body = json!({ "expect_version": now.version, "document": document });
     let answer = api_client::call(global, Ask::post("/api/config", body)).await?;
     print_result(global, &format!("slot {name} is {done} (version {})", answer["version"]), answer);
@@ -260,13 +257,14 @@ fn missing_unit(text: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::collections::BTreeMap;
 
     use quorate_core::slots::{
         Carried, CarryStage, DropPolicy, Gap, GapCause, Judge, Kept, Slot, SlotRecord, SlotView,
     };
     use quorate_core::{Lsn, Moment, Term};
+
+    use super::*;
 
     #[test]
     fn the_table_shows_each_slots_owner_and_next_step() {

@@ -4,15 +4,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use clap::Subcommand;
+use quorate_api::tables::Status;
 use quorate_core::because::list;
 use quorate_core::human_readable::bytes;
 use quorate_core::tables::Step;
-use quorate_tables::status::Status;
+use quorate_server::web::client::Ask;
 use serde_json::{Value, json};
 
 use super::operate::print_result;
-use super::{Global, api_client, show};
-use crate::http::Ask;
+use super::{Global, api_client};
 
 /// Longest time that `on` waits for all nodes to listen.
 const START_WAIT: Duration = Duration::from_secs(10);
@@ -125,14 +125,14 @@ fn text(status: &Status) -> String {
     rows.extend(status.tables.iter().map(|(name, t)| {
         row(&[name, &t.kind_words(), &t.n, &t.w, &t.r, &(t.n - t.down), &t.items, &bytes(t.bytes)])
     }));
-    parts.extend((rows.len() > 1).then(|| show::table(&rows)));
+    parts.extend((rows.len() > 1).then(|| quorate_core::human_readable::table(&rows)));
     let mut rows = vec![row(&[&"NODE", &"ADDRESS", &"PARTITIONS", &"HINTS FOR IT", &"STATE"])];
     rows.extend(status.nodes.iter().map(|(name, node)| {
         let address =
             node.report.as_ref().and_then(|report| report.address.as_deref()).unwrap_or("-");
         row(&[name, &address, &node.partitions, &status.hints_for(*name), &status.activity(*name)])
     }));
-    parts.push(show::table(&rows));
+    parts.push(quorate_core::human_readable::table(&rows));
     let awaited = || format!("copies are moving; the move waits for {}", list(&status.awaited));
     let moving = (status.step != Step::Stable).then(awaited);
     let notes: Vec<_> =
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn the_status_shows_progress_and_problems() {
-        let text = text(&crate::fixture::tables());
+        let text = text(&quorate_fixture::tables());
         for words in [
             "keep-all, sloppy",
             "copying, 25 % of 4",

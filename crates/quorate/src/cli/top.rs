@@ -6,21 +6,20 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use anyhow::Result;
-use quorate_agent::cluster_status::ClusterStatus;
-use quorate_agent::slots::SlotsReport;
+use quorate_advisor::commit_waits::{self, Copy, Part};
+use quorate_api::slots::SlotsReport;
+use quorate_api::status::ClusterStatus;
+use quorate_api::traffic::Traffic;
 use quorate_core::NodeId;
 use quorate_core::document::Level;
-use quorate_core::human_readable::{bytes, seconds};
+use quorate_core::human_readable::{bytes, clock, seconds, table};
 use quorate_core::lag::{Percentiles, Point};
 use quorate_core::state::{DocumentVersion, Event, NodeKind};
 use serde::Deserialize;
 use tokio::time::timeout;
 
-use super::show::{clock, table};
 use super::terminal::Terminal;
 use super::{Global, alerts, api_client, show, slots};
-use crate::commit_waits::{self, Copy, Part};
-use crate::page::picture::Traffic;
 
 /// Pause between two updates.
 const REFRESH: Duration = Duration::from_secs(1);
@@ -221,8 +220,9 @@ fn spark(points: &[Point], limit: Option<Duration>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorate_fixture::{good, node};
+
     use super::*;
-    use crate::fixture::{good, node};
 
     #[test]
     fn a_screen_shows_lag_over_time_with_its_limit() {
@@ -230,13 +230,13 @@ mod tests {
         let points = vec![point(0, 0), point(1, 50), point(2, 9_000), point(3, 12_000)];
         let lately = Some(Percentiles { p50_ms: 50, p95_ms: 0, p99_ms: 9_000, max_ms: 12_000 });
         let lags = [(node("n2"), Lag { points, lately })].into();
-        let slots = Some(crate::page::fixture::slots(2));
+        let slots = Some(quorate_fixture::slots(2));
         let screen = Screen {
             status: good(),
             level: Level::Flushed,
             lags,
             slots,
-            traffic: Some(crate::page::fixture::traffic()),
+            traffic: Some(quorate_fixture::traffic()),
             events: Vec::new(),
         };
         let text = picture(&screen);

@@ -2,12 +2,12 @@
 
 use anyhow::{Context, Result, bail};
 use quorate_agent::validation::Ran;
+use quorate_core::visible;
+use quorate_server::web::client::Ask;
 use serde::Deserialize;
 use serde_json::json;
 
 use super::{Global, api_client};
-use crate::http::Ask;
-use crate::visible;
 
 #[derive(Deserialize)]
 struct Answer {
@@ -53,9 +53,9 @@ fn picture(all: &[Ran]) -> String {
 mod tests {
     use quorate_core::Term;
     use quorate_core::validation::{Finding, Validated, ValidationSpec, judge};
+    use quorate_fixture::node;
 
     use super::*;
-    use crate::fixture::node;
 
     #[test]
     fn each_query_has_a_line() {

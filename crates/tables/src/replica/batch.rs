@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
 use bytes::Bytes;
+use quorate_api::tables::Hints;
 use quorate_core::NodeId;
 use quorate_core::tables::Range;
 
@@ -13,7 +14,6 @@ use super::digests::Digest;
 use super::store::{CLOCK, Copies, DIGEST, RECORD, Stage, Store, WATERMARK, stored, watermark_key};
 use crate::engine::Changes;
 use crate::model::{Key, Record, Watermark, decode, encode};
-use crate::status::Hints;
 
 /// Runs when the batch is on disk, and is dropped if the commit fails.
 pub(super) type Then = Box<dyn FnOnce() + Send>;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use bytes::Bytes;
+use quorate_api::tables::Hints;
 use quorate_core::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,6 @@ use super::{Batch, Store};
 use crate::engine::Engine;
 use crate::limits;
 use crate::model::{Key, Record, Watermark, decode, encode};
-use crate::status::Hints;
 
 const HINT: u8 = b'h';
 

@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
 use bytes::Bytes;
+use quorate_api::tables::Hints;
 use quorate_core::tables::Range;
 use quorate_core::{NodeId, State};
 
@@ -31,7 +32,6 @@ use crate::engine::{Engine, is_damage};
 use crate::flaw::{self, Flaw};
 use crate::message::Reply;
 use crate::model::{Key, Watermark, decode};
-use crate::status::Hints;
 
 pub(super) const CLOCK: &[u8] = b"clock";
 pub(super) const DIGEST: u8 = b'd';

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use quorate_api::tables::{CANNOT_STORE, Progress, Report, Status};
 use quorate_core::NodeId;
 use quorate_core::because::list;
 use tokio::time::sleep;
@@ -11,7 +12,6 @@ use tokio::time::sleep;
 use super::Upkeep;
 use crate::limits;
 use crate::message::{Reply, Request};
-use crate::status::{CANNOT_STORE, Progress, Report, Status};
 
 impl Upkeep {
     pub(super) async fn exchange_reports(self: Arc<Self>) {

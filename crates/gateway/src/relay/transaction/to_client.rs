@@ -5,11 +5,11 @@ use std::io;
 use std::task::{Context, Poll};
 
 use bytes::BytesMut;
+use quorate_replication::gate::Verdict;
 use quorate_wire::backend::Status;
 use quorate_wire::frame::put;
 
 use super::{Event, Relay};
-use crate::failover::gate::Verdict;
 use crate::failover::server_lost;
 use crate::limits;
 use crate::metrics::counters::add;

@@ -10,13 +10,12 @@ use quorate_agent::node::wall_millis;
 use quorate_backup::{History, RestorePoint};
 use quorate_core::backup::Kind;
 use quorate_core::drill::LastRestore;
-use quorate_core::human_readable::{bytes, seconds};
+use quorate_core::human_readable::{bytes, clock, seconds, table};
 use quorate_core::state::WallMillis;
+use quorate_core::visible;
 
 use crate::cli::archive::{self, ArchiveArgs, Opened};
-use crate::cli::show::{clock, table};
 use crate::cli::{Global, api_client};
-use crate::visible;
 
 /// The newest restore points that the text shows. The JSON has all.
 const POINTS_SHOWN: usize = 20;
@@ -152,11 +151,10 @@ fn row(line: &BackupLine) -> Vec<String> {
 mod tests {
     use quorate_core::backup::{Archived, BackupRecord, Gap, Restorable, Span};
     use quorate_core::{Lsn, TimelineId};
-
+    use quorate_fixture::node;
     use serde_json::json;
 
     use super::*;
-    use crate::fixture::node;
 
     fn record(id: &str) -> BackupRecord {
         serde_json::from_value(json!({

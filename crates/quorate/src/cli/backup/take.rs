@@ -4,15 +4,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use quorate_agent::backup::{Progress, Step};
-use quorate_core::NodeId;
 use quorate_core::human_readable::{bytes, seconds};
+use quorate_core::{NodeId, visible};
+use quorate_server::web::client::Ask;
 use serde_json::{Value, json};
 
 use super::show;
 use crate::cli::Global;
 use crate::cli::api_client::{self, Failure};
-use crate::http::Ask;
-use crate::visible;
 
 /// Pause between two looks at a backup's progress.
 const LOOK: Duration = Duration::from_millis(200);

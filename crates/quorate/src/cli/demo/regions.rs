@@ -5,6 +5,7 @@ use std::fs;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
+use quorate_server::web::client::Ask;
 use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -13,7 +14,6 @@ use tokio_postgres::Client;
 use super::workload::connect;
 use super::{Demo, LOOK, START_WAIT, print_now};
 use crate::cli::{api_client, region};
-use crate::http::Ask;
 
 /// Names of the regions, and of their nodes.
 pub(super) const NAMES: [&str; 4] = ["us", "eu", "ap", "sa"];

@@ -113,8 +113,9 @@ fn adapt(document: &mut Document, me: NodeId) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_fixture::node;
+
     use super::*;
-    use crate::fixture::node;
 
     #[test]
     fn the_first_node_can_write_and_reaches_nothing_of_the_former_cluster() {

@@ -5,8 +5,8 @@ use std::io;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
-use quorate_core::plan::time_words;
-use serde::Serialize;
+use quorate_advisor::plan::time_words;
+use quorate_advisor::plan_text::Measured;
 
 use super::super::api_client::Failure;
 
@@ -22,41 +22,6 @@ pub enum Trip {
     Takes(Duration),
     /// `HOST:PORT` to which the round-trip is measured from this host.
     To(String),
-}
-
-/// A measured round-trip.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct Measured {
-    /// The two regions, or one twice.
-    pub between: [String; 2],
-    /// `HOST:PORT` of the connections.
-    pub address: String,
-    /// Median time of a connection.
-    pub median_ms: f64,
-    /// Time of the fastest connection.
-    pub least_ms: f64,
-    /// Time of the slowest connection.
-    pub most_ms: f64,
-    /// Number of connections.
-    pub connections: usize,
-}
-
-impl Measured {
-    /// A sentence for the plan.
-    pub fn sentence(&self) -> String {
-        let [a, b] = &self.between;
-        let place = if a == b { format!("within {a}") } else { format!("between {a} and {b}") };
-        let words = |ms: f64| time_words(Duration::from_secs_f64(ms / 1000.0));
-        format!(
-            "a round trip of {} {place}: the median of {} connections from this host to {}. The \
-             connections took {} to {}",
-            words(self.median_ms),
-            self.connections,
-            self.address,
-            words(self.least_ms),
-            words(self.most_ms),
-        )
-    }
 }
 
 /// Connects to the address several times, one after the other.

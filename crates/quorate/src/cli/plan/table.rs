@@ -1,15 +1,15 @@
 //! `quorate plan quorum --table`: the calculator for a table of the running cluster.
 
 use anyhow::Result;
-use quorate_core::plan::quorum::{Quorum, Verdict, judge};
+use quorate_advisor::plan::quorum::{Quorum, Verdict, judge};
+use quorate_advisor::plan_text::text::section;
+use quorate_api::tables::TableStatus;
 use quorate_core::tables::TableKind;
-use quorate_tables::status::TableStatus;
 use serde::Serialize;
 
 use super::super::api_client::Failure;
 use super::super::{Global, tables};
 use super::refused;
-use super::text::section;
 
 /// The verdict for a table's N, W and R, and its state.
 #[derive(Serialize)]

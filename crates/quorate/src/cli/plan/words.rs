@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use quorate_advisor::plan::{Domain, Loss, Reads};
 use quorate_core::NodeId;
-use quorate_core::plan::{Domain, Loss, Reads};
 
 use super::measure::Trip;
 

@@ -89,9 +89,9 @@ pub(super) fn moved(archive: &str, former: &str) -> String {
 mod tests {
     use quorate_core::Command;
     use quorate_core::state::DocumentVersion;
+    use quorate_fixture::node;
 
     use super::*;
-    use crate::fixture::node;
 
     fn after(document: &str, keep: bool) -> (State, String) {
         let mut state = State { cluster_id: "c1".to_owned(), ..State::default() };

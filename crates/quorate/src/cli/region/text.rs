@@ -169,5 +169,5 @@ fn version(region: &Option<String>, at: &Option<String>, row: &Value) -> String 
 
 /// Names, values and messages come from databases, also from other regions.
 fn printable(lines: &[String]) -> String {
-    lines.iter().map(|line| crate::visible::line(line)).collect::<Vec<_>>().join("\n")
+    lines.iter().map(|line| quorate_core::visible::line(line)).collect::<Vec<_>>().join("\n")
 }

@@ -13,7 +13,6 @@ use quorate_postgres::{
 
 use super::hinted;
 use crate::cli::api_client::Failure;
-use crate::cli::lock;
 
 /// Where the tablespaces go that `--tablespace` does not name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +64,7 @@ pub(in crate::cli) fn server(
 /// Prepares the directory of a restore. The returned file locks out other restores while open.
 pub(super) fn claim(options: &ServerOptions, into: &Path, size: u64) -> Result<File> {
     let marker = into.join(RESTORING);
-    if lock::is_held(&marker) {
+    if quorate_server::lock::is_held(&marker) {
         bail!(
             "another restore writes to {}: wait until it ends, or name another directory",
             into.display()

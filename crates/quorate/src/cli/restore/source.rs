@@ -9,10 +9,10 @@ use anyhow::{Result, anyhow, bail};
 use quorate_agent::backup::restore::{Failed, Restore, Stage};
 use quorate_agent::node::wall_millis;
 use quorate_backup::{Plan, PlanError, Request};
-use quorate_core::TimelineId;
 use quorate_core::backup::{BackupId, chain};
 use quorate_core::human_readable::{bytes, seconds};
 use quorate_core::limits::BACKUP_CLOCKS_APART_MS;
+use quorate_core::{TimelineId, visible};
 use quorate_postgres::{Past, ServerOptions, kill_leftovers};
 use quorate_wal::{Goal, Time};
 use serde_json::{Value, json};
@@ -23,7 +23,6 @@ use crate::cli::api_client::Failure;
 use crate::cli::archive::{self, ArchiveArgs, Opened};
 use crate::cli::backup::show;
 use crate::cli::{Global, moment};
-use crate::visible;
 
 /// The backup and the WAL that lead to a moment.
 pub(in crate::cli) struct Source {

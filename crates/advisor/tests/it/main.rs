@@ -1,0 +1,5 @@
+//! Tests through the public interface.
+
+#![allow(clippy::unwrap_used)]
+
+mod plan;

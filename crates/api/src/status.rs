@@ -1,0 +1,149 @@
+//! The cluster as one node sees it: what `status`, the API and the page show.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_core::alert::{Alert, Silence};
+use quorate_core::authority::{Authority, Phase};
+use quorate_core::backup::Standing;
+use quorate_core::candidates::Candidate;
+use quorate_core::contract::Contract;
+use quorate_core::invariant::Breach;
+use quorate_core::lag::{Cause, Percentiles};
+use quorate_core::limits::WORD_FRESH;
+use quorate_core::region::RegionSummary;
+use quorate_core::role::Role;
+use quorate_core::state::{Node, WallMillis};
+use quorate_core::status::{Lag, NodeStatus};
+use quorate_core::{Because, NodeId, Term};
+use serde::{Deserialize, Serialize};
+
+/// The cluster as one node sees it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ClusterStatus {
+    /// Identity of the cluster.
+    pub cluster_id: String,
+    /// The node that answers.
+    pub me: NodeId,
+    /// Wall clock of the node that answers.
+    pub at: WallMillis,
+    /// The current term.
+    pub term: Term,
+    /// The phase of this term.
+    pub phase: Phase,
+    /// Its writer, when one is granted. `None`: there is none, or this node cannot know
+    /// ([`ClusterStatus::is_cut_off`]).
+    pub writer: Option<NodeId>,
+    /// Leader of consensus, which is the coordinator.
+    pub leader: Option<NodeId>,
+    /// Voters of consensus.
+    pub voters: BTreeSet<NodeId>,
+    /// Whether automation is paused.
+    pub paused: bool,
+    /// The reason for the coordinator's last decision, as known here.
+    pub because: Because,
+    /// Version of the cluster document.
+    pub document_version: u64,
+    /// The authority record.
+    pub authority: Authority,
+    /// The candidates for the next promotion, best first, and why the others are none.
+    pub candidates: Vec<Candidate>,
+    /// Problems that an operator should know.
+    pub warnings: Vec<String>,
+    /// Violations of safety rules that this node has seen since its process began.
+    #[serde(default)]
+    pub breaches: Vec<Breach>,
+    /// Firing alerts. On the leader of consensus, pending ones, too.
+    #[serde(default)]
+    pub alerts: Vec<Told>,
+    /// The restorable time range. `None`: the cluster has no archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backups: Option<Standing>,
+    /// The region's state. `None`: the cluster is no region.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub region: Option<RegionSummary>,
+    /// Members.
+    pub nodes: BTreeMap<NodeId, Member>,
+}
+
+impl ClusterStatus {
+    /// Whether this node hears no majority, so that another writer may have been elected long ago.
+    pub fn is_cut_off(&self) -> bool {
+        self.writer.is_none() && self.phase != Phase::Electing && self.leader.is_none()
+    }
+
+    /// A member, if it was heard lately.
+    pub fn hears(&self, name: NodeId) -> Option<&Member> {
+        let fresh = |ms| Duration::from_millis(ms) <= WORD_FRESH;
+        self.nodes.get(&name).filter(|m| !m.gone && m.heard_ms.is_some_and(fresh))
+    }
+}
+
+/// One member.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Member {
+    /// Its entry in the cluster's state.
+    #[serde(flatten)]
+    pub node: Node,
+    /// The node role. Meaningless for a witness.
+    pub role: Role,
+    /// How late the copy may be, and what Quorate does beyond that. Means nothing for a witness.
+    pub contract: Contract,
+    /// Its replication lag, as the writer reports it. `None` for the writer, and while unknown.
+    pub lag: Option<Lag>,
+    /// Why it is late.
+    pub late_because: Option<Cause>,
+    /// Its replication lag in the last minutes.
+    pub lately: Option<Percentiles>,
+    /// Milliseconds since it was last heard; `None`: never.
+    pub heard_ms: Option<u64>,
+    /// Its host refuses connections: its process is gone.
+    pub gone: bool,
+    /// The last status that it reported.
+    pub status: Option<NodeStatus>,
+}
+
+/// The state of an alert.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Stage {
+    /// Its condition holds, and receivers are notified.
+    Firing,
+    /// Its condition holds, but somebody silenced it.
+    Silenced,
+    /// Its condition has not held for long enough.
+    Pending,
+}
+
+/// An alert as `quorate alerts`, the API and the web page show it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Told {
+    /// Its state.
+    pub stage: Stage,
+    /// The alert. While it is pending, `since` is the current time.
+    #[serde(flatten)]
+    pub alert: Alert,
+    /// The operator who silenced it, and the end of the silence.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub silence: Option<Silence>,
+}
+
+/// The current writer, if it says that it serves clients.
+pub fn serving(status: &ClusterStatus) -> Option<NodeId> {
+    let writer = status.writer.filter(|_| status.phase == Phase::Serving)?;
+    let writer_status = status.nodes.get(&writer)?.status.as_ref()?.writer.as_ref()?;
+    (writer_status.serving && writer_status.term == status.term).then_some(writer)
+}
+
+/// Milliseconds without a heartbeat after which a node counts as silent.
+pub const SILENT_MS: u64 = 1000;
+
+/// Whether a node's process runs and its last heartbeat is recent.
+pub fn is_heard(member: &Member) -> bool {
+    !member.gone && member.heard_ms.is_some_and(|ms| ms <= SILENT_MS)
+}
+
+/// The node that takes writes. `None` also if the writer is silent, because it may have stopped.
+pub fn writes(status: &ClusterStatus) -> Option<NodeId> {
+    serving(status).filter(|w| status.nodes.get(w).is_some_and(is_heard))
+}

@@ -1,0 +1,215 @@
+//! The state of quorum tables for operators: `quorate tables status`, the page and metrics.
+
+use std::collections::BTreeMap;
+
+use quorate_core::because::list;
+use quorate_core::tables::{Layout, Range, Step, TableKind};
+use quorate_core::{NodeId, State};
+use serde::{Deserialize, Serialize};
+
+/// The beginning of a report's problem while the node's store has failed.
+pub const CANNOT_STORE: &str = "cannot store items";
+
+/// All tables and nodes, as one node sees them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Status {
+    /// Whether nodes listen for applications.
+    pub serving: bool,
+    /// The current step of a layout change.
+    pub step: Step,
+    /// The nodes that the step waits for.
+    pub awaited: Vec<NodeId>,
+    /// Tables by name.
+    pub tables: BTreeMap<String, TableStatus>,
+    /// Nodes by name.
+    pub nodes: BTreeMap<NodeId, NodeStatus>,
+    /// The id of each access key, by its name.
+    pub keys: BTreeMap<String, String>,
+    /// Sentences about everything that needs attention.
+    pub problems: Vec<String>,
+}
+
+/// One table.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableStatus {
+    /// The rule that resolves concurrent writes.
+    pub kind: TableKind,
+    /// Copies of each item.
+    pub n: u8,
+    /// Copies that must confirm a write.
+    pub w: u8,
+    /// Copies that must answer a read.
+    pub r: u8,
+    /// Whether a hint counts as a confirmation.
+    pub sloppy: bool,
+    /// Most copies of one item that are lost or unreachable.
+    pub down: u8,
+    /// Items, as the reachable nodes count them.
+    pub items: u64,
+    /// Bytes of one copy of all items, before compression.
+    pub bytes: u64,
+}
+
+/// One node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeStatus {
+    /// The number of partitions that the node keeps, summed over all values of N.
+    pub partitions: usize,
+    /// The node's last report. `None` if the node does not answer.
+    pub report: Option<Report>,
+}
+
+/// A node's report about itself, collected once a second.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    /// The node's wall clock, in microseconds since 1970.
+    pub wall: u64,
+    /// The address at which the node listens for applications.
+    pub address: Option<String>,
+    /// The reason why the node cannot listen or store items.
+    pub problem: Option<String>,
+    /// Items and bytes in the node's complete copies, by table id.
+    pub stored: BTreeMap<u32, (u64, u64)>,
+    /// Deletes that the node has not forgotten yet.
+    pub deletes: u64,
+    /// Hints that the node keeps, by target node.
+    pub hints: BTreeMap<NodeId, Hints>,
+    /// The node's progress while it fetches the items of new copies, or waits to replace lost ones.
+    pub copying: Option<Progress>,
+    /// Partitions of tables that anti-entropy has found different and not yet repaired.
+    pub to_repair: usize,
+    /// Items that anti-entropy has fetched since the node started.
+    pub repaired: u64,
+}
+
+/// The hints for one node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hints {
+    /// The number of hints.
+    pub count: u64,
+    /// The total size of the hints.
+    pub bytes: u64,
+}
+
+/// The progress of new copies that are fetching their items.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// Bytes that the new copies hold.
+    pub bytes: u64,
+    /// Bytes that the old copies hold.
+    pub total: u64,
+}
+
+impl TableStatus {
+    /// The table's kind as displayed, such as `keep-all, sloppy`.
+    pub fn kind_words(&self) -> String {
+        format!("{}{}", self.kind.name(), if self.sloppy { ", sloppy" } else { "" })
+    }
+
+    /// The copies that a read needs. With R + W > N, read repair must also reach W copies.
+    pub fn read_needs(&self) -> u8 {
+        if self.r + self.w > self.n { self.r.max(self.w) } else { self.r }
+    }
+}
+
+impl Status {
+    /// Combines the replicated state with the reports of the nodes that answer.
+    pub fn new(state: &State, reports: &BTreeMap<NodeId, Report>) -> Self {
+        let record = &state.tables;
+        let layout = &record.layout;
+        let tables = record.tables.iter().map(|(name, table)| {
+            let ranges = || layout.ranges().filter(|range| range.n == table.n);
+            let answering = |range| reachable(layout, range, reports);
+            // Partitions are equally full on average, so the reachable copies give the scale.
+            let copies = ranges().map(answering).sum::<usize>().max(1) as u64;
+            let stored = reports.values().filter_map(|report| report.stored.get(&table.id));
+            let (items, bytes) = stored.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
+            let scale = |sum: u64| (sum * ranges().count() as u64).div_ceil(copies);
+            let down = table.n - ranges().map(answering).min().unwrap_or(0) as u8;
+            let (kind, n, w, r, sloppy) = (table.kind, table.n, table.w, table.r, table.sloppy);
+            let (items, bytes) = (scale(items), scale(bytes));
+            (name.clone(), TableStatus { kind, n, w, r, sloppy, down, items, bytes })
+        });
+        let nodes = state.nodes.keys().map(|node| {
+            let partitions = layout.ranges().filter(|r| layout.place(*r, *node).is_some()).count();
+            (*node, NodeStatus { partitions, report: reports.get(node).cloned() })
+        });
+        let mut status = Self {
+            serving: record.serving,
+            step: layout.step,
+            awaited: layout.awaited().into_iter().collect(),
+            tables: tables.collect(),
+            nodes: nodes.collect(),
+            keys: record.keys.iter().map(|(id, key)| (key.name.clone(), id.clone())).collect(),
+            problems: Vec::new(),
+        };
+        status.problems = status.find_problems(state.table_keepers().len());
+        status
+    }
+
+    /// The hints that all nodes keep for this one.
+    pub fn hints_for(&self, node: NodeId) -> u64 {
+        let reports = self.nodes.values().filter_map(|node| node.report.as_ref());
+        reports.filter_map(|report| report.hints.get(&node)).map(|hints| hints.count).sum()
+    }
+
+    /// Whether a node answers and has no problem and no pending copying, repairs or hints.
+    pub fn is_current(&self, node: NodeId) -> bool {
+        let report = self.nodes.get(&node).and_then(|node| node.report.as_ref());
+        report.is_some_and(|r| r.copying.is_none() && r.to_repair == 0 && r.problem.is_none())
+            && self.hints_for(node) == 0
+    }
+
+    /// A node's current activity, in a few words.
+    pub fn activity(&self, node: NodeId) -> String {
+        let Some(report) = self.nodes.get(&node).and_then(|node| node.report.as_ref()) else {
+            return "unreachable".to_owned();
+        };
+        match report.copying {
+            Some(Progress { total: 0, .. }) => "waiting to copy".to_owned(),
+            Some(Progress { bytes, total }) => {
+                let percent = (100 * bytes / total.max(1)).min(99);
+                format!("copying, {percent} % of {}", quorate_core::human_readable::bytes(total))
+            }
+            None if report.problem.is_some() => "has a problem".to_owned(),
+            None if report.to_repair > 0 => {
+                format!("repairing, {} partitions left", report.to_repair)
+            }
+            None if self.hints_for(node) > 0 => "receiving hints".to_owned(),
+            None => "current".to_owned(),
+        }
+    }
+
+    fn find_problems(&self, keepers: usize) -> Vec<String> {
+        let mut problems = Vec::new();
+        for (name, node) in &self.nodes {
+            match &node.report {
+                None if node.partitions > 0 => problems.push(format!(
+                    "{name} does not answer for quorum tables: start {name}, or run `quorate remove {name}`"
+                )),
+                Some(Report { problem: Some(problem), .. }) => problems.push(format!("{name} {problem}")),
+                Some(_) | None => {}
+            }
+        }
+        let names = |is_hit: &dyn Fn(&TableStatus) -> bool| {
+            let hit: Vec<_> =
+                self.tables.iter().filter(|(_, t)| is_hit(t)).map(|(n, _)| n).collect();
+            (!hit.is_empty()).then(|| list(hit))
+        };
+        if let Some(names) =
+            names(&|t| t.n - t.down < t.read_needs().max(if t.sloppy { 0 } else { t.w }))
+        {
+            problems.push(format!("some items of {names} have too few copies, so requests fail"));
+        }
+        if let Some(names) = names(&|table| usize::from(table.n) > keepers) {
+            problems.push(format!(
+                "the cluster has too few data nodes for all copies of {names}: add a data node"
+            ));
+        }
+        problems
+    }
+}
+
+fn reachable(layout: &Layout, range: Range, reports: &BTreeMap<NodeId, Report>) -> usize {
+    layout.readers(range).iter().filter(|p| !p.lost && reports.contains_key(&p.node)).count()
+}

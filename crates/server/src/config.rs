@@ -1,0 +1,342 @@
+//! `quorate.toml`, the settings of one host. Settings that all nodes share are in the cluster
+//! document (`quorate config`).
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail};
+use quorate_core::NodeId;
+use quorate_core::state::{Node, NodeKind};
+use serde::{Deserialize, Serialize};
+
+use crate::notify::Receiver;
+use crate::text_file;
+use crate::web::WebTls;
+
+/// Name of the file inside the node's directory.
+pub const FILE: &str = "quorate.toml";
+
+/// The default port of quorum tables, which other local servers for DynamoDB's clients use too.
+const TABLES_PORT: u16 = 8000;
+
+/// The content of `quorate.toml`. Unknown fields are rejected.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ConfigFile {
+    /// Name of the node, unique in the cluster. It cannot change.
+    pub name: NodeId,
+    /// Name or address by which other nodes and applications reach this host.
+    pub advertise: String,
+    /// Place whose nodes can fail together, such as a data centre or a rack.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub zone: String,
+    /// Whether the node only votes and holds no data.
+    #[serde(default)]
+    pub witness: bool,
+    /// Listening addresses.
+    #[serde(default)]
+    pub listen: Listen,
+    /// The local PostgreSQL.
+    #[serde(default)]
+    pub postgres: PostgresFile,
+    /// The certificate for applications. Unset: the cluster's CA issues one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<TlsFile>,
+    /// Receivers of alerts. The coordinator sends the messages, so every node needs the same list.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notify: Vec<Receiver>,
+    /// Other addresses for nodes' link ports: `n2 = "10.1.0.2:6433"`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub routes: BTreeMap<NodeId, String>,
+}
+
+/// The certificate for applications, as PEM files. Quorate reads them again every minute.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TlsFile {
+    /// The certificate, followed by its intermediate certificates.
+    pub certificate: PathBuf,
+    /// The certificate's private key.
+    pub key: PathBuf,
+    /// CA of clients' certificates. Unset: the gateway requests no client certificates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_ca: Option<PathBuf>,
+}
+
+/// Listening addresses.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Listen {
+    /// Port for applications, with the PostgreSQL protocol.
+    pub gateway: SocketAddr,
+    /// Port for applications that only read. Unset: there is no such port.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub read_only: Option<SocketAddr>,
+    /// Port for other nodes, with mutual TLS.
+    pub link: SocketAddr,
+    /// Port for the web page, the API and metrics.
+    pub web: SocketAddr,
+    /// TLS on the web port: `off`, `offered`, or `required` except from this host.
+    #[serde(skip_serializing_if = "is_offered")]
+    pub web_tls: WebTls,
+    /// Host names under which a proxy on this host reaches the web port, besides `advertise`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub web_names: Vec<String>,
+    /// Port for quorum tables, with DynamoDB's protocol. Unset: port 8000 at the gateway's address.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tables: Option<SocketAddr>,
+}
+
+fn is_offered(tls: &WebTls) -> bool {
+    *tls == WebTls::Offered
+}
+
+impl Default for Listen {
+    fn default() -> Self {
+        let any = |port| SocketAddr::from(([0, 0, 0, 0], port));
+        Self {
+            gateway: any(6432),
+            read_only: None,
+            link: any(6433),
+            web: SocketAddr::from(([127, 0, 0, 1], 6434)),
+            web_tls: WebTls::default(),
+            web_names: Vec::new(),
+            tables: None,
+        }
+    }
+}
+
+/// The local PostgreSQL.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct PostgresFile {
+    /// Directory of PostgreSQL's programs, such as `initdb`. Unset: the version of the data
+    /// directory, or the newest supported one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bin: Option<PathBuf>,
+    /// User that runs PostgreSQL if Quorate runs as root. Unset: `postgres`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// Directory for Unix sockets, if their paths in the node's directory are too long.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub socket_dir: Option<PathBuf>,
+    /// File that Quorate writes to test the disk. Unset: a file in `pg_wal`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk_probe: Option<PathBuf>,
+    /// Directory on a disk of its own for the WAL. Unset: where `pg_wal` is now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wal_dir: Option<PathBuf>,
+    /// Megabytes at which Quorate rotates PostgreSQL's log file. Zero: never. Unset: 256.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_max_mb: Option<u32>,
+}
+
+/// A node's configuration and directory.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// The node's directory, as an absolute path.
+    pub dir: PathBuf,
+    /// The content of `quorate.toml`.
+    pub file: ConfigFile,
+}
+
+impl Config {
+    /// Reads `<dir>/quorate.toml`.
+    pub fn load(dir: &Path) -> Result<Self> {
+        let path = dir.join(FILE);
+        let bytes = std::fs::read(&path).with_context(|| {
+            format!(
+                "cannot read {}: use sudo, name the node's directory with --dir, or create a node \
+                 with `quorate init` or `quorate join`",
+                path.display()
+            )
+        })?;
+        let file = text_file::decode(&bytes).and_then(|text| text_file::toml(&text));
+        let file: ConfigFile = file.with_context(|| format!("in {}", path.display()))?;
+        for receiver in &file.notify {
+            receiver.check().with_context(|| format!("in {}", path.display()))?;
+        }
+        let dir = std::fs::canonicalize(dir)?;
+        Ok(Self { dir, file })
+    }
+
+    /// Writes a new node's file. Fails if the directory already holds a node.
+    pub fn create(dir: &Path, file: ConfigFile) -> Result<Self> {
+        let path = dir.join(FILE);
+        if path.exists() {
+            bail!(
+                "{} exists: this directory already holds node {}. Choose another --dir",
+                path.display(),
+                Self::load(dir).map_or("?".to_owned(), |c| c.file.name.to_string())
+            );
+        }
+        passable_dir(dir)?;
+        let text = toml::to_string_pretty(&file)?;
+        std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
+        Ok(Self { dir: std::fs::canonicalize(dir)?, file })
+    }
+
+    /// The node's entry in the cluster's state.
+    pub fn node(&self) -> Node {
+        let at = |addr: SocketAddr| host_and_port(&self.file.advertise, addr.port());
+        Node {
+            kind: if self.file.witness { NodeKind::Witness } else { NodeKind::Data },
+            link: at(self.file.listen.link),
+            gateway: at(self.file.listen.gateway),
+            web: at(self.file.listen.web),
+            zone: self.file.zone.clone(),
+        }
+    }
+
+    /// Certificates and keys.
+    pub fn identity_dir(&self) -> PathBuf {
+        self.dir.join("identity")
+    }
+
+    /// The consensus store.
+    pub fn store(&self) -> PathBuf {
+        self.dir.join("consensus.redb")
+    }
+
+    /// The store of quorum tables.
+    pub fn tables_dir(&self) -> PathBuf {
+        self.dir.join("tables")
+    }
+
+    /// The listening address of quorum tables.
+    pub fn tables_address(&self) -> SocketAddr {
+        let listen = &self.file.listen;
+        listen.tables.unwrap_or(SocketAddr::new(listen.gateway.ip(), TABLES_PORT))
+    }
+
+    /// The promise file.
+    pub fn promise(&self) -> PathBuf {
+        self.dir.join("promise")
+    }
+
+    /// The file with the mark of this node's disk.
+    pub fn disk_file(&self) -> PathBuf {
+        self.dir.join("disk")
+    }
+
+    /// The file that exists once a peer has refused this directory as an outdated copy.
+    pub fn superseded_file(&self) -> PathBuf {
+        self.dir.join("superseded")
+    }
+
+    /// The file that exists while this node's alert `no-majority` fires.
+    pub fn no_majority_file(&self) -> PathBuf {
+        self.dir.join("no-majority")
+    }
+
+    /// The control socket.
+    pub fn control(&self) -> PathBuf {
+        self.dir.join("control.sock")
+    }
+
+    /// The directory that belongs to PostgreSQL's user.
+    pub fn postgres_dir(&self) -> PathBuf {
+        self.dir.join("pg")
+    }
+
+    /// The file with the superuser's first password.
+    pub fn password_file(&self) -> PathBuf {
+        self.dir.join("superuser.password")
+    }
+
+    /// The file with the token for changes through the web port.
+    pub fn admin_token_file(&self) -> PathBuf {
+        self.dir.join("admin.token")
+    }
+}
+
+/// Joins a host and a port. IPv6 addresses get brackets.
+pub fn host_and_port(host: &str, port: u16) -> String {
+    match host.contains(':') && !host.starts_with('[') {
+        true => format!("[{host}]:{port}"),
+        false => format!("{host}:{port}"),
+    }
+}
+
+/// Whether other hosts can reach this name or address only by IPv6.
+pub fn is_ipv6_only(host: &str) -> bool {
+    let found = host_and_port(host, 0).to_socket_addrs().into_iter().flatten();
+    let (v4, v6): (Vec<_>, Vec<_>) = found.map(|at| at.ip()).partition(IpAddr::is_ipv4);
+    // Debian maps a host's own name to 127.0.1.1, beside its real addresses.
+    let is_public = |all: &[IpAddr]| all.iter().any(|ip| !ip.is_loopback());
+    v4.is_empty() && !v6.is_empty() || !is_public(&v4) && is_public(&v6)
+}
+
+/// Creates a directory and its missing parents with mode 711: PostgreSQL's user must pass through
+/// to its own directory, but only the owner can list the content.
+pub fn passable_dir(dir: &Path) -> Result<()> {
+    let made: Vec<&Path> = dir.ancestors().take_while(|d| !d.exists()).collect();
+    std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+    for dir in made.into_iter().chain([dir]).filter(|d| !d.as_os_str().is_empty()) {
+        std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o711))?;
+    }
+    Ok(())
+}
+
+/// An error that ends with its hint: what failed, and what to do.
+pub fn with_hint(error: &impl std::fmt::Display, hint: &str) -> anyhow::Error {
+    let mut letters = hint.chars();
+    let first = letters.next().map(|c| c.to_uppercase().to_string()).unwrap_or_default();
+    anyhow::anyhow!("{error}. {first}{}", letters.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Every setting of format 1 (commit 2612401), each with a value other than its default.
+    const FORMAT_1: &str = r#"
+        name = "n1"
+        advertise = "10.0.0.1"
+        zone = "hall-a"
+        witness = true
+        [listen]
+        gateway = "10.0.0.1:7432"
+        read_only = "10.0.0.1:7435"
+        link = "10.0.0.1:7433"
+        web = "10.0.0.1:7434"
+        web_tls = "required"
+        [postgres]
+        bin = "/usr/lib/postgresql/17/bin"
+        user = "pg"
+        socket_dir = "/run/quorate"
+        disk_probe = "/log/probe"
+        [tls]
+        certificate = "/etc/quorate/front.pem"
+        key = "/etc/quorate/front.key"
+        client_ca = "/etc/quorate/clients.pem"
+        [[notify]]
+        name = "duty"
+        url = "https://alerts.example"
+        format = "pagerduty"
+        key = "k"
+        token = "t"
+        ca = "/etc/quorate/alerts.pem"
+        page = "https://page.example"
+        least = "critical"
+        repeat_minutes = 7
+        [[notify]]
+        name = "program"
+        command = ["/usr/local/bin/tell", "--loud"]
+        format = "slack"
+        least = "info"
+        repeat_minutes = 8
+        [routes]
+        n2 = "192.168.7.2:6433"
+    "#;
+
+    #[test]
+    fn every_setting_of_format_1_is_still_read() {
+        let file: ConfigFile = toml::from_str(FORMAT_1).unwrap();
+        let written: toml::Table = FORMAT_1.parse().unwrap();
+        let read: toml::Table = toml::to_string(&file).unwrap().parse().unwrap();
+        assert_eq!(read, written);
+    }
+}

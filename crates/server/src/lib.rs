@@ -1,0 +1,33 @@
+//! A running node: its start, its ports, the HTTP API, the web page, alerts and drills.
+//!
+//! The crate wires the agent, the gateway and the subsystems together. It decides nothing about
+//! the writer or about commits: `core` does.
+
+mod clock_sync;
+pub mod config;
+mod context;
+pub mod database;
+pub mod drill;
+mod exposition;
+pub mod join;
+pub mod link_port;
+pub mod lock;
+mod log_lines;
+mod markup;
+mod memo;
+pub mod metrics;
+pub mod notify;
+pub mod offline;
+mod page;
+mod postgres_log;
+pub mod random;
+pub mod reachable;
+mod routes;
+pub mod start;
+mod subsystems;
+mod superseded;
+pub mod text_file;
+pub mod tls;
+mod traffic;
+pub mod web;
+mod world;

@@ -1,0 +1,460 @@
+//! Metrics for Prometheus (`/metrics`), with alerting rules and a dashboard for Grafana.
+//!
+//! Every node reports the whole cluster as it sees it, because Prometheus may not reach all nodes.
+//! Each node adds its own gateway, slots and process.
+
+mod dashboard;
+mod rules;
+
+use std::cmp::Reverse;
+use std::fmt;
+use std::time::Duration;
+
+pub use dashboard::dashboard;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, text};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::Registry;
+use quorate_api::slots::SlotsReport;
+use quorate_api::status::{ClusterStatus, Stage, writes};
+use quorate_core::authority::Phase;
+use quorate_core::limits::SLOTS_ADOPTED_MAX;
+use quorate_core::slots::SlotStanding;
+use quorate_core::state::NodeKind;
+use quorate_core::{NodeId, Policy};
+use quorate_gateway::{AccountMetrics, Latency, Metrics};
+pub use rules::rules;
+
+use crate::exposition::{Labels, Metric, Out, counter, flag, gauge, seconds};
+use crate::subsystems::{backups, regions, tables};
+
+/// Content type of the answer: OpenMetrics, which Prometheus reads.
+pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// Upper bounds of the latency buckets, as powers of two in microseconds: 128 µs to 17 s. The
+/// gateway's own buckets have the same bounds.
+const LATENCY_POWERS: std::ops::RangeInclusive<u32> = 7..=24;
+
+/// Most slots with metrics, adopted ones first. Each slot has up to four time series.
+const SLOTS_MAX: usize = 2 * SLOTS_ADOPTED_MAX;
+
+/// The data for one answer.
+#[derive(Debug, Clone)]
+pub struct Snapshot {
+    /// The cluster as this node sees it.
+    pub status: ClusterStatus,
+    /// This node's replication slots.
+    pub slots: SlotsReport,
+    /// The gateway's counters.
+    pub gateway: Metrics,
+    /// Number of the newest event.
+    pub events: u64,
+    /// Resources that this process uses.
+    pub process: Process,
+    /// Quorum tables, if the cluster uses them.
+    pub tables: Option<quorate_api::tables::Status>,
+}
+
+/// Resources that a process uses.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Process {
+    /// CPU time since the process started.
+    pub cpu: Duration,
+    /// Memory in use, in bytes.
+    pub memory: u64,
+    /// Number of open files and connections.
+    pub files: u64,
+}
+
+/// The answer of `/metrics`.
+///
+/// # Errors
+/// None in practice: it is written to memory.
+pub fn exposition(snapshot: Snapshot) -> Result<String, fmt::Error> {
+    let mut registry = Registry::default();
+    registry.register_collector(Box::new(snapshot));
+    let mut out = String::new();
+    text::encode(&mut out, &registry)?;
+    Ok(out)
+}
+
+impl Collector for Snapshot {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut out = Out(encoder);
+        self.cluster(&mut out)?;
+        self.nodes(&mut out)?;
+        self.copies(&mut out)?;
+        self.slots(&mut out)?;
+        backups::metrics::encode(&self.status, &mut out)?;
+        regions::metrics::encode(&self.status, &mut out)?;
+        tables::metrics::encode(self.tables.as_ref(), &mut out)?;
+        self.alerts(&mut out)?;
+        self.gateway(&mut out)?;
+        self.process(&mut out)
+    }
+}
+
+impl Snapshot {
+    fn cluster(&self, out: &mut Out<'_>) -> fmt::Result {
+        let status = &self.status;
+        let me = status.me.to_string();
+        out.all(
+            &gauge("quorate_info", "The answering node, with its cluster and version."),
+            [(
+                vec![
+                    ("cluster", status.cluster_id.as_str()),
+                    ("node", me.as_str()),
+                    ("version", env!("CARGO_PKG_VERSION")),
+                ],
+                1.0,
+            )],
+        )?;
+        out.one(&gauge("quorate_term", "The current term."), status.term.0 as f64)?;
+        let serves = writes(status).is_some();
+        out.one(
+            &gauge("quorate_writer_serving", "1 while a writer serves clients."),
+            flag(serves),
+        )?;
+        let electing = flag(status.phase == Phase::Electing);
+        out.one(&gauge("quorate_electing", "1 while an election is under way."), electing)?;
+        let reigns = status.authority.reigns.last().map_or(0.0, |r| r.term.0 as f64);
+        out.one(&gauge("quorate_last_reign_term", "Term of the last writer."), reigns)?;
+        let lost = status.authority.reigns.last().map_or(0, |r| r.lost_bytes) as f64;
+        out.one(
+            &gauge(
+                "quorate_last_reign_lost_bytes",
+                "Bytes of WAL that the last change of writer lost, as far as Quorate knows.",
+            ),
+            lost,
+        )?;
+        out.one(
+            &gauge("quorate_automation_paused", "1 while automation is paused."),
+            flag(status.paused),
+        )?;
+        out.one(&gauge("quorate_voters", "Nodes that vote."), status.voters.len() as f64)?;
+        out.one(
+            &gauge("quorate_consensus_leader_known", "1 while the node knows the coordinator."),
+            flag(status.leader.is_some()),
+        )?;
+        out.one(
+            &gauge("quorate_document_version", "Version of the cluster document."),
+            status.document_version as f64,
+        )?;
+        out.one(
+            &counter("quorate_events", "Events of the cluster, including those no longer stored."),
+            self.events as f64,
+        )?;
+        let breaches: u64 = status.breaches.iter().map(|b| b.times).sum();
+        out.one(
+            &counter(
+                "quorate_invariant_breaches",
+                "Violations of safety rules that this node has seen since Quorate started.",
+            ),
+            breaches as f64,
+        )
+    }
+
+    /// Names of all nodes as text, in the order of `status.nodes`.
+    fn names(&self) -> Vec<String> {
+        self.status.nodes.keys().map(ToString::to_string).collect()
+    }
+
+    /// Writes a gauge for every node that has a value.
+    fn per_node(
+        &self,
+        out: &mut Out<'_>,
+        metric: &Metric,
+        value: impl Fn(NodeId, &quorate_api::status::Member) -> Option<f64>,
+    ) -> fmt::Result {
+        let names = self.names();
+        let series = self.status.nodes.iter().zip(&names);
+        let series = series
+            .filter_map(|((n, m), name)| Some((vec![("node", name.as_str())], value(*n, m)?)));
+        out.all(metric, series)
+    }
+
+    fn nodes(&self, out: &mut Out<'_>) -> fmt::Result {
+        let writer = self.status.writer;
+        self.per_node(out, &gauge("quorate_node_writer", "1 for the writer."), |n, _| {
+            Some(flag(writer == Some(n)))
+        })?;
+        self.per_node(
+            out,
+            &gauge("quorate_node_heard_seconds", "Age of the node's last heartbeat."),
+            |_, m| m.heard_ms.map(seconds),
+        )?;
+        self.per_node(
+            out,
+            &gauge(
+                "quorate_node_gone",
+                "1 while the node's host answers but Quorate does not run.",
+            ),
+            |_, m| Some(flag(m.gone)),
+        )?;
+        let names = self.names();
+        let states = self.status.nodes.values().zip(&names).filter_map(|(m, name)| {
+            let word = m.status.as_ref()?.doing.as_str();
+            Some((vec![("node", name.as_str()), ("state", word)], 1.0))
+        });
+        out.all(&gauge("quorate_node_state", "The state in the node's last heartbeat."), states)?;
+        self.per_node(
+            out,
+            &gauge("quorate_disk_free_bytes", "Free space on the WAL disk."),
+            |_, m| m.status.as_ref()?.disk.as_ref().map(|d| d.disk.free as f64),
+        )?;
+        self.per_node(out, &gauge("quorate_disk_size_bytes", "Size of the WAL disk."), |_, m| {
+            m.status.as_ref()?.disk.as_ref().map(|d| d.disk.total as f64)
+        })?;
+        self.per_node(
+            out,
+            &gauge(
+                "quorate_disk_write_seconds",
+                "Duration of the disk probe, a small synchronous write to the WAL disk.",
+            ),
+            |_, m| m.status.as_ref()?.disk_ms.map(seconds),
+        )?;
+        self.per_node(
+            out,
+            &gauge(
+                "quorate_certificate_expiry_timestamp_seconds",
+                "Expiry of the node's certificate for other nodes, in seconds since 1970.",
+            ),
+            |_, m| m.status.as_ref()?.vitals.certificate_until.map(seconds),
+        )?;
+        self.per_node(
+            out,
+            &gauge(
+                "quorate_front_certificate_expiry_timestamp_seconds",
+                "Expiry of the node's certificate for applications, in seconds since 1970.",
+            ),
+            |_, m| m.status.as_ref()?.vitals.front_until.map(seconds),
+        )
+    }
+
+    fn copies(&self, out: &mut Out<'_>) -> fmt::Result {
+        let names = self.names();
+        let lags = self.status.nodes.values().zip(&names).filter_map(|(m, name)| {
+            let lag = m.lag?;
+            let of = |stage, ms| (vec![("node", name.as_str()), ("stage", stage)], seconds(ms));
+            Some([
+                of("arrival", lag.arrival_ms),
+                of("disk", lag.disk_ms),
+                of("replay", lag.replay_ms),
+            ])
+        });
+        out.all(
+            &gauge(
+                "quorate_lag_seconds",
+                "Replication lag: age of the oldest WAL that has not passed the stage (arrival, \
+                 disk or replay) on a standby.",
+            ),
+            lags.flatten(),
+        )?;
+        self.per_node(
+            out,
+            &gauge("quorate_lag_bytes", "WAL in bytes that a standby has not replayed."),
+            |_, m| m.lag.map(|lag| lag.bytes as f64),
+        )?;
+        self.per_node(
+            out,
+            &gauge(
+                "quorate_contract_broken",
+                "1 while a standby's replication lag violates its contract.",
+            ),
+            |_, m| m.lag.map(|lag| flag(lag.broken_ms.is_some())),
+        )?;
+        self.per_node(
+            out,
+            &gauge("quorate_contract_lag_seconds", "Replication lag that the contract allows."),
+            |n, m| {
+                let standby = m.node.kind == NodeKind::Data && self.status.writer != Some(n);
+                m.contract.max_lag.filter(|_| standby).map(|lag| lag.as_secs_f64())
+            },
+        )?;
+        self.per_node(
+            out,
+            &gauge("quorate_candidate", "1 for a standby that could become the writer now."),
+            |n, _| {
+                let candidate = self.status.candidates.iter().find(|c| c.node == n)?;
+                Some(flag(candidate.eligible))
+            },
+        )?;
+        let copies = self.status.authority.rule().map_or(0, |rule| match &rule.policy {
+            Policy::Copies(n) | Policy::Named { copies: n, .. } => *n,
+            Policy::Zones { copies, .. } => *copies,
+            Policy::WriterOnly => 1,
+        });
+        out.one(
+            &gauge(
+                "quorate_commit_copies",
+                "Nodes that must hold a commit before the writer acknowledges it.",
+            ),
+            f64::from(copies),
+        )
+    }
+
+    fn slots(&self, out: &mut Out<'_>) -> fmt::Result {
+        let SlotsReport { node, end, slots, .. } = &self.slots;
+        let node = node.to_string();
+        let count = [(vec![("node", node.as_str())], slots.len() as f64)];
+        out.all(&gauge("quorate_slots", "Replication slots of this node."), count)?;
+        // Temporary slots often have new names, and would create ever more time series.
+        let mut told: Vec<&SlotStanding> = slots.iter().filter(|s| !s.slot.temporary).collect();
+        told.sort_by_key(|s| (s.spec.is_none(), Reverse(s.retained)));
+        told.truncate(SLOTS_MAX);
+        let mut each = |name, help, value: &dyn Fn(&SlotStanding) -> Option<f64>| {
+            let series = told.iter().filter_map(|s| {
+                let labels = vec![("node", node.as_str()), ("slot", s.slot.name.as_str())];
+                Some((labels, value(s)?))
+            });
+            out.all(&gauge(name, help), series)
+        };
+        each("quorate_slot_retained_bytes", "WAL that a slot of this node keeps.", &|s| {
+            Some(s.retained as f64)
+        })?;
+        each("quorate_slot_budget_bytes", "WAL that an adopted slot may keep.", &|s| {
+            s.spec.as_ref().map(|spec| spec.max_bytes as f64)
+        })?;
+        each(
+            "quorate_slot_unconfirmed_bytes",
+            "WAL that the slot's consumer has not confirmed.",
+            &|s| s.slot.reached().map(|at| end.bytes_since(at) as f64),
+        )?;
+        each("quorate_slot_lag_seconds", "Replication lag of the slot's consumer.", &|s| {
+            s.lag_ms.map(seconds)
+        })
+    }
+
+    fn alerts(&self, out: &mut Out<'_>) -> fmt::Result {
+        let firing = self.status.alerts.iter().filter(|told| told.stage != Stage::Pending);
+        let series = firing.map(|told| {
+            let alert = &told.alert;
+            let silenced = if told.stage == Stage::Silenced { "true" } else { "false" };
+            let labels = vec![
+                ("rule", alert.key.rule.as_str()),
+                ("subject", alert.key.subject.as_str()),
+                ("severity", alert.severity.as_str()),
+                ("silenced", silenced),
+            ];
+            (labels, 1.0)
+        });
+        out.all(&gauge("quorate_alert", "1 for each firing alert."), series)
+    }
+
+    fn gateway(&self, out: &mut Out<'_>) -> fmt::Result {
+        let gateway = &self.gateway;
+        out.one(
+            &gauge("quorate_gateway_clients", "Clients connected to this node's gateway."),
+            gateway.clients as f64,
+        )?;
+        // All accounts have the same counters.
+        let names =
+            gateway.accounts.first().map(|a| a.counters.keys().copied().collect::<Vec<_>>());
+        for name in names.unwrap_or_default() {
+            let metric = format!("quorate_gateway_{name}");
+            let help = format!("{name} in SHOW COUNTERS of the gateway's console.");
+            let mut all = out.0.encode_descriptor(&metric, &help, None, MetricType::Counter)?;
+            for account in &gateway.accounts {
+                let labels: &Labels<'_> = &account_labels(account);
+                let value = account.counters.get(name).copied().unwrap_or_default();
+                all.encode_family(&labels)?.encode_counter::<NoLabelSet, u64, u64>(&value, None)?;
+            }
+        }
+        let to_writer = gateway.accounts.iter().flat_map(|account| {
+            account.to_writer.iter().map(|(because, n)| {
+                let [database, user] = account_labels(account);
+                (vec![database, user, ("because", *because)], *n as f64)
+            })
+        });
+        out.all(
+            &counter(
+                "quorate_gateway_to_writer",
+                "Transactions that the writer answered, by reason.",
+            ),
+            to_writer,
+        )?;
+        let connections = gateway.accounts.iter().flat_map(|account| {
+            account.pools.iter().flat_map(move |(node, pool)| {
+                let busy = pool.busy();
+                let counts = [("idle", pool.idle), ("busy", busy), ("waiting", pool.waiting)];
+                counts.map(|(state, n)| {
+                    let [database, user] = account_labels(account);
+                    (vec![database, user, ("server", node.as_str()), ("state", state)], n as f64)
+                })
+            })
+        });
+        out.all(
+            &gauge(
+                "quorate_gateway_connections",
+                "Server connections, and clients that wait for one, by state.",
+            ),
+            connections,
+        )?;
+        let name = "quorate_gateway_transaction_seconds";
+        let help = "Duration of transactions, from the first request to the last answer.";
+        let mut all = out.0.encode_descriptor(name, help, None, MetricType::Histogram)?;
+        for account in &gateway.accounts {
+            for part in ["writer", "replica"] {
+                let mut sum = Latency::default();
+                let routes = account.routes.iter().filter(|r| r.part == part);
+                routes.for_each(|r| sum.add(&r.transaction));
+                let [database, user] = account_labels(account);
+                let labels: &Labels<'_> = &[database, user, ("part", part)];
+                let mut one = all.encode_family(&labels)?;
+                one.encode_histogram::<NoLabelSet>(
+                    sum.sum_us() as f64 / 1e6,
+                    sum.count(),
+                    &buckets(&sum),
+                    None,
+                )?;
+            }
+        }
+        Ok(())
+    }
+
+    fn process(&self, out: &mut Out<'_>) -> fmt::Result {
+        let Process { cpu, memory, files } = self.process;
+        out.one(&counter("process_cpu_seconds", "CPU time of this process."), cpu.as_secs_f64())?;
+        out.one(&gauge("process_resident_memory_bytes", "Memory of this process."), memory as f64)?;
+        out.one(&gauge("process_open_fds", "Open files and connections."), files as f64)
+    }
+}
+
+fn account_labels(account: &AccountMetrics) -> [(&str, &str); 2] {
+    [("database", account.database.as_str()), ("user", account.user.as_str())]
+}
+
+/// Number of values in each bucket. The last bucket has no upper bound. The encoder makes the
+/// counts cumulative.
+fn buckets(latency: &Latency) -> Vec<(f64, u64)> {
+    let mut counts = Vec::new();
+    let mut below = 0;
+    for power in LATENCY_POWERS {
+        let edge = 1_u64 << power;
+        let cumulative = latency.cumulative().take_while(|(most, _)| *most < edge).last();
+        let so_far = cumulative.map_or(0, |(_, n)| n);
+        counts.push((edge as f64 / 1e6, so_far - below));
+        below = so_far;
+    }
+    counts.push((f64::MAX, latency.count() - below));
+    counts
+}
+
+/// Resources that this process uses, from `/proc`.
+pub fn process() -> Process {
+    // Fields as numbered in proc(5). The name in brackets may contain spaces, so count after it.
+    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    let fields: Vec<u64> = stat
+        .rsplit_once(')')
+        .map(|(_, rest)| rest.split_whitespace().map(|f| f.parse().unwrap_or_default()).collect())
+        .unwrap_or_default();
+    let field = |n: usize| fields.get(n - 3).copied().unwrap_or_default();
+    let ticks = rustix::param::clock_ticks_per_second().max(1);
+    let cpu = Duration::from_secs_f64((field(14) + field(15)) as f64 / ticks as f64);
+    let memory = field(24).saturating_mul(rustix::param::page_size() as u64);
+    let files = std::fs::read_dir("/proc/self/fd").map_or(0, |dir| dir.count() as u64);
+    Process { cpu, memory, files }
+}
+
+#[cfg(test)]
+mod tests;

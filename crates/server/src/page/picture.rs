@@ -1,0 +1,142 @@
+//! The facts that the page shows, as plain data, and how a node gathers them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_advisor::review::Item;
+use quorate_agent::node::wall_millis;
+use quorate_api::slots::SlotsReport;
+use quorate_api::status::ClusterStatus;
+use quorate_api::traffic::Traffic;
+use quorate_core::NodeId;
+use quorate_core::document::Document;
+use quorate_core::drill::{Record, Running};
+use quorate_core::lag::Point;
+use quorate_core::state::{Event, State};
+use tokio::sync::watch;
+
+use super::limits::{
+    CHART_POINTS_MAX, DRILLS_SHOWN_MAX, EVENTS_SHOWN_MAX, METER_WAIT, REVIEW_EVERY, REVIEW_WAIT,
+    SLOTS_EVERY, SLOTS_WAIT,
+};
+use crate::context::Api;
+use crate::routes::cluster::checklist;
+use crate::subsystems::slots::routes::of_writer;
+use crate::traffic::traffic;
+
+/// Everything that the page shows, except the charts of replication lag.
+#[derive(Debug, Clone)]
+pub(crate) struct Picture {
+    /// The cluster as this node sees it.
+    pub status: ClusterStatus,
+    /// The cluster document.
+    pub document: Document,
+    /// Events, newest first.
+    pub events: Vec<Event>,
+    /// The running drill.
+    pub running: Option<Running>,
+    /// Past drills, newest first.
+    pub drills: Vec<Record>,
+    /// The result of `quorate review`, at most [`REVIEW_EVERY`] old.
+    pub review: Vec<Item>,
+    /// The writer's slots. `None` if its node did not answer in time.
+    pub slots: Option<SlotsReport>,
+    /// Statistics of this node's gateway. `None` if the gateway did not answer in time.
+    pub traffic: Option<Traffic>,
+    /// Quorum tables, if the cluster uses them.
+    pub tables: Option<quorate_api::tables::Status>,
+}
+
+/// The period that the charts of replication lag cover.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum Period {
+    /// Ten minutes.
+    #[default]
+    Minutes,
+    /// A day.
+    Day,
+    /// A month.
+    Month,
+}
+
+impl Period {
+    /// All periods, the shortest first.
+    pub(crate) const ALL: [Self; 3] = [Self::Minutes, Self::Day, Self::Month];
+
+    /// Its name in the page's address.
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::Minutes => "minutes",
+            Self::Day => "day",
+            Self::Month => "month",
+        }
+    }
+
+    /// The period of this name, or ten minutes if there is none.
+    pub(crate) fn from_word(word: &str) -> Self {
+        Self::ALL.into_iter().find(|period| period.word() == word).unwrap_or_default()
+    }
+
+    /// Its duration.
+    pub(crate) fn length(self) -> Duration {
+        match self {
+            Self::Minutes => Duration::from_secs(600),
+            Self::Day => Duration::from_secs(24 * 3600),
+            Self::Month => Duration::from_secs(30 * 24 * 3600),
+        }
+    }
+}
+
+/// Where the page gets its facts: from a running node, or from a simulated cluster in tests.
+pub(crate) trait Source: Clone + Send + Sync + 'static {
+    /// Gathers everything except the lag history.
+    fn picture(&self) -> impl Future<Output = Picture> + Send;
+
+    /// The recorded replication lag of each standby.
+    fn lags(&self, period: Period) -> LagHistory;
+
+    /// The replicated state: each change makes the page render at once.
+    fn state_changes(&self) -> watch::Receiver<Arc<State>>;
+}
+
+/// The replication lag of each standby over time, oldest point first.
+pub(crate) type LagHistory = BTreeMap<NodeId, Vec<Point>>;
+
+impl Source for Api {
+    async fn picture(&self) -> Picture {
+        let meter = tokio::time::timeout(METER_WAIT, self.meter.read());
+        let checks = async { Some(checklist(self).await) };
+        let slots = async { of_writer(self).await.ok() };
+        let (metrics, review, slots) = tokio::join!(
+            meter,
+            self.live.review.get(REVIEW_EVERY, REVIEW_WAIT, checks),
+            self.live.slots.get(SLOTS_EVERY, SLOTS_WAIT, slots),
+        );
+        // Read last, to include changes made during the requests above.
+        let state = self.node.parts.consensus.state();
+        let document = state.document();
+        Picture {
+            status: self.node.status(),
+            traffic: metrics.ok().map(|m| traffic(&m, &document, self.live.trend.ticks())),
+            review: review.unwrap_or_default(),
+            slots,
+            tables: self.tables.status(),
+            document,
+            events: state.events.iter().rev().take(EVENTS_SHOWN_MAX).cloned().collect(),
+            running: state.drill.clone(),
+            drills: state.drills.iter().rev().take(DRILLS_SHOWN_MAX).cloned().collect(),
+        }
+    }
+
+    fn lags(&self, period: Period) -> LagHistory {
+        let from = wall_millis().saturating_sub(period.length().as_millis() as u64);
+        let state = self.node.parts.consensus.state();
+        let points = |n| (n, self.node.lags.history(n, from, CHART_POINTS_MAX));
+        state.data_nodes().map(points).filter(|(_, points)| !points.is_empty()).collect()
+    }
+
+    fn state_changes(&self) -> watch::Receiver<Arc<State>> {
+        self.node.parts.consensus.watch()
+    }
+}

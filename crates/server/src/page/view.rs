@@ -1,0 +1,445 @@
+//! Puts the sections together to the page. Pure.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+
+use maud::{DOCTYPE, Markup, html};
+use quorate_advisor::explain::explain;
+use quorate_core::NodeId;
+use quorate_core::state::WallMillis;
+
+use super::limits::TROUBLES_OPEN_MAX;
+use super::picture::{LagHistory, Period, Picture};
+use super::verdict::{Trouble, Verdict, verdict};
+use super::{actions, assets, charts, checks, cluster, commits, history};
+use crate::markup::{Level, prose};
+use crate::subsystems::backups::page as backups;
+use crate::subsystems::regions::page as region;
+use crate::subsystems::slots::page as slots;
+use crate::subsystems::tables::page as tables_page;
+
+/// A part of the page. When it changes, browsers get all of it again.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Section {
+    /// The element's `id`, also for links such as `/#events`.
+    pub id: &'static str,
+    /// The heading.
+    pub title: &'static str,
+    /// The content.
+    pub html: Arc<str>,
+    /// A hash of `html`: browsers send it, to get only what has changed.
+    pub mark: u64,
+}
+
+impl Section {
+    fn new(id: &'static str, title: &'static str, content: Markup) -> Self {
+        let html: Arc<str> = quorate_core::visible::html(&content.into_string()).into();
+        let mut hasher = DefaultHasher::new();
+        html.hash(&mut hasher);
+        Self { id, title, html, mark: hasher.finish() }
+    }
+}
+
+/// The permission of the page's user.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Viewer {
+    /// May only read.
+    Reader,
+    /// May also act: has logged in or sent the admin token, or uses the control socket or a link.
+    Operator,
+}
+
+impl Viewer {
+    /// Both of them.
+    pub(crate) const ALL: [Self; 2] = [Self::Reader, Self::Operator];
+}
+
+/// All sections but the charts, the actions and the login, in the order of the page.
+///
+/// To add a section, write a function from the picture to markup, and add a line here.
+pub(super) fn sections(picture: &Picture) -> Vec<Section> {
+    let Picture {
+        status,
+        document,
+        events,
+        running,
+        drills,
+        review,
+        slots: report,
+        traffic,
+        tables,
+    } = picture;
+    let traffic = traffic.as_ref();
+    let mut all = vec![
+        Section::new("now", "Now", now(&verdict(picture))),
+        Section::new(
+            "cluster",
+            "Cluster",
+            html! { (cluster::map(status)) (cluster::nodes(status)) },
+        ),
+        Section::new("events", "Events", history::events(events)),
+        Section::new("alerts", "Alerts", checks::alerts(&status.alerts)),
+        Section::new("contracts", "Contracts", cluster::contracts(status)),
+        Section::new("next", "Next writer", cluster::candidates(status)),
+        Section::new("commits", "Commits", commits::commits(status, document, traffic)),
+        Section::new("words", "Explanation", explanation(picture)),
+        Section::new("gateway", "Pools and routes", commits::gateway(status, traffic)),
+        Section::new("slots", "Slots and disk", slots::slots(status, report.as_ref())),
+        Section::new("backups", "Backups", backups::backups(status, document)),
+        Section::new("drills", "Drills", history::drills(running.as_ref(), drills)),
+        Section::new("review", "Review", checks::review(review)),
+    ];
+    if let Some(summary) = &status.region {
+        let place = all.iter().position(|s| s.id == "events").unwrap_or(all.len());
+        all.insert(place, Section::new("regions", "Regions", region::region(summary)));
+    }
+    if let Some(status) = tables {
+        let place = all.iter().position(|s| s.id == "drills").unwrap_or(all.len());
+        all.insert(place, Section::new("tables", "Quorum tables", tables_page::tables(status)));
+    }
+    all
+}
+
+/// The charts of replication lag.
+pub(super) fn lag(
+    picture: &Picture,
+    lags: &LagHistory,
+    period: Period,
+    now: WallMillis,
+) -> Section {
+    Section::new("lag", "Replication lag", charts::charts(&picture.status, lags, period, now))
+}
+
+/// The sections that depend on the viewer: the actions, and the link to log in or out.
+pub(super) fn personal(viewer: Viewer, picture: &Picture) -> [Section; 2] {
+    [
+        Section::new("act", "Actions", actions::offers(viewer, picture)),
+        Section::new("login", "", login(viewer)),
+    ]
+}
+
+fn login(viewer: Viewer) -> Markup {
+    match viewer {
+        Viewer::Reader => html! { "read-only · " a href="/page/login" { "log in" } },
+        Viewer::Operator => html! {
+            form method="post" action="/page/logout" {
+                "logged in · " button.quiet { "log out" }
+            }
+        },
+    }
+}
+
+/// One sentence about the whole cluster, and its problems.
+fn now(verdict: &Verdict) -> Markup {
+    let all = &verdict.troubles;
+    // One more problem takes no more room than a line that unfolds it.
+    let most = TROUBLES_OPEN_MAX + usize::from(all.len() == TROUBLES_OPEN_MAX + 1);
+    let (open, folded) = all.split_at(all.len().min(most));
+    html! {
+        div class={ "verdict " (verdict.level.word()) } {
+            p.sentence {
+                span.sign aria-hidden="true" { (verdict.level.sign()) }
+                (verdict.sentence)
+            }
+            @if !open.is_empty() { (troubles(open)) }
+            @if !folded.is_empty() {
+                details #now-more { summary { (folded.len()) " more" } (troubles(folded)) }
+            }
+        }
+    }
+}
+
+fn troubles(troubles: &[Trouble]) -> Markup {
+    html! { ul.troubles { @for trouble in troubles {
+        li class=(trouble.level.word()) {
+            b { (label(trouble.level)) } " " (prose(&trouble.text))
+        }
+    } } }
+}
+
+fn label(level: Level) -> &'static str {
+    match level {
+        Level::Good => "Good.",
+        Level::Notice => "Note.",
+        Level::Warning => "Warning.",
+        Level::Critical => "Critical.",
+    }
+}
+
+/// The output of `quorate explain --long`.
+fn explanation(picture: &Picture) -> Markup {
+    let explanation = explain(&picture.status, &picture.document);
+    // The top of the page already shows the warnings.
+    let risks: Vec<&String> =
+        explanation.worries.iter().filter(|w| !picture.status.warnings.contains(w)).collect();
+    let sentences = [
+        &explanation.writes,
+        &explanation.copies,
+        &explanation.reads,
+        &explanation.failure,
+        &explanation.backups,
+    ];
+    html! {
+        @for sentence in sentences.into_iter().chain(&explanation.region) { p { (sentence) } }
+        @if !risks.is_empty() {
+            details { summary { "Risks (" (risks.len()) ")" }
+                ul { @for risk in risks { li { (prose(risk)) } } } }
+        }
+    }
+}
+
+/// The whole page. `notice` confirms an action that the person has just requested.
+pub(super) fn page(
+    picture: &Picture,
+    lags: &LagHistory,
+    period: Period,
+    viewer: Viewer,
+    notice: Option<&str>,
+) -> Markup {
+    let status = &picture.status;
+    let mut all = sections(picture);
+    let place = all.iter().position(|s| s.id == "gateway").unwrap_or(all.len());
+    all.insert(place, lag(picture, lags, period, status.at));
+    // `Frame` adds the login.
+    let [actions, _] = personal(viewer, picture);
+    all.push(actions);
+    let level = verdict(picture).level;
+    let content = html! {
+        @if let Some(notice) = notice { p.banner role="status" { (notice) } }
+        @for section in &all { (framed(section)) }
+    };
+    let nav = html! {
+        nav aria-label="Sections" { @for section in all.iter().filter(|s| s.id != "now") {
+            a href={ "#" (section.id) } { (section.title) }
+        } }
+    };
+    let title = match level {
+        Level::Good | Level::Notice => format!("{} · Quorate", status.me),
+        Level::Warning => format!("! {} · Quorate", status.me),
+        Level::Critical => format!("✗ {} · Quorate", status.me),
+    };
+    let frame = Frame { title: &title, me: status.me, cluster: &status.cluster_id, viewer };
+    frame.around(&nav, &content, Some(period))
+}
+
+fn framed(section: &Section) -> Markup {
+    let Section { id, title, html, mark } = section;
+    let title_id = format!("{id}-title");
+    // Screen readers announce changes of the first section only.
+    let announced = (*id == "now").then_some("polite");
+    html! {
+        section id=(id) .block aria-labelledby=(title_id) {
+            h2 id=(title_id) { (title) }
+            div.live data-mark=(format!("{mark:x}")) aria-live=[announced] {
+                (maud::PreEscaped(html.as_ref()))
+            }
+        }
+    }
+}
+
+/// The header and footer of every page.
+pub(super) struct Frame<'a> {
+    /// The title of the browser's tab.
+    pub title: &'a str,
+    /// The node that serves the page.
+    pub me: NodeId,
+    /// The cluster's id, or empty.
+    pub cluster: &'a str,
+    /// The user's permission.
+    pub viewer: Viewer,
+}
+
+impl Frame<'_> {
+    /// A page with this content. `live` is the period of the charts, on a page that updates itself.
+    pub(super) fn around(&self, nav: &Markup, content: &Markup, live: Option<Period>) -> Markup {
+        html! {
+            (DOCTYPE)
+            html lang="en" {
+                head {
+                    meta charset="utf-8";
+                    meta name="viewport" content="width=device-width, initial-scale=1";
+                    meta name="color-scheme" content="light dark";
+                    title { (self.title) }
+                    link rel="stylesheet" href=(assets::STYLE.address());
+                    link rel="icon" type="image/svg+xml" href=(assets::ICON.address());
+                    @if live.is_some() {
+                        noscript { meta http-equiv="refresh" content="10"; }
+                    }
+                    script src=(assets::SCRIPT.address()) defer {}
+                }
+                body data-live=[live.map(Period::word)] {
+                    a.skip href="#main" { "Skip to content" }
+                    header {
+                        a.brand href="/" { "Quorate" }
+                        span.soft {
+                            @if !self.cluster.is_empty() { "cluster " (self.cluster) ", " }
+                            "seen by " b { (self.me) }
+                        }
+                        @if live.is_some() {
+                            span #link role="status" { noscript { "reloads every 10 s" } }
+                        }
+                        @let login = Section::new("login", "", login(self.viewer));
+                        div id=(login.id) {
+                            div.live data-mark=(format!("{:x}", login.mark)) {
+                                (maud::PreEscaped(login.html.as_ref()))
+                            }
+                        }
+                    }
+                    (nav)
+                    main id="main" tabindex="-1" {
+                        @if live.is_some() {
+                            p #lost .banner hidden role="alert" {
+                                (self.me) " does not answer, so this page is out of date. Open \
+                                 the page of another node."
+                            }
+                        }
+                        (content)
+                    }
+                    footer {
+                        "Quorate " (env!("CARGO_PKG_VERSION")) ". In a terminal: "
+                        code { "quorate top" } ". For programs: "
+                        a href="/api/status" { "/api/status" } "."
+                    }
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::page::fixture::{huge, lags, large, picture};
+
+    /// Bytes of the page with its style and script.
+    const BYTES_MAX: usize = 150 * 1024;
+
+    fn whole(picture: &Picture) -> String {
+        let lags = lags(&picture.status);
+        page(picture, &lags, Period::Minutes, Viewer::Reader, None).into_string()
+    }
+
+    #[test]
+    fn the_page_shows_state_zones_roles_and_the_commit_rule() {
+        let page = whole(&picture());
+        for words in [
+            "All is well: n1 writes, n2 and n3 stream.",
+            "Zone b",
+            "takes over when the writer fails",
+            "PostgreSQL acknowledges a commit once",
+            "read-only",
+        ] {
+            assert!(page.contains(words), "{words}");
+        }
+    }
+
+    #[test]
+    fn sixteen_nodes_are_a_small_page() {
+        let page = whole(&large(16));
+        let all = page.len() + assets::STYLE.text.len() + assets::SCRIPT.text.len();
+        assert!(all <= BYTES_MAX, "{all} bytes, {} of them the page", page.len());
+        assert!(assets::SCRIPT.text.len() <= 10 * 1024);
+    }
+
+    #[test]
+    fn fifty_nodes_and_five_hundred_slots_are_still_a_small_page() {
+        let page = whole(&huge());
+        let all = page.len() + assets::STYLE.text.len() + assets::SCRIPT.text.len();
+        assert!(all <= BYTES_MAX, "{all} bytes, {} of them the page", page.len());
+        let mut lost = huge();
+        // A whole zone is lost: only the worst problems are not folded.
+        for member in lost.status.nodes.values_mut().filter(|m| m.node.zone == "par-1") {
+            member.gone = true;
+        }
+        let html = now(&verdict(&lost)).into_string();
+        let (open, folded) = html.split_once("<details").unwrap();
+        assert_eq!(open.matches("<li ").count(), TROUBLES_OPEN_MAX);
+        assert!(open.contains("n31 is BROKEN") && folded.contains("Note."), "{html}");
+    }
+
+    #[test]
+    fn browsers_load_nothing_from_other_hosts() {
+        let page = whole(&large(16));
+        let texts = [&page, assets::STYLE.text, assets::SCRIPT.text];
+        for text in texts {
+            let references = ["src=\"", "href=\"", "url(", "action=\"", "@import ", "fetch("];
+            for reference in references {
+                for (at, _) in text.match_indices(reference) {
+                    let target = text[at + reference.len()..].trim_start_matches(['\'', '"']);
+                    let own = (target.starts_with('/') && !target.starts_with("//"))
+                        || target.starts_with('#');
+                    assert!(own, "{}", target.chars().take(60).collect::<String>());
+                }
+            }
+        }
+        assert!(!page.contains(" style=\""), "the policy forbids styles in the page");
+    }
+
+    #[test]
+    fn text_from_the_cluster_is_escaped() {
+        let mut picture = picture();
+        picture.status.warnings.push("<script>alert(1)</script>".to_owned());
+        let page = whole(&picture);
+        assert!(page.contains("&lt;script&gt;alert(1)"));
+        assert!(!page.contains("<script>alert"));
+    }
+
+    #[test]
+    fn only_a_region_has_the_section_about_regions() {
+        let mut picture = picture();
+        assert!(!whole(&picture).contains("id=\"regions\""));
+        let mut region = quorate_fixture::region();
+        region.peers.get_mut("eu").unwrap().problem = Some("<script>alert(1)".to_owned());
+        picture.status.region = Some(region);
+        let page = whole(&picture);
+        for words in ["id=\"regions\"", "1.2 s", "no differences", "&lt;script&gt;alert(1)"] {
+            assert!(page.contains(words), "{words}");
+        }
+    }
+
+    #[test]
+    fn the_mark_of_a_section_changes_only_with_its_text() {
+        let before = sections(&picture());
+        assert_eq!(before, sections(&picture()));
+        let mut changed = picture();
+        changed.status.paused = true;
+        let after = sections(&changed);
+        let differ: Vec<&str> = before
+            .iter()
+            .zip(&after)
+            .filter(|(a, b)| a.mark != b.mark)
+            .map(|(a, _)| a.id)
+            .collect();
+        assert!(differ.contains(&"next") && !differ.contains(&"events"), "{differ:?}");
+    }
+
+    /// Writes sample pages into the directory that `QUORATE_PAGES` names, if it is set.
+    #[test]
+    fn sample_pages() {
+        let Ok(dir) = std::env::var("QUORATE_PAGES") else { return };
+        let dir = std::path::Path::new(&dir);
+        std::fs::create_dir_all(dir).unwrap();
+        let began = std::time::Instant::now();
+        let pages = [
+            ("3", picture()),
+            ("trouble", crate::page::fixture::troubled()),
+            ("16", large(16)),
+            ("50", huge()),
+        ];
+        for (name, picture) in &pages {
+            let page = whole(picture);
+            let style = format!("<style>{}</style>", assets::STYLE.text);
+            let at = page.find("</head>").unwrap();
+            let page = format!("{}{style}{}", &page[..at], &page[at..]);
+            println!("{name}: {} bytes", page.len());
+            std::fs::write(dir.join(format!("{name}.html")), page).unwrap();
+        }
+        println!("rendered in {:?}", began.elapsed());
+    }
+
+    #[test]
+    fn a_name_cannot_reverse_the_text_after_it() {
+        let section = Section::new("slots", "Slots", html! { p { "shop\u{202e}" " is fine" } });
+        assert_eq!(&*section.html, r"<p>shop\u202e is fine</p>");
+    }
+}

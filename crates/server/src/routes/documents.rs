@@ -1,0 +1,264 @@
+//! `/api/config`: returns versions of the cluster document, and checks and proposes new ones.
+
+use std::collections::VecDeque;
+
+use axum::extract::State;
+use axum::routing::get;
+use axum::{Json, Router};
+use quorate_api::tier;
+use quorate_core::document::{Document, Invalid};
+use quorate_core::state::{Change, DocumentVersion, NodeKind, State as ClusterState};
+use quorate_core::{Because, NodeId};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::settings;
+use crate::context::{Api, Reply, propose};
+use crate::subsystems::backups::routes as backups;
+use crate::subsystems::regions::routes as regions;
+use crate::web::extract::{Body, Params, read};
+use crate::web::problem::{Problem, refused};
+
+/// How often a change of the document is tried if other changes come first.
+const FORGET_TRIES: usize = 5;
+
+/// The routes.
+pub(super) fn routes() -> Router<Api> {
+    Router::new().route("/api/config", get(documents).post(set_document))
+}
+
+/// The query of `GET /api/config`. By default it returns all versions, which may be too large for
+/// one answer.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ConfigQuery {
+    /// Return only versions older than this one.
+    #[serde(default)]
+    before: Option<u64>,
+    /// Return at most this many versions, the newest ones.
+    #[serde(default)]
+    most: Option<usize>,
+}
+
+impl ConfigQuery {
+    /// The selected versions, oldest first.
+    fn of<'a>(&self, kept: &'a VecDeque<DocumentVersion>) -> Vec<&'a DocumentVersion> {
+        let older = |v: &&DocumentVersion| self.before.is_none_or(|before| v.version < before);
+        let newest = kept.iter().rev().filter(older).take(self.most.unwrap_or(usize::MAX));
+        let mut versions: Vec<_> = newest.collect();
+        versions.reverse();
+        versions
+    }
+}
+
+async fn documents(State(api): State<Api>, Params(wanted): Params<ConfigQuery>) -> Json<Value> {
+    let state = api.node.parts.consensus.state();
+    let version = |v: &DocumentVersion| json!({ "version": v.version, "at": v.at, "document": tier::spelled_out(&v.document) });
+    Json(wanted.of(&state.documents).into_iter().map(version).collect())
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SetDocument {
+    expect_version: u64,
+    document: Document,
+    #[serde(default)]
+    dry_run: bool,
+}
+
+async fn set_document(State(api): State<Api>, Body(mut given): Body<Value>) -> Reply {
+    if let Some(document) = given.get_mut("document") {
+        tier::fill(document);
+    }
+    let names_level = given.pointer("/document/gateway/consistency").is_some();
+    let ask: SetDocument = read(given)?;
+    let state = api.node.parts.consensus.state();
+    let mut document = ask.document;
+    if !names_level {
+        document.gateway.consistency = state.document().gateway.consistency.when_left_out();
+    }
+    let mut notes = forget_departed(&state, &mut document);
+    let mut problems = document.validate();
+    problems.extend(unknown_nodes(&state, &document));
+    if !problems.is_empty() {
+        let list: Vec<String> = problems.iter().map(ToString::to_string).collect();
+        return Err(refused(list.join("\n")));
+    }
+    let before = state.document();
+    notes.extend(settings::check(&api, &before, &document).await?);
+    notes.extend(new_roles(state.data_nodes(), &before, &document));
+    notes.extend(tier::overrides(&before, &document));
+    let expect_version = ask.expect_version;
+    let change = Change::SetDocument { expect_version, document: document.clone() };
+    // An older node knows neither the archive nor the request that tests it.
+    api.node.check_readers(&change).map_err(refused)?;
+    notes.extend(backups::check_archive(&api, &before, &document).await?);
+    notes.extend(regions::check_tables(&api, &before, &document).await?);
+    if ask.dry_run {
+        check_version(state.document_version(), expect_version)?;
+    } else {
+        propose(&api, change).await?;
+    }
+    Ok(Json(json!({ "version": expect_version + 1, "notes": notes })))
+}
+
+/// Removes the entries of nodes that have left the cluster, which older versions and saved files
+/// still contain. An entry that no stored version has is a mistake: it stays and is rejected.
+fn forget_departed(state: &ClusterState, document: &mut Document) -> Vec<String> {
+    let had = |name: &NodeId| state.documents.iter().any(|v| v.document.nodes.contains_key(name));
+    let departed = |name: &NodeId| !state.nodes.contains_key(name) && had(name);
+    let gone: Vec<NodeId> = document.nodes.keys().copied().filter(departed).collect();
+    document.nodes.retain(|name, _| !gone.contains(name));
+    gone.iter()
+        .map(|name| format!("Quorate removed nodes.{name}: {name} is no longer in the cluster"))
+        .collect()
+}
+
+/// Problems with names that belong to no node of the cluster.
+fn unknown_nodes(state: &ClusterState, document: &Document) -> Vec<Invalid> {
+    let stranger = |name: &&NodeId| !state.nodes.contains_key(name);
+    let problem = |field: String, name: &NodeId| {
+        let problem =
+            format!("the cluster has no node {name}: remove the name, or add the node first");
+        Invalid { field, problem }
+    };
+    let parts = document.nodes.keys().filter(stranger);
+    let parts = parts.map(|name| problem(format!("nodes.{name}"), name));
+    let named = document.sync_nodes.iter().filter(stranger);
+    let named = named.map(|name| problem("sync_nodes".to_owned(), name));
+    let copies = document.backup.from.iter().filter(stranger);
+    let copies = copies.map(|name| problem("backup.from".to_owned(), name));
+    let has_none =
+        |name: &&NodeId| state.nodes.get(*name).is_some_and(|n| n.kind == NodeKind::Witness);
+    let witness = document.backup.from.iter().filter(has_none).map(|name| Invalid {
+        field: "backup.from".to_owned(),
+        problem: format!("{name} is a witness, which has no data directory: name another node"),
+    });
+    parts.chain(named).chain(copies).chain(witness).collect()
+}
+
+/// Removes the entry of a node that was just removed from the cluster, with a new version of the
+/// document. If this fails, the next change of the document removes the entry.
+pub(super) async fn remove_entry(api: &Api, name: NodeId) {
+    for _ in 0..FORGET_TRIES {
+        let Ok(state) = api.node.parts.consensus.read().await else { continue };
+        let mut document = state.document();
+        if state.nodes.contains_key(&name) || document.nodes.remove(&name).is_none() {
+            return;
+        }
+        let expect_version = state.document_version();
+        if propose(api, Change::SetDocument { expect_version, document }).await.is_ok() {
+            let text = format!(
+                "version {} of the cluster document has no nodes.{name} any more: {name} left \
+                 the cluster",
+                expect_version + 1
+            );
+            let because = Because::new("op-remove", text);
+            let _ = propose(api, Change::Note { kind: "config".to_owned(), because }).await;
+            return;
+        }
+    }
+    tracing::warn!(%name, "the removed node stays in the cluster document until the next edit");
+}
+
+/// A note for each node with a new role: the role's benefits and costs.
+fn new_roles(
+    nodes: impl Iterator<Item = NodeId>,
+    before: &Document,
+    after: &Document,
+) -> Vec<String> {
+    let changed = nodes.filter_map(|node| {
+        let role = after.node(node).role;
+        let note = || format!("{node} becomes {role}: {}", role.preset().trade_off);
+        (role != before.node(node).role).then(note)
+    });
+    changed.collect()
+}
+
+/// For `dry_run`: fails if the given version is not the current one, as a proposal would.
+fn check_version(now: u64, expected: u64) -> Result<(), Problem> {
+    if now == expected {
+        return Ok(());
+    }
+    Err(refused(format!(
+        "the cluster document has changed: its version is {now}, not {expected}. Read the current \
+         version and try again"
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::StatusCode;
+
+    use super::*;
+
+    #[test]
+    fn a_new_role_has_a_note_with_its_costs() {
+        let document = |text: &str| toml::from_str::<Document>(text).unwrap();
+        let nodes = || ["n1", "n2", "n3"].into_iter().map(|name| NodeId::new(name).unwrap());
+        let before = document("[nodes.n1]\nrole = \"dr\"\n\n[nodes.n2]\nrole = \"read\"\n");
+        let after = document("[nodes.n1]\nrole = \"dr\"\n\n[nodes.n3]\nrole = \"reporting\"\n");
+        let notes = new_roles(nodes(), &before, &after);
+        assert_eq!(notes.len(), 2, "{notes:?}");
+        assert!(notes[0].starts_with("n2 becomes ha: replay has priority"), "{notes:?}");
+        assert!(notes[1].starts_with("n3 becomes reporting: a statement may delay"), "{notes:?}");
+        assert!(new_roles(nodes(), &after, &after).is_empty());
+    }
+
+    fn name(name: &str) -> NodeId {
+        NodeId::new(name).unwrap()
+    }
+
+    fn kept(version: u64, document: Document) -> DocumentVersion {
+        DocumentVersion { version, at: 0, document }
+    }
+
+    #[test]
+    fn versions_can_be_requested_in_parts() {
+        let versions = (3..=9).map(|version| kept(version, Document::default())).collect();
+        let of = |before, most| {
+            let wanted = ConfigQuery { before, most }.of(&versions);
+            wanted.into_iter().map(|v| v.version).collect::<Vec<_>>()
+        };
+        assert_eq!(of(None, None), [3, 4, 5, 6, 7, 8, 9]);
+        assert_eq!(of(None, Some(1)), [9]);
+        assert_eq!(of(Some(9), Some(2)), [7, 8]);
+        assert_eq!(of(Some(4), Some(2)), [3]);
+        assert!(of(Some(3), None).is_empty());
+    }
+
+    #[test]
+    fn entries_of_departed_nodes_do_not_block_changes() {
+        let member = crate::config::Config {
+            dir: "/".into(),
+            file: toml::from_str("name = \"n1\"\nadvertise = \"db1\"").unwrap(),
+        };
+        let mut state = ClusterState::default();
+        state.nodes.insert(name("n1"), member.node());
+        let document = |text: &str| toml::from_str::<Document>(text).unwrap();
+        let old = document("[nodes.n1]\npriority = 9\n[nodes.n3]\nrole = \"read\"\n");
+        state.documents.push_back(kept(1, old.clone()));
+        let mut again = old;
+        let notes = forget_departed(&state, &mut again);
+        assert_eq!(notes, ["Quorate removed nodes.n3: n3 is no longer in the cluster"]);
+        assert_eq!(unknown_nodes(&state, &again), []);
+        let from = document("[backup]\nfrom = \"n1\"\n");
+        assert_eq!(unknown_nodes(&state, &from), []);
+        state.nodes.get_mut(&name("n1")).unwrap().kind = NodeKind::Witness;
+        assert_eq!(unknown_nodes(&state, &from)[0].field, "backup.from");
+
+        let mut misspelt = document("sync_nodes = [\"n3\"]\n[nodes.m1]\npriority = 9\n");
+        assert!(forget_departed(&state, &mut misspelt).is_empty());
+        let fields: Vec<_> =
+            unknown_nodes(&state, &misspelt).into_iter().map(|p| p.field).collect();
+        assert_eq!(fields, ["nodes.m1", "sync_nodes"]);
+    }
+
+    #[test]
+    fn a_document_replaces_only_the_current_version() {
+        assert!(check_version(3, 3).is_ok());
+        for expected in [0, 2, 4, u64::MAX] {
+            assert!(check_version(3, expected).is_err_and(|p| p.0 == StatusCode::CONFLICT));
+        }
+    }
+}

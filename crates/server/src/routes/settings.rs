@@ -1,0 +1,174 @@
+//! Checks the PostgreSQL settings of a new cluster document before it is proposed. PostgreSQL's own
+//! program checks them even while no server runs, so that a wrong setting is rejected, and an
+//! earlier mistake can be corrected. A running server also reports which settings need a restart.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use quorate_agent::database::Part;
+use quorate_core::document::Document;
+use quorate_core::human_readable::bytes;
+use quorate_core::state::{DocumentVersion, State};
+use quorate_postgres::{Error, Setting, Settings, Status, Trial};
+
+use crate::context::Api;
+use crate::web::problem::{Problem, refused, unavailable};
+
+/// Checks the changed PostgreSQL settings of a document. Returns notes for the user.
+///
+/// # Errors
+/// The reason why PostgreSQL rejects a setting.
+pub(super) async fn check(
+    api: &Api,
+    now: &Document,
+    new: &Document,
+) -> Result<Vec<String>, Problem> {
+    let known = &now.postgresql;
+    let changed: BTreeMap<&String, &String> =
+        new.postgresql.iter().filter(|(name, value)| known.get(*name) != Some(value)).collect();
+    if changed.is_empty() {
+        return Ok(Vec::new());
+    }
+    let Some(database) = &api.node.parts.database else {
+        return Err(refused(
+            "a witness cannot check PostgreSQL settings: run the command on a data node",
+        ));
+    };
+    let me = api.node.parts.me;
+    let runs = matches!(*database.server.status().borrow(), Status::Running { .. });
+    let trial = match Trial::prepare(&database.options).await {
+        Ok(trial) => Some(trial),
+        // For example on a full disk. Each setting can still be checked alone.
+        Err(e) if runs => {
+            tracing::debug!(error = %message(&e), "cannot test all settings together");
+            None
+        }
+        Err(e) => {
+            let text =
+                format!("{me} cannot check the settings ({}): try on another node", message(&e));
+            return Err(unavailable(text));
+        }
+    };
+    let catalog = if runs { database.admin.settings_catalog().await.ok() } else { None };
+    let mut notes = Vec::new();
+    for (name, value) in changed {
+        let refuse = |e: Error| refused(format!("in [postgresql]: {}", message(&e)));
+        quorate_postgres::check_setting(&database.options, name, value).map_err(refuse)?;
+        // A name with a dot belongs to an extension, which checks the value only when it is loaded.
+        if !name.contains('.') {
+            let judged = match &trial {
+                Some(trial) => trial.judge(name, value).await,
+                None => quorate_postgres::judge_setting(&database.options, name, value).await,
+            };
+            judged.map_err(refuse)?;
+        }
+        if catalog.as_deref().is_some_and(|catalog| needs_restart(catalog, name)) {
+            notes
+                .push(format!("{name} takes effect at a restart: run `quorate restart --rolling`"));
+        }
+    }
+    if catalog.is_none() {
+        notes.push(format!(
+            "PostgreSQL does not answer on {me}: run `quorate status` later to see which settings \
+             need a restart"
+        ));
+    }
+    let settings = |document: &Document| {
+        let version = DocumentVersion { version: 0, at: 0, document: document.clone() };
+        let state = State { documents: VecDeque::from([version]), ..State::default() };
+        database.settings(&state, me, Part::Writer)
+    };
+    if let Some(trial) = &trial {
+        notes.extend(check_together(api, trial, runs, [&settings(now), &settings(new)]).await?);
+    }
+    Ok(notes)
+}
+
+/// Fails if no server would start with all settings of the new document, unless none starts with
+/// the current settings either. Returns notes for the user.
+async fn check_together(
+    api: &Api,
+    trial: &Trial,
+    runs: bool,
+    [now, new]: [&Settings; 2],
+) -> Result<Vec<String>, Problem> {
+    let me = api.node.parts.me;
+    let memory = match check_start(trial, new).await {
+        Ok(memory) => memory,
+        Err(why) => match check_start(trial, now).await {
+            Ok(_) => {
+                return Err(refused(format!("in [postgresql]: PostgreSQL would not start: {why}")));
+            }
+            // The current settings are wrong too: allow the user to correct one mistake after
+            // another.
+            Err(_) if !runs => {
+                return Ok(vec![format!("PostgreSQL would still fail to start on {me}: {why}")]);
+            }
+            // A server runs with the current settings, so the trial itself is unreliable here.
+            Err(_) => {
+                tracing::debug!(why, "cannot test all settings together");
+                return Ok(Vec::new());
+            }
+        },
+    };
+    let peers = api.node.parts.health.peers().into_iter().filter(|(node, _)| *node != me);
+    let small = peers.filter_map(|(node, peer)| Some((node, peer.status?.vitals.memory?)));
+    let note = |(node, there)| {
+        let (memory, there) = (bytes(memory), bytes(there));
+        format!(
+            "PostgreSQL would not start on {node}: it would need {memory} of shared memory, \
+             but the host of {node} has {there} of memory"
+        )
+    };
+    Ok(small.filter(|(_, there)| *there < memory).map(note).collect())
+}
+
+fn needs_restart(catalog: &[Setting], name: &str) -> bool {
+    catalog.iter().any(|s| s.name.eq_ignore_ascii_case(name) && s.context == "postmaster")
+}
+
+/// The shared memory that a server with these settings needs, or the reason why no server starts.
+async fn check_start(trial: &Trial, settings: &Settings) -> Result<u64, String> {
+    let memory = trial.start(settings).await.map_err(|e| message(&e))?;
+    match host_memory() {
+        Some(host) if host < memory => Err(format!(
+            "PostgreSQL would need {} of shared memory, and this host has {}, swap included",
+            bytes(memory),
+            bytes(host)
+        )),
+        Some(_) | None => Ok(memory),
+    }
+}
+
+/// PostgreSQL's message, without the name of its program.
+fn message(error: &Error) -> String {
+    match error {
+        Error::Tool { output, .. } => output.clone(),
+        Error::Io { source, .. } => format!("{error}: {source}"),
+        other => other.to_string(),
+    }
+}
+
+/// Memory and swap of this host, in bytes: the most that PostgreSQL can use.
+fn host_memory() -> Option<u64> {
+    total(&std::fs::read_to_string("/proc/meminfo").ok()?)
+}
+
+fn total(meminfo: &str) -> Option<u64> {
+    let kilobytes = |name: &str| {
+        let line = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
+        line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()
+    };
+    Some((kilobytes("MemTotal:")? + kilobytes("SwapTotal:").unwrap_or_default()) * 1024)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn swap_is_memory_that_a_server_can_take() {
+        let meminfo = "MemTotal:       1000 kB\nMemFree: 3 kB\nSwapTotal:        24 kB\n";
+        assert_eq!(total(meminfo), Some(1024 * 1024));
+        assert_eq!(total("MemFree: 3 kB\n"), None);
+    }
+}

@@ -1,0 +1,388 @@
+//! `quorate run`: builds a node from its parts and runs it until it is stopped.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use quorate_agent::health::Health;
+use quorate_agent::promise::PromiseFile;
+use quorate_agent::{Database, Node, Order, Parts};
+use quorate_consensus::{Consensus, Options};
+use quorate_core::node::Promise;
+use quorate_core::state::{Change, NodeKind, State};
+use quorate_core::{Answer, NodeId, Term};
+use quorate_gateway::{Gate, Gateway, Port, Sessions, TlsSource};
+use quorate_link::{Authority, Heartbeats, Identity, Links, clock};
+use quorate_postgres::Mode;
+use quorate_replication::Aggregator;
+use tokio::net::{TcpListener, UnixListener};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+
+use crate::config::{Config, with_hint};
+use crate::database::claim;
+use crate::drill::conductor::Conductor;
+use crate::drill::faults::Faults;
+use crate::link_port::{CERTIFICATE_VALIDITY, LinkDial};
+use crate::lock::{self, Lock};
+use crate::page::guard::Guard;
+use crate::subsystems::tables::Tables;
+use crate::tls::unix_millis;
+use crate::web::{Caller, Web};
+use crate::world::Cluster;
+use crate::{link_port, page, routes, superseded};
+
+/// Pause between two checks of the node's certificate.
+const RENEWAL_LOOK: Duration = Duration::from_secs(3600);
+/// Highest limit of open files that Quorate sets: enough for any number of clients. Some programs
+/// that PostgreSQL starts loop over all numbers below the limit, which could be a billion.
+const OPEN_FILES_MAX: u64 = 1 << 20;
+/// How long a writer that stops waits for another node to take over.
+const STOP_WAIT: Duration = Duration::from_secs(30);
+/// Most sessions of other nodes' gateways on the local server. `max_connections` is usually lower.
+const SESSIONS_MAX: usize = 10_000;
+
+/// `quorate run`.
+pub async fn run(dir: &Path) -> Result<()> {
+    start_log();
+    raise_open_files();
+    quorate_postgres::become_subreaper()?;
+    let config = Config::load(dir)?;
+    config.file.notify.iter().try_for_each(crate::notify::Receiver::check_host)?;
+    let _lock = lock_node(&config)?;
+    superseded::check(&config)?;
+    let (node, orders) = build_node(&config).await?;
+    let world = Cluster::follow(&node);
+    let [tls, web_tls] = [(); 2].map(|()| Arc::new(TlsSource::new(None)));
+    crate::tls::set_certificates(&config, &node, &tls, &web_tls)?;
+    let gateway = gateway(&config, &world, tls)?;
+    let tables = Tables::start(Arc::clone(&node), config.clone(), Arc::clone(&web_tls));
+    let faults = Faults::new(Arc::clone(&node), gateway.door());
+    let conductor = Conductor::new(Arc::clone(&node), faults);
+    tokio::spawn(crate::drill::restore::schedule(Arc::clone(&node), Arc::clone(&conductor)));
+    let api = routes::router(Arc::clone(&node), conductor, gateway.meter(), Arc::clone(&tables));
+    let cancel = gateway.cancel_client();
+    let sessions = Arc::new(Sessions::new(world, SESSIONS_MAX, cancel));
+    let listening = listen(&config, &node, &sessions, tables, &api, web_tls).await?;
+    tokio::spawn(follow_members(Arc::clone(&node), config.clone()));
+    tokio::spawn(renew(Arc::clone(&node), config.clone()));
+    tokio::spawn(quorate_agent::coordinator::run(Arc::clone(&node)));
+    node.vitals.set_machine(
+        std::thread::available_parallelism().map_or(1, |n| n.get() as u32),
+        memory(),
+        config.file.notify.len() as u32,
+    );
+    tokio::spawn(crate::postgres_log::rotate(Arc::clone(&node), config.file.postgres.log_max_mb));
+    tokio::spawn(crate::clock_sync::watch(Arc::clone(&node)));
+    if !config.file.notify.is_empty() {
+        tokio::spawn(crate::notify::run(Arc::clone(&node), config.file.notify.clone()));
+    }
+    let mut work = tokio::spawn(quorate_agent::run::run(Arc::clone(&node), orders));
+    tracing::info!(node = %config.file.name, dir = %config.dir.display(), "node started");
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let ended = tokio::select! {
+        _ = terminate.recv() => Ok(()),
+        _ = interrupt.recv() => Ok(()),
+        proof = node.parts.links.disks().superseded() => Err(superseded::keep(&config, proof)),
+        ended = &mut work => match ended {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(e)) => Err(anyhow::Error::from(e).context("the node's loop ended")),
+            Err(e) => Err(anyhow::Error::from(e).context("the node's loop ended")),
+        },
+    };
+    tracing::info!("stopping");
+    // No peer listens to a superseded node.
+    if !config.superseded_file().exists() {
+        leave(&node).await;
+    }
+    stop(&node, work).await;
+    drop(listening);
+    tokio::task::spawn_blocking(move || drop(gateway)).await?;
+    let _ = std::fs::remove_file(config.control());
+    ended
+}
+
+fn start_log() {
+    let filter = tracing_subscriber::EnvFilter::try_from_env("QUORATE_LOG")
+        .unwrap_or_else(|_| "info,openraft=off,tokio_postgres=error".into());
+    let builder =
+        tracing_subscriber::fmt().with_env_filter(filter).with_writer(crate::log_lines::stderr);
+    let json = std::env::var("QUORATE_LOG_FORMAT").is_ok_and(|f| f == "json");
+    let done = if json {
+        builder.json().try_init()
+    } else {
+        builder.with_ansi(false).with_target(false).try_init()
+    };
+    if let Err(e) = done {
+        eprintln!("quorate: logging is not available: {e}");
+    }
+}
+
+/// Raises the limit of open files as far as allowed. Each client of the gateway needs one, and
+/// shells and containers often start with 1024.
+fn raise_open_files() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let current = current.max(Some(maximum.unwrap_or(u64::MAX).min(OPEN_FILES_MAX)));
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, maximum }) {
+        tracing::warn!(%error, "cannot raise the limit of open files; each client needs a file");
+    }
+}
+
+/// Fails if another process runs this node. Call this before anything else uses the node's
+/// directory.
+fn lock_node(config: &Config) -> Result<Lock> {
+    let runs = || format!("node {} is running already", config.file.name);
+    let lock = lock::take(&config.dir).with_context(runs)?;
+    if lock::is_held(&config.store()) {
+        bail!("{}: a process uses {}; stop that process", runs(), config.store().display());
+    }
+    Ok(lock)
+}
+
+async fn build_node(config: &Config) -> Result<(Arc<Node>, mpsc::Receiver<Order>)> {
+    let me = config.file.name;
+    let identity = Identity::load(&config.identity_dir()).map_err(|e| with_hint(&e, e.hint()))?;
+    let cluster = cluster_number(&config.identity_dir(), &identity)?;
+    let links = Links::new(&identity)?;
+    quorate_agent::disk_mark::start(config.disk_file(), links.disks().clone())
+        .with_context(|| format!("cannot read {}", config.disk_file().display()))?;
+    let kind = if config.file.witness { NodeKind::Witness } else { NodeKind::Data };
+    let server = match kind {
+        NodeKind::Witness => None,
+        NodeKind::Data => Some(claim(config)?),
+    };
+    let consensus =
+        Consensus::start(Options::new(me, config.store()), Arc::new(LinkDial(links.clone())))
+            .await
+            .map_err(|e| with_hint(&e, e.hint()))?;
+    let probe = config.file.postgres.disk_probe.clone();
+    let database =
+        server.map(|(options, claim)| Database::new(options, claim, probe, consensus.watch()));
+    let database = database.transpose()?;
+    let gate = Arc::new(Gate::new());
+    let reads = Arc::new(Gate::new());
+    let promise = PromiseFile::new(config.promise(), cluster);
+    let promised = match promise.read()? {
+        Some(Promise::Kept(term)) => term,
+        Some(Promise::Lost) | None => Term::default(),
+    };
+    let health = Health::new(me, promised, clock::now, Arc::clone(&gate));
+    let state = consensus.state();
+    links.set_peers(peers(config, &state));
+    // Other nodes learn this address from here if no majority can record it.
+    if state.nodes.get(&me).is_some_and(|recorded| recorded.link != config.node().link) {
+        links.redirect(me, config.node().link);
+    }
+    let pulse: Arc<dyn quorate_link::Pulse> = Arc::clone(&health) as _;
+    let every = quorate_agent::limits::HEARTBEAT_EVERY;
+    let heartbeats = Heartbeats::start(links.clone(), every, pulse);
+    let superuser_password =
+        std::fs::read_to_string(config.password_file()).ok().map(|text| text.trim_end().to_owned());
+    Ok(Node::new(Parts {
+        me,
+        kind,
+        consensus,
+        links,
+        heartbeats,
+        health,
+        gate,
+        reads,
+        aggregator: Aggregator::new(),
+        database,
+        promise,
+        told: config.no_majority_file(),
+        archive_env: config.dir.join(quorate_backup::ENV_FILE),
+        superuser_password,
+    }))
+}
+
+/// The cluster's ID as the number that the promise file contains.
+fn cluster_number(dir: &std::path::Path, identity: &Identity) -> Result<u64> {
+    u64::from_str_radix(&identity.cluster_id, 16)
+        .with_context(|| format!("the certificate in {} contains no cluster ID", dir.display()))
+}
+
+/// Address of every member's link port. This node's `routes` replace the published addresses.
+fn peers(config: &Config, state: &State) -> BTreeMap<NodeId, String> {
+    let route = |name: &NodeId, link: &String| {
+        config.file.routes.get(name).cloned().unwrap_or_else(|| link.clone())
+    };
+    state.nodes.iter().map(|(n, node)| (*n, route(n, &node.link))).collect()
+}
+
+/// Opens the ports for applications.
+fn gateway(config: &Config, world: &Arc<Cluster>, tls: Arc<TlsSource>) -> Result<Gateway> {
+    let bind = |at, what| std::net::TcpListener::bind(at).with_context(|| cannot_listen(what, at));
+    let listen = &config.file.listen;
+    let mut ports = vec![Port::new(bind(listen.gateway, "applications")?)];
+    if let Some(at) = listen.read_only {
+        let listener = bind(at, "read-only applications")?;
+        ports.push(Port { listener, writes_at: Some(config.node().gateway.into()) });
+    }
+    let world = Arc::clone(world) as Arc<dyn quorate_gateway::World>;
+    Gateway::start(world, tls, ports).map_err(|e| with_hint(&e, e.hint()))
+}
+
+fn cannot_listen(what: &str, at: std::net::SocketAddr) -> String {
+    format!("cannot listen on {at} for {what}: is another node or program using that port?")
+}
+
+/// Opens the link port, the web port and the control socket. Dropping the result closes them.
+async fn listen(
+    config: &Config,
+    node: &Arc<Node>,
+    sessions: &Arc<Sessions>,
+    tables: Arc<Tables>,
+    api: &axum::Router,
+    web_tls: Arc<TlsSource>,
+) -> Result<tokio::task::JoinSet<()>> {
+    let mut tasks = tokio::task::JoinSet::new();
+    let ports = &config.file.listen;
+    let links = node.parts.links.listen(&ports.link.to_string()).await?;
+    let (n, s, a) = (Arc::clone(node), Arc::clone(sessions), api.clone());
+    tasks.spawn(links.serve(move |arrival| link_port::serve_arrival(&n, &s, &tables, &a, arrival)));
+
+    let token = std::fs::read_to_string(config.admin_token_file())
+        .with_context(|| format!("cannot read {}", config.admin_token_file().display()))?;
+    let web =
+        TcpListener::bind(ports.web).await.with_context(|| cannot_listen("HTTP", ports.web))?;
+    let web = Web::new(web, ports.web_tls, web_tls)?;
+    let guard = Guard::new(config.file.name, token.trim());
+    let names = ports.web_names.iter().chain([&config.file.advertise]).cloned().collect();
+    let guarded = page::guarded(api.clone(), guard, ports.web_tls, names);
+    let guarded = guarded.into_make_service_with_connect_info::<Caller>();
+    tasks.spawn(async move {
+        if let Err(e) = axum::serve(web, guarded).await {
+            tracing::error!(error = %e, "the web port closed");
+        }
+    });
+
+    let path = config.control();
+    let _ = std::fs::remove_file(&path);
+    let control = UnixListener::bind(&path)
+        .with_context(|| format!("cannot create the control socket {}", path.display()))?;
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))?;
+    let api = api.clone();
+    tasks.spawn(async move {
+        if let Err(e) = axum::serve(control, api).await {
+            tracing::error!(error = %e, "the control socket closed");
+        }
+    });
+    Ok(tasks)
+}
+
+/// Updates the other nodes' addresses from the cluster's state, and this node's entry in the state
+/// from its quorate.toml.
+async fn follow_members(node: Arc<Node>, config: Config) {
+    let mut state = node.parts.consensus.watch();
+    let mut proposed = false;
+    let mut known: BTreeSet<NodeId> = BTreeSet::new();
+    loop {
+        let now = Arc::clone(&state.borrow_and_update());
+        node.parts.links.set_peers(peers(&config, &now));
+        let members: BTreeSet<NodeId> = now.nodes.keys().copied().collect();
+        if members != known {
+            known = members;
+            node.wake.notify_one();
+        }
+        let ours = config.node();
+        let differs = now.nodes.get(&config.file.name).is_some_and(|n| *n != ours);
+        if differs && !proposed {
+            let change = Change::PutNode { name: config.file.name, node: ours };
+            proposed = node.propose(change).await.is_ok();
+        }
+        if state.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Renews this node's certificate before it expires, without a restart. Each node can sign its own
+/// certificate, because the CA key is part of the replicated state.
+async fn renew(node: Arc<Node>, config: Config) {
+    loop {
+        if let Err(e) = renew_once(&node, &config) {
+            tracing::error!(error = %e, "cannot renew the node's certificate for other nodes");
+        }
+        tokio::time::sleep(RENEWAL_LOOK).await;
+    }
+}
+
+/// Memory of this host, in bytes.
+fn memory() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    let line = text.lines().find_map(|l| l.strip_prefix("MemTotal:"))?;
+    let kilobytes: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
+    Some(kilobytes * 1024)
+}
+
+fn renew_once(node: &Node, config: &Config) -> Result<()> {
+    let dir = config.identity_dir();
+    let identity = Identity::load(&dir)?;
+    node.vitals.set_certificate(unix_millis(identity.expires_at()));
+    if !identity.should_renew(clock::wall()) {
+        return Ok(());
+    }
+    let state = node.parts.consensus.state();
+    if !state.nodes.contains_key(&config.file.name) {
+        bail!("this node is no longer in the cluster");
+    }
+    let authority = Authority::from_pem(&state.ca.certificate, &state.ca.key)?;
+    let (key, request) = Identity::request(config.file.name)?;
+    let certificate = authority.issue(&request, config.file.name, CERTIFICATE_VALIDITY)?;
+    let renewed = Identity::new(&certificate, &key, authority.cert_pem())?;
+    renewed.save(&dir)?;
+    node.parts.links.set_identity(&renewed)?;
+    node.vitals.set_certificate(unix_millis(renewed.expires_at()));
+    tracing::info!("this node renewed its certificate");
+    Ok(())
+}
+
+/// Prepares a stop. A writer hands over, if a standby can take over.
+async fn leave(node: &Arc<Node>) {
+    let handed = tokio::time::timeout(STOP_WAIT, hand_over(node)).await;
+    if handed.is_err() {
+        tracing::warn!("no other node became the writer in time: this node stops anyway");
+    }
+    quorate_agent::backup::before_stop(node).await;
+}
+
+async fn stop(node: &Arc<Node>, work: tokio::task::JoinHandle<std::io::Result<()>>) {
+    work.abort();
+    node.parts.gate.close();
+    node.parts.aggregator.fence();
+    node.parts.health.ask(None);
+    if let Some(database) = &node.parts.database {
+        let mode = match node.reigning.borrow().is_some() {
+            // A fast stop would end the waits of commits that no other copy has. These commits
+            // would then be visible only on this server.
+            true => Mode::Immediate,
+            false => Mode::Fast,
+        };
+        database.server.stop(mode).await;
+    }
+    node.parts.heartbeats.stop();
+    node.parts.consensus.shutdown().await;
+}
+
+async fn hand_over(node: &Arc<Node>) {
+    let status = node.status();
+    if status.writer != Some(node.parts.me) || !status.candidates.iter().any(|c| c.eligible) {
+        return;
+    }
+    let plan = Change::PlanSwitchover { term: status.term, target: None };
+    if !matches!(node.propose(plan).await, Ok(Answer::Done)) {
+        return;
+    }
+    let mut state = node.parts.consensus.watch();
+    let moved = |s: &Arc<State>| {
+        s.authority.term > status.term && s.authority.writer != Some(node.parts.me)
+            || s.authority.switchover.is_none() && s.authority.term == status.term
+    };
+    let _ = state.wait_for(moved).await;
+}

@@ -1,0 +1,50 @@
+//! The section about backups: how far back and how recently a restore is possible.
+
+use maud::{Markup, html};
+use quorate_api::status::ClusterStatus;
+use quorate_core::backup::Standing;
+use quorate_core::document::Document;
+use quorate_core::human_readable::bytes;
+
+use crate::markup::{Level, moment, plain, prose, tag};
+
+/// Shows the restorable moments, the newest backup, and the last restore drill.
+pub(crate) fn backups(status: &ClusterStatus, document: &Document) -> Markup {
+    let Some(standing) = &status.backups else {
+        let text = "The cluster has no archive. Set `archive.to` to make restores possible.";
+        return html! { p { (prose(text)) } };
+    };
+    let copying = status.nodes.iter().find_map(|(n, m)| Some((n, m.status.as_ref()?.copying?)));
+    html! {
+        p { (label(standing, document, status)) " " (prose(&standing.reach())) "." }
+        @if let Some(error) = standing.archived.as_ref().and_then(|a| a.error.as_ref()) {
+            p { (tag(Level::Warning, "behind")) " " (prose(error)) }
+        }
+        @if let Some((coverage, newest)) = standing.coverage.and_then(|c| Some((c, c.newest?))) {
+            p { "Backups: " (coverage.backups) ". The newest began "
+                (moment(newest.unix_seconds() * 1000)) " and unpacks to " (bytes(coverage.bytes)) "." }
+        }
+        @if let Some((node, copying)) = copying {
+            p { (tag(Level::Notice, "running")) " " (node) " is taking a backup: "
+                (bytes(copying.done)) " of " (bytes(copying.total.max(copying.done))) "." }
+        }
+        p { @match &standing.drill {
+            None => { (plain("unproved")) " " (prose("No restore drill has run yet: `quorate drill restore`.")) },
+            Some(drill) => {
+                @if drill.passed { (tag(Level::Good, "proved")) } @else { (tag(Level::Critical, "failed")) }
+                " The restore drill of " (moment(drill.at)) " " (prose(&drill.sentence)) "."
+            },
+        } }
+    }
+}
+
+fn label(standing: &Standing, document: &Document, status: &ClusterStatus) -> Markup {
+    match standing.coverage {
+        None => plain("unknown"),
+        Some(coverage) if coverage.since.is_none() => tag(Level::Critical, "no backup"),
+        Some(coverage) => match coverage.missing(&document.backup, status.at) {
+            Some(_) => tag(Level::Warning, "backup overdue"),
+            None => tag(Level::Good, "ok"),
+        },
+    }
+}

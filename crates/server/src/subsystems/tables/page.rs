@@ -1,0 +1,70 @@
+//! The section about quorum tables: each table's copies, and each node's activity.
+
+use maud::{Markup, html};
+use quorate_api::tables::Status;
+use quorate_core::because::list;
+use quorate_core::human_readable::bytes;
+use quorate_core::tables::Step;
+
+use crate::markup::Head::{Explained, Figure, Text};
+use crate::markup::{Level, count, head, or_dash, prose, tag, wide};
+
+/// Shows the tables, the nodes and the problems.
+pub(crate) fn tables(status: &Status) -> Markup {
+    let tables = html! { table {
+        (head(&[
+            Text("Table"), Text("Kind"),
+            Explained("N · W · R", "Copies: of each item, needed for a write, needed for a read"),
+            Figure("Copies up"), Figure("Items"), Figure("Size"),
+        ]))
+        tbody { @for (name, table) in &status.tables { tr {
+            th scope="row" data-label="Table" { (name) }
+            td data-label="Kind" { (table.kind_words()) }
+            td.n data-label="N · W · R" { (table.n) " · " (table.w) " · " (table.r) }
+            td.n data-label="Copies up" { (table.n - table.down) }
+            td.n data-label="Items" { (count(table.items)) }
+            td.n data-label="Size" { (bytes(table.bytes)) }
+        } } }
+    } };
+    let nodes = html! { table {
+        (head(&[
+            Text("Node"), Text("State"), Text("Address"), Figure("Partitions"),
+            Explained("Hints", "Writes that other nodes keep until this node confirms them"),
+        ]))
+        tbody { @for (name, node) in &status.nodes { tr {
+            @let level = match &node.report {
+                None => Level::Warning,
+                Some(_) if status.is_current(*name) => Level::Good,
+                Some(_) => Level::Notice,
+            };
+            th scope="row" data-label="Node" { (name) }
+            td data-label="State" { (tag(level, &status.activity(*name))) }
+            td data-label="Address" { (or_dash(node.report.as_ref().and_then(|r| r.address.as_ref()))) }
+            td.n data-label="Partitions" { (node.partitions) }
+            td.n data-label="Hints" { (count(status.hints_for(*name))) }
+        } } }
+    } };
+    html! {
+        @if !status.serving {
+            p { (prose("The port of quorum tables is closed: `quorate tables on` opens it.")) }
+        }
+        @for problem in &status.problems { p { (tag(Level::Warning, "problem")) " " (prose(problem)) } }
+        @if status.step != Step::Stable {
+            p { "Copies are moving. Quorate waits for " (list(&status.awaited)) "." }
+        }
+        @if status.tables.is_empty() { p { "There are no tables yet." } }
+        @else { (wide("Quorum tables", &tables)) }
+        (wide("Nodes of quorum tables", &nodes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_section_shows_progress_and_problems() {
+        let html = super::tables(&quorate_fixture::tables()).into_string();
+        for words in ["carts", "copying, 25 % of 4", "unreachable", "waits for n2", "n3 does not"] {
+            assert!(html.contains(words), "{words}\n{html}");
+        }
+    }
+}

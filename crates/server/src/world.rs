@@ -1,0 +1,560 @@
+//! The cluster as this node's gateway sees it: the writer, the replicas, and the fate of
+//! transactions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::{Duration, Instant};
+
+use quorate_agent::Node;
+use quorate_core::authority::{Authority, Phase};
+use quorate_core::because::list;
+use quorate_core::contract::Action;
+use quorate_core::coordinator::Peer;
+use quorate_core::document::Document;
+use quorate_core::lag::Ends;
+use quorate_core::limits::CUT_OFF_AFTER;
+use quorate_core::slots::DiskLevel;
+use quorate_core::status::{Doing, Lag};
+use quorate_core::{Lsn, Moment, NodeId, State, Term, gateway};
+use quorate_gateway::nodes::remote;
+use quorate_gateway::{
+    Alive, BoxStream, Broken, Distance, Fate, Found, Local, Made, Replica, Role, Token,
+    Transaction, View, Writer,
+};
+use quorate_link::{Kind, clock};
+use quorate_replication::Level;
+use sha2::Digest;
+use tokio::sync::{Semaphore, watch};
+
+use crate::link_port::PEER_LOST;
+
+/// How often the view is updated without a notification, because WAL positions move all the time.
+const VIEW_EVERY: Duration = Duration::from_millis(100);
+/// Silence after which a standby gets no new reads: six heartbeats.
+const READS_SILENCE: Duration = Duration::from_millis(1500);
+/// Silence after which running reads move to another server, if no part of their result has
+/// arrived. Longer than [`READS_SILENCE`], because a long read must start again.
+const ANSWER_SILENCE: Duration = Duration::from_secs(3);
+/// Pause between two checks of a transaction that is still running.
+const FATE_POLL: Duration = Duration::from_millis(5);
+
+/// Pause before a query to the local server is repeated after an error.
+const ASK_AGAIN: Duration = Duration::from_millis(100);
+
+type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// Implements [`quorate_gateway::World`] for a running node.
+pub(crate) struct Cluster {
+    node: Arc<Node>,
+    view: RwLock<Arc<View>>,
+    changes: watch::Sender<u64>,
+    marks: Mutex<WalEnds>,
+    /// Permits for clients' replication connections to the local server.
+    senders: Arc<Semaphore>,
+    /// When this node started to receive heartbeats.
+    began: Moment,
+}
+
+/// Recent ends of the writer's WAL with their times, as reported to this node.
+#[derive(Default)]
+struct WalEnds {
+    term: Term,
+    ends: Ends,
+}
+
+impl Cluster {
+    /// Starts to keep the view up to date.
+    pub(crate) fn follow(node: &Arc<Node>) -> Arc<Self> {
+        let cluster = Arc::new(Self {
+            node: Arc::clone(node),
+            view: RwLock::default(),
+            changes: watch::Sender::new(0),
+            marks: Mutex::default(),
+            senders: Arc::new(Semaphore::new(quorate_gateway::limits::REPLICATION_MAX)),
+            began: clock::now(),
+        });
+        cluster.refresh();
+        tokio::spawn(Arc::clone(&cluster).keep_current());
+        cluster
+    }
+
+    async fn keep_current(self: Arc<Self>) {
+        let mut state = self.node.parts.consensus.watch();
+        let mut news = self.node.parts.health.news.subscribe();
+        let mut gate = self.node.parts.gate.changes();
+        let mut reads = self.node.parts.reads.changes();
+        loop {
+            tokio::select! {
+                _ = state.changed() => {}
+                _ = news.changed() => {}
+                _ = gate.changed() => {}
+                _ = reads.changed() => {}
+                () = tokio::time::sleep(VIEW_EVERY) => {}
+            }
+            self.refresh();
+        }
+    }
+
+    fn refresh(&self) {
+        let view = self.look();
+        let mut current = self.view.write().unwrap_or_else(PoisonError::into_inner);
+        // Replicas' lags grow even if no value changes.
+        if **current != view || !view.replicas.is_empty() {
+            *current = Arc::new(view);
+            drop(current);
+            self.changes.send_modify(|n| *n += 1);
+        }
+    }
+
+    fn look(&self) -> View {
+        let made = Instant::now();
+        let state = self.node.parts.consensus.state();
+        let authority = &state.authority;
+        let cut_off = self.cut_off();
+        // Without this check, the last report of a silent writer would count forever.
+        let writer = cut_off.clone().map_or_else(|| self.writer(authority), Err);
+        let (writer, because) = match writer {
+            Ok(writer) => (Some(writer), String::new()),
+            Err(because) => (None, because),
+        };
+        let document = state.document();
+        let mut wanted = document.gateway.clone();
+        wanted.synchronous_commit_floor = document.synchronous_commit_floor();
+        let distance = |node| self.distance(&state, node);
+        View {
+            writer_distance: writer.map(|writer| distance(writer.node)),
+            acknowledged: writer.and_then(|writer| self.acknowledged_by(writer)),
+            made: Made(made),
+            cluster: state.cluster_id.clone(),
+            term: authority.term,
+            writer,
+            because,
+            cut_off: cut_off.map(Into::into),
+            replicas: self.replicas(&state, &document),
+            silent: self.silent(),
+            lost: self.lost(),
+            ends: authority.ends(),
+            last_loss: authority.last_loss(),
+            full: writer.and_then(|writer| self.full(writer)),
+            broken_slots: broken_slots(&state),
+            unjudged_slots: Arc::new(quorate_agent::slots::unjudged(&state)),
+            consumers_wait: self.consumers_wait(authority, &document),
+            wanted: Arc::new(wanted),
+        }
+    }
+
+    fn writer(&self, authority: &Authority) -> Result<Writer, String> {
+        let parts = &self.node.parts;
+        let term = authority.term;
+        let node = authority
+            .writer
+            .filter(|_| authority.phase != Phase::Electing)
+            .ok_or_else(|| "an election is under way".to_owned())?;
+        // Only in this phase are the term's first WAL position and any lost commits known.
+        if authority.phase != Phase::Serving {
+            return Err(format!("{node} does not serve clients yet"));
+        }
+        if node == parts.me {
+            return match parts.gate.term() {
+                Some(open) if open == term && parts.gate.is_draining() => {
+                    Err(format!("a switchover from {node} is under way"))
+                }
+                Some(open) if open == term => Ok(Writer { node, term, here: true }),
+                _ => Err(format!("{node} does not serve clients yet")),
+            };
+        }
+        let report = parts.health.status_of(node).and_then(|s| s.writer);
+        match report {
+            Some(report) if report.serving && report.term == term => {
+                Ok(Writer { node, term, here: false })
+            }
+            Some(report) if report.term == term && report.leased => {
+                Err(format!("a switchover from {node} is under way"))
+            }
+            _ => Err(format!("{node} does not serve clients yet")),
+        }
+    }
+
+    /// A sentence with the unreachable voters, if this node has had no majority for some seconds.
+    fn cut_off(&self) -> Option<String> {
+        let (parts, now) = (&self.node.parts, clock::now());
+        // The first heartbeats after a restart still report that nobody hears this node.
+        if now.since(self.began) < CUT_OFF_AFTER {
+            return None;
+        }
+        let (voters, peers) = (parts.consensus.status().voters, parts.health.peers());
+        let away = gateway::cut_off(parts.me, &voters, &peers, (now, self.began))?;
+        Some(format!("{} has no connection to {}.", parts.me, list(away)))
+    }
+
+    /// The reason if the writer accepts no writes because the disk that holds its WAL is almost
+    /// full.
+    fn full(&self, writer: Writer) -> Option<Arc<str>> {
+        let parts = &self.node.parts;
+        let disk = match writer.here {
+            true => self.node.slots.disk()?,
+            false => parts.health.status_of(writer.node)?.disk?,
+        };
+        (disk.level == DiskLevel::Full)
+            .then(|| format!("On {}: {}.", writer.node, disk.because.sentence).into())
+    }
+
+    /// The WAL position up to which enough copies hold the writer's commits.
+    fn acknowledged_by(&self, writer: Writer) -> Option<Lsn> {
+        let parts = &self.node.parts;
+        if writer.here {
+            let quorum = parts.aggregator.quorum();
+            return quorum.flush.filter(|_| quorum.term == writer.term);
+        }
+        let report = parts.health.status_of(writer.node).and_then(|s| s.writer);
+        report.filter(|report| report.term == writer.term).and_then(|report| report.safe)
+    }
+
+    /// Whether a node is this one, in the same zone, or in another zone.
+    fn distance(&self, state: &State, node: NodeId) -> Distance {
+        let me = self.node.parts.me;
+        let zone = |node: NodeId| state.nodes.get(&node).map(|n| n.zone.as_str());
+        match (node == me, zone(node) == zone(me)) {
+            (true, _) => Distance::Here,
+            (false, true) => Distance::Zone,
+            (false, false) => Distance::Far,
+        }
+    }
+
+    /// Whether logical consumers must wait, because a standby with the action `pause_consumers` is
+    /// late.
+    fn consumers_wait(&self, authority: &Authority, document: &Document) -> bool {
+        let status = authority.writer.and_then(|w| self.node.parts.health.status_of(w));
+        let Some(report) = status.and_then(|s| s.writer) else { return false };
+        let broken = |(node, lag): (&NodeId, &Lag)| {
+            lag.broken_ms.is_some()
+                && document.node(*node).contract().action == Action::PauseConsumers
+        };
+        report.term == authority.term && report.lags.iter().any(broken)
+    }
+
+    /// Nodes that were silent for so long that their connections are closed. A node that never
+    /// reported is not lost: connections to it may have just begun.
+    fn lost(&self) -> BTreeSet<NodeId> {
+        let now = clock::now();
+        let is_lost = |peer: &Peer| peer.heard.is_some_and(|heard| now.since(heard) >= PEER_LOST);
+        let peers = self.node.parts.health.peers().into_iter();
+        peers.filter(|(_, peer)| is_lost(peer)).map(|(n, _)| n).collect()
+    }
+
+    /// Nodes that were silent for so long that running reads move to another server.
+    fn silent(&self) -> BTreeSet<NodeId> {
+        let now = clock::now();
+        let peers = self.node.parts.health.peers().into_iter();
+        peers.filter(|(_, peer)| silence(peer, now) >= ANSWER_SILENCE).map(|(n, _)| n).collect()
+    }
+
+    fn replicas(&self, state: &State, document: &Document) -> Vec<Replica> {
+        let parts = &self.node.parts;
+        let authority = &state.authority;
+        let now = clock::now();
+        let peers = parts.health.peers();
+        let mut marks = self.marks.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((term, end, at)) = authority.writer.and_then(|w| parts.health.log_end(w))
+            && term == authority.term
+        {
+            if marks.term != term {
+                *marks = WalEnds { term, ends: Ends::default() };
+            }
+            marks.ends.note(end, at);
+        }
+        let report = authority.writer.and_then(|w| peers.get(&w)?.status.as_ref()?.writer.as_ref());
+        let lags = report.filter(|w| w.term == authority.term).map(|w| &w.lags);
+        let mut replicas = Vec::new();
+        for (node, peer) in &peers {
+            // Without this check, the last report of a lost host would count forever.
+            if silence(peer, now) >= READS_SILENCE {
+                continue;
+            }
+            let Some(status) = &peer.status else { continue };
+            let Some(server) = &status.server else { continue };
+            let here = *node == parts.me;
+            let admitted =
+                || parts.database.as_ref().is_some_and(|d| d.is_admitted(authority.term));
+            // A standby must be admitted in this term before it serves reads: only then is it
+            // certain that its WAL is part of the writer's history (R4).
+            let open = match here {
+                true => parts.reads.term().is_some() && admitted(),
+                false => server.reads,
+            };
+            let follows = status.doing == Doing::Following && status.term == authority.term;
+            if !open || !server.in_recovery || !follows {
+                continue;
+            }
+            let spec = document.node(*node);
+            if !spec.role.serves() {
+                continue;
+            }
+            let age = marks.ends.age(server.replayed, now);
+            let lag = lags.and_then(|l| l.get(node)).filter(|lag| lag.broken_ms.is_some());
+            let distance = self.distance(state, *node);
+            replicas.push(Replica {
+                node: *node,
+                here,
+                replayed: server.replayed,
+                term: status.term,
+                incarnation: server.started_us,
+                behind_ms: age.map_or(u64::MAX, |age| age.as_millis() as u64 + 1),
+                distance,
+                role: spec.role,
+                weight: spec.weight,
+                broken: lag.map(|lag| {
+                    let contract = spec.contract();
+                    let (action, limits) = (contract.action, contract.words());
+                    Broken { action, late_ms: lag.replay_ms, limits }
+                }),
+            });
+        }
+        // A promotion ends the reads on the next writer, so new reads go to other replicas, if
+        // there are any.
+        let next = authority.switchover.as_ref().and_then(|plan| plan.target);
+        if replicas.iter().any(|r| Some(r.node) != next && r.role.serves_anybody()) {
+            replicas.retain(|r| Some(r.node) != next);
+        }
+        replicas
+    }
+
+    /// Repeats a query to the local server after errors, while this node stays the writer of this
+    /// term. The server may only be busy or have no free connection.
+    async fn query_until_replaced<T, E, A>(&self, ask: impl Fn() -> A) -> Option<T>
+    where
+        A: Future<Output = Result<T, E>> + Send,
+    {
+        let gate = &self.node.parts.gate;
+        let term = gate.term();
+        loop {
+            match ask().await {
+                Ok(answer) => return Some(answer),
+                Err(_) if term.is_some() && gate.term() == term => {
+                    tokio::time::sleep(ASK_AGAIN).await;
+                }
+                Err(_) => return None,
+            }
+        }
+    }
+
+    async fn fate_on_writer(&self, transaction: Transaction) -> Option<Fate> {
+        let state = self.node.parts.consensus.state();
+        let authority = &state.authority;
+        // Only the writer of the current term can answer. A node that is no longer or not yet the
+        // writer may lack commits that exist elsewhere.
+        let serves = || self.node.parts.gate.term() == Some(authority.term);
+        if !serves() {
+            return None;
+        }
+        let first = authority.first_reused(transaction.term);
+        #[cfg(feature = "sabotage")]
+        let first = if quorate_gateway::sabotage::is("xid") { Some(u64::MAX) } else { first };
+        match first {
+            // The term is too old, or its transaction IDs were never reported.
+            None => return Some(Fate::Unknown),
+            // No WAL of the transaction survived. If the ID exists now, a later writer has reused
+            // it for another transaction.
+            Some(first) if transaction.xid >= first => return Some(Fate::Aborted),
+            Some(_) => {}
+        }
+        let database = self.node.parts.database.as_ref()?;
+        let status = database.admin.transaction_status(transaction.xid).await.ok()?;
+        match status.as_deref() {
+            Some("committed") => {
+                let end = database.admin.current_flush_lsn().await.ok()?;
+                let held = self.node.parts.aggregator.wait_for(end, Level::Flush).await;
+                (held && serves()).then_some(Fate::Committed)
+            }
+            Some("aborted") => serves().then_some(Fate::Aborted),
+            // The server process may be about to end the transaction.
+            Some("in progress") => None,
+            _ => Some(Fate::Unknown),
+        }
+    }
+
+    async fn fate_now(&self, transaction: Transaction) -> Option<Fate> {
+        let writer = self.view().writer.filter(|w| w.term >= transaction.term)?;
+        if writer.here {
+            return self.fate_on_writer(transaction).await;
+        }
+        let stream = self.node.parts.links.dial(writer.node, Kind::Sql).await.ok()?;
+        remote::fate(stream, transaction).await.ok().flatten()
+    }
+
+    fn view(&self) -> Arc<View> {
+        Arc::clone(&self.view.read().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+/// Time since a node's last heartbeat. The maximum if its process has ended.
+fn silence(peer: &Peer, now: Moment) -> Duration {
+    match peer.heard {
+        Some(heard) if !peer.gone => now.since(heard),
+        _ => Duration::MAX,
+    }
+}
+
+/// Slots with a gap that nobody has closed, each with a sentence about the gap.
+fn broken_slots(state: &State) -> Arc<BTreeMap<String, String>> {
+    let gaps = quorate_agent::slots::gaps(state).into_iter();
+    Arc::new(gaps.map(|(name, gap)| (name, format!("{}.", gap.because.sentence))).collect())
+}
+
+impl quorate_gateway::World for Cluster {
+    fn view(&self) -> Arc<View> {
+        self.view()
+    }
+
+    fn changes(&self) -> watch::Receiver<u64> {
+        self.changes.subscribe()
+    }
+
+    fn local(&self) -> Option<Local> {
+        let database = self.node.parts.database.as_ref()?;
+        let line = database.server.lifeline();
+        let alive: Alive = match line.filter(|line| line.is_exact()) {
+            Some(line) => Arc::new(move || line.is_alive()),
+            // The pipe is not found yet, or this process may not see it. Check the process instead.
+            None => {
+                let database = Arc::clone(database);
+                Arc::new(move || database.server.lifeline().is_some_and(|l| l.is_alive()))
+            }
+        };
+        Some(Local {
+            socket: database.options.socket(),
+            gate: Arc::clone(&self.node.parts.gate),
+            reads: Arc::clone(&self.node.parts.reads),
+            clock: clock::now,
+            alive: Some(alive),
+            senders: Arc::clone(&self.senders),
+        })
+    }
+
+    fn acknowledged(&self) -> Token {
+        let quorum = self.node.parts.aggregator.quorum();
+        // The farthest of the three positions, whatever level commits wait for.
+        Token { term: quorum.term, lsn: quorum.write.unwrap_or_default() }
+    }
+
+    fn dial(&self, node: NodeId) -> BoxFuture<'_, Result<BoxStream, String>> {
+        Box::pin(async move {
+            let stream = self.node.parts.links.dial(node, Kind::Sql).await;
+            stream.map(|s| Box::new(s) as BoxStream).map_err(|e| e.to_string())
+        })
+    }
+
+    fn role(&self, name: String) -> BoxFuture<'_, Result<Found, String>> {
+        Box::pin(async move {
+            let state = self.node.parts.consensus.state();
+            if state.cluster_id.is_empty() {
+                return Err("this node has not received the cluster's state yet".to_owned());
+            }
+            let view = self.view();
+            let writer = view.writer;
+            // Ask the writer first, because it has the newest passwords. If it does not answer, use
+            // the local copy.
+            if let Some(writer) = writer.filter(|w| !w.here && !view.silent.contains(&w.node))
+                && let Ok(stream) = self.node.parts.links.dial(writer.node, Kind::Sql).await
+                && let Ok(role) = remote::role(stream, &name).await
+            {
+                return Ok(Found { role, sure: true });
+            }
+            let sure = writer.is_some_and(|w| w.here);
+            if !state.document().node(self.node.parts.me).role.serves() {
+                return Err(
+                    "this node is a delayed standby, so its passwords may be old".to_owned()
+                );
+            }
+            let database = self.node.parts.database.as_ref();
+            if !sure && !database.is_some_and(|d| d.has_replayed_all()) {
+                let text = "this node has WAL left to replay, so its passwords may be old";
+                return Err(text.to_owned());
+            }
+            Ok(Found { role: self.role_here(name).await?, sure })
+        })
+    }
+
+    fn role_here(&self, name: String) -> BoxFuture<'_, Result<Option<Role>, String>> {
+        Box::pin(async move {
+            let database =
+                self.node.parts.database.as_ref().ok_or("this node has no data directory")?;
+            let login = database.admin.login(&name).await.map_err(|e| e.to_string())?;
+            Ok(login.map(|l| Role {
+                password: l.password,
+                may_log_in: l.may_log_in,
+                expired: l.expired,
+                superuser: l.superuser,
+            }))
+        })
+    }
+
+    fn settled(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let Some(database) = &self.node.parts.database else { return false };
+            match self.query_until_replaced(|| database.admin.current_flush_lsn()).await {
+                Some(end) => self.node.parts.aggregator.wait_for(end, Level::Flush).await,
+                None => false,
+            }
+        })
+    }
+
+    fn may_cancel(&self, pid: i32) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let Some(database) = &self.node.parts.database else { return false };
+            match database.admin.wait_event_of(pid).await {
+                Ok(event) => event.as_deref() != Some("SyncRep"),
+                Err(_) => false,
+            }
+        })
+    }
+
+    fn may_stream(&self, pid: i32) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let Some(database) = &self.node.parts.database else { return false };
+            match self.query_until_replaced(|| database.admin.application_of(pid)).await.flatten() {
+                Some(name) => !name.eq_ignore_ascii_case(quorate_replication::VIRTUAL_STANDBY),
+                None => false,
+            }
+        })
+    }
+
+    fn fate(&self, transaction: Transaction) -> BoxFuture<'_, Fate> {
+        Box::pin(async move {
+            let hold = Duration::from_millis(self.view().wanted.hold_ms);
+            let found = async {
+                loop {
+                    // This node will not learn the fate. The client can ask another node.
+                    if self.view().cut_off.is_some() {
+                        return Fate::Unknown;
+                    }
+                    if let Some(fate) = self.fate_now(transaction).await {
+                        return fate;
+                    }
+                    tokio::time::sleep(FATE_POLL).await;
+                }
+            };
+            tokio::time::timeout(hold, found).await.unwrap_or(Fate::Unknown)
+        })
+    }
+
+    fn fate_here(&self, transaction: Transaction) -> BoxFuture<'_, Option<Fate>> {
+        Box::pin(async move {
+            let here = self.view().writer.is_some_and(|w| w.here && w.term >= transaction.term);
+            if here { self.fate_on_writer(transaction).await } else { None }
+        })
+    }
+
+    fn secret(&self) -> [u8; 32] {
+        let state = self.node.parts.consensus.state();
+        let hash = sha2::Sha256::new().chain_update(b"gateway").chain_update(&state.ca.key);
+        hash.finalize().into()
+    }
+
+    fn nodes(&self) -> Vec<NodeId> {
+        let state = self.node.parts.consensus.state();
+        state.nodes.keys().copied().filter(|n| *n != self.node.parts.me).collect()
+    }
+}

@@ -370,7 +370,7 @@ fn writer_may_report(view: &ClusterView<'_>, late: &BTreeSet<NodeId>) -> bool {
 }
 
 /// Chooses between nodes with equal WAL. The first difference decides: the order is in the tuple
-/// below, and in `docs/authority.md`.
+/// below, and in `docs/reference/authority.md`.
 fn choose(
     view: &ClusterView<'_>,
     document: &Document,

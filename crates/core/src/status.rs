@@ -185,7 +185,7 @@ pub struct Replay {
     pub holder: Option<OpenTransaction>,
 }
 
-/// Replication lag of a standby, as measured by the writer. See `docs/lag.md`.
+/// Replication lag of a standby, as measured by the writer. See `docs/reference/lag.md`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Lag {
     /// Age of the oldest WAL that the standby has not received, in milliseconds.

@@ -105,7 +105,7 @@ fn condition(words: &[&str]) -> Result<Condition, Problem> {
             .collect::<Result<_, _>>()
             .map(Condition::Writer),
         _ => Err(format!(
-            "`{}` is not a condition: docs/scenarios.md lists all conditions",
+            "`{}` is not a condition: docs/reference/scenarios.md lists all conditions",
             words.join(" ")
         )),
     }
@@ -146,7 +146,7 @@ fn deed(words: &[&str]) -> Result<Deed, Problem> {
         ["continue", name] => Deed::Continue(who(name)?),
         _ => {
             return Err(format!(
-                "`{}` is not a step: docs/scenarios.md lists all steps",
+                "`{}` is not a step: docs/reference/scenarios.md lists all steps",
                 words.join(" ")
             ));
         }

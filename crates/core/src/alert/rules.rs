@@ -1,4 +1,4 @@
-//! The table of all alert rules. Prometheus' rules and the web page use it, and `docs/alerts.md`
+//! The table of all alert rules. Prometheus' rules and the web page use it, and `docs/reference/alerts.md`
 //! repeats it.
 
 use std::fmt;

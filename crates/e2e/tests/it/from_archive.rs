@@ -83,7 +83,7 @@ fn a_directory_becomes_a_cluster_that_leaves_it_alone() -> Result<()> {
     Ok(())
 }
 
-/// The steps are those of "All hosts are lost" in docs/backups.md.
+/// The steps are those of "All hosts are lost" in docs/guides/backups.md.
 #[test]
 #[ignore = "long, stores, alone"]
 fn three_lost_nodes_return_from_an_encrypted_bucket() -> Result<()> {

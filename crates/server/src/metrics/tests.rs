@@ -174,7 +174,7 @@ fn prometheus_reads_rules_and_dashboard() {
 #[test]
 fn every_alert_has_a_runbook_and_a_row_in_the_documentation() {
     let docs = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs");
-    let guide = std::fs::read_to_string(docs.join("alerts.md")).unwrap();
+    let guide = std::fs::read_to_string(docs.join("reference/alerts.md")).unwrap();
     let mut pages: BTreeSet<String> = std::fs::read_dir(docs.join("runbooks"))
         .unwrap()
         .map(|e| e.unwrap().file_name().to_string_lossy().into_owned())
@@ -182,7 +182,7 @@ fn every_alert_has_a_runbook_and_a_row_in_the_documentation() {
     for rule in RULES {
         let page = format!("{}.md", rule.rule);
         assert!(pages.remove(&page), "docs/runbooks/{page} is missing");
-        let row = format!("| [{}](runbooks/{page}) |", rule.rule);
+        let row = format!("| [{}](../runbooks/{page}) |", rule.rule);
         let row = guide.lines().find(|l| l.starts_with(&row)).expect("a row of the guide");
         assert!(row.contains(rule.summary), "{row}");
     }

@@ -55,7 +55,7 @@ fn r_1_reads_alone_and_a_consistent_read_does_not() {
     });
 }
 
-/// The three anomalies that docs/quorum-tables.md names.
+/// The three anomalies that docs/guides/quorum-tables.md names.
 #[test]
 fn a_sloppy_write_can_be_missed_overruled_or_lost() {
     play(1, None, async |world| {

@@ -272,7 +272,7 @@ fn step(random: &mut Random, client: usize) -> Step {
                 0 => format!("RESET {name}"),
                 // For a custom setting that no session has set, PostgreSQL returns an empty value
                 // or an error. This depends on the earlier use of the server process: see
-                // docs/gateway.md.
+                // docs/reference/gateway.md.
                 1 if name.contains('.') => LOOK.to_owned(),
                 1 => format!("SHOW {name}"),
                 2 => format!("SET LOCAL {name} TO {value}"),

@@ -102,7 +102,7 @@ fn adapt(document: &mut Document, me: NodeId) -> Vec<String> {
     if let Some(name) = std::mem::take(&mut document.regions).name {
         notes.push(format!(
             "the cluster is no longer the region {name}: it can join the other regions only as a \
-             new one (docs/regions.md)"
+             new one (docs/guides/regions.md)"
         ));
     }
     if !std::mem::take(&mut document.attested).is_empty() {

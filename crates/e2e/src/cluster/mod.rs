@@ -162,8 +162,8 @@ impl Cluster {
         std::fs::write(&file, if document.is_empty() { "# all defaults" } else { document })?;
         let file = file.to_str().context("a path of /tmp is text")?;
         let args = ["config", "apply", file];
-        // The second text is from the older program that the upgrade test runs.
-        let moved = ["the coordinator changed meanwhile", "was replaced meanwhile"];
+        // The last two texts are from the older programs that the upgrade test runs.
+        let moved = ["the coordinator changed meanwhile", "was replaced meanwhile", " now, not "];
         match self.command(node, &args) {
             // The coordinator moves after a failover. Applying a document twice is harmless.
             Err(error) if moved.iter().any(|words| error.to_string().contains(words)) => {

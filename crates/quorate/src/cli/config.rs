@@ -75,26 +75,22 @@ pub(crate) async fn config(global: &Global, command: ConfigCommand) -> Result<()
             if text.trim().is_empty() {
                 return Err(Failure::Refused(EMPTY.to_owned()).into());
             }
-            let now = current(global).await?;
-            apply(global, &now, &text, dry_run).await?;
+            let now = change(global, dry_run, |_| Ok(text.clone())).await?;
             if let Some(note) = reset_note(&now, &text)? {
                 eprintln!("note: {}", visible::line(&note));
             }
             Ok(())
         }
         ConfigCommand::Set { key, value, dry_run } => {
-            let now = current(global).await?;
-            apply(global, &now, &with_value(&now.document, &key, &value)?, dry_run).await
+            change(global, dry_run, |now| with_value(now, &key, &value)).await.map(drop)
         }
         ConfigCommand::Unset { key, dry_run } => {
-            let now = current(global).await?;
-            apply(global, &now, &without_value(&now.document, &key)?, dry_run).await
+            change(global, dry_run, |now| without_value(now, &key)).await.map(drop)
         }
         ConfigCommand::History => history(global).await,
         ConfigCommand::Rollback { version } => {
             let old = find(global, version).await?;
-            let now = current(global).await?;
-            apply(global, &now, &to_toml(&old.document)?, false).await
+            change(global, false, |_| to_toml(&old.document)).await.map(drop)
         }
     }
 }
@@ -106,6 +102,39 @@ const EMPTY: &str = "the cluster document is empty, so Quorate changed nothing. 
 const RESET_NAMES_MAX: usize = 20;
 /// Versions requested at once: all stored versions may be too large for one answer.
 const VERSIONS_AT_ONCE: u64 = 8;
+
+/// Attempts to change the document while other changes come first.
+const CHANGE_TRIES: usize = 5;
+
+/// Runs `attempt` on the current version, and again if another change has come first: Quorate itself
+/// changes the document too. Returns the version of the attempt that succeeded.
+pub(super) async fn on_current(
+    global: &Global,
+    attempt: impl AsyncFn(&DocumentVersion) -> Result<()>,
+) -> Result<DocumentVersion> {
+    let mut now = current(global).await?;
+    for _ in 1..CHANGE_TRIES {
+        let Err(error) = attempt(&now).await else { return Ok(now) };
+        // After any other failure, the newer version may be this attempt's own.
+        if !error.downcast_ref().is_some_and(Failure::is_refusal) {
+            return Err(error);
+        }
+        match current(global).await {
+            Ok(newer) if newer.version > now.version => now = newer,
+            _ => return Err(error),
+        }
+    }
+    attempt(&now).await.map(|()| now)
+}
+
+/// Applies the text that `edit` makes of the current document. Returns the version before.
+async fn change(
+    global: &Global,
+    dry_run: bool,
+    edit: impl Fn(&Document) -> Result<String>,
+) -> Result<DocumentVersion> {
+    on_current(global, async |now| apply(global, now, &edit(&now.document)?, dry_run).await).await
+}
 
 /// The newest versions older than `before`, oldest first. Older releases return all versions.
 async fn versions(global: &Global, before: u64, most: u64) -> Result<Vec<DocumentVersion>> {

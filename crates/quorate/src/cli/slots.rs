@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use quorate_api::slots::{Carriers, SlotsReport};
 use quorate_core::document::Document;
 use quorate_core::human_readable::{bytes, seconds, table};
@@ -24,8 +24,9 @@ pub(crate) async fn slots(global: &Global, args: SlotsArgs) -> Result<()> {
         None => list(global, args.node).await,
         Some(SlotsCommand::Adopt { name, owner, consumer, max_bytes, max_lag, drop, carry }) => {
             let change = |spec: &mut SlotSpec| {
-                spec.owner = owner.unwrap_or_else(|| std::mem::take(&mut spec.owner));
-                spec.consumer = consumer.unwrap_or_else(|| std::mem::take(&mut spec.consumer));
+                spec.owner = owner.clone().unwrap_or_else(|| std::mem::take(&mut spec.owner));
+                spec.consumer =
+                    consumer.clone().unwrap_or_else(|| std::mem::take(&mut spec.consumer));
                 spec.max_bytes = max_bytes.unwrap_or(spec.max_bytes);
                 let lag = max_lag.map(|lag| lag.as_millis() as u64);
                 spec.max_lag_ms = lag.or(spec.max_lag_ms);
@@ -88,22 +89,26 @@ async fn edit(
     global: &Global,
     name: &str,
     done: &str,
-    change: impl FnOnce(&mut Document) -> Result<()>,
+    change: impl Fn(&mut Document) -> Result<()>,
 ) -> Result<()> {
-    let versions: Vec<DocumentVersion> = api_client::get(global, "/api/config?most=1").await?;
-    let now =
-        versions.into_iter().next_back().context("the cluster has no cluster document yet")?;
-    let mut document = now.document;
-    change(&mut document)?;
-    let problems: Vec<String> = document.validate().iter().map(ToString::to_string).collect();
-    if !problems.is_empty() {
-        return Err(Failure::Refused(problems.join("\n")).into());
-    }
-    let document = quorate_api::tier::spelled_out(&document);
-    let body = json!({ "expect_version": now.version, "document": document });
-    let answer = api_client::call(global, Ask::post("/api/config", body)).await?;
-    print_result(global, &format!("slot {name} is {done} (version {})", answer["version"]), answer);
-    Ok(())
+    let attempt = async |now: &DocumentVersion| {
+        let mut document = now.document.clone();
+        change(&mut document)?;
+        let problems: Vec<String> = document.validate().iter().map(ToString::to_string).collect();
+        if !problems.is_empty() {
+            return Err(Failure::Refused(problems.join("\n")).into());
+        }
+        let document = quorate_api::tier::spelled_out(&document);
+        let body = json!({ "expect_version": now.version, "document": document });
+        let answer = api_client::call(global, Ask::post("/api/config", body)).await?;
+        print_result(
+            global,
+            &format!("slot {name} is {done} (version {})", answer["version"]),
+            answer,
+        );
+        Ok(())
+    };
+    super::config::on_current(global, attempt).await.map(drop)
 }
 
 async fn drop_slot(global: &Global, name: &str, node: Option<NodeId>, yes: bool) -> Result<()> {

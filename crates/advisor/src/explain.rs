@@ -408,22 +408,6 @@ fn worries(status: &ClusterStatus, document: &Document) -> Vec<String> {
             zone.map_or("no node has a `zone`".to_owned(), |z| format!("all are in zone {z}"));
         worries.push(format!("all data nodes may fail together: {why}"));
     }
-    for (name, member) in &status.nodes {
-        let Some(lag) = member.lag.filter(|lag| lag.broken_ms.is_some()) else { continue };
-        let (limits, late) = (member.contract.words(), time(lag.replay_ms));
-        let recovers = member.contract.recovers(Duration::from_millis(lag.replay_ms), lag.bytes);
-        if let Some(recovers) = recovers {
-            worries.push(format!("{name} {recovers} ({limits}): its replication lag is {late}"));
-            continue;
-        }
-        worries.push(format!(
-            "{name} violates its contract ({limits}): its replication lag is {late}{}",
-            member
-                .late_because
-                .as_ref()
-                .map_or(String::new(), |c| format!(". Cause: {}", c.evidence)),
-        ));
-    }
     worries.extend(lost_updates(&document.regions));
     if document.gateway.tls != Tls::Required {
         worries.push("clients may connect without TLS: set gateway.tls = \"required\"".to_owned());

@@ -173,13 +173,11 @@ fn todo(rule: Rule) -> String {
     format!("`{}`", runbooks::command(rule))
 }
 
-/// The text of a firing alert. `None` if it does not fire.
-fn firing(facts: &Facts<'_>, rule: Rule) -> Option<String> {
+/// The sentence of this rule's finding. An alert counts until it is resolved, a little later.
+fn finding(facts: &Facts<'_>, rule: Rule) -> Option<String> {
+    let found = facts.status.finding(rule.as_str()).map(|finding| finding.sentence.clone());
     let fires = |told: &&Told| told.alert.key.rule == rule && told.stage != Stage::Pending;
-    facts.status.alerts.iter().find(fires).map(|told| match told.alert.key.subject.as_str() {
-        "" => told.alert.sentence.clone(),
-        subject => format!("{subject}: {}", told.alert.sentence),
-    })
+    found.or_else(|| Some(facts.status.alerts.iter().find(fires)?.alert.sentence.clone()))
 }
 
 fn copies(facts: &Facts<'_>, items: &mut Vec<Item>) {
@@ -200,9 +198,9 @@ fn copies(facts: &Facts<'_>, items: &mut Vec<Item>) {
         "timing {timing}: PostgreSQL acknowledges a commit once it is {at} on {}",
         words.join(", and on ")
     );
-    let short = [Rule::CommitsWait, Rule::ClusterDegraded].map(|rule| (rule, firing(facts, rule)));
+    let short = [Rule::CommitsWait, Rule::ClusterDegraded].map(|rule| (rule, finding(facts, rule)));
     let timing = match short.into_iter().find_map(|(rule, told)| Some((rule, told?))) {
-        Some((rule, told)) => refuted(format!("{said}. Alert: {told}"), todo(rule)),
+        Some((rule, told)) => refuted(format!("{said}. Problem: {told}"), todo(rule)),
         None => proved(said),
     };
     items.add("timing", "commits wait for copies as configured", timing);

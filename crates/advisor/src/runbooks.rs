@@ -12,6 +12,7 @@ macro_rules! pages {
 const PAGES: &[(&str, &str)] = pages! {
     "archive-behind"
     "archive-conflict"
+    "attention"
     "automation-paused"
     "backup-missing"
     "certificate-expiry"

@@ -5,6 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_api::status::{Stage, Told};
 use quorate_core::alert::{Alert, Condition, Key, Watch};
+use quorate_core::finding::{Finding, for_heartbeat};
+use quorate_core::findings::{Knowledge, findings};
 use quorate_core::state::{State, WallMillis};
 use quorate_core::status::{RefusedCopy, Vitals, Wraparound};
 
@@ -71,13 +73,16 @@ pub async fn run(node: Arc<Node>) {
 
 async fn look(node: &Node, watch: &mut Watch) {
     let at = wall_millis();
-    let because = node.coordinator_reason();
+    let (because, breaches) = (node.coordinator_reason(), node.parts.health.breaches());
     let changes = node.with_view(|view| {
         let alerts = &view.state.alerts;
         let now = view.now;
         #[cfg(feature = "sabotage")]
         let now = crate::sabotage::alert_clock(now);
-        let found = watch.conditions(view, at, &because);
+        let leader = Some(view.me);
+        let found =
+            findings(Knowledge { view, at, leader, because: &because, breaches: &breaches });
+        let found = watch.conditions(view, at, &found);
         let changes = watch.step(found, alerts, now, at);
         node.pending.set(watch.pending(alerts));
         changes
@@ -140,9 +145,22 @@ impl Host {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).wraparound = found;
     }
 
+    /// Stores the findings of this node's subsystems.
+    pub fn set_findings(&self, findings: Vec<Finding>) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).findings = findings;
+    }
+
     /// These facts for the next heartbeat, with the current time.
     pub(crate) fn now(&self, node: &Node) -> Vitals {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some(fault) = node.parts.consensus.status().fault {
+            let me = node.parts.me;
+            let sentence = format!("consensus has stopped on {me}: {fault}");
+            let remedy = format!("Remove the cause, and restart Quorate on {me}");
+            let finding = Finding::new("cluster", "consensus-stopped", sentence);
+            known.findings.push(finding.about(me).critical().remedy(remedy));
+        }
+        known.findings = for_heartbeat(known.findings);
         let breaches: BTreeSet<_> =
             node.parts.health.breaches().into_iter().map(|b| b.invariant).collect();
         let refused = node.parts.links.disks().refused().into_iter().map(|(node, copy)| {

@@ -11,6 +11,8 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use archive::Archiving;
+use folder::{check_own, writable};
 use quorate_backup::{Catalog, History, RestorePoint, Store, StoreError};
 use quorate_core::backup::{
     Archived, BackupFacts, BackupId, BackupRecord, BadPage, Copying, Coverage, Gap, Kept, Listing,
@@ -22,14 +24,12 @@ use quorate_core::{Because, Moment, NodeId, Term};
 use quorate_link::clock;
 use quorate_replication::Quorum;
 use serde::{Deserialize, Serialize};
+use store::{Place, own_listing, replaced, store};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use crate::limits::{ARCHIVE_ANSWER_WAIT, ARCHIVE_ASKS_MAX, ARCHIVE_FLUSH_WAIT, COPIER_SILENT};
 use crate::node::Node;
-use archive::Archiving;
-use folder::{check_own, writable};
-use store::{Place, own_listing, replaced, store};
 
 mod archive;
 mod coverage;
@@ -211,13 +211,13 @@ fn fingerprint(bytes: impl IntoIterator<Item = u8>) -> u32 {
 }
 
 /// Runs until the process ends.
-pub(crate) async fn run(node: Arc<Node>) {
+pub async fn run(node: Arc<Node>) {
     let Some(database) = node.parts.database.clone() else { return };
-    tokio::spawn(archive::run(Arc::clone(&node), Arc::clone(&database)));
-    tokio::spawn(head::run(Arc::clone(&node)));
-    tokio::spawn(document::run(Arc::clone(&node)));
-    tokio::spawn(expire::run(Arc::clone(&node)));
-    tokio::spawn(coverage::run(Arc::clone(&node)));
+    quorate_tasks::spawn("archiver", archive::run(Arc::clone(&node), Arc::clone(&database)));
+    quorate_tasks::spawn("archive-head", head::run(Arc::clone(&node)));
+    quorate_tasks::spawn("archive-document", document::run(Arc::clone(&node)));
+    quorate_tasks::spawn("archive-expiry", expire::run(Arc::clone(&node)));
+    quorate_tasks::spawn("archive-coverage", coverage::run(Arc::clone(&node)));
     take::run(node).await;
 }
 

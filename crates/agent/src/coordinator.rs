@@ -25,6 +25,8 @@ pub async fn run(node: Arc<Node>) {
         let led_by = *leader.borrow_and_update();
         choose_leader(&node, led_by);
         let leads = node.parts.consensus.is_leader();
+        #[cfg(feature = "sabotage")]
+        crate::sabotage::kill_coordinator(&node);
         if leads {
             if let Some(change) = look(&node, &mut memory) {
                 propose(&node, change).await;
@@ -127,7 +129,7 @@ impl Membership {
         }
         self.next = Some(Instant::now() + MEMBERSHIP_RETRY);
         let node = Arc::clone(node);
-        tokio::spawn(async move {
+        quorate_tasks::spawn("membership", async move {
             let consensus = &node.parts.consensus;
             if let Some(name) = leave {
                 log_change(name, "leave", consensus.remove(name).await);

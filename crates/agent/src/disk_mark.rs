@@ -46,12 +46,15 @@ pub fn start(path: PathBuf, disks: Disks) -> io::Result<()> {
     disks.remember(kept.as_ref().map(|content| content.peers.clone()).unwrap_or_default());
     let mut ticker = Ticker { path, disks, kept, running: None };
     let mut failing = ticker.tick_or_warn(false);
-    std::thread::Builder::new().name("disk-ticks".to_owned()).spawn(move || {
-        loop {
-            std::thread::sleep(DISK_TICK_EVERY);
-            failing = ticker.tick_or_warn(failing);
-        }
-    })?;
+    std::thread::Builder::new().name("disk-ticks".to_owned()).spawn(quorate_tasks::thread(
+        "disk-ticks",
+        move || {
+            loop {
+                std::thread::sleep(DISK_TICK_EVERY);
+                failing = ticker.tick_or_warn(failing);
+            }
+        },
+    ))?;
     Ok(())
 }
 

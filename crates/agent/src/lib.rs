@@ -11,7 +11,6 @@
 
 pub mod alerts;
 pub mod backup;
-pub mod cluster_status;
 pub mod coordinator;
 pub mod database;
 mod delayed_copy;
@@ -31,6 +30,7 @@ pub mod slots;
 pub mod validation;
 pub mod wal_feed;
 pub mod wal_tunnel;
+pub mod while_writer;
 pub mod writer_term;
 
 pub use database::Database;

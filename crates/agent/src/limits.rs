@@ -156,8 +156,8 @@ pub const RESTORE_ABORT_LOOK: Duration = Duration::from_millis(500);
 
 /// Pause between two checks of the slots of other regions.
 pub const REGION_LOOK: Duration = Duration::from_millis(500);
-/// Pause between two checks whether appliers must stop, as for a switchover.
-pub const REGION_STOP_POLL: Duration = Duration::from_millis(100);
+/// Pause between two checks whether the writer's work must begin or stop, as for a switchover.
+pub const WRITER_WORK_LOOK: Duration = Duration::from_millis(100);
 
 /// Time between two ticks of the disk's mark. A copy that lacks less may pass as the node.
 pub const DISK_TICK_EVERY: Duration = Duration::from_millis(500);

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use quorate_api::status::{ClusterStatus, Member};
 use quorate_consensus::Consensus;
 use quorate_core::candidates::candidates;
-use quorate_core::coordinator::{ClusterView, Peer};
-use quorate_core::lag::{self, Cause};
+use quorate_core::coordinator::ClusterView;
+use quorate_core::findings::{Knowledge, findings};
 use quorate_core::state::{Change, Command, NodeKind, State, WallMillis};
-use quorate_core::status::{Lag, NodeStatus, WriterStatus};
-use quorate_core::{Answer, Because, Lsn, NodeId, Term, compatibility, observed};
+use quorate_core::status::{NodeStatus, WriterStatus};
+use quorate_core::{Answer, Because, NodeId, Term, compatibility, observed};
 use quorate_link::{Heartbeats, Links, clock};
 use quorate_replication::{Aggregator, Gate};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -215,7 +215,7 @@ impl Node {
                     contract: spec.contract(),
                     lag,
                     late_because: lag
-                        .and_then(|lag| late_because(*name, &lag, word.as_ref(), &peer)),
+                        .and_then(|lag| observed::late_because(&view, *name, &lag, word.as_ref())),
                     lately: self.lags.percentiles(*name).filter(|_| writer != Some(*name)),
                     heard_ms,
                     gone: peer.gone,
@@ -225,54 +225,40 @@ impl Node {
             })
             .collect();
         let authority = state.authority.clone();
-        let mut status = ClusterStatus {
+        let (at, because, breaches) =
+            (wall_millis(), self.coordinator_reason(), parts.health.breaches());
+        let (leader, view) = (raft.leader, &view);
+        let found =
+            findings(Knowledge { view, at, leader, because: &because, breaches: &breaches });
+        let status = ClusterStatus {
             cluster_id: state.cluster_id.clone(),
             me: parts.me,
-            at: wall_millis(),
+            at,
             term: authority.term,
             phase: authority.phase,
             writer,
-            leader: raft.leader,
+            leader,
             voters: raft.voters.clone(),
             paused: state.paused,
-            because: self.coordinator_reason(),
+            because,
             document_version: state.document_version(),
-            candidates: candidates(&view),
+            candidates: candidates(view),
             authority,
             warnings: Vec::new(),
-            breaches: parts.health.breaches(),
+            findings: Vec::new(),
+            breaches,
             alerts: crate::alerts::told(self, &state),
             backups: crate::backup::standing(&state, word.as_ref()),
-            region: crate::cluster_status::region(&document, word.as_ref()),
+            region: crate::regions::summary(&document, word.as_ref()),
             nodes,
         };
-        status.warnings = crate::cluster_status::warnings(&status, raft.fault.as_deref());
-        status.warnings.extend(crate::cluster_status::too_few_zones(&status, &document));
-        status.warnings.extend(crate::cluster_status::of_slots(&status, &state));
-        status.warnings.extend(crate::cluster_status::of_validations(&state));
-        status
+        status.with_findings(found)
     }
 
     /// The last status that this node reported of itself.
     pub fn own_status(&self) -> Option<NodeStatus> {
         self.parts.health.peers().remove(&self.parts.me)?.status
     }
-}
-
-/// Why a standby is late.
-fn late_because(
-    node: NodeId,
-    lag: &Lag,
-    word: Option<&WriterStatus>,
-    peer: &Peer,
-) -> Option<Cause> {
-    let cascaded = peer.status.as_ref().and_then(|s| s.cascaded()).map(|(_, link)| link);
-    let link = word.and_then(|w| w.standbys.get(&node)).or(cascaded.as_ref());
-    let server = peer.status.as_ref().and_then(|s| s.server.as_ref());
-    let late = Duration::from_millis(lag.replay_ms);
-    // From the same measurement as the lag, so that both fit.
-    let end = link.map(|l| Lsn(l.applied.0 + lag.bytes)).unwrap_or_default();
-    lag::cause(node, end, late, link, server.map(|s| &s.replay), word.and_then(|w| w.writing))
 }
 
 /// The wall clock, for people.

@@ -3,12 +3,11 @@
 
 use std::sync::{Arc, Mutex};
 
-use quorate_core::Term;
 use quorate_core::node::{Action, Data, Feed, Job};
 use quorate_core::report::Report;
 use quorate_core::state::Change;
 use quorate_core::status::{Surrender, SurrenderReason};
-use quorate_core::{Because, Lsn, NodeId, TimelineId};
+use quorate_core::{Because, Lsn, NodeId, Term, TimelineId};
 use quorate_postgres::{Mode, Promoted, Settings};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -304,7 +303,7 @@ pub fn spawn_proposal(
         return;
     }
     let (node, messages) = (Arc::clone(node), messages.clone());
-    tokio::spawn(async move {
+    quorate_tasks::spawn("proposal", async move {
         match node.propose(change).await {
             Ok(quorate_core::Answer::Done) => {}
             Ok(quorate_core::Answer::Refused { because }) => {
@@ -347,7 +346,7 @@ fn spawn_job(
     let (node, messages) = (Arc::clone(node), messages.clone());
     let rejoins = matches!(plan, Plan::Clone(..) | Plan::Rewind(..));
     let fork = if rejoins { memory.fork.take() } else { None };
-    let task = tokio::spawn(async move {
+    let task = quorate_tasks::spawn("job", async move {
         if let (Plan::Clone(_, term) | Plan::Rewind(_, term), Some(fork)) = (&plan, fork) {
             keep_tail(&database, *term, fork).await;
         }

@@ -3,22 +3,23 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use quorate_core::document::Document;
 use quorate_core::limits::REGION_SLOT_BYTES;
-use quorate_core::region::{RegionReport, RegionsSpec, slot_of};
+use quorate_core::region::{RegionReport, RegionSummary, RegionsSpec, slot_of};
 use quorate_core::slots::{DiskLevel, DropPolicy, SlotChange, SlotSpec};
-
 use quorate_core::state::Change;
+use quorate_core::status::WriterStatus;
 use quorate_core::{Answer, Lsn, NodeId, Term};
 use quorate_regions::{Admin, Cluster, Error, Home, Region};
 use tokio::time::sleep;
 
 use crate::database::Database;
-use crate::limits::{REGION_LOOK, REGION_STOP_POLL};
+use crate::limits::REGION_LOOK;
 use crate::node::Node;
 use crate::slots::{gaps, unjudged};
+use crate::while_writer::{Turn, WriterWork, while_writer};
+use crate::writer_term::Reigning;
 
 mod commands;
 
@@ -48,14 +49,6 @@ impl std::fmt::Debug for Regions {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("Regions").field(&self.report()).finish()
     }
-}
-
-/// The region of a writer in one term.
-#[derive(Debug, PartialEq, Eq)]
-struct Work {
-    term: Term,
-    name: String,
-    database: String,
 }
 
 /// The cluster of a writer in one term.
@@ -92,50 +85,68 @@ impl Cluster for Writer {
     }
 }
 
+/// The region as its writer reports it. `None`: the cluster is no region.
+pub(crate) fn summary(document: &Document, writer: Option<&WriterStatus>) -> Option<RegionSummary> {
+    let name = document.regions.name.clone()?;
+    let reported = writer.and_then(|writer| writer.region.as_deref().cloned());
+    Some(reported.unwrap_or(RegionSummary { name, ..RegionSummary::default() }))
+}
+
 /// Runs until the process ends.
-pub(crate) async fn run(node: Arc<Node>) {
+pub async fn run(node: Arc<Node>) {
     let Some(database) = node.parts.database.clone() else { return };
-    loop {
-        sleep(REGION_STOP_POLL).await;
-        let Some(work) = wanted(&node) else { continue };
-        let home = home(&node, &database, &work.name, &work.database);
-        let region =
-            Arc::new(Region::new(home.clone(), Box::new(Writer(Arc::clone(&node), work.term))));
+    while_writer(node, Exchange(database)).await;
+}
+
+/// The exchange of changes with other regions.
+struct Exchange(Arc<Database>);
+
+/// A region and its database.
+#[derive(PartialEq)]
+struct Place {
+    name: String,
+    database: String,
+}
+
+impl WriterWork for Exchange {
+    type Plan = Place;
+
+    fn plan(node: &Node, _: &Reigning) -> Option<Place> {
+        let state = node.parts.consensus.state();
+        let spec = &state.documents.back()?.document.regions;
+        let (name, database) = (spec.name.clone()?, spec.database.clone()?);
+        node.serves(&state).filter(|_| !node.parts.gate.is_draining())?;
+        Some(Place { name, database })
+    }
+
+    async fn work(&mut self, turn: Turn<Place>) {
+        let node = Arc::clone(&turn.node);
+        let home = home(&node, &self.0, &turn.plan.name, &turn.plan.database);
+        let cluster = Box::new(Writer(Arc::clone(&node), turn.term));
+        let region = Arc::new(Region::new(home.clone(), cluster));
         *node.regions.lock() = Some(Arc::clone(&region));
         // Large transactions keep their thread busy, which must not delay heartbeats.
-        let own = Arc::clone(&node);
         let worked = tokio::task::spawn_blocking(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(async {
                 tokio::select! {
                     never = Box::pin(Arc::clone(&region).run()) => match never {},
-                    never = keep_slots(&own, &region, &home) => match never {},
-                    () = until(|| wanted(&own).as_ref() != Some(&work), REGION_STOP_POLL) => {}
+                    never = keep_slots(&turn.node, &region, &home) => match never {},
+                    () = turn.over() => {}
                 }
             });
             Ok::<_, std::io::Error>(())
         });
+        // A panic here does not end the node: a change from another region may have caused it, and
+        // would end the next writer too. The stream's lag raises an alert.
         if let Err(error) = worked.await.map_err(std::io::Error::other).flatten() {
             tracing::error!(%error, "replication between regions failed, trying again");
             sleep(REGION_LOOK).await;
         }
         *node.regions.lock() = None;
     }
-}
 
-/// `None` unless this node serves as the writer of a region.
-fn wanted(node: &Node) -> Option<Work> {
-    let state = node.parts.consensus.state();
-    let spec = &state.documents.back()?.document.regions;
-    let (name, database) = (spec.name.clone()?, spec.database.clone()?);
-    let term = node.serves(&state).filter(|_| !node.parts.gate.is_draining())?;
-    Some(Work { term, name, database })
-}
-
-async fn until(is_so: impl Fn() -> bool, every: Duration) {
-    while !is_so() {
-        sleep(every).await;
-    }
+    fn rest(&mut self, _: &Node) {}
 }
 
 fn home(node: &Node, database: &Database, region: &str, name: &str) -> Home {

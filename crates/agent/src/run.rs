@@ -88,20 +88,20 @@ pub async fn run(node: Arc<Node>, mut orders: mpsc::Receiver<Order>) -> std::io:
     let mut facts = node.parts.database.as_ref().map(|d| d.facts());
     let mut server = node.parts.database.as_ref().map(|d| d.server.status());
     if let Some(database) = node.parts.database.clone() {
-        tokio::spawn(crate::database::wake_postmaster::run(Arc::clone(&database)));
-        tokio::spawn(database.watch_server());
+        quorate_tasks::spawn(
+            "wake-postmaster",
+            crate::database::wake_postmaster::run(Arc::clone(&database)),
+        );
+        quorate_tasks::spawn("server-watch", database.watch_server());
     }
-    tokio::spawn(crate::lag::run(Arc::clone(&node)));
-    tokio::spawn(crate::slots::run(Arc::clone(&node)));
-    tokio::spawn(crate::slots::wal_retention::run(Arc::clone(&node)));
-    tokio::spawn(crate::validation::run(Arc::clone(&node)));
-    tokio::spawn(crate::alerts::run(Arc::clone(&node)));
-    tokio::spawn(crate::database::libraries::run(Arc::clone(&node)));
-    tokio::spawn(crate::database::wraparound::run(Arc::clone(&node)));
-    tokio::spawn(crate::backup::run(Arc::clone(&node)));
-    tokio::spawn(crate::regions::run(Arc::clone(&node)));
+    quorate_tasks::spawn("lag", crate::lag::run(Arc::clone(&node)));
+    quorate_tasks::spawn("wal-retention", crate::slots::wal_retention::run(Arc::clone(&node)));
+    quorate_tasks::spawn("validation", crate::validation::run(Arc::clone(&node)));
+    quorate_tasks::spawn("alerts", crate::alerts::run(Arc::clone(&node)));
+    quorate_tasks::spawn("libraries", crate::database::libraries::run(Arc::clone(&node)));
+    quorate_tasks::spawn("wraparound", crate::database::wraparound::run(Arc::clone(&node)));
     if memory.promise == Promise::Lost {
-        tokio::spawn(confirm(Arc::clone(&node), messages.clone()));
+        quorate_tasks::spawn("confirm-state", confirm(Arc::clone(&node), messages.clone()));
     }
     loop {
         let now = Arc::clone(&state.borrow_and_update());

@@ -44,5 +44,11 @@ pub fn carries(notes: &mut BTreeMap<String, CarryNote>, remembered: &mut BTreeMa
     }
 }
 
+/// Panics as soon as the node's directory has the file `kill-coordinator`.
+pub fn kill_coordinator(node: &crate::Node) {
+    let is_asked = || node.parts.archive_env.with_file_name("kill-coordinator").exists();
+    assert!(!(is("coordinator") && is_asked()), "sabotage of the coordinator");
+}
+
 /// Shorter than the lease, after which an old writer answers nobody.
 const LINGER: std::time::Duration = std::time::Duration::from_secs(1);

@@ -159,7 +159,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub async fn run(node: Arc<Node>) {
     let Some(database) = node.parts.database.clone() else { return };
     node.carry.load(&node, &database);
-    tokio::spawn(crate::slots::sync::run(Arc::clone(&node), Arc::clone(&database)));
+    quorate_tasks::spawn(
+        "slot-sync",
+        crate::slots::sync::run(Arc::clone(&node), Arc::clone(&database)),
+    );
     let mut looker = Looker {
         node,
         database,

@@ -102,7 +102,7 @@ impl Reign {
             own,
             promoted,
             closed,
-            standby: tokio::spawn(standby.run()),
+            standby: quorate_tasks::spawn("aggregator", standby.run()),
             marker: None,
             drain: None,
             gave_up: None,
@@ -129,7 +129,7 @@ impl Reign {
             return;
         }
         let (node, term, timeline) = (Arc::clone(node), self.own.term, self.promoted.tli);
-        self.marker = Some(tokio::spawn(async move {
+        self.marker = Some(quorate_tasks::spawn("term-marker", async move {
             while !marker_held(&node, term, timeline).await {
                 tokio::time::sleep(MARKER_RETRY).await;
             }
@@ -150,7 +150,7 @@ impl Reign {
         let (node, term) = (Arc::clone(node), self.own.term);
         let over = Over::default();
         let ours = Arc::clone(&over);
-        let task = tokio::spawn(async move {
+        let task = quorate_tasks::spawn("switchover-drain", async move {
             let failed = drain(&node, target, &ours).await.err();
             let _ = messages.send(Message::Drained { term, failed }).await;
         });

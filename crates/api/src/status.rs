@@ -8,6 +8,7 @@ use quorate_core::authority::{Authority, Phase};
 use quorate_core::backup::Standing;
 use quorate_core::candidates::Candidate;
 use quorate_core::contract::Contract;
+use quorate_core::finding::{Finding, Severity};
 use quorate_core::invariant::Breach;
 use quorate_core::lag::{Cause, Percentiles};
 use quorate_core::limits::WORD_FRESH;
@@ -48,8 +49,11 @@ pub struct ClusterStatus {
     pub authority: Authority,
     /// The candidates for the next promotion, best first, and why the others are none.
     pub candidates: Vec<Candidate>,
-    /// Problems that an operator should know.
+    /// The text of each finding that is a warning or critical.
     pub warnings: Vec<String>,
+    /// All present problems, the most severe first. Releases before 0.3.0 send only `warnings`.
+    #[serde(default)]
+    pub findings: Vec<Finding>,
     /// Violations of safety rules that this node has seen since its process began.
     #[serde(default)]
     pub breaches: Vec<Breach>,
@@ -67,6 +71,17 @@ pub struct ClusterStatus {
 }
 
 impl ClusterStatus {
+    /// The same status with these findings, and the warnings that follow from them.
+    pub fn with_findings(self, findings: Vec<Finding>) -> Self {
+        let problems = findings.iter().filter(|finding| finding.severity >= Severity::Warning);
+        Self { warnings: problems.map(Finding::text).collect(), findings, ..self }
+    }
+
+    /// The most severe finding with this ID.
+    pub fn finding(&self, id: &str) -> Option<&Finding> {
+        self.findings.iter().find(|finding| finding.id == id)
+    }
+
     /// Whether this node hears no majority, so that another writer may have been elected long ago.
     pub fn is_cut_off(&self) -> bool {
         self.writer.is_none() && self.phase != Phase::Electing && self.leader.is_none()
@@ -74,8 +89,7 @@ impl ClusterStatus {
 
     /// A member, if it was heard lately.
     pub fn hears(&self, name: NodeId) -> Option<&Member> {
-        let fresh = |ms| Duration::from_millis(ms) <= WORD_FRESH;
-        self.nodes.get(&name).filter(|m| !m.gone && m.heard_ms.is_some_and(fresh))
+        self.nodes.get(&name).filter(|member| is_heard(member))
     }
 }
 
@@ -135,12 +149,9 @@ pub fn serving(status: &ClusterStatus) -> Option<NodeId> {
     (writer_status.serving && writer_status.term == status.term).then_some(writer)
 }
 
-/// Milliseconds without a heartbeat after which a node counts as silent.
-pub const SILENT_MS: u64 = 1000;
-
 /// Whether a node's process runs and its last heartbeat is recent.
 pub fn is_heard(member: &Member) -> bool {
-    !member.gone && member.heard_ms.is_some_and(|ms| ms <= SILENT_MS)
+    !member.gone && member.heard_ms.is_some_and(|ms| Duration::from_millis(ms) < WORD_FRESH)
 }
 
 /// The node that takes writes. `None` also if the writer is silent, because it may have stopped.

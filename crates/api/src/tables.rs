@@ -3,12 +3,20 @@
 use std::collections::BTreeMap;
 
 use quorate_core::because::list;
+use quorate_core::finding::Finding;
 use quorate_core::tables::{Layout, Range, Step, TableKind};
 use quorate_core::{NodeId, State};
 use serde::{Deserialize, Serialize};
 
 /// The beginning of a report's problem while the node's store has failed.
 pub const CANNOT_STORE: &str = "cannot store items";
+
+/// The area of findings about quorum tables.
+pub const AREA: &str = "tables";
+/// The ID of the finding about a node that keeps copies, and does not answer.
+pub const NODE_SILENT: &str = "tables-node-silent";
+/// The ID of the finding about a node whose store or port does not work.
+pub const NODE_PROBLEM: &str = "tables-node-problem";
 
 /// All tables and nodes, as one node sees them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +35,9 @@ pub struct Status {
     pub keys: BTreeMap<String, String>,
     /// Sentences about everything that needs attention.
     pub problems: Vec<String>,
+    /// The same problems as findings.
+    #[serde(default)]
+    pub findings: Vec<Finding>,
 }
 
 /// One table.
@@ -134,17 +145,27 @@ impl Status {
             let partitions = layout.ranges().filter(|r| layout.place(*r, *node).is_some()).count();
             (*node, NodeStatus { partitions, report: reports.get(node).cloned() })
         });
-        let mut status = Self {
+        let status = Self {
             serving: record.serving,
             step: layout.step,
             awaited: layout.awaited().into_iter().collect(),
             tables: tables.collect(),
             nodes: nodes.collect(),
             keys: record.keys.iter().map(|(id, key)| (key.name.clone(), id.clone())).collect(),
-            problems: Vec::new(),
+            ..Self::default()
         };
-        status.problems = status.find_problems(state.table_keepers().len());
-        status
+        status.judged(state.table_keepers().len())
+    }
+
+    /// The same status with its findings. `keepers` is the number of nodes that may keep copies.
+    pub fn judged(self, keepers: usize) -> Self {
+        let findings = self.find_problems(keepers);
+        self.with_findings(findings)
+    }
+
+    /// The same status with these findings, and their texts as its problems.
+    pub fn with_findings(self, findings: Vec<Finding>) -> Self {
+        Self { problems: findings.iter().map(Finding::text).collect(), findings, ..self }
     }
 
     /// The hints that all nodes keep for this one.
@@ -180,14 +201,21 @@ impl Status {
         }
     }
 
-    fn find_problems(&self, keepers: usize) -> Vec<String> {
+    fn find_problems(&self, keepers: usize) -> Vec<Finding> {
         let mut problems = Vec::new();
         for (name, node) in &self.nodes {
             match &node.report {
-                None if node.partitions > 0 => problems.push(format!(
-                    "{name} does not answer for quorum tables: start {name}, or run `quorate remove {name}`"
-                )),
-                Some(Report { problem: Some(problem), .. }) => problems.push(format!("{name} {problem}")),
+                None if node.partitions > 0 => {
+                    let sentence = format!("{name} does not answer for quorum tables");
+                    let remedy = format!("Start {name}, or run `quorate remove {name}`");
+                    problems
+                        .push(Finding::new(AREA, NODE_SILENT, sentence).about(name).remedy(remedy));
+                }
+                Some(Report { problem: Some(problem), .. }) => {
+                    problems.push(
+                        Finding::new(AREA, NODE_PROBLEM, format!("{name} {problem}")).about(name),
+                    );
+                }
                 Some(_) | None => {}
             }
         }
@@ -199,12 +227,16 @@ impl Status {
         if let Some(names) =
             names(&|t| t.n - t.down < t.read_needs().max(if t.sloppy { 0 } else { t.w }))
         {
-            problems.push(format!("some items of {names} have too few copies, so requests fail"));
+            let sentence = format!("some items of {names} have too few copies, so requests fail");
+            let remedy = "Bring back the nodes that `quorate tables status` names";
+            problems
+                .push(Finding::new(AREA, "tables-unavailable", sentence).critical().remedy(remedy));
         }
         if let Some(names) = names(&|table| usize::from(table.n) > keepers) {
-            problems.push(format!(
-                "the cluster has too few data nodes for all copies of {names}: add a data node"
-            ));
+            let sentence = format!("the cluster has too few data nodes for all copies of {names}");
+            problems.push(
+                Finding::new(AREA, "tables-too-few-nodes", sentence).remedy("Add a data node"),
+            );
         }
         problems
     }

@@ -16,7 +16,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::error::Error;
-use crate::limits;
 use crate::machine::Machine;
 use crate::members::{LastChange, version};
 use crate::network::Network;
@@ -24,8 +23,8 @@ use crate::options::{Options, Timing, config};
 use crate::peers::{Dial, Lost, Peers};
 use crate::raft::{Member, Name, Raft, StoreId};
 use crate::store::{self, LogStore};
-use crate::warden;
 use crate::wire::{Ask, No, Reply};
+use crate::{limits, warden};
 
 /// A node of the replicated log of an `M`. Clones are the same node.
 ///
@@ -109,7 +108,7 @@ impl<M: Machine> Log<M> {
             leader: watch::Sender::new(None),
             closed: watch::Sender::new(false),
         });
-        tokio::spawn(warden::run(Arc::downgrade(&node)));
+        quorate_tasks::spawn("consensus-warden", warden::run(Arc::downgrade(&node)));
         tracing::info!(node = %me, store = %path.display(), id = %node.store, "consensus started");
         Ok(Self(node))
     }

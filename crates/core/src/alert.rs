@@ -1,62 +1,28 @@
 //! Alerts: conditions that last, and silences.
 //!
-//! The coordinator finds conditions in the nodes' statuses. A condition that lasts becomes an
+//! The coordinator's [findings](crate::findings) are the conditions. One that lasts becomes an
 //! alert, and an alert is resolved when its condition has been over for a while. Firing alerts are
 //! in the replicated state, so that a new coordinator continues with them. The states are those of
 //! Prometheus: pending, firing and resolved.
 
-mod conditions;
 mod failovers;
-mod regions;
 mod rules;
 
 use std::collections::BTreeMap;
 use std::fmt;
 
+pub use rules::{AlertRule, RULES, Rule};
 use serde::{Deserialize, Serialize};
 
+use self::failovers::Failover;
 use crate::because::Because;
 use crate::coordinator::ClusterView;
+use crate::finding::Finding;
+pub use crate::finding::Severity;
 use crate::limits::{NEW_COPY_CATCHES_UP, SILENCE_MS_MAX, SILENCES_MAX};
 use crate::state::{Change, WallMillis};
 use crate::status::Doing;
 use crate::{Moment, NodeId, observed};
-
-pub use conditions::{Condition, conditions, no_majority};
-pub use regions::RegionProblem;
-pub use rules::{AlertRule, RULES, Rule};
-
-/// Severity of an alert.
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
-)]
-#[serde(rename_all = "snake_case")]
-pub enum Severity {
-    /// For information. No action is needed.
-    Info,
-    /// Needs attention in working hours.
-    #[default]
-    Warning,
-    /// Needs attention at once, also at night.
-    Critical,
-}
-
-impl Severity {
-    /// The name of the severity.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Info => "info",
-            Self::Warning => "warning",
-            Self::Critical => "critical",
-        }
-    }
-}
-
-impl fmt::Display for Severity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.as_str())
-    }
-}
 
 /// The identity of an alert.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -64,7 +30,7 @@ pub struct Key {
     /// The rule.
     pub rule: Rule,
     /// A node, an invariant that a node has seen broken, a slot, a query, or the term of a
-    /// failover. Empty: the whole cluster.
+    /// failover. For the rule `attention`, the finding's ID comes last. Empty: the whole cluster.
     pub subject: String,
 }
 
@@ -106,11 +72,13 @@ pub struct Silence {
 
 impl Silence {
     /// Whether it covers an alert at a moment. The silence of a node also covers the broken
-    /// invariants that this node has seen.
+    /// invariants that this node has seen. A finding's ID covers it for all subjects.
     pub fn covers(&self, key: &Key, at: WallMillis) -> bool {
         let about = |subject: &String| {
             let rest = key.subject.strip_prefix(subject.as_str());
-            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+            let is_id =
+                key.rule == Rule::Attention && key.subject.ends_with(&format!("/{subject}"));
+            is_id || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         };
         at < self.until
             && self.rule.is_none_or(|rule| rule == key.rule)
@@ -195,6 +163,37 @@ impl Alerts {
     }
 }
 
+/// A condition that may become an alert.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Condition {
+    /// Its severity.
+    pub severity: Severity,
+    /// The problem, as one sentence.
+    pub sentence: String,
+}
+
+/// Warnings that never become alerts: an operator has just caused them, or they only follow from
+/// another finding.
+pub const WITHOUT_ALERT: [&str; 5] =
+    ["more-slots", "no-candidate", "no-coordinator", "restart-pending", "settings-kept"];
+
+impl Condition {
+    /// The alert that a finding becomes if it lasts. A finding whose ID names no rule gets the rule
+    /// `attention`, so a new kind of finding reaches receivers without a new storage format.
+    pub fn of(finding: &Finding) -> Option<(Key, Self)> {
+        let Finding { id, severity, subject, sentence, .. } = finding;
+        if *severity == Severity::Info || WITHOUT_ALERT.contains(&id.as_str()) {
+            return None;
+        }
+        let (rule, subject, sentence) = match Rule::from_word(id) {
+            Some(rule) => (rule, subject.clone(), sentence.clone()),
+            None if subject.is_empty() => (Rule::Attention, id.clone(), finding.text()),
+            None => (Rule::Attention, format!("{subject}/{id}"), finding.text()),
+        };
+        Some((Key { rule, subject }, Self { severity: *severity, sentence }))
+    }
+}
+
 /// Turns conditions into alerts over time. A new coordinator begins without this memory, so that
 /// its first alerts come later.
 #[derive(Debug, Clone, Default)]
@@ -208,12 +207,12 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// All present conditions, see [`conditions`], except the lag of new copies.
+    /// All present conditions: the findings, except the lag of new copies, and recent failovers.
     pub fn conditions(
         &mut self,
         view: &ClusterView<'_>,
         at: WallMillis,
-        because: &Because,
+        findings: &[Finding],
     ) -> BTreeMap<Key, Condition> {
         for (node, peer) in view.peers {
             if peer.status.as_ref().is_some_and(|status| status.doing == Doing::Cloning) {
@@ -230,7 +229,12 @@ impl Watch {
                 && view.state.nodes.contains_key(node)
                 && !caught_up(node)
         });
-        let mut found = conditions(view, at, because);
+        let mut found: BTreeMap<_, _> = findings.iter().filter_map(Condition::of).collect();
+        for Failover { term, moved, sentence } in failovers::recent(view.state, at) {
+            let key = Key { rule: Rule::FailoverHappened, subject: format!("term {term}") };
+            let severity = if moved { Severity::Warning } else { Severity::Info };
+            found.insert(key, Condition { severity, sentence });
+        }
         for node in self.new.keys() {
             found.remove(&Key { rule: Rule::LagOverContract, subject: node.to_string() });
         }

@@ -134,10 +134,16 @@ pub const FEATURES: &[Feature] = &[
     },
     Feature {
         format: FOLDER_FORMAT,
-        name: "the alerts `archive-conflict`, `page-damaged`, `node-copied` and `wraparound`",
+        name: "the alerts `archive-conflict`, `attention`, `page-damaged`, `node-copied` and \
+               `wraparound`",
         is_used: |change| {
-            let new =
-                [Rule::ArchiveConflict, Rule::PageDamaged, Rule::NodeCopied, Rule::Wraparound];
+            let new = [
+                Rule::ArchiveConflict,
+                Rule::PageDamaged,
+                Rule::NodeCopied,
+                Rule::Wraparound,
+                Rule::Attention,
+            ];
             rules(change).iter().any(|rule| new.contains(rule))
         },
     },

@@ -16,6 +16,8 @@ pub mod coordinator;
 pub mod disk;
 pub mod document;
 pub mod drill;
+pub mod finding;
+pub mod findings;
 pub mod gateway;
 pub mod health;
 pub mod human_readable;

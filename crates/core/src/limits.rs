@@ -127,7 +127,12 @@ pub const LAG_ASK_EVERY: Duration = Duration::from_millis(40);
 pub const SILENCE_MS_MAX: u64 = 30 * 24 * 60 * 60 * 1000;
 /// Silences at once.
 pub const SILENCES_MAX: usize = 100;
-/// A node without heartbeats for this long has a condition for `node-down`.
+/// Most findings in one node's heartbeat.
+pub const FINDINGS_REPORTED_MAX: usize = 8;
+/// Longest subject, sentence or remedy of such a finding.
+pub const FINDING_TEXT_BYTES_MAX: usize = 500;
+/// Silence of a node after which its last status gives no more findings. A single late heartbeat
+/// must not end an alert.
 pub const NODE_SILENT: Duration = Duration::from_secs(3);
 /// Greatest age of a node's last heartbeat for its status to count as the present one.
 pub const WORD_FRESH: Duration = Duration::from_secs(1);

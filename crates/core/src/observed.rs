@@ -9,9 +9,10 @@ use std::time::Duration;
 use crate::authority::Phase;
 use crate::coordinator::ClusterView;
 use crate::human_readable::seconds;
+use crate::lag::{self, Cause};
 use crate::limits::WORD_FRESH;
-use crate::status::{Doing, NodeStatus, WriterStatus};
-use crate::{Because, NodeId};
+use crate::status::{Doing, Lag, NodeStatus, WriterStatus};
+use crate::{Because, Lsn, NodeId};
 
 /// Whether a node's last heartbeat is recent enough to show its status as the present one.
 pub fn is_heard(view: &ClusterView<'_>, node: NodeId) -> bool {
@@ -89,6 +90,23 @@ fn unfed(view: &ClusterView<'_>, status: &NodeStatus) -> Option<String> {
     let word = writer_word(view).filter(|_| status.upstream.is_none())?;
     let silent = !word.standbys.contains_key(&status.node);
     silent.then(|| format!("PostgreSQL does not stream from {feeder}"))
+}
+
+/// Why a standby with this lag is late, by its own status and the writer's.
+pub fn late_because(
+    view: &ClusterView<'_>,
+    node: NodeId,
+    lag: &Lag,
+    writer: Option<&WriterStatus>,
+) -> Option<Cause> {
+    let status = view.peers.get(&node).and_then(|peer| peer.status.as_ref());
+    let cascaded = status.and_then(NodeStatus::cascaded).map(|(_, link)| link);
+    let link = writer.and_then(|w| w.standbys.get(&node)).or(cascaded.as_ref());
+    let replay = status.and_then(|status| Some(&status.server.as_ref()?.replay));
+    let late = Duration::from_millis(lag.replay_ms);
+    // From the same measurement as the lag, so that both fit.
+    let end = link.map(|link| Lsn(link.applied.0 + lag.bytes)).unwrap_or_default();
+    lag::cause(node, end, late, link, replay, writer.and_then(|w| w.writing))
 }
 
 #[cfg(test)]

@@ -1,10 +1,11 @@
-//! What a node reports about its host, for alerts and warnings.
+//! What a node reports about its host, for findings.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use crate::NodeId;
+use crate::finding::Finding;
 use crate::invariant::Invariant;
 use crate::state::WallMillis;
 
@@ -44,6 +45,9 @@ pub struct Vitals {
     /// On the writer, if few transaction IDs are left.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wraparound: Option<Wraparound>,
+    /// Problems that only this node can see, such as those of its subsystems.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub findings: Vec<Finding>,
 }
 
 /// A process that was refused, because its disk is behind another one of the same node.

@@ -70,7 +70,7 @@ impl DiskProbe {
         let (ours, file) = (Arc::clone(&shared), path.to_owned());
         let thread = thread::Builder::new()
             .name("disk-probe".to_owned())
-            .spawn(move || run(&ours, &file, owner.as_ref()))
+            .spawn(quorate_tasks::thread("disk-probe", move || run(&ours, &file, owner.as_ref())))
             .map_err(Error::io("start a thread for", path))?;
         Ok(Self { shared, thread: thread.thread().clone() })
     }
@@ -121,9 +121,10 @@ fn now() -> Moment {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::fs::File;
     use std::time::Instant;
+
+    use super::*;
 
     fn wait_for(probe: &DiskProbe, what: impl Fn(DiskHealth) -> bool) -> DiskHealth {
         let deadline = Instant::now() + Duration::from_secs(20);

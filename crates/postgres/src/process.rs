@@ -108,7 +108,7 @@ impl Server {
         };
         std::thread::Builder::new()
             .name("postmaster".to_owned())
-            .spawn(move || supervisor.run())
+            .spawn(quorate_tasks::thread("postmaster", move || supervisor.run()))
             .map_err(Error::io("start a thread for", &options.data_dir))?;
         Ok(Self { options, orders, wake, status, lifeline: Mutex::default() })
     }

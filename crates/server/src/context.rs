@@ -1,21 +1,23 @@
 //! What request handlers share: the node, and ways to reach the cluster and other nodes.
 
+mod subsystem;
+
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use axum::Json;
 use quorate_agent::Node;
+use quorate_agent::node::wall_millis;
 use quorate_core::limits::LAG_POINTS_ASKED_MAX;
-use quorate_core::state::Change;
+use quorate_core::state::{Change, WallMillis};
 use quorate_core::{Answer, NodeId};
 use quorate_gateway::Meter;
 use quorate_link::Kind;
 use serde::Deserialize;
 use serde_json::Value;
+pub(crate) use subsystem::{Panel, Subsystem, Subsystems};
 
 use crate::drill::conductor::Conductor;
-use crate::page::Live;
-use crate::routes::scrape::Scraped;
-use crate::subsystems::tables::Tables;
 use crate::web::client::{Ask, ask};
 use crate::web::extract;
 use crate::web::problem::{Problem, refused, unavailable};
@@ -29,12 +31,27 @@ pub(crate) struct Api {
     pub conductor: Arc<Conductor>,
     /// Reads the gateway's metrics.
     pub meter: Meter,
-    /// Open views of the web page.
-    pub live: Arc<Live>,
     /// The time of the last request for `/metrics`.
     pub scraped: Arc<Scraped>,
-    /// Quorum tables.
-    pub tables: Arc<Tables>,
+    /// The subsystems.
+    pub subsystems: Subsystems,
+}
+
+/// The time of the last request for `/metrics`. `quorate review` checks that something collects
+/// them.
+#[derive(Debug, Default)]
+pub(crate) struct Scraped(AtomicU64);
+
+impl Scraped {
+    /// The time of the last request; `None` if there was none since this process started.
+    pub(crate) fn last(&self) -> Option<WallMillis> {
+        Some(self.0.load(Ordering::Relaxed)).filter(|at| *at > 0)
+    }
+
+    /// Records a request.
+    pub(crate) fn now(&self) {
+        self.0.store(wall_millis(), Ordering::Relaxed);
+    }
 }
 
 /// The result of a request handler.

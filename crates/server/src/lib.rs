@@ -26,6 +26,7 @@ mod routes;
 pub mod start;
 mod subsystems;
 mod superseded;
+mod supervision;
 pub mod text_file;
 pub mod tls;
 mod traffic;

@@ -16,9 +16,9 @@ use tokio::io::AsyncRead;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use crate::context::Subsystems;
 use crate::join::{JoinAnswer, JoinRequest, join_bytes_max};
 use crate::reachable;
-use crate::subsystems::tables::Tables;
 
 /// Validity of a node's certificate; it is renewed after two thirds.
 pub const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(90 * 24 * 3600);
@@ -53,15 +53,15 @@ impl Dial for LinkDial {
 }
 
 /// Serves one incoming connection.
-pub fn serve_arrival(
+pub(crate) fn serve_arrival(
     node: &Arc<Node>,
     sessions: &Arc<Sessions>,
-    tables: &Tables,
+    subsystems: &Subsystems,
     api: &axum::Router,
     arrival: Arrival,
 ) {
     match arrival {
-        Arrival::Node(incoming) => serve_stream(node, sessions, tables, api, incoming),
+        Arrival::Node(incoming) => serve_stream(node, sessions, subsystems, api, incoming),
         Arrival::Joining(stream) => {
             let Ok(place) = JOINS.try_acquire() else {
                 tracing::info!("rejected a join: {JOINS_MAX} other hosts are joining now");
@@ -89,7 +89,7 @@ pub fn serve_arrival(
 fn serve_stream(
     node: &Arc<Node>,
     sessions: &Arc<Sessions>,
-    tables: &Tables,
+    subsystems: &Subsystems,
     api: &axum::Router,
     incoming: Incoming,
 ) {
@@ -136,8 +136,8 @@ fn serve_stream(
             let api = api.clone();
             tokio::spawn(crate::routes::serve_stream(api, incoming.stream));
         }
-        Kind::Tables => tables.serve(peer, incoming.stream),
         Kind::Join => {}
+        _ => drop(subsystems.iter().try_fold(incoming, |stream, s| s.serve_stream(stream))),
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use maud::{Markup, html};
+use quorate_core::finding::Severity;
 use quorate_core::human_readable::{clock, seconds};
 use quorate_core::state::WallMillis;
 
@@ -37,6 +38,16 @@ impl Level {
             Self::Notice => "i",
             Self::Warning => "!",
             Self::Critical => "✗",
+        }
+    }
+}
+
+impl From<Severity> for Level {
+    fn from(severity: Severity) -> Self {
+        match severity {
+            Severity::Info => Self::Notice,
+            Severity::Warning => Self::Warning,
+            Severity::Critical => Self::Critical,
         }
     }
 }

@@ -6,7 +6,6 @@
 mod dashboard;
 mod rules;
 
-use std::cmp::Reverse;
 use std::fmt;
 use std::time::Duration;
 
@@ -15,18 +14,15 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
-use quorate_api::slots::SlotsReport;
 use quorate_api::status::{ClusterStatus, Stage, writes};
 use quorate_core::authority::Phase;
-use quorate_core::limits::SLOTS_ADOPTED_MAX;
-use quorate_core::slots::SlotStanding;
+use quorate_core::finding::Finding;
 use quorate_core::state::NodeKind;
 use quorate_core::{NodeId, Policy};
 use quorate_gateway::{AccountMetrics, Latency, Metrics};
 pub use rules::rules;
 
 use crate::exposition::{Labels, Metric, Out, counter, flag, gauge, seconds};
-use crate::subsystems::{backups, regions, tables};
 
 /// Content type of the answer: OpenMetrics, which Prometheus reads.
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -35,24 +31,17 @@ pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; cha
 /// gateway's own buckets have the same bounds.
 const LATENCY_POWERS: std::ops::RangeInclusive<u32> = 7..=24;
 
-/// Most slots with metrics, adopted ones first. Each slot has up to four time series.
-const SLOTS_MAX: usize = 2 * SLOTS_ADOPTED_MAX;
-
 /// The data for one answer.
 #[derive(Debug, Clone)]
-pub struct Snapshot {
+pub(crate) struct Snapshot {
     /// The cluster as this node sees it.
     pub status: ClusterStatus,
-    /// This node's replication slots.
-    pub slots: SlotsReport,
     /// The gateway's counters.
     pub gateway: Metrics,
     /// Number of the newest event.
     pub events: u64,
     /// Resources that this process uses.
     pub process: Process,
-    /// Quorum tables, if the cluster uses them.
-    pub tables: Option<quorate_api::tables::Status>,
 }
 
 /// Resources that a process uses.
@@ -66,31 +55,44 @@ pub struct Process {
     pub files: u64,
 }
 
-/// The answer of `/metrics`.
+/// The answer of `/metrics`. `subsystems` writes their metrics.
 ///
 /// # Errors
 /// None in practice: it is written to memory.
-pub fn exposition(snapshot: Snapshot) -> Result<String, fmt::Error> {
+pub(crate) fn exposition(
+    snapshot: Snapshot,
+    subsystems: impl Fn(&ClusterStatus, &mut Out<'_>) -> fmt::Result + Send + Sync + 'static,
+) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(snapshot));
+    registry.register_collector(Box::new(All(snapshot, subsystems)));
     let mut out = String::new();
     text::encode(&mut out, &registry)?;
     Ok(out)
 }
 
-impl Collector for Snapshot {
+/// A snapshot, and the function that writes the subsystems' metrics.
+struct All<F>(Snapshot, F);
+
+impl<F> fmt::Debug for All<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl<F> Collector for All<F>
+where
+    F: Fn(&ClusterStatus, &mut Out<'_>) -> fmt::Result + Send + Sync + 'static,
+{
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut out = Out(encoder);
-        self.cluster(&mut out)?;
-        self.nodes(&mut out)?;
-        self.copies(&mut out)?;
-        self.slots(&mut out)?;
-        backups::metrics::encode(&self.status, &mut out)?;
-        regions::metrics::encode(&self.status, &mut out)?;
-        tables::metrics::encode(self.tables.as_ref(), &mut out)?;
-        self.alerts(&mut out)?;
-        self.gateway(&mut out)?;
-        self.process(&mut out)
+        let (Self(snapshot, subsystems), mut out) = (self, Out(encoder));
+        snapshot.cluster(&mut out)?;
+        snapshot.nodes(&mut out)?;
+        snapshot.copies(&mut out)?;
+        subsystems(&snapshot.status, &mut out)?;
+        snapshot.findings(&mut out)?;
+        snapshot.alerts(&mut out)?;
+        snapshot.gateway(&mut out)?;
+        snapshot.process(&mut out)
     }
 }
 
@@ -293,36 +295,12 @@ impl Snapshot {
         )
     }
 
-    fn slots(&self, out: &mut Out<'_>) -> fmt::Result {
-        let SlotsReport { node, end, slots, .. } = &self.slots;
-        let node = node.to_string();
-        let count = [(vec![("node", node.as_str())], slots.len() as f64)];
-        out.all(&gauge("quorate_slots", "Replication slots of this node."), count)?;
-        // Temporary slots often have new names, and would create ever more time series.
-        let mut told: Vec<&SlotStanding> = slots.iter().filter(|s| !s.slot.temporary).collect();
-        told.sort_by_key(|s| (s.spec.is_none(), Reverse(s.retained)));
-        told.truncate(SLOTS_MAX);
-        let mut each = |name, help, value: &dyn Fn(&SlotStanding) -> Option<f64>| {
-            let series = told.iter().filter_map(|s| {
-                let labels = vec![("node", node.as_str()), ("slot", s.slot.name.as_str())];
-                Some((labels, value(s)?))
-            });
-            out.all(&gauge(name, help), series)
-        };
-        each("quorate_slot_retained_bytes", "WAL that a slot of this node keeps.", &|s| {
-            Some(s.retained as f64)
-        })?;
-        each("quorate_slot_budget_bytes", "WAL that an adopted slot may keep.", &|s| {
-            s.spec.as_ref().map(|spec| spec.max_bytes as f64)
-        })?;
-        each(
-            "quorate_slot_unconfirmed_bytes",
-            "WAL that the slot's consumer has not confirmed.",
-            &|s| s.slot.reached().map(|at| end.bytes_since(at) as f64),
-        )?;
-        each("quorate_slot_lag_seconds", "Replication lag of the slot's consumer.", &|s| {
-            s.lag_ms.map(seconds)
-        })
+    fn findings(&self, out: &mut Out<'_>) -> fmt::Result {
+        let series = self.status.findings.iter().map(|finding| {
+            let Finding { id, subject, severity, .. } = finding;
+            (vec![("id", id.as_str()), ("subject", subject), ("severity", severity.as_str())], 1.0)
+        });
+        out.all(&gauge("quorate_finding", "1 for each present problem, however new."), series)
     }
 
     fn alerts(&self, out: &mut Out<'_>) -> fmt::Result {

@@ -196,7 +196,7 @@ pub(crate) async fn run(node: Arc<Node>, receivers: Vec<Receiver>) {
     let mut queues: Vec<tokio::sync::mpsc::Sender<Message>> = Vec::new();
     for receiver in &receivers {
         let (tx, rx) = tokio::sync::mpsc::channel(WAITING_MAX);
-        tokio::spawn(serve(receiver.clone(), rx));
+        quorate_tasks::spawn("receiver", serve(receiver.clone(), rx));
         queues.push(tx);
     }
     let mut dispatcher = None::<Dispatcher>;

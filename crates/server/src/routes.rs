@@ -10,7 +10,7 @@ pub(crate) mod cluster;
 mod description;
 mod documents;
 pub(crate) mod drills;
-pub(crate) mod scrape;
+mod scrape;
 mod settings;
 mod validation;
 
@@ -20,43 +20,27 @@ use axum::Router;
 use axum::http::{Method, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
-use quorate_agent::Node;
-use quorate_gateway::Meter;
 use quorate_link::LinkStream;
 
 use crate::context::Api;
-use crate::drill::conductor::Conductor;
-use crate::page::{self, Live};
-use crate::subsystems::tables::Tables;
-use crate::subsystems::{backups, regions, slots, tables};
 use crate::web::problem::Problem;
 
-/// All routes.
-pub(crate) fn router(
-    node: Arc<Node>,
-    conductor: Arc<Conductor>,
-    meter: Meter,
-    tables: Arc<Tables>,
-) -> Router {
-    let live: Arc<Live> = Arc::default();
-    tokio::spawn(page::trend::keep(meter.clone(), Arc::clone(&live.trend)));
-    Router::new()
+/// All routes: those of the cluster, of its subsystems, and of the web page.
+pub(crate) fn router(api: Api, page: Router<Api>) -> Router {
+    let of_subsystems = api.subsystems.iter().map(|subsystem| Arc::clone(subsystem).routes());
+    of_subsystems
+        .fold(page, Router::merge)
         .merge(cluster::routes())
         .merge(address::routes())
         .merge(alerts::routes())
-        .merge(backups::routes::routes())
         .merge(description::routes())
         .merge(documents::routes())
         .merge(drills::routes())
-        .merge(regions::routes::routes())
         .merge(scrape::routes())
-        .merge(slots::routes::routes())
-        .merge(tables::routes::routes())
         .merge(validation::routes())
-        .merge(page::routes())
         .fallback(not_found)
         .method_not_allowed_fallback(method_not_allowed)
-        .with_state(Api { node, conductor, meter, live, scraped: Arc::default(), tables })
+        .with_state(api)
 }
 
 /// Serves the routes on one stream.

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use quorate_agent::health::Health;
 use quorate_agent::promise::PromiseFile;
 use quorate_agent::{Database, Node, Order, Parts};
@@ -18,18 +18,20 @@ use quorate_gateway::{Gate, Gateway, Port, Sessions, TlsSource};
 use quorate_link::{Authority, Heartbeats, Identity, Links, clock};
 use quorate_postgres::Mode;
 use quorate_replication::Aggregator;
+use quorate_tasks::spawn;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 use crate::config::{Config, with_hint};
+use crate::context::{Api, Subsystems};
 use crate::database::claim;
 use crate::drill::conductor::Conductor;
 use crate::drill::faults::Faults;
 use crate::link_port::{CERTIFICATE_VALIDITY, LinkDial};
 use crate::lock::{self, Lock};
 use crate::page::guard::Guard;
-use crate::subsystems::tables::Tables;
+use crate::supervision::{self, Deaths};
 use crate::tls::unix_millis;
 use crate::web::{Caller, Web};
 use crate::world::Cluster;
@@ -55,32 +57,48 @@ pub async fn run(dir: &Path) -> Result<()> {
     let _lock = lock_node(&config)?;
     superseded::check(&config)?;
     let (node, orders) = build_node(&config).await?;
+    let mut deaths = Deaths::fence(&node);
     let world = Cluster::follow(&node);
     let [tls, web_tls] = [(); 2].map(|()| Arc::new(TlsSource::new(None)));
     crate::tls::set_certificates(&config, &node, &tls, &web_tls)?;
     let gateway = gateway(&config, &world, tls)?;
-    let tables = Tables::start(Arc::clone(&node), config.clone(), Arc::clone(&web_tls));
+    let subsystems = crate::subsystems::start(&node, &config, &web_tls);
     let faults = Faults::new(Arc::clone(&node), gateway.door());
     let conductor = Conductor::new(Arc::clone(&node), faults);
-    tokio::spawn(crate::drill::restore::schedule(Arc::clone(&node), Arc::clone(&conductor)));
-    let api = routes::router(Arc::clone(&node), conductor, gateway.meter(), Arc::clone(&tables));
+    spawn(
+        "restore-drills",
+        crate::drill::restore::schedule(Arc::clone(&node), Arc::clone(&conductor)),
+    );
+    let (meter, scraped) = (gateway.meter(), Arc::default());
+    let page = page::routes(meter.clone());
+    let api = Api {
+        node: Arc::clone(&node),
+        conductor,
+        meter,
+        scraped,
+        subsystems: Arc::clone(&subsystems),
+    };
+    let api = routes::router(api, page);
     let cancel = gateway.cancel_client();
     let sessions = Arc::new(Sessions::new(world, SESSIONS_MAX, cancel));
-    let listening = listen(&config, &node, &sessions, tables, &api, web_tls).await?;
-    tokio::spawn(follow_members(Arc::clone(&node), config.clone()));
-    tokio::spawn(renew(Arc::clone(&node), config.clone()));
-    tokio::spawn(quorate_agent::coordinator::run(Arc::clone(&node)));
+    let mut listening = listen(&config, &node, &sessions, subsystems, &api, web_tls).await?;
+    spawn("members", follow_members(Arc::clone(&node), config.clone()));
+    spawn("certificate-renewal", renew(Arc::clone(&node), config.clone()));
+    spawn("coordinator", quorate_agent::coordinator::run(Arc::clone(&node)));
     node.vitals.set_machine(
         std::thread::available_parallelism().map_or(1, |n| n.get() as u32),
         memory(),
         config.file.notify.len() as u32,
     );
-    tokio::spawn(crate::postgres_log::rotate(Arc::clone(&node), config.file.postgres.log_max_mb));
-    tokio::spawn(crate::clock_sync::watch(Arc::clone(&node)));
+    spawn(
+        "log-rotation",
+        crate::postgres_log::rotate(Arc::clone(&node), config.file.postgres.log_max_mb),
+    );
+    spawn("clock-sync", crate::clock_sync::watch(Arc::clone(&node)));
     if !config.file.notify.is_empty() {
-        tokio::spawn(crate::notify::run(Arc::clone(&node), config.file.notify.clone()));
+        spawn("notify", crate::notify::run(Arc::clone(&node), config.file.notify.clone()));
     }
-    let mut work = tokio::spawn(quorate_agent::run::run(Arc::clone(&node), orders));
+    let mut work = spawn("node-loop", quorate_agent::run::run(Arc::clone(&node), orders));
     tracing::info!(node = %config.file.name, dir = %config.dir.display(), "node started");
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -88,15 +106,16 @@ pub async fn run(dir: &Path) -> Result<()> {
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),
         proof = node.parts.links.disks().superseded() => Err(superseded::keep(&config, proof)),
+        error = deaths.first() => Err(error),
+        _ = listening.join_next() => Err(anyhow!("a port of this node has closed: start Quorate again")),
         ended = &mut work => match ended {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(e)) => Err(anyhow::Error::from(e).context("the node's loop ended")),
-            Err(e) => Err(anyhow::Error::from(e).context("the node's loop ended")),
+            Ok(ended) => ended.context("the node's loop ended"),
+            Err(_) => Err(deaths.first().await),
         },
     };
     tracing::info!("stopping");
-    // No peer listens to a superseded node.
-    if !config.superseded_file().exists() {
+    // A handover needs a whole node, and peers that listen to it.
+    if ended.is_ok() {
         leave(&node).await;
     }
     stop(&node, work).await;
@@ -237,7 +256,7 @@ async fn listen(
     config: &Config,
     node: &Arc<Node>,
     sessions: &Arc<Sessions>,
-    tables: Arc<Tables>,
+    subsystems: Subsystems,
     api: &axum::Router,
     web_tls: Arc<TlsSource>,
 ) -> Result<tokio::task::JoinSet<()>> {
@@ -245,7 +264,9 @@ async fn listen(
     let ports = &config.file.listen;
     let links = node.parts.links.listen(&ports.link.to_string()).await?;
     let (n, s, a) = (Arc::clone(node), Arc::clone(sessions), api.clone());
-    tasks.spawn(links.serve(move |arrival| link_port::serve_arrival(&n, &s, &tables, &a, arrival)));
+    tasks.spawn(
+        links.serve(move |arrival| link_port::serve_arrival(&n, &s, &subsystems, &a, arrival)),
+    );
 
     let token = std::fs::read_to_string(config.admin_token_file())
         .with_context(|| format!("cannot read {}", config.admin_token_file().display()))?;
@@ -354,9 +375,7 @@ async fn leave(node: &Arc<Node>) {
 
 async fn stop(node: &Arc<Node>, work: tokio::task::JoinHandle<std::io::Result<()>>) {
     work.abort();
-    node.parts.gate.close();
-    node.parts.aggregator.fence();
-    node.parts.health.ask(None);
+    supervision::fence(node);
     if let Some(database) = &node.parts.database {
         let mode = match node.reigning.borrow().is_some() {
             // A fast stop would end the waits of commits that no other copy has. These commits

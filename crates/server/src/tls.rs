@@ -44,7 +44,7 @@ pub fn set_certificates(
     };
     if let Some(files) = config.file.tls.clone() {
         set(from_files(&files)?);
-        tokio::spawn(async move {
+        quorate_tasks::spawn("certificates", async move {
             loop {
                 tokio::time::sleep(FILES_EVERY).await;
                 match from_files(&files) {
@@ -59,7 +59,7 @@ pub fn set_certificates(
     }
     let hosts = hosts(config);
     let node = Arc::clone(node);
-    tokio::spawn(async move {
+    quorate_tasks::spawn("certificates", async move {
         loop {
             let state = node.parts.consensus.state();
             if state.ca.key.is_empty() {

@@ -76,7 +76,7 @@ impl Cluster {
             began: clock::now(),
         });
         cluster.refresh();
-        tokio::spawn(Arc::clone(&cluster).keep_current());
+        quorate_tasks::spawn("gateway-view", Arc::clone(&cluster).keep_current());
         cluster
     }
 

@@ -52,7 +52,10 @@ impl Node {
         let (instance, directory) = recovery.open().await?;
         let (publish, current) = watch::channel(Arc::new(instance));
         let mut tasks = JoinSet::new();
-        tasks.spawn(recovery.keep_open(directory, publish));
+        tasks.spawn(quorate_tasks::supervised(
+            "tables-recovery",
+            recovery.keep_open(directory, publish),
+        ));
         Ok(Self { current, _recovery: tasks })
     }
 

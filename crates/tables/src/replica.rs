@@ -57,11 +57,13 @@ impl Replica {
         let (jobs, mut queue) = mpsc::unbounded_channel();
         let (writer, mut taken) = (Arc::clone(&store), Vec::new());
         if engine::has_threads() {
-            std::thread::Builder::new().name("tables-write".to_owned()).spawn(move || {
-                while queue.blocking_recv_many(&mut taken, limits::BATCH_OPERATIONS_MAX) > 0 {
-                    perform(&writer, &publish, &mut taken);
-                }
-            })?;
+            std::thread::Builder::new().name("tables-write".to_owned()).spawn(
+                quorate_tasks::thread("tables-write", move || {
+                    while queue.blocking_recv_many(&mut taken, limits::BATCH_OPERATIONS_MAX) > 0 {
+                        perform(&writer, &publish, &mut taken);
+                    }
+                }),
+            )?;
         } else {
             tokio::spawn(async move {
                 while queue.recv_many(&mut taken, limits::BATCH_OPERATIONS_MAX).await > 0 {

@@ -15,6 +15,7 @@ pub(crate) use disk::register;
 use quorate_api::tables::Report;
 use quorate_core::NodeId;
 use quorate_core::tables::Range;
+use quorate_tasks::supervised;
 use tokio::task::JoinSet;
 
 use crate::coordinator::Coordinator;
@@ -51,13 +52,13 @@ impl Upkeep {
     /// Starts all tasks. Dropping the result ends the tasks.
     pub(crate) fn start(self: &Arc<Self>) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
-        tasks.spawn(Arc::clone(self).follow_consensus());
-        tasks.spawn(Arc::clone(self).renew_token());
-        tasks.spawn(Arc::clone(self).move_copies());
-        tasks.spawn(Arc::clone(self).deliver_hints());
-        tasks.spawn(Arc::clone(self).repair());
-        tasks.spawn(Arc::clone(self).sweep());
-        tasks.spawn(Arc::clone(self).exchange_reports());
+        tasks.spawn(supervised("tables-follow-consensus", Arc::clone(self).follow_consensus()));
+        tasks.spawn(supervised("tables-renew-token", Arc::clone(self).renew_token()));
+        tasks.spawn(supervised("tables-move-copies", Arc::clone(self).move_copies()));
+        tasks.spawn(supervised("tables-deliver-hints", Arc::clone(self).deliver_hints()));
+        tasks.spawn(supervised("tables-repair", Arc::clone(self).repair()));
+        tasks.spawn(supervised("tables-sweep", Arc::clone(self).sweep()));
+        tasks.spawn(supervised("tables-exchange-reports", Arc::clone(self).exchange_reports()));
         tasks
     }
 

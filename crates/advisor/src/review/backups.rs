@@ -5,7 +5,7 @@ use quorate_core::backup::Standing;
 use quorate_core::drill::{Drill, LastRestore, Millis, Outcome};
 
 use super::drills::rehearsed;
-use super::{Facts, Found, Item, Items, attested_or, firing, proved, refuted, todo, unknown};
+use super::{Facts, Found, Item, Items, attested_or, finding, proved, refuted, todo, unknown};
 
 pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
     let title = "there are backups, and one has passed a restore drill";
@@ -27,7 +27,7 @@ fn restored(facts: &Facts<'_>, standing: &Standing) -> Found {
     if let Some(missing) = coverage.missing(&facts.document.backup, facts.at) {
         return refuted(missing, todo(Rule::BackupMissing));
     }
-    if let Some(behind) = firing(facts, Rule::ArchiveBehind) {
+    if let Some(behind) = finding(facts, Rule::ArchiveBehind) {
         return refuted(behind, todo(Rule::ArchiveBehind));
     }
     let reach = standing.reach();

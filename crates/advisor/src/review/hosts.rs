@@ -13,7 +13,7 @@ use quorate_core::state::NodeKind;
 use quorate_core::status::NodeStatus;
 
 use super::{
-    Facts, Found, Item, Items, Verdict, attested_or, data, firing, list_with_verb, proved,
+    Facts, Found, Item, Items, Verdict, attested_or, data, finding, list_with_verb, proved,
     proved_if_all_report, recent_report, refuted, todo, unknown,
 };
 
@@ -58,7 +58,7 @@ pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
         ),
         ("disks", "the disks have free space", Rule::Disk, disks(facts)),
     ] {
-        let found = match firing(facts, rule) {
+        let found = match finding(facts, rule) {
             Some(sentence) => refuted(sentence, todo(rule)),
             None => found,
         };

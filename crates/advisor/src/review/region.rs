@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate_core::alert::Rule;
 use quorate_core::because::list;
 use quorate_core::drill::Drill;
+use quorate_core::findings::of_region;
 use quorate_core::human_readable::seconds;
 use quorate_core::limits::REGION_CLOCK_SKEW_MS;
 use quorate_core::region::{RegionStage, RegionSummary};
@@ -41,7 +42,7 @@ pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
 
 /// Refuted if the region has problems of this alert rule.
 fn problems(region: &RegionSummary, rule: Rule) -> Option<Found> {
-    let problems = region.problems().into_iter().filter(|problem| problem.rule == rule);
+    let problems = of_region(region).into_iter().filter(|finding| finding.id == rule.as_str());
     let sentences: Vec<String> = problems.map(|problem| problem.sentence).collect();
     (!sentences.is_empty()).then(|| refuted(sentences.join("; "), todo(rule)))
 }

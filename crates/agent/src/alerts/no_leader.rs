@@ -9,7 +9,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_core::Moment;
-use quorate_core::alert::{Alert, Condition, Key, Rule, no_majority};
+use quorate_core::alert::{Alert, Key, Rule};
+use quorate_core::finding::Finding;
+use quorate_core::findings::no_majority;
 use quorate_link::clock;
 
 use crate::durable_file;
@@ -86,7 +88,7 @@ pub(crate) fn look_for_leader(node: &Arc<Node>, led: &mut Led) {
         None => return,
         Some(false) => None,
         Some(true) => {
-            let Condition { severity, sentence } = node.with_view(no_majority);
+            let Finding { severity, sentence, .. } = node.with_view(no_majority);
             tracing::error!("{sentence}");
             let key = Key { rule: Rule::NoMajority, subject: me.to_string() };
             Some(Alert { key, severity, since: wall_millis(), sentence })

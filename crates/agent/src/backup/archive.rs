@@ -3,6 +3,7 @@
 //! Every later writer has that WAL, too, so the archive never holds a branch that the cluster gave
 //! up. The archiver keeps no state on disk: each writer continues where the archive ends.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +24,8 @@ use crate::limits::{
     ARCHIVE_FLUSH_LOOK, ARCHIVE_FLUSH_WAIT, ARCHIVE_LOOK, ARCHIVE_RETRY, ARCHIVE_SEAL_WAIT,
 };
 use crate::node::Node;
+use crate::while_writer::{Turn, WriterWork, while_writer};
+use crate::writer_term::Reigning;
 
 /// The archiver's progress in one term.
 #[derive(Debug)]
@@ -59,62 +62,79 @@ struct Work {
 
 /// Runs until the process ends.
 pub(super) async fn run(node: Arc<Node>, database: Arc<Database>) {
-    let mut released = node.parts.aggregator.watch();
-    let mut begun: Option<(Work, Archiver)> = None;
-    loop {
-        let Some((work, every)) = wanted(&node) else {
-            begun = None;
-            *lock(&node.backups.archiving) = None;
-            sleep(ARCHIVE_LOOK).await;
-            continue;
-        };
-        node.backups.begin(&work);
+    while_writer(node, WalArchive(database)).await;
+}
+
+/// The archiving of a database's WAL.
+struct WalArchive(Arc<Database>);
+
+impl WriterWork for WalArchive {
+    type Plan = Work;
+
+    fn plan(node: &Node, reign: &Reigning) -> Option<Work> {
+        let (timeline, forks) = (reign.lineage.timeline, reign.lineage.forks.clone());
+        let (lineage, place) = (Lineage { timeline, forks }, Place::of(node).ok()?);
+        Some(Work { term: reign.term, lineage, place, is_left: left(node).is_some() })
+    }
+
+    async fn work(&mut self, turn: Turn<Work>) {
+        let (node, work) = (&turn.node, &turn.plan);
+        node.backups.begin(work);
         let opened = lock(&node.backups.archiving).as_ref().and_then(|a| a.opened.clone());
         if let Some((place, _)) = opened.filter(|(place, _)| *place != work.place) {
             let former = Work { place, ..work.clone() };
-            let _ = timeout(ARCHIVE_SEAL_WAIT, seal(&node, &database, &former)).await;
+            let _ = timeout(ARCHIVE_SEAL_WAIT, seal(node, &self.0, &former)).await;
             lock(&node.backups.archiving).iter_mut().for_each(|a| a.opened = None);
-            begun = None;
         }
-        let archiver = match begun.take().filter(|(of, _)| *of == work) {
-            Some((_, archiver)) => Ok(archiver),
-            None => tokio::select! {
-                started = start(&node, &database, &work) => started,
-                () = over(&node, &work) => continue,
-            },
+        // The archive may never answer.
+        tokio::select! {
+            never = archive(node, &self.0, work) => match never {},
+            () = turn.over() => {}
+        }
+    }
+
+    fn rest(&mut self, node: &Node) {
+        *lock(&node.backups.archiving) = None;
+    }
+}
+
+async fn archive(node: &Node, database: &Database, work: &Work) -> Infallible {
+    let mut released = node.parts.aggregator.watch();
+    let mut begun: Option<Archiver> = None;
+    loop {
+        let archiver = match begun.take() {
+            Some(archiver) => Ok(archiver),
+            None => start(node, database, work).await,
         };
         let mut archiver = match archiver {
             Ok(archiver) => archiver,
             Err(error) => {
                 node.backups.fail(&error);
-                let _ = timeout(ARCHIVE_RETRY, over(&node, &work)).await;
+                sleep(ARCHIVE_RETRY).await;
                 continue;
             }
         };
         node.backups.stored(&archiver);
         let Some(end) = news(&mut released, work.term, archiver.stored()).await else {
-            begun = Some((work, archiver));
+            begun = Some(archiver);
             continue;
         };
-        archiver.allow_parallel(all_fill_holes(&node));
-        let next = clock::now() + every;
-        let advanced = tokio::select! {
-            advanced = advance(archiver, end) => advanced,
-            () = over(&node, &work) => continue,
-        };
-        let pause = match advanced {
+        archiver.allow_parallel(all_fill_holes(node));
+        let every = node.parts.consensus.state().document().archive.every_ms;
+        let next = clock::now() + Duration::from_millis(every);
+        let pause = match advance(archiver, end).await {
             Ok((archiver, Ok(progress))) => {
                 node.backups.stored(&archiver);
                 if let Some(gap) = progress.gap {
                     node.backups.lacks(gap);
                 }
-                begun = Some((work.clone(), archiver));
+                begun = Some(archiver);
                 // The rest of a large amount does not wait.
                 if progress.stored < end { Duration::ZERO } else { next.since(clock::now()) }
             }
             Ok((archiver, Err(error))) => {
                 node.backups.fail(&error);
-                begun = Some((work.clone(), archiver));
+                begun = Some(archiver);
                 ARCHIVE_RETRY
             }
             Err(error) => {
@@ -125,7 +145,6 @@ pub(super) async fn run(node: Arc<Node>, database: Arc<Database>) {
         tokio::select! {
             () = sleep(pause) => {}
             () = node.backups.hurry.notified() => {}
-            () = over(&node, &work) => {}
         }
     }
 }
@@ -161,34 +180,12 @@ pub async fn flush(node: &Node) -> Result<Lsn, String> {
     }
 }
 
-/// This node's archiving work and its interval; `None` unless the node is the writer.
-fn wanted(node: &Node) -> Option<(Work, Duration)> {
-    let state = node.parts.consensus.state();
-    let archive = state.document().archive;
-    let is_left = left(node).is_some();
-    let reigning = node.reigning.borrow();
-    let reign = reigning.as_ref().filter(|reign| reign.term == state.authority.term)?;
-    let lineage = Lineage { timeline: reign.lineage.timeline, forks: reign.lineage.forks.clone() };
-    let place = Place::of(node).ok()?;
-    Some((
-        Work { term: reign.term, lineage, place, is_left },
-        Duration::from_millis(archive.every_ms),
-    ))
-}
-
 /// Whether every data node can continue after parallel uploads. One that was never heard counts as
 /// able: it may be down for days, and an older release would only report a gap and take a backup.
 fn all_fill_holes(node: &Node) -> bool {
     let is_older =
         |name| node.parts.health.status_of(name).is_some_and(|s| s.format < FOLDER_FORMAT);
     !node.parts.consensus.state().data_nodes().any(is_older)
-}
-
-/// Returns when this node's archiving work changes or ends. The former archive may never answer.
-async fn over(node: &Node, work: &Work) {
-    while wanted(node).is_some_and(|(now, _)| now == *work) {
-        sleep(ARCHIVE_LOOK).await;
-    }
 }
 
 /// Checks that the folder is this cluster's own, and finds out where its WAL ends.
@@ -226,8 +223,8 @@ async fn seal(node: &Node, database: &Database, former: &Work) -> Option<()> {
     advance(archiver, end).await.ok().map(drop)
 }
 
-/// Waits until WAL beyond the stored end satisfies the commit rule, and returns its end. The wait
-/// is limited, because the term or the cluster document may change.
+/// Waits until WAL beyond the stored end satisfies the commit rule, and returns its end. `None`
+/// after a while without any.
 async fn news(released: &mut watch::Receiver<Quorum>, term: Term, stored: Lsn) -> Option<Lsn> {
     let is_more = |q: &Quorum| q.term == term && q.flush.is_some_and(|end| end > stored);
     timeout(ARCHIVE_LOOK, released.wait_for(is_more)).await.ok()?.ok()?.flush

@@ -68,7 +68,7 @@ pub fn begin(node: &Arc<Node>, wanted: Kind) -> Result<Progress, String> {
         *taken = Some(begun.clone());
     }
     node.wake.notify_one();
-    tokio::spawn(run_one(Arc::clone(node), database, backup, wanted));
+    quorate_tasks::spawn("backup", run_one(Arc::clone(node), database, backup, wanted));
     Ok(begun)
 }
 

@@ -1,5 +1,5 @@
-//! The table of all alert rules. Prometheus' rules and the web page use it, and `docs/reference/alerts.md`
-//! repeats it.
+//! The table of all alert rules. Prometheus' rules and the web page use it, and
+//! `docs/reference/alerts.md` repeats it.
 
 use std::fmt;
 use std::time::Duration;
@@ -74,6 +74,8 @@ pub enum Rule {
     RegionClock,
     /// This region needs an operator, for example for open conflicts or parked rows.
     RegionAttention,
+    /// A finding that has no rule of its own.
+    Attention,
 }
 
 /// Definition of a rule.
@@ -142,11 +144,12 @@ pub const RULES: &[AlertRule] = &[
     rule(Rule::BackupMissing, Severity::Critical, 60, 0, "the archive lacks a backup"),
     rule(Rule::PageDamaged, Severity::Critical, 0, 0, "a node has a damaged data page"),
     rule(Rule::NodeCopied, Severity::Warning, 0, 5, "a copy of a node was refused"),
-    rule(Rule::Wraparound, Severity::Warning, 0, 5, "transaction IDs are running out"),
+    rule(Rule::Wraparound, Severity::Critical, 0, 5, "transaction IDs are running out"),
     rule(Rule::RestoreFailed, Severity::Critical, 0, 0, "the last restore drill failed"),
     rule(Rule::RegionLag, Severity::Warning, 10, 5, "replication lag from another region"),
     rule(Rule::RegionClock, Severity::Warning, 10, 10, "the clocks of two regions differ"),
     rule(Rule::RegionAttention, Severity::Critical, 30, 5, "this region needs an operator"),
+    rule(Rule::Attention, Severity::Critical, 30, 5, "another problem needs an operator"),
 ];
 
 impl Rule {
@@ -184,6 +187,7 @@ impl Rule {
             Self::RegionLag => "region-lag",
             Self::RegionClock => "region-clock",
             Self::RegionAttention => "region-attention",
+            Self::Attention => "attention",
         }
     }
 

@@ -1,6 +1,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use expect_test::expect;
+
 use super::failovers::tests::comes_to_write;
 use super::*;
 use crate::authority::{Authority, Phase};
@@ -8,6 +10,7 @@ use crate::backup::{Archived, BackupId, Copying, Coverage};
 use crate::coordinator::{ClusterView, Peer};
 use crate::document::Document;
 use crate::drill::{Drill, Measures, Outcome, Record};
+use crate::findings::{Knowledge, findings, no_majority};
 use crate::invariant::Invariant;
 use crate::slots::{
     Disk, DiskGuard, DiskSpec, DiskStanding, Gap, GapCause, Level, Next, SlotRecord, Trouble,
@@ -80,6 +83,7 @@ impl World {
         world.status("n1").writer = Some(WriterStatus {
             term: Term(1),
             serving: true,
+            leased: true,
             standbys: [(names[1], link), (names[2], link)].into(),
             ..WriterStatus::default()
         });
@@ -107,8 +111,15 @@ impl World {
     }
 
     fn found(&self) -> BTreeMap<Key, Condition> {
-        let because = Because::new("R5", "an election is under way");
-        self.with_view(|view| conditions(view, AT, &because))
+        self.found_by(&mut Watch::default())
+    }
+
+    fn found_by(&self, watch: &mut Watch) -> BTreeMap<Key, Condition> {
+        let because = &Because::new("R5", "an election is under way");
+        self.with_view(|view| {
+            let known = Knowledge { view, at: AT, leader: Some(view.me), because, breaches: &[] };
+            watch.conditions(view, AT, &findings(known))
+        })
     }
 
     fn with_view<T>(&self, look: impl FnOnce(&ClusterView<'_>) -> T) -> T {
@@ -152,11 +163,7 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     world.status("n1").because =
         Because::new("R9", "waiting until a commit quorum holds the term's first commit");
     let condition = world.found().into_values().next().unwrap();
-    assert_eq!(
-        condition.sentence,
-        "n1 won the election for term 1, but does not serve yet. Cause: waiting until a commit \
-         quorum holds the term's first commit"
-    );
+    expect!["this node knows no serving writer: n1 won the election for term 1, but does not serve yet. Cause: waiting until a commit quorum holds the term's first commit"].assert_eq(&condition.sentence);
 
     let mut world = World::new();
     world.peers.get_mut(&node("n1")).unwrap().gone = true;
@@ -225,19 +232,11 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     world.word().lags.insert(node("n2"), lag);
     assert_eq!(world.names(), ["lag-over-contract/n2"]);
     let condition = world.found().into_values().next().unwrap();
-    assert_eq!(
-        condition.sentence,
-        "replication lag is 12 s (9 B), more than the standby's contract allows (replication lag \
-         of at most 10 s). Reads go elsewhere"
-    );
+    expect!["n2 violates its contract (replication lag of at most 10 s): its replication lag is 12 s (9 B). Reads go elsewhere. Cause: 9 of 9 missing bytes have not reached the standby. Check the network, and the writer's disk, which supplies old WAL"].assert_eq(&condition.sentence);
     let lag = Lag { replay_ms: 160, ..lag };
     world.word().lags.insert(node("n2"), lag);
     let condition = world.found().into_values().next().unwrap();
-    assert_eq!(
-        condition.sentence,
-        "replication lag is 160 ms (9 B). The standby must stay within its contract for 3 s to \
-         recover (replication lag of at most 10 s). Reads go elsewhere until the standby recovers"
-    );
+    expect!["n2 must stay within its contract for 3 s to recover (replication lag of at most 10 s): its replication lag is 160 ms (9 B). Reads go elsewhere until the standby recovers"].assert_eq(&condition.sentence);
     seen.extend(world.found().keys().map(|k| k.rule));
 
     let mut world = World::new();
@@ -309,9 +308,7 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     world.status("n1").vitals.front_until = Some(AT - 1);
     let found = world.found().into_values().next().unwrap();
     assert_eq!(found.severity, Severity::Critical);
-    let words = "the certificate for applications has expired; \
-                 the node's certificate for other nodes expires in 312 h";
-    assert_eq!(found.sentence, words);
+    expect!["n1's certificate for applications has expired; n1's certificate for other nodes expires in 312 h"].assert_eq(&found.sentence);
 
     let mut world = World::new();
     world.status("n1").vitals.wall = Some(AT - 2001);
@@ -350,7 +347,8 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     world.state.validations.insert("orders".to_owned(), ran.clone());
     assert_eq!(world.names(), ["validation-failed/orders"]);
     let condition = world.found().into_values().next().unwrap();
-    assert_eq!(condition.sentence, "the query returned false (on n1 in term 1)");
+    expect!["validation query orders failed: the query returned false (on n1 in term 1)"]
+        .assert_eq(&condition.sentence);
     seen.extend(world.found().keys().map(|k| k.rule));
     let judged = judge(&ValidationSpec::default(), &Finding::True);
     world.state.validations.insert("orders".to_owned(), Validated { judged, ..ran });
@@ -364,10 +362,7 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     world.status("n1").server = server(Archive { oldest_ms: 61_000, ..archive });
     assert_eq!(world.names(), ["archive-behind/n1"]);
     let condition = world.found().into_values().next().unwrap();
-    assert_eq!(
-        condition.sentence,
-        "7 WAL segments are waiting to be archived, the oldest for 61 s; the last attempt failed"
-    );
+    expect!["on n1, 7 WAL segments are waiting to be archived, the oldest for 61 s; the last attempt failed"].assert_eq(&condition.sentence);
     seen.extend(world.found().keys().map(|k| k.rule));
 
     let mut world = World::new();
@@ -387,6 +382,18 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     assert_eq!(damaged.sentence, expected);
     seen.extend(world.found().keys().map(|k| k.rule));
 
+    let mut world = World::new();
+    world.status("n3").vitals.missing_libraries.push("postgis-3".to_owned());
+    world.status("n1").vitals.altered = Some(vec!["work_mem".to_owned()]);
+    assert_eq!(world.names(), ["attention/alter-system", "attention/n3/missing-libraries"]);
+    let keys: Vec<Key> = world.found().into_keys().collect();
+    for about in ["n3", "missing-libraries"] {
+        let (subject, because) = (Some(about.to_owned()), String::new());
+        let silence = Silence { rule: None, subject, until: AT + 1, because };
+        assert!(!silence.covers(&keys[0], AT) && silence.covers(&keys[1], AT), "{about}");
+    }
+    seen.insert(Rule::Attention);
+
     let table: BTreeSet<Rule> = RULES.iter().map(|r| r.rule).collect();
     assert_eq!(table.len(), RULES.len());
     assert_eq!(seen, table, "this test makes each rule of the table fire");
@@ -405,9 +412,7 @@ fn the_lag_of_lost_and_new_copies_is_no_alert() {
     world.word().lags.insert(n2, late);
     let mut watch = Watch::default();
     let mut names = |world: &World| -> Vec<String> {
-        let because = Because::new("serving", "n1 writes");
-        let found = world.with_view(|view| watch.conditions(view, AT, &because));
-        found.keys().map(ToString::to_string).collect()
+        world.found_by(&mut watch).keys().map(ToString::to_string).collect()
     };
     assert_eq!(names(&world), ["lag-over-contract/n2"]);
     // The copy is made again, follows, and catches up.

@@ -1,70 +1,51 @@
-//! The problems of a region.
+//! Findings about this region and its streams from other regions.
 
 use std::time::Duration;
 
-use super::Rule;
+use super::of_rule;
+use crate::alert::Rule;
+use crate::finding::Finding;
 use crate::human_readable::seconds;
 use crate::limits::{REGION_CLOCK_SKEW_MS, REGION_LAG_MS};
 use crate::region::{RegionStage, RegionSummary, stream_words};
 
-/// A problem of a region: a warning of `quorate status` at once, and an alert if it lasts.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RegionProblem {
-    /// The alert's rule.
-    pub rule: Rule,
-    /// A peer, or the kind of problem.
-    pub subject: String,
-    /// The problem, as one sentence.
-    pub sentence: String,
-}
+const AREA: &str = "regions";
 
-impl RegionProblem {
-    /// The sentence of the only critical problem.
-    pub const REMOVED: &str =
-        "the other regions have removed this region, so it rejects writes to the exchanged tables";
-}
-
-impl RegionSummary {
-    /// All present problems.
-    pub fn problems(&self) -> Vec<RegionProblem> {
-        let mut problems = Vec::new();
-        let mut add = |rule, subject: &str, sentence| {
-            problems.push(RegionProblem { rule, subject: subject.to_owned(), sentence });
-        };
-        if self.stage == RegionStage::Removed {
-            add(Rule::RegionAttention, "removed", RegionProblem::REMOVED.to_owned());
-        }
-        if let Some(problem) = &self.problem {
-            add(Rule::RegionAttention, "task", format!("region {} {problem}", self.name));
-        }
-        for (name, peer) in &self.peers {
-            if peer.lag_ms.map_or(peer.problem.is_some(), |ms| ms > REGION_LAG_MS) {
-                add(Rule::RegionLag, name, stream_words(name, peer));
-            }
-            let skew = peer.clock_ahead_ms.filter(|ms| ms.unsigned_abs() > REGION_CLOCK_SKEW_MS);
-            if let Some(ms) = skew {
-                let (offset, side) = (
-                    seconds(Duration::from_millis(ms.unsigned_abs())),
-                    if ms > 0 { "ahead of" } else { "behind" },
-                );
-                let sentence =
-                    format!("the clock of region {name} is {offset} {side} this region's");
-                add(Rule::RegionClock, name, sentence);
-            }
-        }
-        for (subject, count, what, command) in [
-            ("conflicts", self.conflicts_open, "open conflicts", "conflicts --open"),
-            ("parked", self.parked, "parked rows", "conflicts"),
-            ("foreign-keys", self.orphans, "rows that violate a foreign key", "status"),
-            ("rules", self.rules_refused, "table rules that are not in force", "status"),
-        ] {
-            if count > 0 {
-                let sentence = format!("{what}: {count} (`quorate region {command}`)");
-                add(Rule::RegionAttention, subject, sentence);
-            }
-        }
-        problems
+/// The findings in a writer's report about its region.
+pub fn of_region(region: &RegionSummary) -> Vec<Finding> {
+    let attention =
+        |subject, sentence| of_rule(AREA, Rule::RegionAttention, sentence).about(subject);
+    let mut all = Vec::new();
+    if region.stage == RegionStage::Removed {
+        let sentence = "the other regions have removed this region, so it rejects writes to the exchanged tables";
+        all.push(attention("removed", sentence.to_owned()).critical());
     }
+    if let Some(problem) = &region.problem {
+        all.push(attention("task", format!("region {} {problem}", region.name)));
+    }
+    for (name, peer) in &region.peers {
+        if peer.lag_ms.map_or(peer.problem.is_some(), |ms| ms > REGION_LAG_MS) {
+            all.push(of_rule(AREA, Rule::RegionLag, stream_words(name, peer)).about(name));
+        }
+        if let Some(ms) = peer.clock_ahead_ms.filter(|ms| ms.unsigned_abs() > REGION_CLOCK_SKEW_MS)
+        {
+            let offset = seconds(Duration::from_millis(ms.unsigned_abs()));
+            let side = if ms > 0 { "ahead of" } else { "behind" };
+            let sentence = format!("the clock of region {name} is {offset} {side} this region's");
+            all.push(of_rule(AREA, Rule::RegionClock, sentence).about(name));
+        }
+    }
+    for (subject, count, what, command) in [
+        ("conflicts", region.conflicts_open, "open conflicts", "conflicts --open"),
+        ("parked", region.parked, "parked rows", "parked"),
+        ("foreign-keys", region.orphans, "rows that violate a foreign key", "status"),
+        ("rules", region.rules_refused, "table rules that are not in force", "status"),
+    ] {
+        if count > 0 {
+            all.push(attention(subject, format!("{what}: {count} (`quorate region {command}`)")));
+        }
+    }
+    all
 }
 
 #[cfg(test)]
@@ -73,8 +54,8 @@ mod tests {
     use crate::region::{RegionReport, with_peer};
 
     fn problems(summary: &RegionSummary) -> Vec<String> {
-        let words = |p: RegionProblem| format!("{}/{}: {}", p.rule, p.subject, p.sentence);
-        summary.problems().into_iter().map(words).collect()
+        let words = |p: Finding| format!("{}/{}: {}", p.id, p.subject, p.sentence);
+        of_region(summary).into_iter().map(words).collect()
     }
 
     #[test]
@@ -88,7 +69,8 @@ mod tests {
             ["region-lag/eu: no heartbeat has arrived from region eu, and the stream is stopped: \
               no route"]
         );
-        assert!(with_peer(|peer| peer.clock_ahead_ms = Some(500)).problems().is_empty());
+        assert!(problems(&with_peer(|peer| peer.clock_ahead_ms = Some(500))).is_empty());
+        assert!(problems(&with_peer(|peer| peer.lag_ms = None)).is_empty());
         assert_eq!(
             problems(&with_peer(|peer| peer.clock_ahead_ms = Some(-2000))),
             ["region-clock/eu: the clock of region eu is 2 s behind this region's"]
@@ -106,7 +88,7 @@ mod tests {
             orphans: [("a".to_owned(), 3), ("b".to_owned(), 4)].into(),
             ..RegionReport::default()
         });
-        let subjects: Vec<_> = summary.problems().into_iter().map(|p| p.subject).collect();
+        let subjects: Vec<_> = of_region(&summary).into_iter().map(|p| p.subject).collect();
         assert_eq!(subjects, ["removed", "task", "conflicts", "parked", "foreign-keys", "rules"]);
         assert_eq!(summary.orphans, 7);
     }

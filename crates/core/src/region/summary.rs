@@ -142,8 +142,9 @@ mod tests {
         assert_eq!(running.check_current(), Ok(()));
         let stopped = with_peer(|peer| peer.problem = Some("no route".to_owned()));
         assert_eq!(stopped.line(), "region us takes writes; from eu: STOPPED, lag 700 ms");
-        assert!(stopped.problems().is_empty() && stopped.check_current().is_err());
-        assert!(with_peer(|peer| peer.lag_ms = None).problems().is_empty());
+        assert!(
+            crate::findings::of_region(&stopped).is_empty() && stopped.check_current().is_err()
+        );
     }
 
     #[test]

@@ -24,8 +24,9 @@ const FORMAT_1: &str = include_str!("format/1.json");
 ///   it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
-const NEWER: [(&str, &str); 51] = [
+const NEWER: [(&str, &str); 53] = [
     ("alert::Rule", "archive-conflict"),
+    ("alert::Rule", "attention"),
     ("alert::Rule", "backup-missing"),
     ("alert::Rule", "node-copied"),
     ("alert::Rule", "page-damaged"),
@@ -69,6 +70,7 @@ const NEWER: [(&str, &str); 51] = [
     ("status::NodeStatus", "format"),
     ("status::Vitals", "altered"),
     ("status::Vitals", "failing_statements"),
+    ("status::Vitals", "findings"),
     ("status::Vitals", "missing_libraries"),
     ("status::Vitals", "refused_copies"),
     ("status::Vitals", "wraparound"),

@@ -22,6 +22,19 @@ impl Cluster {
         Ok(())
     }
 
+    /// Waits until a node's process ends by itself. Returns its exit code.
+    pub fn wait_ended(&mut self, name: &str) -> Result<Option<i32>> {
+        let child = self.node_mut(name)?.child.take();
+        let mut child = child.with_context(|| format!("{name} does not run"))?;
+        let deadline = Instant::now() + limits::REJOIN;
+        while child.try_wait()?.is_none() && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        // A killed process has no exit code.
+        child.kill()?;
+        Ok(child.wait()?.code())
+    }
+
     /// Ends a node as `systemctl stop` does: a writer hands over first.
     pub fn stop_quorate(&mut self, name: &str) -> Result<()> {
         self.signal_quorate(name, Signal::TERM)?;

@@ -8,11 +8,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use quorate_e2e::binary::Binary;
 use quorate_e2e::cable::{Affected, Flow, Mode};
-use quorate_e2e::ledger;
 use quorate_e2e::process::signal_all;
 use quorate_e2e::wire::{Session, framed};
 use quorate_e2e::workload::{TABLE, sql_through};
-use quorate_e2e::{Builder, Cluster, Scenario, check, limits, local};
+use quorate_e2e::{Builder, Cluster, Scenario, check, ledger, limits, local};
 use quorate_history::{Anomaly, History, Moment, Operation, Outcome, Process, Server};
 use rustix::process::Signal;
 
@@ -91,6 +90,37 @@ fn a_node_whose_clock_certificate_and_version_are_wrong_is_told_of() -> Result<(
     }
     wait_pending(&cluster, "version-skew/", false)?;
     cluster.wait_healthy()?;
+    Ok(())
+}
+
+#[test]
+fn a_panic_in_the_coordinator_ends_its_node_and_the_cluster_goes_on() -> Result<()> {
+    let Some(binary) = Binary::find_sabotaged()? else {
+        eprintln!("not run: QUORATE_SABOTAGE_BIN names no build with the feature `sabotage`");
+        return Ok(());
+    };
+    let scenario = Scenario::new("the coordinator's task dies");
+    let sabotage = |builder: Builder, node| builder.env(node, "QUORATE_SABOTAGE", "coordinator");
+    let builder = ["n1", "n2", "n3"].into_iter().fold(Cluster::of(3), sabotage);
+    let mut cluster = builder.binary(binary).start()?;
+    cluster.wait_healthy()?;
+    // The writer does not lead while another voter can.
+    let leader = cluster.wait_until(limits::RECOVER, "a standby leads", || {
+        let status = cluster.status()?;
+        status.leader.clone().filter(|leader| Some(leader) != status.writer.as_ref())
+    })?;
+    let others = cluster.others(&leader);
+    let workload = cluster.workload(patient(), &[&others[0], &others[1]]);
+    flows(&cluster, &workload)?;
+    std::fs::write(cluster.dir().join(&leader).join("kill-coordinator"), "")?;
+    ensure!(cluster.wait_ended(&leader)? == Some(1), "the process did not end with an error");
+    let log = cluster.node(&leader)?.log();
+    ensure!(log.contains("the background task coordinator has died"), "the log does not say why");
+    scenario.step(format!("{leader} has ended"));
+    flows(&cluster, &workload)?;
+    cluster.command_until_done(&others[0], &["pause"])?;
+    let judgement = check::judge(&cluster, &workload.stop())?;
+    ensure!(judgement.missing.is_empty(), "{judgement}");
     Ok(())
 }
 

@@ -323,7 +323,8 @@ impl Gateway {
                 match runtime {
                     Ok(runtime) => {
                         let _ = begun.send(Ok(()));
-                        runtime.block_on(run(shared, index, ports, inbox, stopped));
+                        let serve = run(shared, index, ports, inbox, stopped);
+                        runtime.block_on(quorate_tasks::supervised("gateway", serve));
                     }
                     Err(error) => drop(begun.send(Err(error))),
                 }

@@ -266,5 +266,8 @@ impl Threads {
 }
 
 fn spawn(name: String, body: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, Error> {
-    thread::Builder::new().name(name).spawn(body).map_err(Error::System)
+    thread::Builder::new()
+        .name(name)
+        .spawn(quorate_tasks::thread("heartbeats", body))
+        .map_err(Error::System)
 }

@@ -24,8 +24,8 @@ pub enum AlertsCommand {
     Silence {
         /// The alert, such as lag-over-contract, or `all`.
         rule: String,
-        /// Silence only alerts about this node.
-        #[arg(long)]
+        /// Silence only alerts about this node, slot, query or kind of finding.
+        #[arg(long, visible_alias = "about")]
         node: Option<String>,
         /// Length of the silence in minutes, up to 43200 (30 days).
         #[arg(long, default_value_t = 120)]
@@ -39,7 +39,7 @@ pub enum AlertsCommand {
         /// The alert or `all`, as given to `silence`.
         rule: String,
         /// The node, as given to `silence`.
-        #[arg(long)]
+        #[arg(long, visible_alias = "about")]
         node: Option<String>,
     },
     /// Print an alert's runbook: the steps to take. List all alerts if you give no name.

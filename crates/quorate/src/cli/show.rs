@@ -101,7 +101,11 @@ pub fn picture(status: &ClusterStatus) -> String {
         let mark = if c.eligible { "can take over" } else { "cannot take over" };
         let _ = writeln!(out, "{} {mark}: {}", c.node, c.because);
     }
-    for warning in &status.warnings {
+    for finding in &status.findings {
+        let _ = writeln!(out, "{}: {}", finding.severity, finding.text());
+    }
+    // A node of an older release sends no findings.
+    for warning in status.warnings.iter().filter(|_| status.findings.is_empty()) {
         let _ = writeln!(out, "warning: {warning}");
     }
     out
@@ -241,7 +245,6 @@ fn line(global: &Global, event: &Event) -> Result<String> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_agent::cluster_status::warnings;
     use quorate_core::status::Lag;
     use quorate_fixture::{good, node};
 
@@ -272,20 +275,15 @@ mod tests {
     }
 
     #[test]
-    fn warnings_report_that_no_node_takes_writes() {
-        let mut status = good();
-        let told = |status: &ClusterStatus| warnings(status, None);
-        assert_eq!(told(&status), Vec::<String>::new());
-        status.nodes.get_mut(&node("n1")).unwrap().heard_ms = Some(20_000);
-        let lost =
-            "this node knows no serving writer: the last heartbeat of the writer n1 was 20 s ago";
-        assert_eq!(told(&status), [lost]);
-        let n1 = status.nodes.get_mut(&node("n1")).unwrap();
-        n1.heard_ms = Some(10);
-        n1.status.as_mut().unwrap().writer.as_mut().unwrap().serving = false;
-        assert!(told(&status)[0].contains("n1 does not serve. "), "{:?}", told(&status));
-        (status.writer, status.leader) = (None, None);
-        assert!(told(&status)[0].ends_with("n1 cannot reach a majority of the voters"));
+    fn each_finding_has_a_line_with_its_severity() {
+        let status = good().with_findings(quorate_fixture::findings());
+        let text = picture(&status);
+        for finding in &status.findings {
+            let line = format!("{}: {}", finding.severity, finding.text());
+            assert_eq!(text.lines().filter(|shown| *shown == line).count(), 1, "{line}");
+        }
+        let older = ClusterStatus { warnings: vec!["old".to_owned()], ..good() };
+        assert_eq!(row_of(&older, "warning"), "warning: old");
     }
 
     #[test]
@@ -299,15 +297,13 @@ mod tests {
     }
 
     #[test]
-    fn a_region_has_one_line_and_its_warnings() {
+    fn a_region_has_one_line() {
         assert!(!picture(&good()).contains("region"));
         let mut region = quorate_fixture::region();
         region.conflicts_open = 2;
         let status = ClusterStatus { region: Some(region), ..good() };
         let line = "region us takes writes; from ap: lag 1.2 s; from eu: lag 400 ms";
         assert_eq!(row_of(&status, "region"), line);
-        let warning = "open conflicts: 2 (`quorate region conflicts --open`)";
-        assert_eq!(warnings(&status, None), [warning]);
     }
 
     #[test]

@@ -134,7 +134,7 @@ impl Conductor {
         if plan.drill == Drill::Restore {
             let (conductor, node) = (Arc::clone(self), Arc::clone(&self.node));
             let run = RestoreRun { conductor, node, id: running.id, term, events, plan, aborted };
-            tokio::spawn(run.whole_drill());
+            quorate_tasks::spawn("drill", run.whole_drill());
             return Ok(running.id);
         }
         let run = Run {
@@ -154,7 +154,7 @@ impl Conductor {
             reconnected: None,
             replaced: false,
         };
-        tokio::spawn(run.whole_drill());
+        quorate_tasks::spawn("drill", run.whole_drill());
         Ok(running.id)
     }
 }

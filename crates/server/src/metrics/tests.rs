@@ -8,6 +8,8 @@ use quorate_fixture::{good, node};
 use serde_json::json;
 
 use super::*;
+use crate::subsystems::slots::metrics::SLOTS_MAX;
+use crate::subsystems::{backups, regions, slots, tables};
 
 fn snapshot() -> Snapshot {
     let mut status = good();
@@ -37,20 +39,22 @@ fn snapshot() -> Snapshot {
         quorate_gateway::PoolMetrics { idle: 2, open: 5, waiting: 1, ..Default::default() },
     );
     let gateway = Metrics { clients: 7, accounts: vec![account], ..Metrics::default() };
-    let slots = crate::page::fixture::slots(4);
-    Snapshot {
-        status,
-        slots,
-        gateway,
-        events: 42,
-        process: process(),
-        tables: Some(quorate_fixture::tables()),
-    }
+    Snapshot { status, gateway, events: 42, process: process() }
+}
+
+fn text_with(report: quorate_api::slots::SlotsReport) -> String {
+    let subsystems = move |status: &ClusterStatus, out: &mut Out<'_>| {
+        backups::metrics::encode(status, out)?;
+        slots::metrics::encode(&report, out)?;
+        regions::metrics::encode(status, out)?;
+        tables::metrics::encode(&quorate_fixture::tables(), out)
+    };
+    exposition(snapshot(), subsystems).unwrap()
 }
 
 #[test]
 fn metrics_have_the_expected_lines() {
-    let text = exposition(snapshot()).unwrap();
+    let text = text_with(quorate_fixture::slots(4));
     for line in [
         "quorate_writer_serving 1.0",
         "quorate_node_writer{node=\"n1\"} 1.0",
@@ -79,9 +83,9 @@ fn metrics_have_the_expected_lines() {
 
 #[test]
 fn the_number_of_slots_with_metrics_is_limited() {
-    let snapshot = Snapshot { slots: crate::page::fixture::slots(500), ..snapshot() };
-    let adopted = snapshot.slots.slots.iter().filter(|s| s.spec.is_some()).count();
-    let text = exposition(snapshot).unwrap();
+    let report = quorate_fixture::slots(500);
+    let adopted = report.slots.iter().filter(|s| s.spec.is_some()).count();
+    let text = text_with(report);
     let series = |name: &str| text.lines().filter(|l| l.starts_with(&format!("{name}{{"))).count();
     assert!(text.contains("\nquorate_slots{node=\"n1\"} 500.0\n"), "{text}");
     assert_eq!(series("quorate_slot_retained_bytes"), SLOTS_MAX);
@@ -97,7 +101,7 @@ fn names(expr: &str) -> impl Iterator<Item = &str> {
 
 #[test]
 fn rules_and_dashboard_use_existing_metrics() {
-    let text = exposition(snapshot()).unwrap();
+    let text = text_with(quorate_fixture::slots(4));
     let there: BTreeSet<&str> =
         text.lines().filter_map(|l| l.split(['{', ' ']).next()).filter(|n| *n != "#").collect();
     for expr in dashboard::expressions() {
@@ -130,7 +134,7 @@ fn labels(text: &str) -> BTreeMap<&str, BTreeSet<&str>> {
 
 #[test]
 fn expressions_use_existing_labels() {
-    let text = exposition(snapshot()).unwrap();
+    let text = text_with(quorate_fixture::slots(4));
     let labels = labels(&text);
     for expr in dashboard::expressions() {
         let of: BTreeSet<&str> =

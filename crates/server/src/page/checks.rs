@@ -5,19 +5,9 @@ use maud::{Markup, html};
 use quorate_advisor::review::{Item, Verdict};
 use quorate_advisor::runbooks;
 use quorate_api::status::{Stage, Told};
-use quorate_core::alert::Severity;
 
 use crate::markup::Head::Text;
 use crate::markup::{Level, head, moment, plain, prose, tag, wide};
-
-/// The page's level for an alert's severity.
-pub(super) fn level(severity: Severity) -> Level {
-    match severity {
-        Severity::Info => Level::Notice,
-        Severity::Warning => Level::Warning,
-        Severity::Critical => Level::Critical,
-    }
-}
 
 /// Firing, silenced and pending alerts.
 pub(super) fn alerts(alerts: &[Told]) -> Markup {
@@ -40,7 +30,7 @@ fn row(told: &Told) -> Markup {
             a href={ "/runbooks/" (alert.key.rule) } title="Open the runbook" { (alert.key.rule) }
             @if !alert.key.subject.is_empty() { span.soft { " " (alert.key.subject) } } }
         td data-label="State" { @match told.stage {
-            Stage::Firing => (tag(level(alert.severity), alert.severity.as_str())),
+            Stage::Firing => (tag(alert.severity.into(), alert.severity.as_str())),
             Stage::Silenced => (plain("silenced")),
             Stage::Pending => (plain("pending")),
         } }

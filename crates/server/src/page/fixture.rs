@@ -2,6 +2,7 @@
 
 use quorate_advisor::review::Item;
 use quorate_advisor::review::Verdict::{Proved, Refuted, Unknown};
+use quorate_api::slots::SlotsReport;
 use quorate_api::status::ClusterStatus;
 use quorate_core::document::Document;
 use quorate_core::drill::{Drill, Measures, Outcome, Record};
@@ -13,6 +14,8 @@ pub(crate) use quorate_fixture::{slots, traffic};
 
 use super::limits::CHART_POINTS_MAX;
 use super::picture::{LagHistory, Period, Picture};
+use crate::context::Panel;
+use crate::subsystems;
 
 /// Three healthy nodes.
 pub(crate) fn picture() -> Picture {
@@ -23,9 +26,8 @@ pub(crate) fn picture() -> Picture {
         running: None,
         drills: vec![drill(2, Drill::Switchover, 130), drill(1, Drill::WriterCrash, 94)],
         review: review(),
-        slots: Some(slots(4)),
+        panels: panels(&status, &slots(4)),
         traffic: Some(traffic()),
-        tables: None,
         status,
     }
 }
@@ -44,7 +46,15 @@ pub(crate) fn large(nodes: usize) -> Picture {
 
 /// Fifty nodes, and five hundred slots.
 pub(crate) fn huge() -> Picture {
-    Picture { status: quorate_fixture::huge(), slots: Some(mixed_slots(500)), ..large(50) }
+    let status = quorate_fixture::huge();
+    Picture { panels: panels(&status, &mixed_slots(500)), status, ..large(50) }
+}
+
+fn panels(status: &ClusterStatus, report: &SlotsReport) -> Vec<Panel> {
+    vec![
+        subsystems::backups::page::panel(status),
+        subsystems::slots::page::panel(status, Some(report)),
+    ]
 }
 
 /// The result of a review.

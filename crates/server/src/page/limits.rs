@@ -20,10 +20,6 @@ pub(crate) const SECTIONS_WAITING_MAX: usize = 16;
 pub(crate) const REVIEW_EVERY: Duration = Duration::from_secs(20);
 /// How long a review may take. It queries the local server.
 pub(crate) const REVIEW_WAIT: Duration = Duration::from_millis(150);
-/// Interval between two requests to the writer's node for its slots.
-pub(crate) const SLOTS_EVERY: Duration = Duration::from_secs(2);
-/// How long its answer may take.
-pub(crate) const SLOTS_WAIT: Duration = Duration::from_millis(150);
 /// How long the gateway's threads may take to report their statistics.
 pub(crate) const METER_WAIT: Duration = Duration::from_millis(100);
 /// Interval at which the gateway's statistics are recorded for its charts.

@@ -12,7 +12,6 @@ use std::time::Instant;
 use axum::body::{Body, Bytes};
 use hyper::body::Frame;
 use quorate_advisor::review::Item;
-use quorate_api::slots::SlotsReport;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 
@@ -65,8 +64,6 @@ pub(crate) struct Live {
     pub trend: Arc<Trend>,
     /// The last result of `quorate review`.
     pub review: Memo<Vec<Item>>,
-    /// The last report about the writer's slots.
-    pub slots: Memo<SlotsReport>,
 }
 
 impl Default for Live {
@@ -77,7 +74,6 @@ impl Default for Live {
             permits: Arc::new(Semaphore::new(WATCHERS_MAX)),
             trend: Arc::default(),
             review: Memo::default(),
-            slots: Memo::default(),
         }
     }
 }

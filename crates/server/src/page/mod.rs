@@ -35,13 +35,13 @@ use axum::http::{Extensions, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use guard::LOGIN;
-pub(crate) use live::Live;
-use live::Watcher;
+use live::{Live, Watcher};
 pub(crate) use login::guarded;
 use maud::{Markup, html};
-use picture::{Period, Source};
+use picture::{Local, Period, Source};
 use quorate_core::Because;
 use quorate_core::state::Change;
+use quorate_gateway::Meter;
 use serde::Deserialize;
 use view::{Frame, Viewer};
 
@@ -58,7 +58,9 @@ const REPORT_POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'; base-uri 'none'";
 
 /// The routes of the page. [`guarded`] adds those for logging in and out.
-pub(crate) fn routes() -> Router<Api> {
+pub(crate) fn routes(meter: Meter) -> Router<Api> {
+    let live = Arc::<Live>::default();
+    quorate_tasks::spawn("page-trend", trend::keep(meter, Arc::clone(&live.trend)));
     Router::new()
         .route("/", get(index))
         .route("/page/live", get(watch))
@@ -68,6 +70,7 @@ pub(crate) fn routes() -> Router<Api> {
         .route(assets::STYLE.path, get(async || assets::STYLE.answer()))
         .route(assets::SCRIPT.path, get(async || assets::SCRIPT.answer()))
         .route(assets::ICON.path, get(async || assets::ICON.answer()))
+        .layer(Extension(live))
 }
 
 fn answer(status: StatusCode, page: Markup) -> Response {
@@ -105,10 +108,11 @@ fn viewer(given: Option<Extension<Viewer>>) -> Viewer {
 
 async fn index(
     State(api): State<Api>,
+    Extension(live): Extension<Arc<Live>>,
     Query(parameters): Query<Parameters>,
     given: Option<Extension<Viewer>>,
 ) -> Response {
-    full_page(&api, &parameters, viewer(given)).await
+    full_page(&Local { api, live }, &parameters, viewer(given)).await
 }
 
 async fn full_page(source: &impl Source, parameters: &Parameters, viewer: Viewer) -> Response {
@@ -121,10 +125,11 @@ async fn full_page(source: &impl Source, parameters: &Parameters, viewer: Viewer
 
 async fn watch(
     State(api): State<Api>,
+    Extension(live): Extension<Arc<Live>>,
     Query(parameters): Query<Parameters>,
     given: Option<Extension<Viewer>>,
 ) -> Response {
-    changes(&api, &api.live, &parameters, viewer(given))
+    changes(&Local { api, live: Arc::clone(&live) }, &live, &parameters, viewer(given))
 }
 
 fn changes(
@@ -162,13 +167,14 @@ fn refusal(api: &Api, because: &str) -> Response {
 
 async fn ask(
     State(api): State<Api>,
+    Extension(live): Extension<Arc<Live>>,
     Query(form): Query<actions::Form>,
     given: Option<Extension<Viewer>>,
 ) -> Response {
     if viewer(given) == Viewer::Reader {
         return Redirect::to(LOGIN).into_response();
     }
-    let picture = api.picture().await;
+    let picture = Local { api: api.clone(), live }.picture().await;
     match form.action().and_then(|action| actions::consequence(action, &picture)) {
         Ok(consequence) => question(&api, StatusCode::OK, &actions::ask(&consequence, false)),
         Err(because) => refusal(&api, &because),
@@ -182,11 +188,12 @@ fn question(api: &Api, status: StatusCode, content: &Markup) -> Response {
 /// Performs the action of a confirmed form, after recording the request as an event.
 async fn perform(
     State(api): State<Api>,
+    Extension(live): Extension<Arc<Live>>,
     extensions: Extensions,
     Form(form): Form<actions::Form>,
 ) -> Response {
     // The cluster may have changed since the person read the question.
-    let picture = api.picture().await;
+    let picture = Local { api: api.clone(), live }.picture().await;
     let consequence = match form.action().and_then(|action| actions::consequence(action, &picture))
     {
         Ok(consequence) => consequence,

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use quorate_advisor::review::Item;
 use quorate_agent::node::wall_millis;
-use quorate_api::slots::SlotsReport;
 use quorate_api::status::ClusterStatus;
 use quorate_api::traffic::Traffic;
 use quorate_core::NodeId;
@@ -18,11 +17,10 @@ use tokio::sync::watch;
 
 use super::limits::{
     CHART_POINTS_MAX, DRILLS_SHOWN_MAX, EVENTS_SHOWN_MAX, METER_WAIT, REVIEW_EVERY, REVIEW_WAIT,
-    SLOTS_EVERY, SLOTS_WAIT,
 };
-use crate::context::Api;
+use super::live::Live;
+use crate::context::{Api, Panel};
 use crate::routes::cluster::checklist;
-use crate::subsystems::slots::routes::of_writer;
 use crate::traffic::traffic;
 
 /// Everything that the page shows, except the charts of replication lag.
@@ -40,12 +38,10 @@ pub(crate) struct Picture {
     pub drills: Vec<Record>,
     /// The result of `quorate review`, at most [`REVIEW_EVERY`] old.
     pub review: Vec<Item>,
-    /// The writer's slots. `None` if its node did not answer in time.
-    pub slots: Option<SlotsReport>,
     /// Statistics of this node's gateway. `None` if the gateway did not answer in time.
     pub traffic: Option<Traffic>,
-    /// Quorum tables, if the cluster uses them.
-    pub tables: Option<quorate_api::tables::Status>,
+    /// The subsystems that the cluster uses.
+    pub panels: Vec<Panel>,
 }
 
 /// The period that the charts of replication lag cover.
@@ -103,25 +99,36 @@ pub(crate) trait Source: Clone + Send + Sync + 'static {
 /// The replication lag of each standby over time, oldest point first.
 pub(crate) type LagHistory = BTreeMap<NodeId, Vec<Point>>;
 
-impl Source for Api {
+/// A running node as the page's source.
+#[derive(Clone)]
+pub(super) struct Local {
+    pub api: Api,
+    pub live: Arc<Live>,
+}
+
+impl Source for Local {
     async fn picture(&self) -> Picture {
-        let meter = tokio::time::timeout(METER_WAIT, self.meter.read());
-        let checks = async { Some(checklist(self).await) };
-        let slots = async { of_writer(self).await.ok() };
-        let (metrics, review, slots) = tokio::join!(
-            meter,
-            self.live.review.get(REVIEW_EVERY, REVIEW_WAIT, checks),
-            self.live.slots.get(SLOTS_EVERY, SLOTS_WAIT, slots),
-        );
+        let Self { api, live } = self;
+        let meter = tokio::time::timeout(METER_WAIT, api.meter.read());
+        let checks = async { Some(checklist(api).await) };
+        let earlier = api.node.status();
+        let panels = async {
+            let mut panels = Vec::new();
+            for subsystem in api.subsystems.iter() {
+                panels.extend(subsystem.panel(api, &earlier).await);
+            }
+            panels
+        };
+        let review = live.review.get(REVIEW_EVERY, REVIEW_WAIT, checks);
+        let (metrics, review, panels) = tokio::join!(meter, review, panels);
         // Read last, to include changes made during the requests above.
-        let state = self.node.parts.consensus.state();
+        let state = api.node.parts.consensus.state();
         let document = state.document();
         Picture {
-            status: self.node.status(),
-            traffic: metrics.ok().map(|m| traffic(&m, &document, self.live.trend.ticks())),
+            status: api.node.status(),
+            traffic: metrics.ok().map(|m| traffic(&m, &document, live.trend.ticks())),
             review: review.unwrap_or_default(),
-            slots,
-            tables: self.tables.status(),
+            panels,
             document,
             events: state.events.iter().rev().take(EVENTS_SHOWN_MAX).cloned().collect(),
             running: state.drill.clone(),
@@ -131,12 +138,12 @@ impl Source for Api {
 
     fn lags(&self, period: Period) -> LagHistory {
         let from = wall_millis().saturating_sub(period.length().as_millis() as u64);
-        let state = self.node.parts.consensus.state();
-        let points = |n| (n, self.node.lags.history(n, from, CHART_POINTS_MAX));
+        let state = self.api.node.parts.consensus.state();
+        let points = |n| (n, self.api.node.lags.history(n, from, CHART_POINTS_MAX));
         state.data_nodes().map(points).filter(|(_, points)| !points.is_empty()).collect()
     }
 
     fn state_changes(&self) -> watch::Receiver<Arc<State>> {
-        self.node.parts.consensus.watch()
+        self.api.node.parts.consensus.watch()
     }
 }

@@ -13,10 +13,6 @@ use super::picture::{LagHistory, Period, Picture};
 use super::verdict::{Trouble, Verdict, verdict};
 use super::{actions, assets, charts, checks, cluster, commits, history};
 use crate::markup::{Level, prose};
-use crate::subsystems::backups::page as backups;
-use crate::subsystems::regions::page as region;
-use crate::subsystems::slots::page as slots;
-use crate::subsystems::tables::page as tables_page;
 
 /// A part of the page. When it changes, browsers get all of it again.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,20 +51,8 @@ impl Viewer {
 }
 
 /// All sections but the charts, the actions and the login, in the order of the page.
-///
-/// To add a section, write a function from the picture to markup, and add a line here.
 pub(super) fn sections(picture: &Picture) -> Vec<Section> {
-    let Picture {
-        status,
-        document,
-        events,
-        running,
-        drills,
-        review,
-        slots: report,
-        traffic,
-        tables,
-    } = picture;
+    let Picture { status, document, events, running, drills, review, traffic, panels } = picture;
     let traffic = traffic.as_ref();
     let mut all = vec![
         Section::new("now", "Now", now(&verdict(picture))),
@@ -84,19 +68,14 @@ pub(super) fn sections(picture: &Picture) -> Vec<Section> {
         Section::new("commits", "Commits", commits::commits(status, document, traffic)),
         Section::new("words", "Explanation", explanation(picture)),
         Section::new("gateway", "Pools and routes", commits::gateway(status, traffic)),
-        Section::new("slots", "Slots and disk", slots::slots(status, report.as_ref())),
-        Section::new("backups", "Backups", backups::backups(status, document)),
-        Section::new("drills", "Drills", history::drills(running.as_ref(), drills)),
-        Section::new("review", "Review", checks::review(review)),
     ];
-    if let Some(summary) = &status.region {
-        let place = all.iter().position(|s| s.id == "events").unwrap_or(all.len());
-        all.insert(place, Section::new("regions", "Regions", region::region(summary)));
-    }
-    if let Some(status) = tables {
-        let place = all.iter().position(|s| s.id == "drills").unwrap_or(all.len());
-        all.insert(place, Section::new("tables", "Quorum tables", tables_page::tables(status)));
-    }
+    all.extend(
+        panels
+            .iter()
+            .map(|p| Section::new(p.area, p.title, html! { p { (prose(&p.line)) } (p.details) })),
+    );
+    all.push(Section::new("drills", "Drills", history::drills(running.as_ref(), drills)));
+    all.push(Section::new("review", "Review", checks::review(review)));
     all
 }
 
@@ -308,6 +287,8 @@ impl Frame<'_> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_core::finding::Finding;
+
     use super::*;
     use crate::page::fixture::{huge, lags, large, picture};
 
@@ -351,10 +332,11 @@ mod tests {
         for member in lost.status.nodes.values_mut().filter(|m| m.node.zone == "par-1") {
             member.gone = true;
         }
+        lost.status = quorate_fixture::judged(lost.status);
         let html = now(&verdict(&lost)).into_string();
         let (open, folded) = html.split_once("<details").unwrap();
         assert_eq!(open.matches("<li ").count(), TROUBLES_OPEN_MAX);
-        assert!(open.contains("n31 is BROKEN") && folded.contains("Note."), "{html}");
+        assert!(open.contains(" is gone") && folded.contains("n31 is BROKEN"), "{html}");
     }
 
     #[test]
@@ -378,7 +360,7 @@ mod tests {
     #[test]
     fn text_from_the_cluster_is_escaped() {
         let mut picture = picture();
-        picture.status.warnings.push("<script>alert(1)</script>".to_owned());
+        picture.status.findings.push(Finding::new("cluster", "test", "<script>alert(1)</script>"));
         let page = whole(&picture);
         assert!(page.contains("&lt;script&gt;alert(1)"));
         assert!(!page.contains("<script>alert"));
@@ -390,7 +372,7 @@ mod tests {
         assert!(!whole(&picture).contains("id=\"regions\""));
         let mut region = quorate_fixture::region();
         region.peers.get_mut("eu").unwrap().problem = Some("<script>alert(1)".to_owned());
-        picture.status.region = Some(region);
+        picture.panels.push(crate::subsystems::regions::page::panel(&region));
         let page = whole(&picture);
         for words in ["id=\"regions\"", "1.2 s", "no differences", "&lt;script&gt;alert(1)"] {
             assert!(page.contains(words), "{words}");

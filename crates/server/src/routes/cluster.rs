@@ -23,7 +23,6 @@ use tokio::time::timeout;
 
 use super::documents;
 use crate::context::{Api, Reply, TOKEN_MINUTES_MAX, forward, propose};
-use crate::subsystems::tables::routes as tables;
 use crate::web::extract::{self, Body};
 use crate::web::problem::{Problem, refused, unavailable};
 
@@ -356,7 +355,9 @@ async fn remove_node(api: &Api, name: NodeId, wait: Duration) -> Reply {
             ));
         }
     }
-    tables::drain(api, name, deadline).await?;
+    for subsystem in api.subsystems.iter() {
+        subsystem.release_node(name, deadline).await?;
+    }
     propose(api, Change::RemoveNode { name }).await?;
     // Only now: without its role, a delayed node would replay everything at once.
     if name != api.node.parts.me {

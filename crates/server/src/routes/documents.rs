@@ -1,6 +1,8 @@
 //! `/api/config`: returns versions of the cluster document, and checks and proposes new ones.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::State;
 use axum::routing::get;
@@ -14,13 +16,24 @@ use serde_json::{Value, json};
 
 use super::settings;
 use crate::context::{Api, Reply, propose};
-use crate::subsystems::backups::routes as backups;
-use crate::subsystems::regions::routes as regions;
 use crate::web::extract::{Body, Params, read};
 use crate::web::problem::{Problem, refused};
 
 /// How often a change of the document is tried if other changes come first.
 const FORGET_TRIES: usize = 5;
+
+/// How long a request waits for this node to catch up with the majority.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
+
+/// The state with every change that was confirmed before, so that a command sees the one before it.
+/// Without a majority, the state as far as this node has it.
+async fn current_state(api: &Api) -> Arc<ClusterState> {
+    let consensus = &api.node.parts.consensus;
+    if consensus.leader().borrow().is_some() {
+        let _ = tokio::time::timeout(CATCH_UP_WAIT, consensus.read()).await;
+    }
+    consensus.state()
+}
 
 /// The routes.
 pub(super) fn routes() -> Router<Api> {
@@ -52,7 +65,7 @@ impl ConfigQuery {
 }
 
 async fn documents(State(api): State<Api>, Params(wanted): Params<ConfigQuery>) -> Json<Value> {
-    let state = api.node.parts.consensus.state();
+    let state = current_state(&api).await;
     let version = |v: &DocumentVersion| json!({ "version": v.version, "at": v.at, "document": tier::spelled_out(&v.document) });
     Json(wanted.of(&state.documents).into_iter().map(version).collect())
 }
@@ -72,7 +85,7 @@ async fn set_document(State(api): State<Api>, Body(mut given): Body<Value>) -> R
     }
     let names_level = given.pointer("/document/gateway/consistency").is_some();
     let ask: SetDocument = read(given)?;
-    let state = api.node.parts.consensus.state();
+    let state = current_state(&api).await;
     let mut document = ask.document;
     if !names_level {
         document.gateway.consistency = state.document().gateway.consistency.when_left_out();
@@ -92,8 +105,9 @@ async fn set_document(State(api): State<Api>, Body(mut given): Body<Value>) -> R
     let change = Change::SetDocument { expect_version, document: document.clone() };
     // An older node knows neither the archive nor the request that tests it.
     api.node.check_readers(&change).map_err(refused)?;
-    notes.extend(backups::check_archive(&api, &before, &document).await?);
-    notes.extend(regions::check_tables(&api, &before, &document).await?);
+    for subsystem in api.subsystems.iter() {
+        notes.extend(subsystem.check_document(&api, &before, &document).await?);
+    }
     if ask.dry_run {
         check_version(state.document_version(), expect_version)?;
     } else {

@@ -1,36 +1,18 @@
-//! Routes for metrics, and the time when Prometheus last read them.
+//! Routes for metrics.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
 
 use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use quorate_agent::node::wall_millis;
-use quorate_core::state::WallMillis;
 use serde_json::json;
 
 use crate::context::{Api, Reply};
 use crate::metrics;
 use crate::traffic::traffic;
 use crate::web::problem::{Problem, unavailable};
-
-/// The time of the last request for `/metrics`. `quorate review` checks that something collects
-/// them.
-#[derive(Debug, Default)]
-pub(crate) struct Scraped(AtomicU64);
-
-impl Scraped {
-    /// The time of the last request; `None` if there was none since this process started.
-    pub(crate) fn last(&self) -> Option<WallMillis> {
-        Some(self.0.load(Ordering::Relaxed)).filter(|at| *at > 0)
-    }
-
-    fn now(&self) {
-        self.0.store(wall_millis(), Ordering::Relaxed);
-    }
-}
 
 /// The routes.
 pub(super) fn routes() -> Router<Api> {
@@ -44,13 +26,15 @@ pub(super) fn routes() -> Router<Api> {
 async fn exposition(api: &Api) -> Result<String, Problem> {
     let snapshot = metrics::Snapshot {
         status: api.node.status(),
-        slots: api.node.slots.report(&api.node),
         gateway: api.meter.read().await,
         events: api.node.parts.consensus.state().events.back().map_or(0, |e| e.seq),
         process: metrics::process(),
-        tables: api.tables.status(),
     };
-    metrics::exposition(snapshot).map_err(|e| unavailable(format!("metrics: {e}")))
+    let subsystems = Arc::clone(&api.subsystems);
+    metrics::exposition(snapshot, move |status, out| {
+        subsystems.iter().try_for_each(|s| s.metrics(status, out))
+    })
+    .map_err(|e| unavailable(format!("metrics: {e}")))
 }
 
 async fn metrics(State(api): State<Api>) -> Response {

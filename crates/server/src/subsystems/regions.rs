@@ -3,3 +3,51 @@
 pub(crate) mod metrics;
 pub(crate) mod page;
 pub(crate) mod routes;
+
+use std::fmt;
+use std::sync::Arc;
+
+use axum::Router;
+use futures_util::future::BoxFuture;
+use quorate_agent::Node;
+use quorate_api::status::ClusterStatus;
+use quorate_core::document::Document;
+use quorate_core::finding::Finding;
+
+use crate::context::{Api, Panel, Subsystem};
+use crate::exposition::Out;
+use crate::web::problem::Problem;
+
+pub(super) struct Regions(pub Arc<Node>);
+
+impl Subsystem for Regions {
+    fn start(self: Arc<Self>) {
+        quorate_tasks::spawn("regions", quorate_agent::regions::run(Arc::clone(&self.0)));
+    }
+
+    fn routes(self: Arc<Self>) -> Router<Api> {
+        routes::routes()
+    }
+
+    /// None: the nodes' statuses have all facts.
+    fn findings(&self) -> Vec<Finding> {
+        Vec::new()
+    }
+
+    fn metrics(&self, status: &ClusterStatus, out: &mut Out<'_>) -> fmt::Result {
+        metrics::encode(status, out)
+    }
+
+    fn panel<'a>(&'a self, _: &'a Api, status: &'a ClusterStatus) -> BoxFuture<'a, Option<Panel>> {
+        Box::pin(async { status.region.as_ref().map(page::panel) })
+    }
+
+    fn check_document<'a>(
+        &'a self,
+        api: &'a Api,
+        before: &'a Document,
+        after: &'a Document,
+    ) -> BoxFuture<'a, Result<Vec<String>, Problem>> {
+        Box::pin(routes::check_tables(api, before, after))
+    }
+}

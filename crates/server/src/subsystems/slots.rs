@@ -1,4 +1,68 @@
 //! Replication slots, and the disk that holds their WAL.
 
+pub(crate) mod metrics;
 pub(crate) mod page;
 pub(crate) mod routes;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use futures_util::future::BoxFuture;
+use quorate_agent::Node;
+use quorate_api::slots::SlotsReport;
+use quorate_api::status::ClusterStatus;
+use quorate_core::finding::Finding;
+
+use crate::context::{Api, Panel, Subsystem};
+use crate::exposition::Out;
+use crate::memo::Memo;
+
+/// Interval between two of the page's requests to the writer's node for its slots.
+const REPORT_EVERY: Duration = Duration::from_secs(2);
+/// How long its answer may take.
+const REPORT_WAIT: Duration = Duration::from_millis(150);
+
+pub(super) struct Slots {
+    node: Arc<Node>,
+    /// The last report about the writer's slots.
+    report: Memo<SlotsReport>,
+}
+
+impl Slots {
+    pub(super) fn new(node: &Arc<Node>) -> Self {
+        Self { node: Arc::clone(node), report: Memo::default() }
+    }
+}
+
+impl Subsystem for Slots {
+    fn start(self: Arc<Self>) {
+        quorate_tasks::spawn("slots", quorate_agent::slots::run(Arc::clone(&self.node)));
+    }
+
+    fn routes(self: Arc<Self>) -> Router<Api> {
+        routes::routes()
+    }
+
+    /// None: the nodes' statuses have all facts.
+    fn findings(&self) -> Vec<Finding> {
+        Vec::new()
+    }
+
+    fn metrics(&self, _: &ClusterStatus, out: &mut Out<'_>) -> fmt::Result {
+        metrics::encode(&self.node.slots.report(&self.node), out)
+    }
+
+    fn panel<'a>(
+        &'a self,
+        api: &'a Api,
+        status: &'a ClusterStatus,
+    ) -> BoxFuture<'a, Option<Panel>> {
+        Box::pin(async {
+            let ask = async { routes::of_writer(api).await.ok() };
+            let report = self.report.get(REPORT_EVERY, REPORT_WAIT, ask).await;
+            Some(page::panel(status, report.as_ref()))
+        })
+    }
+}

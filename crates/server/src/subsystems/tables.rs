@@ -4,27 +4,34 @@ pub(crate) mod metrics;
 pub(crate) mod page;
 pub(crate) mod routes;
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use axum::{Extension, Router};
 use futures_util::future::BoxFuture;
 use quorate_agent::Node;
-use quorate_api::tables::Status;
+use quorate_api::status::ClusterStatus;
+use quorate_api::tables::{AREA, NODE_PROBLEM, NODE_SILENT, Status};
+use quorate_core::finding::Finding;
 use quorate_core::state::{Change, State};
 use quorate_core::tables::TablesChange;
 use quorate_core::{Answer, NodeId};
 use quorate_gateway::TlsSource;
-use quorate_link::{Kind, LinkStream};
+use quorate_link::{Incoming, Kind};
 use quorate_tables::{Cluster, Dial, Rejection, Stream};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::config::{Config, host_and_port};
+use crate::context::{Api, Panel, Subsystem};
+use crate::exposition::Out;
 use crate::web;
+use crate::web::problem::Problem;
 
 /// Silence after which requests stop waiting for a node: six heartbeats.
 const SILENCE_MAX: Duration = Duration::from_millis(1500);
@@ -36,75 +43,111 @@ const CONNECTIONS_MAX: usize = 2048;
 const HANDSHAKE_WAIT: Duration = Duration::from_secs(10);
 
 /// This node's quorum tables, which use no thread or file until the cluster switches them on.
-pub struct Tables {
+pub(crate) struct Tables {
     node: Arc<Node>,
+    config: Config,
+    tls: Arc<TlsSource>,
     running: OnceLock<(Handle, Arc<quorate_tables::Node>)>,
     /// The reason why the store is not open yet.
     problem: Mutex<Option<String>>,
 }
 
-impl Tables {
-    /// Starts quorum tables in the background, as soon as the cluster uses them.
-    pub fn start(node: Arc<Node>, config: Config, tls: Arc<TlsSource>) -> Arc<Self> {
-        let tables = Arc::new(Self { node, running: OnceLock::new(), problem: Mutex::default() });
-        let this = Arc::clone(&tables);
-        tokio::spawn(async move {
-            if this.watch().wait_for(|state| !state.tables.is_unused()).await.is_err() {
+impl Subsystem for Tables {
+    /// Starts quorum tables as soon as the cluster uses them.
+    fn start(self: Arc<Self>) {
+        quorate_tasks::spawn("tables", async move {
+            if self.watch().wait_for(|state| !state.tables.is_unused()).await.is_err() {
                 return;
             }
             // Reads wait for the disk, which must not delay consensus or the gateway.
-            std::thread::spawn(move || {
+            std::thread::spawn(quorate_tasks::thread("tables", move || {
                 // The other half of the processors is for the disk's threads and for PostgreSQL.
                 let workers =
                     std::thread::available_parallelism().map_or(1, |n| n.get().div_ceil(2));
-                match Builder::new_multi_thread()
-                    .worker_threads(workers)
-                    .thread_name("tables")
-                    .enable_all()
-                    .build()
-                {
-                    Ok(runtime) => runtime.block_on(this.run(&config, &tls)),
-                    Err(error) => tracing::error!(%error, "cannot start quorum tables"),
+                let mut builder = Builder::new_multi_thread();
+                match builder.worker_threads(workers).thread_name("tables").enable_all().build() {
+                    Ok(runtime) => runtime.block_on(self.run()),
+                    Err(error) => {
+                        tracing::error!(%error, "cannot start quorum tables");
+                        self.set_problem(format!(
+                            "it cannot start threads ({error}): restart Quorate"
+                        ));
+                    }
                 }
-            });
+            }));
         });
-        tables
+    }
+
+    fn routes(self: Arc<Self>) -> Router<Api> {
+        routes::routes().layer(Extension(self))
+    }
+
+    fn findings(&self) -> Vec<Finding> {
+        let mut findings = self.status().unwrap_or_default().findings;
+        // A node that is down has a finding of the cluster.
+        let is_down = |name: &str| NodeId::new(name).is_ok_and(|node| !self.is_alive(node));
+        findings.retain(|finding| finding.id != NODE_SILENT || !is_down(&finding.subject));
+        findings
+    }
+
+    fn metrics(&self, _: &ClusterStatus, out: &mut Out<'_>) -> fmt::Result {
+        self.status().map_or(Ok(()), |status| metrics::encode(&status, out))
+    }
+
+    fn panel<'a>(&'a self, _: &'a Api, _: &'a ClusterStatus) -> BoxFuture<'a, Option<Panel>> {
+        Box::pin(async { self.status().as_ref().map(page::panel) })
+    }
+
+    fn release_node(&self, node: NodeId, deadline: Instant) -> BoxFuture<'_, Result<(), Problem>> {
+        Box::pin(routes::drain(self, node, deadline))
+    }
+
+    /// Closes the stream if the store is not open.
+    fn serve_stream(&self, incoming: Incoming) -> Option<Incoming> {
+        if incoming.kind != Kind::Tables {
+            return Some(incoming);
+        }
+        let (runtime, tables) = self.running.get().cloned()?;
+        runtime.spawn(async move {
+            let error = match incoming.stream.into_this_runtime() {
+                Ok(stream) => tables.serve_node(Box::new(stream)).await,
+                Err(error) => error,
+            };
+            tracing::debug!(peer = %incoming.peer, %error, "a connection for quorum tables ended");
+        });
+        None
+    }
+}
+
+impl Tables {
+    pub(super) fn new(node: &Arc<Node>, config: &Config, tls: &Arc<TlsSource>) -> Self {
+        let (node, config, tls) = (Arc::clone(node), config.clone(), Arc::clone(tls));
+        Self { node, config, tls, running: OnceLock::new(), problem: Mutex::default() }
     }
 
     /// The state of all tables. `None` if the cluster has never switched quorum tables on.
-    pub fn status(&self) -> Option<Status> {
+    fn status(&self) -> Option<Status> {
         if let Some((_, tables)) = self.running.get() {
             return Some(tables.status());
         }
         let state = self.node.parts.consensus.state();
         let problem = self.problem.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let because = problem.unwrap_or_else(|| "it is starting".to_owned());
-        let problems = vec![format!(
-            "{} has not opened its store of quorum tables: {because}",
-            self.node.parts.me
-        )];
-        (!state.tables.is_unused()).then(|| Status { problems, ..Status::new(&state, &[].into()) })
+        let me = self.node.parts.me;
+        let sentence = format!("{me} has not opened its store of quorum tables: {because}");
+        let findings = vec![Finding::new(AREA, NODE_PROBLEM, sentence).about(me)];
+        (!state.tables.is_unused()).then(|| Status::new(&state, &[].into()).with_findings(findings))
     }
 
-    /// Answers another node's requests. Closes the stream if the store is not open.
-    pub fn serve(&self, peer: NodeId, stream: LinkStream) {
-        let Some((runtime, tables)) = self.running.get().cloned() else { return };
-        runtime.spawn(async move {
-            let error = match stream.into_this_runtime() {
-                Ok(stream) => tables.serve_node(Box::new(stream)).await,
-                Err(error) => error,
-            };
-            tracing::debug!(%peer, %error, "a connection for quorum tables ended");
-        });
-    }
-
-    async fn run(self: Arc<Self>, config: &Config, tls: &Arc<TlsSource>) {
+    async fn run(self: Arc<Self>) {
+        let (config, tls) = (&self.config, &self.tls);
         let tables = loop {
             let (me, dir) = (self.node.parts.me, config.tables_dir());
             match quorate_tables::Node::open(me, &dir, self.clone(), self.clone()).await {
                 Ok(tables) => break Arc::new(tables),
-                Err(error) => self.wait(format!("{error}")).await,
+                Err(error) => self.set_problem(error.to_string()),
             }
+            sleep(RETRY_PAUSE).await;
         };
         drop(self.running.set((Handle::current(), Arc::clone(&tables))));
         let (at, mut state) = (config.tables_address(), self.watch());
@@ -117,13 +160,12 @@ impl Tables {
         }
     }
 
-    async fn wait(&self, problem: String) {
+    fn set_problem(&self, problem: String) {
         let known =
             self.problem.lock().unwrap_or_else(PoisonError::into_inner).replace(problem.clone());
         if known.as_ref() != Some(&problem) {
             tracing::info!(%problem, "the store of quorum tables is not open yet");
         }
-        sleep(RETRY_PAUSE).await;
     }
 }
 

@@ -607,7 +607,7 @@ fn what_nodes_say_is_as_described() {
         check(&answer("get", "/api/status"), json!(picture.status));
         check(&answer("get", "/api/events"), json!(picture.events));
         check(&answer("get", "/api/review"), json!(picture.review));
-        check(&answer("get", "/api/slots"), json!(picture.slots));
+        check(&answer("get", "/api/slots"), json!(quorate_fixture::slots(4)));
         let drills = json!({ "under_way": picture.running, "past": picture.drills });
         check(&answer("get", "/api/drills"), drills);
     }

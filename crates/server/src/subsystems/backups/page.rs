@@ -2,21 +2,38 @@
 
 use maud::{Markup, html};
 use quorate_api::status::ClusterStatus;
+use quorate_core::alert::Rule;
 use quorate_core::backup::Standing;
-use quorate_core::document::Document;
+use quorate_core::drill::LastRestore;
 use quorate_core::human_readable::bytes;
 
+use crate::context::Panel;
 use crate::markup::{Level, moment, plain, prose, tag};
 
+/// The panel. A cluster without an archive has one too, because every cluster needs backups.
+pub(crate) fn panel(status: &ClusterStatus) -> Panel {
+    let line = status.backups.as_ref().map_or(
+        "no archive, so nothing can be restored".to_owned(),
+        |standing| {
+            format!(
+                "{}; {}",
+                standing.reach(),
+                LastRestore::words(standing.drill.as_ref(), status.at)
+            )
+        },
+    );
+    Panel { area: "backups", title: "Backups", line, details: backups(status) }
+}
+
 /// Shows the restorable moments, the newest backup, and the last restore drill.
-pub(crate) fn backups(status: &ClusterStatus, document: &Document) -> Markup {
+fn backups(status: &ClusterStatus) -> Markup {
     let Some(standing) = &status.backups else {
         let text = "The cluster has no archive. Set `archive.to` to make restores possible.";
         return html! { p { (prose(text)) } };
     };
     let copying = status.nodes.iter().find_map(|(n, m)| Some((n, m.status.as_ref()?.copying?)));
     html! {
-        p { (label(standing, document, status)) " " (prose(&standing.reach())) "." }
+        p { (label(standing, status)) " " (prose(&standing.reach())) "." }
         @if let Some(error) = standing.archived.as_ref().and_then(|a| a.error.as_ref()) {
             p { (tag(Level::Warning, "behind")) " " (prose(error)) }
         }
@@ -38,13 +55,13 @@ pub(crate) fn backups(status: &ClusterStatus, document: &Document) -> Markup {
     }
 }
 
-fn label(standing: &Standing, document: &Document, status: &ClusterStatus) -> Markup {
-    match standing.coverage {
-        None => plain("unknown"),
-        Some(coverage) if coverage.since.is_none() => tag(Level::Critical, "no backup"),
-        Some(coverage) => match coverage.missing(&document.backup, status.at) {
-            Some(_) => tag(Level::Warning, "backup overdue"),
-            None => tag(Level::Good, "ok"),
-        },
+fn label(standing: &Standing, status: &ClusterStatus) -> Markup {
+    match (standing.coverage, status.finding(Rule::BackupMissing.as_str())) {
+        (None, _) => plain("unknown"),
+        (Some(_), None) => tag(Level::Good, "ok"),
+        (Some(coverage), Some(finding)) => {
+            let word = if coverage.since.is_none() { "no backup" } else { "backup overdue" };
+            tag(finding.severity.into(), word)
+        }
     }
 }

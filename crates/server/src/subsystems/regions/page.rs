@@ -4,11 +4,17 @@ use maud::{Markup, html};
 use quorate_core::limits::{REGION_CLOCK_SKEW_MS, REGION_LAG_MS};
 use quorate_core::region::{PeerReport, RegionStage, RegionSummary};
 
+use crate::context::Panel;
 use crate::markup::Head::{Explained, Figure, Text};
 use crate::markup::{Level, count, head, moment, ms, or_dash, plain, prose, tag, wide};
 
+/// The panel of a cluster that is a region.
+pub(crate) fn panel(summary: &RegionSummary) -> Panel {
+    Panel { area: "regions", title: "Regions", line: summary.line(), details: region(summary) }
+}
+
 /// Shows the region's stage, its streams and its counts. The top of the page shows its problems.
-pub(crate) fn region(region: &RegionSummary) -> Markup {
+fn region(region: &RegionSummary) -> Markup {
     let table = html! { table {
         (head(&[
             Text("From"), Text("Stream"),

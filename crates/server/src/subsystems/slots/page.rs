@@ -11,6 +11,7 @@ use quorate_core::slots::{
     DiskLevel, DiskStanding, Level as Standing, Next, SlotSpec, SlotStanding,
 };
 
+use crate::context::Panel;
 use crate::markup::Head::{Explained, Figure, Text};
 use crate::markup::{Level, head, ms, or_dash, plain, prose, tag, wide};
 
@@ -20,8 +21,25 @@ const SLOTS_SHOWN_MAX: usize = 60;
 /// Of these, the slots that are not folded, the worst first.
 const SLOTS_OPEN_MAX: usize = 10;
 
+/// The panel. `report` is `None` if the writer's node did not answer in time.
+pub(crate) fn panel(status: &ClusterStatus, report: Option<&SlotsReport>) -> Panel {
+    let writer = status.writer.and_then(|writer| status.nodes.get(&writer)?.status.as_ref());
+    let summary = writer.and_then(|writer| Some(&writer.writer.as_ref()?.slots));
+    let mut line = match summary.map(|slots| (slots.count, slots.troubled)) {
+        None => "unknown without a writer".to_owned(),
+        Some((0, _)) => "no slots".to_owned(),
+        Some((1, 0)) => "1 slot, within its limits".to_owned(),
+        Some((all, 0)) => format!("{all} slots, all within their limits"),
+        Some((all, troubled)) => format!("slots that need action: {troubled} of {all}"),
+    };
+    if let Some(standing) = writer.and_then(|writer| writer.disk.as_ref()) {
+        line += &format!("; {} free for WAL", bytes(standing.disk.free));
+    }
+    Panel { area: "slots", title: "Slots and disk", line, details: slots(status, report) }
+}
+
 /// Slots that need action first, then as many others as there is room for.
-pub(crate) fn slots(status: &ClusterStatus, report: Option<&SlotsReport>) -> Markup {
+fn slots(status: &ClusterStatus, report: Option<&SlotsReport>) -> Markup {
     let Some(report) = report else { return by_heartbeat(status) };
     let mut all: Vec<&SlotStanding> = report.slots.iter().collect();
     all.sort_by_key(|s| std::cmp::Reverse((s.next, s.level, s.retained)));
@@ -50,7 +68,7 @@ pub(crate) fn slots(status: &ClusterStatus, report: Option<&SlotsReport>) -> Mar
         }
         @for (name, carriers) in &report.carried { p { (prose(&carriers.sentence(name))) } }
         @for gap in report.records.values().filter_map(|r| r.gap.as_ref()) {
-            p { (tag(Level::Warning, "gap")) " " (prose(&gap.because.sentence)) }
+            p { (tag(Level::Critical, "gap")) " " (prose(&gap.because.sentence)) }
         }
         (absent(&report.absent))
     }
@@ -143,8 +161,7 @@ fn row(standing: &SlotStanding, lately: Option<&Percentiles>) -> Markup {
 fn level(standing: Standing) -> Level {
     match standing {
         Standing::Fine => Level::Good,
-        Standing::Unknown => Level::Notice,
-        Standing::Late | Standing::Near => Level::Warning,
+        Standing::Unknown | Standing::Late | Standing::Near => Level::Warning,
         Standing::Lost | Standing::Over => Level::Critical,
     }
 }
@@ -161,7 +178,7 @@ fn absent(absent: &BTreeMap<String, SlotSpec>) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::page::fixture::{huge, picture, slots as report};
+    use crate::page::fixture::{picture, slots as report};
 
     #[test]
     fn of_many_slots_only_some_are_shown() {
@@ -177,7 +194,7 @@ mod tests {
 
     #[test]
     fn slots_that_need_action_come_first_and_the_worst_are_not_folded() {
-        let report = huge().slots.unwrap();
+        let report = quorate_fixture::mixed_slots(500);
         let html = slots(&picture().status, Some(&report)).into_string();
         let parts: Vec<&str> = html.split("<details").collect();
         assert_eq!(parts.len(), 3);

@@ -6,8 +6,7 @@ use quorate_api::tables::Status;
 
 use crate::exposition::{Out, gauge};
 
-pub(crate) fn encode(status: Option<&Status>, out: &mut Out<'_>) -> fmt::Result {
-    let Some(status) = status else { return Ok(()) };
+pub(crate) fn encode(status: &Status, out: &mut Out<'_>) -> fmt::Result {
     let tables =
         || status.tables.iter().map(|(name, table)| (vec![("table", name.as_str())], table));
     out.all(

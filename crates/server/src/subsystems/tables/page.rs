@@ -1,16 +1,31 @@
 //! The section about quorum tables: each table's copies, and each node's activity.
 
 use maud::{Markup, html};
-use quorate_api::tables::Status;
+use quorate_api::tables::{AREA, Status};
 use quorate_core::because::list;
 use quorate_core::human_readable::bytes;
 use quorate_core::tables::Step;
 
+use crate::context::Panel;
 use crate::markup::Head::{Explained, Figure, Text};
 use crate::markup::{Level, count, head, or_dash, prose, tag, wide};
 
+/// The panel of a cluster that uses quorum tables.
+pub(crate) fn panel(status: &Status) -> Panel {
+    let items = count(status.tables.values().map(|table| table.items).sum());
+    let current = status.nodes.keys().filter(|node| status.is_current(**node)).count();
+    let (tables, nodes) = (status.tables.len(), status.nodes.len());
+    let line = match tables {
+        _ if !status.serving => "the port is closed".to_owned(),
+        0 => "no tables yet".to_owned(),
+        1 => format!("1 table with {items} items; {current} of {nodes} nodes are current"),
+        _ => format!("{tables} tables with {items} items; {current} of {nodes} nodes are current"),
+    };
+    Panel { area: AREA, title: "Quorum tables", line, details: self::tables(status) }
+}
+
 /// Shows the tables, the nodes and the problems.
-pub(crate) fn tables(status: &Status) -> Markup {
+fn tables(status: &Status) -> Markup {
     let tables = html! { table {
         (head(&[
             Text("Table"), Text("Kind"),
@@ -48,7 +63,9 @@ pub(crate) fn tables(status: &Status) -> Markup {
         @if !status.serving {
             p { (prose("The port of quorum tables is closed: `quorate tables on` opens it.")) }
         }
-        @for problem in &status.problems { p { (tag(Level::Warning, "problem")) " " (prose(problem)) } }
+        @for finding in &status.findings {
+            p { (tag(finding.severity.into(), finding.severity.as_str())) " " (prose(&finding.text())) }
+        }
         @if status.step != Step::Stable {
             p { "Copies are moving. Quorate waits for " (list(&status.awaited)) "." }
         }

@@ -1,9 +1,11 @@
 //! Routes for quorum tables. Applications use another port, with DynamoDB's protocol.
 
+use std::sync::Arc;
+
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use quorate_core::NodeId;
 use quorate_core::state::Change;
 use quorate_core::tables::TablesChange;
@@ -12,6 +14,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
+use super::Tables;
 use crate::context::{Api, Reply, propose};
 use crate::random::random_hex;
 use crate::web::extract::Body;
@@ -24,22 +27,28 @@ const DRAIN_LOOK: std::time::Duration = std::time::Duration::from_millis(200);
 pub(crate) fn routes() -> Router<Api> {
     Router::new()
         .route("/api/tables", get(status))
-        .route("/api/tables/on", post(async |State(api)| serve(&api, true).await))
-        .route("/api/tables/off", post(async |State(api)| serve(&api, false).await))
+        .route(
+            "/api/tables/on",
+            post(async |State(api), Extension(tables)| serve(&api, tables, true).await),
+        )
+        .route(
+            "/api/tables/off",
+            post(async |State(api), Extension(tables)| serve(&api, tables, false).await),
+        )
         .route("/api/tables/key/create", post(create_key))
         .route("/api/tables/key/revoke", post(revoke_key))
 }
 
-async fn status(State(api): State<Api>) -> Reply {
-    Ok(Json(json!(api.tables.status().unwrap_or_default())))
+async fn status(Extension(tables): Extension<Arc<Tables>>) -> Reply {
+    Ok(Json(json!(tables.status().unwrap_or_default())))
 }
 
 async fn change(api: &Api, change: TablesChange) -> Result<(), Problem> {
     propose(api, Change::Tables { change }).await
 }
 
-async fn serve(api: &Api, on: bool) -> Reply {
-    let state = api.tables.read().await.map_err(|why| unavailable(why.to_string()))?;
+async fn serve(api: &Api, tables: Arc<Tables>, on: bool) -> Reply {
+    let state = tables.read().await.map_err(|why| unavailable(why.to_string()))?;
     if state.tables.serving != on {
         change(api, TablesChange::Serve { on }).await?;
     }
@@ -59,8 +68,12 @@ async fn create_key(State(api): State<Api>, Body(ask): Body<KeyAsk>) -> Reply {
     Ok(Json(json!({ "name": ask.name, "id": id, "secret": secret })))
 }
 
-async fn revoke_key(State(api): State<Api>, Body(ask): Body<KeyAsk>) -> Reply {
-    let state = api.tables.read().await.map_err(|why| unavailable(why.to_string()))?;
+async fn revoke_key(
+    State(api): State<Api>,
+    Extension(tables): Extension<Arc<Tables>>,
+    Body(ask): Body<KeyAsk>,
+) -> Reply {
+    let state = tables.read().await.map_err(|why| unavailable(why.to_string()))?;
     let Some((id, _)) = state.tables.keys.iter().find(|(_, key)| key.name == ask.name) else {
         return Err(refused("no access key has this name: see `quorate tables status`"));
     };
@@ -70,12 +83,12 @@ async fn revoke_key(State(api): State<Api>, Body(ask): Body<KeyAsk>) -> Reply {
 
 /// Waits until other nodes have taken over the copies of a leaving node. Does not wait for a node
 /// that is down, or for copies that no other node can take.
-pub(crate) async fn drain(api: &Api, node: NodeId, deadline: Instant) -> Result<(), Problem> {
+pub(super) async fn drain(tables: &Tables, node: NodeId, deadline: Instant) -> Result<(), Problem> {
     loop {
-        let state = api.node.parts.consensus.state();
+        let state = tables.node.parts.consensus.state();
         let (layout, keepers) = (&state.tables.layout, state.table_keepers().len());
         let mut movable = layout.ranges().filter(|range| usize::from(range.n) <= keepers);
-        if !movable.any(|range| layout.place(range, node).is_some()) || !api.tables.is_alive(node) {
+        if !movable.any(|range| layout.place(range, node).is_some()) || !tables.is_alive(node) {
             return Ok(());
         }
         if Instant::now() >= deadline {

@@ -1,0 +1,80 @@
+//! Findings about the archive, backups and the restore drill.
+
+use std::time::Duration;
+
+use super::{Scene, of_rule};
+use crate::alert::Rule;
+use crate::because::list;
+use crate::document::Document;
+use crate::drill::LastRestore;
+use crate::finding::Finding;
+use crate::human_readable::seconds;
+use crate::limits::ARCHIVE_LATE;
+use crate::status::NodeStatus;
+
+const AREA: &str = "backups";
+
+pub(super) fn find(scene: &Scene<'_>, all: &mut Vec<Finding>) {
+    for (node, status) in scene.statuses() {
+        if !status.backups.damaged.is_empty() {
+            let pages = list(&status.backups.damaged);
+            let sentence = format!("a backup found a wrong checksum on {node} in {pages}");
+            all.push(of_rule(AREA, Rule::PageDamaged, sentence).about(node).critical());
+        }
+        if let Some(sentence) = unarchived(status).or_else(|| lacks_wal(status, &scene.document)) {
+            all.push(of_rule(AREA, Rule::ArchiveBehind, sentence).about(node));
+        }
+    }
+    if scene.document.archive.to.is_none() {
+        return;
+    }
+    if let Some(drill) = LastRestore::of(scene.view.state.valid_drills()).filter(|d| !d.passed) {
+        let sentence = format!("the restore drill {}", drill.sentence);
+        all.push(of_rule(AREA, Rule::RestoreFailed, sentence).critical());
+    }
+    if let Some(sentence) = scene.writer.and_then(|(_, w)| w.folder.as_ref()?.conflict.as_ref()) {
+        all.push(of_rule(AREA, Rule::ArchiveConflict, sentence).critical());
+    }
+    all.extend(missing_backup(scene));
+}
+
+fn missing_backup(scene: &Scene<'_>) -> Option<Finding> {
+    let coverage = scene.writer?.1.coverage?;
+    let missing = coverage.missing(&scene.document.backup, scene.knowledge.at)?;
+    let is_running = scene.statuses().any(|(_, status)| status.copying.is_some());
+    let finding = |sentence| of_rule(AREA, Rule::BackupMissing, sentence);
+    match (coverage.since, is_running) {
+        // The backup of a large database takes hours.
+        (Some(_), true) => None,
+        (Some(_), false) => Some(finding(missing)),
+        (None, true) => Some(finding(format!("{missing}; a backup is running"))),
+        (None, false) => Some(finding(missing).critical()),
+    }
+}
+
+/// A problem with a server's WAL archiving, as a sentence.
+fn unarchived(status: &NodeStatus) -> Option<String> {
+    let archive = status.server.as_ref()?.archive?;
+    let oldest = Duration::from_millis(archive.oldest_ms);
+    if oldest <= ARCHIVE_LATE {
+        return None;
+    }
+    let waits = match archive.waiting {
+        1 => "a WAL segment has waited to be archived".to_owned(),
+        n => format!("{n} WAL segments are waiting to be archived, the oldest"),
+    };
+    let why = match archive.failing {
+        true => "the last attempt failed",
+        false => "no attempt failed: archive_command is too slow or missing",
+    };
+    Some(format!("on {}, {waits} for {}; {why}", status.node, seconds(oldest)))
+}
+
+/// The sentence if the cluster's own archive lags by more than its interval plus `ARCHIVE_LATE`.
+fn lacks_wal(status: &NodeStatus, document: &Document) -> Option<String> {
+    let archived = status.writer.as_ref()?.archived.as_ref()?;
+    let late = Duration::from_millis(archived.since_ms);
+    let why = archived.error.as_deref().unwrap_or("the archive is too slow, or does not answer");
+    (late > ARCHIVE_LATE + Duration::from_millis(document.archive.every_ms))
+        .then(|| format!("the archive lacks the last {} of WAL: {why}", seconds(late)))
+}

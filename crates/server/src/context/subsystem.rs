@@ -1,0 +1,80 @@
+//! The one way in which a subsystem joins a node.
+
+use std::fmt;
+use std::sync::Arc;
+
+use axum::Router;
+use futures_util::future::BoxFuture;
+use maud::Markup;
+use quorate_api::status::ClusterStatus;
+use quorate_core::NodeId;
+use quorate_core::document::Document;
+use quorate_core::finding::Finding;
+use quorate_link::Incoming;
+use tokio::time::Instant;
+
+use super::Api;
+use crate::exposition::Out;
+use crate::web::problem::Problem;
+
+/// A part of Quorate that a cluster may use or not. `subsystems::all` lists them.
+///
+/// The first five methods have no defaults, so a subsystem that forgets one does not compile.
+pub(crate) trait Subsystem: Send + Sync + 'static {
+    /// Starts its background tasks, each with `quorate_tasks::spawn`.
+    fn start(self: Arc<Self>);
+
+    /// Its routes.
+    fn routes(self: Arc<Self>) -> Router<Api>;
+
+    /// Its problems that `quorate_core::findings` cannot derive from the replicated state and the
+    /// nodes' statuses. They travel in this node's heartbeats. Must not block.
+    fn findings(&self) -> Vec<Finding>;
+
+    /// Writes its metrics.
+    fn metrics(&self, status: &ClusterStatus, out: &mut Out<'_>) -> fmt::Result;
+
+    /// Its part of the web page. `None` while the cluster does not use it.
+    fn panel<'a>(&'a self, api: &'a Api, status: &'a ClusterStatus)
+    -> BoxFuture<'a, Option<Panel>>;
+
+    /// Checks a new cluster document before it is proposed. Returns notes for the operator.
+    fn check_document<'a>(
+        &'a self,
+        _api: &'a Api,
+        _before: &'a Document,
+        _after: &'a Document,
+    ) -> BoxFuture<'a, Result<Vec<String>, Problem>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
+    /// Waits until it no longer needs a node that leaves the cluster.
+    fn release_node(
+        &self,
+        _node: NodeId,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<(), Problem>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Serves a stream from another node. Returns the stream if it is of another subsystem's kind.
+    fn serve_stream(&self, incoming: Incoming) -> Option<Incoming> {
+        Some(incoming)
+    }
+}
+
+/// All subsystems of a node.
+pub(crate) type Subsystems = Arc<[Arc<dyn Subsystem>]>;
+
+/// A subsystem's part of the web page.
+#[derive(Debug, Clone)]
+pub(crate) struct Panel {
+    /// The area of its findings, and its name in the page's addresses.
+    pub area: &'static str,
+    /// The heading.
+    pub title: &'static str,
+    /// Its state in one line, for the overview. Parts between backticks are shown as code.
+    pub line: String,
+    /// Everything else.
+    pub details: Markup,
+}

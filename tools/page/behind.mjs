@@ -3,6 +3,8 @@ import { BEHIND_MS_MAX, must, sleep, within } from "./browser.mjs";
 import { serving } from "./cluster.mjs";
 
 const POLL_MS = 50;
+// The overview shows this many events.
+const EVENTS_SHOWN = 4;
 const WORDS = ["gone", "silent", "writing", "following", "recovering", "cloning"];
 
 // Records from when to when each fact was true. `seen` has a list of spans by fact; `facts` are those that
@@ -28,7 +30,7 @@ export class Behind {
         const facts = new Set();
         facts.add(/^(No|Probably no) node/.test(document.querySelector(".sentence").lastChild.nodeValue) ? "nobody writes" : document.querySelector(".source .name").textContent + " writes");
         for (const card of document.querySelectorAll(".map .card[id]")) facts.add(card.id.slice(5) + " " + card.querySelectorAll(".tag")[1]?.lastChild.nodeValue);
-        for (const li of document.querySelectorAll("#events .timeline li")) facts.add("event " + li.querySelector("b").textContent + " " + li.querySelector("time").title.slice(11, 23));
+        for (const li of document.querySelectorAll("#recent .timeline li")) facts.add("event " + li.querySelector("b").textContent + " " + li.querySelector("time").title.slice(11, 23));
         spans(window.shown, facts);
       };
       window.record();
@@ -48,7 +50,7 @@ export class Behind {
         const word = lost(node) ?? node.status?.doing;
         if (WORDS.includes(word)) facts.add(`${name} ${word}`);
       }
-      for (const { kind, at } of events) facts.add(`event ${kind} ${new Date(at).toISOString().slice(11, 23)}`);
+      for (const { kind, at } of events.slice(-EVENTS_SHOWN)) facts.add(`event ${kind} ${new Date(at).toISOString().slice(11, 23)}`);
       spans(this.reported, facts);
       this.answers++;
     }

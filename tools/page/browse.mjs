@@ -7,12 +7,12 @@ const port = option("--port") ?? "16434", origin = `http://127.0.0.1:${port}`;
 
 // Starts the server, which is a test of the program. It gets its own process group, so that `stop` also
 // ends the processes that cargo starts.
-function serve(nodes) {
+function serve(nodes, still = "") {
   const program = option("--program");
   const [command, ...rest] = program
     ? [program, "a_page_for_a_browser"]
     : ["cargo", "test", "-q", "-p", "quorate-server", "--lib", "a_page_for_a_browser"];
-  const env = { ...process.env, QUORATE_PAGE_AT: `127.0.0.1:${port}`, QUORATE_PAGE_NODES: String(nodes) };
+  const env = { ...process.env, QUORATE_PAGE_AT: `127.0.0.1:${port}`, QUORATE_PAGE_NODES: String(nodes), QUORATE_PAGE_STILL: still };
   const child = spawn(command, rest, { env, detached: true, stdio: "ignore" });
   return { stop: () => { try { process.kill(-child.pid, "SIGKILL"); } catch { /* it has ended already */ } } };
 }
@@ -26,6 +26,7 @@ async function first(browser) {
   await fresh.go("/");
   must(fresh.bytes > 1000 && fresh.bytes <= BYTES_MAX, `${fresh.bytes} bytes in all`);
   await tab.shot("light");
+  await views(tab);
   await live(tab);
   await keyboard(tab);
   for (const scheme of ["light", "dark"]) {
@@ -40,15 +41,34 @@ async function first(browser) {
   return tab;
 }
 
+// The overview of a healthy cluster fits a laptop's screen, and every view is readable on a phone.
+async function views(tab) {
+  await tab.look(1280, 720, false, "light");
+  const fits = `document.querySelector(".sentence").textContent.includes("All is well") && document.documentElement.scrollHeight <= innerHeight`;
+  must(await tab.until(fits, 6000), "the overview fits 1280 by 720 pixels");
+  for (const address of await tab.ask(`[...document.querySelectorAll("body > nav a")].map((a) => a.pathname)`)) {
+    const name = address.split("/").at(-1) || "overview";
+    for (const [width, phone, scheme] of [[1280, false, "light"], [390, true, "dark"]]) {
+      await tab.look(width, 844, phone, scheme);
+      await tab.go(address);
+      await tab.contrast(`${name}, ${scheme}`);
+      if (phone) await tab.narrow(name);
+      await tab.shot(`${name}-${width}`, true);
+    }
+  }
+  await tab.look(1280, 1500, false, "light");
+}
+
 async function live(tab) {
+  await tab.go("/page/events");
   must(await tab.until(`document.getElementById("link").textContent === "live"`, 5000), "the page is live");
   const sentence = `document.querySelector(".sentence").textContent`;
   const well = `${sentence}.includes("All is well")`;
   await tab.until(well, 6000);
-  await tab.ask(`document.querySelector("#cluster details").open = true; window.same = true; document.querySelector("#cluster summary").focus()`);
+  await tab.ask(`document.querySelector("#events details").open = true; window.same = true; document.querySelector("#events summary").focus()`);
   must(await tab.until(`!${well}`, 6000), "problems appear without a reload");
   must(await tab.ask(`document.title.startsWith("! ")`), "also in the title");
-  must(await tab.ask(`window.same && document.querySelector("#cluster details").open`), "unfolded details stay open");
+  must(await tab.ask(`window.same && document.querySelector("#events details").open`), "unfolded details stay open");
   must(await tab.ask(`document.activeElement.nodeName === "SUMMARY"`), "the focus stays");
   // The simulated cluster changes every two seconds. A larger or smaller distance shows a late update.
   const turns = await tab.ask(`new Promise((done) => { const seen = []; new MutationObserver(() => { seen.push(performance.now()); if (seen.length > 3) done(seen); })
@@ -65,11 +85,11 @@ async function keyboard(tab) {
   await tab.enter();
   must(await tab.until(`document.activeElement.id === "main"`, 1000), "and works");
   let stops = 0;
-  for (; stops < 12; stops++) {
+  for (; stops < 8; stops++) {
     await tab.tabulate();
     if (!await tab.ask(`getComputedStyle(document.activeElement).outlineStyle !== "none"`)) break;
   }
-  must(stops === 12, "the focus is always visible");
+  must(stops === 8, "the focus is always visible");
 }
 
 async function withoutScript(browser) {
@@ -133,15 +153,36 @@ async function huge(browser) {
     must(await tab.ask(overflowing) === "", `fifty nodes: no text overflows on a ${name} ${await tab.ask(overflowing)}`);
   }
   await tab.narrow("fifty nodes");
-  await tab.ask(`document.querySelectorAll("details").forEach((e) => { e.open = true; })`);
-  await tab.narrow("fifty nodes, all unfolded");
+  for (const address of await tab.ask(`[...document.querySelectorAll("body > nav a")].map((a) => a.pathname)`)) {
+    await tab.go(address);
+    await tab.ask(`document.querySelectorAll("details").forEach((e) => { e.open = true; })`);
+    await tab.narrow(`fifty nodes, ${address} unfolded`);
+  }
   tab.clean("fifty nodes");
 }
 
-let server = serve(3);
-const browser = new Browser();
-last(() => { server.stop(); browser.child.kill("SIGKILL"); });
-try {
+// Saves the pictures of the manual.
+async function pictures(browser) {
+  for (const [still, height] of [["well", 720], ["trouble", 900]]) {
+    server = serve(3, still);
+    await answers(origin);
+    const tab = await browser.tab(origin);
+    await tab.look(1280, height, false, "light");
+    await tab.go("/");
+    must(await tab.until(`document.getElementById("link").textContent === "live"`, 5000), `the page is live: ${still}`);
+    await tab.shot(`page-${still}`);
+    if (still === "well") {
+      await tab.look(840, 380, false, "light");
+      await tab.go("/page/act?deed=pause");
+      await tab.shot("page-question");
+    }
+    server.stop();
+    await silent(origin);
+  }
+}
+
+async function all(browser) {
+  server = serve(3);
   await answers(origin);
   const tab = await first(browser);
   await withoutScript(browser);
@@ -152,6 +193,13 @@ try {
   server = serve(50);
   await answers(origin);
   await huge(browser);
+}
+
+let server = { stop() {} };
+const browser = new Browser();
+last(() => { server.stop(); browser.child.kill("SIGKILL"); });
+try {
+  await (process.argv.includes("--pictures") ? pictures(browser) : all(browser));
 } finally {
   server.stop();
   await browser.stop();

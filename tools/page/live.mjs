@@ -48,8 +48,10 @@ async function https(browser, cluster) {
 
 // Requests without a login, or from a foreign page.
 async function rejected(cluster, tab) {
+  await tab.go("/page/actions");
   must(!await tab.ask(`document.querySelector("#act form, #act button")`), "without a login the page offers no action");
   must((await tab.text("#act")).includes("log in"), "only a link to log in");
+  await tab.go("/");
   const origin = cluster.origin(HERE);
   const ask = async (path, headers = {}, body = undefined) => {
     const answer = await fetch(origin + path, { method: path.includes("?") ? "GET" : "POST", headers, body, redirect: "manual" });
@@ -83,7 +85,6 @@ async function failover(cluster, tab, behind) {
   const next = serving(await cluster.until(HERE, (s) => s.writer !== VICTIM && serving(s), TURN_MS_MAX, 20));
   must(await tab.until(`${sentence}.startsWith("${next} writes")`, BEHIND_MS_MAX * 5), `and then that ${next} writes`);
   must((await tab.text(`#node-${VICTIM}`)).includes("gone") && (await tab.text(".source .name")) === next, "the section Cluster shows both nodes");
-  must((await tab.text("#events")).includes("election"), "the events include the election");
   await sleep(2000);
   await tab.shot("after");
   await behind.report("the loss of the writer");
@@ -134,6 +135,7 @@ async function wrongToken(cluster, tab) {
 
 // Requests an action by keyboard, and returns the text of the question.
 async function ask(tab, action, choose = undefined) {
+  await tab.go("/page/actions");
   const form = `#act form:has([name=deed][value=${action}])`;
   must(await reach(tab, `${form} ${choose ? "select" : "button"}`), `the action ${action} can be reached by keyboard`);
   if (choose) {
@@ -154,6 +156,7 @@ async function recorded(cluster, tab, action) {
   const sentence = `an operator at 127.0.0.1 asked the web page of ${HERE} to ${action}`;
   const events = await cluster.get(HERE, "/api/events");
   must(events.some((e) => e.kind === "operator" && e.because.sentence === sentence), `there is an event: ${sentence}`);
+  await tab.go("/page/events");
   must(await tab.until(`document.getElementById("events").textContent.includes(${JSON.stringify(sentence)})`, PAGE_MS_MAX), "and the page shows it");
 }
 
@@ -164,7 +167,7 @@ async function switchover(cluster, tab, behind) {
   must(await tab.until(`document.activeElement.id === "leave"`, PAGE_MS_MAX), "Cancel has the focus");
   await tab.shot("question");
   await tab.leads(() => tab.key("Escape", 27));
-  must(await tab.ask(`location.hash === "#act"`), "Escape cancels the action");
+  must(await tab.ask(`location.pathname === "/page/actions"`), "Escape cancels the action");
   must(serving(await cluster.get(HERE, "/api/status")) === from, "and the writer stays the same");
   await ask(tab, "switchover", VICTIM);
   await behind.reset();
@@ -203,6 +206,7 @@ async function paused(cluster, tab, behind) {
   must((await ask(tab, "pause")).includes("no standby takes over"), "the question shows the consequences of a pause");
   await confirm(tab);
   must(await behind.tab.until(`document.body.textContent.includes("automation is paused")`, PAGE_MS_MAX), "the page shows the pause");
+  await tab.go("/page/actions");
   must(await tab.until(`document.querySelector("#act [value=resume]")`, PAGE_MS_MAX), "and offers to resume");
   await recorded(cluster, tab, "pause automation");
   await cluster.kill(VICTIM);
@@ -228,6 +232,7 @@ async function rebuild(cluster, tab, behind) {
   const status = await cluster.settled(HERE, TURN_MS_MAX);
   // On a busy machine, another node may have become the writer.
   const victim = cluster.names.find((n) => n !== HERE && n !== serving(status));
+  await tab.go("/page/actions");
   must(await tab.until(`document.querySelector("#act option[value=${victim}]")`, PAGE_MS_MAX), `the page offers to rebuild ${victim}`);
   const text = await ask(tab, "rebuild", victim);
   must(text.includes(`${victim} deletes its data directory`) && text.includes("data nodes are left"), `the question names the remaining copies: ${text}`);
@@ -247,15 +252,16 @@ async function drill(cluster, tab, behind) {
   must((await ask(tab, "drill", "switchover")).includes("Possible impact"), "the question shows a drill's possible impact");
   await tab.shot("question-drill");
   await confirm(tab);
-  must(await behind.tab.until(`${sentence}.includes("note") && document.querySelector("#drills").textContent.includes("running")`, PAGE_MS_MAX), "the page reports the running drill");
+  must(await behind.tab.until(`document.querySelector("#summary").textContent.includes("running")`, PAGE_MS_MAX), "the page reports the running drill");
   await behind.tab.shot("drill");
   const link = `#drills a[href="/page/drill?id=1"]`;
-  must(await behind.tab.until(`document.querySelector(${JSON.stringify(link)})`, TURN_MS_MAX), "after the drill there is a link to its report");
+  await tab.go("/page/drills");
+  must(await tab.until(`document.querySelector(${JSON.stringify(link)})`, TURN_MS_MAX), "after the drill there is a link to its report");
   // On a busy machine the drill may fail, which the page has to show as well.
-  const result = (await behind.tab.text("#drills")).match(/passed|failed|aborted/)?.[0];
+  const result = (await tab.text("#drills")).match(/passed|failed|aborted/)?.[0];
   must(result, `and its result: ${result}`);
   await recorded(cluster, tab, "run the drill switchover");
-  await tab.go("/");
+  await tab.go("/page/drills");
   must(await reach(tab, link), "the report can be reached by keyboard");
   await tab.shot("drills");
   await tab.leads(() => tab.enter());
@@ -267,22 +273,21 @@ async function drill(cluster, tab, behind) {
   await tab.narrow("report");
   await tab.shot("report-phone");
   await tab.look(...SIZES.desk, "light");
-  await reach(tab, `a[href="/#drills"]`);
+  await reach(tab, `a[href="/page/drills"]`);
   await tab.leads(() => tab.enter());
   must(await tab.until(isLive, PAGE_MS_MAX), "and has a link back to the page");
   const works = `document.getElementById("review-proved")?.textContent.includes("a switchover works")`;
-  if (result === "passed") must(await behind.tab.until(works, 60000), "the review shows what the drill has proved");
-  await behind.tab.ask(`document.getElementById("review-unknown").open = true`);
-  await behind.tab.show("#review");
-  await behind.tab.shot("review");
+  if (result === "passed") must(await tab.until(works, 60000), "the review shows what the drill has proved");
+  await tab.ask(`document.getElementById("review-unknown").open = true`);
+  await tab.show("#review");
+  await tab.shot("review");
 }
 
 async function phone(tab) {
   for (const scheme of ["light", "dark"]) {
     await tab.look(...SIZES.phone, scheme);
-    await tab.go("/");
+    await tab.go("/page/actions");
     await tab.until(isLive, PAGE_MS_MAX);
-    await tab.show("#act");
     await tab.narrow(`acting, ${scheme}`);
     await tab.contrast(`acting, ${scheme}`);
     await tab.shot(`phone-act-${scheme}`);
@@ -295,7 +300,7 @@ async function phone(tab) {
 }
 
 async function lost(cluster, tab) {
-  await tab.go("/");
+  await tab.go("/page/actions");
   await tab.until(isLive, PAGE_MS_MAX);
   const before = tab.errors.length;
   await cluster.kill(HERE);

@@ -22,6 +22,9 @@ pub struct Page {
     /// Save screenshots in this directory.
     #[arg(long, value_name = "DIR")]
     shots: Option<String>,
+    /// Test nothing, and replace the manual's pictures in docs/img.
+    #[arg(long, conflicts_with_all = ["live", "shots"])]
+    pictures: bool,
 }
 
 /// Installs missing programs, and runs the test script.
@@ -42,6 +45,10 @@ pub fn page(options: &Page) -> Result<()> {
     words.extend(options.lenient.then(|| "--lenient".to_owned()));
     if let Some(dir) = &options.shots {
         words.extend(["--shots".to_owned(), dir.clone()]);
+    }
+    if options.pictures {
+        let dir = root()?.join("docs/img").display().to_string();
+        words.extend(["--pictures".to_owned(), "--shots".to_owned(), dir]);
     }
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     run(&words, &[])

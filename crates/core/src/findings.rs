@@ -54,7 +54,7 @@ pub struct Knowledge<'a> {
 pub fn findings(knowledge: Knowledge<'_>) -> Vec<Finding> {
     let view = knowledge.view;
     if view.state.cluster_id.is_empty() {
-        return vec![cluster::writer_down(&format!("{} has no state of the cluster yet", view.me))];
+        return vec![cluster::writer_down(view.me, "it has no state of the cluster yet")];
     }
     let scene = Scene { knowledge, view, document: view.state.document(), writer: writer(view) };
     let mut all = Vec::new();

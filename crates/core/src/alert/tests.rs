@@ -163,7 +163,7 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     world.status("n1").because =
         Because::new("R9", "waiting until a commit quorum holds the term's first commit");
     let condition = world.found().into_values().next().unwrap();
-    expect!["this node knows no serving writer: n1 won the election for term 1, but does not serve yet. Cause: waiting until a commit quorum holds the term's first commit"].assert_eq(&condition.sentence);
+    expect!["n2 knows no serving writer: n1 won the election for term 1, but does not serve yet. Cause: waiting until a commit quorum holds the term's first commit"].assert_eq(&condition.sentence);
 
     let mut world = World::new();
     world.peers.get_mut(&node("n1")).unwrap().gone = true;
@@ -232,7 +232,7 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     world.word().lags.insert(node("n2"), lag);
     assert_eq!(world.names(), ["lag-over-contract/n2"]);
     let condition = world.found().into_values().next().unwrap();
-    expect!["n2 violates its contract (replication lag of at most 10 s): its replication lag is 12 s (9 B). Reads go elsewhere. Cause: 9 of 9 missing bytes have not reached the standby. Check the network, and the writer's disk, which supplies old WAL"].assert_eq(&condition.sentence);
+    expect!["n2 violates its contract (replication lag of at most 10 s): its replication lag is 12 s (9 B). Reads go elsewhere. Cause: 9 B of the missing 9 B have not reached the standby. Check the network, and the writer's disk, which supplies old WAL"].assert_eq(&condition.sentence);
     let lag = Lag { replay_ms: 160, ..lag };
     world.word().lags.insert(node("n2"), lag);
     let condition = world.found().into_values().next().unwrap();

@@ -15,12 +15,14 @@ const AREA: &str = "cluster";
 pub(super) fn find(scene: &Scene<'_>, all: &mut Vec<Finding>) {
     let view = scene.view;
     breaches(scene, all);
-    all.extend(why_nobody_writes(scene).map(|why| writer_down(&why)));
+    all.extend(why_nobody_writes(scene).map(|why| writer_down(view.me, &why)));
     if scene.knowledge.leader.is_none() {
         let heard = view.voters.iter().filter(|voter| recent(view, **voter).is_some()).count();
         all.push(match 2 * heard > view.voters.len() {
-            true => Finding::new(AREA, "no-coordinator", "this node knows no coordinator")
-                .remedy("Wait a few seconds for the voters to elect one"),
+            true => {
+                Finding::new(AREA, "no-coordinator", format!("{} knows no coordinator", view.me))
+                    .remedy("Wait a few seconds for the voters to elect one")
+            }
             false => no_majority(view),
         });
     }
@@ -81,8 +83,8 @@ fn breaches(scene: &Scene<'_>, all: &mut Vec<Finding>) {
     }
 }
 
-pub(super) fn writer_down(why: &str) -> Finding {
-    of_rule(AREA, Rule::WriterDown, format!("this node knows no serving writer: {why}")).critical()
+pub(super) fn writer_down(me: NodeId, why: &str) -> Finding {
+    of_rule(AREA, Rule::WriterDown, format!("{me} knows no serving writer: {why}")).critical()
 }
 
 /// `None` while this node gets heartbeats from a writer that serves clients.

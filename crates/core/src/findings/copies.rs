@@ -11,7 +11,6 @@ use crate::contract::Action;
 use crate::document::Timing;
 use crate::finding::{Finding, Severity};
 use crate::human_readable::{bytes, seconds};
-use crate::state::NodeKind;
 use crate::status::{Doing, Lag, WriterStatus};
 use crate::{NodeId, Policy, observed};
 
@@ -19,7 +18,7 @@ const AREA: &str = "cluster";
 
 pub(super) fn find(scene: &Scene<'_>, all: &mut Vec<Finding>) {
     let Scene { view, document, .. } = scene;
-    all.extend(view.state.nodes.keys().filter_map(|node| broken_replication(scene, *node)));
+    all.extend(view.state.data_nodes().filter_map(|node| broken_replication(scene, node)));
     let Some(rule) = view.state.authority.rule() else { return };
     let (copies, zones) = match &rule.policy {
         Policy::Zones { copies, zones, .. } => (*copies, *zones),
@@ -71,7 +70,7 @@ pub(super) fn find(scene: &Scene<'_>, all: &mut Vec<Finding>) {
 /// The finding about a standby that gets no WAL. Without a writer no standby does, so only a broken
 /// one has a finding then.
 fn broken_replication(scene: &Scene<'_>, node: NodeId) -> Option<Finding> {
-    recent(scene.view, node).filter(|status| status.kind == NodeKind::Data)?;
+    recent(scene.view, node)?;
     let status = observed::word(scene.view, node)?;
     let is_broken = match scene.writer {
         Some((writer, report)) => {

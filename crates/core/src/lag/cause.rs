@@ -76,8 +76,10 @@ pub fn cause(
         return of(
             Kind::Network,
             format!(
-                "{unsent} of {behind} missing bytes have not reached the standby. Check the \
-                 network, and the writer's disk, which supplies old WAL"
+                "{} of the missing {} have not reached the standby. Check the network, and the \
+                 writer's disk, which supplies old WAL",
+                crate::human_readable::bytes(unsent),
+                crate::human_readable::bytes(behind)
             ),
         );
     }

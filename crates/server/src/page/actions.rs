@@ -345,7 +345,7 @@ pub(super) fn cannot(because: &str) -> Markup {
 /// The link back to the actions. script.js follows it on Escape. It has the focus at first, so that
 /// pressing Enter too early changes nothing.
 fn leave(label: &str) -> Markup {
-    html! { a.button #leave href="/#act" autofocus { (label) } }
+    html! { a.button #leave href="/page/actions" autofocus { (label) } }
 }
 
 /// The forms that request an action.
@@ -462,7 +462,8 @@ mod tests {
     fn a_drill_shows_its_impact() {
         let drill = consequence(Action::Drill(Drill::WriterCrash), &picture()).unwrap();
         assert!(drill.points[1].starts_with("Possible impact: "), "{:?}", drill.points);
-        let why = consequence(Action::Drill(Drill::Restore), &picture()).unwrap_err();
+        let without_archive = Picture { status: quorate_fixture::healthy(), ..picture() };
+        let why = consequence(Action::Drill(Drill::Restore), &without_archive).unwrap_err();
         assert!(why.contains("no archive"), "{why}");
     }
 

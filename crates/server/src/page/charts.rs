@@ -43,7 +43,7 @@ pub(super) fn charts(
         nav.periods aria-label="Period" {
             @for each in Period::ALL {
                 @let here = (each == period).then_some("true");
-                a href=(format!("/?over={}#lag", each.word())) aria-current=[here] { (words(each)) }
+                a href=(format!("/page/lag?over={}", each.word())) aria-current=[here] { (words(each)) }
             }
         }
         div.charts { @for (name, member) in drawn {

@@ -57,7 +57,7 @@ pub(super) fn runbook(name: &str) -> (StatusCode, Markup) {
                 "There is no such runbook: " code { "quorate alerts runbook" } " lists all."
             }
         }
-        p { a.button href="/#alerts" { "Back" } }
+        p { a.button href="/page/events" { "Back" } }
     } };
     (status, content)
 }

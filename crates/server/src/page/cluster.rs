@@ -381,11 +381,10 @@ pub(super) fn nodes(status: &ClusterStatus) -> Markup {
         tbody { @for (name, member) in ordered(status) { (node(status, name, member)) } }
     } };
     // On phones, one card for each row would make the page of a large cluster too long.
-    let framed = match status.nodes.len() > CARDS_FULL_MAX {
+    match status.nodes.len() > CARDS_FULL_MAX {
         true => sideways("Every node", &table),
         false => wide("Every node", &table),
-    };
-    html! { details { summary { "Positions, promises, versions" } (framed) } }
+    }
 }
 
 fn node(status: &ClusterStatus, name: NodeId, member: &Member) -> Markup {

@@ -19,14 +19,14 @@ use crate::subsystems;
 
 /// Three healthy nodes.
 pub(crate) fn picture() -> Picture {
-    let status = quorate_fixture::healthy();
+    let status = with_backups(quorate_fixture::healthy());
     Picture {
         document: Document::default(),
         events: events(3),
         running: None,
         drills: vec![drill(2, Drill::Switchover, 130), drill(1, Drill::WriterCrash, 94)],
         review: review(),
-        panels: panels(&status, &slots(4)),
+        panels: panels(&status, &fine_slots()),
         traffic: Some(traffic()),
         status,
     }
@@ -34,13 +34,13 @@ pub(crate) fn picture() -> Picture {
 
 /// Six nodes with problems.
 pub(crate) fn troubled() -> Picture {
-    Picture { status: quorate_fixture::troubled(), ..large(6) }
+    Picture { status: with_backups(quorate_fixture::troubled()), ..large(6) }
 }
 
 /// A healthy cluster of this many nodes, with a long history.
 pub(crate) fn large(nodes: usize) -> Picture {
     let drills = (1..=20).rev().map(|i| drill(i, Drill::ALL[i as usize % 7], 90 + i * 7));
-    let status = quorate_fixture::large(nodes);
+    let status = with_backups(quorate_fixture::large(nodes));
     Picture { status, events: events(80), drills: drills.collect(), ..picture() }
 }
 
@@ -48,6 +48,19 @@ pub(crate) fn large(nodes: usize) -> Picture {
 pub(crate) fn huge() -> Picture {
     let status = quorate_fixture::huge();
     Picture { panels: panels(&status, &mixed_slots(500)), status, ..large(50) }
+}
+
+fn with_backups(status: ClusterStatus) -> ClusterStatus {
+    let mut backups = quorate_fixture::backups();
+    backups.drill.iter_mut().for_each(|drill| drill.at = NOW - 7_200_000);
+    backups.coverage.iter_mut().for_each(|coverage| coverage.since = Some(NOW - 7 * 86_400_000));
+    ClusterStatus { backups: Some(backups), ..status }
+}
+
+fn fine_slots() -> SlotsReport {
+    let mut report = slots(4);
+    report.slots.retain(|standing| standing.level == quorate_core::slots::Level::Fine);
+    report
 }
 
 fn panels(status: &ClusterStatus, report: &SlotsReport) -> Vec<Panel> {

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use quorate_core::drill::{Drill, Millis, Outcome, Record, Running};
 use quorate_core::state::Event;
 
-use super::limits::{DRILLS_OPEN_MAX, EVENTS_OPEN_MAX};
+use super::limits::{DRILLS_OPEN_MAX, EVENTS_OPEN_MAX, EVENTS_RECENT_MAX};
 use crate::markup::Head::{Figure, Text};
 use crate::markup::{Level, head, moment, or_dash, plain, prose, tag, time_of, wide};
 
@@ -29,6 +29,14 @@ pub(super) fn events(events: &[Event]) -> Markup {
             "Times are in UTC. Each event ends with its rule ID. All events: "
             a href="/api/events" { "/api/events" } " or " code { "quorate events" } "."
         }
+    }
+}
+
+/// The newest events, for the overview.
+pub(super) fn recent(events: &[Event]) -> Markup {
+    html! {
+        @if events.is_empty() { p { "No events yet." } }
+        ol.timeline { @for event in events.iter().take(EVENTS_RECENT_MAX) { (line(event, true)) } }
     }
 }
 

@@ -54,6 +54,8 @@ pub(crate) const CANDIDATES_OPEN_MAX: usize = 8;
 /// which each browser gets every few seconds.
 pub(crate) const CHARTS_MAX: usize = 9;
 /// Problems that are not folded.
-pub(crate) const TROUBLES_OPEN_MAX: usize = 12;
+pub(crate) const TROUBLES_OPEN_MAX: usize = 3;
+/// Events on the overview. tools/page/behind.mjs expects this value.
+pub(crate) const EVENTS_RECENT_MAX: usize = 4;
 /// Drills that are not folded.
 pub(crate) const DRILLS_OPEN_MAX: usize = 5;

@@ -160,10 +160,13 @@ async fn send_changes(
     watcher: Watcher,
     mut marks: Marks,
 ) {
+    // A browser names the sections of its view. Without names, it gets all.
+    let wants_all = marks.is_empty();
     loop {
         let now = Arc::clone(&rendered.borrow_and_update());
         for section in now.of(watcher) {
-            if marks.insert(section.id.to_owned(), section.mark) != Some(section.mark)
+            if (wants_all || marks.contains_key(section.id))
+                && marks.insert(section.id.to_owned(), section.mark) != Some(section.mark)
                 && to.send(event(section)).await.is_err()
             {
                 return;
@@ -284,15 +287,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_browser_gets_only_changed_sections() {
+    async fn a_browser_gets_only_changed_sections_of_its_view() {
         let personal = |html, mark| [section("act", html, mark), section("login", html, mark)];
         let (renders, rendered) = watch::channel(Arc::new(Rendered {
-            sections: vec![section("now", "a", 1), section("next", "b", 2)],
+            sections: vec![
+                section("now", "a", 1),
+                section("elsewhere", "e", 7),
+                section("next", "b", 2),
+            ],
             charts: vec![section("lag", "c", 3)],
             personal: vec![personal("reader", 5), personal("operator", 6)],
         }));
         let (to, mut events) = mpsc::channel(SECTIONS_WAITING_MAX);
-        let marks = [("now", 1), ("lag", 9), ("act", 6), ("login", 5)];
+        let marks = [("now", 1), ("next", 0), ("lag", 9), ("act", 6), ("login", 5)];
         let marks = marks.map(|(id, mark)| (id.to_owned(), mark)).into();
         let watcher = Watcher { period: Period::Minutes, viewer: Viewer::Operator };
         tokio::spawn(send_changes(rendered, to, watcher, marks));

@@ -169,7 +169,8 @@ async fn log_in(
     match guard.log_in(&fields.token, from, tls, Instant::now()) {
         Ok(cookie) => {
             tracing::info!(from = ?from, "an operator logged in to the web page");
-            ([(header::SET_COOKIE, cookie)], Redirect::to("/?done=log-in#act")).into_response()
+            ([(header::SET_COOKIE, cookie)], Redirect::to("/page/actions?done=log-in"))
+                .into_response()
         }
         Err(Denied::WrongToken) => {
             let page = login_form(&guard, Some("The value is not this node's admin token."));

@@ -1,8 +1,9 @@
 //! The web page of a node: the whole cluster as this node sees it, updated live.
 //!
 //! ```text
-//! gather a `Picture` (plain data) ─▶ render sections (pure) ─┬─▶ GET /           all sections
-//!                                                            └─▶ GET /page/live  changed sections
+//! gather a `Picture` (plain data) ─▶ render sections (pure) ─┬─▶ GET /            the overview
+//!                                                            ├─▶ GET /page/NAME   details
+//!                                                            └─▶ GET /page/live   changed sections
 //! ```
 //!
 //! The browser loads nothing from other hosts, and the page works without JavaScript. Reading needs
@@ -22,9 +23,11 @@ pub(crate) mod limits;
 mod live;
 mod login;
 pub(crate) mod picture;
+mod summary;
 pub(crate) mod trend;
 mod verdict;
 mod view;
+mod views;
 
 use std::sync::Arc;
 
@@ -63,6 +66,7 @@ pub(crate) fn routes(meter: Meter) -> Router<Api> {
     quorate_tasks::spawn("page-trend", trend::keep(meter, Arc::clone(&live.trend)));
     Router::new()
         .route("/", get(index))
+        .route("/page/{view}", get(index))
         .route("/page/live", get(watch))
         .route("/page/drill", get(report))
         .route("/page/act", get(ask).post(perform))
@@ -107,20 +111,37 @@ fn viewer(given: Option<Extension<Viewer>>) -> Viewer {
 }
 
 async fn index(
+    name: Option<Path<String>>,
     State(api): State<Api>,
     Extension(live): Extension<Arc<Live>>,
     Query(parameters): Query<Parameters>,
     given: Option<Extension<Viewer>>,
 ) -> Response {
-    full_page(&Local { api, live }, &parameters, viewer(given)).await
+    full_page(&Local { api, live }, name, &parameters, viewer(given)).await
 }
 
-async fn full_page(source: &impl Source, parameters: &Parameters, viewer: Viewer) -> Response {
+async fn full_page(
+    source: &impl Source,
+    name: Option<Path<String>>,
+    parameters: &Parameters,
+    viewer: Viewer,
+) -> Response {
     let period = Period::from_word(&parameters.over);
     let picture = source.picture().await;
     let lags = source.lags(period);
     let notice = actions::confirmation(&parameters.done);
-    answer(StatusCode::OK, view::page(&picture, &lags, period, viewer, notice))
+    let name = name.map(|Path(name)| name).unwrap_or_default();
+    if let Some(page) = view::page(&picture, &name, (&lags, period), viewer, notice) {
+        return answer(StatusCode::OK, page);
+    }
+    let content = html! { section.ask {
+        h1 { "Not found" }
+        p { "There is no such page, or the cluster does not use this part of Quorate." }
+        p { a.button href="/" { "Overview" } }
+    } };
+    let (me, cluster) = (picture.status.me, picture.status.cluster_id.as_str());
+    let frame = Frame { title: "Not found · Quorate", me, cluster, viewer };
+    answer(StatusCode::NOT_FOUND, frame.around(&html! {}, &content, None))
 }
 
 async fn watch(
@@ -248,11 +269,11 @@ async fn report(
         Ok(report) => answer_with_policy(
             REPORT_POLICY,
             StatusCode::OK,
-            &crate::drill::page::page(&report, Some("/#drills")),
+            &crate::drill::page::page(&report, Some("/page/drills")),
         ),
         Err(problem) => {
             let content = html! { section.ask { h1 { "Drill " (id) } p { (problem.sentence()) }
-            p { a.button href="/#drills" { "Back" } } } };
+            p { a.button href="/page/drills" { "Back" } } } };
             let page = framed(&api, viewer(given), "Drill · Quorate", &content);
             answer(StatusCode::NOT_FOUND, page)
         }
@@ -290,6 +311,8 @@ mod browser {
         began: Instant,
         live: Arc<Live>,
         nodes: usize,
+        /// The length of a turn.
+        turn: Duration,
     }
 
     /// With more nodes than this, the cluster has fifty nodes and does not change.
@@ -299,7 +322,7 @@ mod browser {
 
     impl Source for Simulated {
         async fn picture(&self) -> Picture {
-            let turn = self.began.elapsed().as_millis() / TURN.as_millis();
+            let turn = self.began.elapsed().as_millis() / self.turn.as_millis();
             match turn.is_multiple_of(2) {
                 _ if self.nodes > CHANGING_NODES_MAX => huge(),
                 true => large(self.nodes),
@@ -321,11 +344,12 @@ mod browser {
     }
 
     async fn page(
+        name: Option<Path<String>>,
         State(source): State<Simulated>,
         Query(parameters): Query<Parameters>,
         given: Option<Extension<Viewer>>,
     ) -> Response {
-        full_page(&source, &parameters, viewer(given)).await
+        full_page(&source, name, &parameters, viewer(given)).await
     }
 
     async fn live(
@@ -351,10 +375,18 @@ mod browser {
     async fn a_page_for_a_browser() {
         let Ok(address) = std::env::var("QUORATE_PAGE_AT") else { return };
         let nodes = std::env::var("QUORATE_PAGE_NODES").map_or(3, |n| n.parse().unwrap());
-        let source = Simulated { began: Instant::now(), live: Arc::default(), nodes };
+        // For screenshots, the cluster stays healthy or troubled.
+        let still = Duration::from_secs(60);
+        let (began, turn) = match std::env::var("QUORATE_PAGE_STILL").as_deref() {
+            Ok("well") => (Instant::now(), still),
+            Ok("trouble") => (Instant::now() - still, still),
+            _ => (Instant::now(), TURN),
+        };
+        let source = Simulated { began, live: Arc::default(), nodes, turn };
         let asset = |asset: &'static assets::Asset| get(async || asset.answer());
         let routes = Router::new()
             .route("/", get(page))
+            .route("/page/{view}", get(page))
             .route("/page/live", get(live))
             .route("/page/act", get(act).post(async || Redirect::to("/?done=pause")))
             .route(assets::STYLE.path, asset(&assets::STYLE))

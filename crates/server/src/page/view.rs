@@ -10,14 +10,16 @@ use quorate_core::state::WallMillis;
 
 use super::limits::TROUBLES_OPEN_MAX;
 use super::picture::{LagHistory, Period, Picture};
+use super::summary::summary;
 use super::verdict::{Trouble, Verdict, verdict};
+use super::views::{address, views};
 use super::{actions, assets, charts, checks, cluster, commits, history};
 use crate::markup::{Level, prose};
 
 /// A part of the page. When it changes, browsers get all of it again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Section {
-    /// The element's `id`, also for links such as `/#events`.
+    /// The element's `id`.
     pub id: &'static str,
     /// The heading.
     pub title: &'static str,
@@ -50,17 +52,16 @@ impl Viewer {
     pub(crate) const ALL: [Self; 2] = [Self::Reader, Self::Operator];
 }
 
-/// All sections but the charts, the actions and the login, in the order of the page.
+/// All sections but the charts, the actions and the login. [`views`] gives each its address.
 pub(super) fn sections(picture: &Picture) -> Vec<Section> {
     let Picture { status, document, events, running, drills, review, traffic, panels } = picture;
     let traffic = traffic.as_ref();
     let mut all = vec![
         Section::new("now", "Now", now(&verdict(picture))),
-        Section::new(
-            "cluster",
-            "Cluster",
-            html! { (cluster::map(status)) (cluster::nodes(status)) },
-        ),
+        Section::new("cluster", "Cluster", cluster::map(status)),
+        Section::new("summary", "At a glance", summary(picture)),
+        Section::new("recent", "Latest events (UTC)", history::recent(events)),
+        Section::new("nodes", "Nodes", cluster::nodes(status)),
         Section::new("events", "Events", history::events(events)),
         Section::new("alerts", "Alerts", checks::alerts(&status.alerts)),
         Section::new("contracts", "Contracts", cluster::contracts(status)),
@@ -69,11 +70,7 @@ pub(super) fn sections(picture: &Picture) -> Vec<Section> {
         Section::new("words", "Explanation", explanation(picture)),
         Section::new("gateway", "Pools and routes", commits::gateway(status, traffic)),
     ];
-    all.extend(
-        panels
-            .iter()
-            .map(|p| Section::new(p.area, p.title, html! { p { (prose(&p.line)) } (p.details) })),
-    );
+    all.extend(panels.iter().map(|p| Section::new(p.area, p.title, p.details.clone())));
     all.push(Section::new("drills", "Drills", history::drills(running.as_ref(), drills)));
     all.push(Section::new("review", "Review", checks::review(review)));
     all
@@ -116,7 +113,8 @@ fn now(verdict: &Verdict) -> Markup {
     let (open, folded) = all.split_at(all.len().min(most));
     html! {
         div class={ "verdict " (verdict.level.word()) } {
-            p.sentence {
+            // Screen readers announce changes of this sentence only.
+            p.sentence aria-live="polite" {
                 span.sign aria-hidden="true" { (verdict.level.sign()) }
                 (verdict.sentence)
             }
@@ -167,49 +165,48 @@ fn explanation(picture: &Picture) -> Markup {
     }
 }
 
-/// The whole page. `notice` confirms an action that the person has just requested.
+/// The view with this name, as a whole page. `None` if there is none. `notice` confirms an action
+/// that the person has just requested.
 pub(super) fn page(
     picture: &Picture,
-    lags: &LagHistory,
-    period: Period,
+    name: &str,
+    (lags, period): (&LagHistory, Period),
     viewer: Viewer,
     notice: Option<&str>,
-) -> Markup {
-    let status = &picture.status;
+) -> Option<Markup> {
+    let (status, views) = (&picture.status, views(picture));
+    let view = views.iter().find(|view| view.name == name)?;
     let mut all = sections(picture);
-    let place = all.iter().position(|s| s.id == "gateway").unwrap_or(all.len());
-    all.insert(place, lag(picture, lags, period, status.at));
-    // `Frame` adds the login.
-    let [actions, _] = personal(viewer, picture);
-    all.push(actions);
+    all.push(lag(picture, lags, period, status.at));
+    all.extend(personal(viewer, picture));
+    let shown = ["now"].iter().chain(&view.sections);
     let level = verdict(picture).level;
     let content = html! {
         @if let Some(notice) = notice { p.banner role="status" { (notice) } }
-        @for section in &all { (framed(section)) }
+        @for section in shown.filter_map(|id| all.iter().find(|s| s.id == *id)) { (framed(section)) }
     };
     let nav = html! {
-        nav aria-label="Sections" { @for section in all.iter().filter(|s| s.id != "now") {
-            a href={ "#" (section.id) } { (section.title) }
+        nav aria-label="Views" { @for other in &views {
+            a href=(address(other.name)) aria-current=[(other == view).then_some("page")] { (other.title) }
         } }
     };
-    let title = match level {
-        Level::Good | Level::Notice => format!("{} · Quorate", status.me),
-        Level::Warning => format!("! {} · Quorate", status.me),
-        Level::Critical => format!("✗ {} · Quorate", status.me),
+    let sign = match level {
+        Level::Good | Level::Notice => String::new(),
+        Level::Warning | Level::Critical => format!("{} ", level.sign()),
     };
+    let part = if name.is_empty() { String::new() } else { format!("{} · ", view.title) };
+    let title = format!("{sign}{part}{} · Quorate", status.me);
     let frame = Frame { title: &title, me: status.me, cluster: &status.cluster_id, viewer };
-    frame.around(&nav, &content, Some(period))
+    Some(frame.around(&nav, &content, Some(period)))
 }
 
 fn framed(section: &Section) -> Markup {
     let Section { id, title, html, mark } = section;
     let title_id = format!("{id}-title");
-    // Screen readers announce changes of the first section only.
-    let announced = (*id == "now").then_some("polite");
     html! {
         section id=(id) .block aria-labelledby=(title_id) {
             h2 id=(title_id) { (title) }
-            div.live data-mark=(format!("{mark:x}")) aria-live=[announced] {
+            div.live data-mark=(format!("{mark:x}")) {
                 (maud::PreEscaped(html.as_ref()))
             }
         }
@@ -295,9 +292,49 @@ mod tests {
     /// Bytes of the page with its style and script.
     const BYTES_MAX: usize = 150 * 1024;
 
+    fn view(picture: &Picture, name: &str) -> Option<String> {
+        let charts = (&lags(&picture.status), Period::Minutes);
+        page(picture, name, charts, Viewer::Reader, None).map(Markup::into_string)
+    }
+
+    /// All views, one after the other.
     fn whole(picture: &Picture) -> String {
-        let lags = lags(&picture.status);
-        page(picture, &lags, Period::Minutes, Viewer::Reader, None).into_string()
+        views(picture).iter().filter_map(|each| view(picture, each.name)).collect()
+    }
+
+    /// Bytes of the largest view with its style and script.
+    fn largest(picture: &Picture) -> usize {
+        let sizes =
+            views(picture).into_iter().filter_map(|each| Some(view(picture, each.name)?.len()));
+        sizes.max().unwrap() + assets::STYLE.text.len() + assets::SCRIPT.text.len()
+    }
+
+    #[test]
+    fn each_section_has_one_address_and_each_link_leads_to_one() {
+        let (picture, all) = (picture(), whole(&picture()));
+        for id in
+            sections(&picture).iter().map(|s| s.id).chain(["lag", "act"]).filter(|id| *id != "now")
+        {
+            assert_eq!(
+                all.matches(&format!("<section class=\"block\" id=\"{id}\"")).count(),
+                1,
+                "{id}"
+            );
+        }
+        for link in all.split("href=\"/page/").skip(1) {
+            let name = link.split(['"', '?', '#']).next().unwrap();
+            let is_other = name.contains('.') || ["login", "drill"].contains(&name);
+            assert!(is_other || view(&picture, name).is_some(), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_subsystem_has_a_line_with_the_sign_of_its_worst_finding() {
+        let mut picture = picture();
+        picture.panels.push(crate::subsystems::tables::page::panel(&quorate_fixture::tables()));
+        picture.status = picture.status.with_findings(quorate_fixture::findings());
+        let row = "<div class=\"critical\"><dt><a href=\"/page/tables\">Quorum tables</a>";
+        assert!(view(&picture, "").unwrap().contains(row));
     }
 
     #[test]
@@ -316,17 +353,13 @@ mod tests {
 
     #[test]
     fn sixteen_nodes_are_a_small_page() {
-        let page = whole(&large(16));
-        let all = page.len() + assets::STYLE.text.len() + assets::SCRIPT.text.len();
-        assert!(all <= BYTES_MAX, "{all} bytes, {} of them the page", page.len());
+        assert!(largest(&large(16)) <= BYTES_MAX);
         assert!(assets::SCRIPT.text.len() <= 10 * 1024);
     }
 
     #[test]
     fn fifty_nodes_and_five_hundred_slots_are_still_a_small_page() {
-        let page = whole(&huge());
-        let all = page.len() + assets::STYLE.text.len() + assets::SCRIPT.text.len();
-        assert!(all <= BYTES_MAX, "{all} bytes, {} of them the page", page.len());
+        assert!(largest(&huge()) <= BYTES_MAX);
         let mut lost = huge();
         // A whole zone is lost: only the worst problems are not folded.
         for member in lost.status.nodes.values_mut().filter(|m| m.node.zone == "par-1") {
@@ -369,7 +402,7 @@ mod tests {
     #[test]
     fn only_a_region_has_the_section_about_regions() {
         let mut picture = picture();
-        assert!(!whole(&picture).contains("id=\"regions\""));
+        assert_eq!(view(&picture, "regions"), None);
         let mut region = quorate_fixture::region();
         region.peers.get_mut("eu").unwrap().problem = Some("<script>alert(1)".to_owned());
         picture.panels.push(crate::subsystems::regions::page::panel(&region));
@@ -393,30 +426,6 @@ mod tests {
             .map(|(a, _)| a.id)
             .collect();
         assert!(differ.contains(&"next") && !differ.contains(&"events"), "{differ:?}");
-    }
-
-    /// Writes sample pages into the directory that `QUORATE_PAGES` names, if it is set.
-    #[test]
-    fn sample_pages() {
-        let Ok(dir) = std::env::var("QUORATE_PAGES") else { return };
-        let dir = std::path::Path::new(&dir);
-        std::fs::create_dir_all(dir).unwrap();
-        let began = std::time::Instant::now();
-        let pages = [
-            ("3", picture()),
-            ("trouble", crate::page::fixture::troubled()),
-            ("16", large(16)),
-            ("50", huge()),
-        ];
-        for (name, picture) in &pages {
-            let page = whole(picture);
-            let style = format!("<style>{}</style>", assets::STYLE.text);
-            let at = page.find("</head>").unwrap();
-            let page = format!("{}{style}{}", &page[..at], &page[at..]);
-            println!("{name}: {} bytes", page.len());
-            std::fs::write(dir.join(format!("{name}.html")), page).unwrap();
-        }
-        println!("rendered in {:?}", began.elapsed());
     }
 
     #[test]

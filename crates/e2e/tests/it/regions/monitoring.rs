@@ -58,7 +58,7 @@ fn every_report_knows_regions_and_the_drill_passes() -> Result<()> {
     shows(&["alerts"], "region-attention")?;
     shows(&["status"], "parked rows: 1")?;
     let mut page = std::net::TcpStream::connect(us.cluster.node("n3")?.web())?;
-    page.write_all(b"GET / HTTP/1.0\r\nHost: localhost\r\n\r\n")?;
+    page.write_all(b"GET /page/regions HTTP/1.0\r\nHost: localhost\r\n\r\n")?;
     let mut html = String::new();
     page.read_to_string(&mut html)?;
     ensure!(html.contains("id=\"regions\""), "{html}");

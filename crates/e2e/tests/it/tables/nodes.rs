@@ -103,7 +103,7 @@ fn see_progress(cluster: &Cluster, node: &str) -> Result<()> {
     cluster.wait_until(limits::REJOIN, &format!("{node} shows its progress"), || {
         in_status |= cluster.tables_status()?["nodes"][node]["report"]["copying"]["total"].as_u64()
             > Some(0);
-        on_page |= get_within(web, "/", limits::PAGE).ok()?.contains("copying, ");
+        on_page |= get_within(web, "/page/tables", limits::PAGE).ok()?.contains("copying, ");
         (in_status && on_page).then_some(())
     })
 }

@@ -4,7 +4,6 @@ use maud::{Markup, html};
 use quorate_api::status::ClusterStatus;
 use quorate_core::alert::Rule;
 use quorate_core::backup::Standing;
-use quorate_core::drill::LastRestore;
 use quorate_core::human_readable::bytes;
 
 use crate::context::Panel;
@@ -12,16 +11,8 @@ use crate::markup::{Level, moment, plain, prose, tag};
 
 /// The panel. A cluster without an archive has one too, because every cluster needs backups.
 pub(crate) fn panel(status: &ClusterStatus) -> Panel {
-    let line = status.backups.as_ref().map_or(
-        "no archive, so nothing can be restored".to_owned(),
-        |standing| {
-            format!(
-                "{}; {}",
-                standing.reach(),
-                LastRestore::words(standing.drill.as_ref(), status.at)
-            )
-        },
-    );
+    let no_archive = || "no archive, so nothing can be restored".to_owned();
+    let line = status.backups.as_ref().map_or_else(no_archive, Standing::reach);
     Panel { area: "backups", title: "Backups", line, details: backups(status) }
 }
 

@@ -25,7 +25,10 @@ const SLOTS_OPEN_MAX: usize = 10;
 pub(crate) fn panel(status: &ClusterStatus, report: Option<&SlotsReport>) -> Panel {
     let writer = status.writer.and_then(|writer| status.nodes.get(&writer)?.status.as_ref());
     let summary = writer.and_then(|writer| Some(&writer.writer.as_ref()?.slots));
-    let mut line = match summary.map(|slots| (slots.count, slots.troubled)) {
+    let troubled =
+        |report: &SlotsReport| report.slots.iter().filter(|s| s.level != Standing::Fine).count();
+    let counts = report.map(|report| (report.slots.len(), troubled(report)));
+    let mut line = match counts.or(summary.map(|s| (s.count as usize, s.troubled as usize))) {
         None => "unknown without a writer".to_owned(),
         Some((0, _)) => "no slots".to_owned(),
         Some((1, 0)) => "1 slot, within its limits".to_owned(),

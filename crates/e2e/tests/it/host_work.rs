@@ -30,7 +30,9 @@ fn one_command_brings_back_a_cluster_whose_addresses_all_changed() -> Result<()>
     // The node that gets the command has an outdated Raft log, and cannot become the leader.
     let asked = cluster.others(&cluster.wait_writer()?).remove(0);
     cluster.stop_quorate(&asked)?;
-    cluster.token(&cluster.wait_writer()?)?;
+    // If that node was the leader, the others must elect a new one first.
+    let writer = cluster.wait_writer()?;
+    cluster.wait_until(limits::RECOVER, "the Raft log grows", || cluster.token(&writer).ok())?;
     cluster.power_loss()?;
     let mut command = vec!["address".to_owned()];
     for (name, host) in [("n1", "127.0.0.11"), ("n2", "127.0.0.12"), ("n3", "127.0.0.13")] {
@@ -42,7 +44,9 @@ fn one_command_brings_back_a_cluster_whose_addresses_all_changed() -> Result<()>
         cluster.restart(name)?;
         command.extend([name, host].map(str::to_owned).into_iter().filter(|_| name != asked));
     }
-    cluster.wait_until(limits::RECOVER, "the node runs", || cluster.status_of(&asked).ok())?;
+    for name in ["n1", "n2", "n3"] {
+        cluster.wait_until(limits::RECOVER, "the node runs", || cluster.status_of(name).ok())?;
+    }
     let command: Vec<&str> = command.iter().map(String::as_str).collect();
     cluster.command(&asked, &command).or_else(|e| cluster.explain(e))?;
     cluster.wait_healthy()?;

@@ -1,9 +1,9 @@
 //! PostgreSQL discards commit timestamps while a region is away.
 
-use anyhow::{Result, ensure};
-use quorate_e2e::Scenario;
+use anyhow::Result;
 use quorate_e2e::wire::Session;
 use quorate_e2e::workload::Login;
+use quorate_e2e::{Scenario, limits};
 
 use super::{latest_for, pair};
 
@@ -24,16 +24,21 @@ fn frozen_changes_keep_their_versions() -> Result<()> {
     eu.run("UPDATE t SET v = 'early' WHERE id = 2; UPDATE t SET v = 'eu' WHERE id = 3")?;
     us.run("DELETE FROM t WHERE id = 1; UPDATE t SET v = 'late' WHERE id = 2")?;
     // Freezing comes millions of transactions later, long after the next saving of timestamps.
-    let now = us.value("SELECT quorate.micros(now() + '2 s')")?;
-    us.wait_for(&format!("SELECT quorate.micros(now()) > {now}"), "t")?;
+    let now = us.value("SELECT pg_current_xact_id()")?;
+    us.wait_for(&format!("SELECT next > {now} FROM quorate.commit_mark"), "t")?;
     us.cluster.command("n1", &["slots", "drop", "region_eu", "--yes"])?;
     us.run("ALTER DATABASE template0 ALLOW_CONNECTIONS true")?;
-    for database in ["template0", "template1", "postgres", "shop"] {
-        let login = Login { database: database.to_owned(), ..us.login() };
-        Session::open(us.gateways[0], &login)?.simple("VACUUM FREEZE")?.ok()?;
-    }
-    let is_gone = "SELECT pg_xact_commit_timestamp(xmin) IS NULL FROM t WHERE id = 2";
-    ensure!(us.value(is_gone)? == "t", "PostgreSQL has kept the timestamp");
+    let freeze = || -> Result<bool> {
+        for database in ["template0", "template1", "postgres", "shop"] {
+            let login = Login { database: database.to_owned(), ..us.login() };
+            Session::open(us.gateways[0], &login)?.simple("VACUUM FREEZE")?.ok()?;
+        }
+        Ok(us.value("SELECT pg_xact_commit_timestamp(xmin) IS NULL FROM t WHERE id = 2")? == "t")
+    };
+    // The slot holds freezing back until it is really gone, and so does any older snapshot.
+    us.cluster.wait_until(limits::REJOIN, "PostgreSQL has discarded the timestamp", || {
+        freeze().map(|is_gone| is_gone.then_some(())).transpose()
+    })??;
     us.run("SELECT quorate.forget(horizon, 100) FROM quorate.heartbeat")?;
     regions.heal();
     regions.wait_for(ROWS, "2late 3eu")?;

@@ -186,7 +186,12 @@ impl Reader<'_> {
     ) -> Result<(Option<String>, u64), Error> {
         let region = self.region;
         let mut repairs = region.repairs.lock().await;
-        let mut db = match repairs.take() {
+        // Quorate may have ended the idle session, and a failure would restart the whole check.
+        let is_open = match repairs.as_mut() {
+            Some(db) => db.batch("SELECT").await.is_ok(),
+            None => false,
+        };
+        let mut db = match repairs.take().filter(|_| is_open) {
             Some(db) => db,
             None => region.home.session_with("quorate:repair").await?,
         };

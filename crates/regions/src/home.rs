@@ -91,7 +91,8 @@ impl Home {
         Ok(Admin(client))
     }
 
-    /// Connects as the applier, for a purpose that `pg_stat_activity` shows.
+    /// Connects as the applier, for a purpose that `pg_stat_activity` shows. Fails while the session
+    /// could run the code of an untrusted role.
     pub(crate) async fn session(&self, purpose: &str) -> Result<Connection, Error> {
         let (name, wait) = (application_name(purpose), LOCK_WAIT.as_millis().to_string());
         let own = [
@@ -103,7 +104,8 @@ impl Home {
         let mut db = Connection::local(&self.socket, &[&own[..], &SETTINGS].concat()).await?;
         let since_17 = "SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'transaction_timeout'";
         db.batch(since_17).await?;
-        Ok(db)
+        let problem = single(db.query("SELECT quorate.code_problem()", &[]).await?);
+        problem.map_or(Ok(db), |problem| Err(Error::Refused(problem)))
     }
 
     /// Connects as the applier, with a replication origin: no other region receives its changes.
@@ -127,6 +129,18 @@ impl Admin {
     /// [`Error::Local`].
     pub async fn tracks_commits(&self) -> Result<bool, Error> {
         self.json("SELECT to_json(current_setting('track_commit_timestamp')::boolean)", &[]).await
+    }
+
+    /// Ends the applier's sessions. Returns whether all of them have ended.
+    pub(crate) async fn end_applier_sessions(&self) -> Result<bool, Error> {
+        let end =
+            "SELECT to_json(array_agg(pid) FILTER (WHERE NOT pg_terminate_backend(pid, 5000)))
+                   FROM pg_stat_activity WHERE usename = $1 AND datname = current_database()";
+        let missed: Option<Vec<i32>> = self.json(end, &[&APPLIER]).await?;
+        // PostgreSQL also reports a failure for a session that has just ended by itself.
+        self.0.batch_execute("SELECT pg_stat_clear_snapshot()").await?;
+        let are_gone = "SELECT to_json(count(*) = 0) FROM pg_stat_activity WHERE pid = ANY ($1)";
+        self.json(are_gone, &[&missed]).await
     }
 
     /// Runs a query that returns one JSON value, or no row.

@@ -228,13 +228,12 @@ impl Invitation {
                     self.from
                 )));
             }
-            admin.0.batch_execute(&format!("LOCK ONLY {}", table.sql)).await?;
+            admin.set_rule(name, Some(rule)).await?;
             if !admin.is_empty(&table).await? {
                 return Err(Error::Refused(format!(
                     "table {name} has rows here: empty the table, because the join copies all rows"
                 )));
             }
-            admin.set_rule(name, Some(rule)).await?;
         }
         Ok(me)
     }

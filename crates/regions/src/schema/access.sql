@@ -118,6 +118,7 @@ BEGIN
         WHERE (c.attrelid, c.attnum, p.attrelid, p.attnum, o.oid) = (conrelid, k.child, confrelid, k.parent, k.equals)
         GROUP BY conname, conrelid, confrelid
     LOOP
+        CONTINUE WHEN NOT (quorate.is_safe_to_read(one.child) AND quorate.is_safe_to_read(one.parent));
         RETURN QUERY EXECUTE format(
             'SELECT $1, count(*) FROM %s %s c WHERE %s AND NOT EXISTS (SELECT FROM %s %s p WHERE %s) HAVING count(*) > 0',
             one.only_child, one.child, one.refers, one.only_parent, one.parent, one.matches)

@@ -20,13 +20,15 @@ const RECORD: &str = "
     INSERT INTO quorate.exchanged
         (id, name, relid, rule, used, shape, states_sql, is_copied, was_empty, last_key_sql)
     SELECT $1, $2, relid, $3::text::jsonb, used, quorate.shape(relid, used), $4,
-        NOT EXISTS (SELECT FROM quorate.region WHERE heir IS NULL) OR $5, $6, $7
+        NOT EXISTS (SELECT FROM quorate.region WHERE heir IS NULL) OR $5, false, $6
     FROM quorate.relid($2) relid, LATERAL (SELECT ARRAY(
         SELECT attname::text FROM quorate.columns(relid)
         WHERE attname = ANY (quorate.key(relid)) OR attname = $3::text::jsonb ->> 'owner'
             OR $3::text::jsonb -> 'merge' ? attname
             OR attnum IN (SELECT refobjsubid FROM pg_depend WHERE refobjid = relid
                           AND classid = 'pg_publication_rel'::regclass)) AS used) columns";
+
+const WAS_EMPTY: &str = "UPDATE quorate.exchanged SET was_empty = true WHERE name = $1";
 
 const ENROLLED: &str = "
     INSERT INTO quorate.enrolment (table_name) VALUES ($1)
@@ -64,11 +66,26 @@ impl Admin {
         let mut refused = BTreeMap::new();
         for (name, rule) in changes(&self.rules().await?, wanted) {
             self.begin_change().await?;
-            let done = self.set_rule(name, rule).await;
+            let done = match rule {
+                Some(_) => self.set_rule(name, rule).await,
+                None => self.remove_rule(name).await,
+            };
             self.0.batch_execute(if done.is_ok() { "COMMIT" } else { "ROLLBACK" }).await?;
             refused.extend(done.err().map(|error| (name.to_owned(), error.to_string())));
         }
         Ok(refused)
+    }
+
+    /// Removes a rule for good. Nothing checks the table's code afterwards, so no session that could
+    /// still use the table may outlast the transaction.
+    async fn remove_rule(&self, name: &str) -> Result<(), Error> {
+        let hold = "SELECT to_json(quorate.hold_applier(quorate.relid($1)))";
+        let is_held: bool = self.json(hold, &[&name]).await?;
+        self.set_rule(name, None).await?;
+        if is_held && !self.end_applier_sessions().await? {
+            return Err(Error::Busy);
+        }
+        Ok(())
     }
 
     /// Adds, changes or removes the rule of one table, after [`Self::begin_change`].
@@ -134,6 +151,9 @@ impl Admin {
         self.0
             .execute("DELETE FROM quorate.column_name WHERE relid = quorate.relid($1)", &[name])
             .await?;
+        self.0
+            .execute("DELETE FROM quorate.used_name WHERE relid = quorate.relid($1)", &[name])
+            .await?;
         self.0.execute("DELETE FROM quorate.copy WHERE table_name = $1", &[name]).await?;
         self.0.execute("DELETE FROM quorate.twin WHERE table_name = $1", &[name]).await?;
         self.0.execute(WITHDRAWN, &[name]).await?;
@@ -175,7 +195,6 @@ impl Admin {
             self.check_encoding().await?;
             self.0.execute(ENROLLED, &[&name]).await?;
             self.0.batch_execute(&table.create_keys()).await?;
-            self.0.execute("SELECT quorate.step_sequences(quorate.relid($1))", &[&name]).await?;
         }
         let schema = "SELECT to_json(relnamespace::regnamespace) FROM pg_class WHERE oid = quorate.relid($1)";
         let schema: String = self.json(schema, &[&name]).await?;
@@ -189,13 +208,18 @@ impl Admin {
         if let Some(function) = &rule.function {
             self.allow(function).await?;
         }
-        let (is_copied, is_empty) =
-            (former.is_some_and(|(_, is)| is), self.is_empty(&table).await?);
+        let is_copied = former.is_some_and(|(_, is)| is);
         let (id, rule) = (table.id.cast_signed(), json!(rule).to_string());
         let (states, last_key) = (table.states(), table.last_key());
-        self.0
-            .execute(RECORD, &[&id, &name, &rule, &states, &is_copied, &is_empty, &last_key])
-            .await?;
+        self.0.execute(RECORD, &[&id, &name, &rule, &states, &is_copied, &last_key]).await?;
+        // Reading the table may run its owner's code, so the check comes first.
+        self.0.execute("SELECT quorate.check_enrolled(quorate.relid($1))", &[&name]).await?;
+        if former.is_none() {
+            self.0.execute("SELECT quorate.step_sequences(quorate.relid($1))", &[&name]).await?;
+        }
+        if self.is_empty(&table).await? {
+            self.0.execute(WAS_EMPTY, &[&name]).await?;
+        }
         self.0.execute("SELECT quorate.record_columns(quorate.relid($1))", &[&name]).await?;
         self.0.execute("SELECT quorate.adapt(quorate.relid($1))", &[&name]).await?;
         // A new condition in `stays` may let old rows travel.
@@ -240,9 +264,10 @@ impl Admin {
         }
     }
 
+    /// Whether an exchanged table has no rows.
     pub(crate) async fn is_empty(&self, table: &Table) -> Result<bool, Error> {
-        self.json(&format!("SELECT to_json(NOT EXISTS (SELECT FROM ONLY {}))", table.sql), &[])
-            .await
+        let query = format!("SELECT to_json(NOT EXISTS (SELECT FROM ONLY {}))", table.sql);
+        self.json("SELECT quorate.read_value(quorate.relid($1), $2)", &[&table.name, &query]).await
     }
 }
 

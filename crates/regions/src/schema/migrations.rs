@@ -12,13 +12,15 @@ use crate::home::Admin;
 const VERSION: i32 = 2;
 
 /// The objects that version 2 adds or replaces.
-const VERSION_2: [&str; 7] = [
+const VERSION_2: [&str; 9] = [
     include_str!("columns.sql"),
     include_str!("commit_times.sql"),
     include_str!("twins.sql"),
+    include_str!("code.sql"),
     include_str!("sequences.sql"),
     include_str!("agreements.sql"),
     include_str!("access.sql"),
+    include_str!("obstacles.sql"),
     include_str!("rights.sql"),
 ];
 
@@ -87,9 +89,9 @@ impl Admin {
         }
         let all = "SELECT to_json(ARRAY(SELECT quorate.describe(relid) FROM quorate.exchanged))";
         for table in self.json::<Vec<Table>>(all, &[]).await? {
-            self.0.batch_execute(&table.create_after_write()).await?;
+            self.0.batch_execute(&table.create_functions()).await?;
         }
-        Ok(self.0.batch_execute("SELECT quorate.adapt(NULL)").await?)
+        Ok(self.0.batch_execute("SELECT quorate.adapt(NULL), quorate.record_obstacles()").await?)
     }
 
     /// Databases of version 0 exist with and without these functions.

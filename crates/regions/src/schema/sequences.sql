@@ -32,6 +32,36 @@ BEGIN ATOMIC
         AND (named[1] IS NULL OR relnamespace::regnamespace::text IN (named[1], btrim(named[1], '"'), lower(named[1])));
 END;
 
+-- Makes a table's sequences draw only this region's values, above all values so far.
+CREATE OR REPLACE FUNCTION quorate.step_sequences(exchanged regclass) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    one record;
+    drawn bigint;
+BEGIN
+    FOR one IN
+        SELECT seq::text, name, is_integer, seqmax, seqincrement < 0 OR seqcycle OR seqmin < 0 AS repeats,
+            seqincrement * CASE seqincrement % 64 WHEN 0 THEN 1 ELSE 64 END AS step
+        FROM quorate.sequences(exchanged) JOIN pg_sequence ON seqrelid = seq
+    LOOP
+        IF one.repeats THEN
+            RAISE 'sequence % of table % must ascend from 0 or more, without CYCLE', one.seq, exchanged;
+        END IF;
+        -- This lock also keeps a view from taking the sequence's name.
+        EXECUTE format('ALTER SEQUENCE %s INCREMENT %s', one.seq, one.step);
+        EXECUTE format('SELECT last_value FROM %s', one.seq) INTO drawn;
+        IF one.is_integer THEN
+            drawn := greatest(drawn,
+                quorate.read_value(exchanged, format('SELECT max(%I) FROM ONLY %s', one.name, exchanged))::bigint);
+        END IF;
+        IF (one.seqmax - drawn) / one.step < 10000000 THEN
+            RAISE 'sequence % of table % would have fewer than ten million values for each region: '
+                'make the column and the sequence bigint', one.seq, exchanged;
+        END IF;
+        EXECUTE format('ALTER SEQUENCE %s RESTART %s', one.seq,
+            (drawn / 64 + 1) * 64 + coalesce((SELECT number FROM quorate.home), 0));
+    END LOOP;
+END $$;
+
 -- Records the sequences of one exchanged table, or of all, and gives new and changed ones their step.
 CREATE OR REPLACE FUNCTION quorate.watch_sequences(only_table regclass) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
@@ -48,7 +78,7 @@ BEGIN
         IF EXISTS (SELECT FROM pg_sequence WHERE seqrelid = ANY (one.found) AND seqincrement % 64 <> 0) THEN
             BEGIN
                 PERFORM quorate.step_sequences(one.relid);
-            EXCEPTION WHEN raise_exception THEN
+            EXCEPTION WHEN raise_exception OR insufficient_privilege THEN
                 -- `align_sequence` rejects the table's inserts. Unrelated schema changes must work.
             END;
         END IF;

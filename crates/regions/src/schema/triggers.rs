@@ -63,25 +63,32 @@ impl Table {
         let (row, statement) =
             (format!("ROW WHEN ({is_local})"), format!("STATEMENT WHEN ({is_application})"));
         let written = format!("written_{}", self.id);
-        let mut sql = self.create_after_write();
+        let mut sql = self.create_functions();
         sql += &trigger("aa_quorate_row", "AFTER INSERT OR UPDATE OR DELETE", &row, &written);
         let all = "BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE";
         sql += &trigger("aa_quorate_statement", all, &statement, "check_write");
-        let before = self.before_write();
-        if !before.is_empty() {
+        if !self.before_write().is_empty() {
             let merging = format!("merging_{}", self.id);
-            sql += &self.function(&merging, &format!("BEGIN {before} RETURN NEW; END"));
             sql += &trigger("zz_quorate_merge", "BEFORE INSERT OR UPDATE", &row, &merging);
         }
         sql
     }
 
-    /// Creates or replaces the function that runs after each changed row.
-    pub(super) fn create_after_write(&self) -> String {
-        self.function(&format!("written_{}", self.id), &self.after_write())
+    /// Creates or replaces the functions of the triggers. An assignment to a column runs the
+    /// constraints of its domain, so the function that merges has only its caller's rights.
+    pub(super) fn create_functions(&self) -> String {
+        let written = format!("written_{}", self.id);
+        let mut sql = self.function(&written, ("DEFINER", APPLIER), &self.after_write());
+        let before = self.before_write();
+        if !before.is_empty() {
+            let (name, body) =
+                (format!("merging_{}", self.id), format!("BEGIN {before} RETURN NEW; END"));
+            sql += &self.function(&name, ("INVOKER", "CURRENT_USER"), &body);
+        }
+        sql
     }
 
-    fn function(&self, name: &str, body: &str) -> String {
+    fn function(&self, name: &str, (security, owner): (&str, &str), body: &str) -> String {
         let set = |(name, value): &(&str, &str)| format!("SET {name} = {} ", escape_literal(value));
         // Only parts store values as text.
         let is_needed = |(name, _): &&(&str, &str)| {
@@ -89,11 +96,11 @@ impl Table {
         };
         format!(
             "CREATE OR REPLACE FUNCTION quorate.{name}() RETURNS trigger
-                 LANGUAGE plpgsql SECURITY DEFINER
+                 LANGUAGE plpgsql SECURITY {security}
                  SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off
                  SET plan_cache_mode = force_generic_plan {} AS {};
              REVOKE ALL ON FUNCTION quorate.{name} FROM PUBLIC;
-             ALTER FUNCTION quorate.{name} OWNER TO {APPLIER};",
+             ALTER FUNCTION quorate.{name} OWNER TO {owner};",
             TEXT_SETTINGS.iter().filter(is_needed).map(set).collect::<String>(),
             escape_literal(body)
         )
@@ -197,11 +204,18 @@ impl Table {
         let key = || self.key_places().map(|at| &self.columns[at]);
         let serial =
             key().find(|column| column.is_serial).filter(|_| key().all(|c| c.name != *name));
+        // A type's owner can define its cast to text. Only built-in types have no schema here.
+        let is_built_in =
+            self.place(name).is_some_and(|at| !self.columns[at].type_name.contains('.'));
+        let owner = |row: &str| match (is_built_in, escape_identifier(name)) {
+            (true, column) => format!("{row}.{column}::text"),
+            (false, column) => format!("rtrim(concat({row}.{column}))"),
+        };
         format!(
             "IF TG_OP = 'INSERT' THEN
-                 PERFORM quorate.check_owner(TG_RELID, NEW.{owner}::text, {serial});
+                 PERFORM quorate.check_owner(TG_RELID, {new}, {serial});
              ELSE
-                 PERFORM quorate.check_owner(TG_RELID, OLD.{owner}::text, NULL);
+                 PERFORM quorate.check_owner(TG_RELID, {old}, NULL);
              END IF;
              IF quorate_is_parked THEN
                  RAISE 'cannot write this row of %: the row is parked. Remove the cause that quorate.parked shows',
@@ -209,10 +223,11 @@ impl Table {
              ELSIF TG_OP = 'UPDATE' AND quorate_is_gone THEN
                  RAISE 'cannot change the primary key of %, whose rows have owners', TG_RELID::regclass
                      USING ERRCODE = 'feature_not_supported', HINT = 'Insert a new row.';
-             ELSIF TG_OP = 'UPDATE' AND NEW.{owner}::text <> OLD.{owner}::text THEN
-                 PERFORM quorate.check_transfer(TG_RELID, NEW.{owner}::text, NOT {travels});
+             ELSIF TG_OP = 'UPDATE' AND {new} <> {old} THEN
+                 PERFORM quorate.check_transfer(TG_RELID, {new}, NOT {travels});
              END IF;",
-            owner = escape_identifier(name),
+            old = owner("OLD"),
+            new = owner("NEW"),
             serial = serial.map_or("NULL".to_owned(), |column| format!("NEW.{}", column.sql())),
             travels = self.row_travels("NEW"),
         )

@@ -22,6 +22,7 @@ mod agreement;
 mod compare;
 mod conflicts;
 mod judge;
+mod obstacles;
 mod parked;
 mod repair;
 mod twins;
@@ -64,6 +65,7 @@ pub(crate) async fn run(region: &Region) -> Infallible {
         region.keep(COMMITS, || save_commits(region)),
         region.keep(twins::TASK, || twins::run(region)),
         region.keep(RULES, || keep_rules(region)),
+        region.keep(obstacles::TASK, || obstacles::run(region)),
         region.keep(PARKED, || settle(region)),
         region.keep(COUNTS, || keep_counts(region)),
         region.keep(judge::TASK, || judge::run(region)),

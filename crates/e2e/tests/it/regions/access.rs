@@ -53,7 +53,7 @@ fn ordinary_schemas_are_exchanged_checked_and_dumped() -> Result<()> {
     let dump = Command::new(postgres::bin_dir()?.join("pg_dump")).arg(login).output()?;
     ensure!(dump.status.success(), "{}", String::from_utf8_lossy(&dump.stderr));
     ensure!(String::from_utf8_lossy(&dump.stdout).contains("\tsealed:"), "the password is plain");
-    us.run("ALTER TABLE t OWNER TO postgres")?;
+    us.run("ALTER FUNCTION filled OWNER TO postgres; ALTER TABLE t OWNER TO postgres")?;
     us.wait_for(may_read, "f")?;
     regions.check("t")
 }

@@ -13,6 +13,7 @@ mod keys;
 mod latest;
 mod lost;
 mod monitoring;
+mod owners;
 mod parked;
 mod refusals;
 mod residency;

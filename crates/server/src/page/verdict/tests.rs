@@ -48,7 +48,7 @@ fn a_problem_of_a_subsystem_on_another_node_changes_the_headline() {
 fn a_missing_writer_comes_before_warnings() {
     expect![[r#"
         No node takes writes: an election is under way.
-        critical: this node knows no serving writer: term 4: not enough promises. See `quorate alerts runbook writer-down`
+        critical: n1 knows no serving writer: term 4: not enough promises. See `quorate alerts runbook writer-down`
         warning: automation is paused: no node takes over from a failed writer. Run `quorate resume`
     "#]].assert_eq(&top(|status| {
         (status.phase, status.writer, status.paused) = (Phase::Electing, None, true);
@@ -60,7 +60,7 @@ fn a_missing_writer_comes_before_warnings() {
 fn a_node_that_is_cut_off_names_no_writer() {
     expect![[r#"
         This node is cut off, and does not know which node takes writes.
-        critical: this node knows no serving writer: n2 cannot reach a majority of the voters. See `quorate alerts runbook writer-down`
+        critical: n2 knows no serving writer: n2 cannot reach a majority of the voters. See `quorate alerts runbook writer-down`
         critical: n2 cannot reach n1 and n3. No client can write and Quorate sends no other alert, unless the unreachable voters choose a coordinator. See `quorate alerts runbook no-majority`
         warning: n1 has sent no heartbeat for 20 s. See `quorate alerts runbook node-down`
         warning: n3 has sent no heartbeat for 20 s. See `quorate alerts runbook node-down`
@@ -74,7 +74,7 @@ fn a_node_that_is_cut_off_names_no_writer() {
 fn a_node_that_takes_over_shows_its_progress() {
     expect![[r#"
         No node takes writes: n1 is becoming the writer.
-        critical: this node knows no serving writer: n1 won the election for term 3, but does not serve yet. Cause: waiting for the term's first commit. See `quorate alerts runbook writer-down`
+        critical: n1 knows no serving writer: n1 won the election for term 3, but does not serve yet. Cause: waiting for the term's first commit. See `quorate alerts runbook writer-down`
     "#]].assert_eq(&top(|status| {
         status.phase = Phase::Granted;
         let n1 = said(status, "n1");
@@ -94,12 +94,12 @@ fn a_silent_writer_may_be_down_and_a_gone_one_is() {
     };
     expect![[r#"
         Probably no node takes writes: the writer n1 is silent.
-        critical: this node knows no serving writer: n1 has sent no heartbeat for 3 s. See `quorate alerts runbook writer-down`
+        critical: n2 knows no serving writer: n1 has sent no heartbeat for 3 s. See `quorate alerts runbook writer-down`
         warning: n1 has sent no heartbeat for 3 s. See `quorate alerts runbook node-down`
     "#]].assert_eq(&seen_by_n2(3500, false));
     expect![[r#"
         No node takes writes: the writer n1 is down, and another node should take over.
-        critical: this node knows no serving writer: n1 is gone: its host answers, but Quorate is not running. See `quorate alerts runbook writer-down`
+        critical: n2 knows no serving writer: n1 is gone: its host answers, but Quorate is not running. See `quorate alerts runbook writer-down`
         warning: n1 is gone: its host answers, but Quorate is not running. See `quorate alerts runbook node-down`
     "#]].assert_eq(&seen_by_n2(10, true));
 }

@@ -88,7 +88,7 @@ class Tab {
   async begin() {
     this.browser.listeners.push(({ method, params, sessionId }) => {
       if (sessionId !== this.session) return;
-      if (method === "Network.requestWillBeSent" && !/^data:/.test(params.request.url) && !params.request.url.startsWith(`${this.origin}/`)) this.foreign.push(params.request.url);
+      if (method === "Network.requestWillBeSent" && !params.request.url.startsWith("data:") && !params.request.url.startsWith(`${this.origin}/`)) this.foreign.push(params.request.url);
       if (method === "Network.loadingFinished") this.bytes += params.encodedDataLength;
       if (method === "Log.entryAdded" && params.entry.level === "error") this.errors.push(params.entry.text);
       if (method === "Runtime.exceptionThrown") this.errors.push(params.exceptionDetails.text);

@@ -1,6 +1,6 @@
 // Tests the page of a real cluster in a headless Chromium, during failures and actions. See README.md.
 import { rmSync } from "node:fs";
-import { Browser, BEHIND_MS_MAX, judge, last, must, option, sleep, within } from "./browser.mjs";
+import { Browser, BEHIND_MS_MAX, judge, last, must, option, sleep } from "./browser.mjs";
 import { Cluster, serving } from "./cluster.mjs";
 import { Behind } from "./behind.mjs";
 

@@ -28,7 +28,7 @@ class Table:
 
     def definition(self) -> Json:
         """The body of the table's CreateTable request."""
-        roles = zip(self.types, ["HASH", "RANGE"])
+        roles = zip(self.types, ["HASH", "RANGE"], strict=False)
         return {
             "TableName": self.name,
             "KeySchema": [{"AttributeName": name, "KeyType": role} for name, role in roles],

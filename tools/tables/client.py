@@ -8,9 +8,9 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import urlsplit
 
-import botocore.auth  # type: ignore
-import botocore.awsrequest  # type: ignore
-import botocore.credentials  # type: ignore
+import botocore.auth
+import botocore.awsrequest
+import botocore.credentials
 
 Json = dict[str, Any]
 

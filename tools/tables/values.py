@@ -104,7 +104,7 @@ def disjoint_paths(rng: Random, sample: Json | None, most: int) -> list[Path]:
     """Paths that neither overlap nor treat one value as both map and list."""
 
     def compatible(a: Path, b: Path) -> bool:
-        return next((type(x) is type(y) for x, y in zip(a, b) if x != y), False)
+        return next((type(x) is type(y) for x, y in zip(a, b, strict=False) if x != y), False)
 
     paths: list[Path] = []
     for _ in range(rng.randint(1, most)):

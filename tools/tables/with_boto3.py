@@ -3,8 +3,8 @@
 import sys
 from typing import Any
 
-import boto3  # type: ignore
-from boto3.dynamodb.conditions import Key  # type: ignore
+import boto3
+from boto3.dynamodb.conditions import Key
 
 
 def create(dynamodb: Any) -> None:

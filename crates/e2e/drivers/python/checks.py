@@ -54,7 +54,7 @@ def refuses(error, action, *words):
     except error as raised:
         missing = [word for word in words if word not in str(raised)]
         if missing:
-            raise AssertionError(f"no {missing} in {str(raised)!r}")
+            raise AssertionError(f"no {missing} in {str(raised)!r}") from raised
         return
     raise AssertionError(f"was not refused with {error.__name__}")
 

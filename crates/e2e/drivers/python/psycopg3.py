@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 import threading
+from functools import partial
 
 import psycopg
 from checks import Skip, check, expect, refuses, run, until
@@ -61,7 +62,7 @@ def several_hosts():
 def password():
     with connect(require_auth="scram-sha-256") as conn:
         expect(conn.pgconn.used_password, True)
-    wrong = lambda: connect(password="wrong")
+    wrong = partial(connect, password="wrong")
     refuses(psycopg.OperationalError, wrong, "password authentication failed")
 
 
@@ -69,7 +70,7 @@ def password():
 def tls():
     with connect(sslmode="verify-full") as conn:
         expect(conn.pgconn.ssl_in_use, True)
-    other = lambda: connect(sslrootcert=os.environ["QUORATE_OTHER_CA"])
+    other = partial(connect, sslrootcert=os.environ["QUORATE_OTHER_CA"])
     refuses(psycopg.OperationalError, other, "certificate verify failed")
 
 
@@ -77,7 +78,7 @@ def tls():
 def channel_binding():
     with connect(channel_binding="require", require_auth="scram-sha-256") as conn:
         expect(conn.pgconn.ssl_in_use, True)
-    plain = lambda: connect(channel_binding="require", sslmode="disable")
+    plain = partial(connect, channel_binding="require", sslmode="disable")
     refuses(psycopg.OperationalError, plain, "channel binding")
 
 
@@ -165,13 +166,16 @@ def asleep(mark):
 
 @check("cancel")
 def cancel():
+    def cancel_when_running(conn, way, mark):
+        until(lambda: asleep(mark), "it runs")
+        getattr(conn, way)()
+
     for way in ("cancel", "cancel_safe"):
         with connect(autocommit=True) as conn:
             mark = f"psycopg {way}"
-            waits = lambda: until(lambda: asleep(mark), "it runs") and getattr(conn, way)()
-            canceller = threading.Thread(target=waits)
+            canceller = threading.Thread(target=cancel_when_running, args=(conn, way, mark))
             canceller.start()
-            sleep = lambda: conn.execute(f"SELECT pg_sleep(60) /* {mark} */")
+            sleep = partial(conn.execute, f"SELECT pg_sleep(60) /* {mark} */")
             refuses(errors.QueryCanceled, sleep)
             canceller.join()
             expect(value(conn, "SELECT 1"), 1)
@@ -216,7 +220,8 @@ def copy():
         expect(cursor.rowcount, 10000)
         conn.commit()
         for form in ("", " (FORMAT binary)"):
-            with cursor.copy(f"COPY (SELECT * FROM psycopg_copy ORDER BY a) TO STDOUT{form}") as copy:
+            sql = f"COPY (SELECT * FROM psycopg_copy ORDER BY a) TO STDOUT{form}"
+            with cursor.copy(sql) as copy:
                 copy.set_types(["int4", "text"])
                 read = list(copy.rows())
             expect(read == [(i, f"row {i}\t\\") for i in range(10000)], True)
@@ -349,7 +354,7 @@ def own_writes():
         with direct(socket) as conn:
             conn.execute("SELECT pg_wal_replay_pause()")
             paused = "SELECT pg_get_wal_replay_pause_state() = 'paused'"
-            until(lambda: value(conn, paused), "replay stands still")
+            until(partial(value, conn, paused), "replay stands still")
     there = "SELECT count(id) FROM psycopg_place LEFT JOIN psycopg_rows ON id = %s"
     try:
         with connect(autocommit=True) as conn:
@@ -373,8 +378,8 @@ def own_writes():
     with connect(autocommit=True) as conn:
         conn.execute("INSERT INTO psycopg_rows VALUES (7000)")
         both = "SELECT standby, count(id) FROM psycopg_place LEFT JOIN psycopg_rows ON id = 7000"
-        caught_up = lambda: conn.execute(both + " GROUP BY standby").fetchone() == (True, 1)
-        until(caught_up, "a replica has it")
+        both += " GROUP BY standby"
+        until(lambda: conn.execute(both).fetchone() == (True, 1), "a replica has it")
 
 
 @check("a switchover is a pause")

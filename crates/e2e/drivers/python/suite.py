@@ -1,12 +1,11 @@
-"""psycopg's own tests, once with a server itself and once through a gateway: only what differs counts.
+"""Runs psycopg's own tests on a server and through a gateway, and reports the differences.
 
     suite.py <psycopg's source, of the version in requirements.txt> \
         <conninfo of the server> <conninfo of the gateway>
 
 The source distribution has no tests: the source is a checkout of the tag. The two conninfos name
 different databases. Prints lines as checks.py does: a test that passes with the server and not
-through the gateway is `skip` where DIFFERENT says why, else `not ok`. Some are a matter of timing
-(psycopg marks a few as "flakey"): what fails without a reason is run again, and has to pass each time.
+through the gateway is `skip` if DIFFERENT gives a reason, or else `not ok`.
 """
 
 import os

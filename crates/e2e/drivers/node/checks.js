@@ -1,4 +1,4 @@
-// A list of checks that prints what became of each, for people and for quorate-drivers: a line is
+// Runs checks and prints the result of each, for people and for quorate-drivers: a line is
 // `ok <name>` or `not ok <name> -- <why>`.
 "use strict";
 
@@ -12,7 +12,7 @@ function check(name, body) {
   checks.push({ name, body });
 }
 
-/** Runs all of them; the process ends with 1 when one failed. */
+/** Runs all checks. The exit status is 1 if one failed. */
 async function run() {
   for (const { name, body } of checks) {
     try {
@@ -37,7 +37,7 @@ async function refuses(promise, words) {
   });
 }
 
-/** Waits until a condition gives something, for that. */
+/** Waits until the condition returns a true value, and returns that value. */
 async function until(condition, what, within = 30_000) {
   const end = Date.now() + within;
   for (;;) {

@@ -1,5 +1,5 @@
-// node-postgres through the gateways of a cluster. Started by `cargo xtask drivers`, which says in
-// the environment where everything is.
+// Tests node-postgres through the gateways of a cluster. `cargo xtask drivers` passes their
+// addresses in the environment.
 "use strict";
 
 const assert = require("node:assert");
@@ -20,14 +20,14 @@ const CA = fs.readFileSync(env.PGSSLROOTCERT, "utf8");
 const OTHER_CA = fs.readFileSync(env.QUORATE_OTHER_CA, "utf8");
 const PLACE = "SELECT standby FROM pgjs_place";
 
-/** How to connect through a gateway. An authority alone means what verify-full means to libpq. */
+/** Options to connect through a gateway. `ssl.ca` alone equals libpq's verify-full. */
 function gateway(port, more = {}) {
   return { host: "127.0.0.1", port: PORTS[port], user: env.PGUSER, password: env.PGPASSWORD, database: env.PGDATABASE, ssl: { ca: CA }, ...more };
 }
 
 async function session(options, body) {
   const client = new Client(options);
-  // A connection that is cut while it is idle tells it here.
+  // The driver reports the loss of an idle connection only through this event.
   let lost = null;
   client.on("error", (error) => (lost = error));
   await client.connect();
@@ -53,7 +53,7 @@ check("setup", () =>
   session(gateway(0), async (client) => {
     await client.query("DROP VIEW IF EXISTS pgjs_place; DROP TABLE IF EXISTS pgjs_rows");
     await client.query("CREATE TABLE pgjs_rows (id int PRIMARY KEY)");
-    // A view does not give away that it depends on where it is read.
+    // The view hides from the gateway that the result depends on the server.
     await client.query("CREATE VIEW pgjs_place AS SELECT pg_is_in_recovery() AS standby");
   }));
 
@@ -68,7 +68,7 @@ check("TLS: verify-full", async () => {
     assert.match(client.connection.stream.getProtocol(), /^TLSv1\.[23]$/);
   });
   await refuses(session(gateway(0, { ssl: { ca: OTHER_CA } }), async () => {}), "certificate");
-  // As a connection string says it.
+  // A connection string has its own options for TLS.
   const auth = `${env.PGUSER}:${env.PGPASSWORD}`;
   const url = (ca) =>
     `postgresql://${auth}@127.0.0.1:${PORTS[1]}/${env.PGDATABASE}?sslmode=verify-full&sslrootcert=${ca}`;
@@ -128,7 +128,7 @@ check("prepared statements", () =>
       for (let i = 0; i < 20; i++) {
         const { rows } = await client.query({ ...plus, values: [i] });
         assert.strictEqual(rows[0].n, i + 1);
-        // Somebody else's transaction takes the server connection meanwhile, with the same name.
+        // Another session's transaction takes the server connection meanwhile, with the same name.
         await other.query("BEGIN; LOCK pgjs_rows");
         const theirs = await other.query({ name: "plus", text: "SELECT $1::int - 1 AS n", values: [i] });
         assert.strictEqual(theirs.rows[0].n, i - 1);
@@ -138,7 +138,7 @@ check("prepared statements", () =>
       }
     })));
 
-/** Waits until a statement with this mark runs on any server; its server process there. */
+/** Waits until a statement with this mark runs on any server, and returns its backend's PID. */
 function runs(mark) {
   const sql = "SELECT pid FROM pg_stat_activity WHERE state = 'active' AND query LIKE $1 AND pid <> pg_backend_pid()";
   return until(async () => {
@@ -263,7 +263,7 @@ check("a switchover is a pause", async () => {
   });
   await pool.end();
   assert.deepStrictEqual(lost, []);
-  // Not while it starts.
+  // The server rejects connections while it starts.
   await until(() => standby(writer).catch(() => false), "the former writer follows");
 });
 

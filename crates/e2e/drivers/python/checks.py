@@ -1,4 +1,4 @@
-"""A list of checks that prints what became of each, for people and for quorate-drivers.
+"""Runs checks and prints the result of each, for people and for quorate-drivers.
 
 A line is `ok <name>`, `skip <name> -- <why>` or `not ok <name> -- <why>`.
 """
@@ -10,7 +10,7 @@ CHECKS = []
 
 
 class Skip(Exception):
-    """This cannot be tried here."""
+    """The check cannot run in this environment."""
 
 
 def check(name):
@@ -24,7 +24,7 @@ def check(name):
 
 
 def run():
-    """Runs all of them; how many failed."""
+    """Runs all checks, and returns the number of failures."""
     failed = 0
     for name, function in CHECKS:
         try:
@@ -60,7 +60,7 @@ def refuses(error, action, *words):
 
 
 def until(condition, what, within=30.0):
-    """Waits until a condition gives something, for that."""
+    """Waits until the condition returns a true value, and returns that value."""
     end = time.monotonic() + within
     while True:
         found = condition()

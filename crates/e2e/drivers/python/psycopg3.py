@@ -1,6 +1,8 @@
-"""psycopg 3 through the gateways of a cluster. Started by `cargo xtask drivers`, which says in the
-environment where everything is: libpq's own variables lead to all gateways with
-sslmode=verify-full; QUORATE_SOCKETS has the servers' private sockets."""
+"""Tests psycopg 3 through the gateways of a cluster.
+
+`cargo xtask drivers` sets the environment: libpq's own variables lead to all gateways with
+sslmode=verify-full, and QUORATE_SOCKETS has the servers' private sockets.
+"""
 
 import asyncio
 import os
@@ -33,7 +35,7 @@ def value(conn, sql, params=None):
 
 
 def rows(conn):
-    """The sum of what is in the table, asked for where nothing can be missed."""
+    """The sum of the table's IDs. The read is strong, so that it misses no commit."""
     return value(conn, "SELECT /* quorate: strong */ coalesce(sum(id), 0) FROM psycopg_rows")
 
 
@@ -43,7 +45,7 @@ def setup():
         conn.execute("DROP VIEW IF EXISTS psycopg_place")
         conn.execute("DROP TABLE IF EXISTS psycopg_rows")
         conn.execute("CREATE TABLE psycopg_rows (id int PRIMARY KEY)")
-        # A view does not give away that it depends on where it is read.
+        # The view hides from the gateway that the result depends on the server.
         conn.execute("CREATE VIEW psycopg_place AS SELECT pg_is_in_recovery() AS standby")
 
 
@@ -51,7 +53,7 @@ def setup():
 def several_hosts():
     with psycopg.connect() as conn:
         expect(conn.info.port, int(PORTS[0]))
-    # A port that nobody listens on is passed over.
+    # Nothing listens on port 1, so libpq has to try the next host.
     with psycopg.connect(host="127.0.0.1,127.0.0.1", port=f"1,{PORTS[1]}") as conn:
         expect(conn.info.port, int(PORTS[1]))
     with psycopg.connect(target_session_attrs="read-write") as conn:
@@ -140,12 +142,12 @@ def prepared():
     with connect(autocommit=True, prepare_threshold=0) as conn, connect(autocommit=True) as other:
         for i in range(20):
             expect(value(conn, "SELECT %s::int + 1", [i]), i + 1)
-            # Somebody else's transaction takes the server connection meanwhile.
+            # Another session's transaction takes the server connection meanwhile.
             with other.transaction():
                 other.execute("LOCK psycopg_rows")
                 expect(value(conn, "SELECT %s::text || 'x'", ["a"]), "ax")
         expect(len(conn._prepared._names), 2)
-        # What it is about changes: the text stays, the columns do not.
+        # A prepared statement must survive a change of its result's columns.
         conn.execute("CREATE TABLE psycopg_wide AS SELECT 1 AS a")
         select = "SELECT /* quorate: strong */ * FROM psycopg_wide"
         expect(conn.execute(select).fetchone(), (1,))
@@ -225,7 +227,8 @@ def copy():
                 copy.set_types(["int4", "text"])
                 read = list(copy.rows())
             expect(read == [(i, f"row {i}\t\\") for i in range(10000)], True)
-        # What the client gives up leaves nothing.
+
+        # A COPY that the client aborts must leave no rows.
         def gives_up():
             with cursor.copy("COPY psycopg_copy FROM STDIN") as copy:
                 copy.write_row((1, "x"))
@@ -258,7 +261,7 @@ def held_cursors():
         cursor.execute("SELECT generate_series(1, 1000)")
         cursor.fetchmany(10)
         conn.commit()
-        # It lives on after its transaction, while others use the pool.
+        # The cursor must outlive its transaction, while other sessions use the pool.
         for i in range(11, 1001):
             if i % 100 == 0:
                 other.execute("SELECT count(*) FROM psycopg_rows")
@@ -364,7 +367,7 @@ def own_writes():
                 with conn.transaction():
                     conn.execute("INSERT INTO psycopg_rows VALUES (%s)", [i + 1000])
                 expect(value(conn, there, [i + 1000]), 1)
-            # The replicas do lack it: who does not ask to see it misses it.
+            # An eventual read misses the row, which proves that the standbys lack it.
             conn.execute("SET quorate.consistency = 'eventual'")
             expect(value(conn, PLACE), True)
             expect(value(conn, there, [5019]), 0)
@@ -416,7 +419,7 @@ def switchover():
 
 
 def in_recovery(socket):
-    """Whether a server is a standby; not while it starts."""
+    """Whether a server is a standby. False while it starts, because it rejects connections."""
     try:
         with direct(socket) as conn:
             return value(conn, "SELECT pg_is_in_recovery()")

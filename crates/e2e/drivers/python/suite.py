@@ -15,13 +15,13 @@ import sys
 import tempfile
 import xml.etree.ElementTree
 
-# Everything but what has no server in it, or another one.
+# These tests use no server, or a different one.
 LEFT_OUT = ["crdb", "pool", "scripts", "test_typing.py", "test_dns.py", "test_dns_srv.py"]
 # Fewer tests that pass with the server itself mean that something else is wrong.
 PASSED_MIN = 3000
 FAILED = ("failure", "error")
 
-# Tests that cannot pass through a pool, by why.
+# Tests that cannot pass through a pool, by reason.
 DIFFERENT = {
     "counts rows of pg_prepared_statements, where the server shows the gateway's own": [
         r"test_prepared(_async)?\.py::test_(dont_prepare|do_prepare|auto_prepare|prepare_disable)",
@@ -45,18 +45,18 @@ DIFFERENT = {
 
 
 def results(source, conninfo, tests=("tests",)):
-    """What became of each test, by its name."""
+    """The outcome and message of each test, by its name."""
     with tempfile.NamedTemporaryFile(suffix=".xml") as report:
         command = [sys.executable, "-m", "pytest", "-q", "--timeout", "30", "--tb=line"]
         command += ["-o", "addopts=", f"--junitxml={report.name}"]
         command += ["-m", "not slow and not proxy and not crdb", "--test-dsn", conninfo, *tests]
         command += [f"--ignore=tests/{name}" for name in LEFT_OUT]
-        # The conninfo says all.
+        # libpq's variables would add settings to the conninfo.
         env = {name: v for name, v in os.environ.items() if not name.startswith("PG")}
         env["PSYCOPG_IMPL"] = "binary"
         run = subprocess.run(command, cwd=source, env=env, capture_output=True, text=True)
         if run.returncode not in (0, 1):
-            # Neither passed nor failed: it did not run.
+            # Any other status means that pytest could not run the tests.
             print(f"pytest ended with {run.returncode}:\n{run.stdout[-2000:]}{run.stderr[-2000:]}")
             sys.exit(1)
         tree = xml.etree.ElementTree.parse(report.name)

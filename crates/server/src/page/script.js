@@ -7,27 +7,39 @@
   if (leave) document.addEventListener("keydown", (event) => { if (event.key === "Escape") leave.click(); });
   // A reload does not show the notice again.
   if (location.search.includes("done=")) history.replaceState(null, "", location.pathname + location.hash);
-  const link = document.getElementById("link"), lost = document.getElementById("lost");
-  if (!body.dataset.live || !window.EventSource || !link) return;
+  if (!body.dataset.live || !window.EventSource || !document.getElementById("link")) return;
+  // Every live page has both elements.
+  const link = /** @type {HTMLElement} */ (document.getElementById("link"));
+  const lost = /** @type {HTMLElement} */ (document.getElementById("lost"));
   // The node sends an event at least every two seconds.
   const SILENT_MS = 6000, WAIT_LEAST_MS = 500, WAIT_MOST_MS = 10000;
   const title = document.title.replace(/^[!✗] /, "");
-  let source, heard = Date.now(), wait = WAIT_LEAST_MS, lostAt = null, again = null;
+  let heard = Date.now(), wait = WAIT_LEAST_MS, again = 0, watch = 0;
+  /** @type {EventSource | null} */
+  let source = null;
+  /** @type {Date | null} */
+  let lostAt = null;
 
-  // Changes only what differs: the focus, the scroll positions and unfolded details stay.
+  /**
+   * Changes only what differs: the focus, the scroll positions and unfolded details stay.
+   * @param {Node} old
+   * @param {Node} now
+   */
   function adapt(old, now) {
-    if (old.nodeType !== Node.ELEMENT_NODE) {
+    if (!(old instanceof Element && now instanceof Element)) {
       if (old.nodeValue !== now.nodeValue) old.nodeValue = now.nodeValue;
       return;
     }
-    for (const { name } of [...old.attributes]) {
+    // A copy, because removing an attribute shifts the live list.
+    for (const { name } of Array.from(old.attributes)) {
       const kept = name === "open" && old.nodeName === "DETAILS";
       if (!now.hasAttribute(name) && !kept) old.removeAttribute(name);
     }
     for (const { name, value } of now.attributes) {
       if (old.getAttribute(name) !== value) old.setAttribute(name, value);
     }
-    const before = [...old.childNodes], after = [...now.childNodes];
+    /** @type {(ChildNode & { id?: string })[][]} */
+    const [before, after] = [[...old.childNodes], [...now.childNodes]];
     after.forEach((child, i) => {
       const there = before[i];
       if (!there) old.append(child);
@@ -37,12 +49,13 @@
     before.slice(after.length).forEach((child) => child.remove());
   }
 
+  /** @param {string} data */
   function update(data) {
     const end = data.indexOf("\n");
     const [id, mark] = data.slice(0, end).split(" ");
     const live = document.querySelector(`#${CSS.escape(id)} > .live`);
     if (!live) return;
-    const now = live.cloneNode(false);
+    const now = /** @type {HTMLElement} */ (live.cloneNode(false));
     now.innerHTML = data.slice(end + 1);
     now.dataset.mark = mark;
     adapt(live, now);
@@ -51,7 +64,7 @@
 
   // The tab's title starts with a sign if there are problems.
   function markTitle() {
-    const { classList } = document.querySelector("#now .verdict");
+    const { classList } = /** @type {Element} */ (document.querySelector("#now .verdict"));
     document.title = (classList.contains("critical") ? "✗ " : classList.contains("warning") ? "! " : "") + title;
   }
 
@@ -77,20 +90,21 @@
     const text = `not connected since ${lostAt.toISOString().slice(11, 19)}Z`;
     if (link.textContent !== text) link.textContent = text;
     clearTimeout(again);
-    again = setTimeout(connect, wait);
+    again = window.setTimeout(connect, wait);
     wait = Math.min(wait * 2, WAIT_MOST_MS);
   }
 
   function connect() {
-    const have = [...document.querySelectorAll("[id] > .live")].map((e) => `${e.parentNode.id}:${e.dataset.mark}`);
+    const parts = /** @type {NodeListOf<HTMLElement>} */ (document.querySelectorAll("[id] > .live"));
+    const have = [...parts].map((e) => `${/** @type {Element} */ (e.parentNode).id}:${e.dataset.mark}`);
     heard = lostAt ? heard : Date.now();
     const opened = Date.now();
     source = new EventSource(`/page/live?over=${body.dataset.live}&have=${have.join(",")}`);
     source.addEventListener("section", (event) => { connected(); update(event.data); });
     source.addEventListener("alive", connected);
     source.onerror = disconnected;
-    clearInterval(connect.watch);
-    connect.watch = setInterval(() => {
+    clearInterval(watch);
+    watch = window.setInterval(() => {
       if (source && Date.now() - Math.max(heard, opened) > SILENT_MS) disconnected();
     }, 1000);
   }

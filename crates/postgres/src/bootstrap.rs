@@ -106,7 +106,7 @@ pub fn examine(options: &ServerOptions) -> Result<Directory, Error> {
 
 /// Whether Quorate created a data directory. Each such directory gets Quorate's settings before it
 /// is renamed into place.
-pub(crate) fn is_ours(dir: &Path) -> bool {
+pub fn is_ours(dir: &Path) -> bool {
     conf::is_written(dir)
 }
 

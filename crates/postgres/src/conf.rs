@@ -11,17 +11,18 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::files::{read, replace, sync_dir};
+use crate::limits::WAL_SENDERS_MIN;
 use crate::{Error, PORT, ROLE, ServerOptions, User, tool};
 
 /// The file in the data directory with Quorate's settings.
-const FILE: &str = "quorate.conf";
+pub(crate) const FILE: &str = "quorate.conf";
 
 /// The values that Quorate chooses for owned settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
     /// How much the WAL contains. Restart.
     pub wal_level: WalLevel,
-    /// Connections that stream WAL. Restart.
+    /// Connections that stream WAL, unless `parameters` names them. Restart.
     pub max_wal_senders: u32,
     /// Replication slots. Restart.
     pub max_replication_slots: u32,
@@ -106,6 +107,8 @@ pub(crate) fn is_of(line: &str, kind: &str) -> bool {
 
 /// First words of each file that only Quorate writes.
 const WRITTEN: &str = "# Written by Quorate";
+
+const WAL_SENDERS: &str = "max_wal_senders";
 
 const INCLUDE: &str = "include 'quorate.conf'";
 
@@ -248,7 +251,6 @@ fn chosen(settings: &Settings) -> Vec<(&'static str, String)> {
     let delay = settings.max_standby_streaming_delay;
     vec![
         ("wal_level", settings.wal_level.name().to_owned()),
-        ("max_wal_senders", settings.max_wal_senders.to_string()),
         ("max_replication_slots", settings.max_replication_slots.to_string()),
         ("synchronous_commit", settings.synchronous_commit.name().to_owned()),
         ("primary_slot_name", settings.primary_slot_name.clone().unwrap_or_default()),
@@ -305,6 +307,8 @@ fn render(options: &ServerOptions, settings: &Settings) -> Result<String, Error>
     if needs_cron_workers(&settings.parameters) {
         line(&mut text, "cron.use_background_workers", "on");
     }
+    // A user's own value comes later in the file.
+    line(&mut text, WAL_SENDERS, &settings.max_wal_senders.to_string());
     for (name, value) in &settings.parameters {
         check_parameter(name, value, &owned)?;
         line(&mut text, name, value);
@@ -373,6 +377,10 @@ fn check_parameter(name: &str, value: &str, owned: &[&str]) -> Result<(), Error>
     }
     if owned.iter().any(|o| o.eq_ignore_ascii_case(name)) {
         return refuse("Quorate owns this setting");
+    }
+    let is_enough = value.trim().parse().is_ok_and(|senders: u32| senders >= WAL_SENDERS_MIN);
+    if name.eq_ignore_ascii_case(WAL_SENDERS) && !is_enough {
+        return refuse(&format!("Quorate needs at least {WAL_SENDERS_MIN}"));
     }
     if value.contains(['\n', '\r', '\0']) {
         return refuse("the value must be one line");

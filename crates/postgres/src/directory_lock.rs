@@ -10,7 +10,8 @@
 //! ```
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind::PermissionDenied, ErrorKind::ReadOnlyFilesystem};
+use std::io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
+use std::io::{self};
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Instant;
@@ -96,7 +97,7 @@ fn real(dir: &Path) -> PathBuf {
 
 /// The pid of a postmaster in a data directory that Quorate did not start. Quorate's own servers
 /// have `primary_conninfo` on their command line.
-fn started_by_others(data_dir: &Path) -> Option<i32> {
+pub(crate) fn started_by_others(data_dir: &Path) -> Option<i32> {
     let file = fs::read_to_string(data_dir.join("postmaster.pid")).ok()?;
     // PostgreSQL's single-user mode, which `pg_rewind` uses, writes a negative number.
     let pid: i32 = file.lines().next()?.trim().parse().ok().filter(|pid| *pid > 0)?;

@@ -301,8 +301,8 @@ impl Error {
             }
             Self::Foreign { .. } => {
                 "Check that the right disk is mounted. If another node is the writer, rename the \
-                 directory, keep it, and restart Quorate, which then copies the writer's data. Load \
-                 the old data through a gateway, with pg_dump or a subscription."
+                 directory, keep it, and restart Quorate, which then copies the writer's data. To \
+                 make a cluster of the old data, use `quorate init --take-over` with another --dir."
             }
             Self::Ahead { .. } => {
                 "Quorate checks again by itself. If this lasts for minutes while another node is \

@@ -14,7 +14,7 @@ const ACCESS: &str = "local all postgres peer map=quorate_owner\n\
                       host all all ::1/128 scram-sha-256\n";
 
 /// Removes Quorate's files and settings from the directory of a stopped server. Quorate's role and
-/// schema remain. The next start is that of an ordinary writer, not of a standby.
+/// schema remain. The next start is that of an ordinary writer, not of a standby. Can be repeated.
 ///
 /// # Errors
 /// [`Error::Io`].
@@ -26,7 +26,9 @@ pub fn release(options: &ServerOptions) -> Result<(), Error> {
     let kept: Vec<&str> = text.lines().filter(|l| l.trim() != "include 'quorate.conf'").collect();
     replace(&main, (kept.join("\n") + "\n").as_bytes(), owner)?;
     remove(&dir.join("quorate.conf"))?;
+    crate::timelines::drop_dangling(dir)?;
     remove(&dir.join("standby.signal"))?;
+    remove(&dir.join("recovery.signal"))?;
     release_reserve(options)?;
     let user = match owner {
         Some(user) => user.name.clone(),

@@ -27,6 +27,8 @@ mod conf;
 mod directory_lock;
 mod disk_reserve;
 mod fetched_wal;
+mod former_files;
+mod former_server;
 mod hand_back;
 mod log_rotation;
 mod own_archiving;
@@ -49,7 +51,7 @@ mod tablespaces;
 mod tool;
 mod wal_directory;
 
-pub use bootstrap::{BootstrapOptions, Directory, bootstrap, examine};
+pub use bootstrap::{BootstrapOptions, Directory, bootstrap, examine, is_ours};
 pub use checkpoint::checkpoint_end;
 pub use clone::{Cloned, Rewound, clone_from, rewind_from, try_rewind};
 pub use conf::{
@@ -63,6 +65,11 @@ pub use disk_probe::{DiskHealth, DiskProbe};
 pub use disk_reserve::{release_reserve, reserve, reserved, room};
 pub use error::{Error, Retry};
 pub use fetched_wal::copy_dir;
+pub use former_files::{
+    FORMER_FILES, adopt, change_owned, include_line, keep_former_files, read_owned,
+    restore_former_files,
+};
+pub use former_server::{FormerServer, is_mount_point, patroni_runs};
 pub use hand_back::release;
 pub use install::Install;
 pub use log_rotation::rotate_log;

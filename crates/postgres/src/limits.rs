@@ -156,3 +156,15 @@ pub const FAILURES_MAX: usize = 4;
 
 /// Characters of each one's error.
 pub const FAILURE_CHARS_MAX: usize = 240;
+
+/// Longest query of a server that Quorate is to take over, such as its last checkpoint.
+pub const FORMER_ANSWER_MAX: Duration = Duration::from_secs(600);
+/// Longest shutdown of that server. Quorate never kills it.
+pub const FORMER_STOP_MAX: Duration = Duration::from_secs(600);
+/// Pause between two checks whether it has ended.
+pub const FORMER_STOP_POLL: Duration = Duration::from_millis(10);
+/// Interval between two log lines about a slow shutdown.
+pub const FORMER_STOP_TELL: Duration = Duration::from_secs(5);
+
+/// Lowest `max_wal_senders` that users may choose: PostgreSQL's default, which servers bring along.
+pub const WAL_SENDERS_MIN: u32 = 10;

@@ -78,6 +78,11 @@ impl User {
         })
     }
 
+    /// The user with this ID.
+    pub fn with_id(uid: u32) -> Option<Self> {
+        Self::by_field(2, &uid.to_string())
+    }
+
     /// Finds a user in `/etc/passwd`, or by `getent` if a directory service has it.
     fn by_field(field: usize, value: &str) -> Option<Self> {
         let parse = |text: &str| {

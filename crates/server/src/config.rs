@@ -116,6 +116,9 @@ pub struct PostgresFile {
     /// directory, or the newest supported one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bin: Option<PathBuf>,
+    /// The data directory, if Quorate has taken one over. Unset: `pg/data` in the node's directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data_dir: Option<PathBuf>,
     /// User that runs PostgreSQL if Quorate runs as root. Unset: `postgres`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
@@ -174,7 +177,8 @@ impl Config {
         }
         passable_dir(dir)?;
         let text = toml::to_string_pretty(&file)?;
-        std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
+        let written = quorate_agent::durable_file::replace(&path, text.as_bytes());
+        written.with_context(|| format!("cannot write {}", path.display()))?;
         Ok(Self { dir: std::fs::canonicalize(dir)?, file })
     }
 
@@ -239,6 +243,21 @@ impl Config {
     /// The directory that belongs to PostgreSQL's user.
     pub fn postgres_dir(&self) -> PathBuf {
         self.dir.join("pg")
+    }
+
+    /// PostgreSQL's data directory.
+    pub fn data_dir(&self) -> PathBuf {
+        self.file.postgres.data_dir.clone().unwrap_or_else(|| self.postgres_dir().join("data"))
+    }
+
+    /// The file that exists once `quorate standalone` has ended Quorate's control of the data.
+    pub fn released_file(&self) -> PathBuf {
+        self.postgres_dir().join("released")
+    }
+
+    /// The directory with what a take-over has replaced.
+    pub fn take_over_dir(&self) -> PathBuf {
+        self.dir.join("before-quorate")
     }
 
     /// The file with the superuser's first password.

@@ -27,6 +27,8 @@ use crate::web::problem::{Problem, refused, unavailable};
 pub(crate) struct Api {
     /// The node.
     pub node: Arc<Node>,
+    /// The node's directory.
+    pub dir: std::path::PathBuf,
     /// Conducts drills, and causes this node's failures in drills.
     pub conductor: Arc<Conductor>,
     /// Reads the gateway's metrics.

@@ -25,6 +25,9 @@ pub struct JoinRequest {
     /// report it.
     #[serde(default = "format_1")]
     pub format: u32,
+    /// The system identifier of the data that the host brings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub system_id: Option<u64>,
 }
 
 fn format_1() -> u32 {

@@ -188,6 +188,15 @@ async fn decide_join(node: &Arc<Node>, ask: &JoinRequest) -> anyhow::Result<Join
     if let Err(because) = compatibility::check_joining(&state, FEATURES, ask.name, ask.format) {
         return Ok(JoinAnswer::Refused { because });
     }
+    if let Some(theirs) = ask.system_id.filter(|theirs| state.system_id != Some(*theirs)) {
+        let because = format!(
+            "the data directory of {} is no copy of this cluster's database (its system identifier is \
+             {theirs}). Name a standby of the server that the cluster has taken over, or join \
+             without --take-over. The join token is still valid",
+            ask.name
+        );
+        return Ok(JoinAnswer::Refused { because });
+    }
     if let Some(word) = &ask.word
         && let Err(why) = reachable::check(link, word).await
     {

@@ -56,6 +56,7 @@ pub async fn run(dir: &Path) -> Result<()> {
     config.file.notify.iter().try_for_each(crate::notify::Receiver::check_host)?;
     let _lock = lock_node(&config)?;
     superseded::check(&config)?;
+    crate::take_over::complete(&config).await?;
     let (node, orders) = build_node(&config).await?;
     let mut deaths = Deaths::fence(&node);
     let world = Cluster::follow(&node);
@@ -71,7 +72,9 @@ pub async fn run(dir: &Path) -> Result<()> {
     );
     let (meter, scraped) = (gateway.meter(), Arc::default());
     let page = page::routes(meter.clone());
+    let dir = config.dir.clone();
     let api = Api {
+        dir,
         node: Arc::clone(&node),
         conductor,
         meter,

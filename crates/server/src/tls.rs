@@ -112,6 +112,11 @@ pub fn issue_certificate(certificate: &str, key: &str, hosts: &[String]) -> Resu
     load_certificate(chain.as_bytes(), key.as_bytes(), None)
 }
 
+/// Checks that a gateway could use these files.
+pub(crate) fn check_files(files: &TlsFile) -> Result<()> {
+    from_files(files).map(drop)
+}
+
 fn from_files(files: &TlsFile) -> Result<Shown> {
     let read = |path: &Path| {
         std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))

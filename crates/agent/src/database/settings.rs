@@ -172,11 +172,11 @@ impl Database {
 }
 
 /// Settings that must not be lower on a standby than on its writer: the name in the control file,
-/// the name of the setting, and PostgreSQL's default. `max_wal_senders` is not among them, as
-/// Quorate never changes it.
-const AT_LEAST_THE_WRITERS: [(&str, &str, u64); 4] = [
+/// the name of the setting, and its default.
+const AT_LEAST_THE_WRITERS: [(&str, &str, u64); 5] = [
     ("max_connections", "max_connections", 100),
     ("max_worker_processes", "max_worker_processes", 8),
+    ("max_wal_senders", "max_wal_senders", 32),
     ("max_prepared_xacts", "max_prepared_transactions", 0),
     ("max_locks_per_xact", "max_locks_per_transaction", 64),
 ];

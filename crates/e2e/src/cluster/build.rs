@@ -161,6 +161,27 @@ impl Builder {
         if let Some(bin) = template::programs(self.postgres_bin.get("n1").cloned())? {
             self.postgres_bin.insert("n1".to_owned(), bin);
         }
+        let mut cluster = self.without_nodes()?;
+        self.found(&mut cluster)?;
+        let mut names: Vec<_> = cluster.nodes.iter().skip(1).map(|n| n.name.clone()).collect();
+        names.drain(self.data_nodes - 1 - self.later..self.data_nodes - 1);
+        for name in names {
+            self.admit(&mut cluster, &name)?;
+        }
+        if self.reads_on_replicas {
+            let level = "[gateway]\nconsistency = \"read_your_writes\"\n";
+            let first = cluster.nodes[0].name.clone();
+            cluster.apply(&first, level).or_else(|e| cluster.explain(e))?;
+        }
+        cluster.wait_healthy_within(limits::START)?;
+        // Directly, without the applications' cable: nothing is cut yet.
+        let first = SocketAddr::from(([127, 0, 0, 1], cluster.nodes[0].ports.gateway));
+        workload::prepare(&cluster.login, first).or_else(|e| cluster.explain(e))?;
+        Ok(cluster)
+    }
+
+    /// Chooses directories and ports, but makes no node: [`Cluster::take_over`] does.
+    pub fn without_nodes(&self) -> Result<Cluster> {
         let binary = self.binary.clone().map_or_else(Binary::find, Ok)?;
         let dir = short_dir(self.base.as_deref().unwrap_or(scratch()))?;
         let mut cluster = Cluster {
@@ -183,21 +204,6 @@ impl Builder {
             cluster.mount_disks(mib)?;
         }
         lay_cables(&mut cluster)?;
-        self.found(&mut cluster)?;
-        let mut names: Vec<_> = cluster.nodes.iter().skip(1).map(|n| n.name.clone()).collect();
-        names.drain(self.data_nodes - 1 - self.later..self.data_nodes - 1);
-        for name in names {
-            self.admit(&mut cluster, &name)?;
-        }
-        if self.reads_on_replicas {
-            let level = "[gateway]\nconsistency = \"read_your_writes\"\n";
-            let first = cluster.nodes[0].name.clone();
-            cluster.apply(&first, level).or_else(|e| cluster.explain(e))?;
-        }
-        cluster.wait_healthy_within(limits::START)?;
-        // Directly, without the applications' cable: nothing is cut yet.
-        let first = SocketAddr::from(([127, 0, 0, 1], cluster.nodes[0].ports.gateway));
-        workload::prepare(&cluster.login, first).or_else(|e| cluster.explain(e))?;
         Ok(cluster)
     }
 
@@ -216,6 +222,7 @@ impl Builder {
                     tables: self.tables.then(free_port).transpose()?,
                     env: env.map(|(_, k, v)| (k.clone(), v.clone())).collect(),
                     child: None,
+                    taken_over: None,
                     disk_was_full: AtomicBool::new(false),
                     name,
                 })

@@ -1,5 +1,8 @@
 //! Faults of whole hosts: they freeze, lose power, are replaced, or start again.
 
+use std::path::Path;
+use std::process::Command;
+
 use anyhow::{Context, Result};
 use rustix::process::Signal;
 
@@ -67,6 +70,35 @@ impl Cluster {
         self.builder.configure(self, &name)?;
         self.restart(&name)?;
         Ok(answer)
+    }
+
+    /// The command that makes a node of the server in `data`: `init`, or `join` through a node that
+    /// runs. It names no address for the gateway.
+    pub fn take_over_command(&self, name: &str, data: &Path) -> Result<Command> {
+        let node = self.node(name)?;
+        let mut command = Command::new(self.binary.path());
+        match self.nodes_up().next() {
+            None => command.arg("init"),
+            Some(other) => {
+                let through = self.cable(name, &other.name)?.addr().to_string();
+                command.args(["join", &through]).env("QUORATE_TOKEN", self.token(&other.name)?)
+            }
+        };
+        command.arg("--dir").arg(&node.dir).arg("--take-over").arg(data);
+        let [link, web] = [node.ports.link, node.ports.web].map(|port| format!("127.0.0.1:{port}"));
+        command.args(["--name", name, "--advertise", "127.0.0.1", "--link", &link, "--web", &web]);
+        Ok(command)
+    }
+
+    /// Runs that command, and starts the node. Returns the command's output.
+    pub fn take_over(&mut self, name: &str, data: &Path) -> Result<String> {
+        let output = self.take_over_command(name, data)?.output()?;
+        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        anyhow::ensure!(output.status.success(), "{said}");
+        self.node_mut(name)?.taken_over = Some(data.to_owned());
+        self.builder.configure(self, name)?;
+        self.restart(name)?;
+        Ok(said)
     }
 
     /// Starts all lost nodes, and all that ended by themselves, as a service manager would. Returns

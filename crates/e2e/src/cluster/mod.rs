@@ -60,6 +60,8 @@ pub struct Node {
     tables: Option<u16>,
     env: Vec<(String, String)>,
     child: Option<Child>,
+    /// The data directory, if it is not in the node's directory.
+    taken_over: Option<PathBuf>,
     /// Whether a test filled its disk: the node then logs what it cannot write.
     disk_was_full: AtomicBool,
 }
@@ -210,7 +212,7 @@ impl Node {
 
     /// PostgreSQL's data directory.
     pub fn data_dir(&self) -> PathBuf {
-        self.dir.join("pg/data")
+        self.taken_over.clone().unwrap_or_else(|| self.dir.join("pg/data"))
     }
 
     /// Directory of PostgreSQL's private socket.

@@ -48,6 +48,7 @@ mod slots;
 mod standbys;
 mod tables;
 mod tablespaces;
+mod take_over;
 mod timings;
 mod tokens;
 mod told;

@@ -19,7 +19,7 @@ use quorate_core::gateway::Gateway;
 use quorate_core::state::{CertificateAuthority, Change, Command};
 use quorate_core::{Answer, NodeId, Term};
 use quorate_link::{Authority, Identity, Token, dial_join, frame};
-use quorate_server::config::{Config, ConfigFile, Listen, PostgresFile, with_hint};
+use quorate_server::config::{Config, ConfigFile, Listen, PostgresFile, passable_dir, with_hint};
 use quorate_server::join::{JoinAnswer, JoinRequest, join_bytes_max};
 use quorate_server::random::random_hex;
 use quorate_server::reachable::Answering;
@@ -27,7 +27,7 @@ use quorate_server::web::WebTls;
 use serde_json::json;
 
 use super::api_client::Failure;
-use super::{Global, InitArgs, JoinArgs, NodeArgs, from_archive};
+use super::{Global, InitArgs, JoinArgs, NodeArgs, from_archive, take_over};
 
 /// How long a join may take: a round of consensus and a signature.
 const JOIN_WAIT: Duration = Duration::from_secs(20);
@@ -93,7 +93,7 @@ pub(super) fn new_file(args: &NodeArgs, witness: bool) -> Result<ConfigFile> {
         witness,
         listen: Listen {
             web_names: Vec::new(),
-            gateway: at(args.gateway),
+            gateway: at(args.gateway.unwrap_or(Listen::default().gateway)),
             read_only: None,
             link: at(args.link),
             web: at(args.web),
@@ -136,6 +136,11 @@ impl Dial for NoPeers {
 /// `quorate init`.
 pub(crate) async fn init(global: &Global, args: InitArgs) -> Result<()> {
     let file = new_file(&args.node, false)?;
+    if args.existing.take_over.is_some() {
+        let plan = take_over::check(global, (&args.existing, &args.node), file, false).await?;
+        let Some(plan) = plan else { return Ok(()) };
+        return take_over::init(global, plan, args.timing).await;
+    }
     let password =
         args.superuser_password_file.as_deref().map(quorate_server::text_file::read).transpose()?;
     let password = password.map(|text| text.trim_end_matches(['\r', '\n']).to_owned());
@@ -216,7 +221,12 @@ pub(super) fn read_token(command: &str) -> Result<String> {
 
 /// `quorate join`.
 pub(crate) async fn join(global: &Global, args: JoinArgs) -> Result<()> {
-    let file = new_file(&args.node, args.witness)?;
+    let (mut file, mut plan) = (new_file(&args.node, args.witness)?, None);
+    if args.existing.take_over.is_some() {
+        plan = take_over::check(global, (&args.existing, &args.node), file, true).await?;
+        let Some(plan) = &plan else { return Ok(()) };
+        file = plan.config.file.clone();
+    }
     check_postgres(&file)?;
     let token = args.token.map_or_else(|| read_token("quorate token"), Ok)?;
     let token: Token = token.trim().parse().context("the join token")?;
@@ -243,6 +253,7 @@ pub(crate) async fn join(global: &Global, args: JoinArgs) -> Result<()> {
         request,
         word,
         format: FORMAT,
+        system_id: plan.as_ref().map(|plan| plan.system_id()),
     };
     let answer = tokio::time::timeout(JOIN_WAIT, request_join(&args.address, &token, &ask))
         .await
@@ -254,11 +265,19 @@ pub(crate) async fn join(global: &Global, args: JoinArgs) -> Result<()> {
         JoinAnswer::Refused { because } => return Err(Failure::Refused(because).into()),
     };
     drop(answering);
+    if let Some(plan) = &plan {
+        plan.prepare().await?;
+    }
+    passable_dir(&draft.dir)?;
+    private_dir(&draft.identity_dir())?;
+    Identity::new(&certificate, &key, &authority)?.save(&draft.identity_dir())?;
+    disk_mark::create(&draft.disk_file(), wall_millis())?;
+    private_file(&draft.admin_token_file(), &format!("{}\n", random_hex(16)?))?;
+    // Last, because `quorate run` takes this file for a whole node.
     let config = Config::create(global.dir(), file)?;
-    private_dir(&config.identity_dir())?;
-    Identity::new(&certificate, &key, &authority)?.save(&config.identity_dir())?;
-    disk_mark::create(&config.disk_file(), wall_millis())?;
-    private_file(&config.admin_token_file(), &format!("{}\n", random_hex(16)?))?;
+    if plan.is_some() {
+        return take_over::finish(global, &config, Some(&cluster_id));
+    }
     if global.json {
         println!("{}", json!({ "cluster_id": cluster_id, "node": name }));
     } else {

@@ -33,7 +33,7 @@ pub struct FromArchive {
     /// Restore the data and the cluster document from this archive: the former archive.to, such as
     /// /mnt/backups or s3://acme/shop. Add the cluster's folder if several clusters archive there.
     /// Credentials come from archive.env in --dir, or from the environment.
-    #[arg(long, value_name = "DIR|URL")]
+    #[arg(long, value_name = "DIR|URL", conflicts_with = "take_over")]
     pub from_archive: Option<PathBuf>,
     /// The file with the secret key of an encrypted archive.
     #[arg(long, value_name = "FILE", requires = "from_archive")]

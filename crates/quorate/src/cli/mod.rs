@@ -25,6 +25,7 @@ pub mod review;
 pub mod show;
 pub mod slots;
 pub mod tables;
+mod take_over;
 mod terminal;
 pub mod top;
 pub mod validate;
@@ -103,7 +104,8 @@ pub enum Command {
     /// Run a three-node cluster with a workload on this host, until Ctrl-C. The data is temporary,
     /// unless --dir keeps it for the next demo.
     Demo(DemoArgs),
-    /// Create a new cluster with this host as its first node: empty, or from an archive.
+    /// Create a new cluster with this host as its first node: empty, from a running PostgreSQL, or
+    /// from an archive.
     Init(Box<InitArgs>),
     /// Add this host to a cluster, with a join token from `quorate token`.
     Join(JoinArgs),
@@ -226,7 +228,8 @@ pub enum Command {
         #[arg(long, default_value_t = 60)]
         wait: u64,
     },
-    /// Turn this host's standby into an ordinary PostgreSQL server outside the cluster.
+    /// Turn this host's standby, or the cluster's last node, into an ordinary PostgreSQL server. A
+    /// directory that Quorate has taken over gets its former configuration back.
     Standalone {
         /// Do not ask for confirmation.
         #[arg(long)]
@@ -340,9 +343,10 @@ pub struct NodeArgs {
     /// The node's zone, such as a data centre. The nodes of a zone can fail together.
     #[arg(long, default_value = "")]
     pub zone: String,
-    /// Listening address for applications.
-    #[arg(long, default_value = "0.0.0.0:6432")]
-    pub gateway: SocketAddr,
+    /// Listening address for applications. Default: 0.0.0.0:6432, or with --take-over the address of
+    /// that server.
+    #[arg(long)]
+    pub gateway: Option<SocketAddr>,
     /// Listening address for other nodes.
     #[arg(long, default_value = "0.0.0.0:6433")]
     pub link: SocketAddr,
@@ -372,8 +376,10 @@ pub struct InitArgs {
     pub timing: Timing,
     /// File with the password for the superuser `postgres`. Default: a random password, or with
     /// --from-archive the former one.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "take_over")]
     pub superuser_password_file: Option<PathBuf>,
+    #[command(flatten, next_help_heading = "From a running server")]
+    pub existing: take_over::TakeOver,
     #[command(flatten, next_help_heading = "From an archive")]
     pub source: from_archive::FromArchive,
 }
@@ -390,12 +396,14 @@ pub struct JoinArgs {
     #[command(flatten)]
     pub node: NodeArgs,
     /// Join as a witness, which votes and holds no data.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "take_over")]
     pub witness: bool,
     /// Join even if the cluster cannot reach this host yet. Use this option if you will open a
     /// firewall later, or if the other nodes have `routes` to this host in their quorate.toml.
     #[arg(long)]
     pub no_check: bool,
+    #[command(flatten, next_help_heading = "With a running standby")]
+    pub existing: take_over::TakeOver,
 }
 
 /// `quorate demo`.

@@ -8,7 +8,9 @@ use quorate_api::status::{ClusterStatus, Member, serving};
 use quorate_core::NodeId;
 use quorate_core::state::{Event, NodeKind};
 use quorate_core::status::Doing;
+use quorate_server::config::Config;
 use quorate_server::web::client::Ask;
+use quorate_server::{hand_back, lock};
 use serde_json::{Value, json};
 
 use super::api_client::{self, Failure};
@@ -256,14 +258,29 @@ pub(crate) async fn remove(global: &Global, node: NodeId, yes: bool, wait: u64) 
 
 /// `quorate standalone`.
 pub(crate) async fn standalone(global: &Global, yes: bool) -> Result<()> {
+    let local = global.url.is_none().then(|| Config::load(global.dir())).transpose()?;
+    if let Some(config) = local.as_ref().filter(|config| !lock::is_held(&config.store())) {
+        confirm(&format!("Quorate will no longer manage {}.", config.data_dir().display()), yes)?;
+        let released = hand_back::of_stopped(config).await?;
+        print_result(
+            global,
+            &released.text,
+            json!({ "text": released.text, "data_dir": released.data_dir }),
+        );
+        return Ok(());
+    }
     let status = fetch_status(global).await?;
-    let question = format!(
-        "{} will leave the cluster and become an ordinary PostgreSQL server with its current data. \
-         The cluster continues without this node.",
-        status.me
-    );
-    confirm(&question, yes)?;
+    let rest = match status.nodes.len() {
+        1 => "It is the last node, so the cluster ends, and its clients lose their connections",
+        _ => "The cluster continues without this node",
+    };
+    let me = status.me;
+    confirm(
+        &format!("{me} will become an ordinary PostgreSQL server with its current data. {rest}."),
+        yes,
+    )?;
     let answer = api_client::call(global, Ask::post("/api/standalone", json!({}))).await?;
+    local.iter().try_for_each(hand_back::restore_service)?;
     let text = answer["text"].as_str().unwrap_or("done").to_owned();
     print_result(global, &text, answer);
     Ok(())

@@ -372,9 +372,17 @@ async fn standalone(State(api): State<Api>) -> Reply {
         return Err(refused(format!("{me} is a witness: it has no data directory")));
     }
     let status = api.node.status();
-    if status.writer == Some(me) {
-        return Err(refused(format!("{me} is the writer: run `quorate switchover` first")));
+    let is_last =
+        status.nodes.len() == 1 && status.voters.len() == 1 && status.nodes.contains_key(&me);
+    if !is_last {
+        if status.writer == Some(me) {
+            return Err(refused(format!(
+                "{me} is the writer: run `quorate switchover` first, or let all other nodes leave"
+            )));
+        }
+        let _removed = remove_node(&api, me, Duration::from_secs(60)).await?;
     }
-    let _removed = remove_node(&api, me, Duration::from_secs(60)).await?;
-    crate::database::release(&api.node).await.map_err(|e| unavailable(format!("{e:#}")))
+    let released = crate::hand_back::of_running(&api.node, &api.dir, is_last).await;
+    let released = released.map_err(|e| unavailable(format!("{e:#}")))?;
+    Ok(Json(json!({ "text": released.text, "data_dir": released.data_dir })))
 }

@@ -1,0 +1,138 @@
+//! `quorate standalone`: ends Quorate's control of a node's data directory.
+//!
+//! The mark `released` is written first, so that Quorate never starts the data again. All later
+//! steps can be repeated, by running the command again on the stopped node.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail};
+use quorate_agent::{Node, durable_file};
+use quorate_postgres::{Claim, ServerOptions};
+
+use crate::config::Config;
+use crate::database::options_of_any;
+use crate::take_over::{Record, Stage};
+use crate::{lock, offline};
+
+/// The mark's content if the cluster goes on without this data, or if the data was a standby's and
+/// Quorate never started it.
+const STANDBY: &[u8] = b"standby\n";
+/// The mark's content once the directory has all its files. Its server may run by then.
+const DONE: &[u8] = b"";
+const PRIMARY: &[u8] = b"primary\n";
+
+/// A data directory that Quorate has released.
+#[derive(Debug)]
+pub struct Released {
+    /// What it is now, and how to start it.
+    pub text: String,
+    /// Where it is.
+    pub data_dir: PathBuf,
+}
+
+/// Stops the server of a node that has left its cluster, or that `is_last` in it.
+pub(crate) async fn of_running(node: &Node, dir: &Path, is_last: bool) -> Result<Released> {
+    let (config, database) =
+        (Config::load(dir)?, node.parts.database.as_ref().context("no database")?);
+    // A shutdown ends the commits that wait, and no client may take that for a confirmation.
+    node.parts.gate.close();
+    database.retire().await;
+    mark(&config, if is_last { PRIMARY } else { STANDBY })?;
+    restore_files(&config, &database.options)?;
+    // The service may not be allowed to write below /etc. The command then does this step.
+    let service = restore_service(&config).err().map(|error| {
+        format!(" If this command ran on another host, repeat it on that one after Quorate has stopped: {error:#}.")
+    });
+    let released = released(&config, &database.options, true)?;
+    Ok(Released { text: released.text + &service.unwrap_or_default(), ..released })
+}
+
+/// Releases the data of a stopped node that no cluster needs, or completes an interrupted release.
+pub async fn of_stopped(config: &Config) -> Result<Released> {
+    let _lock = lock::take(&config.dir)?;
+    let (options, me) = (options_of_any(config)?, config.file.name);
+    let record = Record::read(config)?;
+    if !config.released_file().exists() {
+        let is_primary = match record.filter(|record| record.stage != Stage::Done) {
+            Some(record) => !record.is_standby,
+            None => match offline::read_state(config).await?.nodes {
+                // Nobody can have joined without this node's vote, so its own store knows.
+                nodes if nodes.keys().eq([&me]) => true,
+                nodes if !nodes.contains_key(&me) => false,
+                _ => bail!(
+                    "{me} is not running, and other nodes may need its data. Start Quorate, and run \
+                     `quorate standalone` again. If the other nodes are lost, run `quorate recover` first"
+                ),
+            },
+        };
+        mark(config, if is_primary { PRIMARY } else { STANDBY })?;
+    }
+    let is_untouched = Record::read(config)?.is_some_and(|record| record.stage == Stage::Prepared);
+    if is_untouched {
+        mark(config, DONE)?;
+    } else if std::fs::read(config.released_file())? != DONE {
+        let _claim = Claim::take(&options)?;
+        restore_files(config, &options)?;
+    }
+    restore_service(config)?;
+    released(config, &options, false)
+}
+
+/// Lets the former service start a released directory again.
+pub fn restore_service(config: &Config) -> Result<()> {
+    let record = Record::read(config)?.filter(|_| config.released_file().exists());
+    record.map_or(Ok(()), |record| record.service.restore(&options_of_any(config)?))
+}
+
+fn mark(config: &Config, content: &[u8]) -> Result<()> {
+    std::fs::create_dir_all(config.postgres_dir())?;
+    Ok(durable_file::replace(&config.released_file(), content)?)
+}
+
+fn restore_files(config: &Config, options: &ServerOptions) -> Result<()> {
+    let as_standby = std::fs::read(config.released_file())? == STANDBY;
+    match Record::read(config)? {
+        Some(_) => {
+            quorate_postgres::restore_former_files(options, &Record::files(config), as_standby)?
+        }
+        None => quorate_postgres::release(options)?,
+    }
+    mark(config, DONE)
+}
+
+fn released(config: &Config, options: &ServerOptions, is_running: bool) -> Result<Released> {
+    let dir = options.data_dir.display();
+    let stop = if is_running { "stop Quorate here, then " } else { "" };
+    let text = match Record::read(config)? {
+        None => format!(
+            "this node left the cluster. {dir} holds an ordinary PostgreSQL server now: {stop}start \
+             the server with `pg_ctl -D {dir} start`. The file {dir}/postgresql.conf sets the \
+             listening address."
+        ),
+        Some(record) if record.stage == Stage::Prepared => format!(
+            "Quorate has not touched {dir}, and its former service may start it again.{}",
+            if record.is_standby {
+                " Run `quorate remove` for this node on another host."
+            } else {
+                ""
+            }
+        ),
+        Some(record) => {
+            // With its former address, a second primary would get the writes of some applications.
+            let part = match options.data_dir.join("standby.signal").exists() {
+                true => {
+                    "It starts as a standby, and streams if its former primary_conninfo and slot \
+                         still exist. `pg_ctl promote` would make it a primary of its own"
+                }
+                false => "It starts as the primary, with all commits",
+            };
+            let start = record.service.start_command(&options.data_dir);
+            format!(
+                "{dir} has its former configuration files again: {stop}start the server with \
+                 {start}. {part}. Changes of the cluster document do not carry over: if you have raised \
+                 max_connections or max_wal_senders, raise them there too."
+            )
+        }
+    };
+    Ok(Released { text, data_dir: options.data_dir.clone() })
+}

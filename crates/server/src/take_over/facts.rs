@@ -1,0 +1,77 @@
+//! What a running server says about itself.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use serde::Deserialize;
+
+/// The query that returns [`Facts`].
+pub(super) const QUERY: &str = include_str!("facts.sql");
+
+/// The unlogged tables with rows and the unlogged sequences of one database, as a JSON list.
+pub(super) const UNLOGGED: &str = "SELECT to_jsonb(ARRAY(SELECT oid::regclass::text FROM pg_class \
+     WHERE relpersistence = 'u' AND relkind IN ('r', 'S') AND pg_relation_size(oid) > 0 ORDER BY 1))";
+
+/// The answer to [`QUERY`].
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct Facts {
+    pub is_standby: bool,
+    pub is_superuser: bool,
+    /// The size of all databases.
+    pub bytes: u64,
+    /// Whether the role `quorate` is Quorate's own. `None`: there is no such role.
+    pub role: Option<bool>,
+    /// The values with which the server runs, without units.
+    pub current: BTreeMap<String, Option<String>>,
+    /// The settings in its files and on its command line, by lower-case names.
+    pub chosen: BTreeMap<String, String>,
+    /// Settings whose new values wait for a restart.
+    pub waiting: Vec<String>,
+    pub file_errors: Vec<String>,
+    pub hba: Vec<HbaLine>,
+    /// The members of each `+group` in `pg_hba.conf`.
+    pub members: BTreeMap<String, Vec<String>>,
+    pub databases: Vec<String>,
+    /// The databases' locales that a host may lack.
+    pub locales: Vec<String>,
+    pub tablespaces: Vec<String>,
+    pub slots: Vec<String>,
+    /// The number of servers that stream WAL from this one.
+    pub standbys: u32,
+    /// The same with logical consumers.
+    pub senders: u64,
+    pub clients: Vec<Client>,
+}
+
+/// A row of `pg_hba_file_rules`. A line with an error lacks most fields.
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct HbaLine {
+    pub line: Option<u32>,
+    pub kind: Option<String>,
+    pub databases: Option<Vec<String>>,
+    pub roles: Option<Vec<String>>,
+    pub address: Option<String>,
+    pub mask: Option<IpAddr>,
+    pub method: Option<String>,
+    pub options: Vec<String>,
+    pub error: Option<String>,
+}
+
+/// Somebody who is connected now.
+#[derive(Debug, Deserialize)]
+pub(super) struct Client {
+    pub role: String,
+    /// `None`: the Unix socket.
+    pub address: Option<IpAddr>,
+}
+
+impl Facts {
+    /// The value with which the server runs. Empty if it has no such setting.
+    pub(super) fn setting(&self, name: &str) -> &str {
+        self.current.get(name).and_then(Option::as_deref).unwrap_or_default()
+    }
+
+    pub(super) fn number(&self, name: &str) -> u64 {
+        self.setting(name).parse().unwrap_or_default()
+    }
+}

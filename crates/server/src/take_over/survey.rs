@@ -1,0 +1,366 @@
+//! The check before a take-over. It changes nothing, and lists every obstacle that it can see.
+
+use std::collections::BTreeSet;
+use std::net::TcpListener;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use quorate_core::document::{Document, Level};
+use quorate_core::gateway::Gateway;
+use quorate_core::human_readable::bytes;
+use quorate_postgres::{FORMER_FILES, FormerServer, Install, ServerOptions, User};
+
+use super::facts::{self, Facts};
+use super::report::{Kind, Report, some};
+use super::service::Service;
+use super::{Record, Stage, access, settings};
+use crate::config::{Config, Listen, TlsFile, with_hint};
+use crate::database::server_options;
+
+/// What an operator asks for.
+#[derive(Debug)]
+pub struct Request<'a> {
+    /// The node as the options describe it.
+    pub config: Config,
+    /// The data directory.
+    pub data_dir: &'a Path,
+    /// Whether the node joins a cluster with a standby, or founds one with a primary.
+    pub joins: bool,
+    /// Whether the gateway gets the server's address.
+    pub keeps_address: bool,
+    /// The words of the losses that the operator accepts.
+    pub accepted: &'a [String],
+}
+
+/// A take-over without obstacles.
+pub struct Plan {
+    /// The node.
+    pub config: Config,
+    /// The first document of a new cluster.
+    pub document: Document,
+    pub(super) server: FormerServer,
+    pub(super) record: Record,
+    /// Copies of the TLS files in the data directory, which a rewind would replace.
+    pub(super) certificates: Vec<(PathBuf, Vec<u8>)>,
+}
+
+/// Checks a data directory and its running server.
+pub async fn survey(request: Request<'_>) -> (Report, Option<Plan>) {
+    let mut report = Report::new(request.accepted);
+    let plan = match plan(request, &mut report).await {
+        Ok(plan) => Some(plan),
+        Err(why) => {
+            report.obstacle(format!("{why}. The check cannot go on before that"));
+            None
+        }
+    };
+    let plan = plan.filter(|_| report.obstacles() == 0);
+    (report, plan)
+}
+
+/// The error is an obstacle that hides the others.
+async fn plan(request: Request<'_>, report: &mut Report) -> Result<Plan, String> {
+    let Request { mut config, joins, .. } = request;
+    let dir = request
+        .data_dir
+        .canonicalize()
+        .map_err(|e| format!("cannot find {}: {e}", request.data_dir.display()))?;
+    let owner = check_directory(&dir, report)?;
+    let server = FormerServer::find(&dir).ok_or_else(|| {
+        format!(
+            "no server runs in {}. Start it, because Quorate asks it for its settings",
+            dir.display()
+        )
+    })?;
+    let postgres = &mut config.file.postgres;
+    let usual = Install::for_data(None, &dir).ok().map(|install| install.bin_dir);
+    postgres.bin =
+        postgres.bin.take().or_else(|| server.programs().filter(|bin| Some(bin) != usual.as_ref()));
+    postgres.user = Some(owner.name).filter(|name| name != "postgres");
+    postgres.data_dir = Some(dir.clone());
+    let options =
+        server_options(&config).map_err(|e| format!("{e:#}").trim_end_matches('.').to_owned())?;
+    let control = quorate_postgres::read_control_data(&options)
+        .await
+        .map_err(|e| with_hint(&e, e.hint()).to_string())?;
+    let facts = ask(&server, &options).await?;
+
+    let part = if facts.is_standby { "a standby" } else { "a primary" };
+    let (version, size) = (facts.setting("server_version"), bytes(facts.bytes));
+    report.add(
+        Kind::Ok,
+        format!(
+            "PostgreSQL {version}, {size}, {part} on timeline {}, port {}",
+            control.timeline, server.port
+        ),
+    );
+    if !version.starts_with(&options.install.major.to_string()) {
+        report.obstacle(format!(
+            "the programs have version {}. Name the server's with --postgres-bin",
+            options.install.version
+        ));
+    }
+    check_part(&facts, joins, report);
+    settings::check(&facts, report);
+    let service = Service::find(&options, &server, Path::new(facts.setting("config_file")), report);
+    if request.keeps_address {
+        config.file.listen.gateway = settings::former_address(&facts, server.port);
+    }
+    check_clients(&facts, &config.file.listen, server.port, report);
+    let mut certificates = Vec::new();
+    config.file.tls = tls(&facts, &config, &options, &mut certificates, report);
+    let mut document = Document { gateway: Gateway::of_new_cluster(), ..Document::default() };
+    if joins {
+        report.add(
+            Kind::Differs,
+            "the cluster document replaces this server's settings and pg_hba.conf",
+        );
+    } else {
+        let is_owned = |name: &str| quorate_postgres::check_setting(&options, name, "").is_err();
+        document.postgresql = settings::carried(&facts, is_owned, report);
+        document.gateway.access = access::rules(&facts, report);
+        if facts.setting("synchronous_commit") == "remote_apply" {
+            document.level = Level::Applied;
+        }
+        for problem in document.validate() {
+            report.obstacle(format!("the cluster document would be invalid: {problem}"));
+        }
+        check_unlogged(&server, &options, &facts, report).await;
+        tell_what_follows(&facts, report);
+    }
+    let (system_id, is_standby) = (control.system_id, facts.is_standby);
+    let record = Record { stage: Stage::Prepared, system_id, is_standby, service };
+    Ok(Plan { config, document, server, record, certificates })
+}
+
+/// Returns the directory's owner.
+fn check_directory(dir: &Path, report: &mut Report) -> Result<User, String> {
+    let place = dir.display();
+    let found = std::fs::metadata(dir.join("global/pg_control")).map_err(|e| {
+        format!("cannot read a data directory in {place}: {e}. Use sudo, and name the directory of `SHOW data_directory`")
+    })?;
+    if quorate_postgres::is_ours(dir) {
+        return Err(format!(
+            "{place} belongs to a Quorate node. Run `quorate standalone` for that node"
+        ));
+    }
+    if quorate_postgres::patroni_runs(dir) {
+        report.obstacle(
+            "Patroni runs, and would start the server again or promote a standby. Run `patronictl pause \
+             --wait`, then `systemctl disable --now patroni` on every host. PostgreSQL goes on running",
+        );
+    }
+    if quorate_postgres::is_mount_point(dir) {
+        report.obstacle(format!(
+            "{place} is a mount point, so Quorate could not replace it by a new copy after a failover. \
+             Stop the server, and move its files into a directory below"
+        ));
+    }
+    if dir
+        .parent()
+        .is_some_and(|parent| rustix::fs::access(parent, rustix::fs::Access::WRITE_OK).is_err())
+    {
+        report.obstacle(format!("this user cannot create files beside {place}, where a new copy would be built. Use sudo"));
+    }
+    let entries = std::fs::read_dir(dir).map_err(|e| format!("cannot read {place}: {e}"))?;
+    for entry in entries.flatten() {
+        let (path, Ok(kind)) = (entry.path(), entry.metadata()) else { continue };
+        let is_readable = kind.uid() == found.uid() || kind.mode() & 0o004 != 0;
+        if kind.is_symlink() && FORMER_FILES.iter().any(|name| entry.file_name() == *name) {
+            report.obstacle(format!(
+                "{} is a link. Replace it by a copy of its file",
+                path.display()
+            ));
+        } else if !is_readable {
+            report.obstacle(format!(
+                "PostgreSQL's user cannot read {}, so every backup would fail. Move it away",
+                path.display()
+            ));
+        }
+    }
+    if ["/home", "/root", "/usr", "/etc"].iter().any(|closed| dir.starts_with(closed)) {
+        report.add(Kind::Warning, format!("quorate.service may not write to {place}: relax ProtectHome or ProtectSystem with `systemctl edit quorate`"));
+    }
+    User::with_id(found.uid())
+        .ok_or_else(|| format!("the owner of {place} has no name. Add that user"))
+}
+
+async fn ask(server: &FormerServer, options: &ServerOptions) -> Result<Facts, String> {
+    let remedy = "Quorate must log in to the database postgres as a superuser: set PGUSER and PGPASSWORD, \
+                  or create that database";
+    let answer = server
+        .ask(options, "postgres", facts::QUERY)
+        .await
+        .map_err(|e| format!("{e}. {remedy}"))?;
+    let facts: Facts = serde_json::from_str(&answer)
+        .map_err(|e| format!("cannot read the server's answer: {e}"))?;
+    if facts.is_superuser { Ok(facts) } else { Err(remedy.to_owned()) }
+}
+
+/// Checks that the server is what the command needs, and that the role `quorate` is Quorate's.
+fn check_part(facts: &Facts, joins: bool, report: &mut Report) {
+    let obstacle = match (joins, facts.is_standby, facts.role) {
+        (false, true, _) => {
+            "this server is a standby. Take over the primary first, then use `quorate join --take-over` here"
+        }
+        (true, false, _) => {
+            "this server is a primary, so its data may differ from the cluster's. Join without --take-over"
+        }
+        (true, true, None) => {
+            "this standby lacks the role quorate. Take over its primary, and let the standby catch up"
+        }
+        (_, _, Some(false)) => {
+            "the server has a role quorate of its own, and Quorate needs that name. Rename the role"
+        }
+        _ => return,
+    };
+    report.obstacle(obstacle);
+}
+
+fn check_clients(facts: &Facts, listen: &Listen, port: u16, report: &mut Report) {
+    let gateway = listen.gateway;
+    match gateway.port() == port {
+        true => report.add(Kind::Ok, format!("the gateway listens on {gateway}")),
+        false => report.add(
+            Kind::Warning,
+            format!(
+                "the gateway listens on {gateway}: clients and standbys that use port {port} fail"
+            ),
+        ),
+    }
+    busy_ports(listen, Some(port)).into_iter().for_each(|text| report.obstacle(text));
+    let local = facts.clients.iter().filter(|client| client.address.is_none());
+    let local: BTreeSet<&str> = local.map(|client| client.role.as_str()).collect();
+    let change = "the gateway has no Unix socket, so clients on this host need host=127.0.0.1 and a password";
+    match local.is_empty() {
+        true => report.add(Kind::Differs, change),
+        false => report.loss(
+            "socket",
+            format!(
+                "{change}. These roles use the socket now: {}. Change their clients",
+                some(local)
+            ),
+        ),
+    }
+}
+
+/// A sentence for each port that the node could not open. The former server's port will be free.
+pub(super) fn busy_ports(listen: &Listen, former: Option<u16>) -> Vec<String> {
+    let ports = [("--gateway", listen.gateway), ("--link", listen.link), ("--web", listen.web)];
+    let busy = ports.into_iter().filter_map(|(option, mut at)| {
+        if option == "--gateway" && Some(at.port()) == former {
+            at.set_port(0);
+        }
+        Some(format!(
+            "cannot listen on {at} ({}): choose another {option}",
+            TcpListener::bind(at).err()?
+        ))
+    });
+    busy.collect()
+}
+
+/// The server's own certificate, so that clients which verify it go on trusting it.
+fn tls(
+    facts: &Facts,
+    config: &Config,
+    options: &ServerOptions,
+    copies: &mut Vec<(PathBuf, Vec<u8>)>,
+    report: &mut Report,
+) -> Option<TlsFile> {
+    if facts.setting("ssl") != "on" {
+        return None;
+    }
+    if !facts.setting("ssl_crl_file").is_empty() || !facts.setting("ssl_crl_dir").is_empty() {
+        report.loss(
+            "revocation",
+            "the gateway reads no list of revoked certificates, and would let their owners in",
+        );
+    }
+    let path = |name| {
+        Some(facts.setting(name))
+            .filter(|path| !path.is_empty())
+            .map(|path| options.data_dir.join(path))
+    };
+    let mut files = TlsFile {
+        certificate: path("ssl_cert_file")?,
+        key: path("ssl_key_file")?,
+        client_ca: path("ssl_ca_file"),
+    };
+    let mut copy = |files: &mut TlsFile| -> anyhow::Result<()> {
+        crate::tls::check_files(files)?;
+        let all = [Some(&mut files.certificate), Some(&mut files.key), files.client_ca.as_mut()];
+        for (path, name) in all.into_iter().zip(["server.crt", "server.key", "client-ca.crt"]) {
+            let Some(path) = path.filter(|path| path.starts_with(&options.data_dir)) else {
+                continue;
+            };
+            let (content, _) = quorate_postgres::read_owned(options, path)?;
+            *path = config.take_over_dir().join(name);
+            copies.push((path.clone(), content));
+        }
+        Ok(())
+    };
+    if let Err(error) = copy(&mut files) {
+        report.loss("certificate", format!("{error:#}. The gateway would show a certificate of the cluster's own CA, which clients that verify do not trust yet"));
+        return None;
+    }
+    report.add(
+        Kind::Ok,
+        format!(
+            "the gateway shows the server's certificate: renew it in {}",
+            files.certificate.display()
+        ),
+    );
+    Some(files)
+}
+
+/// Quorate starts every server as a standby, and that empties unlogged relations.
+async fn check_unlogged(
+    server: &FormerServer,
+    options: &ServerOptions,
+    facts: &Facts,
+    report: &mut Report,
+) {
+    let mut found = Vec::new();
+    for database in facts.databases.iter().filter(|_| !facts.is_standby) {
+        let answer = server.ask(options, database, facts::UNLOGGED).await.ok();
+        match answer.and_then(|answer| serde_json::from_str::<Vec<String>>(&answer).ok()) {
+            Some(names) => found.extend(names.iter().map(|name| format!("{name} in {database}"))),
+            None => found.push(format!("any in {database} (Quorate cannot log in there)")),
+        }
+    }
+    if !found.is_empty() {
+        report.loss("unlogged", format!(
+            "the take-over, every restart and every failover reset unlogged tables and sequences: {}. Run \
+             ALTER TABLE … SET LOGGED",
+            some(found)
+        ));
+    }
+}
+
+/// What the other hosts need, and what is left to do.
+fn tell_what_follows(facts: &Facts, report: &mut Report) {
+    if facts.standbys > 0 {
+        report.add(Kind::Warning, format!(
+            "standbys that stream from this server: {}. They go on through the gateway, but commits count \
+             them only after `quorate join --take-over` on their hosts",
+            facts.standbys
+        ));
+    }
+    if !facts.slots.is_empty() {
+        report.add(Kind::Warning, format!(
+            "these slots keep WAL: {}. Drop a standby's slot once it has joined (`quorate slots drop`), \
+             and give each other one an owner (`quorate slots adopt`)",
+            some(&facts.slots)
+        ));
+    }
+    for (what, names) in
+        [("locales", &facts.locales), ("directories for tablespaces", &facts.tablespaces)]
+    {
+        if !names.is_empty() {
+            report.add(
+                Kind::Warning,
+                format!("every host that joins needs these {what}: {}", some(names)),
+            );
+        }
+    }
+}

@@ -9,6 +9,7 @@ mod region;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use quorate_api::review::{Item, Verdict};
 use quorate_api::status::{ClusterStatus, Member, Stage, Told, is_heard, writes};
 use quorate_core::alert::Rule;
 use quorate_core::because::list;
@@ -21,40 +22,12 @@ use quorate_core::state::{NodeKind, WallMillis};
 use quorate_core::status::NodeStatus;
 use quorate_core::validation::{self, Standing, Validated};
 use quorate_core::{NodeId, Policy};
-use serde::{Deserialize, Serialize};
 
 use crate::explain::rule_words;
 use crate::runbooks;
 
 /// Processors and memory that a standby needs to take over, in per cent of the writer's.
 const CAPACITY_PERCENT: u64 = 80;
-
-/// The result of an item.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Verdict {
-    /// The requirement is not met.
-    Refuted,
-    /// There is no evidence.
-    Unknown,
-    /// The requirement is met.
-    Proved,
-}
-
-/// One item of the checklist.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Item {
-    /// A stable name.
-    pub id: String,
-    /// The requirement.
-    pub title: String,
-    /// Whether the requirement is met.
-    pub verdict: Verdict,
-    /// The evidence for the verdict.
-    pub evidence: String,
-    /// The recommended action. Empty if none is needed.
-    pub todo: String,
-}
 
 /// The input of the checklist.
 #[derive(Debug)]

@@ -13,17 +13,16 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use archive::Archiving;
 use folder::{check_own, writable};
-use quorate_backup::{Catalog, History, RestorePoint, Store, StoreError};
+use quorate_api::backups::{BackupLine, BackupsReport, Progress, Step};
+use quorate_backup::{Catalog, Store, StoreError};
 use quorate_core::backup::{
-    Archived, BackupFacts, BackupId, BackupRecord, BadPage, Copying, Coverage, Gap, Kept, Listing,
-    Object, Restorable, choose_node, restorable, restorable_backups,
+    Archived, BackupFacts, BackupId, BadPage, Copying, Coverage, Gap, Kept, Listing, Object,
+    choose_node, restorable, restorable_backups,
 };
-use quorate_core::drill::LastRestore;
-use quorate_core::state::{Left, State, WallMillis};
+use quorate_core::state::{Left, State};
 use quorate_core::{Because, Moment, NodeId, Term};
 use quorate_link::clock;
 use quorate_replication::Quorum;
-use serde::{Deserialize, Serialize};
 use store::{Place, own_listing, replaced, store};
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -48,10 +47,10 @@ mod take;
 pub use archive::flush;
 pub(crate) use coverage::standing;
 pub use drill::{RestoreDrill, clear_drill};
-pub use expire::{Expired, Removed, expire_for_operator};
+pub use expire::expire_for_operator;
 pub(crate) use folder::folder_status;
 pub use head::before_stop;
-pub use marks::{Canary, canary, restore_point};
+pub use marks::{canary, restore_point};
 pub use replace::check_restored;
 pub use store::{end_probe, probe};
 pub use take::begin;
@@ -76,82 +75,6 @@ pub struct Backups {
     left: Mutex<Option<Left>>,
     /// See [`head::host`].
     host: OnceLock<Option<String>>,
-}
-
-/// A backup that a node takes, or took last.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Progress {
-    /// The backup's name.
-    pub backup: BackupId,
-    /// The node whose database is copied.
-    pub node: NodeId,
-    /// The current step.
-    pub step: Step,
-    /// Bytes of the database that were read.
-    pub done: u64,
-    /// Bytes of the database, as PostgreSQL estimates them; 0 until there is an estimate.
-    pub total: u64,
-    /// The reason of a failure.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub failure: Option<String>,
-}
-
-/// The steps of a backup.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Step {
-    /// The writer makes a checkpoint, and the standby replays it.
-    Checkpoint,
-    /// The database is copied into the archive.
-    Copy,
-    /// The backup waits until the archive has its WAL.
-    Wal,
-    /// The backup can be restored.
-    Done,
-    /// The backup failed.
-    Failed,
-}
-
-/// The archive and its backups, for people.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct BackupsReport {
-    /// Where the archive is.
-    pub archive: String,
-    /// The node that writes, and archives its WAL.
-    pub writer: Option<NodeId>,
-    /// The writer's reported progress in archiving.
-    pub archived: Option<Archived>,
-    /// The moments that can be restored.
-    pub restorable: Restorable,
-    /// The backups, newest first.
-    pub backups: Vec<BackupLine>,
-    /// The node that takes a backup now.
-    pub copies: Option<NodeId>,
-    /// The last restore drill.
-    pub drill: Option<LastRestore>,
-    /// The recorded restore points of all histories, newest first.
-    #[serde(default)]
-    pub points: Vec<RestorePoint>,
-    /// The archive's histories. Restores follow the first.
-    #[serde(default)]
-    pub histories: Vec<History>,
-    /// The time up to which the archive itself promises to have every commit.
-    #[serde(default)]
-    pub complete_until: Option<WallMillis>,
-}
-
-/// One backup of a [`BackupsReport`].
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct BackupLine {
-    /// The backup.
-    pub record: BackupRecord,
-    /// Bytes of WAL from its end up to the next backup, or to the end of the archive.
-    pub wal: u64,
-    /// Whether the backup can be restored.
-    pub restorable: bool,
-    /// Why an operator keeps the backup.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub kept: Option<Kept>,
 }
 
 impl Backups {
@@ -189,13 +112,6 @@ impl Backups {
     /// The backup that is being taken here, or the last one since this process began.
     pub fn progress(&self) -> Option<Progress> {
         lock(&self.taken).clone()
-    }
-}
-
-impl Step {
-    /// Whether the backup has ended.
-    pub fn is_last(self) -> bool {
-        matches!(self, Self::Done | Self::Failed)
     }
 }
 
@@ -334,7 +250,7 @@ pub async fn report(node: &Node) -> Result<BackupsReport, String> {
     let report = asked(node, move || {
         let store = place.open()?;
         let catalog = quorate_backup::catalog(&*store)?.of_cluster(&*store, &state.authority)?;
-        BackupsReport::of(&*store, &catalog)
+        archive_report(&*store, &catalog)
     })
     .await?;
     let status = node.status();
@@ -348,29 +264,30 @@ pub async fn report(node: &Node) -> Result<BackupsReport, String> {
     })
 }
 
-impl BackupsReport {
-    /// What an archive tells without its cluster. Blocks for as long as the store does.
-    ///
-    /// # Errors
-    /// The store's.
-    pub fn of(store: &dyn Store, catalog: &Catalog) -> Result<Self, quorate_backup::Error> {
-        let mut restorable = restorable(&catalog.listing);
-        let (listed, end) = (catalog.listing.wal.end(&catalog.listing.lineage), catalog.end());
-        // The archive has lost its last WAL.
-        restorable.gaps.extend(listed.filter(|from| *from < end).map(|from| Gap { from, to: end }));
-        Ok(Self {
-            archive: store.place(""),
-            writer: None,
-            archived: None,
-            restorable,
-            backups: lines(&catalog.listing),
-            copies: None,
-            drill: None,
-            points: catalog.points.clone(),
-            histories: catalog.histories(store)?,
-            complete_until: catalog.complete.map(|all| all.until.millis()).filter(|at| *at > 0),
-        })
-    }
+/// What an archive tells without its cluster. Blocks for as long as the store does.
+///
+/// # Errors
+/// The store's.
+pub fn archive_report(
+    store: &dyn Store,
+    catalog: &Catalog,
+) -> Result<BackupsReport, quorate_backup::Error> {
+    let mut restorable = restorable(&catalog.listing);
+    let (listed, end) = (catalog.listing.wal.end(&catalog.listing.lineage), catalog.end());
+    // The archive has lost its last WAL.
+    restorable.gaps.extend(listed.filter(|from| *from < end).map(|from| Gap { from, to: end }));
+    Ok(BackupsReport {
+        archive: store.place(""),
+        writer: None,
+        archived: None,
+        restorable,
+        backups: lines(&catalog.listing),
+        copies: None,
+        drill: None,
+        points: catalog.points.clone(),
+        histories: catalog.histories(store)?,
+        complete_until: catalog.complete.map(|all| all.until.millis()).filter(|at| *at > 0),
+    })
 }
 
 /// Keeps a backup for longer than others, or no longer.

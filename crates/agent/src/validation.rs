@@ -4,11 +4,11 @@
 
 use std::sync::Arc;
 
+use quorate_api::validation::Ran;
 use quorate_core::state::{Change, State};
 use quorate_core::validation::{Validated, ValidationSpec, due, judge};
 use quorate_core::{Answer, Term};
 use quorate_link::clock;
-use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 use crate::database::Database;
@@ -18,16 +18,6 @@ use crate::node::{Node, wall_millis};
 /// Locked while a validation query runs: one at a time, whoever asked for it.
 #[derive(Debug, Default)]
 pub struct Turn(Mutex<()>);
-
-/// A query that ran at an operator's request.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ran {
-    /// Its name.
-    pub name: String,
-    /// Its result.
-    #[serde(flatten)]
-    pub ran: Validated,
-}
 
 /// Runs until the process ends.
 pub async fn run(node: Arc<Node>) {

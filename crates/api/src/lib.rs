@@ -1,9 +1,28 @@
-//! The requests and answers of the HTTP API, shared by nodes and the command line.
+//! The endpoints of the HTTP API, with their requests and answers. Nodes and the command line share
+//! them, and [`openapi`] describes them.
+//!
+//! Nodes reject unknown fields in requests, and releases work together during an upgrade. So a new
+//! field of a request is left out while it has its default, and a new field of an answer needs a
+//! default.
 //!
 //! The crate is pure: no IO, no clock, no randomness, no async.
 
+pub mod alerts;
+pub mod backups;
+pub mod cluster;
+pub mod documents;
+pub mod drills;
+mod endpoint;
+pub mod lag;
+pub mod node_name;
+pub mod openapi;
+pub mod regions;
+pub mod review;
 pub mod slots;
 pub mod status;
 pub mod tables;
 pub mod tier;
 pub mod traffic;
+pub mod validation;
+
+pub use endpoint::{Empty, Endpoint, ErrorBody, Method, Tag};

@@ -17,10 +17,11 @@ use quorate_core::role::Role;
 use quorate_core::state::{Node, WallMillis};
 use quorate_core::status::{Lag, NodeStatus};
 use quorate_core::{Because, NodeId, Term};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The cluster as one node sees it.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterStatus {
     /// Identity of the cluster.
     pub cluster_id: String,
@@ -94,7 +95,7 @@ impl ClusterStatus {
 }
 
 /// One member.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct Member {
     /// Its entry in the cluster's state.
     #[serde(flatten)]
@@ -118,8 +119,11 @@ pub struct Member {
 }
 
 /// The state of an alert.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "AlertStage")]
 pub enum Stage {
     /// Its condition holds, and receivers are notified.
     Firing,
@@ -130,7 +134,8 @@ pub enum Stage {
 }
 
 /// An alert as `quorate alerts`, the API and the web page show it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Alert")]
 pub struct Told {
     /// Its state.
     pub stage: Stage,

@@ -6,7 +6,27 @@ use quorate_core::because::list;
 use quorate_core::finding::Finding;
 use quorate_core::tables::{Layout, Range, Step, TableKind};
 use quorate_core::{NodeId, State};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::Tag;
+use crate::endpoint::endpoints;
+
+endpoints! {
+    Tag { name: "tables", about: "Quorum tables. Their items use another port and protocol." };
+    /// All quorum tables, and each node's copies.
+    Tables: Get "/api/tables", () => Status, errors [];
+    /// Let every node listen for DynamoDB's protocol.
+    TablesOn: Post "/api/tables/on", () => TablesSwitched;
+    /// Close the port for DynamoDB's protocol on every node, and keep the items.
+    TablesOff: Post "/api/tables/off", () => TablesSwitched;
+    /// Create an access key, and return its secret once.
+    CreateTablesKey: Post "/api/tables/key/create", TablesKeyRequest => TablesKey,
+        example {"name": "shop"};
+    /// Make an access key invalid.
+    RevokeTablesKey: Post "/api/tables/key/revoke", TablesKeyRequest => TablesKeyRevoked,
+        example {"name": "shop"};
+}
 
 /// The beginning of a report's problem while the node's store has failed.
 pub const CANNOT_STORE: &str = "cannot store items";
@@ -18,8 +38,42 @@ pub const NODE_SILENT: &str = "tables-node-silent";
 /// The ID of the finding about a node whose store or port does not work.
 pub const NODE_PROBLEM: &str = "tables-node-problem";
 
+/// The state of the port for applications.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct TablesSwitched {
+    /// Whether nodes listen for applications.
+    pub serving: bool,
+}
+
+/// A request about an access key.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TablesKeyRequest {
+    /// The key's name: 1 to 64 letters, digits, '-', '_' or '.'.
+    pub name: String,
+}
+
+/// A new access key.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct TablesKey {
+    /// The key's name.
+    pub name: String,
+    /// The value for `AWS_ACCESS_KEY_ID`.
+    pub id: String,
+    /// The value for `AWS_SECRET_ACCESS_KEY`.
+    pub secret: String,
+}
+
+/// An access key that is invalid now.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct TablesKeyRevoked {
+    /// The key's name.
+    pub name: String,
+}
+
 /// All tables and nodes, as one node sees them.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "TablesStatus")]
 pub struct Status {
     /// Whether nodes listen for applications.
     pub serving: bool,
@@ -41,7 +95,8 @@ pub struct Status {
 }
 
 /// One table.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "QuorumTable")]
 pub struct TableStatus {
     /// The rule that resolves concurrent writes.
     pub kind: TableKind,
@@ -62,7 +117,8 @@ pub struct TableStatus {
 }
 
 /// One node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "TablesNode")]
 pub struct NodeStatus {
     /// The number of partitions that the node keeps, summed over all values of N.
     pub partitions: usize,
@@ -71,7 +127,8 @@ pub struct NodeStatus {
 }
 
 /// A node's report about itself, collected once a second.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "TablesReport")]
 pub struct Report {
     /// The node's wall clock, in microseconds since 1970.
     pub wall: u64,
@@ -94,7 +151,8 @@ pub struct Report {
 }
 
 /// The hints for one node.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "TablesHints")]
 pub struct Hints {
     /// The number of hints.
     pub count: u64,
@@ -103,7 +161,8 @@ pub struct Hints {
 }
 
 /// The progress of new copies that are fetching their items.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "TablesProgress")]
 pub struct Progress {
     /// Bytes that the new copies hold.
     pub bytes: u64,

@@ -1,11 +1,24 @@
 //! The work of a gateway: its pools, routes and throughput.
 
 use quorate_core::state::WallMillis;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::endpoint::{LOOK, endpoints};
+
+endpoints! {
+    LOOK;
+    /// Server connections of this node's gateway, the busiest pool first.
+    Pools: Get "/api/pools", () => Traffic, errors [];
+    /// Metrics for Prometheus.
+    Metrics: Get "/metrics", () => String, errors [503];
+    /// Metrics for Prometheus, as a JSON string.
+    MetricsJson: Get "/api/metrics", () => String, errors [503];
+}
 
 /// Statistics of a gateway since it started. `/api/pools` omits the skipped fields: `/metrics` has
 /// them.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Traffic {
     /// Connected clients.
     pub clients: usize,
@@ -22,7 +35,8 @@ pub struct Traffic {
 }
 
 /// A pool: the connections of one database and role to one server.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "OpenPool")]
 pub struct PoolLine {
     /// The database.
     pub database: String,

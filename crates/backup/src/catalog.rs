@@ -9,11 +9,9 @@
 //! ```
 
 use quorate_core::authority::Authority;
-use quorate_core::backup::{Head, Lineage, Listing, Object, Segment, own_timeline};
-use quorate_core::state::WallMillis;
+use quorate_core::backup::{Head, History, Lineage, Listing, Object, Segment, own_timeline};
 use quorate_core::{Lsn, TimelineId};
 use quorate_wal::Time;
-use serde::{Deserialize, Serialize};
 
 use crate::{Error, RestorePoint, Store, head, lineage, listing, points, settle};
 
@@ -52,19 +50,6 @@ pub struct Catalog {
     pub head: Option<Head>,
     /// The latest promise about the followed history.
     pub complete: Option<Complete>,
-}
-
-/// A history, for people.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct History {
-    /// Its last timeline, for `--timeline`.
-    pub timeline: TimelineId,
-    /// Where it leaves the history that restores follow; `None` for that history itself.
-    pub fork: Option<Lsn>,
-    /// The end of its WAL.
-    pub end: Lsn,
-    /// When its last WAL was stored, by the store's clock.
-    pub archived: Option<WallMillis>,
 }
 
 /// Reads an archive, and follows its newest history.

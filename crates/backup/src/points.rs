@@ -3,47 +3,30 @@
 //! Each has one small object, `points/<timeline>-<position>-<time>-<name in hexadecimal>.json`. The name
 //! has all facts, so that one request lists a thousand points. The content repeats them for people.
 
-use quorate_core::backup::{Listing, usable};
-use quorate_core::state::WallMillis;
+use quorate_core::backup::{Listing, RestorePoint, usable};
 use quorate_core::{Lsn, TimelineId};
-use serde::{Deserialize, Serialize};
 
 use crate::listing::to_json;
 use crate::{Error, Store};
 
 const FOLDER: &str = "points";
 
-/// A named moment.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RestorePoint {
-    /// Its name, which older points may have too.
-    pub name: String,
-    /// The timeline that it is on.
-    pub timeline: TimelineId,
-    /// The end of its record in the WAL.
-    pub position: Lsn,
-    /// When it was made.
-    pub at: WallMillis,
+fn object_of(point: &RestorePoint) -> String {
+    let name: String = point.name.bytes().map(|byte| format!("{byte:02X}")).collect();
+    format!("{FOLDER}/{:08X}-{:016X}-{}-{name}.json", point.timeline.0, point.position.0, point.at)
 }
 
-impl RestorePoint {
-    fn object(&self) -> String {
-        let name: String = self.name.bytes().map(|byte| format!("{byte:02X}")).collect();
-        format!("{FOLDER}/{:08X}-{:016X}-{}-{name}.json", self.timeline.0, self.position.0, self.at)
-    }
-
-    fn parse(file: &str) -> Option<Self> {
-        let parts: Vec<&str> = file.strip_suffix(".json")?.split('-').collect();
-        let [timeline, position, at, name] = parts[..] else { return None };
-        let byte = |at: usize| u8::from_str_radix(name.get(at..at + 2)?, 16).ok();
-        let name = (0..name.len()).step_by(2).map(byte).collect::<Option<_>>()?;
-        Some(Self {
-            name: String::from_utf8(name).ok()?,
-            timeline: TimelineId(u32::from_str_radix(timeline, 16).ok()?),
-            position: Lsn(u64::from_str_radix(position, 16).ok()?),
-            at: at.parse().ok()?,
-        })
-    }
+fn parse(file: &str) -> Option<RestorePoint> {
+    let parts: Vec<&str> = file.strip_suffix(".json")?.split('-').collect();
+    let [timeline, position, at, name] = parts[..] else { return None };
+    let byte = |at: usize| u8::from_str_radix(name.get(at..at + 2)?, 16).ok();
+    let name = (0..name.len()).step_by(2).map(byte).collect::<Option<_>>()?;
+    Some(RestorePoint {
+        name: String::from_utf8(name).ok()?,
+        timeline: TimelineId(u32::from_str_radix(timeline, 16).ok()?),
+        position: Lsn(u64::from_str_radix(position, 16).ok()?),
+        at: at.parse().ok()?,
+    })
 }
 
 /// Records a restore point whose WAL the archive has.
@@ -51,7 +34,7 @@ impl RestorePoint {
 /// # Errors
 /// [`Error::Store`].
 pub fn record_point(store: &dyn Store, point: &RestorePoint) -> Result<(), Error> {
-    Ok(store.create(&point.object(), &to_json(point))?)
+    Ok(store.create(&object_of(point), &to_json(point))?)
 }
 
 /// The recorded restore points of all histories, newest first.
@@ -60,7 +43,7 @@ pub fn record_point(store: &dyn Store, point: &RestorePoint) -> Result<(), Error
 /// [`Error::Store`].
 pub fn points(store: &dyn Store) -> Result<Vec<RestorePoint>, Error> {
     let names = store.names(FOLDER)?;
-    let mut points: Vec<_> = names.iter().filter_map(|file| RestorePoint::parse(file)).collect();
+    let mut points: Vec<_> = names.iter().filter_map(|file| parse(file)).collect();
     points.sort_by_key(|point| std::cmp::Reverse((point.timeline, point.position)));
     Ok(points)
 }
@@ -80,7 +63,7 @@ pub fn expire_points(store: &dyn Store, listing: &Listing) -> Result<(), Error> 
         if listing.wal.whole_until(&listing.lineage, point.position) == point.position
             && listing.lineage.holds(point.timeline, point.position)
         {
-            store.remove(&point.object())?;
+            store.remove(&object_of(point))?;
         }
     }
     Ok(())
@@ -95,13 +78,13 @@ mod tests {
         for name in ["before-migration", "../a/b", "Ida's \"fix\" – 2", &"ü".repeat(31)] {
             let (timeline, position) = (TimelineId(12), Lsn(0x1_0000_00A8));
             let point = RestorePoint { name: name.to_owned(), timeline, position, at: 17 };
-            let object = point.object();
+            let object = object_of(&point);
             let file = object.strip_prefix("points/").unwrap();
             assert!(file.len() < 200 && !file.contains('/'), "{file}");
-            assert_eq!(RestorePoint::parse(file), Some(point));
+            assert_eq!(parse(file), Some(point));
         }
         for other in ["notes.json", "1-2-3-4.json", "1-2-3-é1.json", "1-2-3-FF.json"] {
-            assert_eq!(RestorePoint::parse(other), None, "{other}");
+            assert_eq!(parse(other), None, "{other}");
         }
     }
 }

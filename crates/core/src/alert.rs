@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 pub use rules::{AlertRule, RULES, Rule};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use self::failovers::Failover;
@@ -25,7 +26,10 @@ use crate::status::Doing;
 use crate::{Moment, NodeId, observed};
 
 /// The identity of an alert.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
+#[schemars(rename = "AlertKey")]
 pub struct Key {
     /// The rule.
     pub rule: Rule,
@@ -44,7 +48,8 @@ impl fmt::Display for Key {
 }
 
 /// An alert that fires.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "AlertState")]
 pub struct Alert {
     /// Rule and subject.
     #[serde(flatten)]
@@ -58,7 +63,7 @@ pub struct Alert {
 }
 
 /// A silence. Silenced alerts fire and are shown, but receivers do not get them.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Silence {
     /// The rule to silence. `None`: all.
     pub rule: Option<Rule>,

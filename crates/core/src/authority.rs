@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::because::list;
@@ -20,7 +21,7 @@ mod replacement;
 pub use replacement::Replacement;
 
 /// The phase of a term.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
     /// There is no writer. Nodes cut their WAL streams and report where their WAL ends.
@@ -33,7 +34,7 @@ pub enum Phase {
 }
 
 /// The reign of one writer: the node, the timeline and the WAL positions of one term.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Reign {
     /// The term.
     pub term: Term,
@@ -56,7 +57,7 @@ pub struct Reign {
 }
 
 /// A planned switchover that the writer is preparing.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Switchover {
     /// The term that ends.
     pub term: Term,
@@ -65,7 +66,7 @@ pub struct Switchover {
 }
 
 /// The authority record.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Authority {
     /// The current term.
     pub term: Term,

@@ -36,7 +36,9 @@ pub use folder::{FolderStatus, Former, Newcomer, Owner, Survey, Verdict, own_tim
 pub use name::{BackupId, BadBackupId, Object, Segment};
 pub use node::choose_node;
 pub use parent::{INCREMENTAL_SINCE, choose_parent, has_other_keys};
-pub use record::{ARCHIVE_FORMAT, ArchiveRecord, BackupRecord, Head, Kept, Kind};
+pub use record::{
+    ARCHIVE_FORMAT, ArchiveRecord, BackupRecord, Head, History, Kept, Kind, RestorePoint,
+};
 pub use restore::{
     RecoveryTarget, Restorable, Span, Usable, chain, choose_backup, restorable, restorable_backups,
     usable,

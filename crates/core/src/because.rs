@@ -2,10 +2,11 @@
 
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The reason for a decision, the same in log files, `quorate status` and events.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Because {
     /// A stable id: `R1` to `R18` (see `docs/reference/authority.md`), or another one, such as
     /// `op-pause`.

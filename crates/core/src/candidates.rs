@@ -1,6 +1,7 @@
 //! Which node would become the writer next, and why not the others. This is only a forecast: an
 //! election decides from the nodes' reports.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::coordinator::ClusterView;
@@ -11,7 +12,7 @@ use crate::status::Doing;
 use crate::{Lsn, NodeId};
 
 /// A node's prospects.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Candidate {
     /// The node.
     pub node: NodeId,

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Moment;
@@ -14,7 +15,7 @@ use crate::role::Role;
 
 /// Quorate's action while a standby's replication lag violates its contract. An alert is raised in
 /// any case.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
     /// Its reads go to other copies, or to the writer.
@@ -44,7 +45,7 @@ impl Action {
 }
 
 /// A contract in the cluster document. Missing fields have the defaults of the node's role.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ContractSpec {
     /// The purpose of the copy.
@@ -68,7 +69,7 @@ pub struct ContractSpec {
 }
 
 /// A contract with the defaults filled in.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Contract {
     /// The purpose of the copy.
     pub purpose: String,

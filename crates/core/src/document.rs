@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::NodeId;
 use crate::backup::{self, ArchiveSpec, BackupSpec};
 use crate::because::list;
 use crate::contract::{Contract, ContractSpec};
@@ -14,11 +14,11 @@ use crate::gateway::{Gateway, SynchronousCommit};
 use crate::region::{self, RegionsSpec};
 use crate::role::{Preset, Role};
 use crate::slots::{self, DiskSpec, SlotSpec};
-use crate::upstream;
 use crate::validation::{self, ValidationSpec};
+use crate::{NodeId, upstream};
 
 /// When a commit is acknowledged.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Timing {
     /// When any `copies` nodes hold it, the writer included.
@@ -34,7 +34,7 @@ pub enum Timing {
 }
 
 /// How much the data is worth, as one word.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Tier {
     /// Commits in two zones, five weeks of backups, a restore drill each week.
@@ -47,8 +47,9 @@ pub enum Tier {
 
 /// The stage at which a standby counts as holding a commit, as in PostgreSQL's
 /// `synchronous_commit`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "CommitLevel")]
 pub enum Level {
     /// The standby's operating system has it (`remote_write`).
     Received,
@@ -80,7 +81,7 @@ impl Level {
 }
 
 /// Settings of one node in the cluster document.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct NodeSpec {
     /// The role of the node's copy. Changes live.
@@ -237,7 +238,7 @@ impl NodeSpec {
 }
 
 /// The cluster document. Every field has a default. Unknown fields are rejected.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Document {
     /// A set of defaults for timing, backups, drills and targets. It applies to the settings that a

@@ -7,6 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::document::Document;
@@ -16,7 +17,9 @@ use crate::state::WallMillis;
 use crate::{NodeId, Term};
 
 /// A failure that can be rehearsed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "kebab-case")]
 pub enum Drill {
     /// A switchover to a standby, and back.
@@ -114,7 +117,7 @@ impl FromStr for Drill {
 }
 
 /// The operator's targets, by which drills are judged.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Targets {
     /// Recovery time objective: milliseconds without acknowledged writes after a failure.
@@ -164,7 +167,8 @@ impl Targets {
 }
 
 /// A running drill.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "DrillRunning")]
 pub struct Running {
     /// Grows by one with each drill.
     pub id: u64,
@@ -177,8 +181,9 @@ pub struct Running {
 }
 
 /// How a drill ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "DrillOutcome")]
 pub enum Outcome {
     /// All checks passed.
     Passed,
@@ -200,8 +205,9 @@ impl Outcome {
 }
 
 /// Measurements of a drill. Times are in milliseconds from the beginning of the failure.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
+#[schemars(rename = "DrillMeasures")]
 pub struct Measures {
     /// Time until an election began.
     pub detection_ms: Option<u64>,
@@ -246,7 +252,8 @@ pub struct Measures {
 }
 
 /// Measurements after a region was cut off.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "DrillReconnected")]
 pub struct Reconnected {
     /// Milliseconds from the end of the cut until all streams had caught up.
     pub catch_up_ms: u64,
@@ -255,7 +262,8 @@ pub struct Reconnected {
 }
 
 /// Measurements of a restore.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "DrillRestored")]
 pub struct Restored {
     /// Bytes of the backup.
     pub bytes: u64,
@@ -277,7 +285,8 @@ impl Restored {
 }
 
 /// One check of a drill.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "DrillCheck")]
 pub struct Check {
     /// The condition.
     pub claim: String,
@@ -288,7 +297,8 @@ pub struct Check {
 }
 
 /// The recorded result of a drill.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "DrillRecord")]
 pub struct Record {
     /// Its number.
     pub id: u64,
@@ -315,7 +325,7 @@ pub struct Record {
 }
 
 /// The result of a restore drill.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LastRestore {
     /// When it began.
     pub at: WallMillis,

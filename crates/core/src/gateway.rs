@@ -1,5 +1,6 @@
 //! Section `gateway` of the cluster document: the settings of all gateways.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::document::Invalid;
@@ -15,7 +16,7 @@ pub use cut_off::cut_off;
 pub use pool::{Pool, PoolMode, PoolRule, PoolSpec};
 
 /// Encryption between clients and gateways.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Tls {
     /// Never.
@@ -29,7 +30,7 @@ pub enum Tls {
 
 /// The limit on what a read may miss. Except for `eventual`, a replica that is too far behind is
 /// waited for, or the writer answers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Consistency {
     /// A read sees every commit that was acknowledged before the read began. The writer answers.
@@ -78,7 +79,7 @@ impl Consistency {
 }
 
 /// Which nodes answer reads, if the [`Consistency`] level leaves a choice.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ReadFrom {
     /// The writer.
@@ -151,7 +152,18 @@ impl ReadFrom {
 
 /// Values of PostgreSQL's `synchronous_commit`, from the weakest to the strongest.
 #[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Default,
+    Serialize,
+    Deserialize,
+    JsonSchema,
 )]
 #[serde(rename_all = "snake_case")]
 pub enum SynchronousCommit {
@@ -196,7 +208,7 @@ impl SynchronousCommit {
 }
 
 /// The section `gateway`. Every field has a default. Unknown fields are rejected.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Gateway {
     /// Encryption between clients and gateways. Default `offered`. Changes live, for connections

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use crate::node::Job;
-use crate::visible;
+use crate::{calendar, visible};
 
 /// A duration for people: `250 ms`, `1.2 s`, `15 min`, `6 h`.
 pub fn seconds(time: Duration) -> String {
@@ -48,20 +48,7 @@ impl Job {
 
 /// Wall-clock time in UTC, to the millisecond.
 pub fn clock(at: u64) -> String {
-    let (days, ms) = (at / 86_400_000, at % 86_400_000);
-    // Civil date from days since 1970 (Howard Hinnant, "chrono-compatible low-level date
-    // algorithms").
-    let z = days + 719_468;
-    let era = z / 146_097;
-    let doe = z % 146_097;
-    let yoe = (doe - doe / 1460 + doe / 36_524 - doe / 146_096) / 365;
-    let doy = doe - (365 * yoe + yoe / 4 - yoe / 100);
-    let mp = (5 * doy + 2) / 153;
-    let day = doy - (153 * mp + 2) / 5 + 1;
-    let month = if mp < 10 { mp + 3 } else { mp - 9 };
-    let year = yoe + era * 400 + u64::from(month <= 2);
-    let (h, m, s) = (ms / 3_600_000, ms / 60_000 % 60, ms / 1000 % 60);
-    format!("{year:04}-{month:02}-{day:02} {h:02}:{m:02}:{s:02}.{:03}Z", ms % 1000)
+    calendar::format(at, "%Y-%m-%d %H:%M:%S.%3fZ")
 }
 
 /// Text with aligned columns.

@@ -1,8 +1,10 @@
 //! Node names, terms, timelines and WAL positions, each with a type of its own.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::str::FromStr;
 
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Longest node name in bytes. Names are stored inline, so that ids are `Copy`.
@@ -67,6 +69,21 @@ impl fmt::Debug for NodeId {
     }
 }
 
+impl JsonSchema for NodeId {
+    fn schema_name() -> Cow<'static, str> {
+        "NodeName".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({
+            "description": "A node's name.",
+            "type": "string",
+            "pattern": "^[a-z][a-z0-9_-]{0,30}$",
+            "examples": ["n1"],
+        })
+    }
+}
+
 impl Serialize for NodeId {
     fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
         s.serialize_str(self.as_str())
@@ -87,7 +104,18 @@ impl<'de> Deserialize<'de> for NodeId {
 /// The number of a term, the period of one writer. Only consensus begins a term, and numbers only
 /// grow (rule R1).
 #[derive(
-    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Default,
+    Debug,
+    Serialize,
+    Deserialize,
+    JsonSchema,
 )]
 #[serde(transparent)]
 pub struct Term(pub u64);
@@ -107,9 +135,21 @@ impl fmt::Display for Term {
 
 /// A PostgreSQL timeline. Each grant names a timeline that was never used before (rule R9).
 #[derive(
-    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Default,
+    Debug,
+    Serialize,
+    Deserialize,
+    JsonSchema,
 )]
 #[serde(transparent)]
+#[schemars(rename = "Timeline")]
 pub struct TimelineId(pub u32);
 
 impl fmt::Display for TimelineId {
@@ -156,6 +196,21 @@ impl FromStr for Lsn {
         let hi = u32::from_str_radix(hi, 16).map_err(|_| bad())?;
         let lo = u32::from_str_radix(lo, 16).map_err(|_| bad())?;
         Ok(Self(u64::from(hi) << 32 | u64::from(lo)))
+    }
+}
+
+impl JsonSchema for Lsn {
+    fn schema_name() -> Cow<'static, str> {
+        "Lsn".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({
+            "description": "A position in PostgreSQL's WAL.",
+            "type": "string",
+            "pattern": "^[0-9A-F]{1,8}/[0-9A-F]{1,8}$",
+            "examples": ["16/B374D848"],
+        })
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::authority::Authority;
@@ -12,7 +13,9 @@ use crate::status::NodeStatus;
 use crate::{Lsn, NodeId, Policy, Term};
 
 /// A promise of the authority protocol.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "kebab-case")]
 pub enum Invariant {
     /// The WAL of every later writer has each acknowledged commit.
@@ -48,7 +51,7 @@ impl Invariant {
 }
 
 /// Breaches of one invariant.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Breach {
     /// The invariant.
     pub invariant: Invariant,

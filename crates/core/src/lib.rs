@@ -8,6 +8,7 @@ pub mod authority;
 pub mod backfill;
 pub mod backup;
 pub mod because;
+pub mod calendar;
 pub mod candidates;
 pub mod commit_visibility;
 pub mod compatibility;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::because::list;
@@ -25,7 +26,7 @@ const NAME_FORM: &str = "use 1 to 31 lower-case letters, digits or '-', starting
 pub const COMMIT_TIMESTAMPS: &str = "track_commit_timestamp";
 
 /// This cluster's part among regions.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RegionsSpec {
     /// This region's name. Unset: the cluster is no region.

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{Lsn, Term, TimelineId};
 
 /// The end of a node's WAL, read after its WAL stream was cut (rule R3). Valid for one term only.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Report {
     /// The term whose election needs this report.
     pub term: Term,
@@ -21,7 +22,9 @@ pub struct Report {
 
 /// A WAL position that can be compared across nodes: first the term that wrote it, then the bytes
 /// (rule R8).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 pub struct Position {
     /// The term whose writer wrote the WAL that ends at `lsn`.
     pub wal_term: Term,

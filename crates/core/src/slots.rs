@@ -24,7 +24,20 @@ mod wal_retention;
 
 use std::collections::BTreeMap;
 
+pub use disk::{
+    Disk, DiskGuard, DiskLevel, DiskLimits, DiskSpec, DiskStanding, HandOver, Reserve, hand_over,
+    reserve_of,
+};
+pub use gap::{Cause as GapCause, Gap, GapView, SlotChange, SlotRecord, Step, ending, look};
+pub use growth_rate::Pace;
+pub use judge::{Judge, SlotView};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+pub use sync::{
+    Carried, CarryStep, CarryView, Note as CarryNote, Origin, Stage as CarryStage, needs_feedback,
+    plan, refusal as carries_nothing,
+};
+pub use wal_retention::{CopyEnd, KeepView, Keeper, LogBounds};
 
 use crate::Lsn;
 use crate::because::Because;
@@ -33,21 +46,8 @@ use crate::limits::{
     PG_NAME_MAX, SLOT_BUDGET_MIN, SLOT_WORDS_MAX, SLOTS_ADOPTED_MAX, SLOTS_CARRIED_MAX,
 };
 
-pub use disk::{
-    Disk, DiskGuard, DiskLevel, DiskLimits, DiskSpec, DiskStanding, HandOver, Reserve, hand_over,
-    reserve_of,
-};
-pub use gap::{Cause as GapCause, Gap, GapView, SlotChange, SlotRecord, Step, ending, look};
-pub use growth_rate::Pace;
-pub use judge::{Judge, SlotView};
-pub use sync::{
-    Carried, CarryStep, CarryView, Note as CarryNote, Origin, Stage as CarryStage, needs_feedback,
-    plan, refusal as carries_nothing,
-};
-pub use wal_retention::{CopyEnd, KeepView, Keeper, LogBounds};
-
 /// Quorate's policy for a slot that exceeds its budget.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DropPolicy {
     /// Nothing. When the disk is almost full, writes stop.
@@ -71,7 +71,7 @@ impl DropPolicy {
 }
 
 /// An adopted slot in the cluster document.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct SlotSpec {
     /// The owner, such as a team with an address.
@@ -134,8 +134,9 @@ pub(crate) fn validate(slots: &BTreeMap<String, SlotSpec>, problems: &mut Vec<In
 }
 
 /// Kind of a slot.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "SlotKind")]
 pub enum Kind {
     /// Streams WAL.
     #[default]
@@ -145,8 +146,9 @@ pub enum Kind {
 }
 
 /// Whether the server still has the WAL that a slot needs (`wal_status`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "SlotKept")]
 pub enum Kept {
     /// The slot keeps no WAL yet.
     #[default]
@@ -160,7 +162,7 @@ pub enum Kept {
 }
 
 /// A slot as in PostgreSQL's view `pg_replication_slots`.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Slot {
     /// Its name.
     pub name: String,
@@ -206,9 +208,21 @@ impl Slot {
 
 /// State of a slot, the worst last.
 #[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Default,
+    Serialize,
+    Deserialize,
+    JsonSchema,
 )]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "SlotLevel")]
 pub enum Level {
     /// It is within its limits, or temporary.
     #[default]
@@ -241,9 +255,21 @@ impl Level {
 
 /// The next action for a slot.
 #[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Default,
+    Serialize,
+    Deserialize,
+    JsonSchema,
 )]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "SlotNext")]
 pub enum Next {
     /// Nothing.
     #[default]
@@ -272,7 +298,7 @@ impl Next {
 }
 
 /// A slot with its state.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SlotStanding {
     /// The slot in PostgreSQL.
     pub slot: Slot,
@@ -299,7 +325,7 @@ pub struct SlotStanding {
 }
 
 /// Summary of a writer's slots for heartbeats, limited in size.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct SlotsWord {
     /// Number of slots.
     pub count: u32,
@@ -320,7 +346,8 @@ pub struct SlotsWord {
 }
 
 /// A slot that needs attention.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "SlotTrouble")]
 pub struct Trouble {
     /// Its name.
     pub slot: String,

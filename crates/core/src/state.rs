@@ -9,6 +9,8 @@ mod validations;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+pub use archive::{ArchiveChange, ArchiveState, Left, Moved, cluster_of, folder_name};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::alert::{self, Alert, Alerts, Silence};
@@ -23,14 +25,12 @@ use crate::tables::{Tables, TablesChange};
 use crate::validation::Validated;
 use crate::{Lsn, NodeId, Policy, Rule, Term, TimelineId};
 
-pub use archive::{ArchiveChange, ArchiveState, Left, Moved, cluster_of, folder_name};
-
 /// Milliseconds of wall-clock time since 1970, for people. Decisions use it only for the expiry of
 /// tokens, certificates, silences and drills.
 pub type WallMillis = u64;
 
 /// Whether a node has a database.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeKind {
     /// Runs a PostgreSQL server.
@@ -41,7 +41,7 @@ pub enum NodeKind {
 }
 
 /// A member of the cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Node {
     /// Whether it has a database.
     pub kind: NodeKind,
@@ -71,7 +71,7 @@ impl std::fmt::Debug for CertificateAuthority {
 }
 
 /// One version of the cluster document.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DocumentVersion {
     /// Grows by one with each change.
     pub version: u64,
@@ -82,7 +82,7 @@ pub struct DocumentVersion {
 }
 
 /// An event in the history that `quorate events` shows.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Event {
     /// Grows by one with each event.
     pub seq: u64,
@@ -100,7 +100,8 @@ pub struct Event {
 }
 
 /// Details of a change of writer, in the events `granted` and `opened`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "EventAbout")]
 pub struct About {
     /// The new writer.
     pub node: NodeId,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::backup::{Archived, BackupFacts, Copying, Coverage, FolderStatus};
@@ -15,7 +16,7 @@ pub use crate::vitals::{RefusedCopy, Vitals, Wraparound};
 use crate::{Lsn, Moment, NodeId, Term, TimelineId};
 
 /// The state of a node, as in `quorate status`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Doing {
     /// The process has just begun.
@@ -50,7 +51,7 @@ pub enum Doing {
 }
 
 /// A writer gave up its term, and will acknowledge no more commits in it.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Surrender {
     /// The term given up.
     pub term: Term,
@@ -61,7 +62,7 @@ pub struct Surrender {
 }
 
 /// Why a writer gave up.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SurrenderReason {
     /// Its PostgreSQL ended.
@@ -101,7 +102,8 @@ impl SurrenderReason {
 }
 
 /// Status of a node's PostgreSQL server.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Server")]
 pub struct ServerStatus {
     /// PostgreSQL's version, such as `15.20`.
     pub version: String,
@@ -141,7 +143,7 @@ pub struct ServerStatus {
 }
 
 /// Progress of WAL archiving. PostgreSQL keeps all waiting segments, without a limit.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Archive {
     /// WAL segments that wait.
     pub waiting: u64,
@@ -152,7 +154,7 @@ pub struct Archive {
 }
 
 /// WAL positions that a standby has reported to the writer.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct StandbyLink {
     /// End of the received WAL.
     pub written: Lsn,
@@ -163,7 +165,7 @@ pub struct StandbyLink {
 }
 
 /// An open transaction.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct OpenTransaction {
     /// The process that runs it.
     pub pid: i32,
@@ -172,7 +174,7 @@ pub struct OpenTransaction {
 }
 
 /// Activity of a standby's replay.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Replay {
     /// PostgreSQL's wait event, as `type:event`. `None`: replay is not waiting.
     pub wait: Option<String>,
@@ -186,7 +188,7 @@ pub struct Replay {
 }
 
 /// Replication lag of a standby, as measured by the writer. See `docs/reference/lag.md`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Lag {
     /// Age of the oldest WAL that the standby has not received, in milliseconds.
     #[serde(default)]
@@ -208,7 +210,8 @@ pub struct Lag {
 }
 
 /// The part of a node's status that only a writer has.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Writer")]
 pub struct WriterStatus {
     /// The writer's term.
     pub term: Term,
@@ -248,7 +251,7 @@ pub struct WriterStatus {
 }
 
 /// Whether a node gets another node's heartbeats.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Hearing {
     /// Milliseconds since the last heartbeat. `None`: there was none.
     pub silent_ms: Option<u64>,
@@ -257,7 +260,7 @@ pub struct Hearing {
 }
 
 /// The status that a node reports about itself.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct NodeStatus {
     /// The node.
     pub node: NodeId,

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::authority::Phase;
@@ -24,7 +25,7 @@ use crate::{NodeId, Term};
 const TIMEOUT_MS: u64 = 5000;
 
 /// A validation query in the cluster document.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ValidationSpec {
     /// The database in which it runs.
@@ -169,7 +170,7 @@ pub fn refusal(error: ServerError<'_>) -> Finding {
 }
 
 /// Whether a query passed, and why.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Judged {
     /// Whether it returned true.
     pub passed: bool,
@@ -232,7 +233,8 @@ pub fn judge(spec: &ValidationSpec, finding: &Finding) -> Judged {
 }
 
 /// The latest result of a query.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ValidationResult")]
 pub struct Validated {
     /// The term in which it ran.
     pub term: Term,

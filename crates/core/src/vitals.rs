@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::NodeId;
@@ -10,7 +11,7 @@ use crate::invariant::Invariant;
 use crate::state::WallMillis;
 
 /// Facts about a node's host, and broken invariants that the node has seen.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Vitals {
     /// Its wall clock at the time of the report.
     pub wall: Option<WallMillis>,
@@ -51,7 +52,7 @@ pub struct Vitals {
 }
 
 /// A process that was refused, because its disk is behind another one of the same node.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct RefusedCopy {
     /// The node.
     pub node: NodeId,
@@ -73,7 +74,7 @@ impl RefusedCopy {
 }
 
 /// How far PostgreSQL is from rejecting writes, because `VACUUM` has not frozen old rows.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Wraparound {
     /// The number of IDs that it can still assign.
     pub left: u64,

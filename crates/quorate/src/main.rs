@@ -9,7 +9,7 @@ mod cli;
 use std::process::ExitCode;
 
 use clap::Parser;
-use cli::{Cli, Command, DdlCommand};
+use cli::Cli;
 use quorate_core::visible;
 
 #[global_allocator]
@@ -45,7 +45,7 @@ fn main() -> ExitCode {
         }
     };
     let json = cli.global.json;
-    let result = runtime.block_on(Box::pin(dispatch(cli)));
+    let result = runtime.block_on(Box::pin(cli::dispatch(cli)));
     runtime.shutdown_background();
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -64,52 +64,3 @@ fn main() -> ExitCode {
 /// Threads of the async runtime. Heartbeats, the postmaster's supervision and the disk probe have
 /// their own threads.
 const WORKERS: usize = 4;
-
-async fn dispatch(cli: Cli) -> anyhow::Result<()> {
-    let global = &cli.global;
-    match cli.command {
-        Command::Demo(args) => cli::demo::demo(global, args).await,
-        Command::Init(args) => cli::cluster::init(global, *args).await,
-        Command::Join(args) => cli::cluster::join(global, args).await,
-        Command::Run => quorate_server::start::run(global.dir()).await,
-        Command::Status { watch } => cli::show::status(global, watch).await,
-        Command::Top { once } => cli::top::top(global, once).await,
-        Command::Explain { long } => cli::show::explain(global, long).await,
-        Command::Alerts { command } => cli::alerts::alerts(global, command).await,
-        Command::Events { last, follow } => cli::show::events(global, last, follow).await,
-        Command::Switchover { to, wait } => cli::operate::switchover(global, to, wait).await,
-        Command::Failover { to, allow_loss, wait } => {
-            cli::operate::failover(global, to, allow_loss, wait).await
-        }
-        Command::Pause => cli::operate::pause(global, true).await,
-        Command::Resume => cli::operate::pause(global, false).await,
-        Command::Restart { node, rolling, wait } => {
-            cli::operate::restart(global, node, rolling, wait).await
-        }
-        Command::Rebuild { node, yes } => cli::operate::rebuild(global, node, yes).await,
-        Command::Remove { node, yes, wait } => cli::operate::remove(global, node, yes, wait).await,
-        Command::Standalone { yes } => cli::operate::standalone(global, yes).await,
-        Command::Recover(args) => cli::recover::recover(global, args).await,
-        Command::Config { command } => cli::config::config(global, command).await,
-        Command::Backfill(args) => cli::backfill::backfill(global, args).await,
-        Command::Backup { command, full } => cli::backup::backup(global, command, full).await,
-        Command::Restore(args) => cli::restore::restore(global, args).await,
-        Command::Delayed { command } => cli::delayed::delayed(global, command).await,
-        Command::Ddl { command: DdlCommand::Check { file } } => {
-            cli::ddl::check(global, &file).await
-        }
-        Command::Drill(args) => cli::drill::drill(global, args).await,
-        Command::Slots(args) => cli::slots::slots(global, args).await,
-        Command::Region { command } => cli::region::region(global, command).await,
-        Command::Review { strict } => cli::review::review(global, strict).await,
-        Command::Validate { name } => cli::validate::validate(global, name).await,
-        Command::Metrics { what, page } => cli::show::metrics(global, what, page.as_deref()).await,
-        Command::Plan(args) => cli::plan::plan(global, &args).await,
-        Command::Tables { command } => cli::tables::tables(global, command).await,
-        Command::Ca => cli::cluster::print_ca(global),
-        Command::Address { node, host, more, link_port } => {
-            cli::address::address(global, (node, host), &more, link_port).await
-        }
-        Command::Token { minutes } => cli::operate::token(global, minutes).await,
-    }
-}

@@ -1,25 +1,23 @@
 //! What request handlers share: the node, and ways to reach the cluster and other nodes.
 
+mod routes;
 mod subsystem;
 
+use std::any::{Any, type_name};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use axum::Json;
 use quorate_agent::Node;
 use quorate_agent::node::wall_millis;
-use quorate_core::limits::LAG_POINTS_ASKED_MAX;
+use quorate_api::Endpoint;
 use quorate_core::state::{Change, WallMillis};
 use quorate_core::{Answer, NodeId};
 use quorate_gateway::Meter;
-use quorate_link::Kind;
-use serde::Deserialize;
-use serde_json::Value;
+pub(crate) use routes::Routes;
 pub(crate) use subsystem::{Panel, Subsystem, Subsystems};
 
 use crate::drill::conductor::Conductor;
-use crate::web::client::{Ask, ask};
-use crate::web::extract;
+use crate::web::client::ask_node;
 use crate::web::problem::{Problem, refused, unavailable};
 
 /// The state that request handlers share.
@@ -35,6 +33,14 @@ pub(crate) struct Api {
     pub scraped: Arc<Scraped>,
     /// The subsystems.
     pub subsystems: Subsystems,
+}
+
+impl Api {
+    /// The subsystem of this type, for its own handlers.
+    pub(crate) fn subsystem<S: Subsystem>(&self) -> Result<&S, Problem> {
+        let found = self.subsystems.iter().find_map(|s| (&**s as &dyn Any).downcast_ref());
+        found.ok_or_else(|| unavailable(format!("{} does not run on this node", type_name::<S>())))
+    }
 }
 
 /// The time of the last request for `/metrics`. `quorate review` checks that something collects
@@ -54,11 +60,8 @@ impl Scraped {
     }
 }
 
-/// The result of a request handler.
-pub(crate) type Reply = Result<Json<Value>, Problem>;
-
-/// Longest life of a join token.
-pub(crate) const TOKEN_MINUTES_MAX: u64 = 7 * 24 * 60;
+/// The result of an endpoint's handler.
+pub(crate) type Reply<E> = Result<<E as Endpoint>::Response, Problem>;
 
 /// Proposes a change of the replicated state.
 ///
@@ -72,17 +75,6 @@ pub(crate) async fn propose(api: &Api, change: Change) -> Result<(), Problem> {
     }
 }
 
-/// Forwards a request to the named node. `None` if the request is for this node.
-pub(crate) async fn forward(
-    api: &Api,
-    node: Option<NodeId>,
-    path: &str,
-    body: Value,
-) -> Option<Reply> {
-    let node = node.filter(|n| *n != api.node.parts.me)?;
-    Some(send(api, node, Ask::post(path, body)).await)
-}
-
 /// Fails if the cluster has no node of this name.
 pub(crate) fn check_member(api: &Api, node: NodeId) -> Result<(), Problem> {
     if api.node.parts.consensus.state().nodes.contains_key(&node) {
@@ -91,34 +83,19 @@ pub(crate) fn check_member(api: &Api, node: NodeId) -> Result<(), Problem> {
     Err(refused(format!("there is no node {node}")))
 }
 
+/// Forwards a request to the named node. `None` if the request is for this node.
+pub(crate) async fn forward<E: Endpoint>(
+    api: &Api,
+    node: Option<NodeId>,
+    request: &E::Request,
+) -> Option<Reply<E>> {
+    let node = node.filter(|n| *n != api.node.parts.me)?;
+    Some(send::<E>(api, node, request).await)
+}
+
 /// Sends a request to another node and returns its answer.
-pub(crate) async fn send(api: &Api, node: NodeId, request: Ask) -> Reply {
+pub(crate) async fn send<E: Endpoint>(api: &Api, node: NodeId, request: &E::Request) -> Reply<E> {
     check_member(api, node)?;
-    let answered = async {
-        let stream = api.node.parts.links.dial(node, Kind::Control).await?;
-        ask(stream, request).await
-    };
-    match answered.await {
-        Ok((status, value)) if status.is_success() => Ok(Json(value)),
-        Ok((status, value)) => {
-            let text = value["error"].as_str().unwrap_or("no reason given").to_owned();
-            Err(Problem(status, text))
-        }
-        Err(e) => Err(unavailable(format!("cannot reach {node}: {e:#}"))),
-    }
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct NodeQuery {
-    #[serde(default, deserialize_with = "extract::optional_node")]
-    pub(crate) node: Option<NodeId>,
-}
-
-pub(crate) fn default_minutes() -> u64 {
-    10
-}
-
-pub(crate) fn default_points() -> usize {
-    LAG_POINTS_ASKED_MAX
+    let answered = ask_node::<E>(&api.node, node, request).await;
+    answered.map_err(|e| unavailable(format!("cannot reach {node}: {e:#}")))?
 }

@@ -4,10 +4,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use axum::Json;
 use quorate_agent::Node;
+use quorate_api::cluster::Released;
 use quorate_postgres::{Claim, Install, ServerOptions, User};
-use serde_json::{Value, json};
 
 use crate::config::{Config, passable_dir, with_hint};
 
@@ -64,7 +63,7 @@ fn released_mark(home: &Path) -> PathBuf {
 
 /// Stops the local server and gives it ordinary settings, so that PostgreSQL's own tools can start
 /// it.
-pub(crate) async fn release(node: &Node) -> Result<Json<Value>> {
+pub(crate) async fn release(node: &Node) -> Result<Released> {
     let database = node.parts.database.as_ref().context("no database")?;
     database.retire().await;
     quorate_postgres::release(&database.options)?;
@@ -77,5 +76,5 @@ pub(crate) async fn release(node: &Node) -> Result<Json<Value>> {
          here, then start the server with `pg_ctl -D {dir} start`. The file \
          {dir}/postgresql.conf sets the listening address."
     );
-    Ok(Json(json!({ "text": text, "data_dir": dir })))
+    Ok(Released { text, data_dir: dir })
 }

@@ -2,19 +2,16 @@
 //!
 //! GET requests need no token. On the web port, POST requests need the node's admin token
 //! (`page::guard`). The operating system guards the control socket, and certificates guard links.
-//! `routes/openapi.json` describes each route, and tests compare the two.
+//! `quorate_api` declares the endpoints.
 
 mod address;
 mod alerts;
 pub(crate) mod cluster;
-mod description;
 mod documents;
 pub(crate) mod drills;
 mod scrape;
 mod settings;
 mod validation;
-
-use std::sync::Arc;
 
 use axum::Router;
 use axum::http::{Method, StatusCode, Uri};
@@ -22,25 +19,28 @@ use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use quorate_link::LinkStream;
 
-use crate::context::Api;
+use crate::context::{Api, Routes};
 use crate::web::problem::Problem;
 
 /// All routes: those of the cluster, of its subsystems, and of the web page.
-pub(crate) fn router(api: Api, page: Router<Api>) -> Router {
-    let of_subsystems = api.subsystems.iter().map(|subsystem| Arc::clone(subsystem).routes());
-    of_subsystems
-        .fold(page, Router::merge)
-        .merge(cluster::routes())
-        .merge(address::routes())
-        .merge(alerts::routes())
-        .merge(description::routes())
-        .merge(documents::routes())
-        .merge(drills::routes())
-        .merge(scrape::routes())
-        .merge(validation::routes())
+pub(crate) fn router(api: Api, of_subsystems: Routes, page: Router<Api>) -> Router {
+    endpoints(of_subsystems)
+        .into_router()
+        .merge(page)
         .fallback(not_found)
         .method_not_allowed_fallback(method_not_allowed)
         .with_state(api)
+}
+
+fn endpoints(of_subsystems: Routes) -> Routes {
+    cluster::routes()
+        .merge(address::routes())
+        .merge(alerts::routes())
+        .merge(documents::routes())
+        .merge(scrape::routes())
+        .merge(validation::routes())
+        .merge(of_subsystems)
+        .merge(drills::routes())
 }
 
 /// Serves the routes on one stream.
@@ -64,5 +64,7 @@ async fn method_not_allowed(method: Method, uri: Uri) -> Problem {
     Problem(StatusCode::METHOD_NOT_ALLOWED, text)
 }
 
+#[cfg(test)]
+mod description_tests;
 #[cfg(test)]
 mod tests;

@@ -78,7 +78,7 @@ pub async fn run(dir: &Path) -> Result<()> {
         scraped,
         subsystems: Arc::clone(&subsystems),
     };
-    let api = routes::router(api, page);
+    let api = routes::router(api, crate::subsystems::routes(), page);
     let cancel = gateway.cancel_client();
     let sessions = Arc::new(Sessions::new(world, SESSIONS_MAX, cancel));
     let mut listening = listen(&config, &node, &sessions, subsystems, &api, web_tls).await?;

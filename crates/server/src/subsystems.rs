@@ -12,24 +12,42 @@ use quorate_agent::Node;
 use quorate_gateway::TlsSource;
 
 use crate::config::Config;
-use crate::context::{Subsystem, Subsystems};
+use crate::context::{Routes, Subsystem, Subsystems};
 
 /// Pause between two collections of the subsystems' findings.
 const FINDINGS_EVERY: Duration = Duration::from_millis(500);
 
 /// The only list of subsystems, in the order of the web page.
-fn all(node: &Arc<Node>, config: &Config, web_tls: &Arc<TlsSource>) -> Vec<Arc<dyn Subsystem>> {
+fn all() -> Vec<Entry> {
     vec![
-        Arc::new(backups::Backups(Arc::clone(node))),
-        Arc::new(slots::Slots::new(node)),
-        Arc::new(regions::Regions(Arc::clone(node))),
-        Arc::new(tables::Tables::new(node, config, web_tls)),
+        entry(|node, _, _| backups::Backups(Arc::clone(node))),
+        entry(|node, _, _| slots::Slots::new(node)),
+        entry(|node, _, _| regions::Regions(Arc::clone(node))),
+        entry(tables::Tables::new),
     ]
+}
+
+/// A subsystem before a node runs it.
+struct Entry {
+    routes: Routes,
+    create: Box<Create>,
+}
+
+type Create = dyn Fn(&Arc<Node>, &Config, &Arc<TlsSource>) -> Arc<dyn Subsystem>;
+
+fn entry<S: Subsystem>(new: fn(&Arc<Node>, &Config, &Arc<TlsSource>) -> S) -> Entry {
+    let create: Box<Create> = Box::new(move |node, config, tls| Arc::new(new(node, config, tls)));
+    Entry { routes: S::routes(), create }
+}
+
+/// The routes of all subsystems.
+pub(crate) fn routes() -> Routes {
+    all().into_iter().map(|entry| entry.routes).fold(Routes::default(), Routes::merge)
 }
 
 /// Starts all subsystems, and passes their findings to this node's heartbeats.
 pub(crate) fn start(node: &Arc<Node>, config: &Config, web_tls: &Arc<TlsSource>) -> Subsystems {
-    let subsystems = Subsystems::from(all(node, config, web_tls));
+    let subsystems: Subsystems = all().iter().map(|s| (s.create)(node, config, web_tls)).collect();
     subsystems.iter().cloned().for_each(Subsystem::start);
     let (node, asked) = (Arc::clone(node), Arc::clone(&subsystems));
     quorate_tasks::spawn("findings", async move {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_api::drills::Canary;
 use quorate_backup::{Catalog, Follow, PlanError, Request, Store};
 use quorate_core::backup::chain;
 use quorate_core::backup::drill::Findings;
@@ -18,7 +19,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::restore::{Failed, Restore, Stage, explain};
-use super::{Canary, apart, store};
+use super::{apart, store};
 use crate::limits::{
     ARCHIVE_ANSWER_WAIT, ARCHIVE_RETRY, CANARY_ARCHIVED_WAIT, CANARY_LOOK, RESTORE_ABORT_LOOK,
 };

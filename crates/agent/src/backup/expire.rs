@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use quorate_api::backups::{Expired, Removed};
 use quorate_core::Because;
 use quorate_core::backup::{Removal, retain};
 use quorate_core::coordinator::Peer;
 use quorate_core::drill::Drill;
 use quorate_core::state::{Change, WallMillis};
 use quorate_link::clock;
-use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use super::{apart, copier, replaced, writable};
@@ -17,24 +17,6 @@ use crate::limits::{
 };
 use crate::node::{Node, wall_millis};
 use crate::slots::record;
-
-/// The result of retention, or of its dry run.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Expired {
-    /// The removals, in their order.
-    pub removed: Vec<Removed>,
-    /// Why nothing may be removed now.
-    pub held: Option<Because>,
-}
-
-/// A backup or a stretch of WAL that no restore needs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Removed {
-    /// The number of files.
-    pub objects: usize,
-    /// Why no restore needs them.
-    pub because: Because,
-}
 
 /// Runs until the process ends. The writer's node alone removes: once a day, after each backup, and when the
 /// cluster document has other settings for backups.

@@ -1,9 +1,9 @@
 //! Marks that the writer puts into its WAL for restores: a drill's canary, and restore points.
 
+use quorate_api::drills::Canary;
 use quorate_backup::RestorePoint;
 use quorate_core::state::Change;
 use quorate_core::{Because, Lsn};
-use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::restore::explain;
@@ -12,15 +12,6 @@ use crate::database::Database;
 use crate::limits::CANARY_WAIT;
 use crate::node::{Node, wall_millis};
 use crate::slots::record;
-
-/// A committed change of Quorate's own row. A restore of the whole archive must have it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Canary {
-    /// The row's new value.
-    pub value: i64,
-    /// The end of the WAL after the commit.
-    pub end: Lsn,
-}
 
 /// Commits a canary on this node, the writer.
 ///

@@ -6,12 +6,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{Lsn, NodeId};
 
 /// A commit rule. A rule is never edited, only replaced by one with another `generation`.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "CommitRule")]
 pub struct Rule {
     /// Grows by one with each rule the cluster adopts.
     pub generation: u64,
@@ -22,7 +24,7 @@ pub struct Rule {
 }
 
 /// The condition under which a set of cohort members is a commit set.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Policy {
     /// Any `copies` members, at least one. The writer counts if it is a member (rule R7).
@@ -101,8 +103,9 @@ impl Rule {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn nodes(names: &str) -> BTreeSet<NodeId> {
         names.split_whitespace().map(|n| NodeId::new(n).unwrap()).collect()

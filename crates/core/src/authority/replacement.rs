@@ -8,6 +8,7 @@
 //! The restored data is on a timeline above all earlier ones. So one comparison separates the new
 //! history from the old one, and no WAL of the old history can win an election again.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Authority, Phase, Refusal};
@@ -15,7 +16,7 @@ use crate::report::Report;
 use crate::{NodeId, Policy, Rule, Term, TimelineId};
 
 /// The last restore in place.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Replacement {
     /// The node that has the restored data.
     pub node: NodeId,

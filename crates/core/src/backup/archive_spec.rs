@@ -3,6 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::ARCHIVE_EVERY_MS;
@@ -11,7 +12,7 @@ use crate::limits::ARCHIVE_EVERY_MS;
 const ENCRYPT_TO_MAX: usize = 16;
 
 /// The section `[archive]` of the cluster document.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ArchiveSpec {
     /// Where WAL and backups are stored: an absolute directory, `s3://bucket/prefix`, `az://…` or `gs://…`.

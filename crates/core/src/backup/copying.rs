@@ -2,12 +2,14 @@
 
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::BackupId;
 
 /// A backup that a node is taking now.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "BackupCopying")]
 pub struct Copying {
     /// The backup's name.
     pub backup: BackupId,
@@ -18,7 +20,7 @@ pub struct Copying {
 }
 
 /// A node's report on its part in the cluster's backups.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct BackupFacts {
     /// The node's [`Head::host`](super::Head::host).
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -32,7 +34,7 @@ pub struct BackupFacts {
 }
 
 /// A data page with a wrong checksum.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct BadPage {
     /// The file: relative to the data directory, or absolute in a tablespace.
     pub file: String,

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::restore::usable;
@@ -15,7 +16,8 @@ use crate::limits::BACKUP_OVERDUE_MS;
 use crate::state::WallMillis;
 
 /// The summary of a listing, which the writer sends with its heartbeats.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "BackupCoverage")]
 pub struct Coverage {
     /// When the writer read the archive.
     pub listed: WallMillis,
@@ -30,7 +32,8 @@ pub struct Coverage {
 }
 
 /// The state of a cluster's backups, for people and their monitoring.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "BackupStanding")]
 pub struct Standing {
     /// The archive's summary. `None`: the writer has not checked the archive yet.
     pub coverage: Option<Coverage>,

@@ -13,6 +13,7 @@
 
 use std::collections::BTreeSet;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Head, Lineage, Wal};
@@ -90,7 +91,8 @@ pub enum Verdict {
 }
 
 /// The writer's report on its folder.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ArchiveFolder")]
 pub struct FolderStatus {
     /// The fingerprint of the place and keys with which the writer archives. Other nodes write to
     /// the archive only if theirs is equal. `None`: the writer does not archive yet.

@@ -1,15 +1,20 @@
 //! Names in an archive's folder, and what they stand for.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::str::FromStr;
 
+use jiff::civil::DateTime;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::time::{date, days, number};
-use crate::{Lsn, TimelineId};
+use crate::{Lsn, TimelineId, calendar};
 
 /// The last second that a name has room for: the end of the year 9999.
 const SECONDS_MAX: u64 = 253_402_300_799;
+
+/// The format of a [`BackupId`].
+const ID_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
 /// A backup, by the time when it began: `20261221T023000Z`. Ordered by time.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -38,29 +43,37 @@ impl FromStr for BackupId {
     type Err = BadBackupId;
 
     fn from_str(text: &str) -> Result<Self, BadBackupId> {
-        let parse = || {
-            let (day, time) = text.strip_suffix('Z')?.split_once('T')?;
-            let (day, time) = (number(day, 8)?, number(time, 6)?);
-            let days = days(day / 10_000, day / 100 % 100, day % 100)?;
-            let (hour, minute, second) = (time / 10_000, time / 100 % 100, time % 100);
-            let is_time = hour < 24 && minute < 60 && second < 60;
-            is_time.then_some(Self(((days * 24 + hour) * 60 + minute) * 60 + second))
-        };
-        parse().ok_or_else(|| BadBackupId(text.to_owned()))
+        let at = DateTime::strptime(ID_FORMAT, text).ok().and_then(calendar::millis);
+        // The parser also takes other spellings, such as missing zeros and leap seconds.
+        let id = at.map(|at| Self(at / 1000)).filter(|id| id.to_string() == text);
+        id.ok_or_else(|| BadBackupId(text.to_owned()))
     }
 }
 
 impl fmt::Display for BackupId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (year, month, day) = date(self.0 / 86_400);
-        let (hour, minute, second) = (self.0 / 3600 % 24, self.0 / 60 % 60, self.0 % 60);
-        f.pad(&format!("{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z"))
+        f.pad(&calendar::format(self.0 * 1000, ID_FORMAT))
     }
 }
 
 impl fmt::Debug for BackupId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
+    }
+}
+
+impl JsonSchema for BackupId {
+    fn schema_name() -> Cow<'static, str> {
+        "BackupId".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({
+            "description": "A backup, by the time when it began, in UTC.",
+            "type": "string",
+            "pattern": "^[0-9]{8}T[0-9]{6}Z$",
+            "examples": ["20261221T023000Z"],
+        })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{BackupId, time};
@@ -53,8 +54,9 @@ pub struct Head {
 }
 
 /// How much a backup holds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "BackupKind")]
 pub enum Kind {
     /// All files.
     Full,
@@ -64,7 +66,7 @@ pub enum Kind {
 
 /// `backup.json`: a backup that can be restored. Written when all its files are in the archive, and the WAL
 /// up to `to`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupRecord {
     /// The format of the backup.
     #[serde(deserialize_with = "known_format::<_, { BackupRecord::TABLESPACE_MAP_FORMAT }>")]
@@ -88,9 +90,11 @@ pub struct BackupRecord {
     pub to: Lsn,
     /// When the backup began.
     #[serde(with = "time")]
+    #[schemars(with = "String", extend("format" = "date-time"))]
     pub began: WallMillis,
     /// When the whole backup was in the archive.
     #[serde(with = "time")]
+    #[schemars(with = "String", extend("format" = "date-time"))]
     pub ended: WallMillis,
     /// Bytes of the backup's files before compression.
     pub bytes: u64,
@@ -120,16 +124,46 @@ impl BackupRecord {
 }
 
 /// `kept.json`: an operator's wish to keep a backup for longer than others.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "BackupKept")]
 pub struct Kept {
     /// The operator's reason.
     pub because: String,
     /// Since when.
     #[serde(with = "time")]
+    #[schemars(with = "String", extend("format" = "date-time"))]
     pub since: WallMillis,
     /// Until when; `None`: until the operator lets it go.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "time::optional")]
+    #[schemars(with = "Option<String>", extend("format" = "date-time"))]
     pub until: Option<WallMillis>,
+}
+
+/// A named moment.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RestorePoint {
+    /// Its name, which older points may have too.
+    pub name: String,
+    /// The timeline that it is on.
+    pub timeline: TimelineId,
+    /// The end of its record in the WAL.
+    pub position: Lsn,
+    /// When it was made.
+    pub at: WallMillis,
+}
+
+/// A history, for people.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ArchiveHistory")]
+pub struct History {
+    /// Its last timeline, for `--timeline`.
+    pub timeline: TimelineId,
+    /// Where it leaves the history that restores follow; `None` for that history itself.
+    pub fork: Option<Lsn>,
+    /// The end of its WAL.
+    pub end: Lsn,
+    /// When its last WAL was stored, by the store's clock.
+    pub archived: Option<WallMillis>,
 }
 
 fn known_format<'de, D: Deserializer<'de>, const NEWEST: u32>(d: D) -> Result<u32, D::Error> {

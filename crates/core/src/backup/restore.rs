@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{BackupId, BackupRecord, Gap, Listing, utc};
@@ -21,7 +22,7 @@ pub enum RecoveryTarget {
 }
 
 /// Moments that can be restored, one stretch after the other.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Restorable {
     /// The stretches, oldest first. The last one reaches the newest WAL, unless a gap follows it.
     pub spans: Vec<Span>,
@@ -30,7 +31,8 @@ pub struct Restorable {
 }
 
 /// A stretch of the past of which any moment can be restored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "RestorableSpan")]
 pub struct Span {
     /// The oldest backup in it.
     pub backup: BackupId,

@@ -1,5 +1,6 @@
 //! The backup settings in the cluster document, and the writer's report on archiving.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{BackupId, Gap, time};
@@ -11,7 +12,7 @@ use crate::{Lsn, NodeId, TimelineId};
 const DAY_MS: u64 = 86_400_000;
 
 /// The section `[backup]` of the cluster document.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct BackupSpec {
     /// When a backup begins each day, in UTC: `HH:MM`. Unset: when an operator asks. Changes live.
@@ -30,7 +31,7 @@ pub struct BackupSpec {
 }
 
 /// How often the restore drill runs by itself.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DrillSchedule {
     /// Every 7 days.
@@ -57,7 +58,7 @@ impl DrillSchedule {
 }
 
 /// How far the writer's WAL is in the archive.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Archived {
     /// The timeline that is written.
     pub timeline: TimelineId,

@@ -1,18 +1,14 @@
 //! Wall-clock time as text: in the names of backups, in their records, and as a moment to restore.
 
+use jiff::civil::Date;
 use serde::{Deserialize, Deserializer, Serializer};
 
+use crate::calendar;
 use crate::state::WallMillis;
-
-/// 1970-01-01 in days since the 1st of March of the year 0.
-const EPOCH_DAY: u64 = 719_468;
-const DAY_MS: u64 = 86_400_000;
 
 /// A time in UTC, such as `2026-12-21T02:30:00.000Z`.
 pub fn utc(at: WallMillis) -> String {
-    let (year, month, day) = date(at / DAY_MS);
-    let (h, m, s, ms) = (at / 3_600_000 % 24, at / 60_000 % 60, at / 1000 % 60, at % 1000);
-    format!("{year:04}-{month:02}-{day:02}T{h:02}:{m:02}:{s:02}.{ms:03}Z")
+    calendar::format(at, "%Y-%m-%dT%H:%M:%S.%3fZ")
 }
 
 /// Reads a time such as `2026-12-21 14:05:00+01`. Without an offset it is in UTC; the time of day may be
@@ -21,12 +17,13 @@ pub fn parse(text: &str) -> Option<WallMillis> {
     let (day, rest) = text.trim().split_once(['T', ' ']).unwrap_or((text.trim(), "00:00"));
     let mut parts = day.splitn(3, '-');
     let (year, month, day) = (parts.next()?, parts.next()?, parts.next()?);
-    let days = days(number(year, 4)?, number(month, 2)?, number(day, 2)?)?;
+    let date = Date::new(number(year, 4)? as i16, number(month, 2)? as i8, number(day, 2)? as i8);
+    let midnight = calendar::millis(date.ok()?.at(0, 0, 0, 0))?;
     let (clock, offset) = match rest.find(['+', '-', 'Z']) {
         Some(at) => (&rest[..at], offset(&rest[at..])?),
         None => (rest, 0),
     };
-    let local = days * DAY_MS + time_of_day(clock.trim_end())?;
+    let local = midnight + time_of_day(clock.trim_end())?;
     local.checked_add_signed(-offset)
 }
 
@@ -65,33 +62,9 @@ fn offset(text: &str) -> Option<i64> {
 }
 
 /// A number of exactly so many decimal digits.
-pub(super) fn number(text: &str, digits: usize) -> Option<u64> {
+fn number(text: &str, digits: usize) -> Option<u64> {
     let is_plain = text.len() == digits && text.bytes().all(|b| b.is_ascii_digit());
     is_plain.then(|| text.parse().ok())?
-}
-
-/// Year, month and day of a day since 1970.
-pub(super) fn date(days: u64) -> (u64, u64, u64) {
-    // Years begin in March, so that the leap day is their last. 400 years have 146,097 days.
-    let day = days + EPOCH_DAY;
-    let (era, day) = (day / 146_097, day % 146_097);
-    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let (month, next) = if month < 10 { (month + 3, 0) } else { (month - 9, 1) };
-    (era * 400 + year + next, month, day)
-}
-
-/// Days since 1970 of a date; `None` when there is no such day, or it is before 1970.
-pub(super) fn days(year: u64, month: u64, day: u64) -> Option<u64> {
-    if year < 1970 || !(1..=12).contains(&month) || day == 0 {
-        return None;
-    }
-    let (y, m) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
-    let since = 365 * y + y / 4 - y / 100 + y / 400 + (153 * m + 2) / 5 + day - 1;
-    let days = since.checked_sub(EPOCH_DAY)?;
-    (date(days) == (year, month, day)).then_some(days)
 }
 
 /// Writes a time as text in JSON.

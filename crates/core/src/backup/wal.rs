@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Object, Segment};
@@ -17,7 +18,8 @@ pub struct Lineage {
 }
 
 /// WAL that an archive lacks, or moments that cannot be restored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ArchiveGap")]
 pub struct Gap {
     /// The first position that is missing.
     pub from: Lsn,

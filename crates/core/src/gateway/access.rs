@@ -4,11 +4,11 @@
 //! are rules and none matches, the client is rejected. [`AccessRules`] exist only for rules that
 //! passed all checks.
 
-use std::fmt;
-
 // Addresses without the sockets of `std::net`.
 use core::net::IpAddr;
+use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::document::Invalid;
@@ -21,7 +21,7 @@ pub use pattern::{Address, is_everything, name_matches};
 pub(crate) use pattern::{check_patterns, everything, patterns_match};
 
 /// One rule of the cluster document. Changes live, for new connections.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AccessRule {
     /// Names of databases. A `*` at the end matches any ending. Default: all.
@@ -45,7 +45,7 @@ pub struct AccessRule {
 }
 
 /// Encryption that a rule requires.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum TlsNeed {
     /// Encrypted or not.
@@ -58,8 +58,9 @@ pub enum TlsNeed {
 }
 
 /// The authentication method for a connection, or its rejection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "AccessAction")]
 pub enum Action {
     /// The client needs the role's password.
     Password,

@@ -1,5 +1,6 @@
 //! Pools of server connections. Each gateway has one for each database, role and server.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{CLIENTS_TOP, Consistency, DAY_MS, ReadFrom, check_ranges};
@@ -7,7 +8,7 @@ use crate::document::Invalid;
 use crate::gateway::access::{check_patterns, everything, is_everything, patterns_match};
 
 /// How long a client keeps a server connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PoolMode {
     /// For a transaction, or longer if the session has state that cannot move to another
@@ -20,8 +21,9 @@ pub enum PoolMode {
 
 /// Settings of a pool. They change live: connections above a smaller `size` close once they are
 /// free, and a new `mode` applies from each client's next transaction on.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
+#[schemars(rename = "Pool")]
 pub struct PoolSpec {
     /// How long a client keeps a server connection. Default `transaction`.
     pub mode: PoolMode,
@@ -78,7 +80,7 @@ impl Default for PoolSpec {
 
 /// Other settings for some databases and roles. Fields that are set override the section's.
 /// Settings of pools change live as there, all others from the next statement on.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct PoolRule {
     /// Names of databases. A `*` at the end matches any ending. Default: all.

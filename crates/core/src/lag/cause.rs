@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::human_readable::seconds;
@@ -9,8 +10,9 @@ use crate::status::{OpenTransaction, Replay, StandbyLink};
 use crate::{Lsn, NodeId};
 
 /// The cause of a standby's lag.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "CauseKind")]
 pub enum Kind {
     /// The standby gets no WAL.
     Detached,
@@ -35,7 +37,7 @@ pub enum Kind {
 }
 
 /// The cause of a standby's lag, and the evidence.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Cause {
     /// The kind of cause.
     pub kind: Kind,

@@ -3,13 +3,15 @@
 
 use std::collections::VecDeque;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{LAG_LEVELS, LAG_POINTS_ASKED_MAX};
 use crate::state::WallMillis;
 
 /// The worst lag of a standby in an interval.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "LagPoint")]
 pub struct Point {
     /// The beginning of the interval, by the wall clock of the recording node.
     pub at: WallMillis,
@@ -34,7 +36,7 @@ impl Point {
 }
 
 /// Percentiles of a standby's replay lag, in milliseconds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Percentiles {
     /// The median.
     pub p50_ms: u64,

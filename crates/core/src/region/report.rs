@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// A region as its writer sees it.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RegionReport {
     /// The region's name.
@@ -37,7 +38,7 @@ pub struct RegionReport {
 }
 
 /// Whether a region takes writes to the exchanged tables.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RegionStage {
     /// The writer has not read the region's state yet.
@@ -52,8 +53,9 @@ pub enum RegionStage {
 }
 
 /// The stream from another region.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
+#[schemars(rename = "RegionPeer")]
 pub struct PeerReport {
     /// Why the stream does not run now. Quorate keeps trying.
     pub problem: Option<String>,
@@ -74,8 +76,9 @@ pub struct PeerReport {
 }
 
 /// A region that an operator has removed.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
+#[schemars(rename = "RegionRemoval")]
 pub struct Removal {
     /// The region that owns its rows now.
     pub heir: String,

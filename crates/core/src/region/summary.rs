@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{PeerReport, RegionReport, RegionStage};
@@ -10,7 +11,7 @@ use crate::human_readable::seconds;
 use crate::limits::{REGION_CURRENT_MS, REGION_PEERS_SHOWN, REGION_TEXT_BYTES};
 
 /// A [`RegionReport`] of limited size, without control characters.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RegionSummary {
     /// The region's name.

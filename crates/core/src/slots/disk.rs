@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::growth_rate::lasts;
@@ -22,7 +23,7 @@ use crate::limits::{
 use crate::{Moment, NodeId};
 
 /// The file system that holds a server's WAL.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Disk {
     /// Bytes that PostgreSQL may still write.
     pub free: u64,
@@ -31,7 +32,7 @@ pub struct Disk {
 }
 
 /// The section `disk` of the cluster document.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct DiskSpec {
     /// Bytes of free space below which an alert fires. Unset: four times `stop_bytes`. Changes
@@ -102,7 +103,18 @@ pub struct DiskLimits {
 
 /// State of a disk, the worst last.
 #[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Default,
+    Serialize,
+    Deserialize,
+    JsonSchema,
 )]
 #[serde(rename_all = "snake_case")]
 pub enum DiskLevel {
@@ -127,7 +139,7 @@ pub enum Reserve {
 }
 
 /// A disk with its state.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize, JsonSchema)]
 pub struct DiskStanding {
     /// Its free space and size.
     pub disk: Disk,

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::sync::{self, Note};
@@ -19,7 +20,7 @@ use crate::limits::FORCED_EPOCH_TERMS;
 use crate::{Lsn, NodeId, Term};
 
 /// The replicated record of one adopted logical slot.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SlotRecord {
     /// The last term in which the writer reported it.
     pub term: Term,
@@ -37,7 +38,8 @@ pub struct SlotRecord {
 }
 
 /// A gap in a stream of changes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "SlotGap")]
 pub struct Gap {
     /// Its cause.
     pub cause: Cause,
@@ -50,8 +52,9 @@ pub struct Gap {
 }
 
 /// Cause of a gap.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "SlotGapCause")]
 pub enum Cause {
     /// The writer changed, and the new one has no such slot.
     Moved,

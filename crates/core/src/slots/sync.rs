@@ -13,6 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Kept, Kind, Slot, SlotRecord, SlotSpec, SlotsWord};
@@ -23,7 +24,8 @@ use crate::limits::{CARRY_MAJOR_MIN, CARRY_WHY_MAX};
 use crate::{Lsn, NodeId, Term};
 
 /// Properties of the writer's slot that a standby needs to create its own.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "SlotOrigin")]
 pub struct Origin {
     /// The output plugin.
     pub plugin: String,
@@ -75,8 +77,9 @@ impl Note {
 }
 
 /// Progress of a carried slot.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "SlotCarryStage")]
 pub enum Stage {
     /// There is no usable slot, for the reason in [`Carried::why`].
     Missing,
@@ -89,7 +92,8 @@ pub enum Stage {
 }
 
 /// A standby's report about a carried slot, in each heartbeat.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "SlotCarried")]
 pub struct Carried {
     /// Its progress.
     pub stage: Stage,

@@ -1,11 +1,9 @@
 //! `quorate address`.
 
 use anyhow::{Context, Result, bail};
+use quorate_api::cluster::{Address, AddressRequest, NewAddress};
 use quorate_core::NodeId;
-use quorate_server::web::client::Ask;
-use serde_json::json;
 
-use super::operate::print_result;
 use super::{Global, api_client};
 
 /// Corrects the address of each named node.
@@ -23,21 +21,20 @@ pub(crate) async fn address(
         let name = NodeId::new(node).with_context(|| format!("{node} is no name of a node"))?;
         moves.push((name, host.clone()));
     }
-    let ask = |(node, host): &(NodeId, String), local: bool| {
-        let mut body = json!({ "node": node, "host": host, "link_port": link_port });
-        if local {
-            body["local"] = true.into();
-        }
-        api_client::call(global, Ask::post("/api/address", body))
+    let ask = |(node, host): &(NodeId, String), local: bool| AddressRequest {
+        node: *node,
+        host: host.clone(),
+        link_port,
+        local,
     };
     // Recording the first address needs a majority, which may need the other addresses.
     for moved in &moves[1..] {
-        ask(moved, true).await?;
+        api_client::call::<Address>(global, ask(moved, true)).await?;
     }
     for moved in &moves {
-        let answer = ask(moved, false).await?;
-        let (node, link) = (moved.0, answer["link"].as_str().unwrap_or_default().to_owned());
-        print_result(global, &format!("the other nodes connect to {node} at {link}"), answer);
+        let text =
+            |new: NewAddress| format!("the other nodes connect to {} at {}", new.node, new.link);
+        api_client::print::<Address>(global, ask(moved, false), text).await?;
     }
     Ok(())
 }

@@ -6,12 +6,14 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Subcommand;
 use quorate_advisor::runbooks;
+use quorate_api::alerts::{
+    AlertList, Alerts, Silence, SilenceRequest, Unsilence, UnsilenceRequest,
+};
+use quorate_api::cluster::NodeQuery;
 use quorate_api::status::{Stage, Told};
-use quorate_core::alert::{RULES, Rule, Silence};
+use quorate_core::alert::{RULES, Rule};
 use quorate_core::human_readable::{clock, seconds, table};
 use quorate_core::visible;
-use quorate_server::web::client::Ask;
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::Global;
@@ -51,33 +53,21 @@ pub enum AlertsCommand {
     Rules,
 }
 
-#[derive(Deserialize)]
-struct Answer {
-    alerts: Vec<Told>,
-    silences: Vec<Silence>,
-}
-
 /// `quorate alerts`.
 pub(crate) async fn alerts(global: &Global, command: Option<AlertsCommand>) -> Result<()> {
     match command {
         None => list(global).await,
         Some(AlertsCommand::Silence { rule, node, minutes, because }) => {
-            let ask = json!({
-                "rule": rule_name(&rule),
-                "subject": node,
-                "minutes": minutes,
-                "because": because,
-            });
-            let answer = api_client::call(global, Ask::post("/api/alerts/silence", ask)).await?;
-            let until = answer["until"].as_u64().map(clock).unwrap_or_default();
-            print_result(global, &answer, &format!("silenced until {until}"));
-            Ok(())
+            let request = SilenceRequest { rule: rule_name(rule), subject: node, minutes, because };
+            api_client::print::<Silence>(global, request, |end| {
+                format!("silenced until {}", clock(end.until))
+            })
+            .await
         }
         Some(AlertsCommand::Unsilence { rule, node }) => {
-            let ask = json!({ "rule": rule_name(&rule), "subject": node });
-            let answer = api_client::call(global, Ask::post("/api/alerts/unsilence", ask)).await?;
-            print_result(global, &answer, "the silence has ended: Quorate sends the alert again");
-            Ok(())
+            let request = UnsilenceRequest { rule: rule_name(rule), subject: node };
+            let text = |_| "the silence has ended: Quorate sends the alert again".to_owned();
+            api_client::print::<Unsilence>(global, request, text).await
         }
         Some(AlertsCommand::Runbook { name: Some(name) }) => runbook(global, &name),
         Some(AlertsCommand::Runbook { name: None } | AlertsCommand::Rules) => {
@@ -87,25 +77,18 @@ pub(crate) async fn alerts(global: &Global, command: Option<AlertsCommand>) -> R
     }
 }
 
-fn rule_name(rule: &str) -> Option<&str> {
-    Some(rule).filter(|r| *r != "all")
-}
-
-fn print_result(global: &Global, answer: &Value, text: &str) {
-    if global.json {
-        println!("{answer}");
-    } else {
-        println!("{text}");
-    }
+fn rule_name(rule: String) -> Option<String> {
+    Some(rule).filter(|r| r != "all")
 }
 
 async fn list(global: &Global) -> Result<()> {
     if global.json {
-        let value: Value = api_client::get(global, "/api/alerts").await?;
+        let value = api_client::call_json::<Alerts>(global, NodeQuery::default()).await?;
         println!("{}", serde_json::to_string_pretty(&value)?);
         return Ok(());
     }
-    let Answer { alerts, silences } = api_client::get(global, "/api/alerts").await?;
+    let AlertList { alerts, silences } =
+        api_client::call::<Alerts>(global, NodeQuery::default()).await?;
     if alerts.is_empty() {
         println!("no alerts");
     } else {

@@ -4,23 +4,20 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use hyper::StatusCode;
+use quorate_api::Endpoint;
 use quorate_link::Identity;
 use quorate_server::config::Config;
-use quorate_server::web::client::{Ask, ask};
+use quorate_server::web::client::{Ask, ask, read};
+use quorate_server::web::problem::Problem;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::Global;
-
-/// Error when a node's response has unexpected fields.
-pub const OTHER_VERSION: &str =
-    "cannot read the response: the node runs another version of Quorate";
 
 /// A command's failure that has its own exit code.
 #[derive(Debug, thiserror::Error)]
@@ -48,10 +45,34 @@ impl Failure {
     }
 }
 
-/// Sends a request to the node that the options name.
-pub(crate) async fn call(global: &Global, mut request: Ask) -> Result<Value> {
+/// Sends a request to the node that the options name, and returns its answer.
+pub(crate) async fn call<E: Endpoint>(global: &Global, request: E::Request) -> Result<E::Response> {
+    read::<E>(&call_json::<E>(global, request).await?)
+}
+
+/// Sends a request, and prints the answer: as the node sent it with `--json`, or else as `text`.
+pub(crate) async fn print<E: Endpoint>(
+    global: &Global,
+    request: E::Request,
+    text: impl FnOnce(E::Response) -> String,
+) -> Result<()> {
+    let answer = call_json::<E>(global, request).await?;
+    match global.json {
+        true => println!("{answer}"),
+        false => println!("{}", text(read::<E>(&answer)?)),
+    }
+    Ok(())
+}
+
+/// Sends a request, and returns the answer as the node sent it: with the fields of a newer release,
+/// and without defaults for those that an older one lacks.
+pub(crate) async fn call_json<E: Endpoint>(global: &Global, request: E::Request) -> Result<Value> {
+    Box::pin(send(global, Ask::of::<E>(&request)?)).await
+}
+
+async fn send(global: &Global, mut request: Ask) -> Result<Value> {
     request.token = global.admin_token.clone();
-    let (status, value) = match &global.url {
+    let answer = match &global.url {
         Some(url) => {
             let (host, tls) = host_of(url);
             let failed = |e| Failure::Unreachable(format!("cannot reach {url}: {e}"));
@@ -76,7 +97,12 @@ pub(crate) async fn call(global: &Global, mut request: Ask) -> Result<Value> {
             ask(stream, request).await?
         }
     };
-    answer(status, value)
+    answer.map_err(|Problem(status, text)| match status {
+        StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => {
+            Failure::Unreachable(text).into()
+        }
+        _ => Failure::Refused(text).into(),
+    })
 }
 
 /// Splits a URL into `host:port` and whether it uses TLS.
@@ -119,26 +145,6 @@ async fn encrypted(global: &Global, host: &str, tcp: TcpStream) -> Result<TlsStr
         let hint = "Check --ca, and that --url has a name in the node's certificate";
         Failure::Unreachable(format!("this command does not trust {host}: {e}. {hint}")).into()
     })
-}
-
-/// Turns an HTTP error status into a [`Failure`].
-pub fn answer(status: StatusCode, value: Value) -> Result<Value> {
-    if status.is_success() {
-        return Ok(value);
-    }
-    let text = value.get("error").and_then(Value::as_str).unwrap_or("no reason given").to_owned();
-    match status {
-        StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => {
-            Err(Failure::Unreachable(text).into())
-        }
-        _ => Err(Failure::Refused(text).into()),
-    }
-}
-
-/// Sends a GET request and reads the answer into a type.
-pub(crate) async fn get<T: DeserializeOwned>(global: &Global, path: &str) -> Result<T> {
-    let value = call(global, Ask::get(path)).await?;
-    serde_json::from_value(value).context(OTHER_VERSION)
 }
 
 #[cfg(test)]

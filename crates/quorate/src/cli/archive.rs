@@ -6,15 +6,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use quorate_agent::node::wall_millis;
+use quorate_api::backups::FlushArchive;
 use quorate_api::status::ClusterStatus;
 use quorate_backup::{Access, Catalog, Complete, ENV_FILE, Error, Follow, Store};
 use quorate_core::TimelineId;
 use quorate_core::backup::location;
 use quorate_core::human_readable::{clock, table};
 use quorate_server::config::with_hint;
-use quorate_server::web::client::Ask;
 use quorate_wal::Time;
-use serde_json::json;
 
 use super::api_client::Failure;
 use super::{Global, api_client, config, operate};
@@ -193,10 +192,8 @@ fn folder(status: &ClusterStatus) -> &str {
 /// Lets the writer archive all that is committed.
 async fn flush(global: &Global) -> Option<Complete> {
     let until = Time::from_millis(wall_millis());
-    match api_client::call(global, Ask::post("/api/backups/flush", json!({}))).await {
-        Ok(answer) => {
-            Some(Complete { until, end: serde_json::from_value(answer["archived"].clone()).ok()? })
-        }
+    match api_client::call::<FlushArchive>(global, ()).await {
+        Ok(flushed) => Some(Complete { until, end: flushed.archived }),
         Err(why) => {
             eprintln!("note: {why:#}");
             None

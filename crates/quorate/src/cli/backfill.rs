@@ -4,6 +4,7 @@ use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use quorate_api::cluster::Status;
 use quorate_api::status::ClusterStatus;
 use quorate_core::NodeId;
 use quorate_core::backfill::{PORTION_MAX, Throttle, used};
@@ -132,7 +133,7 @@ async fn wait_for_copies(
     let since = Instant::now();
     let mut told = false;
     loop {
-        let status: ClusterStatus = api_client::get(global, "/api/status").await?;
+        let status = api_client::call::<Status>(global, ()).await?;
         let tightest = tightest(&status);
         let waits = throttle.waits(tightest.as_ref().map_or(0, |(used, _)| *used));
         if !waits {

@@ -3,14 +3,14 @@
 use std::io::{IsTerminal, Write as _};
 use std::path::PathBuf;
 
-use anyhow::{Context, Result};
-use quorate_agent::backup::{Expired, Removed};
+use anyhow::Result;
+use quorate_api::backups::{
+    BackupKeepRequest, CreateRestorePoint, ExpireBackups, ExpireRequest, Expired, KeepBackup,
+    Removed, RestorePointRequest,
+};
 use quorate_core::backup::{BackupId, parse_time};
 use quorate_core::human_readable::clock;
 use quorate_core::state::WallMillis;
-use quorate_server::web::client::Ask;
-use serde::Deserialize as _;
-use serde_json::{Value, json};
 
 use super::{Global, api_client, archive};
 
@@ -87,37 +87,27 @@ pub(crate) async fn backup(
             verify::verify(global, backup, &archive).await
         }
         Some(BackupCommand::Point { name }) => {
-            let ask = Ask::post("/api/backups/point", json!({ "name": name }));
-            let answer = api_client::call(global, ask).await?;
-            let at = answer["position"].as_str().unwrap_or_default();
-            print_answer(global, &answer, &format!("the archive has restore point {name} at {at}"));
-            Ok(())
+            api_client::print::<CreateRestorePoint>(global, RestorePointRequest { name }, |point| {
+                format!("the archive has restore point {} at {}", point.name, point.position)
+            })
+            .await
         }
         Some(BackupCommand::Expire { dry_run }) => {
-            let ask = Ask::post("/api/backups/expire", json!({ "dry_run": dry_run }));
-            let answer = api_client::call(global, ask).await?;
-            let expired = Expired::deserialize(&answer).context(api_client::OTHER_VERSION)?;
-            print_answer(global, &answer, &removals(&expired, dry_run));
-            Ok(())
+            let text = |expired| removals(&expired, dry_run);
+            api_client::print::<ExpireBackups>(global, ExpireRequest { dry_run }, text).await
         }
         Some(BackupCommand::Keep { backup, because, until }) => {
-            let body = json!({ "backup": backup, "because": because, "until": until });
-            let answer = api_client::call(global, Ask::post("/api/backups/keep", body)).await?;
+            let request = BackupKeepRequest { backup, because: Some(because), until };
             let until = until.map_or("you release it".to_owned(), clock);
-            print_answer(global, &answer, &format!("Quorate keeps backup {backup} until {until}"));
-            Ok(())
+            let text = |_| format!("Quorate keeps backup {backup} until {until}");
+            api_client::print::<KeepBackup>(global, request, text).await
         }
         Some(BackupCommand::Release { backup }) => {
-            let body = json!({ "backup": backup });
-            let answer = api_client::call(global, Ask::post("/api/backups/keep", body)).await?;
-            print_answer(global, &answer, &format!("backup.keep_days applies to {backup} again"));
-            Ok(())
+            let request = BackupKeepRequest { backup, because: None, until: None };
+            let text = |_| format!("backup.keep_days applies to {backup} again");
+            api_client::print::<KeepBackup>(global, request, text).await
         }
     }
-}
-
-fn print_answer(global: &Global, answer: &Value, text: &str) {
-    if global.json { println!("{answer}") } else { println!("{text}") }
 }
 
 /// The removals of retention, or of its dry run, as text.

@@ -5,13 +5,13 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 use clap::Subcommand;
+use quorate_api::documents::{DocumentRequest, Documents, DocumentsQuery, SetDocument};
 use quorate_api::tier;
 use quorate_core::document::{Document, Tier};
 use quorate_core::gateway::Gateway;
 use quorate_core::state::DocumentVersion;
 use quorate_core::visible;
 use quorate_server::text_file;
-use quorate_server::web::client::Ask;
 use serde_json::{Value, json};
 
 use super::api_client::{self, Failure};
@@ -101,7 +101,7 @@ const EMPTY: &str = "the cluster document is empty, so Quorate changed nothing. 
 /// Most names in the note about settings that a document resets.
 const RESET_NAMES_MAX: usize = 20;
 /// Versions requested at once: all stored versions may be too large for one answer.
-const VERSIONS_AT_ONCE: u64 = 8;
+const VERSIONS_AT_ONCE: usize = 8;
 
 /// Attempts to change the document while other changes come first.
 const CHANGE_TRIES: usize = 5;
@@ -137,11 +137,10 @@ async fn change(
 }
 
 /// The newest versions older than `before`, oldest first. Older releases return all versions.
-async fn versions(global: &Global, before: u64, most: u64) -> Result<Vec<DocumentVersion>> {
-    let path = format!("/api/config?before={before}&most={most}");
-    let mut versions: Vec<DocumentVersion> = api_client::get(global, &path).await?;
-    versions.retain(|v| v.version < before);
-    Ok(versions)
+async fn versions(global: &Global, before: u64, most: usize) -> Result<Vec<DocumentVersion>> {
+    let query = DocumentsQuery { before: Some(before), most: Some(most) };
+    let versions = api_client::call::<Documents>(global, query).await?;
+    Ok(versions.into_iter().map(|v| v.0).filter(|v| v.version < before).collect())
 }
 
 /// The current version.
@@ -259,26 +258,20 @@ async fn apply(global: &Global, now: &DocumentVersion, text: &str, dry_run: bool
         }
         return Ok(());
     }
-    let mut body = json!({
-        "expect_version": now.version, "document": tier::spelled_out(&document), "dry_run": dry_run,
-    });
+    let mut given = tier::spelled_out(&document);
     // Serializing leaves out sections with only defaults. Without `consistency`, the node would
     // choose a value that depends on the current document.
-    body["document"]["gateway"]["consistency"] = json!(document.gateway.consistency);
-    let answer = api_client::call(global, Ask::post("/api/config", body)).await?;
-    if global.json {
-        println!("{answer}");
-        return Ok(());
-    }
-    print!("{}", visible::lines(&change));
-    for note in answer["notes"].as_array().into_iter().flatten().filter_map(Value::as_str) {
-        println!("note: {note}");
-    }
-    match dry_run {
-        true => println!("not applied (--dry-run)"),
-        false => println!("applied as version {}", answer["version"]),
-    }
-    Ok(())
+    given["gateway"]["consistency"] = json!(document.gateway.consistency);
+    let request = DocumentRequest { expect_version: now.version, document: given, dry_run };
+    api_client::print::<SetDocument>(global, request, |accepted| {
+        let notes: String = accepted.notes.iter().map(|note| format!("note: {note}\n")).collect();
+        let result = match dry_run {
+            true => "not applied (--dry-run)".to_owned(),
+            false => format!("applied as version {}", accepted.version),
+        };
+        format!("{}{notes}{result}", visible::lines(&change))
+    })
+    .await
 }
 
 /// The document without one setting.

@@ -8,6 +8,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use quorate_api::cluster::{Events, Status};
 use quorate_api::status::ClusterStatus;
 use quorate_core::NodeId;
 use quorate_core::state::Event;
@@ -154,7 +155,7 @@ impl Demo {
     /// The cluster's status from the first node that answers.
     async fn status(&self) -> Option<ClusterStatus> {
         for i in 0..NODES.len() {
-            if let Ok(status) = api_client::get(&self.global(i), "/api/status").await {
+            if let Ok(status) = api_client::call::<Status>(&self.global(i), ()).await {
                 return Some(status);
             }
         }
@@ -164,7 +165,7 @@ impl Demo {
     async fn events(&self) -> Vec<Event> {
         let mut newest: Vec<Event> = Vec::new();
         for i in 0..NODES.len() {
-            if let Ok(events) = api_client::get::<Vec<Event>>(&self.global(i), "/api/events").await
+            if let Ok(events) = api_client::call::<Events>(&self.global(i), ()).await
                 && events.last().map(|e| e.seq) > newest.last().map(|e| e.seq)
             {
                 newest = events;

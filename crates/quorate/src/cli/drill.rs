@@ -1,18 +1,19 @@
 //! `quorate drill`: shows a drill's plan, asks for confirmation, follows the drill and writes the
 //! report.
 
-use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use quorate_core::drill::{Drill, Measures, Millis, Outcome, Record, Running};
+use quorate_api::drills::{
+    AbortDrill, BeginDrill, ConductorRequest, DrillBegun, DrillPlanRequest, DrillProgress,
+    DrillRequest, Drills, Plan, PlanDrill, Report,
+};
+use quorate_core::drill::{Drill, Measures, Millis, Outcome, Record};
 use quorate_core::human_readable::{bytes, clock, table};
-use quorate_server::drill::plan::{Plan, words};
-use quorate_server::drill::{Progress, Report, page};
-use quorate_server::web::client::Ask;
-use serde::Deserialize;
-use serde_json::json;
+use quorate_server::drill::page;
+use quorate_server::drill::plan::words;
+use quorate_server::web::client::read;
 
 use super::api_client::{self, Failure};
 use super::{DrillArgs, DrillWord, Global, operate};
@@ -46,9 +47,7 @@ pub(crate) async fn drill(global: &Global, args: DrillArgs) -> Result<()> {
 }
 
 async fn plan(global: &Global, drill: Drill) -> Result<Plan> {
-    let value =
-        api_client::call(global, Ask::post("/api/drill/plan", json!({ "drill": drill }))).await?;
-    serde_json::from_value(value).context(api_client::OTHER_VERSION)
+    api_client::call::<PlanDrill>(global, DrillPlanRequest { drill }).await
 }
 
 fn announce(global: &Global, plans: &[Plan]) {
@@ -116,10 +115,9 @@ async fn run_when_possible(global: &Global, drill: Drill, args: &DrillArgs) -> R
 
 /// Runs one drill, prints its progress and result, and writes the report.
 async fn run_one(global: &Global, drill: Drill, args: &DrillArgs) -> Result<Report> {
-    let body = json!({ "drill": drill, "wait_seconds": args.wait });
-    let began = api_client::call(global, Ask::post("/api/drill", body)).await?;
-    let id = began["id"].as_u64().context("the node's response has no drill number")?;
-    let node = json!({ "node": began["conductor"] });
+    let request = DrillRequest { drill, wait_seconds: args.wait, conductor: None };
+    let DrillBegun { id, conductor } = api_client::call::<BeginDrill>(global, request).await?;
+    let node = ConductorRequest { node: Some(conductor) };
     let mut printed = 0;
     let mut last_answer = Instant::now();
     let report = loop {
@@ -127,12 +125,11 @@ async fn run_one(global: &Global, drill: Drill, args: &DrillArgs) -> Result<Repo
             () = tokio::time::sleep(LOOK) => {}
             _ = tokio::signal::ctrl_c() => {
                 eprintln!("aborting: the drill first undoes its changes");
-                let _ = api_client::call(global, Ask::post("/api/drill/abort", node.clone())).await;
+                let _ = api_client::call::<AbortDrill>(global, node.clone()).await;
             }
         }
-        let asked = api_client::call(global, Ask::post("/api/drill/progress", node.clone())).await;
-        let progress: Progress = match asked {
-            Ok(value) => serde_json::from_value(value)?,
+        let progress = match api_client::call_json::<DrillProgress>(global, node.clone()).await {
+            Ok(answer) => read::<DrillProgress>(&answer)?,
             Err(error) if last_answer.elapsed() > SILENCE_MAX => return Err(error),
             Err(_) => continue,
         };
@@ -225,20 +222,13 @@ fn check_outcomes(records: &[Record]) -> Result<()> {
     if bad.is_empty() { Ok(()) } else { bail!("{}", bad.join("; ")) }
 }
 
-#[derive(Deserialize)]
-struct Drills {
-    under_way: Option<Running>,
-    past: VecDeque<Record>,
-}
-
 /// `quorate drill list`.
 async fn list(global: &Global) -> Result<()> {
-    let value = api_client::call(global, Ask::get("/api/drills")).await?;
     if global.json {
-        println!("{value}");
+        println!("{}", api_client::call_json::<Drills>(global, ()).await?);
         return Ok(());
     }
-    let drills: Drills = serde_json::from_value(value)?;
+    let drills = api_client::call::<Drills>(global, ()).await?;
     if let Some(running) = drills.under_way {
         println!(
             "running: {} (number {}), run by {}\n",
@@ -276,11 +266,7 @@ fn rows<'a>(records: impl IntoIterator<Item = &'a Record>) -> Vec<Vec<String>> {
 
 /// `quorate drill abort`.
 async fn abort(global: &Global) -> Result<()> {
-    let answer = api_client::call(global, Ask::post("/api/drill/abort", json!({}))).await?;
-    if global.json {
-        println!("{answer}");
-    } else {
-        println!("the drill is ending and undoes its changes: see `quorate drill list`");
-    }
-    Ok(())
+    let text =
+        |_| "the drill is ending and undoes its changes: see `quorate drill list`".to_owned();
+    api_client::print::<AbortDrill>(global, ConductorRequest { node: None }, text).await
 }

@@ -14,6 +14,7 @@ pub mod delayed;
 pub mod demo;
 pub mod drill;
 mod from_archive;
+mod help;
 mod moment;
 pub mod operate;
 pub mod plan;
@@ -26,6 +27,8 @@ pub mod show;
 pub mod slots;
 pub mod tables;
 mod terminal;
+#[cfg(test)]
+mod tests;
 pub mod top;
 pub mod validate;
 
@@ -42,24 +45,23 @@ use quorate_core::slots::DropPolicy;
 
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("QUORATE_COMMIT"), ")");
 
+/// The commands by task, in the order of `quorate --help`. Each visible command is in one group.
+const GROUPS: &[(&str, &[&str])] = &[
+    ("Try", &["demo", "plan"]),
+    ("Set up", &["init", "token", "join", "run", "config", "ca"]),
+    ("Look", &["status", "top", "explain", "events", "alerts", "metrics"]),
+    ("Operate", &["switchover", "restart", "pause", "resume", "slots", "remove", "standalone"]),
+    ("Repair", &["failover", "rebuild", "address", "recover"]),
+    ("Change schema and data", &["ddl", "backfill"]),
+    ("Back up and restore", &["backup", "restore", "delayed"]),
+    ("Write in more than one place", &["region", "tables"]),
+    ("Prove", &["review", "validate", "drill"]),
+];
+
 /// Replication, failover and one address for ordinary PostgreSQL servers.
-///
-/// Each host runs one process. Start with these commands:
-///   quorate init  creates a cluster
-///   quorate join  adds a host
-///   quorate run   runs a node
-///   quorate demo  shows a whole cluster on this host
-///
-/// The commands use each node's HTTP API, which its web port describes at `/api/openapi.json`.
-///
-/// Exit codes:
-///   0  done
-///   1  failed
-///   2  wrong usage
-///   3  refused, with the reason
-///   4  no node reached, or a node was not done in time
 #[derive(Debug, Parser)]
-#[command(name = "quorate", version = VERSION, verbatim_doc_comment, max_term_width = 100)]
+#[command(name = "quorate", version = VERSION, max_term_width = 100)]
+#[command(help_template = help::template::<Command>(GROUPS))]
 pub struct Cli {
     #[command(flatten)]
     pub global: Global,
@@ -70,20 +72,22 @@ pub struct Cli {
 /// Options of every command.
 #[derive(Debug, Clone, Args)]
 pub struct Global {
-    /// The node's directory [default: /var/lib/quorate]. `demo` keeps its data in this directory.
-    #[arg(long, global = true, env = "QUORATE_DIR")]
+    /// The node's directory. `demo` keeps its data there.
+    /// [default: /var/lib/quorate]
+    #[arg(long, global = true, env = "QUORATE_DIR", verbatim_doc_comment)]
     pub dir: Option<PathBuf>,
-    /// Use the web port of any node instead of the local control socket: https://host:6434 or
-    /// http://host:6434
-    #[arg(long, global = true, env = "QUORATE_URL")]
+    /// Use the web port of any node instead of the local control socket:
+    /// https://host:6434 or http://host:6434
+    #[arg(long, global = true, env = "QUORATE_URL", verbatim_doc_comment)]
     pub url: Option<String>,
-    /// For https: file with the CA certificate that verifies the web port. `quorate ca` prints the
-    /// cluster's CA certificate [default: the CA certificate of the node in --dir].
-    #[arg(long, global = true, env = "QUORATE_CA")]
+    /// For https: the CA certificate, as `quorate ca` prints it.
+    /// [default: that of the node in --dir]
+    #[arg(long, global = true, env = "QUORATE_CA", value_name = "FILE", verbatim_doc_comment)]
     pub ca: Option<PathBuf>,
-    /// Admin token for changes through a node's web port: the content of that node's `admin.token`
-    /// file.
+    /// For changes through a node's web port: the content of that node's
+    /// file `admin.token`
     #[arg(long, global = true, env = "QUORATE_ADMIN_TOKEN", hide_env_values = true)]
+    #[arg(value_name = "TOKEN", verbatim_doc_comment)]
     pub admin_token: Option<String>,
     /// Print JSON.
     #[arg(long, global = true)]
@@ -97,7 +101,7 @@ impl Global {
     }
 }
 
-/// The commands.
+/// The commands. `quorate --help` shows the first sentence of each comment.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run a three-node cluster with a workload on this host, until Ctrl-C. The data is temporary,
@@ -109,7 +113,7 @@ pub enum Command {
     Join(JoinArgs),
     /// Run the node of --dir in the foreground.
     Run,
-    /// Show the cluster: the writer, the standbys and their replication lag, and the next writer.
+    /// Show the writer, the standbys and their replication lag, and the next writer.
     Status {
         /// Repeat the output each second until Ctrl-C.
         #[arg(long)]
@@ -151,9 +155,9 @@ pub enum Command {
         #[arg(long)]
         strict: bool,
     },
-    /// Run the validation queries of the cluster document ([validation.NAME]) on the writer. Each
-    /// new writer also runs the validation queries. Each query must return true: otherwise the exit
-    /// code is 1, and the alert validation-failed fires. Quorate records the results.
+    /// Run the cluster document's validation queries on the writer. Each new writer also runs
+    /// them. Each query of [validation.NAME] must return true: otherwise the exit code is 1, and
+    /// the alert validation-failed fires. Quorate records the results.
     Validate {
         /// Run only this validation query.
         name: Option<String>,
@@ -239,8 +243,8 @@ pub enum Command {
         #[command(subcommand)]
         command: config::ConfigCommand,
     },
-    /// Repeat a statement in small portions until it changes no row, and wait while standbys
-    /// lag. You can interrupt and repeat the command.
+    /// Repeat a statement in small portions until it changes no row. The command waits while
+    /// standbys lag. You can interrupt and repeat the command.
     Backfill(backfill::BackfillArgs),
     /// Take a backup now. The cluster needs an archive: archive.to in the cluster document.
     Backup {
@@ -265,14 +269,14 @@ pub enum Command {
     /// Rehearse a failure on the running cluster. The drill measures how long writes pause, checks
     /// that no acknowledged write is lost, undoes its changes and writes a report.
     Drill(DrillArgs),
-    /// Show each replication slot's owner and the WAL that the slot keeps; adopt or drop slots.
+    /// Show each replication slot's owner and the WAL that it keeps; adopt or drop slots.
     Slots(SlotsArgs),
     /// Let several clusters take writes to the same tables, and exchange their changes.
     Region {
         #[command(subcommand)]
         command: region::RegionCommand,
     },
-    /// Manage quorum tables: leaderless tables that applications use with DynamoDB's clients.
+    /// Manage quorum tables: leaderless tables for DynamoDB's clients.
     Tables {
         #[command(subcommand)]
         command: tables::TablesCommand,
@@ -281,7 +285,7 @@ pub enum Command {
     /// Only `quorum --table` contacts a cluster.
     #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
     Plan(Box<PlanArgs>),
-    /// Print the cluster's CA certificate, with which applications verify gateways (`sslrootcert`).
+    /// Print the cluster's CA certificate. Applications verify gateways with it (`sslrootcert`).
     Ca,
     /// Correct the addresses of nodes that the other nodes do not reach any more. First set
     /// `advertise` in each moved node's quorate.toml and restart Quorate there.
@@ -303,6 +307,54 @@ pub enum Command {
         #[arg(long, default_value_t = 60)]
         minutes: u64,
     },
+}
+
+/// Runs a command.
+pub(crate) async fn dispatch(cli: Cli) -> anyhow::Result<()> {
+    let global = &cli.global;
+    match cli.command {
+        Command::Demo(args) => demo::demo(global, args).await,
+        Command::Init(args) => cluster::init(global, *args).await,
+        Command::Join(args) => cluster::join(global, args).await,
+        Command::Run => quorate_server::start::run(global.dir()).await,
+        Command::Status { watch } => show::status(global, watch).await,
+        Command::Top { once } => top::top(global, once).await,
+        Command::Explain { long } => show::explain(global, long).await,
+        Command::Alerts { command } => alerts::alerts(global, command).await,
+        Command::Events { last, follow } => show::events(global, last, follow).await,
+        Command::Switchover { to, wait } => operate::switchover(global, to, wait).await,
+        Command::Failover { to, allow_loss, wait } => {
+            operate::failover(global, to, allow_loss, wait).await
+        }
+        Command::Pause => operate::pause(global, true).await,
+        Command::Resume => operate::pause(global, false).await,
+        Command::Restart { node, rolling, wait } => {
+            operate::restart(global, node, rolling, wait).await
+        }
+        Command::Rebuild { node, yes } => operate::rebuild(global, node, yes).await,
+        Command::Remove { node, yes, wait } => operate::remove(global, node, yes, wait).await,
+        Command::Standalone { yes } => operate::standalone(global, yes).await,
+        Command::Recover(args) => recover::recover(global, args).await,
+        Command::Config { command } => config::config(global, command).await,
+        Command::Backfill(args) => backfill::backfill(global, args).await,
+        Command::Backup { command, full } => backup::backup(global, command, full).await,
+        Command::Restore(args) => restore::restore(global, args).await,
+        Command::Delayed { command } => delayed::delayed(global, command).await,
+        Command::Ddl { command: DdlCommand::Check { file } } => ddl::check(global, &file).await,
+        Command::Drill(args) => drill::drill(global, args).await,
+        Command::Slots(args) => slots::slots(global, args).await,
+        Command::Region { command } => region::region(global, command).await,
+        Command::Review { strict } => review::review(global, strict).await,
+        Command::Validate { name } => validate::validate(global, name).await,
+        Command::Metrics { what, page } => show::metrics(global, what, page.as_deref()).await,
+        Command::Plan(args) => plan::plan(global, &args).await,
+        Command::Tables { command } => tables::tables(global, command).await,
+        Command::Ca => cluster::print_ca(global),
+        Command::Address { node, host, more, link_port } => {
+            address::address(global, (node, host), &more, link_port).await
+        }
+        Command::Token { minutes } => operate::token(global, minutes).await,
+    }
 }
 
 /// `quorate ddl …`.
@@ -444,7 +496,7 @@ pub struct DrillArgs {
     pub no_html: bool,
     /// Longest time in seconds for the cluster to return to normal: a former writer may have to
     /// copy the data directory.
-    #[arg(long, default_value_t = quorate_server::drill::WAIT.as_secs())]
+    #[arg(long, default_value_t = quorate_api::drills::WAIT.as_secs())]
     pub wait: u64,
 }
 

@@ -4,11 +4,15 @@ use std::io::{BufRead, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use quorate_api::cluster::{
+    Events, Failover, FailoverRequest, Pause, Rebuild, RebuildRequest, Remove, RemoveRequest,
+    Restart, RestartRequest, Resume, Standalone, Status, Switchover, SwitchoverRequest, Token,
+    TokenRequest,
+};
 use quorate_api::status::{ClusterStatus, Member, serving};
 use quorate_core::NodeId;
-use quorate_core::state::{Event, NodeKind};
+use quorate_core::state::NodeKind;
 use quorate_core::status::Doing;
-use quorate_server::web::client::Ask;
 use serde_json::{Value, json};
 
 use super::api_client::{self, Failure};
@@ -33,7 +37,7 @@ pub fn confirm(question: &str, yes: bool) -> Result<()> {
 }
 
 pub(super) async fn fetch_status(global: &Global) -> Result<ClusterStatus> {
-    api_client::get(global, "/api/status").await
+    api_client::call::<Status>(global, ()).await
 }
 
 pub(super) fn print_result(global: &Global, text: &str, value: Value) {
@@ -46,7 +50,7 @@ pub(super) fn print_result(global: &Global, text: &str, value: Value) {
 
 /// Number of the newest event. Later events belong to the operation that follows.
 async fn newest_event(global: &Global) -> Result<u64> {
-    let events: Vec<Event> = api_client::get(global, "/api/events").await?;
+    let events = api_client::call::<Events>(global, ()).await?;
     Ok(events.last().map_or(0, |e| e.seq))
 }
 
@@ -68,7 +72,7 @@ pub(super) async fn new_writer(
                 return Ok((writer, status.term.0));
             }
             if status.term.0 == term && status.authority.switchover.is_none() {
-                let events: Vec<Event> = api_client::get(global, "/api/events").await?;
+                let events = api_client::call::<Events>(global, ()).await?;
                 let dropped =
                     events.iter().find(|e| e.seq > since && e.kind == "switchover-dropped");
                 if let Some(event) = dropped {
@@ -90,9 +94,7 @@ pub(super) async fn new_writer(
 pub(crate) async fn switchover(global: &Global, to: Option<NodeId>, wait: u64) -> Result<()> {
     slots::print_moved_slots(global, to).await;
     let since = newest_event(global).await?;
-    let answer =
-        api_client::call(global, Ask::post("/api/switchover", json!({ "to": to }))).await?;
-    let term = answer["term"].as_u64().unwrap_or(0);
+    let term = api_client::call::<Switchover>(global, SwitchoverRequest { to }).await?.term.0;
     let (writer, term) = new_writer(global, term, since, wait).await?;
     if to.is_some_and(|t| t != writer) {
         let text = format!(
@@ -115,9 +117,8 @@ pub(crate) async fn failover(
     wait: u64,
 ) -> Result<()> {
     let since = newest_event(global).await?;
-    let body = json!({ "to": to, "allow_loss": allow_loss });
-    let answer = api_client::call(global, Ask::post("/api/failover", body)).await?;
-    let term = answer["term"].as_u64().unwrap_or(0);
+    let term =
+        api_client::call::<Failover>(global, FailoverRequest { to, allow_loss }).await?.term.0;
     let (writer, term) = new_writer(global, term, since, wait).await?;
     let status = fetch_status(global).await?;
     let reign = status.authority.reigns.last();
@@ -134,23 +135,16 @@ pub(crate) async fn failover(
 
 /// `quorate pause` and `quorate resume`.
 pub(crate) async fn pause(global: &Global, paused: bool) -> Result<()> {
-    let path = if paused { "/api/pause" } else { "/api/resume" };
-    api_client::call(global, Ask::post(path, json!({}))).await?;
-    let text = if paused {
-        "automation is paused: there will be no failover until `quorate resume`"
-    } else {
-        "automation runs again"
-    };
-    print_result(global, text, json!({ "paused": paused }));
-    Ok(())
+    if paused {
+        let text = "automation is paused: there will be no failover until `quorate resume`";
+        return api_client::print::<Pause>(global, (), |_| text.to_owned()).await;
+    }
+    api_client::print::<Resume>(global, (), |_| "automation runs again".to_owned()).await
 }
 
 async fn restart_one(global: &Global, node: Option<NodeId>, wait: u64) -> Result<()> {
-    let body = json!({ "node": node, "wait_seconds": wait });
-    let answer = api_client::call(global, Ask::post("/api/restart", body)).await?;
-    let name = answer["node"].as_str().unwrap_or("?").to_owned();
-    print_result(global, &format!("{name} restarted"), answer);
-    Ok(())
+    let request = RestartRequest { node, wait_seconds: wait };
+    api_client::print::<Restart>(global, request, |done| format!("{} restarted", done.node)).await
 }
 
 /// `quorate restart`.
@@ -231,14 +225,8 @@ pub(crate) async fn rebuild(global: &Global, node: NodeId, yes: bool) -> Result<
          cluster has one standby fewer."
     );
     confirm(&question, yes)?;
-    let answer =
-        api_client::call(global, Ask::post("/api/rebuild", json!({ "node": node }))).await?;
-    print_result(
-        global,
-        &format!("Quorate is rebuilding {node}: see `quorate status --watch`"),
-        answer,
-    );
-    Ok(())
+    let text = |_| format!("Quorate is rebuilding {node}: see `quorate status --watch`");
+    api_client::print::<Rebuild>(global, RebuildRequest { node: Some(node) }, text).await
 }
 
 /// `quorate remove`.
@@ -248,10 +236,8 @@ pub(crate) async fn remove(global: &Global, node: NodeId, yes: bool, wait: u64) 
          token to return."
     );
     confirm(&question, yes)?;
-    let body = json!({ "node": node, "wait_seconds": wait });
-    let answer = api_client::call(global, Ask::post("/api/remove", body)).await?;
-    print_result(global, &format!("{node} is no longer in the cluster"), answer);
-    Ok(())
+    let text = |_| format!("{node} is no longer in the cluster");
+    api_client::print::<Remove>(global, RemoveRequest { node, wait_seconds: wait }, text).await
 }
 
 /// `quorate standalone`.
@@ -263,24 +249,19 @@ pub(crate) async fn standalone(global: &Global, yes: bool) -> Result<()> {
         status.me
     );
     confirm(&question, yes)?;
-    let answer = api_client::call(global, Ask::post("/api/standalone", json!({}))).await?;
-    let text = answer["text"].as_str().unwrap_or("done").to_owned();
-    print_result(global, &text, answer);
-    Ok(())
+    api_client::print::<Standalone>(global, (), |released| released.text).await
 }
 
 /// `quorate token`.
 pub(crate) async fn token(global: &Global, minutes: u64) -> Result<()> {
-    let answer =
-        api_client::call(global, Ask::post("/api/token", json!({ "minutes": minutes }))).await?;
-    if global.json {
-        println!("{answer}");
-        return Ok(());
-    }
-    let token = answer["token"].as_str().unwrap_or("");
-    println!("{token}");
-    if std::io::stdout().is_terminal() {
-        let link = answer["link"].as_str().unwrap_or("host:6433");
+    let mut link = None;
+    api_client::print::<Token>(global, TokenRequest { minutes }, |made| {
+        link = made.link;
+        made.token
+    })
+    .await?;
+    if !global.json && std::io::stdout().is_terminal() {
+        let link = link.as_deref().unwrap_or("host:6433");
         eprintln!("\nThis join token admits one host within {minutes} minutes. On the new host:");
         eprintln!("  quorate join {link}     (asks for the join token)");
         eprintln!("  quorate run");

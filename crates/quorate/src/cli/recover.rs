@@ -1,12 +1,12 @@
 //! Ways to leave a cluster: `quorate recover --force-new-epoch`, and `quorate backup new-folder`.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use parting::Parting;
+use quorate_api::backups::NewArchiveFolder;
 use quorate_server::config::Config;
 use quorate_server::database::server_options;
 use quorate_server::offline;
 use quorate_server::random::folder_suffix;
-use quorate_server::web::client::Ask;
 use serde_json::json;
 
 use super::{Global, RecoverArgs, api_client, operate};
@@ -62,11 +62,6 @@ pub(crate) async fn recover(global: &Global, args: RecoverArgs) -> Result<()> {
 
 /// `quorate backup new-folder`.
 pub(super) async fn new_folder(global: &Global) -> Result<()> {
-    let answer = api_client::call(global, Ask::post("/api/backups/new-folder", json!({}))).await?;
-    let path = |key: &str| answer[key].as_str().context(api_client::OTHER_VERSION);
-    match global.json {
-        true => println!("{answer}"),
-        false => println!("{}", parting::moved(path("archive")?, path("former")?)),
-    }
-    Ok(())
+    api_client::print::<NewArchiveFolder>(global, (), |it| parting::moved(&it.archive, &it.former))
+        .await
 }

@@ -4,9 +4,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::{Subcommand, ValueEnum};
+use quorate_api::regions::{
+    self, CompareRegions, ConflictFilter, CreateRegion, DiscardParkedRow, JoinRegion,
+    ListParkedRows, Region, RegionConflicts, RegionCreateRequest, RegionDiscardRequest,
+    RegionJoinRequest, RegionParkedRequest, RegionRemoveRequest, RegionResolveRequest, RegionToken,
+    RegionTokenRequest, RemoveRegion, ResolveRegionConflict,
+};
 use quorate_core::region::{RegionReport, RegionStage};
-use quorate_server::web::client::Ask;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Global;
 use super::api_client::{self, Failure};
@@ -110,8 +115,7 @@ pub enum RegionCommand {
 }
 
 /// The values of `--keep`.
-#[derive(Debug, Clone, Copy, ValueEnum, serde::Serialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Debug, Clone, Copy, ValueEnum)]
 pub enum Keep {
     /// The current row version.
     Current,
@@ -121,109 +125,102 @@ pub enum Keep {
 
 /// `quorate region`.
 pub(crate) async fn region(global: &Global, command: RegionCommand) -> Result<()> {
-    let (text, answer) = match command {
-        RegionCommand::Create { name, database } => {
-            let answer =
-                post(global, "create", json!({ "name": name, "database": database })).await?;
-            restart_if_asked(global, &answer).await?;
-            let next =
-                "list the tables to exchange in [regions.tables], then run `quorate region token`";
-            (format!("this cluster is region {name}: {next}"), json!({ "region": name }))
-        }
+    match command {
+        RegionCommand::Create { name, database } => create(global, name, database).await,
         RegionCommand::Token { minutes } => {
-            let answer = post(global, "token", json!({ "minutes": minutes })).await?;
-            (answer["token"].as_str().context(api_client::OTHER_VERSION)?.to_owned(), answer)
+            let request = RegionTokenRequest { minutes };
+            api_client::print::<RegionToken>(global, request, |made| made.token).await
         }
-        RegionCommand::Join { address, name, token } => {
-            join(global, &address, &name, token).await?
-        }
+        RegionCommand::Join { address, name, token } => join(global, address, name, token).await,
         RegionCommand::Status => {
-            let report = status(global).await?;
-            (text::status(&report), json!(report))
+            api_client::print::<Region>(global, (), |it| text::status(&it)).await
         }
         RegionCommand::Conflicts { table, open, most } => {
-            let answer =
-                post(global, "conflicts", json!({ "table": table, "open": open, "most": most }))
-                    .await?;
-            let conflicts: Vec<_> =
-                serde_json::from_value(answer.clone()).context(api_client::OTHER_VERSION)?;
-            (text::conflicts(&conflicts), answer)
+            let filter = ConflictFilter { table, open, most };
+            api_client::print::<RegionConflicts>(global, filter, |all| text::conflicts(&all)).await
         }
         RegionCommand::Resolve { id, keep } => {
-            let answer = post(global, "resolve", json!({ "id": id, "keep": keep })).await?;
-            (format!("you decided conflict {id}"), answer)
+            let keep = match keep {
+                Keep::Current => regions::Keep::Current,
+                Keep::Loser => regions::Keep::Loser,
+            };
+            let (request, text) =
+                (RegionResolveRequest { id, keep }, |_| format!("you decided conflict {id}"));
+            api_client::print::<ResolveRegionConflict>(global, request, text).await
         }
         RegionCommand::Parked { table: Some(table), discard: key, yes, .. } if !key.is_empty() => {
             let row = format!("the parked row ({}) of {table}", key.join(", "));
             confirm(&format!("All regions delete {row}."), yes)?;
-            let answer = post(global, "discard", json!({ "table": table, "key": key })).await?;
-            (format!("you discarded {row}: `quorate region conflicts` shows its values"), answer)
+            let text =
+                |_| format!("you discarded {row}: `quorate region conflicts` shows its values");
+            api_client::print::<DiscardParkedRow>(global, RegionDiscardRequest { table, key }, text)
+                .await
         }
         RegionCommand::Parked { table, retry, .. } => {
-            let answer = post(global, "parked", json!({ "table": table, "retry": retry })).await?;
-            let rows: Vec<_> =
-                serde_json::from_value(answer.clone()).context(api_client::OTHER_VERSION)?;
-            (text::parked(&rows), answer)
+            let request = RegionParkedRequest { table, retry };
+            api_client::print::<ListParkedRows>(global, request, |rows| text::parked(&rows)).await
         }
-        RegionCommand::Compare => compare(global).await?,
-        RegionCommand::Remove { name, heir, yes } => remove(global, &name, heir, yes).await?,
-    };
-    print_result(global, &text, answer);
-    Ok(())
-}
-
-async fn post(global: &Global, route: &str, body: Value) -> Result<Value> {
-    api_client::call(global, Ask::post(format!("/api/region/{route}"), body)).await
+        RegionCommand::Compare => compare(global).await,
+        RegionCommand::Remove { name, heir, yes } => remove(global, &name, heir, yes).await,
+    }
 }
 
 async fn status(global: &Global) -> Result<RegionReport> {
-    api_client::get(global, "/api/region").await
+    api_client::call::<Region>(global, ()).await
 }
 
-async fn join(
-    global: &Global,
-    address: &str,
-    name: &str,
-    token: Option<String>,
-) -> Result<(String, Value)> {
-    let token = token.map_or_else(|| read_token("quorate region token"), Ok)?;
-    let body = json!({ "name": name, "address": address, "token": token });
-    let mut answer = post(global, "join", body.clone()).await?;
-    if restart_if_asked(global, &answer).await? {
-        answer = post(global, "join", body).await?;
+async fn create(global: &Global, name: String, database: String) -> Result<()> {
+    let request = RegionCreateRequest { name, database };
+    let created = api_client::call::<CreateRegion>(global, request).await?;
+    if created.restart {
+        restart_servers(global).await?;
     }
-    if answer["restart"] == true {
+    let next = "list the tables to exchange in [regions.tables], then run `quorate region token`";
+    let text = format!("this cluster is region {}: {next}", created.region);
+    print_result(global, &text, json!({ "region": created.region }));
+    Ok(())
+}
+
+async fn join(global: &Global, address: String, name: String, token: Option<String>) -> Result<()> {
+    let token = token.map_or_else(|| read_token("quorate region token"), Ok)?;
+    let request = RegionJoinRequest { name: name.clone(), address, token };
+    let mut answer = api_client::call::<JoinRegion>(global, request.clone()).await?;
+    if answer.restart {
+        restart_servers(global).await?;
+        answer = api_client::call::<JoinRegion>(global, request).await?;
+    }
+    if answer.restart {
         let why = "a node's PostgreSQL still runs without track_commit_timestamp: join again";
         return Err(Failure::Refused(why.to_owned()).into());
     }
     let report = wait(global, "join", |report| report.stage == RegionStage::Active).await?;
-    Ok((format!("region {name} has copied the rows, and takes writes"), json!(report)))
+    let text = format!("region {name} has copied the rows, and takes writes");
+    print_result(global, &text, json!(report));
+    Ok(())
 }
 
-async fn compare(global: &Global) -> Result<(String, Value)> {
-    let begun = post(global, "compare", json!({})).await?["at"].as_u64();
+async fn compare(global: &Global) -> Result<()> {
+    let begun = Some(api_client::call::<CompareRegions>(global, ()).await?.at);
     let is_done =
         |report: &RegionReport| report.peers.values().all(|peer| peer.compared_at >= begun);
     let report = wait(global, "comparison", is_done).await?;
-    Ok((text::status(&report), json!(report)))
+    print_result(global, &text::status(&report), json!(report));
+    Ok(())
 }
 
-async fn remove(
-    global: &Global,
-    name: &str,
-    heir: Option<String>,
-    yes: bool,
-) -> Result<(String, Value)> {
+async fn remove(global: &Global, name: &str, heir: Option<String>, yes: bool) -> Result<()> {
     let report = status(global).await?;
     let heir = heir.unwrap_or_else(|| report.name.clone());
     if let Some(peer) = report.peers.get(name) {
         confirm(&text::removal_question(name, &heir, peer), yes)?;
     }
-    post(global, "remove", json!({ "name": name, "heir": heir })).await?;
+    let request = RegionRemoveRequest { name: name.to_owned(), heir };
+    api_client::call::<RemoveRegion>(global, request).await?;
     let is_done = |report: &RegionReport| report.removed.get(name).is_some_and(|it| it.is_done);
     let report = wait(global, "removal", is_done).await?;
     let removal = &report.removed[name];
-    Ok((text::removal(name, removal), json!(removal)))
+    print_result(global, &text::removal(name, removal), json!(removal));
+    Ok(())
 }
 
 /// Waits for work that the cluster does by itself, and shows its progress.
@@ -259,19 +256,15 @@ async fn wait(
     }
 }
 
-/// Returns whether the servers had to restart.
-async fn restart_if_asked(global: &Global, answer: &Value) -> Result<bool> {
-    let is_needed = answer["restart"] == true;
-    if is_needed {
-        let restarted = restart(global, None, true, RESTART_WAIT).await;
-        restarted.context("cannot restart PostgreSQL: repeat this command")?;
-        // The next request needs a writer that serves clients.
-        for _ in 0..POLLS_STOPPED_MAX {
-            if status(global).await.is_ok() {
-                break;
-            }
-            tokio::time::sleep(POLL).await;
+async fn restart_servers(global: &Global) -> Result<()> {
+    let restarted = restart(global, None, true, RESTART_WAIT).await;
+    restarted.context("cannot restart PostgreSQL: repeat this command")?;
+    // The next request needs a writer that serves clients.
+    for _ in 0..POLLS_STOPPED_MAX {
+        if status(global).await.is_ok() {
+            break;
         }
+        tokio::time::sleep(POLL).await;
     }
-    Ok(is_needed)
+    Ok(())
 }

@@ -8,6 +8,7 @@ use std::io::{BufRead as _, IsTerminal as _, Write as _};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
+use quorate_api::backups::{ReplaceDatabase, ReplaceRequest};
 use quorate_api::status::ClusterStatus;
 use quorate_core::document::Document;
 use quorate_core::human_readable::bytes;
@@ -15,7 +16,6 @@ use quorate_core::limits::REPLACE_TIMELINES;
 use quorate_core::{Lsn, TimelineId, validation};
 use quorate_postgres::{Admin, SPARE_MEMORY, ServerOptions, discard_restore, replacement};
 use quorate_server::config::Config;
-use quorate_server::web::client::Ask;
 use serde_json::json;
 
 use super::api_client::{self, Failure};
@@ -69,9 +69,9 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
         replacement::keep_wal(&node).await.map_err(hinted)?;
         let lost_bytes = decide(global, args, &document, &shown).await?;
         let timeline = replacement::seal(&node).await.map_err(hinted)?;
-        Ok((shown, json!({ "timeline": timeline, "lost_bytes": lost_bytes })))
+        Ok((shown, ReplaceRequest { timeline, lost_bytes }))
     };
-    let (shown, body) = match Box::pin(prepared).await {
+    let (shown, request) = match Box::pin(prepared).await {
         Ok(prepared) => prepared,
         Err(error) => {
             discard_restore(&restored, &dir).await.map_err(hinted)?;
@@ -79,8 +79,8 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
             return Err(anyhow::Error::context(error, UNCHANGED));
         }
     };
-    let answer = match api_client::call(global, Ask::post("/api/backups/replace", body)).await {
-        Ok(answer) => answer,
+    let term = match api_client::call::<ReplaceDatabase>(global, request).await {
+        Ok(answer) => answer.term.0,
         Err(error) if error.downcast_ref::<Failure>().is_some_and(Failure::is_refusal) => {
             discard_restore(&restored, &dir).await.map_err(hinted)?;
             server::clear(&tablespaces);
@@ -91,7 +91,6 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
             return Err(error.context("look for the event `replaced` in `quorate events`"));
         }
     };
-    let term = answer["term"].as_u64().context(api_client::OTHER_VERSION)?;
     let (writer, term) = operate::new_writer(global, term, u64::MAX, WRITER_WAIT).await?;
     let former = replacement::former(&node, timeline);
     if global.json {

@@ -1,18 +1,18 @@
 //! `quorate review`: prints the checklist. The exit code shows whether an item is refuted.
 
 use anyhow::Result;
-use quorate_advisor::review::{Item, Verdict};
+use quorate_api::review::{Item, Review, Verdict};
 use quorate_core::visible;
-use serde_json::Value;
+use quorate_server::web::client::read;
 
 use super::api_client::Failure;
 use super::{Global, api_client};
 
 /// `quorate review`.
 pub(crate) async fn review(global: &Global, strict: bool) -> Result<()> {
-    let items: Vec<Item> = api_client::get(global, "/api/review").await?;
+    let value = api_client::call_json::<Review>(global, ()).await?;
+    let items = read::<Review>(&value)?;
     if global.json {
-        let value: Value = serde_json::to_value(&items)?;
         println!("{}", serde_json::to_string_pretty(&value)?);
     } else {
         print!("{}", picture(&items));

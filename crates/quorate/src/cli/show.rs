@@ -6,11 +6,14 @@ use std::time::Duration;
 
 use anyhow::Result;
 use quorate_advisor::explain;
+use quorate_api::cluster::{Events, Status};
+use quorate_api::documents::{Documents, DocumentsQuery};
 use quorate_api::status::{ClusterStatus, Member};
+use quorate_api::traffic::MetricsJson;
 use quorate_core::authority::Phase;
 use quorate_core::drill::LastRestore;
 use quorate_core::human_readable::{bytes, clock, seconds, table};
-use quorate_core::state::{DocumentVersion, Event, NodeKind};
+use quorate_core::state::{Event, NodeKind};
 use quorate_core::{NodeId, visible};
 
 use super::{Global, MetricsWord, api_client};
@@ -22,10 +25,10 @@ const REFRESH: Duration = Duration::from_secs(1);
 pub(crate) async fn status(global: &Global, watch: bool) -> Result<()> {
     loop {
         if global.json {
-            let value: serde_json::Value = api_client::get(global, "/api/status").await?;
+            let value = api_client::call_json::<Status>(global, ()).await?;
             println!("{}", serde_json::to_string_pretty(&value)?);
         } else {
-            let status: ClusterStatus = api_client::get(global, "/api/status").await?;
+            let status = api_client::call::<Status>(global, ()).await?;
             let text = visible::lines(&picture(&status));
             if watch && std::io::stdout().is_terminal() {
                 print!("\x1b[H\x1b[2J");
@@ -42,9 +45,9 @@ pub(crate) async fn status(global: &Global, watch: bool) -> Result<()> {
 
 /// `quorate explain`.
 pub(crate) async fn explain(global: &Global, long: bool) -> Result<()> {
-    let status: ClusterStatus = api_client::get(global, "/api/status").await?;
-    let versions: Vec<DocumentVersion> = api_client::get(global, "/api/config?most=1").await?;
-    let document = versions.into_iter().next_back().map(|v| v.document).unwrap_or_default();
+    let status = api_client::call::<Status>(global, ()).await?;
+    let versions = api_client::call::<Documents>(global, DocumentsQuery::CURRENT).await?;
+    let document = versions.into_iter().next_back().map(|v| v.0.document).unwrap_or_default();
     let told = explain::explain(&status, &document);
     if global.json {
         println!("{}", serde_json::to_string_pretty(&told)?);
@@ -205,7 +208,7 @@ fn role_word(member: &Member) -> &'static str {
 pub(crate) async fn metrics(global: &Global, what: MetricsWord, page: Option<&str>) -> Result<()> {
     match what {
         MetricsWord::Show => {
-            let text: String = api_client::get(global, "/api/metrics").await?;
+            let text = api_client::call::<MetricsJson>(global, ()).await?;
             print!("{text}");
         }
         MetricsWord::Rules => print!("{}", quorate_server::metrics::rules(page)),
@@ -221,7 +224,7 @@ pub(crate) async fn events(global: &Global, last: usize, follow: bool) -> Result
     let mut seen = 0;
     let mut first = true;
     loop {
-        let events: Vec<Event> = api_client::get(global, "/api/events").await?;
+        let events = api_client::call::<Events>(global, ()).await?;
         let skip = if first { events.len().saturating_sub(last) } else { 0 };
         first = false;
         for event in events.iter().skip(skip).filter(|e| e.seq > seen) {

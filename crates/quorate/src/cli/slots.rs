@@ -4,15 +4,15 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use anyhow::Result;
-use quorate_api::slots::{Carriers, SlotsReport};
+use quorate_api::cluster::NodeQuery;
+use quorate_api::documents::{DocumentRequest, SetDocument};
+use quorate_api::slots::{AcknowledgeSlot, Carriers, DropSlot, SlotRequest, Slots, SlotsReport};
 use quorate_core::document::Document;
 use quorate_core::human_readable::{bytes, seconds, table};
 use quorate_core::lag::Percentiles;
 use quorate_core::slots::{Kind, Level, Next, SlotSpec, SlotStanding};
 use quorate_core::state::DocumentVersion;
 use quorate_core::{NodeId, visible};
-use quorate_server::web::client::Ask;
-use serde_json::{Value, json};
 
 use super::api_client::{self, Failure};
 use super::operate::confirm;
@@ -49,29 +49,16 @@ pub(crate) async fn slots(global: &Global, args: SlotsArgs) -> Result<()> {
         }
         Some(SlotsCommand::Drop { name, node, yes }) => drop_slot(global, &name, node, yes).await,
         Some(SlotsCommand::Ack { name }) => {
-            let body = json!({ "name": name });
-            let answer = api_client::call(global, Ask::post("/api/slots/ack", body)).await?;
-            print_result(
-                global,
-                &format!("you acknowledged the gap: consumers can use a new slot named {name}"),
-                answer,
-            );
-            Ok(())
+            let text =
+                format!("you acknowledged the gap: consumers can use a new slot named {name}");
+            api_client::print::<AcknowledgeSlot>(global, SlotRequest { name, node: None }, |_| text)
+                .await
         }
     }
 }
 
-fn print_result(global: &Global, text: &str, value: Value) {
-    if global.json {
-        println!("{value}");
-    } else {
-        println!("{text}");
-    }
-}
-
 async fn report(global: &Global, node: Option<NodeId>) -> Result<SlotsReport> {
-    let path = node.map_or("/api/slots".to_owned(), |node| format!("/api/slots?node={node}"));
-    api_client::get(global, &path).await
+    api_client::call::<Slots>(global, NodeQuery { node }).await
 }
 
 async fn list(global: &Global, node: Option<NodeId>) -> Result<()> {
@@ -99,14 +86,11 @@ async fn edit(
             return Err(Failure::Refused(problems.join("\n")).into());
         }
         let document = quorate_api::tier::spelled_out(&document);
-        let body = json!({ "expect_version": now.version, "document": document });
-        let answer = api_client::call(global, Ask::post("/api/config", body)).await?;
-        print_result(
-            global,
-            &format!("slot {name} is {done} (version {})", answer["version"]),
-            answer,
-        );
-        Ok(())
+        let request = DocumentRequest { expect_version: now.version, document, dry_run: false };
+        api_client::print::<SetDocument>(global, request, |new| {
+            format!("slot {name} is {done} (version {})", new.version)
+        })
+        .await
     };
     super::config::on_current(global, attempt).await.map(drop)
 }
@@ -123,11 +107,8 @@ async fn drop_slot(global: &Global, name: &str, node: Option<NodeId>, yes: bool)
         standing.loses()
     );
     confirm(&question, yes)?;
-    let body = json!({ "name": name, "node": on });
-    let answer = api_client::call(global, Ask::post("/api/slots/drop", body)).await?;
-    let text = answer["text"].as_str().unwrap_or("dropped").to_owned();
-    print_result(global, &text, answer);
-    Ok(())
+    let request = SlotRequest { name: name.to_owned(), node: Some(on) };
+    api_client::print::<DropSlot>(global, request, |dropped| dropped.text).await
 }
 
 /// Prints which logical slots continue after a switchover and which break. Errors are ignored: they

@@ -4,12 +4,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use clap::Subcommand;
-use quorate_api::tables::Status;
+use quorate_api::tables::{
+    CreateTablesKey, RevokeTablesKey, Status, Tables, TablesKey, TablesKeyRequest, TablesOff,
+    TablesOn,
+};
 use quorate_core::because::list;
 use quorate_core::human_readable::bytes;
 use quorate_core::tables::Step;
-use quorate_server::web::client::Ask;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::operate::print_result;
 use super::{Global, api_client};
@@ -56,34 +58,30 @@ pub(crate) async fn tables(global: &Global, command: TablesCommand) -> Result<()
         TablesCommand::On => {
             let status = switch_on(global).await?;
             print_result(global, &text(&status), json!(status));
+            Ok(())
         }
         TablesCommand::Off => {
-            let answer = api_client::call(global, Ask::post("/api/tables/off", json!({}))).await?;
-            print_result(global, "quorum tables are off; their items stay on the nodes", answer);
+            let text = |_| "quorum tables are off; their items stay on the nodes".to_owned();
+            api_client::print::<TablesOff>(global, (), text).await
         }
-        TablesCommand::Status => {
-            let status = fetch(global).await?;
-            print_result(global, &text(&status), json!(status));
-        }
+        TablesCommand::Status => api_client::print::<Tables>(global, (), |it| text(&it)).await,
         TablesCommand::Key { command: KeyCommand::Create { name } } => {
-            let key = key(global, "create", &name).await?;
-            print_result(global, &exports(&key), key);
+            api_client::print::<CreateTablesKey>(global, TablesKeyRequest { name }, exports).await
         }
         TablesCommand::Key { command: KeyCommand::Revoke { name } } => {
-            let answer = key(global, "revoke", &name).await?;
-            print_result(global, &format!("revoked the access key {name}"), answer);
+            let text = format!("revoked the access key {name}");
+            api_client::print::<RevokeTablesKey>(global, TablesKeyRequest { name }, |_| text).await
         }
     }
-    Ok(())
 }
 
 pub(super) async fn fetch(global: &Global) -> Result<Status> {
-    api_client::get(global, "/api/tables").await
+    api_client::call::<Tables>(global, ()).await
 }
 
 /// Switches tables on. Waits up to [`START_WAIT`] until each node listens or reports why it cannot.
 pub(super) async fn switch_on(global: &Global) -> Result<Status> {
-    api_client::call(global, Ask::post("/api/tables/on", json!({}))).await?;
+    api_client::call::<TablesOn>(global, ()).await?;
     let deadline = Instant::now() + START_WAIT;
     loop {
         let status = fetch(global).await?;
@@ -97,14 +95,8 @@ pub(super) async fn switch_on(global: &Global) -> Result<Status> {
     }
 }
 
-pub(super) async fn key(global: &Global, verb: &str, name: &str) -> Result<Value> {
-    api_client::call(global, Ask::post(format!("/api/tables/key/{verb}"), json!({ "name": name })))
-        .await
-}
-
 /// A new key as an `export` line for the shell. Clients need some region, and Quorate accepts any.
-pub(super) fn exports(key: &Value) -> String {
-    let [id, secret] = ["id", "secret"].map(|field| key[field].as_str().unwrap_or_default());
+pub(super) fn exports(TablesKey { id, secret, .. }: TablesKey) -> String {
     format!("export AWS_ACCESS_KEY_ID={id} AWS_SECRET_ACCESS_KEY={secret} AWS_DEFAULT_REGION=local")
 }
 

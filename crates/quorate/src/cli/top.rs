@@ -7,15 +7,17 @@ use std::time::Duration;
 
 use anyhow::Result;
 use quorate_advisor::commit_waits::{self, Copy, Part};
-use quorate_api::slots::SlotsReport;
+use quorate_api::cluster::{Events, NodeQuery, Status};
+use quorate_api::documents::{Documents, DocumentsQuery};
+use quorate_api::lag::{Lag, LagHistory, LagQuery};
+use quorate_api::slots::{Slots, SlotsReport};
 use quorate_api::status::ClusterStatus;
-use quorate_api::traffic::Traffic;
+use quorate_api::traffic::{Pools, Traffic};
 use quorate_core::NodeId;
 use quorate_core::document::Level;
 use quorate_core::human_readable::{bytes, clock, seconds, table};
-use quorate_core::lag::{Percentiles, Point};
-use quorate_core::state::{DocumentVersion, Event, NodeKind};
-use serde::Deserialize;
+use quorate_core::lag::Point;
+use quorate_core::state::{Event, NodeKind};
 use tokio::time::timeout;
 
 use super::terminal::Terminal;
@@ -35,13 +37,6 @@ const EVENTS: usize = 8;
 /// node.
 const SLOTS_WAIT: Duration = Duration::from_millis(300);
 
-/// The answer of `/api/lag`.
-#[derive(Debug, Clone, Default, Deserialize)]
-pub struct Lag {
-    points: Vec<Point>,
-    lately: Option<Percentiles>,
-}
-
 /// The data on the screen.
 #[derive(Debug)]
 pub struct Screen {
@@ -50,7 +45,7 @@ pub struct Screen {
     /// The stage at which a standby counts as holding a commit.
     pub level: Level,
     /// The lag of each standby over time.
-    pub lags: BTreeMap<NodeId, Lag>,
+    pub lags: BTreeMap<NodeId, LagHistory>,
     /// The writer's slots; `None` if the writer's node did not answer in time.
     pub slots: Option<SlotsReport>,
     /// Connections of the answering node's gateway; `None` if they could not be read.
@@ -84,20 +79,20 @@ pub(crate) async fn top(global: &Global, once: bool) -> Result<()> {
 }
 
 async fn fetch(global: &Global) -> Result<Screen> {
-    let status: ClusterStatus = api_client::get(global, "/api/status").await?;
+    let status = api_client::call::<Status>(global, ()).await?;
     let mut lags = BTreeMap::new();
     for (name, member) in &status.nodes {
         if member.node.kind == NodeKind::Data && status.writer != Some(*name) {
-            let path = format!("/api/lag?node={name}&minutes={MINUTES}&points={SPARK}");
-            lags.insert(*name, api_client::get(global, &path).await?);
+            let query = LagQuery { node: *name, minutes: MINUTES, points: SPARK };
+            lags.insert(*name, api_client::call::<Lag>(global, query).await?);
         }
     }
-    let versions: Vec<DocumentVersion> = api_client::get(global, "/api/config?most=1").await?;
-    let level = versions.last().map_or(Level::default(), |v| v.document.level);
-    let slots = timeout(SLOTS_WAIT, api_client::get(global, "/api/slots")).await;
+    let versions = api_client::call::<Documents>(global, DocumentsQuery::CURRENT).await?;
+    let level = versions.last().map_or(Level::default(), |v| v.0.document.level);
+    let slots = timeout(SLOTS_WAIT, api_client::call::<Slots>(global, NodeQuery::default())).await;
     let slots = slots.ok().and_then(Result::ok);
-    let traffic = api_client::get(global, "/api/pools").await.ok();
-    let events = api_client::get(global, "/api/events").await?;
+    let traffic = api_client::call::<Pools>(global, ()).await.ok();
+    let events = api_client::call::<Events>(global, ()).await?;
     Ok(Screen { status, level, lags, slots, traffic, events })
 }
 
@@ -181,7 +176,7 @@ fn copy_row(copy: &Copy) -> Vec<String> {
     ]
 }
 
-fn lag_row(status: &ClusterStatus, name: NodeId, lag: &Lag) -> Vec<String> {
+fn lag_row(status: &ClusterStatus, name: NodeId, lag: &LagHistory) -> Vec<String> {
     let time = |ms: u64| seconds(Duration::from_millis(ms));
     let member = status.nodes.get(&name);
     let limit = member.and_then(|m| m.contract.max_lag);
@@ -220,6 +215,7 @@ fn spark(points: &[Point], limit: Option<Duration>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorate_core::lag::Percentiles;
     use quorate_fixture::{good, node};
 
     use super::*;
@@ -229,7 +225,7 @@ mod tests {
         let point = |i: u64, ms| Point { at: i * 250, replay_ms: ms, disk_ms: 0, bytes: 0 };
         let points = vec![point(0, 0), point(1, 50), point(2, 9_000), point(3, 12_000)];
         let lately = Some(Percentiles { p50_ms: 50, p95_ms: 0, p99_ms: 9_000, max_ms: 12_000 });
-        let lags = [(node("n2"), Lag { points, lately })].into();
+        let lags = [(node("n2"), LagHistory { node: node("n2"), points, lately })].into();
         let slots = Some(quorate_fixture::slots(2));
         let screen = Screen {
             status: good(),

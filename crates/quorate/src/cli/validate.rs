@@ -1,25 +1,16 @@
 //! `quorate validate`: runs the validation queries of the cluster document on the writer.
 
-use anyhow::{Context, Result, bail};
-use quorate_agent::validation::Ran;
+use anyhow::{Result, bail};
+use quorate_api::validation::{Ran, Validate, ValidateRequest};
 use quorate_core::visible;
-use quorate_server::web::client::Ask;
-use serde::Deserialize;
-use serde_json::json;
+use quorate_server::web::client::read;
 
 use super::{Global, api_client};
 
-#[derive(Deserialize)]
-struct Answer {
-    ran: Vec<Ran>,
-}
-
 /// `quorate validate`.
 pub(crate) async fn validate(global: &Global, name: Option<String>) -> Result<()> {
-    let value =
-        api_client::call(global, Ask::post("/api/validate", json!({ "name": name }))).await?;
-    let read = serde_json::from_value(value.clone());
-    let Answer { ran } = read.context(api_client::OTHER_VERSION)?;
+    let value = api_client::call_json::<Validate>(global, ValidateRequest { name }).await?;
+    let ran = read::<Validate>(&value)?.ran;
     if global.json {
         println!("{}", serde_json::to_string_pretty(&value)?);
     } else {

@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
 use postgres_protocol::escape::escape_identifier;
+pub use quorate_api::regions::Keep;
 use quorate_core::Because;
 use quorate_core::region::Resolution;
 use quorate_logical::{Connection, literal};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use tokio::time::sleep;
 
 use crate::apply::conflicts::Record;
@@ -36,16 +37,6 @@ const TAKES_WRITES: &str = "SELECT FROM quorate.home, quorate.exchanged e
 
 const CLOSE: &str =
     "UPDATE quorate.conflict SET state = $2, because = $3 WHERE id = ANY ($1::bigint[])";
-
-/// The version that an operator keeps.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Keep {
-    /// The row as it is now.
-    Current,
-    /// The version that has lost the conflict so far.
-    Loser,
-}
 
 type Named = Option<BTreeMap<String, Option<String>>>;
 

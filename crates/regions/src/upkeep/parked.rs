@@ -1,7 +1,6 @@
 //! Lists, retries and discards parked rows for operators.
 
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+pub use quorate_api::regions::ParkedRow;
 
 use crate::apply::keys::Locked;
 use crate::apply::{begin_turn, twins};
@@ -15,23 +14,6 @@ use crate::{Error, Home, Region};
 const KEYED: &str = r#"
     SELECT p.*, to_jsonb(ARRAY(SELECT p."row" ->> k FROM unnest(quorate.key(relid)) k)) AS key
     FROM quorate.parked_rows() p JOIN quorate.exchanged e ON e.name = table_name"#;
-
-/// A row of `quorate.parked`. Values are cut after 200 characters.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct ParkedRow {
-    /// `schema.table`.
-    pub table_name: String,
-    /// The primary key.
-    pub key: Vec<String>,
-    /// The values by column, as texts.
-    pub row: Value,
-    /// The region that wrote the row.
-    pub region: Option<String>,
-    /// When.
-    pub at: Option<String>,
-    /// Why the row is not visible.
-    pub because: String,
-}
 
 impl Admin {
     /// The first [`PARKED_MAX`] parked rows of one table, or of all.

@@ -1,9 +1,9 @@
 //! The one way in which a subsystem joins a node.
 
+use std::any::Any;
 use std::fmt;
 use std::sync::Arc;
 
-use axum::Router;
 use futures_util::future::BoxFuture;
 use maud::Markup;
 use quorate_api::status::ClusterStatus;
@@ -13,19 +13,22 @@ use quorate_core::finding::Finding;
 use quorate_link::Incoming;
 use tokio::time::Instant;
 
-use super::Api;
+use super::{Api, Routes};
 use crate::exposition::Out;
 use crate::web::problem::Problem;
 
 /// A part of Quorate that a cluster may use or not. `subsystems::all` lists them.
 ///
 /// The first five methods have no defaults, so a subsystem that forgets one does not compile.
-pub(crate) trait Subsystem: Send + Sync + 'static {
+pub(crate) trait Subsystem: Any + Send + Sync {
     /// Starts its background tasks, each with `quorate_tasks::spawn`.
     fn start(self: Arc<Self>);
 
-    /// Its routes.
-    fn routes(self: Arc<Self>) -> Router<Api>;
+    /// Its routes. They need no node, so that tests can describe them. A handler finds the running
+    /// subsystem with [`Api::subsystem`].
+    fn routes() -> Routes
+    where
+        Self: Sized;
 
     /// Its problems that `quorate_core::findings` cannot derive from the replicated state and the
     /// nodes' statuses. They travel in this node's heartbeats. Must not block.

@@ -6,15 +6,14 @@ use std::time::{Duration, Instant};
 
 use quorate_agent::Node;
 use quorate_agent::node::wall_millis;
+use quorate_api::Empty;
+use quorate_api::drills::{Plan, StageRequest, Staged};
 use quorate_core::Answer;
 use quorate_core::drill::{Drill, Measures, Outcome, Record};
 use quorate_core::state::{Change, State};
-use serde::Deserialize;
-use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::faults::Faults;
-use super::plan::Plan;
 use super::restore::{self, RestoreRun};
 use super::run::Run;
 use super::{Column, Line, Progress, Report, WAIT_MAX, lasts};
@@ -25,18 +24,6 @@ const KNOWN_WAIT: Duration = Duration::from_secs(3);
 const RECORD_WAIT: Duration = Duration::from_secs(30);
 /// Pause between two attempts.
 const RECORD_RETRY: Duration = Duration::from_millis(100);
-
-/// The conducting node's request to create the role and schema of the drill's clients.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Room {
-    /// Number of the drill.
-    number: u64,
-    /// SCRAM verifier of the clients' password.
-    verifier: String,
-    /// How long the role can log in.
-    seconds: u64,
-}
 
 /// Conducts drills on this node.
 pub struct Conductor {
@@ -224,8 +211,8 @@ impl Conductor {
     ///
     /// # Errors
     /// The reason why this is impossible.
-    pub async fn stage(&self, room: &Room) -> Result<Value, String> {
-        let Room { number, ref verifier, seconds } = *room;
+    pub async fn stage(&self, request: &StageRequest) -> Result<Staged, String> {
+        let StageRequest { number, ref verifier, seconds } = *request;
         if !verifier.starts_with("SCRAM-SHA-256$") {
             return Err("verifier: use a SCRAM-SHA-256 verifier, not a password".to_owned());
         }
@@ -241,16 +228,16 @@ impl Conductor {
         }
         let database = self.database()?;
         let staged = database.admin.stage_drill(number, verifier, seconds).await;
-        Ok(json!({ "role": staged.map_err(|e| words(&e))? }))
+        Ok(Staged { role: staged.map_err(|e| words(&e))? })
     }
 
     /// Removes the role and schema of a drill's clients.
     ///
     /// # Errors
     /// The reason why this is impossible.
-    pub async fn clear(&self) -> Result<Value, String> {
+    pub async fn clear(&self) -> Result<Empty, String> {
         self.database()?.admin.clear_drill().await.map_err(|e| words(&e))?;
-        Ok(json!({}))
+        Ok(Empty {})
     }
 
     fn database(&self) -> Result<&Arc<quorate_agent::Database>, String> {

@@ -4,10 +4,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_agent::{Database, Node, regions};
+use quorate_api::drills::Fault;
 use quorate_gateway::Door;
 use quorate_link::Kind;
 use quorate_postgres::KeptLog;
-use serde::{Deserialize, Serialize};
 use tokio::task::AbortHandle;
 
 use super::FAULT_MAX;
@@ -16,26 +16,6 @@ use super::FAULT_MAX;
 /// because they end the drill.
 const ALL_STREAMS: [Kind; 5] =
     [Kind::Consensus, Kind::Heartbeat, Kind::Wal, Kind::Sql, Kind::Tables];
-
-/// A failure that a node can cause to itself.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Fault {
-    /// PostgreSQL is killed.
-    KillPostgres,
-    /// The host seems lost: PostgreSQL is killed, and links and gateway do not answer.
-    Lose,
-    /// The node exchanges nothing with other nodes.
-    Isolate,
-    /// The node exchanges no Raft messages.
-    Mute,
-    /// The standby stops replaying.
-    PauseReplay,
-    /// The server gets a replication slot that nobody reads.
-    OpenSlot,
-    /// The writer's region exchanges nothing with the other regions.
-    CutRegion,
-}
 
 /// Causes and ends this node's failures.
 pub struct Faults {

@@ -1,8 +1,8 @@
 //! Decides whether a drill can run now, which node conducts it, and which steps it takes. Pure.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_api::drills::Plan;
 use quorate_api::status::ClusterStatus;
 use quorate_core::authority::Phase;
 use quorate_core::because::list;
@@ -12,7 +12,6 @@ use quorate_core::state::NodeKind;
 use quorate_core::status::Doing;
 use quorate_core::{NodeId, Policy};
 use quorate_scenario::{Condition, Deed, Expectation, Step, Who};
-use serde::{Deserialize, Serialize};
 
 /// How long a lost or isolated node stays away after another node became the writer.
 const AWAY: Duration = Duration::from_secs(3);
@@ -24,27 +23,6 @@ const MUTE: Duration = Duration::from_secs(5);
 pub(super) const CUT: Duration = Duration::from_secs(10);
 /// Longest wait until a cut has stopped all streams.
 pub(super) const CUT_NOTICED: Duration = Duration::from_secs(20);
-
-/// The plan of a drill.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Plan {
-    /// The drill.
-    pub drill: Drill,
-    /// The purpose of the drill.
-    pub intent: String,
-    /// Possible effects on applications.
-    pub cost: String,
-    /// The node that conducts the drill.
-    pub conductor: NodeId,
-    /// The writer before the drill, which will be the writer again at the end.
-    pub writer: NodeId,
-    /// The node that fails. In the drill `restore` none does, and this is the conductor.
-    pub victim: NodeId,
-    /// Members of the commit rule. All must count for commits again at the end.
-    pub cohort: BTreeSet<NodeId>,
-    /// The steps, in the fault language if the drill causes a failure of a node.
-    pub steps: Vec<String>,
-}
 
 /// A healthy cluster, as input of the plan.
 struct HealthyCluster<'a> {

@@ -6,25 +6,24 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use quorate_agent::Node;
-use quorate_agent::backup::{self, Canary, RestoreDrill};
+use quorate_agent::backup::{self, RestoreDrill};
 use quorate_agent::node::wall_millis;
+use quorate_api::drills::{Canary, CommitCanary, Plan};
 use quorate_api::status::{ClusterStatus, Member, is_heard, serving};
 use quorate_core::backup::drill::{self as rules, Findings};
 use quorate_core::drill::{self, Drill, Measures, Outcome, Record};
 use quorate_core::human_readable::bytes;
 use quorate_core::slots::DiskLevel;
 use quorate_core::{NodeId, Term};
-use quorate_link::Kind;
-use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::conductor::Conductor;
-use super::plan::{Plan, intent};
+use super::plan::intent;
 use super::{Line, WAIT};
-use crate::web::client::{Ask, ask};
+use crate::web::client::ask_node;
 
 /// Longest restore drill: at 100 MB a second, that is several terabytes.
 pub const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
@@ -178,15 +177,9 @@ impl RestoreRun {
         if writer == self.node.parts.me {
             return backup::canary(&self.node).await.map_err(anyhow::Error::msg);
         }
-        let asked = async {
-            let stream = self.node.parts.links.dial(writer, Kind::Control).await?;
-            ask(stream, Ask::post("/api/drill/canary", json!({}))).await
-        };
-        let (status, answer) = timeout(WRITER_WAIT, asked).await.context("no answer")??;
-        if !status.is_success() {
-            bail!("{}", answer["error"].as_str().unwrap_or("no reason given"));
-        }
-        Ok(serde_json::from_value(answer)?)
+        let asked = ask_node::<CommitCanary>(&self.node, writer, &());
+        let answer = timeout(WRITER_WAIT, asked).await.context("no answer")??;
+        answer.map_err(|problem| anyhow::Error::msg(problem.1))
     }
 }
 

@@ -9,24 +9,25 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use quorate_agent::Node;
+use quorate_api::Endpoint;
+use quorate_api::drills::{
+    BeginFault, ClearDrill, EndFault, Fault, FaultEnded, FaultRequest, Plan, StageDrill,
+    StageRequest, Staged,
+};
 use quorate_api::status::{ClusterStatus, serving};
 use quorate_core::drill::{self, Course, Drill, Measures, Reconnected, Record};
 use quorate_core::state::Change;
 use quorate_core::{Answer, NodeId, Term};
-use quorate_link::Kind;
 use quorate_scenario::{Condition, Deed, Expectation, Step, Who};
-use serde::Deserialize as _;
-use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::canary::{self, Canary, Credentials};
-use super::conductor::{Conductor, Room};
-use super::faults::Fault;
-use super::plan::{Plan, connected_region, healthy_writer};
+use super::conductor::Conductor;
+use super::plan::{connected_region, healthy_writer};
 use super::watch::{Seen, Watch};
 use super::{Column, Line, lasts};
 use crate::random::random_hex;
-use crate::web::client::{Ask, ask};
+use crate::web::client::ask_node;
 
 /// Pause between two checks of a condition.
 const LOOK: Duration = Duration::from_millis(100);
@@ -145,10 +146,10 @@ impl Run {
         let password = random_hex(PASSWORD_BYTES)?;
         let verifier = postgres_protocol::password::scram_sha_256(password.as_bytes());
         let seconds = lasts(self.wait).as_secs();
-        let body = json!({ "number": self.id, "verifier": verifier, "seconds": seconds });
-        let staged = self.request(self.plan.writer, "/api/drill/stage", body).await?;
-        let role =
-            staged["role"].as_str().context("the writer returned no database role")?.to_owned();
+        let request = StageRequest { number: self.id, verifier, seconds };
+        let here = self.conductor.stage(&request);
+        let Staged { role } =
+            self.request_or::<StageDrill>(self.plan.writer, &request, here).await?;
         let state = self.node.parts.consensus.state();
         let gateways = state.nodes.values().map(|n| n.gateway.clone()).collect();
         Ok(Credentials { role, password, gateways })
@@ -156,7 +157,7 @@ impl Run {
 
     async fn clear(&self) -> Result<()> {
         let writer = serving(&self.node.status()).context("there is no writer")?;
-        self.request(writer, "/api/drill/clear", json!({})).await.map(drop)
+        self.request_or::<ClearDrill>(writer, &(), self.conductor.clear()).await.map(drop)
     }
 
     async fn take_steps(&mut self, canary: &Canary, eyes: &Watch) -> Result<(), Stop> {
@@ -314,7 +315,7 @@ impl Run {
         };
         let Who::Node(node) = who else { bail!("the step must name its node: {deed}") };
         self.hurt_nodes.insert(node);
-        self.request(node, "/api/drill/fault", json!({ "fault": fault })).await.map(drop)
+        self.request::<BeginFault>(node, &FaultRequest { fault }).await.map(drop)
     }
 
     async fn switch_over(&self, to: Option<NodeId>) -> Result<()> {
@@ -327,8 +328,10 @@ impl Run {
 
     async fn heal(&mut self) -> Result<()> {
         for node in self.hurt_nodes.clone() {
-            let answer = self.request(node, "/api/drill/heal", json!({})).await?;
-            self.kept_bytes = self.kept_bytes.max(answer["kept_bytes"].as_u64());
+            let here =
+                async { Ok(FaultEnded { kept_bytes: self.conductor.faults().heal().await }) };
+            let answer = self.request_or::<EndFault>(node, &(), here).await?;
+            self.kept_bytes = self.kept_bytes.max(answer.kept_bytes);
             self.hurt_nodes.remove(&node);
         }
         Ok(())
@@ -452,38 +455,36 @@ impl Run {
         self.conductor.conclude((&self.plan, self.events), record, hurt_ms, rate).await;
     }
 
-    /// Sends a request of the drill to a node, which can be this one.
-    async fn request(&self, node: NodeId, path: &str, body: Value) -> Result<Value> {
-        if node == self.node.parts.me {
-            return self.do_here(path, &body).await.map_err(anyhow::Error::msg);
+    /// Sends a request of the drill to a node, or does `here` if that is this node.
+    async fn request_or<E: Endpoint>(
+        &self,
+        node: NodeId,
+        request: &E::Request,
+        here: impl Future<Output = Result<E::Response, String>>,
+    ) -> Result<E::Response> {
+        match node == self.node.parts.me {
+            true => here.await.map_err(anyhow::Error::msg),
+            false => self.request::<E>(node, request).await,
         }
-        let asked = async {
-            let stream = self.node.parts.links.dial(node, Kind::Control).await?;
-            ask(stream, Ask::post(path, body)).await
-        };
-        let (status, value) = tokio::time::timeout(ORDER_WAIT, asked)
+    }
+
+    /// Sends a request of the drill to another node.
+    async fn request<E: Endpoint>(
+        &self,
+        node: NodeId,
+        request: &E::Request,
+    ) -> Result<E::Response> {
+        if node == self.node.parts.me {
+            bail!(
+                "a drill cannot inject a failure into the node that runs the drill ({})",
+                E::PATH
+            );
+        }
+        let answer = tokio::time::timeout(ORDER_WAIT, ask_node::<E>(&self.node, node, request))
             .await
             .with_context(|| format!("{node} does not answer"))?
             .with_context(|| format!("cannot reach {node}"))?;
-        if !status.is_success() {
-            bail!("{node}: {}", value["error"].as_str().unwrap_or("no reason given"));
-        }
-        Ok(value)
-    }
-
-    async fn do_here(&self, path: &str, body: &Value) -> Result<Value, String> {
-        let conductor = &self.conductor;
-        match path {
-            "/api/drill/stage" => {
-                let room = Room::deserialize(body).map_err(|e| e.to_string())?;
-                conductor.stage(&room).await
-            }
-            "/api/drill/clear" => conductor.clear().await,
-            "/api/drill/heal" => Ok(json!({ "kept_bytes": conductor.faults().heal().await })),
-            other => Err(format!(
-                "a drill cannot inject a failure into the node that runs the drill ({other})"
-            )),
-        }
+        answer.map_err(|problem| anyhow::anyhow!("{node}: {}", problem.sentence()))
     }
 }
 

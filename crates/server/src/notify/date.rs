@@ -1,29 +1,14 @@
 //! Parses the `Date` header of HTTP answers, to learn the other host's clock.
 
+use jiff::civil::DateTime;
+use quorate_core::calendar;
 use quorate_core::state::WallMillis;
-
-const MONTHS: [&str; 12] =
-    ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
 
 /// Parses `Sun, 06 Nov 1994 08:49:37 GMT`, the only format that servers send (RFC 9110, 5.6.7).
 pub(super) fn parse(text: &str) -> Option<WallMillis> {
-    let (_, date) = text.split_once(", ")?;
-    let mut words = date.split(' ');
-    let day: u64 = words.next()?.parse().ok()?;
-    let name = words.next()?;
-    let month = MONTHS.iter().position(|month| *month == name)? as u64 + 1;
-    let year: u64 = words.next()?.parse().ok().filter(|year| (1970..10_000).contains(year))?;
-    let mut clock = words.next()?.splitn(3, ':').map(|part| part.parse::<u64>().ok());
-    let (hour, minute, second) = (clock.next()??, clock.next()??, clock.next()??);
-    if !(1..=31).contains(&day) || hour > 23 || minute > 59 || second > 60 {
-        return None;
-    }
-    // Count years from March, so that the leap day is the last day of a year.
-    let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
-    let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 1;
-    // Days from 1 March of year 0 to 1 January 1970.
-    let since = days.checked_sub(719_468)?;
-    Some((((since * 24 + hour) * 60 + minute) * 60 + second) * 1000)
+    let (_weekday, date) = text.split_once(", ")?;
+    let without_zone = date.split(' ').take(4).collect::<Vec<_>>().join(" ");
+    calendar::millis(DateTime::strptime("%d %b %Y %H:%M:%S", without_zone).ok()?)
 }
 
 #[cfg(test)]

@@ -7,21 +7,15 @@
 use std::net::Ipv6Addr;
 use std::time::Duration;
 
-use axum::extract::State;
 use axum::http::StatusCode;
-use axum::routing::post;
-use axum::{Json, Router};
+use quorate_api::cluster::{Address, AddressRequest, NewAddress};
 use quorate_core::state::{Change, Node};
 use quorate_core::{Moment, NodeId};
 use quorate_link::clock;
-use serde::Deserialize;
-use serde_json::json;
 use tokio::task::JoinSet;
 
 use crate::config::host_and_port;
-use crate::context::{Api, Reply, propose, send};
-use crate::web::client::Ask;
-use crate::web::extract::{self, Body};
+use crate::context::{Api, Reply, Routes, propose, send};
 use crate::web::problem::{Problem, refused, unavailable};
 
 /// How long to wait for the node's first heartbeat from its new address.
@@ -36,23 +30,11 @@ const SHARE_EVERY: Duration = Duration::from_secs(1);
 const HOST_BYTES_MAX: usize = 253;
 
 /// The routes.
-pub(super) fn routes() -> Router<Api> {
-    Router::new().route("/api/address", post(address))
+pub(super) fn routes() -> Routes {
+    Routes::default().on::<Address>(address)
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct AddressAsk {
-    #[serde(deserialize_with = "extract::node")]
-    node: NodeId,
-    host: String,
-    #[serde(default)]
-    link_port: Option<u16>,
-    #[serde(default)]
-    local: bool,
-}
-
-async fn address(State(api): State<Api>, Body(ask): Body<AddressAsk>) -> Reply {
+async fn address(api: Api, ask: AddressRequest) -> Reply<Address> {
     let name = ask.node;
     let state = api.node.parts.consensus.state();
     let known =
@@ -68,7 +50,7 @@ async fn address(State(api): State<Api>, Body(ask): Body<AddressAsk>) -> Reply {
     let links = &api.node.parts.links;
     if ask.local {
         links.redirect(name, link.clone());
-        return Ok(Json(json!({ "node": name, "link": link })));
+        return Ok(NewAddress { node: name, link });
     }
     if api.node.parts.consensus.leader().borrow().is_none() {
         links.redirect(name, link.clone());
@@ -83,7 +65,7 @@ async fn address(State(api): State<Api>, Body(ask): Body<AddressAsk>) -> Reply {
         );
         return Err(Problem(StatusCode::GATEWAY_TIMEOUT, text));
     }
-    Ok(Json(json!({ "node": name, "link": link })))
+    Ok(NewAddress { node: name, link })
 }
 
 /// Passes the addresses that this node knows better to the other nodes, until there is a leader.
@@ -95,11 +77,14 @@ async fn find_leader(api: &Api) -> Result<(), Problem> {
             for to in moved.keys().copied().filter(|to| *to != api.node.parts.me) {
                 for (node, link) in moved.iter().filter(|(node, _)| **node != to) {
                     let Some((host, port)) = link.rsplit_once(':') else { continue };
-                    let port = port.parse::<u16>().ok();
-                    let body =
-                        json!({ "node": node, "host": host, "link_port": port, "local": true });
-                    let (api, ask) = (api.clone(), Ask::post("/api/address", body));
-                    calls.spawn(async move { send(&api, to, ask).await.is_ok() });
+                    let (api, link_port) = (api.clone(), port.parse().ok());
+                    let ask = AddressRequest {
+                        node: *node,
+                        host: host.to_owned(),
+                        link_port,
+                        local: true,
+                    };
+                    calls.spawn(async move { send::<Address>(&api, to, &ask).await.is_ok() });
                 }
             }
             tokio::join!(calls.join_all(), tokio::time::sleep(SHARE_EVERY));

@@ -2,60 +2,59 @@
 
 use std::time::Duration;
 
-use axum::extract::State;
 use axum::http::StatusCode;
-use axum::routing::{get, post};
-use axum::{Json, Router};
-use quorate_advisor::review::Item;
 use quorate_agent::Order;
 use quorate_agent::node::wall_millis;
+use quorate_api::cluster::{
+    Automation, Events, Failover, FailoverRequest, FormerTerm, JoinToken, OnNode, Pause, Rebuild,
+    RebuildRequest, Remove, RemoveRequest, Restart, RestartRequest, Resume, Standalone, Status,
+    Switchover, SwitchoverRequest, TOKEN_MINUTES_MAX, Token, TokenRequest, WAIT_SECONDS_MAX,
+};
+use quorate_api::review::{Item, Review};
 use quorate_api::status::{ClusterStatus, writes};
 use quorate_consensus::Kind as ErrorKind;
-use quorate_core::authority::{Phase, Switchover};
+use quorate_core::authority::{self, Phase};
 use quorate_core::slots::DiskLevel;
 use quorate_core::state::Change;
 use quorate_core::{Answer, Because, NodeId, Term};
-use quorate_link::{Authority, Token};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use quorate_link::Authority;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::documents;
-use crate::context::{Api, Reply, TOKEN_MINUTES_MAX, forward, propose};
-use crate::web::extract::{self, Body};
+use crate::context::{Api, Reply, Routes, forward, propose};
 use crate::web::problem::{Problem, refused, unavailable};
 
 /// How long to wait for the replicated state to show a proposal whose answer timed out.
 const OUTCOME_WAIT: Duration = Duration::from_secs(5);
 
 /// The routes.
-pub(super) fn routes() -> Router<Api> {
-    Router::new()
-        .route("/api/status", get(status))
-        .route("/api/events", get(events))
-        .route("/api/review", get(review))
-        .route("/api/token", post(token))
-        .route("/api/switchover", post(switchover))
-        .route("/api/failover", post(failover))
-        .route("/api/pause", post(pause))
-        .route("/api/resume", post(resume))
-        .route("/api/restart", post(restart))
-        .route("/api/rebuild", post(rebuild))
-        .route("/api/remove", post(remove))
-        .route("/api/standalone", post(standalone))
+pub(super) fn routes() -> Routes {
+    Routes::default()
+        .on::<Status>(status)
+        .on::<Events>(events)
+        .on::<Review>(review)
+        .on::<Token>(token)
+        .on::<Switchover>(switchover)
+        .on::<Failover>(failover)
+        .on::<Pause>(pause)
+        .on::<Resume>(resume)
+        .on::<Restart>(restart)
+        .on::<Rebuild>(rebuild)
+        .on::<Remove>(remove)
+        .on::<Standalone>(standalone)
 }
 
-async fn status(State(api): State<Api>) -> Json<Value> {
-    Json(json!(api.node.status()))
+async fn status(api: Api, (): ()) -> Reply<Status> {
+    Ok(api.node.status())
 }
 
-async fn events(State(api): State<Api>) -> Json<Value> {
-    Json(json!(api.node.parts.consensus.state().events))
+async fn events(api: Api, (): ()) -> Reply<Events> {
+    Ok(api.node.parts.consensus.state().events.iter().cloned().collect())
 }
 
-async fn review(State(api): State<Api>) -> Json<Value> {
-    Json(json!(checklist(&api).await))
+async fn review(api: Api, (): ()) -> Reply<Review> {
+    Ok(checklist(&api).await)
 }
 
 /// The checklist of `quorate review`.
@@ -78,31 +77,18 @@ pub(crate) async fn checklist(api: &Api) -> Vec<Item> {
     quorate_advisor::review::review(&facts)
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct TokenAsk {
-    minutes: u64,
-}
-
-async fn token(State(api): State<Api>, Body(ask): Body<TokenAsk>) -> Reply {
+async fn token(api: Api, ask: TokenRequest) -> Reply<Token> {
     if !(1..=TOKEN_MINUTES_MAX).contains(&ask.minutes) {
         return Err(refused(format!("minutes: use 1 to {TOKEN_MINUTES_MAX} (a week)")));
     }
     let state = api.node.parts.consensus.state();
     let made = Authority::from_pem(&state.ca.certificate, &state.ca.key)
-        .and_then(|a| Token::generate(a.fingerprint()))
+        .and_then(|a| quorate_link::Token::generate(a.fingerprint()))
         .map_err(|e| unavailable(e.to_string()))?;
     let expires = wall_millis() + ask.minutes * 60_000;
     propose(&api, Change::AddToken { hash: made.secret_hash(), expires }).await?;
     let link = state.nodes.get(&api.node.parts.me).map(|n| n.link.clone());
-    Ok(Json(json!({ "token": made.to_string(), "expires": expires, "link": link })))
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct SwitchoverAsk {
-    #[serde(default, deserialize_with = "extract::optional_node")]
-    to: Option<NodeId>,
+    Ok(JoinToken { token: made.to_string(), expires, link })
 }
 
 fn check_target(api: &Api, to: Option<NodeId>) -> Result<(), Problem> {
@@ -130,7 +116,7 @@ fn no_room(status: &ClusterStatus, node: NodeId) -> Option<&str> {
     (disk.level == DiskLevel::Full).then_some(disk.because.sentence.as_str())
 }
 
-async fn switchover(State(api): State<Api>, Body(ask): Body<SwitchoverAsk>) -> Reply {
+async fn switchover(api: Api, ask: SwitchoverRequest) -> Reply<Switchover> {
     hand_over(&api, ask.to).await
 }
 
@@ -138,7 +124,7 @@ async fn switchover(State(api): State<Api>, Body(ask): Body<SwitchoverAsk>) -> R
 ///
 /// # Errors
 /// The reason why it is impossible.
-pub(crate) async fn hand_over(api: &Api, to: Option<NodeId>) -> Reply {
+pub(crate) async fn hand_over(api: &Api, to: Option<NodeId>) -> Reply<Switchover> {
     check_target(api, to)?;
     let status = api.node.status();
     if !status.candidates.iter().any(|c| c.eligible) {
@@ -152,28 +138,19 @@ pub(crate) async fn hand_over(api: &Api, to: Option<NodeId>) -> Reply {
         Err(e) if e.kind() == ErrorKind::Unknown && is_planned(api, term, to).await => {}
         Err(e) => return Err(unavailable(format!("{e}. {}", e.hint()))),
     }
-    Ok(Json(json!({ "term": term })))
+    Ok(FormerTerm { term })
 }
 
 /// Whether a proposed switchover was accepted although the answer timed out. The replicated state
 /// shows it a little later.
 async fn is_planned(api: &Api, term: Term, target: Option<NodeId>) -> bool {
     let mut state = api.node.parts.consensus.watch();
-    let plan = Some(Switchover { term, target });
+    let plan = Some(authority::Switchover { term, target });
     let planned = state.wait_for(|s| s.authority.term > term || s.authority.switchover == plan);
     timeout(OUTCOME_WAIT, planned).await.is_ok_and(|seen| seen.is_ok())
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct FailoverAsk {
-    #[serde(default, deserialize_with = "extract::optional_node")]
-    to: Option<NodeId>,
-    #[serde(default)]
-    allow_loss: Option<u64>,
-}
-
-async fn failover(State(api): State<Api>, Body(ask): Body<FailoverAsk>) -> Reply {
+async fn failover(api: Api, ask: FailoverRequest) -> Reply<Failover> {
     check_target(&api, ask.to)?;
     let state = api.node.parts.consensus.state();
     let mut term = state.authority.term;
@@ -200,33 +177,26 @@ async fn failover(State(api): State<Api>, Body(ask): Body<FailoverAsk>) -> Reply
         propose(&api, Change::AllowLoss { term, bytes }).await?;
     }
     // The client waits for a writer of a later term than this one.
-    Ok(Json(json!({ "term": term.0.saturating_sub(1) })))
+    Ok(FormerTerm { term: Term(term.0.saturating_sub(1)) })
 }
 
 /// Pauses or resumes automation.
 ///
 /// # Errors
 /// When the change was not accepted.
-pub(crate) async fn set_paused(api: &Api, paused: bool) -> Reply {
+pub(crate) async fn set_paused(api: &Api, paused: bool) -> Result<Automation, Problem> {
     let text =
         if paused { "an operator paused automation" } else { "an operator resumed automation" };
     propose(api, Change::Pause { paused, because: Because::new("op-pause", text) }).await?;
-    Ok(Json(json!({ "paused": paused })))
+    Ok(Automation { paused })
 }
 
-async fn pause(State(api): State<Api>) -> Reply {
+async fn pause(api: Api, (): ()) -> Reply<Pause> {
     set_paused(&api, true).await
 }
 
-async fn resume(State(api): State<Api>) -> Reply {
+async fn resume(api: Api, (): ()) -> Reply<Resume> {
     set_paused(&api, false).await
-}
-
-/// Longest time that a request can wait for its result.
-pub(super) const WAIT_SECONDS_MAX: u64 = 24 * 60 * 60;
-
-fn default_wait() -> u64 {
-    120
 }
 
 pub(super) fn wait(seconds: u64) -> Result<Duration, Problem> {
@@ -255,19 +225,9 @@ async fn order(
     }
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct RestartAsk {
-    #[serde(default, deserialize_with = "extract::optional_node")]
-    node: Option<NodeId>,
-    #[serde(default = "default_wait")]
-    pub(super) wait_seconds: u64,
-}
-
-async fn restart(State(api): State<Api>, Body(ask): Body<RestartAsk>) -> Reply {
+async fn restart(api: Api, ask: RestartRequest) -> Reply<Restart> {
     let wait = wait(ask.wait_seconds)?;
-    let body = json!({ "node": ask.node, "wait_seconds": ask.wait_seconds });
-    if let Some(reply) = forward(&api, ask.node, "/api/restart", body).await {
+    if let Some(reply) = forward::<Restart>(&api, ask.node, &ask).await {
         return reply;
     }
     let me = api.node.parts.me;
@@ -281,17 +241,10 @@ async fn restart(State(api): State<Api>, Body(ask): Body<RestartAsk>) -> Reply {
         )));
     }
     order(&api, wait, Order::Restart).await?;
-    Ok(Json(json!({ "node": me })))
+    Ok(OnNode { node: me })
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct RebuildAsk {
-    #[serde(default, deserialize_with = "extract::optional_node")]
-    node: Option<NodeId>,
-}
-
-async fn rebuild(State(api): State<Api>, Body(ask): Body<RebuildAsk>) -> Reply {
+async fn rebuild(api: Api, ask: RebuildRequest) -> Reply<Rebuild> {
     rebuild_node(&api, ask.node).await
 }
 
@@ -299,9 +252,8 @@ async fn rebuild(State(api): State<Api>, Body(ask): Body<RebuildAsk>) -> Reply {
 ///
 /// # Errors
 /// The reason why it is impossible.
-pub(crate) async fn rebuild_node(api: &Api, node: Option<NodeId>) -> Reply {
-    let body = json!({ "node": node });
-    if let Some(reply) = forward(api, node, "/api/rebuild", body).await {
+pub(crate) async fn rebuild_node(api: &Api, node: Option<NodeId>) -> Reply<Rebuild> {
+    if let Some(reply) = forward::<Rebuild>(api, node, &RebuildRequest { node }).await {
         return reply;
     }
     let status = api.node.status();
@@ -314,23 +266,14 @@ pub(crate) async fn rebuild_node(api: &Api, node: Option<NodeId>) -> Reply {
         ));
     }
     order(api, Duration::from_secs(30), Order::Rebuild).await?;
-    Ok(Json(json!({ "node": status.me })))
+    Ok(OnNode { node: status.me })
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct RemoveAsk {
-    #[serde(deserialize_with = "extract::node")]
-    pub(super) node: NodeId,
-    #[serde(default = "default_wait")]
-    pub(super) wait_seconds: u64,
-}
-
-async fn remove(State(api): State<Api>, Body(ask): Body<RemoveAsk>) -> Reply {
+async fn remove(api: Api, ask: RemoveRequest) -> Reply<Remove> {
     remove_node(&api, ask.node, wait(ask.wait_seconds)?).await
 }
 
-async fn remove_node(api: &Api, name: NodeId, wait: Duration) -> Reply {
+async fn remove_node(api: &Api, name: NodeId, wait: Duration) -> Reply<Remove> {
     let needed = api.node.parts.consensus.state().lines_that_need(name);
     if !needed.is_empty() {
         let lines: Vec<String> = needed.iter().map(ToString::to_string).collect();
@@ -363,10 +306,10 @@ async fn remove_node(api: &Api, name: NodeId, wait: Duration) -> Reply {
     if name != api.node.parts.me {
         documents::remove_entry(api, name).await;
     }
-    Ok(Json(json!({ "node": name })))
+    Ok(OnNode { node: name })
 }
 
-async fn standalone(State(api): State<Api>) -> Reply {
+async fn standalone(api: Api, (): ()) -> Reply<Standalone> {
     let me = api.node.parts.me;
     if api.node.parts.database.is_none() {
         return Err(refused(format!("{me} is a witness: it has no data directory")));

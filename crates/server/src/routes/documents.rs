@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::State;
-use axum::routing::get;
-use axum::{Json, Router};
+use quorate_api::documents::{
+    DocumentAccepted, DocumentRequest, Documents, DocumentsQuery, SetDocument, SpelledOut,
+};
 use quorate_api::tier;
 use quorate_core::document::{Document, Invalid};
 use quorate_core::state::{Change, DocumentVersion, NodeKind, State as ClusterState};
@@ -15,8 +15,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::settings;
-use crate::context::{Api, Reply, propose};
-use crate::web::extract::{Body, Params, read};
+use crate::context::{Api, Reply, Routes, propose};
+use crate::web::extract::read;
 use crate::web::problem::{Problem, refused};
 
 /// How often a change of the document is tried if other changes come first.
@@ -36,57 +36,42 @@ async fn current_state(api: &Api) -> Arc<ClusterState> {
 }
 
 /// The routes.
-pub(super) fn routes() -> Router<Api> {
-    Router::new().route("/api/config", get(documents).post(set_document))
+pub(super) fn routes() -> Routes {
+    Routes::default().on::<Documents>(documents).on::<SetDocument>(set_document)
 }
 
-/// The query of `GET /api/config`. By default it returns all versions, which may be too large for
-/// one answer.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct ConfigQuery {
-    /// Return only versions older than this one.
-    #[serde(default)]
-    before: Option<u64>,
-    /// Return at most this many versions, the newest ones.
-    #[serde(default)]
-    most: Option<usize>,
+/// The selected versions, oldest first.
+fn select<'a>(
+    wanted: &DocumentsQuery,
+    kept: &'a VecDeque<DocumentVersion>,
+) -> Vec<&'a DocumentVersion> {
+    let older = |v: &&DocumentVersion| wanted.before.is_none_or(|before| v.version < before);
+    let newest = kept.iter().rev().filter(older).take(wanted.most.unwrap_or(usize::MAX));
+    let mut versions: Vec<_> = newest.collect();
+    versions.reverse();
+    versions
 }
 
-impl ConfigQuery {
-    /// The selected versions, oldest first.
-    fn of<'a>(&self, kept: &'a VecDeque<DocumentVersion>) -> Vec<&'a DocumentVersion> {
-        let older = |v: &&DocumentVersion| self.before.is_none_or(|before| v.version < before);
-        let newest = kept.iter().rev().filter(older).take(self.most.unwrap_or(usize::MAX));
-        let mut versions: Vec<_> = newest.collect();
-        versions.reverse();
-        versions
-    }
-}
-
-async fn documents(State(api): State<Api>, Params(wanted): Params<ConfigQuery>) -> Json<Value> {
+async fn documents(api: Api, wanted: DocumentsQuery) -> Reply<Documents> {
     let state = current_state(&api).await;
-    let version = |v: &DocumentVersion| json!({ "version": v.version, "at": v.at, "document": tier::spelled_out(&v.document) });
-    Json(wanted.of(&state.documents).into_iter().map(version).collect())
+    Ok(select(&wanted, &state.documents).into_iter().cloned().map(SpelledOut).collect())
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct SetDocument {
-    expect_version: u64,
-    document: Document,
-    #[serde(default)]
-    dry_run: bool,
-}
-
-async fn set_document(State(api): State<Api>, Body(mut given): Body<Value>) -> Reply {
-    if let Some(document) = given.get_mut("document") {
-        tier::fill(document);
+/// Reads a request's document, with its tier's values for the settings that it leaves out.
+fn read_document(mut given: Value) -> Result<Document, Problem> {
+    /// Makes an error name the whole path in the request.
+    #[derive(Deserialize)]
+    struct Field {
+        document: Document,
     }
-    let names_level = given.pointer("/document/gateway/consistency").is_some();
-    let ask: SetDocument = read(given)?;
+    tier::fill(&mut given);
+    read(json!({ "document": given })).map(|Field { document }| document)
+}
+
+async fn set_document(api: Api, ask: DocumentRequest) -> Reply<SetDocument> {
+    let names_level = ask.document.pointer("/gateway/consistency").is_some();
+    let mut document = read_document(ask.document)?;
     let state = current_state(&api).await;
-    let mut document = ask.document;
     if !names_level {
         document.gateway.consistency = state.document().gateway.consistency.when_left_out();
     }
@@ -113,7 +98,7 @@ async fn set_document(State(api): State<Api>, Body(mut given): Body<Value>) -> R
     } else {
         propose(&api, change).await?;
     }
-    Ok(Json(json!({ "version": expect_version + 1, "notes": notes })))
+    Ok(DocumentAccepted { version: expect_version + 1, notes })
 }
 
 /// Removes the entries of nodes that have left the cluster, which older versions and saved files
@@ -219,6 +204,13 @@ mod tests {
         assert!(new_roles(nodes(), &after, &after).is_empty());
     }
 
+    #[test]
+    fn an_error_in_the_document_names_its_place_in_the_request() {
+        let problem = read_document(json!({ "disk": [] })).unwrap_err();
+        assert_eq!(problem.0, StatusCode::UNPROCESSABLE_ENTITY);
+        assert!(problem.1.contains(": document.disk: invalid type: sequence"), "{}", problem.1);
+    }
+
     fn name(name: &str) -> NodeId {
         NodeId::new(name).unwrap()
     }
@@ -231,7 +223,7 @@ mod tests {
     fn versions_can_be_requested_in_parts() {
         let versions = (3..=9).map(|version| kept(version, Document::default())).collect();
         let of = |before, most| {
-            let wanted = ConfigQuery { before, most }.of(&versions);
+            let wanted = select(&DocumentsQuery { before, most }, &versions);
             wanted.into_iter().map(|v| v.version).collect::<Vec<_>>()
         };
         assert_eq!(of(None, None), [3, 4, 5, 6, 7, 8, 9]);

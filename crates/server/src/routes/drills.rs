@@ -3,56 +3,38 @@
 
 use std::time::Duration;
 
-use axum::extract::State;
-use axum::routing::{get, post};
-use axum::{Json, Router};
 use quorate_agent::node::wall_millis;
+use quorate_api::Empty;
+use quorate_api::drills::{
+    AbortDrill, BeginDrill, BeginFault, ClearDrill, CommitCanary, ConductorRequest, DrillAborted,
+    DrillBegun, DrillList, DrillPlanRequest, DrillProgress, DrillRequest, Drills, EndFault,
+    FaultEnded, FaultRequest, Plan, PlanDrill, Report, StageDrill, StageRequest, WAIT, WAIT_MAX,
+};
 use quorate_core::NodeId;
 use quorate_core::drill::Drill;
-use serde::Deserialize;
-use serde_json::{Value, json};
 
-use crate::context::{Api, Reply, forward};
-use crate::drill::conductor::Room;
-use crate::drill::faults::Fault;
-use crate::drill::plan::{self, Plan};
-use crate::drill::{Progress, Report, WAIT, WAIT_MAX};
-use crate::web::extract::{self, Body};
+use crate::context::{Api, Reply, Routes, forward};
+use crate::drill::plan;
 use crate::web::problem::{Problem, refused};
 
 /// The routes.
-pub(super) fn routes() -> Router<Api> {
-    Router::new()
-        .route("/api/drills", get(list))
-        .route("/api/drill", post(begin))
-        .route("/api/drill/plan", post(plan))
-        .route("/api/drill/progress", post(progress))
-        .route("/api/drill/abort", post(abort))
-        .route("/api/drill/fault", post(fault))
-        .route("/api/drill/heal", post(heal))
-        .route("/api/drill/stage", post(stage))
-        .route("/api/drill/clear", post(clear))
-        .route("/api/drill/canary", post(canary))
+pub(super) fn routes() -> Routes {
+    Routes::default()
+        .on::<Drills>(list)
+        .on::<BeginDrill>(begin)
+        .on::<PlanDrill>(plan)
+        .on::<DrillProgress>(progress)
+        .on::<AbortDrill>(abort)
+        .on::<BeginFault>(fault)
+        .on::<EndFault>(heal)
+        .on::<StageDrill>(stage)
+        .on::<ClearDrill>(clear)
+        .on::<CommitCanary>(canary)
 }
 
-async fn list(State(api): State<Api>) -> Json<Value> {
+async fn list(api: Api, (): ()) -> Reply<Drills> {
     let state = api.node.parts.consensus.state();
-    Json(json!({ "under_way": state.drill, "past": state.drills }))
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct DrillAsk {
-    drill: Drill,
-    #[serde(default = "default_drill_wait")]
-    wait_seconds: u64,
-    /// The node that conducts the drill. The first node that gets the request chooses it.
-    #[serde(default, deserialize_with = "extract::optional_node")]
-    conductor: Option<NodeId>,
-}
-
-fn default_drill_wait() -> u64 {
-    WAIT.as_secs()
+    Ok(DrillList { under_way: state.drill.clone(), past: state.drills.iter().cloned().collect() })
 }
 
 fn planned(api: &Api, drill: Drill) -> Result<Plan, Problem> {
@@ -61,17 +43,11 @@ fn planned(api: &Api, drill: Drill) -> Result<Plan, Problem> {
         .map_err(|why| refused(format!("the drill {drill} cannot run now: {why}")))
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct PlanAsk {
-    drill: Drill,
+async fn plan(api: Api, ask: DrillPlanRequest) -> Reply<PlanDrill> {
+    planned(&api, ask.drill)
 }
 
-async fn plan(State(api): State<Api>, Body(ask): Body<PlanAsk>) -> Reply {
-    planned(&api, ask.drill).map(|plan| Json(json!(plan)))
-}
-
-async fn begin(State(api): State<Api>, Body(ask): Body<DrillAsk>) -> Reply {
+async fn begin(api: Api, ask: DrillRequest) -> Reply<BeginDrill> {
     begin_asked(&api, ask).await
 }
 
@@ -79,11 +55,11 @@ async fn begin(State(api): State<Api>, Body(ask): Body<DrillAsk>) -> Reply {
 ///
 /// # Errors
 /// The reason why the drill cannot run now.
-pub(crate) async fn begin_drill(api: &Api, drill: Drill) -> Reply {
-    begin_asked(api, DrillAsk { drill, wait_seconds: default_drill_wait(), conductor: None }).await
+pub(crate) async fn begin_drill(api: &Api, drill: Drill) -> Reply<BeginDrill> {
+    begin_asked(api, DrillRequest { drill, wait_seconds: WAIT.as_secs(), conductor: None }).await
 }
 
-async fn begin_asked(api: &Api, ask: DrillAsk) -> Reply {
+async fn begin_asked(api: &Api, ask: DrillRequest) -> Reply<BeginDrill> {
     let wait = Duration::from_secs(ask.wait_seconds);
     if wait > WAIT_MAX {
         return Err(refused(format!("wait_seconds: use at most {}", WAIT_MAX.as_secs())));
@@ -99,23 +75,15 @@ async fn begin_asked(api: &Api, ask: DrillAsk) -> Reply {
         )));
     }
     plan.conductor = conductor;
-    let wait_seconds = ask.wait_seconds;
-    let body = json!({ "drill": ask.drill, "wait_seconds": wait_seconds, "conductor": conductor });
-    if let Some(reply) = forward(api, Some(conductor), "/api/drill", body).await {
+    let ask = DrillRequest { conductor: Some(conductor), ..ask };
+    if let Some(reply) = forward::<BeginDrill>(api, Some(conductor), &ask).await {
         return reply;
     }
     let id = api.conductor.begin(plan, wait).await.map_err(refused)?;
-    Ok(Json(json!({ "id": id, "conductor": conductor })))
+    Ok(DrillBegun { id, conductor })
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct NodeQuery {
-    #[serde(default, deserialize_with = "extract::optional_node")]
-    node: Option<NodeId>,
-}
-
-async fn progress(State(api): State<Api>, Body(ask): Body<NodeQuery>) -> Reply {
+async fn progress(api: Api, ask: ConductorRequest) -> Reply<DrillProgress> {
     progress_of(&api, ask.node).await
 }
 
@@ -133,9 +101,8 @@ pub(crate) async fn report(api: &Api, id: u64) -> Result<Report, Problem> {
         }
         None => return Err(refused("there is no record of a drill with this number")),
     };
-    let Json(value) = progress_of(api, Some(conductor)).await?;
-    let progress: Option<Progress> = serde_json::from_value(value).ok();
-    let report = progress.filter(|p| p.id == id).and_then(|p| p.report);
+    let progress = progress_of(api, Some(conductor)).await?;
+    let report = progress.report.filter(|_| progress.id == id);
     report.map(|r| *r).ok_or_else(|| {
         refused(format!(
             "{conductor} does not have this report any more: a node keeps only its last \
@@ -144,16 +111,14 @@ pub(crate) async fn report(api: &Api, id: u64) -> Result<Report, Problem> {
     })
 }
 
-async fn progress_of(api: &Api, node: Option<NodeId>) -> Reply {
-    let body = json!({ "node": node });
-    if let Some(reply) = forward(api, node, "/api/drill/progress", body).await {
+async fn progress_of(api: &Api, node: Option<NodeId>) -> Reply<DrillProgress> {
+    if let Some(reply) = forward::<DrillProgress>(api, node, &ConductorRequest { node }).await {
         return reply;
     }
-    let progress = api.conductor.progress();
-    progress.map(|p| Json(json!(p))).ok_or_else(|| refused("this node has not run a drill"))
+    api.conductor.progress().ok_or_else(|| refused("this node has not run a drill"))
 }
 
-async fn abort(State(api): State<Api>, Body(ask): Body<NodeQuery>) -> Reply {
+async fn abort(api: Api, ask: ConductorRequest) -> Reply<AbortDrill> {
     abort_drill(&api, ask.node).await
 }
 
@@ -161,18 +126,18 @@ async fn abort(State(api): State<Api>, Body(ask): Body<NodeQuery>) -> Reply {
 ///
 /// # Errors
 /// When no drill is under way, or the conducting node does not answer.
-pub(crate) async fn abort_drill(api: &Api, node: Option<NodeId>) -> Reply {
+pub(crate) async fn abort_drill(api: &Api, node: Option<NodeId>) -> Reply<AbortDrill> {
     let state = api.node.parts.consensus.state();
     let conductor = node.or_else(|| state.drill.as_ref().map(|d| d.conductor));
     if conductor.is_none() {
         return Err(refused("no drill is running"));
     }
-    let body = json!({ "node": conductor });
-    if let Some(reply) = forward(api, conductor, "/api/drill/abort", body).await {
+    let ask = ConductorRequest { node: conductor };
+    if let Some(reply) = forward::<AbortDrill>(api, conductor, &ask).await {
         return reply;
     }
     match api.conductor.abort().await {
-        true => Ok(Json(json!({ "conductor": api.node.parts.me }))),
+        true => Ok(DrillAborted { conductor: api.node.parts.me }),
         false => Err(refused(
             "this node no longer runs a drill. Failures that a drill injected on other nodes \
              end automatically within a minute",
@@ -180,30 +145,23 @@ pub(crate) async fn abort_drill(api: &Api, node: Option<NodeId>) -> Reply {
     }
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct FaultAsk {
-    fault: Fault,
-}
-
-async fn fault(State(api): State<Api>, Body(ask): Body<FaultAsk>) -> Reply {
+async fn fault(api: Api, ask: FaultRequest) -> Reply<BeginFault> {
     api.conductor.faults().begin(ask.fault).await.map_err(refused)?;
-    Ok(Json(json!({})))
+    Ok(Empty {})
 }
 
-async fn heal(State(api): State<Api>) -> Reply {
-    Ok(Json(json!({ "kept_bytes": api.conductor.faults().heal().await })))
+async fn heal(api: Api, (): ()) -> Reply<EndFault> {
+    Ok(FaultEnded { kept_bytes: api.conductor.faults().heal().await })
 }
 
-async fn stage(State(api): State<Api>, Body(room): Body<Room>) -> Reply {
-    api.conductor.stage(&room).await.map(Json).map_err(refused)
+async fn stage(api: Api, ask: StageRequest) -> Reply<StageDrill> {
+    api.conductor.stage(&ask).await.map_err(refused)
 }
 
-async fn clear(State(api): State<Api>) -> Reply {
-    api.conductor.clear().await.map(Json).map_err(refused)
+async fn clear(api: Api, (): ()) -> Reply<ClearDrill> {
+    api.conductor.clear().await.map_err(refused)
 }
 
-async fn canary(State(api): State<Api>) -> Reply {
-    let canary = quorate_agent::backup::canary(&api.node).await.map_err(refused)?;
-    Ok(Json(json!(canary)))
+async fn canary(api: Api, (): ()) -> Reply<CommitCanary> {
+    quorate_agent::backup::canary(&api.node).await.map_err(refused)
 }

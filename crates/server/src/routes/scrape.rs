@@ -2,24 +2,19 @@
 
 use std::sync::Arc;
 
-use axum::extract::State;
-use axum::http::header;
-use axum::response::{IntoResponse, Response};
-use axum::routing::get;
-use axum::{Json, Router};
-use serde_json::json;
+use quorate_api::traffic::{Metrics, MetricsJson, Pools};
 
-use crate::context::{Api, Reply};
+use crate::context::{Api, Reply, Routes};
 use crate::metrics;
 use crate::traffic::traffic;
 use crate::web::problem::{Problem, unavailable};
 
 /// The routes.
-pub(super) fn routes() -> Router<Api> {
-    Router::new()
-        .route("/api/metrics", get(metrics_text))
-        .route("/api/pools", get(pools))
-        .route("/metrics", get(metrics))
+pub(super) fn routes() -> Routes {
+    Routes::default()
+        .on::<MetricsJson>(metrics_text)
+        .on::<Pools>(pools)
+        .text::<Metrics>(metrics::CONTENT_TYPE, metrics)
 }
 
 /// All metrics as text.
@@ -37,21 +32,18 @@ async fn exposition(api: &Api) -> Result<String, Problem> {
     .map_err(|e| unavailable(format!("metrics: {e}")))
 }
 
-async fn metrics(State(api): State<Api>) -> Response {
+async fn metrics(api: Api, (): ()) -> Reply<Metrics> {
     api.scraped.now();
-    match exposition(&api).await {
-        Ok(text) => ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response(),
-        Err(problem) => problem.into_response(),
-    }
+    exposition(&api).await
 }
 
 /// The same text as JSON, for the command line.
-async fn metrics_text(State(api): State<Api>) -> Reply {
-    exposition(&api).await.map(|text| Json(json!(text)))
+async fn metrics_text(api: Api, (): ()) -> Reply<MetricsJson> {
+    exposition(&api).await
 }
 
 /// Server connections of this node's gateway.
-async fn pools(State(api): State<Api>) -> Reply {
+async fn pools(api: Api, (): ()) -> Reply<Pools> {
     let document = api.node.parts.consensus.state().document();
-    Ok(Json(json!(traffic(&api.meter.read().await, &document, Vec::new()))))
+    Ok(traffic(&api.meter.read().await, &document, Vec::new()))
 }

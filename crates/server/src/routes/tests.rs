@@ -1,24 +1,25 @@
 use std::time::Duration;
 
-use axum::Json;
 use axum::body::{Body as Bytes, to_bytes};
 use axum::extract::Request;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use hyper::service::Service as _;
+use quorate_api::cluster::{RemoveRequest, Restart, WAIT_SECONDS_MAX};
+use quorate_api::lag::Lag;
 use quorate_fixture::node;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::cluster::*;
+use super::cluster::wait;
 use super::*;
-use crate::web::extract::{self, Body};
+use crate::web::extract;
 use crate::web::problem::refused;
 
 /// A route of each kind.
 fn routes() -> Router {
-    let restart = async |Body(ask): Body<RestartAsk>| Json(json!(ask.wait_seconds));
-    let lag = async |_: extract::Params<alerts::LagAsk>| Json(json!("looked"));
+    let restart = async |request: Request| extract::request::<Restart>(request).await.map(drop);
+    let lag = async |request: Request| extract::request::<Lag>(request).await.map(drop);
     Router::new()
         .route("/api/restart", post(restart))
         .route("/api/lag", get(lag))
@@ -108,7 +109,7 @@ fn no_wait_is_so_long_that_clocks_cannot_tell_its_end() {
 
 #[test]
 fn who_is_removed_is_named() {
-    assert!(serde_json::from_str::<RemoveAsk>("{}").is_err());
-    let ask: RemoveAsk = serde_json::from_str(r#"{"node":"n4"}"#).unwrap();
+    assert!(serde_json::from_str::<RemoveRequest>("{}").is_err());
+    let ask: RemoveRequest = serde_json::from_str(r#"{"node":"n4"}"#).unwrap();
     assert_eq!((ask.node, ask.wait_seconds), (node("n4"), 120));
 }

@@ -1,36 +1,23 @@
 //! The route that runs validation queries. Any node takes the request and forwards it to the
 //! writer.
 
-use axum::extract::State;
-use axum::routing::post;
-use axum::{Json, Router};
 use quorate_agent::validation::run_for_person;
-use serde::Deserialize;
-use serde_json::json;
+use quorate_api::validation::{Validate, ValidateRequest, Validations};
 
-use crate::context::{Api, Reply, forward};
-use crate::web::extract::Body;
+use crate::context::{Api, Reply, Routes, forward};
 use crate::web::problem::{refused, unavailable};
 
 /// The routes.
-pub(super) fn routes() -> Router<Api> {
-    Router::new().route("/api/validate", post(validate))
+pub(super) fn routes() -> Routes {
+    Routes::default().on::<Validate>(validate)
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct ValidateAsk {
-    #[serde(default)]
-    name: Option<String>,
-}
-
-async fn validate(State(api): State<Api>, Body(ask): Body<ValidateAsk>) -> Reply {
+async fn validate(api: Api, ask: ValidateRequest) -> Reply<Validate> {
     let writer = api.node.status().writer;
     let writer = writer.ok_or_else(|| unavailable("there is no writer now: try again"))?;
-    let body = json!({ "name": ask.name });
-    if let Some(reply) = forward(&api, Some(writer), "/api/validate", body).await {
+    if let Some(reply) = forward::<Validate>(&api, Some(writer), &ask).await {
         return reply;
     }
     let ran = run_for_person(&api.node, ask.name.as_deref()).await.map_err(refused)?;
-    Ok(Json(json!({ "node": writer, "ran": ran })))
+    Ok(Validations { node: writer, ran })
 }

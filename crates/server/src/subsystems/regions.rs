@@ -7,14 +7,13 @@ pub(crate) mod routes;
 use std::fmt;
 use std::sync::Arc;
 
-use axum::Router;
 use futures_util::future::BoxFuture;
 use quorate_agent::Node;
 use quorate_api::status::ClusterStatus;
 use quorate_core::document::Document;
 use quorate_core::finding::Finding;
 
-use crate::context::{Api, Panel, Subsystem};
+use crate::context::{Api, Panel, Routes, Subsystem};
 use crate::exposition::Out;
 use crate::web::problem::Problem;
 
@@ -25,7 +24,7 @@ impl Subsystem for Regions {
         quorate_tasks::spawn("regions", quorate_agent::regions::run(Arc::clone(&self.0)));
     }
 
-    fn routes(self: Arc<Self>) -> Router<Api> {
+    fn routes() -> Routes {
         routes::routes()
     }
 

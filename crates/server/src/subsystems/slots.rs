@@ -8,14 +8,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use futures_util::future::BoxFuture;
 use quorate_agent::Node;
 use quorate_api::slots::SlotsReport;
 use quorate_api::status::ClusterStatus;
 use quorate_core::finding::Finding;
 
-use crate::context::{Api, Panel, Subsystem};
+use crate::context::{Api, Panel, Routes, Subsystem};
 use crate::exposition::Out;
 use crate::memo::Memo;
 
@@ -41,7 +40,7 @@ impl Subsystem for Slots {
         quorate_tasks::spawn("slots", quorate_agent::slots::run(Arc::clone(&self.node)));
     }
 
-    fn routes(self: Arc<Self>) -> Router<Api> {
+    fn routes() -> Routes {
         routes::routes()
     }
 

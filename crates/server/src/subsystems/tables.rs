@@ -9,7 +9,6 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use axum::{Extension, Router};
 use futures_util::future::BoxFuture;
 use quorate_agent::Node;
 use quorate_api::status::ClusterStatus;
@@ -28,7 +27,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::config::{Config, host_and_port};
-use crate::context::{Api, Panel, Subsystem};
+use crate::context::{Api, Panel, Routes, Subsystem};
 use crate::exposition::Out;
 use crate::web;
 use crate::web::problem::Problem;
@@ -78,8 +77,8 @@ impl Subsystem for Tables {
         });
     }
 
-    fn routes(self: Arc<Self>) -> Router<Api> {
-        routes::routes().layer(Extension(self))
+    fn routes() -> Routes {
+        routes::routes()
     }
 
     fn findings(&self) -> Vec<Finding> {

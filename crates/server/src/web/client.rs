@@ -4,10 +4,20 @@
 use anyhow::{Context, Result, bail};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
-use hyper::{Method, Request, StatusCode};
+use hyper::{Method, Request};
 use hyper_util::rt::TokioIo;
-use serde_json::Value;
+use quorate_agent::Node;
+use quorate_api::{Endpoint, ErrorBody};
+use quorate_core::NodeId;
+use quorate_link::Kind;
+use serde::Deserialize;
+use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::problem::Problem;
+
+/// Error when a node's response has unexpected fields.
+const OTHER_VERSION: &str = "cannot read the response: the node runs another version of Quorate";
 
 /// Largest accepted answer: about a dozen of the largest cluster documents. Clients request more
 /// versions in several parts.
@@ -27,19 +37,43 @@ pub struct Ask {
 }
 
 impl Ask {
-    /// A GET request.
-    pub fn get(path: impl Into<String>) -> Self {
-        Self { method: Method::GET, path: path.into(), body: None, token: None }
-    }
-
-    /// A POST request.
-    pub fn post(path: impl Into<String>, body: Value) -> Self {
-        Self { method: Method::POST, path: path.into(), body: Some(body), token: None }
+    /// The request for an endpoint, without an admin token.
+    pub fn of<E: Endpoint>(request: &E::Request) -> Result<Self> {
+        let (method, query, body) = match E::METHOD {
+            quorate_api::Method::Get => (Method::GET, serde_urlencoded::to_string(request)?, None),
+            quorate_api::Method::Post => {
+                let body =
+                    if E::has_request() { serde_json::to_value(request)? } else { json!({}) };
+                (Method::POST, String::new(), Some(body))
+            }
+        };
+        let path =
+            if query.is_empty() { E::PATH.to_owned() } else { format!("{}?{query}", E::PATH) };
+        Ok(Self { method, path, body, token: None })
     }
 }
 
-/// Sends a request over a new stream and reads the JSON answer.
-pub async fn ask<S>(stream: S, ask: Ask) -> Result<(StatusCode, Value)>
+/// Reads an endpoint's answer. Ignores unknown fields, which a newer node may send.
+pub fn read<E: Endpoint>(answer: &Value) -> Result<E::Response> {
+    E::Response::deserialize(answer).context(OTHER_VERSION)
+}
+
+/// Sends a request to another node. The inner error is that node's answer.
+pub(crate) async fn ask_node<E: Endpoint>(
+    node: &Node,
+    to: NodeId,
+    request: &E::Request,
+) -> Result<Result<E::Response, Problem>> {
+    let stream = node.parts.links.dial(to, Kind::Control).await?;
+    match ask(stream, Ask::of::<E>(request)?).await? {
+        Ok(answer) => read::<E>(&answer).map(Ok),
+        Err(problem) => Ok(Err(problem)),
+    }
+}
+
+/// Sends a request over a new stream and reads the JSON answer. The inner error is the node's
+/// answer.
+pub async fn ask<S>(stream: S, ask: Ask) -> Result<Result<Value, Problem>>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -68,5 +102,10 @@ where
         serde_json::from_slice(&bytes)
             .context("the response is not JSON: is this a Quorate port?")?
     };
-    Ok((status, value))
+    if status.is_success() {
+        return Ok(Ok(value));
+    }
+    let text =
+        ErrorBody::deserialize(value).map_or("no reason given".to_owned(), |body| body.error);
+    Ok(Err(Problem(status, text)))
 }

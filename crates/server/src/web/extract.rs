@@ -6,13 +6,24 @@ use axum::extract::rejection::JsonRejection;
 use axum::extract::{FromRequest, FromRequestParts, Query, Request};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use quorate_core::NodeId;
+use quorate_api::{Endpoint, Method};
 use serde::de::value::{MapDeserializer, SeqDeserializer};
 use serde::de::{DeserializeOwned, Error as _, IntoDeserializer, Unexpected, Visitor};
-use serde::{Deserialize, Deserializer, forward_to_deserialize_any};
+use serde::{Deserializer, forward_to_deserialize_any};
 use serde_json::{Error, Number, Value};
 
 use super::problem::Problem;
+
+/// Reads an endpoint's request from the query or the body.
+pub(crate) async fn request<E: Endpoint>(request: Request) -> Result<E::Request, Problem> {
+    match E::METHOD {
+        _ if !E::has_request() => read(Value::Null),
+        Method::Get => {
+            Params::from_request_parts(&mut request.into_parts().0, &()).await.map(|p| p.0)
+        }
+        Method::Post => Body::from_request(request, &()).await.map(|body| body.0),
+    }
+}
 
 /// The JSON body of a request.
 pub(crate) struct Body<T>(pub T);
@@ -58,19 +69,6 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Params<T> {
             Err(rejection) => Err(Problem(rejection.status(), rejection.body_text())),
         }
     }
-}
-
-/// Reads a node's name. Rejects an empty name, which [`NodeId`] itself accepts between nodes.
-pub(crate) fn node<'de, D: Deserializer<'de>>(given: D) -> Result<NodeId, D::Error> {
-    NodeId::new(&String::deserialize(given)?).map_err(D::Error::custom)
-}
-
-/// Reads an optional node name.
-pub(crate) fn optional_node<'de, D: Deserializer<'de>>(
-    given: D,
-) -> Result<Option<NodeId>, D::Error> {
-    let name = Option::<String>::deserialize(given)?;
-    name.map(|name| NodeId::new(&name)).transpose().map_err(D::Error::custom)
 }
 
 /// JSON without two of serde's surprises: an object cannot be written as a list of its values, and
@@ -155,7 +153,9 @@ fn whole(number: &Number) -> Option<Number> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_core::NodeId;
     use quorate_core::document::Document;
+    use serde::Deserialize;
     use serde_json::json;
 
     use super::*;
@@ -163,7 +163,7 @@ mod tests {
     #[derive(Debug, PartialEq, Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Ask {
-        #[serde(default, deserialize_with = "optional_node")]
+        #[serde(default, deserialize_with = "quorate_api::node_name::optional")]
         node: Option<NodeId>,
         #[serde(default)]
         seconds: u64,

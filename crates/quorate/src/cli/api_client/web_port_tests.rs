@@ -3,10 +3,11 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::routing::get;
+use quorate_api::Endpoint;
+use quorate_api::cluster::Status;
 use quorate_gateway::TlsSource;
 use quorate_link::Authority;
 use quorate_server::tls::issue_certificate;
-use quorate_server::web::client::Ask;
 use quorate_server::web::{Caller, Web, WebTls};
 use tokio::net::TcpListener;
 
@@ -23,7 +24,7 @@ async fn port(authority: &Authority) -> SocketAddr {
     let answer = get(async |extensions: axum::http::Extensions| {
         axum::Json(quorate_server::web::caller(&extensions).is_some_and(|c| c.tls))
     });
-    let router = Router::new().route("/", answer);
+    let router = Router::new().route(Status::PATH, answer);
     let service = router.into_make_service_with_connect_info::<Caller>();
     tokio::spawn(async move { axum::serve(web, service).await });
     at
@@ -42,14 +43,14 @@ async fn one_port_speaks_http_and_https() {
         admin_token: None,
         json: false,
     };
-    let plain = api_client::call(&global(format!("http://{at}")), Ask::get("/")).await.unwrap();
+    let plain = api_client::call_json::<Status>(&global(format!("http://{at}")), ()).await.unwrap();
     assert_eq!(plain, serde_json::json!(false));
-    let tls = api_client::call(&global(format!("https://{at}")), Ask::get("/")).await.unwrap();
+    let tls = api_client::call_json::<Status>(&global(format!("https://{at}")), ()).await.unwrap();
     assert_eq!(tls, serde_json::json!(true));
     // A certificate of another CA is not trusted.
     let other = Authority::create("fedcba9876543210").unwrap();
     std::fs::write(&file, other.cert_pem()).unwrap();
-    let refused = api_client::call(&global(format!("https://{at}")), Ask::get("/")).await;
+    let refused = api_client::call_json::<Status>(&global(format!("https://{at}")), ()).await;
     assert!(refused.unwrap_err().to_string().contains("does not trust"));
     std::fs::remove_file(&file).unwrap();
 }

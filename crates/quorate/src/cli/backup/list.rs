@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
-use quorate_agent::backup::{BackupLine, BackupsReport};
+use quorate_agent::backup::archive_report;
 use quorate_agent::node::wall_millis;
+use quorate_api::backups::{BackupLine, Backups, BackupsReport};
 use quorate_backup::{History, RestorePoint};
 use quorate_core::backup::Kind;
 use quorate_core::drill::LastRestore;
@@ -23,11 +24,11 @@ const POINTS_SHOWN: usize = 20;
 pub(super) async fn list(global: &Global, archive: Option<PathBuf>) -> Result<()> {
     let has_cluster = archive.is_none();
     let report: BackupsReport = if has_cluster {
-        api_client::get(global, "/api/backups").await?
+        api_client::call::<Backups>(global, ()).await?
     } else {
         let args = ArchiveArgs { archive, key_file: None };
         let Opened { store, catalog, .. } = archive::open(global, &args, None).await?;
-        archive::apart(&store, move |store| BackupsReport::of(&**store, &catalog)).await?
+        archive::apart(&store, move |store| archive_report(&**store, &catalog)).await?
     };
     if global.json {
         println!("{}", serde_json::to_string_pretty(&report)?);

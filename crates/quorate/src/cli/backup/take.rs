@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
-use quorate_agent::backup::{Progress, Step};
+use anyhow::{Result, bail};
+use quorate_api::backups::{BackupProgress, BackupRequest, Progress, Step, TakeBackup};
+use quorate_api::cluster::NodeQuery;
 use quorate_core::human_readable::{bytes, seconds};
 use quorate_core::{NodeId, visible};
-use quorate_server::web::client::Ask;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::show;
 use crate::cli::Global;
@@ -25,7 +25,7 @@ type Failed = (NodeId, String);
 
 pub(super) async fn take(global: &Global, full: bool) -> Result<()> {
     let mut failed: Vec<Failed> = Vec::new();
-    let mut begun = begin(global, json!({ "full": full })).await?;
+    let mut begun = begin(global, full, Vec::new()).await?;
     let (progress, took) = loop {
         let began = Instant::now();
         let ended = follow(global, &begun).await;
@@ -55,9 +55,8 @@ pub(super) async fn take(global: &Global, full: bool) -> Result<()> {
     Ok(())
 }
 
-async fn begin(global: &Global, body: Value) -> Result<Progress> {
-    let answer = api_client::call(global, Ask::post("/api/backups", body)).await?;
-    serde_json::from_value(answer).context(api_client::OTHER_VERSION)
+async fn begin(global: &Global, full: bool, avoid: Vec<NodeId>) -> Result<Progress> {
+    api_client::call::<TakeBackup>(global, BackupRequest { node: None, full, avoid }).await
 }
 
 /// Begins the backup on a node that has not failed yet.
@@ -65,7 +64,7 @@ async fn next(global: &Global, full: bool, failed: &[Failed]) -> Result<Progress
     let avoid: Vec<NodeId> = failed.iter().map(|(node, _)| *node).collect();
     let began = Instant::now();
     loop {
-        match begin(global, json!({ "full": full, "avoid": avoid })).await {
+        match begin(global, full, avoid.clone()).await {
             Err(_) if began.elapsed() < NEXT_WAIT => tokio::time::sleep(LOOK).await,
             begun => return begun,
         }
@@ -74,11 +73,11 @@ async fn next(global: &Global, full: bool, failed: &[Failed]) -> Result<Progress
 
 /// Waits until the backup can be restored.
 async fn follow(global: &Global, begun: &Progress) -> Result<Progress> {
-    let path = format!("/api/backups/progress?node={}", begun.node);
+    let query = NodeQuery { node: Some(begun.node) };
     let mut heard = Instant::now();
     loop {
         tokio::time::sleep(LOOK).await;
-        let progress: Progress = match api_client::get(global, &path).await {
+        let progress = match api_client::call::<BackupProgress>(global, query.clone()).await {
             Ok(progress) => progress,
             // The node has restarted and knows of no backup, or has left the cluster.
             Err(error) if error.downcast_ref::<Failure>().is_some_and(Failure::is_refusal) => {

@@ -7,10 +7,11 @@ use quorate_core::human_readable::bytes;
 use quorate_wal::Goal;
 use serde_json::json;
 
-use super::{print_answer, show};
+use super::show;
 use crate::cli::Global;
 use crate::cli::api_client::Failure;
 use crate::cli::archive::{self, ArchiveArgs, Opened};
+use crate::cli::operate::print_result;
 use crate::cli::restore::source::plan;
 
 pub(super) async fn verify(
@@ -70,7 +71,7 @@ pub(super) async fn verify(
     if until < end {
         text += &format!(". The archive keeps this backup with its WAL only up to {until}");
     }
-    print_answer(global, &answer, &text);
+    print_result(global, &text, answer);
     Ok(())
 }
 

@@ -5,8 +5,7 @@ use std::fs;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use quorate_server::web::client::Ask;
-use serde_json::json;
+use quorate_api::regions::{ConflictFilter, RegionConflicts};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_postgres::Client;
@@ -173,8 +172,8 @@ async fn show_rows(clients: &[(&str, Client)]) -> Result<Vec<String>> {
 
 /// Prints the conflicts of the first region, which takes part in all of them.
 async fn show_conflicts(demo: &Demo) -> Result<()> {
-    let ask = Ask::post("/api/region/conflicts", json!({ "most": 20 }));
-    let conflicts: Vec<_> = serde_json::from_value(api_client::call(&demo.global(0), ask).await?)?;
+    let filter = ConflictFilter { table: None, open: false, most: 20 };
+    let conflicts = api_client::call::<RegionConflicts>(&demo.global(0), filter).await?;
     print_now(&format!("{}: quorate region conflicts", demo.nodes[0]));
     print_now(&region::text::conflicts(&conflicts));
     Ok(())

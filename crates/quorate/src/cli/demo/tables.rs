@@ -1,8 +1,9 @@
 //! The demo's quorum tables: switches them on, and prints example commands.
 
 use anyhow::{Context, Result};
+use quorate_api::tables::{CreateTablesKey, RevokeTablesKey, TablesKeyRequest};
 
-use super::super::{Global, tables};
+use super::super::{Global, api_client, tables};
 
 /// The name of the demo's access key.
 const KEY: &str = "demo";
@@ -12,11 +13,12 @@ pub(super) async fn guide(global: &Global) -> Result<String> {
     let status = tables::switch_on(global).await?;
     let address = status.nodes.values().find_map(|node| node.report.as_ref()?.address.as_ref());
     let address = address.with_context(|| status.problems.join("; "))?;
+    let key = TablesKeyRequest { name: KEY.to_owned() };
     // A reused demo already has the key, but a secret is shown only once, so replace the key.
     if status.keys.contains_key(KEY) {
-        tables::key(global, "revoke", KEY).await?;
+        api_client::call::<RevokeTablesKey>(global, key.clone()).await?;
     }
-    let exports = tables::exports(&tables::key(global, "create", KEY).await?);
+    let exports = tables::exports(api_client::call::<CreateTablesKey>(global, key).await?);
     Ok(format!(
         "use quorum tables, with DynamoDB's clients:\n  {exports}\n  \
          aws dynamodb list-tables --endpoint-url http://{address}\n  \

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use quorate_api::regions::{Conflict, ParkedRow};
 use quorate_core::backup::utc;
 use quorate_core::because::list;
 use quorate_core::human_readable::seconds;
 use quorate_core::limits::REGION_CLOCK_SKEW_MS;
 use quorate_core::region::{PeerReport, RegionReport, RegionStage, Removal};
-use quorate_regions::{Conflict, ParkedRow};
 use serde_json::Value;
 
 /// `quorate region status`.

@@ -2,12 +2,12 @@
 
 use std::time::Instant;
 
+use quorate_api::drills::{BeginFault, Fault, FaultRequest};
+use quorate_api::regions::CompareRegions;
 use quorate_core::drill::{Millis, Reconnected};
 use quorate_core::region::RegionSummary;
-use serde_json::json;
 
 use super::{LOOK, Run, Stop};
-use crate::drill::faults::Fault;
 use crate::drill::plan::{CUT, CUT_NOTICED};
 
 impl Run {
@@ -18,8 +18,8 @@ impl Run {
         self.note("cut this region off", true);
         self.hurt = Some(Instant::now());
         self.hurt_nodes.insert(writer);
-        let fault = json!({ "fault": Fault::CutRegion });
-        self.request(writer, "/api/drill/fault", fault).await.map_err(failed)?;
+        let fault = FaultRequest { fault: Fault::CutRegion };
+        self.request::<BeginFault>(writer, &fault).await.map_err(failed)?;
         self.wait_for_region(Instant::now() + CUT_NOTICED, all_stopped).await?;
         self.note("all streams have stopped", false);
         self.rest(CUT).await?;
@@ -34,9 +34,7 @@ impl Run {
         self.note(&format!("all streams have caught up after {}", Millis(catch_up_ms)), true);
 
         self.note("compare all exchanged tables", true);
-        let answer =
-            self.request(writer, "/api/region/compare", json!({})).await.map_err(failed)?;
-        let begun = answer["at"].as_u64().unwrap_or(u64::MAX);
+        let begun = self.request::<CompareRegions>(writer, &()).await.map_err(failed)?.at;
         let repaired = self.wait_for_region(deadline, |region| repaired(region, begun)).await?;
         self.reconnected = Some(Reconnected { catch_up_ms, repaired: Some(repaired) });
         Ok(())

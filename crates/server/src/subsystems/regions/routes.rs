@@ -1,37 +1,37 @@
 //! Routes for regions. Any node takes the request and forwards it to the writer's node.
 
-use std::collections::BTreeMap;
-
-use axum::extract::State;
-use axum::routing::{get, post};
-use axum::{Json, Router};
 use quorate_agent::regions;
+use quorate_api::Endpoint;
+use quorate_api::cluster::TOKEN_MINUTES_MAX;
+use quorate_api::regions::{
+    CheckRegionRules, CompareRegions, ConflictFilter, CreateRegion, DiscardParkedRow, JoinRegion,
+    ListParkedRows, Region, RegionCheckRequest, RegionComparison, RegionConflicts,
+    RegionCreateRequest, RegionDiscardRequest, RegionDiscarded, RegionEntered, RegionJoinRequest,
+    RegionJoinToken, RegionLeaving, RegionParkedRequest, RegionRemoveRequest, RegionResolveRequest,
+    RegionResolved, RegionRulesChecked, RegionToken, RegionTokenRequest, RemoveRegion,
+    ResolveRegionConflict,
+};
 use quorate_core::NodeId;
 use quorate_core::document::Document;
-use quorate_core::region::TableRule;
-use quorate_regions::{ConflictFilter, Error, Keep};
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use quorate_regions::Error;
 
-use crate::context::{Api, Reply, TOKEN_MINUTES_MAX, send};
-use crate::web::client::Ask;
-use crate::web::extract::Body;
+use crate::context::{Api, Reply, Routes, send};
 use crate::web::problem::{Problem, refused, unavailable};
 
 /// The routes.
-pub(crate) fn routes() -> Router<Api> {
-    Router::new()
-        .route("/api/region", get(status))
-        .route("/api/region/create", post(create))
-        .route("/api/region/token", post(token))
-        .route("/api/region/join", post(join))
-        .route("/api/region/check", post(check))
-        .route("/api/region/conflicts", post(conflicts))
-        .route("/api/region/resolve", post(resolve))
-        .route("/api/region/parked", post(parked))
-        .route("/api/region/discard", post(discard))
-        .route("/api/region/compare", post(compare))
-        .route("/api/region/remove", post(remove))
+pub(crate) fn routes() -> Routes {
+    Routes::default()
+        .on::<Region>(status)
+        .on::<CreateRegion>(create)
+        .on::<RegionToken>(token)
+        .on::<JoinRegion>(join)
+        .on::<CheckRegionRules>(check)
+        .on::<RegionConflicts>(conflicts)
+        .on::<ResolveRegionConflict>(resolve)
+        .on::<ListParkedRows>(parked)
+        .on::<DiscardParkedRow>(discard)
+        .on::<CompareRegions>(compare)
+        .on::<RemoveRegion>(remove)
 }
 
 fn writer(api: &Api) -> Result<NodeId, Problem> {
@@ -39,81 +39,57 @@ fn writer(api: &Api) -> Result<NodeId, Problem> {
 }
 
 /// Does the work on the writer's node, or sends the request there.
-async fn on_writer(api: &Api, ask: Ask, work: impl Future<Output = Result<Value, Error>>) -> Reply {
+async fn on_writer<E: Endpoint>(
+    api: &Api,
+    ask: &E::Request,
+    work: impl Future<Output = Result<E::Response, Error>>,
+) -> Reply<E> {
     let writer = writer(api)?;
     if writer != api.node.parts.me {
-        return send(api, writer, ask).await;
+        return send::<E>(api, writer, ask).await;
     }
-    Box::pin(work).await.map(Json).map_err(|error| match error.is_final() {
+    Box::pin(work).await.map_err(|error| match error.is_final() {
         true => refused(error.to_string()),
         false => unavailable(format!("{error}: try again")),
     })
 }
 
-async fn status(State(api): State<Api>) -> Reply {
-    let work = async { Ok(json!(regions::report(&api.node).await?)) };
-    on_writer(&api, Ask::get("/api/region"), work).await
+async fn status(api: Api, (): ()) -> Reply<Region> {
+    on_writer::<Region>(&api, &(), regions::report(&api.node)).await
 }
 
-#[derive(Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct CreateAsk {
-    name: String,
-    database: String,
-}
-
-async fn create(State(api): State<Api>, Body(ask): Body<CreateAsk>) -> Reply {
+async fn create(api: Api, ask: RegionCreateRequest) -> Reply<CreateRegion> {
     let work = async {
         let restart = Box::pin(regions::create(&api.node, &ask.name, &ask.database)).await?;
-        Ok(json!({ "region": ask.name, "restart": restart }))
+        Ok(RegionEntered { region: ask.name.clone(), restart })
     };
-    on_writer(&api, Ask::post("/api/region/create", json!(ask)), work).await
+    on_writer::<CreateRegion>(&api, &ask, work).await
 }
 
-#[derive(Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct TokenAsk {
-    minutes: u32,
-}
-
-async fn token(State(api): State<Api>, Body(ask): Body<TokenAsk>) -> Reply {
+async fn token(api: Api, ask: RegionTokenRequest) -> Reply<RegionToken> {
     if !(1..=TOKEN_MINUTES_MAX).contains(&u64::from(ask.minutes)) {
         return Err(refused(format!("minutes: use 1 to {TOKEN_MINUTES_MAX} (a week)")));
     }
-    let work = async { Ok(json!({ "token": regions::token(&api.node, ask.minutes).await? })) };
-    on_writer(&api, Ask::post("/api/region/token", json!(ask)), work).await
+    let work =
+        async { Ok(RegionJoinToken { token: regions::token(&api.node, ask.minutes).await? }) };
+    on_writer::<RegionToken>(&api, &ask, work).await
 }
 
-#[derive(Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct JoinAsk {
-    name: String,
-    address: String,
-    token: String,
-}
-
-async fn join(State(api): State<Api>, Body(ask): Body<JoinAsk>) -> Reply {
+async fn join(api: Api, ask: RegionJoinRequest) -> Reply<JoinRegion> {
     let work = async {
         let has_joined =
             Box::pin(regions::join(&api.node, &ask.name, &ask.address, &ask.token)).await?;
-        Ok(json!({ "region": ask.name, "restart": !has_joined }))
+        Ok(RegionEntered { region: ask.name.clone(), restart: !has_joined })
     };
-    on_writer(&api, Ask::post("/api/region/join", json!(ask)), work).await
+    on_writer::<JoinRegion>(&api, &ask, work).await
 }
 
-#[derive(Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct CheckAsk {
-    database: String,
-    tables: BTreeMap<String, TableRule>,
-}
-
-async fn check(State(api): State<Api>, Body(ask): Body<CheckAsk>) -> Reply {
+async fn check(api: Api, ask: RegionCheckRequest) -> Reply<CheckRegionRules> {
     let work = async {
         regions::check_tables(&api.node, &ask.database, &ask.tables).await?;
-        Ok(json!({ "fits": true }))
+        Ok(RegionRulesChecked { fits: true })
     };
-    on_writer(&api, Ask::post("/api/region/check", json!(ask)), work).await
+    on_writer::<CheckRegionRules>(&api, &ask, work).await
 }
 
 /// Checks that changed rules of a new document fit their tables. Returns notes for the operator.
@@ -132,81 +108,51 @@ pub(crate) async fn check_tables(
     let Some(database) = after.database.clone().filter(|_| before.tables != after.tables) else {
         return Ok(Vec::new());
     };
-    let ask = CheckAsk { database, tables: after.tables.clone() };
-    let checked = Box::pin(check(State(api.clone()), Body(ask))).await;
+    let ask = RegionCheckRequest { database, tables: after.tables.clone() };
+    let checked = Box::pin(check(api.clone(), ask)).await;
     let _fits = checked
         .map_err(|Problem(status, why)| Problem(status, format!("regions.tables: {why}")))?;
     let note = "the streams between regions wait until all regions have the same [regions.tables]";
     Ok(before.peers.iter().take(1).map(|_| note.to_owned()).collect())
 }
 
-/// A POST, because the answer has row values: the page's port then requires the admin token.
-async fn conflicts(State(api): State<Api>, Body(ask): Body<ConflictFilter>) -> Reply {
-    let work = async { Ok(json!(regions::admin(&api.node).await?.conflicts(&ask).await?)) };
-    on_writer(&api, Ask::post("/api/region/conflicts", json!(ask)), work).await
+async fn conflicts(api: Api, ask: ConflictFilter) -> Reply<RegionConflicts> {
+    let work = async { regions::admin(&api.node).await?.conflicts(&ask).await };
+    on_writer::<RegionConflicts>(&api, &ask, work).await
 }
 
-#[derive(Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct ResolveAsk {
-    id: i64,
-    keep: Keep,
-}
-
-async fn resolve(State(api): State<Api>, Body(ask): Body<ResolveAsk>) -> Reply {
+async fn resolve(api: Api, ask: RegionResolveRequest) -> Reply<ResolveRegionConflict> {
     let work = async {
         regions::resolve(&api.node, ask.id, ask.keep).await?;
-        Ok(json!({ "id": ask.id }))
+        Ok(RegionResolved { id: ask.id })
     };
-    on_writer(&api, Ask::post("/api/region/resolve", json!(ask)), work).await
+    on_writer::<ResolveRegionConflict>(&api, &ask, work).await
 }
 
-#[derive(Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct ParkedAsk {
-    #[serde(default)]
-    table: Option<String>,
-    #[serde(default)]
-    retry: bool,
+async fn parked(api: Api, ask: RegionParkedRequest) -> Reply<ListParkedRows> {
+    let work = regions::parked(&api.node, ask.table.as_deref(), ask.retry);
+    on_writer::<ListParkedRows>(&api, &ask, work).await
 }
 
-async fn parked(State(api): State<Api>, Body(ask): Body<ParkedAsk>) -> Reply {
-    let work =
-        async { Ok(json!(regions::parked(&api.node, ask.table.as_deref(), ask.retry).await?)) };
-    on_writer(&api, Ask::post("/api/region/parked", json!(ask)), work).await
-}
-
-#[derive(Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct DiscardAsk {
-    table: String,
-    key: Vec<String>,
-}
-
-async fn discard(State(api): State<Api>, Body(ask): Body<DiscardAsk>) -> Reply {
+async fn discard(api: Api, ask: RegionDiscardRequest) -> Reply<DiscardParkedRow> {
     let work = async {
         regions::discard(&api.node, &ask.table, &ask.key).await?;
-        Ok(json!({ "discarded": true }))
+        Ok(RegionDiscarded { discarded: true })
     };
-    on_writer(&api, Ask::post("/api/region/discard", json!(ask)), work).await
+    on_writer::<DiscardParkedRow>(&api, &ask, work).await
 }
 
-async fn compare(State(api): State<Api>) -> Reply {
-    let work = async { Ok(json!({ "at": regions::admin(&api.node).await?.compare_now().await? })) };
-    on_writer(&api, Ask::post("/api/region/compare", json!({})), work).await
+async fn compare(api: Api, (): ()) -> Reply<CompareRegions> {
+    let work = async {
+        Ok(RegionComparison { at: regions::admin(&api.node).await?.compare_now().await? })
+    };
+    on_writer::<CompareRegions>(&api, &(), work).await
 }
 
-#[derive(Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct RemoveAsk {
-    name: String,
-    heir: String,
-}
-
-async fn remove(State(api): State<Api>, Body(ask): Body<RemoveAsk>) -> Reply {
+async fn remove(api: Api, ask: RegionRemoveRequest) -> Reply<RemoveRegion> {
     let work = async {
         regions::admin(&api.node).await?.remove(&ask.name, &ask.heir).await?;
-        Ok(json!({ "region": ask.name }))
+        Ok(RegionLeaving { region: ask.name.clone() })
     };
-    on_writer(&api, Ask::post("/api/region/remove", json!(ask)), work).await
+    on_writer::<RemoveRegion>(&api, &ask, work).await
 }

@@ -1,28 +1,25 @@
 //! Routes for replication slots. Any node takes the request and forwards it to the node with the
 //! slots.
 
-use axum::extract::State;
-use axum::routing::{get, post};
-use axum::{Json, Router};
 use quorate_agent::node::wall_millis;
 use quorate_agent::slots;
-use quorate_api::slots::SlotsReport;
+use quorate_api::cluster::NodeQuery;
+use quorate_api::slots::{
+    AcknowledgeSlot, DropSlot, SlotAcknowledged, SlotDropped, SlotLag, SlotLagHistory,
+    SlotLagQuery, SlotRequest, Slots, SlotsReport,
+};
 use quorate_core::NodeId;
-use serde::Deserialize;
-use serde_json::json;
 
-use crate::context::{Api, NodeQuery, Reply, default_minutes, default_points, forward, send};
-use crate::web::client::Ask;
-use crate::web::extract::{self, Body, Params};
+use crate::context::{Api, Reply, Routes, forward, send};
 use crate::web::problem::{Problem, refused, unavailable};
 
 /// The routes.
-pub(crate) fn routes() -> Router<Api> {
-    Router::new()
-        .route("/api/slots", get(list))
-        .route("/api/slots/drop", post(drop_slot))
-        .route("/api/slots/ack", post(acknowledge))
-        .route("/api/slots/lag", get(lag))
+pub(crate) fn routes() -> Routes {
+    Routes::default()
+        .on::<Slots>(list)
+        .on::<DropSlot>(drop_slot)
+        .on::<AcknowledgeSlot>(acknowledge)
+        .on::<SlotLag>(lag)
 }
 
 /// The named node, by default the writer.
@@ -40,44 +37,25 @@ pub(crate) async fn of_writer(api: &Api) -> Result<SlotsReport, Problem> {
     if node == api.node.parts.me {
         return Ok(api.node.slots.report(&api.node));
     }
-    let Json(value) = send(api, node, Ask::get(format!("/api/slots?node={node}"))).await?;
-    serde_json::from_value(value)
-        .map_err(|e| unavailable(format!("cannot read the slots of {node}: {e}")))
+    send::<Slots>(api, node, &NodeQuery { node: Some(node) }).await
 }
 
-async fn list(State(api): State<Api>, Params(ask): Params<NodeQuery>) -> Reply {
+async fn list(api: Api, ask: NodeQuery) -> Reply<Slots> {
     let node = node_or_writer(&api, ask.node)?;
     if node != api.node.parts.me {
-        return send(&api, node, Ask::get(format!("/api/slots?node={node}"))).await;
+        return send::<Slots>(&api, node, &NodeQuery { node: Some(node) }).await;
     }
     if api.node.parts.database.is_none() {
         return Err(refused(format!("{node} is a witness: it has no slots")));
     }
-    Ok(Json(json!(api.node.slots.report(&api.node))))
-}
-
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(serde::Serialize))]
-#[serde(deny_unknown_fields)]
-pub(crate) struct SlotLagAsk {
-    name: String,
-    #[serde(default = "default_minutes")]
-    minutes: u64,
-    #[serde(default = "default_points")]
-    points: usize,
-    #[serde(
-        default,
-        deserialize_with = "extract::optional_node",
-        skip_serializing_if = "Option::is_none"
-    )]
-    node: Option<NodeId>,
+    Ok(api.node.slots.report(&api.node))
 }
 
 /// The lag history of an adopted slot's consumer. Each node has the history of its time as the
 /// writer.
-async fn lag(State(api): State<Api>, Params(ask): Params<SlotLagAsk>) -> Reply {
+async fn lag(api: Api, ask: SlotLagQuery) -> Reply<SlotLag> {
     let node = node_or_writer(&api, ask.node)?;
-    let SlotLagAsk { name, minutes, points, .. } = ask;
+    let SlotLagQuery { name, minutes, points, .. } = ask;
     let document = api.node.parts.consensus.state().document();
     if !document.slots.contains_key(&name) {
         return Err(refused(format!(
@@ -86,40 +64,31 @@ async fn lag(State(api): State<Api>, Params(ask): Params<SlotLagAsk>) -> Reply {
         )));
     }
     if node != api.node.parts.me {
-        let asked = format!("name={name}&minutes={minutes}&points={points}&node={node}");
-        let path = format!("/api/slots/lag?{asked}");
-        return send(&api, node, Ask::get(path)).await;
+        let ask = SlotLagQuery { name, minutes, points, node: Some(node) };
+        return send::<SlotLag>(&api, node, &ask).await;
     }
     let from = wall_millis().saturating_sub(minutes.saturating_mul(60_000));
     let points = api.node.slots.history(&name, from, points);
-    Ok(Json(json!({ "node": node, "name": name, "points": points })))
+    Ok(SlotLagHistory { node, name, points })
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct SlotAsk {
-    name: String,
-    #[serde(default, deserialize_with = "extract::optional_node")]
-    node: Option<NodeId>,
-}
-
-async fn drop_slot(State(api): State<Api>, Body(ask): Body<SlotAsk>) -> Reply {
+async fn drop_slot(api: Api, ask: SlotRequest) -> Reply<DropSlot> {
     let node = node_or_writer(&api, ask.node)?;
-    let body = json!({ "name": ask.name, "node": node });
-    if let Some(reply) = forward(&api, Some(node), "/api/slots/drop", body).await {
+    let ask = SlotRequest { node: Some(node), ..ask };
+    if let Some(reply) = forward::<DropSlot>(&api, ask.node, &ask).await {
         return reply;
     }
     let text = slots::drop_by_person(&api.node, &ask.name).await.map_err(refused)?;
-    Ok(Json(json!({ "node": node, "text": text })))
+    Ok(SlotDropped { node, text })
 }
 
-async fn acknowledge(State(api): State<Api>, Body(ask): Body<SlotAsk>) -> Reply {
+async fn acknowledge(api: Api, ask: SlotRequest) -> Reply<AcknowledgeSlot> {
     // Only the writer's node knows whether the old slot still exists.
     let node = node_or_writer(&api, ask.node)?;
-    let body = json!({ "name": ask.name, "node": node });
-    if let Some(reply) = forward(&api, Some(node), "/api/slots/ack", body).await {
+    let ask = SlotRequest { node: Some(node), ..ask };
+    if let Some(reply) = forward::<AcknowledgeSlot>(&api, ask.node, &ask).await {
         return reply;
     }
     slots::acknowledge(&api.node, &ask.name).await.map_err(refused)?;
-    Ok(Json(json!({ "slot": ask.name })))
+    Ok(SlotAcknowledged { slot: ask.name })
 }

@@ -1,0 +1,80 @@
+//! Versions of the cluster document.
+
+use quorate_core::document::Document;
+use quorate_core::state::DocumentVersion;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize, Serializer};
+use serde_json::{Value, json};
+
+use crate::endpoint::{SETTINGS, endpoints};
+use crate::tier;
+
+endpoints! {
+    SETTINGS;
+    /// Versions of the cluster document, the current one last.
+    ///
+    /// A version can be a megabyte long. `most=1` returns only the current one, and `before`
+    /// returns older ones.
+    Documents: Get "/api/config", DocumentsQuery => Vec<SpelledOut>, errors [],
+        example {"before": 7, "most": 1};
+    /// Replace the cluster document.
+    ///
+    /// The request replaces the whole cluster document, so start from the current one.
+    SetDocument: Post "/api/config", DocumentRequest => DocumentAccepted,
+        example {"expect_version": 1, "document": {"copies": 2}, "dry_run": true};
+}
+
+/// The versions to return. By default all, which may be too large for one answer.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DocumentsQuery {
+    /// Return only versions older than this one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub before: Option<u64>,
+    /// Return at most this many versions, the newest ones. Default: all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub most: Option<usize>,
+}
+
+impl DocumentsQuery {
+    /// Selects the current version. Release 0.1.0 returns all versions anyway.
+    pub const CURRENT: Self = Self { before: None, most: Some(1) };
+}
+
+/// A version whose JSON has every setting that its tier covers, so that a client can send the
+/// document back unchanged.
+#[derive(Debug, Clone, Deserialize, JsonSchema)]
+#[serde(transparent)]
+pub struct SpelledOut(pub DocumentVersion);
+
+impl Serialize for SpelledOut {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let DocumentVersion { version, at, document } = &self.0;
+        let document = tier::spelled_out(document);
+        json!({ "version": version, "at": at, "document": document }).serialize(serializer)
+    }
+}
+
+/// A new cluster document.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DocumentRequest {
+    /// The current version. If there is a newer one, the request is refused.
+    pub expect_version: u64,
+    /// The new document. A setting that it leaves out gets its tier's value, or else its default.
+    // Not a `Document`, which cannot show that a setting was left out.
+    #[schemars(with = "Document")]
+    pub document: Value,
+    /// Only check the cluster document.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
+}
+
+/// A cluster document that has passed all checks.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct DocumentAccepted {
+    /// The new version of the cluster document. With `dry_run`, the version that it would get.
+    pub version: u64,
+    /// Changes that need a restart, and the costs of new roles.
+    pub notes: Vec<String>,
+}

@@ -274,7 +274,7 @@ async fn remove(api: Api, ask: RemoveRequest) -> Reply<Remove> {
 }
 
 async fn remove_node(api: &Api, name: NodeId, wait: Duration) -> Reply<Remove> {
-    let needed = api.node.parts.consensus.state().lines_that_need(name);
+    let needed = documents::current_state(api).await.lines_that_need(name);
     if !needed.is_empty() {
         let lines: Vec<String> = needed.iter().map(ToString::to_string).collect();
         return Err(refused(format!(

@@ -27,7 +27,7 @@ const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
 
 /// The state with every change that was confirmed before, so that a command sees the one before it.
 /// Without a majority, the state as far as this node has it.
-async fn current_state(api: &Api) -> Arc<ClusterState> {
+pub(super) async fn current_state(api: &Api) -> Arc<ClusterState> {
     let consensus = &api.node.parts.consensus;
     if consensus.leader().borrow().is_some() {
         let _ = tokio::time::timeout(CATCH_UP_WAIT, consensus.read()).await;

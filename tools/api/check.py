@@ -20,7 +20,6 @@ HARMLESS = {
         "/api/openapi.json", "/api/status", "/api/events", "/api/review", "/api/lag", "/metrics",
         "/api/metrics", "/api/pools", "/api/alerts", "/api/alerts/rules", "/api/slots",
         "/api/slots/lag", "/api/drills", "/api/drill/plan", "/api/drill/progress",
-        "/api/backups/progress",
     ],
     "do not affect the health of the cluster": [
         "/api/token", "/api/alerts/silence", "/api/alerts/unsilence", "/api/slots/drop",
@@ -29,7 +28,8 @@ HARMLESS = {
     ],
     "do nothing without an archive": [
         "/api/backups", "/api/backups/flush", "/api/backups/point", "/api/backups/expire",
-        "/api/backups/replace", "/api/backups/keep",
+        "/api/backups/replace", "/api/backups/keep", "/api/backups/new-folder",
+        "/api/backups/progress",
     ],
     "do nothing unless the cluster is a region": [
         "/api/region", "/api/region/token", "/api/region/check", "/api/region/conflicts",
@@ -68,9 +68,11 @@ CHECKS = [
 # The function `access` checks the same for every route.
 WRONG_TOKENS = 10
 
-# These cannot succeed: the demo has no slots and is no region, and no drill is running then.
+# These cannot succeed: the demo has no slots and no archive, it is no region, and no drill is
+# running then.
 NEVER_SUCCEED = [
     *SKIPPED,
+    *HARMLESS["do nothing without an archive"],
     *HARMLESS["do nothing unless the cluster is a region"],
     "/api/slots/lag", "/api/slots/drop", "/api/slots/ack", "/api/drill/abort", "/api/drill/fault",
     "/api/drill/stage",

@@ -1,8 +1,9 @@
-"""Hooks of check.py for Schemathesis: they count responses and shorten long waits."""
+"""Hooks of check.py for Schemathesis: they count responses and adjust some requests."""
 
 import atexit
 import json
 import os
+import re
 from collections import Counter
 
 import schemathesis
@@ -17,7 +18,12 @@ counted = Counter()
 
 @schemathesis.hook
 def before_call(context, case, kwargs):
-    if case.operation.path not in WAITING or not isinstance(case.body, dict):
+    if not isinstance(case.body, dict):
+        return
+    # A pattern cannot say that the date in a backup's name must exist.
+    if re.fullmatch(r"[0-9]{8}T[0-9]{6}Z", str(case.body.get("backup"))):
+        case.body["backup"] = "20261221T023000Z"
+    if case.operation.path not in WAITING:
         return
     # Invalid values must stay as they are, because the API has to reject them.
     wait = case.body.setdefault("wait_seconds", WAIT_SECONDS)

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use quorate_agent::{Node, durable_file};
+use quorate_api::cluster::Released;
 use quorate_postgres::{Claim, ServerOptions};
 
 use crate::config::Config;
@@ -20,15 +21,6 @@ const STANDBY: &[u8] = b"standby\n";
 /// The mark's content once the directory has all its files. Its server may run by then.
 const DONE: &[u8] = b"";
 const PRIMARY: &[u8] = b"primary\n";
-
-/// A data directory that Quorate has released.
-#[derive(Debug)]
-pub struct Released {
-    /// What it is now, and how to start it.
-    pub text: String,
-    /// Where it is.
-    pub data_dir: PathBuf,
-}
 
 /// Stops the server of a node that has left its cluster, or that `is_last` in it.
 pub(crate) async fn of_running(node: &Node, dir: &Path, is_last: bool) -> Result<Released> {
@@ -134,5 +126,5 @@ fn released(config: &Config, options: &ServerOptions, is_running: bool) -> Resul
             )
         }
     };
-    Ok(Released { text, data_dir: options.data_dir.clone() })
+    Ok(Released { text, data_dir: options.data_dir.display().to_string() })
 }

@@ -235,3 +235,25 @@ pub fn node_program(dir: &str, program: &str, packages: &[&str]) -> Result<Strin
     }
     Ok(path)
 }
+
+const SYSTEM_PYTHON: &str = "/usr/bin/python3";
+
+/// Installs etcd and Patroni. Returns Patroni's program.
+pub fn patroni() -> Result<String> {
+    if !on_path("etcd") {
+        install(&["etcd-server"])?;
+    }
+    // PostgreSQL's user runs it, and may be unable to reach the checkout or a user's own Python.
+    let venv = std::env::temp_dir().join("quorate-patroni").display().to_string();
+    if !quiet(&[SYSTEM_PYTHON, "-c", "import ensurepip"]) {
+        install(&["python3-venv"])?;
+    }
+    let program = format!("{venv}/bin/patroni");
+    if !Path::new(&program).exists() {
+        run(&[SYSTEM_PYTHON, "-m", "venv", &venv], &[])?;
+        let pip = format!("{venv}/bin/pip");
+        run(&[&pip, "install", "-q", "patroni[etcd3]==4.1.5", "psycopg2-binary==2.9.13"], &[])?;
+        run(&["chmod", "-R", "a+rX", &venv], &[])?;
+    }
+    Ok(program)
+}

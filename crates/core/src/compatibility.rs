@@ -147,6 +147,15 @@ pub const FEATURES: &[Feature] = &[
             rules(change).iter().any(|rule| new.contains(rule))
         },
     },
+    Feature {
+        format: FOLDER_FORMAT,
+        name: "`postgresql.max_wal_senders`",
+        // An older node owns this setting, and would refuse to write its configuration.
+        is_used: |change| {
+            let mut names = documents(change).into_iter().flat_map(|d| d.postgresql.keys());
+            names.any(|name| name.eq_ignore_ascii_case("max_wal_senders"))
+        },
+    },
 ];
 
 /// The alert rules that a change names.
@@ -311,6 +320,16 @@ mod tests {
         // An operator can silence an alert before the cluster is a region.
         let rule = Some(Rule::RegionLag);
         assert_eq!(format(Change::EndSilence { rule, subject: None }), Some(3));
+    }
+
+    #[test]
+    fn of_postgresqls_settings_only_max_wal_senders_needs_format_5() {
+        let format = |name: &str| {
+            let mut document = Document::default();
+            document.postgresql.insert(name.to_owned(), "10".to_owned());
+            needed(&Change::SetDocument { expect_version: 1, document }, FEATURES).map(|f| f.format)
+        };
+        assert_eq!((format("max_wal_senders"), format("max_connections")), (Some(5), None));
     }
 
     #[test]

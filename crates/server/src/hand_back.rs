@@ -3,7 +3,7 @@
 //! The mark `released` is written first, so that Quorate never starts the data again. All later
 //! steps can be repeated, by running the command again on the stopped node.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 use quorate_agent::{Node, durable_file};

@@ -9,7 +9,8 @@ use anyhow::{Result, bail, ensure};
 
 use crate::upgrade::{Release, release};
 
-const WORDS: &str = "long, alone, faketime, aws, stores, optimized, release VERSION, N min";
+const WORDS: &str =
+    "long, alone, faketime, aws, patroni, stores, optimized, release VERSION, N min";
 
 /// When and how a test runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -28,6 +29,8 @@ pub enum Need {
     Faketime,
     /// Clients and other servers for DynamoDB's protocol.
     Aws,
+    /// Patroni and etcd.
+    Patroni,
     /// Object stores, and the program `age`.
     Stores,
     /// The test's own program, built with the optimization of `cargo test`.
@@ -56,6 +59,7 @@ impl Mark {
                 }
                 ("faketime", "") => Need::Faketime,
                 ("aws", "") => Need::Aws,
+                ("patroni", "") => Need::Patroni,
                 ("stores", "") => Need::Stores,
                 ("optimized", "") => Need::Optimized,
                 ("release", version) => Need::Release(release(version)?),

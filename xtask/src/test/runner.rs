@@ -163,6 +163,7 @@ pub fn install_missing(package: &str) -> Result<()> {
 fn provide(need: Need) -> Result<Variables> {
     match need {
         Need::Faketime => install_missing("faketime").map(|()| Vec::new()),
+        Need::Patroni => Ok(vec![("QUORATE_TEST_PATRONI", crate::setup::patroni()?)]),
         Need::Aws => Ok(vec![("QUORATE_TEST_DYNAMODB", dynamodb_programs()?)]),
         Need::Stores => install_missing("age").and_then(|()| object_stores()),
         Need::Optimized => Ok(Vec::new()),

@@ -346,7 +346,7 @@ pub(super) fn short_dir(base: &Path) -> Result<PathBuf> {
 /// An unused port, outside of the range that the kernel assigns by itself, and different from those
 /// of all other clusters in this process. Parallel test processes have different numbers in
 /// `QUORATE_E2E_PLACE`. Otherwise one could take the port of another one's killed node.
-pub(super) fn free_port() -> Result<u16> {
+pub fn free_port() -> Result<u16> {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let place = std::env::var("QUORATE_E2E_PLACE").ok().and_then(|place| place.parse().ok());
     let spread = (place.unwrap_or(std::process::id()) % 120) as u16 * 150;

@@ -22,7 +22,7 @@ mod hosts;
 mod look;
 mod template;
 
-pub use build::Builder;
+pub use build::{Builder, free_port};
 pub use look::Watcher;
 
 /// A running cluster. Dropping it kills every process and removes its files, unless

@@ -139,7 +139,7 @@ pub(crate) async fn init(global: &Global, args: InitArgs) -> Result<()> {
     if args.existing.take_over.is_some() {
         let plan = take_over::check(global, (&args.existing, &args.node), file, false).await?;
         let Some(plan) = plan else { return Ok(()) };
-        return take_over::init(global, plan, args.timing).await;
+        return Box::pin(take_over::init(global, plan, args.timing)).await;
     }
     let password =
         args.superuser_password_file.as_deref().map(quorate_server::text_file::read).transpose()?;

@@ -248,11 +248,7 @@ pub(crate) async fn standalone(global: &Global, yes: bool) -> Result<()> {
     if let Some(config) = local.as_ref().filter(|config| !lock::is_held(&config.store())) {
         confirm(&format!("Quorate will no longer manage {}.", config.data_dir().display()), yes)?;
         let released = hand_back::of_stopped(config).await?;
-        print_result(
-            global,
-            &released.text,
-            json!(released),
-        );
+        print_result(global, &released.text, json!(released));
         return Ok(());
     }
     let status = fetch_status(global).await?;

@@ -1,6 +1,7 @@
 //! Quorate takes over servers that it did not create, and hands them back.
 
 mod debian;
+mod patroni;
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -236,25 +237,25 @@ fn a_standby_of_another_database_is_refused_and_keeps_running() -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn after_a_kill_at_any_step_quorate_or_the_former_service_starts_the_data() -> Result<()> {
-    const STEP: Duration = Duration::from_millis(15);
+    const FIRST_KILL: Duration = Duration::from_millis(15);
     let scenario = Scenario::new("a take-over is killed at every step, and continued or cancelled");
     let mut cluster = Cluster::of(1).without_nodes()?;
     let server = Debian::create(&cluster, "n1", &[])?;
     start_primary(&cluster, &server)?;
     let (before, dir) = (server.files(), cluster.node("n1")?.dir().to_owned());
     let workload = cluster.workload(patient(), &["n1"]);
-    for round in 1.. {
+    for delay in std::iter::successors(Some(FIRST_KILL), |delay| Some(*delay * 6 / 5)) {
         let mut command =
             cluster.take_over_command("n1", &server.data)?.stdout(Stdio::null()).spawn()?;
-        std::thread::sleep(STEP * round);
+        std::thread::sleep(delay);
         let is_done = command.try_wait()?.is_some_and(|status| status.success());
         command.kill().and_then(|()| command.wait())?;
         ensure!(server.sql(&["SELECT 1"])? == "1", "the server has stopped");
         if is_done {
-            scenario.step(format!("the command completed in round {round}"));
+            scenario.step(format!("the command completed within {delay:?}"));
             break;
         }
-        ensure!(STEP * round < limits::START, "the command never completes");
+        ensure!(delay < limits::START, "the command never completes");
     }
     let stage = || -> Result<Value> {
         let record = std::fs::read(dir.join("before-quorate/take-over.json"))?;

@@ -60,6 +60,32 @@ fn a_replica_becomes_an_ordinary_database() -> Result<()> {
 }
 
 #[test]
+fn hosts_may_stop_as_soon_as_they_have_left() -> Result<()> {
+    let scenario = Scenario::new(
+        "two of three nodes leave in quick succession and are killed: the last one is the only \
+         voter, and takes writes",
+    );
+    let mut cluster = Cluster::of(3).start()?;
+    cluster.wait_healthy()?;
+    let writer = cluster.wait_writer()?;
+    let workload = cluster.workload(patient(), &[&writer]);
+    for leaving in standbys(&cluster)? {
+        cluster.command(&leaving, &["standalone", "--yes"]).or_else(|e| cluster.explain(e))?;
+        cluster.kill_quorate(&leaving)?;
+    }
+    let voters = cluster.command(&writer, &["status"])?["voters"].clone();
+    ensure!(voters == serde_json::json!([writer]), "{voters}");
+    scenario.step(format!("{writer} is the only voter"));
+    let began = workload.acks();
+    flows(&cluster, &workload)?;
+    // Longer than the lease that the others granted.
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    flows(&cluster, &workload)?;
+    scenario.step(format!("{} more rows", workload.acks() - began));
+    Ok(())
+}
+
+#[test]
 fn the_last_of_three_starts_a_new_epoch() -> Result<()> {
     let scenario = Scenario::new(
         "two of three hosts are lost for good: the third one decides nothing by itself; an \

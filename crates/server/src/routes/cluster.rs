@@ -12,7 +12,7 @@ use quorate_api::cluster::{
 };
 use quorate_api::review::{Item, Review};
 use quorate_api::status::{ClusterStatus, writes};
-use quorate_consensus::Kind as ErrorKind;
+use quorate_consensus::{Consensus, Kind as ErrorKind};
 use quorate_core::authority::{self, Phase};
 use quorate_core::slots::DiskLevel;
 use quorate_core::state::Change;
@@ -27,6 +27,10 @@ use crate::web::problem::{Problem, refused, unavailable};
 
 /// How long to wait for the replicated state to show a proposal whose answer timed out.
 const OUTCOME_WAIT: Duration = Duration::from_secs(5);
+/// How long a node that has left may go on voting.
+const VOTE_END_WAIT: Duration = Duration::from_secs(30);
+/// Pause between two checks of that.
+const VOTE_END_POLL: Duration = Duration::from_millis(50);
 
 /// The routes.
 pub(super) fn routes() -> Routes {
@@ -306,7 +310,39 @@ async fn remove_node(api: &Api, name: NodeId, wait: Duration) -> Reply<Remove> {
     if name != api.node.parts.me {
         documents::remove_entry(api, name).await;
     }
+    // Whoever gets the answer may stop the node, and a majority may need it for as long as it votes.
+    timeout(VOTE_END_WAIT, end_vote(&api.node.parts.consensus, name)).await.map_err(|_| {
+        let text = format!(
+            "{name} has left the cluster, but still counts as a voter. Keep Quorate running there \
+             until `quorate status --json` no longer lists it in `voters`"
+        );
+        Problem(StatusCode::GATEWAY_TIMEOUT, text)
+    })?;
     Ok(OnNode { node: name })
+}
+
+/// Returns once a node that has left is no voter.
+///
+/// Neither way to learn that always works. A follower never gets the entry that removes it, so it
+/// must ask the coordinator. A coordinator that has removed itself knows nobody to ask.
+async fn end_vote(consensus: &Consensus, name: NodeId) {
+    let asked = async {
+        while consensus.remove(name).await.is_err() {
+            tokio::time::sleep(VOTE_END_POLL).await;
+        }
+    };
+    let seen = async {
+        let has_ended = |raft: quorate_consensus::Status| {
+            !raft.voters.contains(&name) && raft.last_applied >= Some(raft.voters_version.index)
+        };
+        while !has_ended(consensus.status()) {
+            tokio::time::sleep(VOTE_END_POLL).await;
+        }
+    };
+    tokio::select! {
+        () = Box::pin(asked) => {}
+        () = seen => {}
+    }
 }
 
 async fn standalone(api: Api, (): ()) -> Reply<Standalone> {

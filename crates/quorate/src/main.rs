@@ -72,6 +72,7 @@ async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Init(args) => cli::cluster::init(global, *args).await,
         Command::Join(args) => cli::cluster::join(global, args).await,
         Command::Run => quorate_server::start::run(global.dir()).await,
+        Command::Start(args) => cli::start::start(global, *args).await,
         Command::Status { watch } => cli::show::status(global, watch).await,
         Command::Top { once } => cli::top::top(global, once).await,
         Command::Explain { long } => cli::show::explain(global, long).await,

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use crate::context::Subsystems;
 use crate::join::{JoinAnswer, JoinRequest, join_bytes_max};
+use crate::peers::{self, Admission, Question};
 use crate::reachable;
 
 /// Validity of a node's certificate; it is renewed after two thirds.
@@ -52,14 +53,28 @@ impl Dial for LinkDial {
     }
 }
 
+/// The parts of a node that the link port serves.
+#[derive(Clone)]
+pub(crate) struct Served {
+    pub node: Arc<Node>,
+    pub sessions: Arc<Sessions>,
+    pub subsystems: Subsystems,
+    pub api: axum::Router,
+    /// `None` unless `quorate start` runs the node.
+    pub admission: Option<Arc<Admission>>,
+}
+
+/// The first message of a host without a certificate.
+#[derive(serde::Deserialize)]
+#[serde(untagged)]
+enum Request {
+    Join(Box<JoinRequest>),
+    Peer(Question),
+}
+
 /// Serves one incoming connection.
-pub(crate) fn serve_arrival(
-    node: &Arc<Node>,
-    sessions: &Arc<Sessions>,
-    subsystems: &Subsystems,
-    api: &axum::Router,
-    arrival: Arrival,
-) {
+pub(crate) fn serve_arrival(served: &Served, arrival: Arrival) {
+    let Served { node, sessions, subsystems, api, .. } = served;
     match arrival {
         Arrival::Node(incoming) => serve_stream(node, sessions, subsystems, api, incoming),
         Arrival::Joining(stream) => {
@@ -67,10 +82,10 @@ pub(crate) fn serve_arrival(
                 tracing::info!("rejected a join: {JOINS_MAX} other hosts are joining now");
                 return;
             };
-            let node = Arc::clone(node);
+            let served = served.clone();
             tokio::spawn(async move {
                 let _place = place;
-                if let Err(e) = answer_join(&node, stream).await {
+                if let Err(e) = answer_join(&served, stream).await {
                     tracing::info!(error = %e, "a join failed");
                 }
             });
@@ -156,8 +171,15 @@ async fn serve_until_lost(node: Arc<Node>, peer: NodeId, serving: impl Future<Ou
 }
 
 /// Answers a join request. One command makes the node a member and invalidates its token.
-async fn answer_join(node: &Arc<Node>, mut stream: LinkStream) -> anyhow::Result<()> {
-    let ask = read_request(&mut stream, JOIN_WAIT).await?;
+async fn answer_join(served: &Served, mut stream: LinkStream) -> anyhow::Result<()> {
+    let Served { node, subsystems, admission, .. } = served;
+    let ask = match read_request(&mut stream, JOIN_WAIT).await? {
+        Request::Join(ask) => ask,
+        Request::Peer(question) => {
+            let admission = admission.as_deref();
+            return peers::answer(admission, (node, subsystems), &question, &mut stream).await;
+        }
+    };
     let answer = match decide_join(node, &ask).await {
         Ok(welcome) => welcome,
         Err(e) => JoinAnswer::Refused { because: format!("{e:#}") },
@@ -169,7 +191,7 @@ async fn answer_join(node: &Arc<Node>, mut stream: LinkStream) -> anyhow::Result
 async fn read_request(
     stream: &mut (impl AsyncRead + Unpin),
     within: Duration,
-) -> anyhow::Result<JoinRequest> {
+) -> anyhow::Result<Request> {
     let ask = timeout(within, frame::read_json(stream, join_bytes_max())).await;
     Ok(ask.context("the host did not send its join request in time")??)
 }

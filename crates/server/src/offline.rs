@@ -14,7 +14,7 @@ use crate::database::server_options;
 use crate::superseded;
 
 /// Reaches no other node: only the stopped node's own store is needed.
-struct NoPeers;
+pub(crate) struct NoPeers;
 
 impl Dial for NoPeers {
     fn dial(&self, _peer: NodeId) -> Dialling {

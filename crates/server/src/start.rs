@@ -24,13 +24,15 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 use crate::config::{Config, with_hint};
-use crate::context::{Api, Subsystems};
+use crate::context::Api;
 use crate::database::claim;
 use crate::drill::conductor::Conductor;
 use crate::drill::faults::Faults;
-use crate::link_port::{CERTIFICATE_VALIDITY, LinkDial};
+use crate::link_port::{CERTIFICATE_VALIDITY, LinkDial, Served};
 use crate::lock::{self, Lock};
 use crate::page::guard::Guard;
+use crate::peers::{self, Admission};
+use crate::probes::Probes;
 use crate::supervision::{self, Deaths};
 use crate::tls::unix_millis;
 use crate::web::{Caller, Web};
@@ -50,6 +52,18 @@ const SESSIONS_MAX: usize = 10_000;
 /// `quorate run`.
 pub async fn run(dir: &Path) -> Result<()> {
     start_log();
+    run_node(dir, None).await
+}
+
+/// `quorate start`.
+pub async fn start(options: &peers::Options) -> Result<()> {
+    peers::supervise_if_first().await?;
+    start_log();
+    let admission = peers::prepare(options).await?;
+    run_node(&options.dir, Some(admission)).await
+}
+
+async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     raise_open_files();
     quorate_postgres::become_subreaper()?;
     let config = Config::load(dir)?;
@@ -58,7 +72,9 @@ pub async fn run(dir: &Path) -> Result<()> {
     superseded::check(&config)?;
     let (node, orders) = build_node(&config).await?;
     let mut deaths = Deaths::fence(&node);
-    let world = Cluster::follow(&node);
+    let forming = admission.as_ref().map(|a| a.forming.watch(&node));
+    let world = Cluster::follow(&node, forming.unwrap_or_default());
+    let probes = Probes::new(Arc::clone(&node), Arc::clone(&world) as _);
     let [tls, web_tls] = [(); 2].map(|()| Arc::new(TlsSource::new(None)));
     crate::tls::set_certificates(&config, &node, &tls, &web_tls)?;
     let gateway = gateway(&config, &world, tls)?;
@@ -81,7 +97,8 @@ pub async fn run(dir: &Path) -> Result<()> {
     let api = routes::router(api, page);
     let cancel = gateway.cancel_client();
     let sessions = Arc::new(Sessions::new(world, SESSIONS_MAX, cancel));
-    let mut listening = listen(&config, &node, &sessions, subsystems, &api, web_tls).await?;
+    let served = Served { node: Arc::clone(&node), sessions, subsystems, api, admission };
+    let mut listening = listen(&config, served, Arc::clone(&probes), web_tls).await?;
     spawn("members", follow_members(Arc::clone(&node), config.clone()));
     spawn("certificate-renewal", renew(Arc::clone(&node), config.clone()));
     spawn("coordinator", quorate_agent::coordinator::run(Arc::clone(&node)));
@@ -114,6 +131,7 @@ pub async fn run(dir: &Path) -> Result<()> {
         },
     };
     tracing::info!("stopping");
+    probes.stop();
     // A handover needs a whole node, and peers that listen to it.
     if ended.is_ok() {
         leave(&node).await;
@@ -254,19 +272,15 @@ fn cannot_listen(what: &str, at: std::net::SocketAddr) -> String {
 /// Opens the link port, the web port and the control socket. Dropping the result closes them.
 async fn listen(
     config: &Config,
-    node: &Arc<Node>,
-    sessions: &Arc<Sessions>,
-    subsystems: Subsystems,
-    api: &axum::Router,
+    served: Served,
+    probes: Arc<Probes>,
     web_tls: Arc<TlsSource>,
 ) -> Result<tokio::task::JoinSet<()>> {
     let mut tasks = tokio::task::JoinSet::new();
     let ports = &config.file.listen;
-    let links = node.parts.links.listen(&ports.link.to_string()).await?;
-    let (n, s, a) = (Arc::clone(node), Arc::clone(sessions), api.clone());
-    tasks.spawn(
-        links.serve(move |arrival| link_port::serve_arrival(&n, &s, &subsystems, &a, arrival)),
-    );
+    let links = served.node.parts.links.listen(&ports.link.to_string()).await?;
+    let api = served.api.clone();
+    tasks.spawn(links.serve(move |arrival| link_port::serve_arrival(&served, arrival)));
 
     let token = std::fs::read_to_string(config.admin_token_file())
         .with_context(|| format!("cannot read {}", config.admin_token_file().display()))?;
@@ -276,7 +290,7 @@ async fn listen(
     let guard = Guard::new(config.file.name, token.trim());
     let names = ports.web_names.iter().chain([&config.file.advertise]).cloned().collect();
     let guarded = page::guarded(api.clone(), guard, ports.web_tls, names);
-    let guarded = guarded.into_make_service_with_connect_info::<Caller>();
+    let guarded = guarded.merge(probes.routes()).into_make_service_with_connect_info::<Caller>();
     tasks.spawn(async move {
         if let Err(e) = axum::serve(web, guarded).await {
             tracing::error!(error = %e, "the web port closed");
@@ -288,7 +302,6 @@ async fn listen(
     let control = UnixListener::bind(&path)
         .with_context(|| format!("cannot create the control socket {}", path.display()))?;
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))?;
-    let api = api.clone();
     tasks.spawn(async move {
         if let Err(e) = axum::serve(control, api).await {
             tracing::error!(error = %e, "the control socket closed");

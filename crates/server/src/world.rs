@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
@@ -55,6 +56,8 @@ pub(crate) struct Cluster {
     senders: Arc<Semaphore>,
     /// When this node started to receive heartbeats.
     began: Moment,
+    /// Whether the cluster is new, and must serve nobody until all its peers have joined.
+    forming: Arc<AtomicBool>,
 }
 
 /// Recent ends of the writer's WAL with their times, as reported to this node.
@@ -66,7 +69,7 @@ struct WalEnds {
 
 impl Cluster {
     /// Starts to keep the view up to date.
-    pub(crate) fn follow(node: &Arc<Node>) -> Arc<Self> {
+    pub(crate) fn follow(node: &Arc<Node>, forming: Arc<AtomicBool>) -> Arc<Self> {
         let cluster = Arc::new(Self {
             node: Arc::clone(node),
             view: RwLock::default(),
@@ -74,6 +77,7 @@ impl Cluster {
             marks: Mutex::default(),
             senders: Arc::new(Semaphore::new(quorate_gateway::limits::REPLICATION_MAX)),
             began: clock::now(),
+            forming,
         });
         cluster.refresh();
         quorate_tasks::spawn("gateway-view", Arc::clone(&cluster).keep_current());
@@ -180,6 +184,11 @@ impl Cluster {
     /// A sentence with the unreachable voters, if this node has had no majority for some seconds.
     fn cut_off(&self) -> Option<String> {
         let (parts, now) = (&self.node.parts, clock::now());
+        if self.forming.load(Ordering::SeqCst) {
+            return Some(
+                "The cluster is new, and opens when all its peers have joined.".to_owned(),
+            );
+        }
         // The first heartbeats after a restart still report that nobody hears this node.
         if now.since(self.began) < CUT_OFF_AFTER {
             return None;

@@ -24,6 +24,7 @@ pub mod restore;
 pub mod review;
 pub mod show;
 pub mod slots;
+pub mod start;
 pub mod tables;
 mod terminal;
 pub mod top;
@@ -109,6 +110,10 @@ pub enum Command {
     Join(JoinArgs),
     /// Run the node of --dir in the foreground.
     Run,
+    /// Create, join or resume a cluster, and run the node. The command is the same on every host
+    /// and at every start. It creates a cluster only if all peers report that they are empty, and
+    /// a node with an empty directory replaces its former self.
+    Start(Box<start::StartArgs>),
     /// Show the cluster: the writer, the standbys and their replication lag, and the next writer.
     Status {
         /// Repeat the output each second until Ctrl-C.

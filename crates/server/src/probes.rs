@@ -1,0 +1,237 @@
+//! Probes for load balancers and orchestrators: 200 or 503, with the reason as one line of text.
+//!
+//! They read only memory, and reveal only the node's role. So they need no token, accept any `Host`
+//! header, and answer without TLS even if the rest of the web port requires it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use axum::Router;
+use axum::http::{StatusCode, Uri, header};
+use axum::middleware::from_fn;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use quorate_agent::Node;
+use quorate_core::limits::CUT_OFF_AFTER;
+use quorate_gateway::World;
+use quorate_link::clock;
+use quorate_replication::Verdict;
+
+use crate::web::connection;
+
+/// Time after its start within which a node has noticed that it is cut off.
+const CUT_OFF_KNOWN: Duration = CUT_OFF_AFTER.saturating_add(Duration::from_secs(1));
+
+/// The paths. The further ones of a probe are Patroni's.
+const PATHS: [(Probe, &[&str]); 7] = [
+    (Probe::Live, &["/live", "/liveness"]),
+    (Probe::Ready, &["/ready", "/readiness"]),
+    (Probe::Primary, &["/primary", "/master", "/leader", "/read-write"]),
+    (Probe::Replica, &["/replica"]),
+    (Probe::ReadOnly, &["/read-only"]),
+    (Probe::Sync, &["/sync", "/synchronous"]),
+    (Probe::ReadOnlySync, &["/read-only-sync"]),
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Probe {
+    Live,
+    Ready,
+    Primary,
+    Replica,
+    /// `Primary` or `Replica`.
+    ReadOnly,
+    /// A standby in the cohort.
+    Sync,
+    /// `Primary` or `Sync`.
+    ReadOnlySync,
+}
+
+/// What the probes judge.
+#[derive(Debug, Clone, Default)]
+struct Facts {
+    /// The reason if the gateway cannot serve.
+    closed: Option<String>,
+    stopping: bool,
+    /// Whether this node is the writer, serves, and has a lease.
+    writes: bool,
+    standby: Option<Standby>,
+}
+
+/// A standby that streams and answers queries.
+#[derive(Debug, Clone, Copy)]
+struct Standby {
+    /// Whether its node role lets any client read from it.
+    serves_anybody: bool,
+    in_cohort: bool,
+    /// Bytes of the writer's WAL that it has not replayed. `None`: the writer has not reported.
+    lag: Option<u64>,
+}
+
+/// The probes of a running node.
+pub(crate) struct Probes {
+    node: Arc<Node>,
+    world: Arc<dyn World>,
+    began: Instant,
+    /// Whether a probe has seen a writer, so that an early failover does not look like a start.
+    knew_writer: AtomicBool,
+    stopping: AtomicBool,
+}
+
+impl Probes {
+    pub(crate) fn new(node: Arc<Node>, world: Arc<dyn World>) -> Arc<Self> {
+        let (knew_writer, stopping) = Default::default();
+        Arc::new(Self { node, world, began: Instant::now(), knew_writer, stopping })
+    }
+
+    pub(crate) fn routes(self: Arc<Self>) -> Router {
+        routes(move |probe, uri| answer(probe, uri, &self.facts()))
+    }
+
+    /// Sends load balancers away, before a writer hands over.
+    pub(crate) fn stop(&self) {
+        self.stopping.store(true, Ordering::SeqCst);
+    }
+
+    fn facts(&self) -> Facts {
+        let (parts, view) = (&self.node.parts, self.world.view());
+        let state = parts.consensus.state();
+        let authority = &state.authority;
+        self.knew_writer.fetch_or(view.writer.is_some(), Ordering::SeqCst);
+        let closed = if let Some(why) = &view.cut_off {
+            Some(why.to_string())
+        } else if !state.nodes.contains_key(&parts.me) {
+            Some("this node has not received the cluster's state yet, or was removed".to_owned())
+        } else if !self.knew_writer.load(Ordering::SeqCst) && self.began.elapsed() < CUT_OFF_KNOWN {
+            Some("this node has just started, and knows no writer yet".to_owned())
+        } else {
+            None
+        };
+        let writes = view.writer.is_some_and(|writer| {
+            writer.here && parts.gate.check(writer.term, clock::now()) == Verdict::Pass
+        });
+        let standby = view.replicas.iter().find(|replica| replica.here).map(|replica| {
+            let end = authority.writer.and_then(|writer| parts.health.log_end(writer));
+            let end = end.filter(|(term, ..)| *term == authority.term);
+            Standby {
+                serves_anybody: replica.role.serves_anybody(),
+                in_cohort: authority.rules.iter().all(|rule| rule.cohort.contains(&parts.me)),
+                lag: end.map(|(_, end, _)| end.bytes_since(replica.replayed)),
+            }
+        });
+        Facts { closed, stopping: self.stopping.load(Ordering::SeqCst), writes, standby }
+    }
+}
+
+/// The web port of a node that waits for its peers.
+pub(crate) fn while_waiting() -> Router {
+    // A connection that stayed open would never reach the running node.
+    let reply = |probe, uri: &Uri| {
+        let closed = Some("this node waits for its peers: its log has the reason".to_owned());
+        let answer = answer(probe, uri, &Facts { closed, ..Facts::default() });
+        ([(header::CONNECTION, "close")], answer).into_response()
+    };
+    routes(reply).fallback(async move |uri: Uri| reply(Probe::Ready, &uri))
+}
+
+fn routes(reply: impl Fn(Probe, &Uri) -> Response + Clone + Send + Sync + 'static) -> Router {
+    let mut router = Router::new();
+    for (probe, paths) in PATHS {
+        let reply = reply.clone();
+        let handler = move |uri: Uri| std::future::ready(reply(probe, &uri));
+        for path in paths {
+            router = router.route(path, get(handler.clone()).options(handler.clone()));
+        }
+    }
+    router.route_layer(from_fn(connection::answer))
+}
+
+fn answer(probe: Probe, uri: &Uri, facts: &Facts) -> Response {
+    let takes_lag = matches!(probe, Probe::Replica | Probe::ReadOnly);
+    let query = uri.query().filter(|query| takes_lag && !query.is_empty());
+    let (status, text) = match query.map(lag_max) {
+        Some(None) => (StatusCode::BAD_REQUEST, "use only ?lag=SIZE, such as 1048576 or 16MB"),
+        lag_max => match judge(probe, facts, lag_max.flatten()) {
+            Ok(text) => (StatusCode::OK, text),
+            Err(text) => (StatusCode::SERVICE_UNAVAILABLE, text),
+        },
+    };
+    (status, [(header::CACHE_CONTROL, "no-store")], format!("{text}\n")).into_response()
+}
+
+/// Passes or fails a probe, with the reason.
+fn judge(probe: Probe, facts: &Facts, lag_max: Option<u64>) -> Result<&str, &str> {
+    let open = facts.closed.as_deref().map_or(Ok(()), Err);
+    let ready = open.and(if facts.stopping { Err("this node stops") } else { Ok(()) });
+    let standby = ready.and(facts.standby.ok_or("this node is no streaming standby"));
+    match probe {
+        Probe::Live => Ok("live"),
+        Probe::Ready => ready.map(|()| "ready"),
+        Probe::Primary | Probe::ReadOnly | Probe::ReadOnlySync if facts.writes => {
+            open.map(|()| "primary")
+        }
+        Probe::Primary => open.and(Err("this node is not the serving writer")),
+        Probe::Replica | Probe::ReadOnly => match standby? {
+            Standby { serves_anybody: false, .. } => Err("this node's role takes no common reads"),
+            Standby { lag, .. } if lag_max.is_some_and(|max| lag.is_none_or(|lag| lag > max)) => {
+                Err("this standby's replication lag is too large")
+            }
+            Standby { .. } => Ok("replica"),
+        },
+        Probe::Sync | Probe::ReadOnlySync => match standby?.in_cohort {
+            true => Ok("replica in the cohort"),
+            false => Err("this standby is not in the cohort"),
+        },
+    }
+}
+
+/// The bytes in `lag=16MB`, with PostgreSQL's units. `None` for any other query: ignoring a
+/// misspelt limit, or one of Patroni's tags, would send reads to the wrong nodes.
+fn lag_max(query: &str) -> Option<u64> {
+    let size = query.strip_prefix("lag=")?;
+    let number = size.trim_end_matches(char::is_alphabetic);
+    let units = ["B", "kB", "MB", "GB", "TB"];
+    let power = match &size[number.len()..] {
+        "" => 0,
+        unit => units.iter().position(|known| known.eq_ignore_ascii_case(unit))?,
+    };
+    number.parse::<u64>().ok()?.checked_mul(1 << (10 * power))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn probes_that_pass() {
+        let standby = Standby { serves_anybody: true, in_cohort: true, lag: Some(100) };
+        let of = |standby| Facts { standby: Some(standby), ..Facts::default() };
+        let writer = Facts { writes: true, ..Facts::default() };
+        let closed = Some("cut off".to_owned());
+        for (facts, expected) in [
+            (Facts::default(), "Live Ready"),
+            (writer.clone(), "Live Ready Primary ReadOnly ReadOnlySync"),
+            (Facts { stopping: true, ..writer.clone() }, "Live Primary ReadOnly ReadOnlySync"),
+            (Facts { closed: closed.clone(), ..writer }, "Live"),
+            (of(standby), "Live Ready Replica ReadOnly Sync ReadOnlySync"),
+            (of(Standby { lag: Some(101), ..standby }), "Live Ready Sync ReadOnlySync"),
+            (of(Standby { lag: None, in_cohort: false, ..standby }), "Live Ready"),
+            (of(Standby { serves_anybody: false, in_cohort: false, ..standby }), "Live Ready"),
+            (Facts { stopping: true, ..of(standby) }, "Live"),
+            (Facts { closed, ..of(standby) }, "Live"),
+        ] {
+            let passed = PATHS.iter().filter(|(probe, _)| judge(*probe, &facts, Some(100)).is_ok());
+            let passed: Vec<_> = passed.map(|(probe, _)| format!("{probe:?}")).collect();
+            assert_eq!(passed.join(" "), expected, "{facts:?}");
+        }
+    }
+
+    #[test]
+    fn a_limit_on_lag_has_a_unit_or_none() {
+        assert_eq!(["lag=7", "lag=1kB", "lag=2MB"].map(lag_max), [7, 1024, 2 << 20].map(Some));
+        for wrong in ["lag=", "lag=-1", "lag=1s", "lag=1&tag_a=b", "tag_a=b", "lag=99999999999TB"] {
+            assert_eq!(lag_max(wrong), None, "{wrong}");
+        }
+    }
+}

@@ -70,6 +70,7 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     config.file.notify.iter().try_for_each(crate::notify::Receiver::check_host)?;
     let _lock = lock_node(&config)?;
     superseded::check(&config)?;
+    crate::take_over::complete(&config).await?;
     let (node, orders) = build_node(&config).await?;
     let mut deaths = Deaths::fence(&node);
     let forming = admission.as_ref().map(|a| a.forming.watch(&node));
@@ -87,7 +88,9 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     );
     let (meter, scraped) = (gateway.meter(), Arc::default());
     let page = page::routes(meter.clone());
+    let dir = config.dir.clone();
     let api = Api {
+        dir,
         node: Arc::clone(&node),
         conductor,
         meter,

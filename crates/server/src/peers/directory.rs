@@ -33,8 +33,8 @@ const UNFINISHED: &str = "unfinished";
 const IDENTITY: &str = "identity";
 /// Files that only a node's directory has. An unfinished start may have left them.
 const NODE_FILES: [&str; 4] = [IDENTITY, "consensus.redb", "promise", "disk"];
-/// Directories that only a node that has run has.
-const DATA: [&str; 2] = ["pg/data", "tables"];
+/// Directories that only a node with data has.
+const DATA: [&str; 3] = ["pg/data", "tables", "before-quorate"];
 /// Random bytes in the admin token, in a generated password and in the name of the CA.
 const RANDOM_BYTES: usize = 16;
 
@@ -57,6 +57,16 @@ pub(super) fn holds_node(dir: &Path) -> Result<bool> {
             "{} has {name}, but no whole node, so Quorate changed nothing. If other nodes have \
              the data, empty the directory and start again",
             dir.display()
+        );
+    }
+    if has(config::FILE)?
+        && let Some(data) = Config::load(dir)?.file.postgres.data_dir
+    {
+        bail!(
+            "{} names the data directory {}, but holds no whole node, so Quorate changed nothing. \
+             Use --take-over with `quorate init` or `quorate join`, or remove postgres.data_dir",
+            dir.join(config::FILE).display(),
+            data.display()
         );
     }
     Ok(false)
@@ -207,6 +217,7 @@ mod tests {
 
     #[test]
     fn a_part_of_a_node_never_counts_as_empty() {
+        const TAKEN_OVER: &str = "postgres.data_dir = '/var/lib/postgresql/15/main'";
         let dir = options("part").dir;
         for (names, expected) in [
             (&["lost+found", "pg", config::FILE][..], Some(false)),
@@ -216,8 +227,19 @@ mod tests {
             (&["pg/data", UNFINISHED], None),
             (&[config::FILE, "consensus.redb"], None),
             (&[IDENTITY], None),
+            (&[TAKEN_OVER], None),
+            (&[TAKEN_OVER, IDENTITY], Some(true)),
         ] {
-            names.iter().for_each(|name| fs::create_dir_all(dir.join(name)).unwrap());
+            fs::create_dir_all(&dir).unwrap();
+            for name in names {
+                let file = "name = 'n1'\nadvertise = 'db1'\n";
+                match *name {
+                    config::FILE => fs::write(dir.join(name), file),
+                    TAKEN_OVER => fs::write(dir.join(config::FILE), [file, name].concat()),
+                    _ => fs::create_dir_all(dir.join(name)),
+                }
+                .unwrap();
+            }
             assert_eq!(holds_node(&dir).ok(), expected, "{names:?}");
             fs::remove_dir_all(&dir).unwrap();
         }

@@ -97,7 +97,7 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
         scraped,
         subsystems: Arc::clone(&subsystems),
     };
-    let api = routes::router(api, page);
+    let api = routes::router(api, crate::subsystems::routes(), page);
     let cancel = gateway.cancel_client();
     let sessions = Arc::new(Sessions::new(world, SESSIONS_MAX, cancel));
     let served = Served { node: Arc::clone(&node), sessions, subsystems, api, admission };

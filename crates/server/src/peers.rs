@@ -28,7 +28,7 @@ use std::sync::Arc;
 pub(crate) use admit::{Admission, answer};
 use anyhow::Result;
 pub(crate) use exchange::Question;
-use forming::Forming;
+pub(crate) use forming::Forming;
 pub use options::Options;
 pub(crate) use pid_one::supervise_if_first;
 use quorate_link::Identity;

@@ -74,7 +74,7 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     let (node, orders) = build_node(&config).await?;
     let mut deaths = Deaths::fence(&node);
     let forming = admission.as_ref().map(|a| a.forming.watch(&node));
-    let world = Cluster::follow(&node, forming.unwrap_or_default());
+    let world = Cluster::follow(&node, forming);
     let probes = Probes::new(Arc::clone(&node), Arc::clone(&world) as _);
     let [tls, web_tls] = [(); 2].map(|()| Arc::new(TlsSource::new(None)));
     crate::tls::set_certificates(&config, &node, &tls, &web_tls)?;

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
@@ -30,6 +29,7 @@ use sha2::Digest;
 use tokio::sync::{Semaphore, watch};
 
 use crate::link_port::PEER_LOST;
+use crate::peers::Forming;
 
 /// How often the view is updated without a notification, because WAL positions move all the time.
 const VIEW_EVERY: Duration = Duration::from_millis(100);
@@ -56,8 +56,8 @@ pub(crate) struct Cluster {
     senders: Arc<Semaphore>,
     /// When this node started to receive heartbeats.
     began: Moment,
-    /// Whether the cluster is new, and must serve nobody until all its peers have joined.
-    forming: Arc<AtomicBool>,
+    /// Closes the gateway of a new cluster. `None` unless `quorate start` runs the node.
+    forming: Option<Arc<Forming>>,
 }
 
 /// Recent ends of the writer's WAL with their times, as reported to this node.
@@ -69,7 +69,7 @@ struct WalEnds {
 
 impl Cluster {
     /// Starts to keep the view up to date.
-    pub(crate) fn follow(node: &Arc<Node>, forming: Arc<AtomicBool>) -> Arc<Self> {
+    pub(crate) fn follow(node: &Arc<Node>, forming: Option<Arc<Forming>>) -> Arc<Self> {
         let cluster = Arc::new(Self {
             node: Arc::clone(node),
             view: RwLock::default(),
@@ -116,7 +116,7 @@ impl Cluster {
         let made = Instant::now();
         let state = self.node.parts.consensus.state();
         let authority = &state.authority;
-        let cut_off = self.cut_off();
+        let cut_off = self.forming.as_ref().and_then(|f| f.reason()).or_else(|| self.cut_off());
         // Without this check, the last report of a silent writer would count forever.
         let writer = cut_off.clone().map_or_else(|| self.writer(authority), Err);
         let (writer, because) = match writer {
@@ -184,11 +184,6 @@ impl Cluster {
     /// A sentence with the unreachable voters, if this node has had no majority for some seconds.
     fn cut_off(&self) -> Option<String> {
         let (parts, now) = (&self.node.parts, clock::now());
-        if self.forming.load(Ordering::SeqCst) {
-            return Some(
-                "The cluster is new, and opens when all its peers have joined.".to_owned(),
-            );
-        }
         // The first heartbeats after a restart still report that nobody hears this node.
         if now.since(self.began) < CUT_OFF_AFTER {
             return None;

@@ -19,7 +19,7 @@ use super::limits::FORMING_LOOK;
 pub(crate) struct Forming {
     file: PathBuf,
     peers: usize,
-    closed: Arc<AtomicBool>,
+    closed: AtomicBool,
 }
 
 impl Forming {
@@ -28,19 +28,25 @@ impl Forming {
         let file = dir.join(FORMING);
         let exists =
             file.try_exists().with_context(|| format!("cannot read {}", file.display()))?;
-        Ok(Arc::new(Self { file, peers, closed: Arc::new(AtomicBool::new(exists)) }))
+        Ok(Arc::new(Self { file, peers, closed: AtomicBool::new(exists) }))
     }
 
     pub(super) fn is_closed(&self) -> bool {
         self.closed.load(Ordering::SeqCst)
     }
 
-    /// Returns a flag for the gateway's view, which is true until the cluster is complete.
-    pub(crate) fn watch(self: &Arc<Self>, node: &Arc<Node>) -> Arc<AtomicBool> {
+    /// The sentence for clients, while the gateway is closed.
+    pub(crate) fn reason(&self) -> Option<String> {
+        let sentence = "The cluster is new, and opens when all its peers have joined.";
+        self.is_closed().then(|| sentence.to_owned())
+    }
+
+    /// Starts to watch for the moment at which the cluster is complete.
+    pub(crate) fn watch(self: &Arc<Self>, node: &Arc<Node>) -> Arc<Self> {
         if self.is_closed() {
             quorate_tasks::spawn("forming", Arc::clone(self).open_when_formed(Arc::clone(node)));
         }
-        Arc::clone(&self.closed)
+        Arc::clone(self)
     }
 
     async fn open_when_formed(self: Arc<Self>, node: Arc<Node>) {

@@ -41,6 +41,9 @@ mount --bind ../nsswitch.conf /etc/nsswitch.conf
 mount --bind "$2" ../quorate
 exec setpriv --reuid postgres --regid postgres --clear-groups ../quorate start"#;
 
+/// Tells apart the addresses and namespaces of tests in one process.
+static NEXT: AtomicU8 = AtomicU8::new(1);
+
 pub(super) fn login() -> Login {
     let postgres = || "postgres".to_owned();
     Login { user: postgres(), password: PASSWORD.to_owned(), database: postgres() }
@@ -65,7 +68,6 @@ pub(super) struct Hosts {
 
 impl Hosts {
     pub(super) fn on_loopback() -> Result<Self> {
-        static NEXT: AtomicU8 = AtomicU8::new(1);
         let [.., high, low] = std::process::id().to_be_bytes();
         let first = NEXT.fetch_add(1, Ordering::Relaxed) * 4;
         Self::new([127, high | 0x80, low], [first, first + 1, first + 2])
@@ -78,10 +80,12 @@ impl Hosts {
         if !rustix::process::geteuid().is_root() || shell(trial).is_err() {
             return Ok(None);
         }
-        // This range is reserved for tests of networks.
         let [.., high, low] = std::process::id().to_be_bytes();
-        let mut hosts = Self::new([198, 18 + high % 2, low], [11, 12, 13])?;
-        let (hub, own) = (format!("qe{}", std::process::id()), hosts.ip(1));
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        // This range is reserved for tests of networks.
+        let network = [198, 18 + high % 2, low.wrapping_add(number.wrapping_mul(37))];
+        let mut hosts = Self::new(network, [11, 12, 13])?;
+        let (hub, own) = (format!("qe{}x{number}", std::process::id()), hosts.ip(1));
         hosts.namespace = Some(hub.clone());
         shell(&format!(
             "ip netns add {hub}

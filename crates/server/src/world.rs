@@ -29,6 +29,7 @@ use sha2::Digest;
 use tokio::sync::{Semaphore, watch};
 
 use crate::link_port::PEER_LOST;
+use crate::peers::Forming;
 
 /// How often the view is updated without a notification, because WAL positions move all the time.
 const VIEW_EVERY: Duration = Duration::from_millis(100);
@@ -55,6 +56,8 @@ pub(crate) struct Cluster {
     senders: Arc<Semaphore>,
     /// When this node started to receive heartbeats.
     began: Moment,
+    /// Closes the gateway of a new cluster. `None` unless `quorate start` runs the node.
+    forming: Option<Arc<Forming>>,
 }
 
 /// Recent ends of the writer's WAL with their times, as reported to this node.
@@ -66,7 +69,7 @@ struct WalEnds {
 
 impl Cluster {
     /// Starts to keep the view up to date.
-    pub(crate) fn follow(node: &Arc<Node>) -> Arc<Self> {
+    pub(crate) fn follow(node: &Arc<Node>, forming: Option<Arc<Forming>>) -> Arc<Self> {
         let cluster = Arc::new(Self {
             node: Arc::clone(node),
             view: RwLock::default(),
@@ -74,6 +77,7 @@ impl Cluster {
             marks: Mutex::default(),
             senders: Arc::new(Semaphore::new(quorate_gateway::limits::REPLICATION_MAX)),
             began: clock::now(),
+            forming,
         });
         cluster.refresh();
         quorate_tasks::spawn("gateway-view", Arc::clone(&cluster).keep_current());
@@ -112,7 +116,7 @@ impl Cluster {
         let made = Instant::now();
         let state = self.node.parts.consensus.state();
         let authority = &state.authority;
-        let cut_off = self.cut_off();
+        let cut_off = self.forming.as_ref().and_then(|f| f.reason()).or_else(|| self.cut_off());
         // Without this check, the last report of a silent writer would count forever.
         let writer = cut_off.clone().map_or_else(|| self.writer(authority), Err);
         let (writer, because) = match writer {

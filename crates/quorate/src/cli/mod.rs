@@ -25,6 +25,7 @@ pub mod restore;
 pub mod review;
 pub mod show;
 pub mod slots;
+pub mod start;
 pub mod tables;
 mod take_over;
 mod terminal;
@@ -49,7 +50,7 @@ const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("QUOR
 /// The commands by task, in the order of `quorate --help`. Each visible command is in one group.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Try", &["demo", "plan"]),
-    ("Set up", &["init", "token", "join", "run", "config", "ca"]),
+    ("Set up", &["init", "token", "join", "run", "start", "config", "ca"]),
     ("Look", &["status", "top", "explain", "events", "alerts", "metrics"]),
     ("Operate", &["switchover", "restart", "pause", "resume", "slots", "remove", "standalone"]),
     ("Repair", &["failover", "rebuild", "address", "recover"]),
@@ -115,6 +116,10 @@ pub enum Command {
     Join(JoinArgs),
     /// Run the node of --dir in the foreground.
     Run,
+    /// Create, join or resume a cluster, and run the node. The command is the same on every host
+    /// and at every start. It creates a cluster only if all peers report that they are empty, and
+    /// a node with an empty directory replaces its former self.
+    Start(Box<start::StartArgs>),
     /// Show the writer, the standbys and their replication lag, and the next writer.
     Status {
         /// Repeat the output each second until Ctrl-C.
@@ -320,6 +325,7 @@ pub(crate) async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Init(args) => cluster::init(global, *args).await,
         Command::Join(args) => cluster::join(global, args).await,
         Command::Run => quorate_server::start::run(global.dir()).await,
+        Command::Start(args) => start::start(global, *args).await,
         Command::Status { watch } => show::status(global, watch).await,
         Command::Top { once } => top::top(global, once).await,
         Command::Explain { long } => show::explain(global, long).await,

@@ -1,4 +1,4 @@
-//! Reads and replaces the consensus store of a stopped node.
+//! Creates, reads and replaces the consensus store of a stopped node.
 
 use std::sync::Arc;
 
@@ -6,20 +6,49 @@ use anyhow::{Result, bail};
 use quorate_agent::node::wall_millis;
 use quorate_agent::promise::PromiseFile;
 use quorate_consensus::{Consensus, Dial, Dialling, Options};
-use quorate_core::state::{Change, Command, State};
+use quorate_core::document::Document;
+use quorate_core::state::{CertificateAuthority, Change, Command, State};
 use quorate_core::{Answer, Because, NodeId, Term};
+use quorate_link::Authority;
 
 use crate::config::Config;
 use crate::database::server_options;
 use crate::superseded;
 
 /// Reaches no other node: only the stopped node's own store is needed.
-pub(crate) struct NoPeers;
+struct NoPeers;
 
 impl Dial for NoPeers {
     fn dial(&self, _peer: NodeId) -> Dialling {
         Box::pin(async { Err(std::io::Error::other("offline")) })
     }
+}
+
+/// Writes the consensus store and the promise of a cluster whose only member is this node.
+pub async fn found(
+    config: &Config,
+    authority: &Authority,
+    document: Document,
+    more: impl IntoIterator<Item = Change>,
+) -> Result<()> {
+    let (name, cluster_id) = (config.file.name, authority.cluster_id());
+    let ca = CertificateAuthority {
+        certificate: authority.cert_pem().to_owned(),
+        key: authority.key_pem().to_owned(),
+    };
+    let (node, id) = (config.node(), cluster_id.to_owned());
+    let first = Change::Found { cluster_id: id, ca, name, node, document };
+    let consensus = Consensus::start(Options::new(name, config.store()), Arc::new(NoPeers)).await?;
+    consensus.found().await?;
+    for change in [first].into_iter().chain(more) {
+        let command = Command { at: wall_millis(), change };
+        if let Answer::Refused { because } = consensus.propose(command).await? {
+            bail!(because);
+        }
+    }
+    consensus.shutdown().await;
+    PromiseFile::new(config.promise(), u64::from_str_radix(cluster_id, 16)?).write(Term(0))?;
+    Ok(())
 }
 
 /// The agreed state in a stopped node's store.

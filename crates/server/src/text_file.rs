@@ -4,6 +4,7 @@ use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, bail};
+use quorate_core::document::Document;
 use serde::de::DeserializeOwned;
 
 /// Most characters of a TOML error. The parser quotes the whole line, and may quote the value.
@@ -62,6 +63,15 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String> {
 
 fn line_of(text: &[u8], at: usize) -> usize {
     text.iter().take(at).filter(|byte| **byte == b'\n').count() + 1
+}
+
+/// Reads a cluster document. Settings that it leaves out get the values of its tier.
+pub fn document(text: &str) -> Result<Document> {
+    // This reader's errors show the line.
+    toml::<Document>(text)?;
+    let mut given: serde_json::Value = ::toml::from_str(text)?;
+    quorate_api::tier::fill(&mut given);
+    Ok(serde_json::from_value(given)?)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use anyhow::{Result, bail, ensure};
 use crate::upgrade::{Release, release};
 
 const WORDS: &str =
-    "long, alone, faketime, aws, patroni, stores, optimized, release VERSION, N min";
+    "long, alone, faketime, aws, patroni, balancers, stores, optimized, release VERSION, N min";
 
 /// When and how a test runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -31,6 +31,8 @@ pub enum Need {
     Aws,
     /// Patroni and etcd.
     Patroni,
+    /// HAProxy and keepalived.
+    Balancers,
     /// Object stores, and the program `age`.
     Stores,
     /// The test's own program, built with the optimization of `cargo test`.
@@ -60,6 +62,7 @@ impl Mark {
                 ("faketime", "") => Need::Faketime,
                 ("aws", "") => Need::Aws,
                 ("patroni", "") => Need::Patroni,
+                ("balancers", "") => Need::Balancers,
                 ("stores", "") => Need::Stores,
                 ("optimized", "") => Need::Optimized,
                 ("release", version) => Need::Release(release(version)?),

@@ -164,6 +164,9 @@ fn provide(need: Need) -> Result<Variables> {
     match need {
         Need::Faketime => install_missing("faketime").map(|()| Vec::new()),
         Need::Patroni => Ok(vec![("QUORATE_TEST_PATRONI", crate::setup::patroni()?)]),
+        Need::Balancers => {
+            ["haproxy", "keepalived"].into_iter().try_for_each(install_missing).map(|()| Vec::new())
+        }
         Need::Aws => Ok(vec![("QUORATE_TEST_DYNAMODB", dynamodb_programs()?)]),
         Need::Stores => install_missing("age").and_then(|()| object_stores()),
         Need::Optimized => Ok(Vec::new()),

@@ -161,7 +161,7 @@ fn each_node_is_wiped_under_load_and_returns_at_a_new_address() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, balancers"]
 fn clients_of_one_address_write_again_after_its_host_is_lost() -> Result<()> {
     let scenario = Scenario::new(
         "the examples for keepalived and HAProxy lead clients to another gateway when the host \

@@ -5,19 +5,16 @@ use std::io::{IsTerminal as _, Write as _};
 use std::net::{Ipv6Addr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use quorate_agent::disk_mark;
 use quorate_agent::node::wall_millis;
-use quorate_agent::promise::PromiseFile;
-use quorate_consensus::{Consensus, Dial, Dialling, Options};
+use quorate_core::NodeId;
 use quorate_core::compatibility::FORMAT;
 use quorate_core::document::Document;
 use quorate_core::gateway::Gateway;
-use quorate_core::state::{CertificateAuthority, Change, Command};
-use quorate_core::{Answer, NodeId, Term};
+use quorate_core::state::Change;
 use quorate_link::{Authority, Identity, Token, dial_join, frame};
 use quorate_server::config::{Config, ConfigFile, Listen, PostgresFile, passable_dir, with_hint};
 use quorate_server::join::{JoinAnswer, JoinRequest, join_bytes_max};
@@ -124,15 +121,6 @@ fn check_postgres(file: &ConfigFile) -> Result<()> {
     Ok(())
 }
 
-/// Reaches no other node: a new cluster has only one.
-struct NoPeers;
-
-impl Dial for NoPeers {
-    fn dial(&self, _peer: NodeId) -> Dialling {
-        Box::pin(async { Err(std::io::Error::other("not connected yet")) })
-    }
-}
-
 /// `quorate init`.
 pub(crate) async fn init(global: &Global, args: InitArgs) -> Result<()> {
     let file = new_file(&args.node, false)?;
@@ -185,28 +173,11 @@ pub(super) async fn found(
     document: Document,
     more: impl IntoIterator<Item = Change>,
 ) -> Result<()> {
-    let (name, cluster_id) = (config.file.name, authority.cluster_id());
     private_dir(&config.identity_dir())?;
-    Identity::issued_by(authority, name)?.save(&config.identity_dir())?;
+    Identity::issued_by(authority, config.file.name)?.save(&config.identity_dir())?;
     disk_mark::create(&config.disk_file(), wall_millis())?;
     private_file(&config.admin_token_file(), &format!("{}\n", random_hex(16)?))?;
-    let ca = CertificateAuthority {
-        certificate: authority.cert_pem().to_owned(),
-        key: authority.key_pem().to_owned(),
-    };
-    let (node, id) = (config.node(), cluster_id.to_owned());
-    let first = Change::Found { cluster_id: id, ca, name, node, document };
-    let consensus = Consensus::start(Options::new(name, config.store()), Arc::new(NoPeers)).await?;
-    consensus.found().await?;
-    for change in [first].into_iter().chain(more) {
-        let command = Command { at: wall_millis(), change };
-        if let Answer::Refused { because } = consensus.propose(command).await? {
-            bail!(because);
-        }
-    }
-    consensus.shutdown().await;
-    PromiseFile::new(config.promise(), u64::from_str_radix(cluster_id, 16)?).write(Term(0))?;
-    Ok(())
+    Box::pin(quorate_server::offline::found(config, authority, document, more)).await
 }
 
 /// Reads the token from the first line of standard input.

@@ -12,7 +12,7 @@ use quorate_core::gateway::Gateway;
 use quorate_core::state::DocumentVersion;
 use quorate_core::visible;
 use quorate_server::text_file;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::api_client::{self, Failure};
 use super::{Global, config_keys};
@@ -237,7 +237,7 @@ async fn edit(global: &Global) -> Result<()> {
 }
 
 async fn apply(global: &Global, now: &DocumentVersion, text: &str, dry_run: bool) -> Result<()> {
-    let mut document = from_toml(text).context("cannot read the cluster document")?;
+    let mut document = text_file::document(text).context("cannot read the cluster document")?;
     if !sets_consistency(text) {
         document.gateway.consistency = now.document.gateway.consistency.when_left_out();
     }
@@ -314,7 +314,7 @@ fn changed(document: &Document, key: &str, value: Option<toml::Value>) -> Result
 
 /// A note that names the settings which change only because `text` omits them.
 fn reset_note(before: &DocumentVersion, text: &str) -> Result<Option<String>> {
-    let mut after = from_toml(text)?;
+    let mut after = text_file::document(text)?;
     after.gateway.consistency = before.document.gateway.consistency.when_left_out();
     let [old, new] = [&before.document, &after].map(toml::Table::try_from);
     let mut names = config_keys::reset(&old?, &text.parse()?, &new?);
@@ -331,15 +331,6 @@ fn reset_note(before: &DocumentVersion, text: &str) -> Result<Option<String>> {
             before.version
         )
     }))
-}
-
-/// Reads a document, with its tier's values for the settings that it leaves out.
-fn from_toml(text: &str) -> Result<Document> {
-    // This reader's errors show the line.
-    text_file::toml::<Document>(text)?;
-    let mut given: Value = toml::from_str(text)?;
-    tier::fill(&mut given);
-    Ok(serde_json::from_value(given)?)
 }
 
 /// The document as TOML. Of the gateway's defaults it contains only `gateway.consistency`.
@@ -428,10 +419,10 @@ mod tests {
     #[test]
     fn a_shown_document_keeps_its_overrides_and_takes_another_tiers_values() {
         let text = "tier = 'mission-critical'\ncopy_zones = 1\n[archive]\nto = '/mnt/b'\n";
-        let document = from_toml(text).unwrap();
+        let document = text_file::document(text).unwrap();
         let shown = to_toml(&document).unwrap();
-        assert_eq!(from_toml(&shown).unwrap(), document, "{shown}");
-        let lower = from_toml(&shown.replace("mission-critical", "standard")).unwrap();
+        assert_eq!(text_file::document(&shown).unwrap(), document, "{shown}");
+        let lower = text_file::document(&shown.replace("mission-critical", "standard")).unwrap();
         assert_eq!((document.backup.keep_days, lower.backup.keep_days), (35, 7));
         let change = difference(&in_full(&document).unwrap(), &in_full(&lower).unwrap());
         assert!(
@@ -442,19 +433,28 @@ mod tests {
     #[test]
     fn setting_one_value_keeps_the_others() {
         let base = "copies = 3\n[postgresql]\nwork_mem = '8MB'\n";
-        let set = |key, value| from_toml(&with_value(&from_toml(base).unwrap(), key, value)?);
+        let set = |key, value| {
+            text_file::document(&with_value(&text_file::document(base).unwrap(), key, value)?)
+        };
         for (key, value, more) in [
             ("gateway.pool.size", "40", "[gateway.pool]\nsize = 40"),
             ("postgresql.max_connections", "200", "max_connections = '200'"),
             ("postgresql.shared_buffers", "1GB", "shared_buffers = '1GB'"),
         ] {
-            assert_eq!(set(key, value).unwrap(), from_toml(&format!("{base}{more}")).unwrap());
+            assert_eq!(
+                set(key, value).unwrap(),
+                text_file::document(&format!("{base}{more}")).unwrap()
+            );
         }
-        let with_tier = from_toml(&format!("tier = 'standard'\n{base}")).unwrap();
+        let with_tier = text_file::document(&format!("tier = 'standard'\n{base}")).unwrap();
         assert_eq!(set("tier", "standard").unwrap(), with_tier);
         assert!(set("copys", "2").unwrap_err().to_string().contains("unknown field `copys`"));
-        let unset = |key| from_toml(&without_value(&from_toml(base).unwrap(), key)?);
-        assert_eq!(unset("postgresql.work_mem").unwrap(), from_toml("copies = 3").unwrap());
+        let unset =
+            |key| text_file::document(&without_value(&text_file::document(base).unwrap(), key)?);
+        assert_eq!(
+            unset("postgresql.work_mem").unwrap(),
+            text_file::document("copies = 3").unwrap()
+        );
         assert!(unset("timing").is_ok() && unset("copys").is_err());
     }
 
@@ -463,7 +463,7 @@ mod tests {
         let change = difference("[a]\nx = 1\n[b]\nx = 2\n", "[a]\nx = 2\n[b]\nx = 1\n");
         assert_eq!(change, "- x = 1\n- x = 2\n+ x = 2\n+ x = 1\n");
         let [before, after] = ["", "[gateway.pool]\nsize = 40"]
-            .map(|text| in_full(&from_toml(text).unwrap()).unwrap());
+            .map(|text| in_full(&text_file::document(text).unwrap()).unwrap());
         assert_eq!(difference(&before, &after), "+ [gateway.pool]\n+ size = 40\n");
     }
 

@@ -357,6 +357,7 @@ async fn guide(demo: &Demo, password: &str) {
         &tables.unwrap_or_else(|error| format!("quorum tables are not available: {error:#}")),
     );
     print_now("watch the cluster:");
+    print_now(&format!("  http://{}   # in a browser", demo.address(2, 0)));
     print_now(&format!("  {program} status --watch --dir {dir}"));
     print_now("switch over:");
     print_now(&format!("  {program} switchover --dir {dir}"));

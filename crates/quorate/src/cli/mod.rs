@@ -109,8 +109,8 @@ pub enum Command {
     /// Run a three-node cluster with a workload on this host, until Ctrl-C. The data is temporary,
     /// unless --dir keeps it for the next demo.
     Demo(DemoArgs),
-    /// Create a new cluster with this host as its first node: empty, from a running PostgreSQL, or
-    /// from an archive.
+    /// Create a new cluster with this host as its first node. Its database is empty, or comes from a
+    /// running PostgreSQL or an archive.
     Init(Box<InitArgs>),
     /// Add this host to a cluster, with a join token from `quorate token`.
     Join(JoinArgs),
@@ -237,8 +237,8 @@ pub enum Command {
         #[arg(long, default_value_t = 60)]
         wait: u64,
     },
-    /// Turn this host's standby, or the cluster's last node, into an ordinary PostgreSQL server. A
-    /// directory that Quorate has taken over gets its former configuration back.
+    /// Turn this node into an ordinary PostgreSQL server. It must be a standby, or the cluster's last
+    /// node. A directory that Quorate has taken over gets its former configuration back.
     Standalone {
         /// Do not ask for confirmation.
         #[arg(long)]

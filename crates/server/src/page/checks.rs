@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn alerts_show_their_severity_or_silence() {
         let html = alerts(&troubled().status.alerts).into_string();
-        for words in ["lag-over-contract", "critical", "silenced", "the rack is being moved"] {
+        for words in ["lag-over-contract", "warning", "silenced", "the rack is being moved"] {
             assert!(html.contains(words), "{words}: {html}");
         }
         assert!(alerts(&[]).into_string().contains("No alert is firing"));

@@ -8,22 +8,16 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate_agent::node::wall_millis;
-use quorate_agent::promise::PromiseFile;
 use quorate_agent::{disk_mark, durable_file};
-use quorate_consensus::Consensus;
 use quorate_core::document::Document;
-use quorate_core::state::{CertificateAuthority, Change, Command};
-use quorate_core::{Answer, Term};
 use quorate_link::{Authority, Identity};
 
 use super::options::Options;
 use crate::config::{self, Config, passable_dir};
 use crate::lock::{self, Lock};
-use crate::offline::NoPeers;
 use crate::random::random_hex;
 
 /// The file that exists until the node has seen its cluster complete.
@@ -126,21 +120,9 @@ impl<'a> Unfinished<'a> {
         let password = password.map_or_else(|| random_hex(RANDOM_BYTES), Ok)?;
         write(&config.password_file(), &format!("{password}\n"))?;
         let authority = Authority::create(&random_hex(RANDOM_BYTES / 2)?)?;
-        let cluster_id = authority.cluster_id().to_owned();
-        let (certificate, key) = (authority.cert_pem().to_owned(), authority.key_pem().to_owned());
-        let (ca, node) = (CertificateAuthority { certificate, key }, config.node());
-        let change = Change::Found { cluster_id: cluster_id.clone(), ca, name, node, document };
-        let options = quorate_consensus::Options::new(name, config.store());
-        let consensus = Consensus::start(options, Arc::new(NoPeers)).await?;
-        consensus.found().await?;
-        let answer = consensus.propose(Command { at: wall_millis(), change }).await?;
-        consensus.shutdown().await;
-        if let Answer::Refused { because } = answer {
-            bail!(because);
-        }
-        PromiseFile::new(config.promise(), u64::from_str_radix(&cluster_id, 16)?).write(Term(0))?;
+        crate::offline::found(config, &authority, document, []).await?;
         self.finish(&Identity::issued_by(&authority, name)?, true)?;
-        Ok(cluster_id)
+        Ok(authority.cluster_id().to_owned())
     }
 
     /// Writes the files that every node has. From then on, the directory holds a node.

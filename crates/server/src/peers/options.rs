@@ -5,7 +5,6 @@ use std::net::{Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
-use quorate_api::tier;
 use quorate_core::NodeId;
 use quorate_core::document::Document;
 use quorate_core::gateway::Gateway;
@@ -133,13 +132,8 @@ pub(super) fn host_of(address: &str) -> &str {
 
 fn read_document(path: &Path) -> Result<Document> {
     let text = text_file::read(path)?;
-    // This reader's errors show the line.
-    text_file::toml::<Document>(&text)?;
-    let mut given: Value = toml::from_str(&text)?;
-    let names_level = given.pointer("/gateway/consistency").is_some();
-    tier::fill(&mut given);
-    let mut document: Document = serde_json::from_value(given)?;
-    if !names_level {
+    let mut document = text_file::document(&text)?;
+    if toml::from_str::<Value>(&text)?.pointer("/gateway/consistency").is_none() {
         document.gateway.consistency = Gateway::of_new_cluster().consistency;
     }
     let problems: Vec<String> = document.validate().iter().map(ToString::to_string).collect();

@@ -13,6 +13,7 @@ mod demo;
 mod drivers;
 mod fuzz;
 mod metrics;
+mod package;
 mod page;
 mod regress;
 mod release;
@@ -42,6 +43,8 @@ enum Command {
     ///
     /// Builds twice: the first build measures which code a cluster under load uses.
     Release(release::Release),
+    /// Build the Debian package, into target/package. Installs dpkg-dev if it is missing.
+    Package(package::Package),
     /// Run the tests. Installs PostgreSQL if it is missing.
     Test(test::Test),
     /// Test database drivers through the gateways of a cluster, also with psycopg's own tests.
@@ -86,6 +89,7 @@ fn main() -> Result<()> {
     match Cli::parse().command {
         Command::Demo { args } => run::demo(&args),
         Command::Release(options) => release::release(&options),
+        Command::Package(options) => package::package(&options),
         Command::Test(options) => test::test(&options),
         Command::Drivers(options) => drivers::drivers(&options),
         Command::Regress(options) => regress::regress(&options),

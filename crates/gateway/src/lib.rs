@@ -31,6 +31,7 @@ mod stream;
 
 pub use error::Error;
 pub use listener::gateway::{Door, Gateway, Meter, Port};
+pub use listener::proxy::Proxies;
 pub use listener::tls::{Tls, TlsSource};
 pub use metrics::counters::{AccountMetrics, Metrics, PoolMetrics, RouteMetrics};
 pub use metrics::latency::Latency;

@@ -69,6 +69,12 @@ pub const REJECTING_MAX: usize = 32;
 /// servers.
 pub const FILES_KEPT: usize = 4;
 
+/// Most bytes of a PROXY header. A proxy may add a certificate's names to the addresses.
+pub const PROXY_HEADER_MAX: usize = 4096;
+
+/// How long a proxy may take to send its header.
+pub const PROXY_HEADER_WAIT: Duration = Duration::from_secs(5);
+
 /// Milliseconds between two log lines about rejected connections.
 pub const TURNED_AWAY_TOLD_MS: u64 = 10_000;
 

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use quorate_core::NodeId;
 use quorate_core::state::{Node, NodeKind};
+use quorate_gateway::Proxies;
 use serde::{Deserialize, Serialize};
 
 use crate::notify::Receiver;
@@ -74,6 +75,10 @@ pub struct Listen {
     /// Port for applications that only read. Unset: there is no such port.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub read_only: Option<SocketAddr>,
+    /// Addresses and networks of proxies, whose connections to those two ports begin with a PROXY
+    /// header.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub proxies: Vec<String>,
     /// Port for other nodes, with mutual TLS.
     pub link: SocketAddr,
     /// Port for the web page, the API and metrics.
@@ -89,6 +94,12 @@ pub struct Listen {
     pub tables: Option<SocketAddr>,
 }
 
+impl Listen {
+    pub(crate) fn proxies(&self) -> Result<Proxies> {
+        Proxies::parse(&self.proxies).map_err(anyhow::Error::msg).context("listen.proxies")
+    }
+}
+
 fn is_offered(tls: &WebTls) -> bool {
     *tls == WebTls::Offered
 }
@@ -99,6 +110,7 @@ impl Default for Listen {
         Self {
             gateway: any(6432),
             read_only: None,
+            proxies: Vec::new(),
             link: any(6433),
             web: SocketAddr::from(([127, 0, 0, 1], 6434)),
             web_tls: WebTls::default(),
@@ -161,6 +173,7 @@ impl Config {
         for receiver in &file.notify {
             receiver.check().with_context(|| format!("in {}", path.display()))?;
         }
+        file.listen.proxies().with_context(|| format!("in {}", path.display()))?;
         let dir = std::fs::canonicalize(dir)?;
         Ok(Self { dir, file })
     }

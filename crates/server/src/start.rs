@@ -259,10 +259,11 @@ fn peers(config: &Config, state: &State) -> BTreeMap<NodeId, String> {
 fn gateway(config: &Config, world: &Arc<Cluster>, tls: Arc<TlsSource>) -> Result<Gateway> {
     let bind = |at, what| std::net::TcpListener::bind(at).with_context(|| cannot_listen(what, at));
     let listen = &config.file.listen;
-    let mut ports = vec![Port::new(bind(listen.gateway, "applications")?)];
+    let (listener, proxies) = (bind(listen.gateway, "applications")?, listen.proxies()?);
+    let mut ports = vec![Port { listener, writes_at: None, proxies: proxies.clone() }];
     if let Some(at) = listen.read_only {
         let listener = bind(at, "read-only applications")?;
-        ports.push(Port { listener, writes_at: Some(config.node().gateway.into()) });
+        ports.push(Port { listener, writes_at: Some(config.node().gateway.into()), proxies });
     }
     let world = Arc::clone(world) as Arc<dyn quorate_gateway::World>;
     Gateway::start(world, tls, ports).map_err(|e| with_hint(&e, e.hint()))

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use hosts::{Hosts, NAMES};
 use quorate_e2e::ledger::{Ledger, Outcome};
-use quorate_e2e::workload::{self, Options, TABLE, sql_through};
+use quorate_e2e::workload::{self, Login, Options, TABLE, sql_through};
 use quorate_e2e::{Scenario, Workload, limits};
 
 use crate::common::patient;
@@ -177,14 +177,22 @@ fn clients_of_one_address_write_again_after_its_host_is_lost() -> Result<()> {
     (0..3).try_for_each(|host| hosts.start(host))?;
     hosts.wait_whole()?;
     workload::prepare(&hosts::login(), hosts.gateway(0).addr)?;
+    let doors = hosts.start_balancers()?;
+    let proxy = doors[1].addr;
     let loads: Vec<_> = (0..)
-        .zip(hosts.start_balancers()?)
+        .zip(doors)
         .map(|(i, door)| Workload::start(Options::default(), hosts::login(), vec![door], i * IDS))
         .collect();
     let flow = |since| loads.iter().try_for_each(|l| l.wait_acks_since(since, limits::RECOVER));
     let holder = hosts.wait_until("one host has the virtual IP", Hosts::virtual_ip_holder)?;
     hosts.make_writer(holder)?;
     flow(Instant::now())?;
+    let console = Login { database: "quorate".to_owned(), ..hosts::login() };
+    let clients = format!("{:?}", sql_through(&console, proxy, "SHOW CLIENTS")?);
+    let [own, proxys] = [hosts.own_ip().into(), proxy.ip()].map(|ip| format!("\"{ip}"));
+    let names =
+        |ip: &str| clients.contains(&format!("{ip}\"")) || clients.contains(&format!("{ip}:"));
+    ensure!(names(&own) && !names(&proxys), "the gateway does not see the client: {clients}");
     hosts.unplug(holder)?;
     let lost = Instant::now();
     flow(lost)?;

@@ -1,6 +1,5 @@
 //! The gateway of a node: its threads, and the state that they share.
 
-use std::io::{Read, Write};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -9,20 +8,19 @@ use std::thread::JoinHandle;
 
 use quorate_core::gateway;
 use quorate_wire::CancelKey;
-use quorate_wire::backend::Report;
 use rustix::net::sockopt;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::failover::cut_off;
-use crate::listener::cancel;
+use crate::listener::proxy::Proxies;
 use crate::listener::startup::{self, Replicating, Visitor};
 use crate::listener::tls::{Tls, TlsSource};
 use crate::listener::worker::Worker;
+use crate::listener::{accept, cancel};
 use crate::metrics::counters::{self, AccountMetrics, Metrics};
 use crate::metrics::retired_accounts::Census;
 use crate::net::buffered_socket::Io;
-use crate::net::socket::ClientStream;
 use crate::nodes::sessions::{Ask, Asked};
 use crate::nodes::world::World;
 use crate::pool::evict::{self, Eviction};
@@ -114,13 +112,18 @@ impl Shared {
         self.tls.now().filter(|_| self.world.view().wanted.tls != gateway::Tls::Off)
     }
 
+    /// Whether a drill has closed the gateway.
+    pub(super) fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::SeqCst)
+    }
+
     /// Whether `clients_max` is reached.
     pub(crate) fn is_full(&self, worker: &Worker) -> bool {
         self.clients.load(Ordering::Relaxed) >= worker.view().wanted.clients_max as usize
     }
 
     /// Counts a connection until the returned value is dropped. `None` if there are too many.
-    fn connection(self: &Arc<Self>, worker: &Worker) -> Option<Connection> {
+    pub(super) fn connection(self: &Arc<Self>, worker: &Worker) -> Option<Connection> {
         let most = worker.view().wanted.clients_max as usize + limits::BEYOND_CLIENTS;
         let most = most.min(self.connections_top);
         let more = |connections: usize| (connections < most).then_some(connections + 1);
@@ -228,16 +231,19 @@ pub struct Port {
     pub listener: std::net::TcpListener,
     /// Set for a read-only port: the address for writes, named in errors.
     pub writes_at: Option<Arc<str>>,
+    /// The hosts whose connections begin with a PROXY header.
+    pub proxies: Proxies,
 }
 
 impl Port {
     /// A port for reads and writes.
     pub fn new(listener: std::net::TcpListener) -> Self {
-        Self { listener, writes_at: None }
+        Self { listener, writes_at: None, proxies: Proxies::default() }
     }
 
     fn shared(&self) -> std::io::Result<Self> {
-        Ok(Self { listener: self.listener.try_clone()?, writes_at: self.writes_at.clone() })
+        let (writes_at, proxies) = (self.writes_at.clone(), self.proxies.clone());
+        Ok(Self { listener: self.listener.try_clone()?, writes_at, proxies })
     }
 }
 
@@ -394,12 +400,16 @@ async fn run(
     if index == 0 {
         tokio::task::spawn_local(console::watch(Arc::clone(&shared)));
     }
-    for Port { listener, writes_at } in ports {
+    for Port { listener, writes_at, proxies } in ports {
         let set = set_up_listener(&listener).and_then(|()| TcpListener::from_std(listener));
         match set {
             Ok(listener) => {
-                let accepting =
-                    accept(Rc::clone(&worker), Arc::clone(&shared), listener, writes_at);
+                let accepting = accept::run(
+                    Rc::clone(&worker),
+                    Arc::clone(&shared),
+                    listener,
+                    (writes_at, proxies),
+                );
                 tokio::task::spawn_local(accepting);
             }
             Err(error) => tracing::error!(%error, "cannot listen for clients"),
@@ -450,71 +460,6 @@ async fn run_orders(worker: Rc<Worker>, mut inbox: mpsc::UnboundedReceiver<Order
     }
 }
 
-async fn accept(
-    worker: Rc<Worker>,
-    shared: Arc<Shared>,
-    listener: TcpListener,
-    writes_at: Option<Arc<str>>,
-) {
-    // Each task that rejects a client holds one reference.
-    let (mut warned_at, rejecting) = (None, Rc::new(()));
-    loop {
-        match listener.accept().await {
-            // Dropped without an error message, as if the process had died.
-            Ok(_) if shared.closed.load(Ordering::SeqCst) => {}
-            Ok((tcp, address)) => {
-                let Some(connection) = shared.connection(&worker) else {
-                    let now = worker.now();
-                    if warned_at.is_none_or(|at| now >= at + limits::TURNED_AWAY_TOLD_MS) {
-                        tracing::warn!(%address, "rejected a client: too many clients");
-                        warned_at = Some(now);
-                    }
-                    if Rc::strong_count(&rejecting) > limits::REJECTING_MAX {
-                        reject_at_once(tcp);
-                        continue;
-                    }
-                    let (shared, counted) = (Arc::clone(&shared), Rc::clone(&rejecting));
-                    tokio::task::spawn_local(async move {
-                        let io = Io::Tcp(ClientStream::new(tcp));
-                        startup::reject(&shared, io, address, &too_many_connections()).await;
-                        drop(counted);
-                    });
-                    continue;
-                };
-                let from = (address, writes_at.clone());
-                let (io, counted) = (Io::Tcp(ClientStream::new(tcp)), Some(connection));
-                let client = client(Rc::clone(&worker), Arc::clone(&shared), io, from, counted);
-                tokio::task::spawn_local(client);
-            }
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept clients");
-                tokio::time::sleep(limits::ACCEPT_RETRY_DELAY).await;
-            }
-        }
-    }
-}
-
-fn too_many_connections() -> Report {
-    Report::fatal("53300", "too many clients on this node's gateway")
-        .detail("The limit includes clients that have not logged in yet.")
-        .hint("Raise gateway.clients_max and the limit of open files, or connect to another node.")
-}
-
-/// Closes a connection without waiting for its first packet. The error fits into the new socket's
-/// buffer, so this does not block.
-fn reject_at_once(tcp: TcpStream) {
-    let said = tcp.into_std().and_then(|mut tcp| {
-        tcp.write_all(&too_many_connections().encode())?;
-        tcp.shutdown(std::net::Shutdown::Write)?;
-        // Unread bytes would reset the connection, and the client would lose the error.
-        let _ = tcp.read(&mut [0; limits::WELCOME]);
-        Ok(())
-    });
-    if let Err(error) = said {
-        tracing::debug!(%error, "could not send the error to a rejected client");
-    }
-}
-
 /// Serves a client from its connection to its end. The state of its login is boxed, to free it
 /// early.
 pub(crate) async fn client(
@@ -534,7 +479,7 @@ pub(crate) async fn client(
             return;
         }
     };
-    if shared.closed.load(Ordering::SeqCst) {
+    if shared.is_closed() {
         return;
     }
     match visitor {

@@ -1,10 +1,12 @@
 //! How clients arrive: threads, TLS, the startup packet, authentication, cancel requests.
 
+mod accept;
 mod authentication;
 pub(crate) mod cancel;
 pub(crate) mod connect_privilege;
 pub mod gateway;
 pub(crate) mod login_settings;
+pub mod proxy;
 mod startup;
 pub mod tls;
 pub(crate) mod worker;

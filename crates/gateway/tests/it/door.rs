@@ -399,7 +399,7 @@ impl Door {
         let reading = std::net::TcpListener::bind("127.0.0.1:0")?;
         let read_only = reading.local_addr()?;
         let writes_at = Some(address.to_string().into());
-        let ports = vec![Port::new(listener), Port { listener: reading, writes_at }];
+        let ports = vec![Port::new(listener), Port { writes_at, ..Port::new(reading) }];
         let gateway = Gateway::start(world, Arc::new(TlsSource::new(tls)), ports)?;
         Ok(Door {
             gateway,

@@ -92,6 +92,7 @@ pub(super) fn new_file(args: &NodeArgs, witness: bool) -> Result<ConfigFile> {
             web_names: Vec::new(),
             gateway: at(args.gateway.unwrap_or(Listen::default().gateway)),
             read_only: None,
+            proxies: Vec::new(),
             link: at(args.link),
             web: at(args.web),
             tables: args.tables.map(at),

@@ -14,6 +14,7 @@ pub mod delayed;
 pub mod demo;
 pub mod drill;
 mod from_archive;
+mod generated;
 mod help;
 mod moment;
 pub mod operate;
@@ -50,7 +51,7 @@ const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("QUOR
 /// The commands by task, in the order of `quorate --help`. Each visible command is in one group.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Try", &["demo", "plan"]),
-    ("Set up", &["init", "token", "join", "run", "start", "config", "ca"]),
+    ("Set up", &["init", "token", "join", "run", "start", "config", "ca", "completions"]),
     ("Look", &["status", "top", "explain", "events", "alerts", "metrics"]),
     ("Operate", &["switchover", "restart", "pause", "resume", "slots", "remove", "standalone"]),
     ("Repair", &["failover", "rebuild", "address", "recover"]),
@@ -295,6 +296,14 @@ pub enum Command {
     Plan(Box<PlanArgs>),
     /// Print the cluster's CA certificate. Applications verify gateways with it (`sslrootcert`).
     Ca,
+    /// Print a script that completes Quorate's commands in a shell.
+    Completions {
+        /// The shell.
+        shell: clap_complete::Shell,
+    },
+    /// Write a manual page for each command into a directory, for packages.
+    #[command(hide = true)]
+    ManualPages { into: PathBuf },
     /// Correct the addresses of nodes that the other nodes do not reach any more. First set
     /// `advertise` in each moved node's quorate.toml and restart Quorate there.
     Address {
@@ -358,6 +367,8 @@ pub(crate) async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Metrics { what, page } => show::metrics(global, what, page.as_deref()).await,
         Command::Plan(args) => plan::plan(global, &args).await,
         Command::Tables { command } => tables::tables(global, command).await,
+        Command::Completions { shell } => generated::completions(shell),
+        Command::ManualPages { into } => generated::manual_pages(&into),
         Command::Ca => cluster::print_ca(global),
         Command::Address { node, host, more, link_port } => {
             address::address(global, (node, host), &more, link_port).await

@@ -50,6 +50,10 @@ pub struct StartArgs {
     /// Listening address for applications. Default: 0.0.0.0:6432.
     #[arg(long, env = "QUORATE_GATEWAY", value_name = "ADDRESS")]
     gateway: Option<SocketAddr>,
+    /// Addresses or networks of proxies that send the PROXY protocol's header to the gateway, with
+    /// commas between. Default: none.
+    #[arg(long, env = "QUORATE_PROXIES", value_name = "ADDRESSES", value_delimiter = ',')]
+    proxies: Option<Vec<String>>,
     /// Listening address for other nodes. Default: 0.0.0.0:6433.
     #[arg(long, env = "QUORATE_LINK", value_name = "ADDRESS")]
     link: Option<SocketAddr>,
@@ -81,6 +85,7 @@ pub(crate) async fn start(global: &Global, args: StartArgs) -> Result<()> {
         zone: args.zone,
         witness: args.witness,
         gateway: args.gateway,
+        proxies: args.proxies,
         link: args.link,
         web: args.web,
         tables: args.tables,

@@ -33,6 +33,7 @@ pub struct Options {
     pub zone: Option<String>,
     pub witness: bool,
     pub gateway: Option<SocketAddr>,
+    pub proxies: Option<Vec<String>>,
     pub link: Option<SocketAddr>,
     pub web: Option<SocketAddr>,
     pub tables: Option<SocketAddr>,
@@ -61,6 +62,11 @@ impl Options {
         file.witness |= self.witness;
         let listen = &mut file.listen;
         listen.gateway = self.gateway.unwrap_or(listen.gateway);
+        if let Some(proxies) = &self.proxies {
+            let named = proxies.iter().map(|proxy| proxy.trim()).filter(|proxy| !proxy.is_empty());
+            listen.proxies = named.map(str::to_owned).collect();
+            listen.proxies().context("--proxies")?;
+        }
         listen.link = self.link.unwrap_or(listen.link);
         listen.web = self.web.unwrap_or(listen.web);
         listen.tables = self.tables.or(listen.tables);

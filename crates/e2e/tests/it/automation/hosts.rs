@@ -147,6 +147,7 @@ impl Hosts {
                 command.args(["sh", "-c", BOOT, "sh", name]).arg(self.binary.path());
                 command.env("QUORATE_PEERS", "n1.db.test,n2.db.test,n3.db.test");
                 command.env("QUORATE_WEB", "0.0.0.0:6434");
+                command.env("QUORATE_PROXIES", self.ip(PROXY_PLACE).to_string());
                 command
             }
             None => {
@@ -271,6 +272,11 @@ impl Hosts {
             ("HAProxy with /primary", proxy, 5000),
         ];
         Ok(doors.map(|(name, ip, port)| Gateway { name: name.to_owned(), addr: (ip, port).into() }))
+    }
+
+    /// The address from which the test connects.
+    pub(super) fn own_ip(&self) -> Ipv4Addr {
+        self.ip(1)
     }
 
     /// The host with the virtual IP, if exactly one has it.

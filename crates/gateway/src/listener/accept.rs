@@ -1,0 +1,120 @@
+//! Accepts connections on a port, and turns away those beyond the limit.
+
+use std::io::{Read, Write};
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use quorate_wire::backend::Report;
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::limits;
+use crate::listener::gateway::{Shared, client};
+use crate::listener::proxy::{self, Proxies, Unnamed};
+use crate::listener::startup;
+use crate::listener::worker::Worker;
+use crate::net::buffered_socket::Io;
+use crate::net::socket::ClientStream;
+
+pub(super) async fn run(
+    worker: Rc<Worker>,
+    shared: Arc<Shared>,
+    listener: TcpListener,
+    (writes_at, proxies): (Option<Arc<str>>, Proxies),
+) {
+    // Each task that rejects a client holds one reference.
+    let (mut warned_at, rejecting) = (None, Rc::new(()));
+    loop {
+        let (tcp, peer) = match listener.accept().await {
+            // Dropped without an error message, as if the process had died.
+            Ok(_) if shared.is_closed() => continue,
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept clients");
+                tokio::time::sleep(limits::ACCEPT_RETRY_DELAY).await;
+                continue;
+            }
+        };
+        let (shared, is_proxy) = (Arc::clone(&shared), proxies.contains(peer));
+        let Some(connection) = shared.connection(&worker) else {
+            let now = worker.now();
+            if warned_at.is_none_or(|at| now >= at + limits::TURNED_AWAY_TOLD_MS) {
+                tracing::warn!(address = %peer, "rejected a client: too many clients");
+                warned_at = Some(now);
+            }
+            if Rc::strong_count(&rejecting) > limits::REJECTING_MAX {
+                reject_at_once(tcp);
+                continue;
+            }
+            let counted = Rc::clone(&rejecting);
+            tokio::task::spawn_local(async move {
+                if let Some((io, address)) = arrive(&shared, tcp, peer, is_proxy).await {
+                    startup::reject(&shared, io, address, &too_many_connections()).await;
+                }
+                drop(counted);
+            });
+            continue;
+        };
+        let (worker, writes_at) = (Rc::clone(&worker), writes_at.clone());
+        let serve = move |shared, io, address| {
+            tokio::task::spawn_local(client(
+                worker,
+                shared,
+                io,
+                (address, writes_at),
+                Some(connection),
+            ));
+        };
+        // A task of its own, so that no client keeps the memory for reading a header.
+        if is_proxy {
+            tokio::task::spawn_local(async move {
+                if let Some((io, address)) = arrive(&shared, tcp, peer, is_proxy).await {
+                    serve(shared, io, address);
+                }
+            });
+        } else {
+            serve(shared, Io::Tcp(ClientStream::new(tcp)), peer);
+        }
+    }
+}
+
+/// The connection at the client's first byte, and the client's address. `None` if it has ended.
+async fn arrive(
+    shared: &Shared,
+    mut tcp: TcpStream,
+    peer: SocketAddr,
+    is_proxy: bool,
+) -> Option<(Io, SocketAddr)> {
+    let client = if is_proxy { proxy::read_client(&mut tcp, peer).await } else { Ok(peer) };
+    let io = Io::Tcp(ClientStream::new(tcp));
+    match client {
+        Ok(address) => return Some((io, address)),
+        Err(Unnamed::Gone) => {}
+        Err(Unnamed::NoHeader) => {
+            tracing::info!(address = %peer, "rejected a connection from a proxy: it has no PROXY header");
+            Box::pin(startup::reject(shared, io, peer, &proxy::no_header(peer))).await;
+        }
+    }
+    None
+}
+
+fn too_many_connections() -> Report {
+    Report::fatal("53300", "too many clients on this node's gateway")
+        .detail("The limit includes clients that have not logged in yet.")
+        .hint("Raise gateway.clients_max and the limit of open files, or connect to another node.")
+}
+
+/// Closes a connection without waiting for its first packet. The error fits into the new socket's
+/// buffer, so this does not block.
+fn reject_at_once(tcp: TcpStream) {
+    let said = tcp.into_std().and_then(|mut tcp| {
+        tcp.write_all(&too_many_connections().encode())?;
+        tcp.shutdown(std::net::Shutdown::Write)?;
+        // Unread bytes would reset the connection, and the client would lose the error.
+        let _ = tcp.read(&mut [0; limits::WELCOME]);
+        Ok(())
+    });
+    if let Err(error) = said {
+        tracing::debug!(%error, "could not send the error to a rejected client");
+    }
+}

@@ -1,0 +1,17 @@
+{{- define "quorate.labels" -}}
+app.kubernetes.io/name: quorate
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- /* What follows a pod's name in its name in DNS. */ -}}
+{{- define "quorate.domain" -}}
+{{ .Release.Name }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{- define "quorate.peers" -}}
+{{- $peers := list }}
+{{- range until (int .Values.replicas) }}
+{{- $peers = append $peers (printf "%s-%d.%s" $.Release.Name . (include "quorate.domain" $)) }}
+{{- end }}
+{{- join "," $peers }}
+{{- end }}

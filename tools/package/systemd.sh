@@ -1,0 +1,77 @@
+#!/usr/bin/env bash
+# Runs the README's three nodes from the package, on three new Debian hosts with systemd.
+#
+#   debootstrap --include=systemd,systemd-sysv,dbus,sudo bookworm ROOT
+#   tools/package/systemd.sh ROOT target/package/quorate_*.deb
+#
+# Needs root and systemd-nspawn. ROOT stays unchanged.
+set -euo pipefail
+root=$(realpath "$1") package=$(realpath "$2")
+if [ "${3:-}" != inside ]; then
+    exec unshare --mount --pid --fork --kill-child --mount-proc "$0" "$root" "$package" inside
+fi
+work=$(mktemp -d)
+mount -t tmpfs work "$work"
+trap 'umount --lazy "$work"; rmdir "$work"' EXIT
+fail() { echo "FAILED: $*" >&2; exit 1; }
+within() {
+    for _ in $(seq "$1"); do "${@:2}" >/dev/null 2>&1 && return; sleep 1; done
+    "${@:2}" || fail "${*:2}"
+}
+layer() {
+    mkdir "$work/$1" "$work/$1.upper" "$work/$1.work"
+    mount -t overlay overlay -o "lowerdir=$2,upperdir=$work/$1.upper,workdir=$work/$1.work" "$work/$1"
+}
+declare -A spawned
+on() { nsenter --all --target "$(pgrep --parent "${spawned[$1]}" --exact systemd)" env -i PATH=/usr/sbin:/usr/bin sh -ec "$2"; }
+has() { on "$1" "$2" | grep -E "$3"; }
+
+# The hosts have no network beyond each other, so download what the package needs first.
+layer base "$root"
+cp "$package" "$work/base/root/"
+chroot "$work/base" sh -c 'apt-get update -qq && apt-get install -y -qq --download-only /root/quorate_*.deb man-db'
+umount "$work/base"
+
+mount -t tmpfs run /run
+ip netns add hub
+ip -n hub link add name hub up type bridge
+for i in 1 2 3; do
+    layer "n$i" "$work/base.upper:$root"
+    ip netns add "n$i"
+    ip -n hub link add name "n$i" up master hub type veth peer name eth0 netns "n$i"
+    ip -n "n$i" address add "10.0.0.$i/24" dev eth0
+    ip -n "n$i" link set dev eth0 up
+    systemd-nspawn --quiet --boot --register=no --keep-unit --console=passive --machine "n$i" \
+        --directory "$work/n$i" --network-namespace-path "/run/netns/n$i" &
+    spawned[n$i]=$!
+    within 60 on "n$i" 'systemctl is-active multi-user.target'
+    on "n$i" 'DEBIAN_FRONTEND=noninteractive apt-get install -y -qq /root/quorate_*.deb >/dev/null
+              sudo systemctl disable --now postgresql'
+done
+
+on n1 'sudo quorate init --name n1 --advertise 10.0.0.1; sudo systemctl enable --now quorate'
+for i in 2 3; do
+    within 60 on n1 'sudo quorate token'
+    on n1 'sudo quorate token' | sed -n 1p |
+        on "n$i" "sudo quorate join 10.0.0.1:6433 --name n$i --advertise 10.0.0.$i; sudo systemctl enable --now quorate"
+done
+within 120 has n1 'quorate status' 'held by 2 of n1, n2 and n3'
+psql="PGPASSWORD=$(on n1 'cat /var/lib/quorate/superuser.password') psql -XAt"
+psql+=" 'host=10.0.0.1,10.0.0.2,10.0.0.3 port=6432 user=postgres connect_timeout=5' -c"
+on n3 "$psql 'CREATE TABLE kept AS SELECT 42'"
+
+echo "An upgrade restarts nothing."
+before=$(on n1 'systemctl show --property MainPID quorate')
+has n1 'dpkg -i /root/quorate_*.deb' 'the former version still runs'
+[ "$before" = "$(on n1 'systemctl show --property MainPID quorate')" ] || fail "the upgrade restarted n1"
+echo "A purge of the writer's package switches over, and keeps the data."
+has n1 'dpkg --purge quorate' 'the data stays'
+on n1 'test -f /var/lib/quorate/pg/data/PG_VERSION && ! test -e /usr/bin/quorate'
+within 30 on n3 "$psql 'INSERT INTO kept VALUES (1)'"
+on n1 'dpkg -i /root/quorate_*.deb >/dev/null; systemctl enable --now quorate'
+within 60 has n1 'quorate status' '^n1 .* following'
+has n1 "$psql 'SELECT sum(k.\"?column?\") FROM kept k'" '^43$'
+on n1 'DEBIAN_FRONTEND=noninteractive apt-get install -y -qq man-db >/dev/null'
+has n1 'man quorate-init' take-over
+has n1 "bash -c '. /usr/share/bash-completion/completions/quorate; complete -p quorate'" _quorate
+echo passed

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs the README's three nodes from the package, on three new Debian hosts with systemd.
+# Runs the README's three nodes from the package, on three new Debian 12 hosts with systemd. Then
+# upgrades and purges the package, and takes over Debian's own cluster.
 #
 #   debootstrap --include=systemd,systemd-sysv,dbus,sudo bookworm ROOT
 #   tools/package/systemd.sh ROOT target/package/quorate_*.deb
@@ -8,12 +9,21 @@
 set -euo pipefail
 root=$(realpath "$1") package=$(realpath "$2")
 if [ "${3:-}" != inside ]; then
-    exec unshare --mount --pid --fork --kill-child --mount-proc "$0" "$root" "$package" inside
+    exec unshare --mount --cgroup --pid --fork --kill-child --mount-proc "$0" "$root" "$package" inside
 fi
 work=$(mktemp -d)
 mount -t tmpfs work "$work"
-trap 'umount --lazy "$work"; rmdir "$work"' EXIT
-fail() { echo "FAILED: $*" >&2; exit 1; }
+umount --recursive /sys/fs/cgroup
+mount -t cgroup2 none /sys/fs/cgroup
+groups=$(mktemp -d /sys/fs/cgroup/quorate-XXXX)
+end() {
+    echo 1 > "$groups/cgroup.kill"
+    within 20 find "$groups" -depth -type d -delete
+    umount --lazy "$work"
+    rmdir "$work"
+}
+trap end EXIT
+fail() { on n1 'journalctl --unit quorate --lines 20' >&2 || true; echo "FAILED: $*" >&2; exit 1; }
 within() {
     for _ in $(seq "$1"); do "${@:2}" >/dev/null 2>&1 && return; sleep 1; done
     "${@:2}" || fail "${*:2}"
@@ -41,9 +51,15 @@ for i in 1 2 3; do
     ip -n hub link add name "n$i" up master hub type veth peer name eth0 netns "n$i"
     ip -n "n$i" address add "10.0.0.$i/24" dev eth0
     ip -n "n$i" link set dev eth0 up
-    systemd-nspawn --quiet --boot --register=no --keep-unit --console=passive --machine "n$i" \
-        --directory "$work/n$i" --network-namespace-path "/run/netns/n$i" &
+    ip -n "n$i" link set dev lo up
+    mkdir "$groups/n$i"
+    (
+        echo 0 > "$groups/n$i/cgroup.procs"
+        exec systemd-nspawn --quiet --boot --register=no --keep-unit --console=passive \
+            --machine "n$i" --directory "$work/n$i" --network-namespace-path "/run/netns/n$i"
+    ) &
     spawned[n$i]=$!
+    disown
     within 60 on "n$i" 'systemctl is-active multi-user.target'
     on "n$i" 'DEBIAN_FRONTEND=noninteractive apt-get install -y -qq /root/quorate_*.deb >/dev/null
               sudo systemctl disable --now postgresql'
@@ -58,7 +74,7 @@ done
 within 120 has n1 'quorate status' 'held by 2 of n1, n2 and n3'
 psql="PGPASSWORD=$(on n1 'cat /var/lib/quorate/superuser.password') psql -XAt"
 psql+=" 'host=10.0.0.1,10.0.0.2,10.0.0.3 port=6432 user=postgres connect_timeout=5' -c"
-on n3 "$psql 'CREATE TABLE kept AS SELECT 42'"
+on n3 "$psql 'CREATE TABLE kept AS SELECT 42 AS n'"
 
 echo "An upgrade restarts nothing."
 before=$(on n1 'systemctl show --property MainPID quorate')
@@ -70,8 +86,22 @@ on n1 'test -f /var/lib/quorate/pg/data/PG_VERSION && ! test -e /usr/bin/quorate
 within 30 on n3 "$psql 'INSERT INTO kept VALUES (1)'"
 on n1 'dpkg -i /root/quorate_*.deb >/dev/null; systemctl enable --now quorate'
 within 60 has n1 'quorate status' '^n1 .* following'
-has n1 "$psql 'SELECT sum(k.\"?column?\") FROM kept k'" '^43$'
+has n1 "$psql 'SELECT sum(n) FROM kept'" '^43$'
 on n1 'DEBIAN_FRONTEND=noninteractive apt-get install -y -qq man-db >/dev/null'
 has n1 'man quorate-init' take-over
 has n1 "bash -c '. /usr/share/bash-completion/completions/quorate; complete -p quorate'" _quorate
+
+echo "The service takes over Debian's own cluster, and hands it back."
+on n3 'systemctl disable --now quorate; mv /var/lib/quorate /var/lib/quorate.left
+       systemctl enable --now postgresql; pg_ctlcluster 15 main start || pg_lsclusters'
+on n3 "sudo -u postgres psql -c \"ALTER ROLE postgres PASSWORD 'own'; CREATE TABLE own AS SELECT 1 AS n\""
+own="PGPASSWORD=own psql -XAt -h 127.0.0.1 -U postgres -c"
+on n3 'quorate init --name n1 --advertise 10.0.0.3 --take-over /var/lib/postgresql/15/main
+       systemctl enable --now quorate'
+within 60 has n3 'quorate status' '^n1 .* writing'
+within 30 on n3 "$own 'INSERT INTO own VALUES (2)'"
+on n3 'systemctl restart postgresql; systemctl restart quorate'
+within 60 has n3 'quorate status' '^n1 .* writing'
+on n3 'quorate standalone --yes; systemctl disable --now quorate; pg_ctlcluster 15 main start'
+has n3 "$own 'SELECT sum(n) FROM own'" '^3$'
 echo passed

@@ -24,13 +24,16 @@ pub(crate) fn replace(path: &Path, content: &[u8], owner: Option<&User>) -> Resu
     Ok(true)
 }
 
+/// The end of a file's name until the file is complete.
+const UNFINISHED: &str = ".quorate-tmp";
+
 /// Creates or replaces a file. `fill` writes its content.
 pub(crate) fn make(
     path: &Path,
     owner: Option<&User>,
     fill: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> Result<(), Error> {
-    let tmp = with_suffix(path, ".quorate-tmp");
+    let tmp = with_suffix(path, UNFINISHED);
     remove(&tmp)?;
     let write = || -> io::Result<()> {
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&tmp)?;
@@ -42,6 +45,18 @@ pub(crate) fn make(
         fs::rename(&tmp, path)
     };
     write().map_err(Error::io("write", path))
+}
+
+/// Removes what an interrupted [`make`] has left in a directory. Such a file may still belong to
+/// root, and would then make every base backup fail.
+pub(crate) fn remove_unfinished(dir: &Path) -> Result<(), Error> {
+    for entry in fs::read_dir(dir).map_err(Error::io("read", dir))? {
+        let entry = entry.map_err(Error::io("read", dir))?;
+        if entry.file_name().to_string_lossy().ends_with(UNFINISHED) {
+            remove(&entry.path())?;
+        }
+    }
+    Ok(())
 }
 
 /// Makes creations, renames and removals in a directory durable.

@@ -10,7 +10,8 @@ use std::path::Path;
 use crate::bootstrap::replace_signal;
 use crate::disk_reserve::release_reserve;
 use crate::files::{
-    make, open, private_dir, read, remove, remove_tree, replace, sync_dir, with_suffix,
+    make, open, private_dir, read, remove, remove_tree, remove_unfinished, replace, sync_dir,
+    with_suffix,
 };
 use crate::{Error, ServerOptions, Settings, conf, timelines};
 
@@ -66,6 +67,7 @@ pub fn restore_former_files(
     let dir = &options.data_dir;
     timelines::drop_dangling(dir)?;
     release_reserve(options)?;
+    remove_unfinished(dir)?;
     replace_signal(dir, options)?;
     for name in FORMER_FILES {
         match content(&kept.join(name))? {

@@ -100,6 +100,14 @@ impl Listen {
     }
 }
 
+/// The context of an error from opening a port.
+pub(crate) fn cannot_listen(what: &str, at: SocketAddr) -> String {
+    format!(
+        "cannot listen on {at} for {what}: is another node or program using that port, or does \
+         this host lack that address?"
+    )
+}
+
 fn is_offered(tls: &WebTls) -> bool {
     *tls == WebTls::Offered
 }

@@ -22,6 +22,9 @@ const STANDBY: &[u8] = b"standby\n";
 const DONE: &[u8] = b"";
 const PRIMARY: &[u8] = b"primary\n";
 
+/// Begins the end of a node's answer if it could not release the former service.
+pub const SERVICE_LEFT: &str = " If this command ran on another host";
+
 /// Stops the server of a node that has left its cluster, or that `is_last` in it.
 pub(crate) async fn of_running(node: &Node, dir: &Path, is_last: bool) -> Result<Released> {
     let (config, database) =
@@ -33,7 +36,7 @@ pub(crate) async fn of_running(node: &Node, dir: &Path, is_last: bool) -> Result
     restore_files(&config, &database.options)?;
     // The service may not be allowed to write below /etc. The command then does this step.
     let service = restore_service(&config).err().map(|error| {
-        format!(" If this command ran on another host, repeat it on that one after Quorate has stopped: {error:#}.")
+        format!("{SERVICE_LEFT}, repeat it on that one after Quorate has stopped: {error:#}.")
     });
     let released = released(&config, &database.options, true)?;
     Ok(Released { text: released.text + &service.unwrap_or_default(), ..released })

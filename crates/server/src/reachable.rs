@@ -35,11 +35,9 @@ impl Answering {
     /// # Errors
     /// When the port cannot be opened, because then the node could not open it either.
     pub async fn begin(at: SocketAddr) -> Result<Self> {
-        let port = TcpListener::bind(at).await.with_context(|| {
-            format!(
-                "cannot listen on {at} for other nodes: is another node or program using that port?"
-            )
-        })?;
+        let port = TcpListener::bind(at)
+            .await
+            .with_context(|| crate::config::cannot_listen("other nodes", at))?;
         let word = random_hex(WORD_BYTES_MAX / 4)?;
         let said = word.clone();
         let mut task = JoinSet::new();
@@ -87,6 +85,6 @@ mod tests {
         let other = check(&address, "0123456789abcdef0123456789abcdef").await;
         assert!(other.is_err_and(|e| e.contains("another program")));
         let taken = Answering::begin(free).await.unwrap_err().to_string();
-        assert!(taken.contains("is another node or program using that port?"), "{taken}");
+        assert!(taken.contains("is another node or program using that port"), "{taken}");
     }
 }

@@ -23,7 +23,7 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use crate::config::{Config, with_hint};
+use crate::config::{Config, cannot_listen, with_hint};
 use crate::context::Api;
 use crate::database::claim;
 use crate::drill::conductor::Conductor;
@@ -267,10 +267,6 @@ fn gateway(config: &Config, world: &Arc<Cluster>, tls: Arc<TlsSource>) -> Result
     }
     let world = Arc::clone(world) as Arc<dyn quorate_gateway::World>;
     Gateway::start(world, tls, ports).map_err(|e| with_hint(&e, e.hint()))
-}
-
-fn cannot_listen(what: &str, at: std::net::SocketAddr) -> String {
-    format!("cannot listen on {at} for {what}: is another node or program using that port?")
 }
 
 /// Opens the link port, the web port and the control socket. Dropping the result closes them.

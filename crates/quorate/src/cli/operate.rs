@@ -261,8 +261,11 @@ pub(crate) async fn standalone(global: &Global, yes: bool) -> Result<()> {
         &format!("{me} will become an ordinary PostgreSQL server with its current data. {rest}."),
         yes,
     )?;
-    let answer = api_client::call::<Standalone>(global, ()).await?;
-    local.iter().try_for_each(hand_back::restore_service)?;
+    let mut answer = api_client::call::<Standalone>(global, ()).await?;
+    if let Some(config) = &local {
+        hand_back::restore_service(config)?;
+        answer.text.truncate(answer.text.find(hand_back::SERVICE_LEFT).unwrap_or(usize::MAX));
+    }
     print_result(global, &answer.text, json!(answer));
     Ok(())
 }

@@ -217,9 +217,8 @@ async fn report_empty(
 
 /// Answers probes, without TLS: the node has no certificate yet.
 async fn open_web_port(at: SocketAddr) -> Result<JoinSet<()>> {
-    let port = TcpListener::bind(at).await.with_context(|| {
-        format!("cannot listen on {at} for HTTP: is another node or program using that port?")
-    })?;
+    let port =
+        TcpListener::bind(at).await.with_context(|| crate::config::cannot_listen("HTTP", at))?;
     let web = Web::new(port, WebTls::Off, Arc::new(TlsSource::new(None)))?;
     let routes = probes::while_waiting().into_make_service_with_connect_info::<Caller>();
     let mut task = JoinSet::new();

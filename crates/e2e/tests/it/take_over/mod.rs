@@ -287,8 +287,16 @@ fn after_a_kill_at_any_step_quorate_or_the_former_service_starts_the_data() -> R
             flows(&cluster, &workload)?;
             cluster.kill_quorate("n1")?;
         }
+        // A kill within a write leaves such a file, but only rarely.
+        let unfinished = server.data.join("postgresql.conf.quorate-tmp");
+        if stage()? != "prepared" {
+            std::fs::write(&unfinished, "")?;
+        }
         cluster.command("n1", &["standalone", "--yes"])?;
-        ensure!(server.files() == before, "the files differ after {moment}");
+        ensure!(
+            server.files() == before && !unfinished.exists(),
+            "the files differ after {moment}"
+        );
         cluster.wait_until(limits::START, "the former service runs the server", || {
             let _ = server.control("start");
             server.sql(&["CREATE TEMP TABLE writable ()"]).ok()

@@ -124,8 +124,9 @@ fn released(config: &Config, options: &ServerOptions, is_running: bool) -> Resul
             let start = record.service.start_command(&options.data_dir);
             format!(
                 "{dir} has its former configuration files again: {stop}start the server with \
-                 {start}. {part}. Changes of the cluster document do not carry over: if you have raised \
-                 max_connections or max_wal_senders, raise them there too."
+                 {start}. {part}. Changes of the cluster document do not carry over. A standby \
+                 starts only if its files give at least the max_connections and max_wal_senders that \
+                 `pg_controldata` shows."
             )
         }
     };

@@ -52,6 +52,16 @@ pub(crate) struct Record {
     /// Whether the server was a standby.
     pub is_standby: bool,
     pub service: Service,
+    /// `None` for a standby, from which nothing carries over.
+    checked: Option<Checked>,
+}
+
+/// The result of a primary's check, with which the first start compares the server.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Checked {
+    document: quorate_core::document::Document,
+    /// The words of the losses that the operator has accepted.
+    accepted: Vec<String>,
 }
 
 impl Record {
@@ -168,8 +178,27 @@ async fn check_again(config: &Config, options: &ServerOptions, record: &Record) 
     ensure!(!quorate_postgres::patroni_runs(&options.data_dir), "Patroni runs again: stop it");
     record.service.hold(options).context("run the command with --take-over again")?;
     config.file.tls.iter().try_for_each(crate::tls::check_files)?;
-    let former_port = FormerServer::find(&options.data_dir).map(|server| server.port);
-    let busy = survey::busy_ports(&config.file.listen, former_port);
+    let server = FormerServer::find(&options.data_dir);
+    let busy = survey::busy_ports(&config.file.listen, server.as_ref().map(|server| server.port));
     ensure!(busy.is_empty(), "{}", busy.join("; "));
+    let Some(checked) = record.checked.as_ref().filter(|_| record.stage == Stage::Prepared) else {
+        return Ok(());
+    };
+    let changes = match &server {
+        Some(server) => survey::changes(server, options, checked).await,
+        None => Err("it does not run".to_owned()),
+    };
+    match changes {
+        Ok(changes) => ensure!(
+            changes.is_empty(),
+            "the server has changed since the check: {}. Run `quorate init --take-over` again",
+            changes.join("; ")
+        ),
+        Err(why) => tracing::warn!(
+            why,
+            "cannot ask the former server, so its changes since `quorate init` do not carry over: \
+             compare `quorate config show` with the files in before-quorate"
+        ),
+    }
     Ok(())
 }

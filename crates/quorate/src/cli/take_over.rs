@@ -35,11 +35,12 @@ pub struct TakeOver {
 pub(super) async fn check(
     global: &Global,
     (args, node): (&TakeOver, &NodeArgs),
-    file: ConfigFile,
+    mut file: ConfigFile,
     joins: bool,
 ) -> Result<Option<Plan>> {
     let data_dir = args.take_over.as_deref().unwrap_or(Path::new(""));
-    if global.dir().join(FILE).exists() && !args.check {
+    let is_repeated = global.dir().join(FILE).exists() && !args.check;
+    if is_repeated {
         let config = Config::load(global.dir())?;
         if !take_over::is_prepared(&config)? || config.data_dir() != data_dir.canonicalize()? {
             bail!(
@@ -48,10 +49,14 @@ pub(super) async fn check(
                 config.file.name
             );
         }
-        return finish(global, &config, None).map(|()| None);
+        if joins {
+            return finish(global, &config, None).map(|()| None);
+        }
+        // The node has never run, so it can begin again with the server's present settings.
+        file = config.file;
     }
     let config = Config { dir: std::path::absolute(global.dir())?, file };
-    let (keeps_address, accepted) = (node.gateway.is_none(), &args.accept);
+    let (keeps_address, accepted) = (node.gateway.is_none() && !is_repeated, &args.accept);
     let (report, plan) =
         take_over::survey(Request { config, data_dir, joins, keeps_address, accepted }).await;
     match global.json {
@@ -71,6 +76,17 @@ pub(super) async fn check(
 
 /// Makes the first node of a cluster.
 pub(super) async fn init(global: &Global, plan: Plan, timing: Timing) -> Result<()> {
+    let former = global.dir().join(FILE);
+    let _lock = former.exists().then(|| quorate_server::lock::take(global.dir())).transpose()?;
+    if former.exists() {
+        let is_prepared = take_over::is_prepared(&Config::load(global.dir())?)?;
+        anyhow::ensure!(
+            is_prepared,
+            "the node has begun its take-over meanwhile: see `quorate status`"
+        );
+        // First, so that no node starts from a store that is half replaced.
+        std::fs::remove_file(former)?;
+    }
     plan.prepare().await?;
     let text =
         format!("the cluster takes over the PostgreSQL in {}", plan.config.data_dir().display());

@@ -27,6 +27,10 @@ pub(super) struct Facts {
     pub chosen: BTreeMap<String, String>,
     /// Settings whose new values wait for a restart.
     pub waiting: Vec<String>,
+    /// Roles that can log in, and whose names the gateway reserves.
+    pub reserved_roles: Vec<String>,
+    /// Roles and databases whose commits wait for no standby.
+    pub hasty: Vec<String>,
     pub file_errors: Vec<String>,
     pub hba: Vec<HbaLine>,
     /// The members of each `+group` in `pg_hba.conf`.

@@ -13,7 +13,14 @@ SELECT jsonb_build_object(
             SELECT lower(name), setting, seqno FROM pg_file_settings WHERE name IS NOT NULL
             UNION ALL SELECT lower(name), concat(reset_val, CASE WHEN unit !~ '^[0-9]' THEN unit END), NULL
             FROM pg_settings WHERE source = 'command line') settings (name, value, place)),
-    'waiting', ARRAY(SELECT name FROM pg_settings WHERE pending_restart ORDER BY 1),
+    'waiting', ARRAY(SELECT name FROM pg_settings WHERE pending_restart AND source <> 'command line' ORDER BY 1),
+    'reserved_roles', ARRAY(
+        SELECT rolname FROM pg_roles WHERE rolcanlogin AND rolname ILIKE 'quorate_%' ORDER BY 1),
+    'hasty', ARRAY(
+        SELECT DISTINCT coalesce(rolname, datname) FROM pg_db_role_setting
+        LEFT JOIN pg_roles r ON r.oid = setrole LEFT JOIN pg_database d ON d.oid = setdatabase
+        WHERE coalesce(rolname, datname) <> 'quorate' AND EXISTS (
+            SELECT FROM unnest(setconfig) s WHERE s ~* '^synchronous_commit=(off|local|no|false|0)$')),
     'file_errors', ARRAY(
         SELECT format('%s, line %s: %s', sourcefile, sourceline, error) FROM pg_file_settings f
         WHERE error IS NOT NULL AND NOT EXISTS (

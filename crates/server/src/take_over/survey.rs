@@ -13,7 +13,7 @@ use quorate_postgres::{FORMER_FILES, FormerServer, Install, ServerOptions, User}
 use super::facts::{self, Facts};
 use super::report::{Kind, Report, some};
 use super::service::Service;
-use super::{Record, Stage, access, settings};
+use super::{Checked, Record, Stage, access, settings};
 use crate::config::{Config, Listen, TlsFile, with_hint};
 use crate::database::server_options;
 
@@ -103,34 +103,108 @@ async fn plan(request: Request<'_>, report: &mut Report) -> Result<Plan, String>
     check_part(&facts, joins, report);
     settings::check(&facts, report);
     let service = Service::find(&options, &server, Path::new(facts.setting("config_file")), report);
+    // After an earlier attempt, only its record knows what the service's files held.
+    let earlier = Record::read(&config).ok().flatten();
+    let earlier =
+        earlier.filter(|r| r.stage == Stage::Prepared && r.system_id == control.system_id);
+    let service = earlier.map_or(service, |record| record.service);
     if request.keeps_address {
         config.file.listen.gateway = settings::former_address(&facts, server.port);
     }
     check_clients(&facts, &config.file.listen, server.port, report);
     let mut certificates = Vec::new();
     config.file.tls = tls(&facts, &config, &options, &mut certificates, report);
-    let mut document = Document { gateway: Gateway::of_new_cluster(), ..Document::default() };
-    if joins {
-        report.add(
-            Kind::Differs,
-            "the cluster document replaces this server's settings and pg_hba.conf",
-        );
-    } else {
-        let is_owned = |name: &str| quorate_postgres::check_setting(&options, name, "").is_err();
-        document.postgresql = settings::carried(&facts, is_owned, report);
-        document.gateway.access = access::rules(&facts, report);
-        if facts.setting("synchronous_commit") == "remote_apply" {
-            document.level = Level::Applied;
+    let document = match joins {
+        true => {
+            let text = "the cluster document replaces this server's settings and pg_hba.conf";
+            report.add(Kind::Differs, text);
+            None
         }
-        for problem in document.validate() {
-            report.obstacle(format!("the cluster document would be invalid: {problem}"));
+        false => {
+            check_applications(&facts, report);
+            tell_what_follows(&facts, report);
+            Some(first_document(&server, &options, &facts, report).await)
         }
-        check_unlogged(&server, &options, &facts, report).await;
-        tell_what_follows(&facts, report);
-    }
+    };
     let (system_id, is_standby) = (control.system_id, facts.is_standby);
-    let record = Record { stage: Stage::Prepared, system_id, is_standby, service };
-    Ok(Plan { config, document, server, record, certificates })
+    let checked =
+        document.clone().map(|document| Checked { document, accepted: request.accepted.to_vec() });
+    let record = Record { stage: Stage::Prepared, system_id, is_standby, service, checked };
+    Ok(Plan { config, document: document.unwrap_or_default(), server, record, certificates })
+}
+
+/// The document with all that carries over from a primary. Reports what does not.
+async fn first_document(
+    server: &FormerServer,
+    options: &ServerOptions,
+    facts: &Facts,
+    report: &mut Report,
+) -> Document {
+    let mut document = Document { gateway: Gateway::of_new_cluster(), ..Document::default() };
+    let is_owned = |name: &str| quorate_postgres::check_setting(options, name, "").is_err();
+    document.postgresql = settings::carried(facts, is_owned, report);
+    document.gateway.access = access::rules(facts, report);
+    if facts.setting("synchronous_commit") == "remote_apply" {
+        document.level = Level::Applied;
+    }
+    for problem in document.validate() {
+        report.obstacle(format!("the cluster document would be invalid: {problem}"));
+    }
+    if !facts.reserved_roles.is_empty() {
+        let names = some(&facts.reserved_roles);
+        let text = format!(
+            "roles whose names begin with quorate cannot log in through the gateway: {names}. Rename them"
+        );
+        report.loss("roles", text);
+    }
+    check_unlogged(server, options, facts, report).await;
+    document
+}
+
+/// What a take-over would now lose, because the primary has changed since the check.
+///
+/// # Errors
+/// If the server cannot be asked.
+pub(super) async fn changes(
+    server: &FormerServer,
+    options: &ServerOptions,
+    checked: &Checked,
+) -> Result<Vec<String>, String> {
+    let (facts, mut report) = (ask(server, options).await?, Report::new(&checked.accepted));
+    let (before, now) =
+        (&checked.document, first_document(server, options, &facts, &mut report).await);
+    let obstacles = report.lines().into_iter().filter(|line| line.kind == Kind::Obstacle);
+    let mut changes: Vec<String> = obstacles.map(|line| line.text.clone()).collect();
+    let names = before.postgresql.keys().chain(now.postgresql.keys());
+    let mut settings: BTreeSet<&str> = names
+        .filter(|name| before.postgresql.get(*name) != now.postgresql.get(*name))
+        .map(String::as_str)
+        .collect();
+    settings.extend((before.level != now.level).then_some("synchronous_commit"));
+    changes.extend((!settings.is_empty()).then(|| format!("the settings {}", some(settings))));
+    changes.extend((before.gateway.access != now.gateway.access).then(|| "pg_hba.conf".to_owned()));
+    Ok(changes)
+}
+
+/// What applications notice of the gateway, and no query can find out about them.
+fn check_applications(facts: &Facts, report: &mut Report) {
+    report.add(
+        Kind::Differs,
+        "the gateway rejects statements and logins that lower synchronous_commit: look for them in \
+         your applications",
+    );
+    report.add(
+        Kind::Differs,
+        "inet_client_addr() returns NULL, because PostgreSQL sees only the gateway: look at audit \
+         triggers and policies",
+    );
+    if !facts.hasty.is_empty() {
+        let names = some(&facts.hasty);
+        let text = format!(
+            "these roles or databases lower synchronous_commit, and get the cluster's: {names}"
+        );
+        report.add(Kind::Differs, text);
+    }
 }
 
 /// Returns the directory's owner.

@@ -211,6 +211,30 @@ fn the_check_lists_every_obstacle_and_changes_nothing() -> Result<()> {
 }
 
 #[test]
+fn what_changes_after_the_check_is_not_lost() -> Result<()> {
+    let mut cluster = Cluster::of(1).without_nodes()?;
+    let server = Debian::create(&cluster, "n1", &[])?;
+    start_primary(&cluster, &server)?;
+    output(&mut cluster.take_over_command("n1", &server.data)?)?;
+    server.append("pg_hba.conf", "host all all 10.0.0.0/8 reject")?;
+    server.sql(&[
+        "CREATE UNLOGGED TABLE late AS SELECT 1 AS n",
+        "CREATE ROLE quorate_app LOGIN",
+        "ALTER SYSTEM SET work_mem = '13MB'",
+    ])?;
+    let refusal = cluster.command("n1", &["run"]).err().context("the node ran")?;
+    for words in ["late in postgres", "quorate_app", "the settings work_mem; pg_hba.conf"] {
+        ensure!(format!("{refusal:#}").contains(words), "{words}: {refusal:#}");
+    }
+    server.sql(&["ALTER TABLE late SET LOGGED", "DROP ROLE quorate_app"])?;
+    cluster.take_over("n1", &server.data)?;
+    cluster.wait_writer_within(limits::START)?;
+    let kept = "SELECT current_setting('work_mem') || n FROM late";
+    ensure!(value(&cluster, "n1", cluster.login(), kept)? == "13MB1", "a change is lost");
+    Ok(())
+}
+
+#[test]
 fn a_standby_of_another_database_is_refused_and_keeps_running() -> Result<()> {
     let cluster = Cluster::of(3).later(2).start()?;
     let [primary, standby] = ["n2", "n3"].map(|node| Debian::create(&cluster, node, &[]));

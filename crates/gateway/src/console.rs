@@ -28,8 +28,6 @@ mod stats;
 
 pub(crate) use stats::{Periods, watch};
 
-pub(crate) const DATABASE: &str = "quorate";
-
 /// A command that every thread of the gateway answers.
 #[derive(Clone)]
 pub(crate) struct Ask {
@@ -385,15 +383,6 @@ fn reconnect(worker: &Worker, name: Option<&str>) -> Vec<Row> {
 fn kill(worker: &Worker, id: &str) -> Vec<Row> {
     let handle = id.parse().ok().and_then(|id: u32| worker.clients.borrow().get(&id).cloned());
     let Some(handle) = handle else { return Vec::new() };
-    cut(&handle);
+    handle.cut();
     vec![vec![id.to_owned()]]
-}
-
-/// Ends a client's session, whatever the client is doing.
-pub(crate) fn cut(handle: &Handle) {
-    handle.killed.set(true);
-    if let Some(linked) = handle.linked.borrow().as_ref() {
-        linked.reins.cut();
-    }
-    handle.bell.ring();
 }

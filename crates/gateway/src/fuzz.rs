@@ -8,8 +8,8 @@ use crate::listener::gateway::{self, Shared};
 use crate::listener::tls::TlsSource;
 use crate::listener::worker::Worker;
 use crate::net::buffered_socket::Io;
-use crate::nodes::world::World;
 use crate::stream::BoxStream;
+use crate::world::World;
 
 /// One thread of a gateway, run on the caller's thread.
 pub struct Rig {

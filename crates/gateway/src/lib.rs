@@ -21,6 +21,7 @@ mod metrics;
 mod net;
 pub mod nodes;
 mod pool;
+mod read_options;
 mod relay;
 mod replication;
 mod routing;
@@ -28,6 +29,8 @@ mod routing;
 pub use quorate_replication::sabotage;
 mod session;
 mod stream;
+mod transaction;
+mod world;
 
 pub use error::Error;
 pub use listener::gateway::{Door, Gateway, Meter, Port};
@@ -36,10 +39,10 @@ pub use listener::tls::{Tls, TlsSource};
 pub use metrics::counters::{AccountMetrics, Metrics, PoolMetrics, RouteMetrics};
 pub use metrics::latency::Latency;
 pub use nodes::sessions::{Ask, Asked, Ended, Sessions};
-pub use nodes::world::{
-    Alive, Broken, Distance, Fate, Found, Local, Made, Replica, Role, Token, Transaction, View,
-    World, Writer,
-};
 pub use quorate_replication::gate::{Gate, Verdict};
 pub use quorate_wire::Retry;
 pub use stream::{BoxFuture, BoxStream, Stream};
+pub use world::{
+    Alive, Broken, Distance, Fate, Found, Local, Made, Replica, Role, Token, Transaction, View,
+    World, Writer,
+};

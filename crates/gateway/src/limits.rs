@@ -126,7 +126,7 @@ pub const GROUP_MAX: usize = 64 * 1024;
 pub const REPLAY_MAX: usize = 16 * 1024;
 
 /// Statements of a transaction on a replica that can be repeated on the writer.
-pub const STORY_MAX: usize = 64;
+pub const RECORDED_MAX: usize = 64;
 
 /// How often a request is repeated.
 pub const RETRIES_MAX: u32 = 3;
@@ -352,3 +352,6 @@ pub const NEXT_DDL_WAIT: Duration = Duration::from_millis(5);
 
 /// How long the gateway searches one server for the process that a client wants to signal.
 pub const PROCESS_SEARCH_WAIT: Duration = Duration::from_secs(2);
+
+/// The name of the database that is the console.
+pub(crate) const CONSOLE_DATABASE: &str = "quorate";

@@ -5,7 +5,7 @@ use quorate_core::gateway::PoolMode;
 
 use super::Row;
 use crate::metrics::counters::{AccountMetrics, PoolMetrics};
-use crate::nodes::world::View;
+use crate::world::View;
 
 /// PgBouncer's columns. Connections that are being cancelled, tested or logged in have no state of
 /// their own here: their columns are 0.

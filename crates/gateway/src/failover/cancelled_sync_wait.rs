@@ -16,7 +16,7 @@ use crate::nodes::remote;
 use crate::pool::server::{Part, Server};
 use crate::relay::pending_answers::ROLLED_BACK;
 use crate::relay::transaction::Relay;
-use crate::session::effects::contains;
+use crate::transaction::statements::contains;
 
 /// The setting.
 pub(crate) const NAME: &[u8] = b"client_min_messages";
@@ -46,12 +46,10 @@ impl Relay<'_> {
     }
 
     fn may_acknowledge(&self) -> bool {
-        let block = &self.client.block;
-        let goes_on = self.server.exchange.status == Status::InTransaction && block.end.is_none();
-        block.wrote
-            && !block.tells_nothing
-            && !goes_on
-            && matches!(self.server.part, Part::Writer(_))
+        let transaction = &self.client.transaction;
+        let goes_on = self.server.exchange.status == Status::InTransaction
+            && transaction.progress().ending().is_none();
+        transaction.may_change_data() && !goes_on && matches!(self.server.part, Part::Writer(_))
     }
 }
 

@@ -8,10 +8,10 @@ use std::sync::atomic::Ordering;
 use quorate_wire::backend::Report;
 use tokio::time::{sleep, timeout};
 
+use crate::limits;
 use crate::listener::worker::Worker;
-use crate::nodes::world::View;
 use crate::session::client::{Handle, State};
-use crate::{console, limits};
+use crate::world::View;
 
 /// The error for clients that need a writer. libpq tries its next host only after this SQLSTATE.
 pub(crate) fn refusal(view: &View) -> Option<Report> {
@@ -21,7 +21,7 @@ pub(crate) fn refusal(view: &View) -> Option<Report> {
 /// Whether no server can serve a client here.
 pub(crate) fn rejects(view: &View, database: &str, reads_only: bool) -> bool {
     let has_replica = reads_only && !view.replicas.is_empty();
-    view.cut_off.is_some() && !has_replica && database != console::DATABASE
+    view.cut_off.is_some() && !has_replica && database != limits::CONSOLE_DATABASE
 }
 
 /// Disconnects all clients that no server can serve here.
@@ -35,13 +35,13 @@ pub(crate) fn send_away(worker: &Worker) {
         !client.killed.get() && rejects(&view, &client.account.database, reads_only)
     };
     let clients = worker.clients.borrow();
-    clients.values().filter(|client| leaves(client)).for_each(|client| console::cut(client));
+    clients.values().filter(|client| leaves(client)).for_each(|client| client.cut());
 }
 
 /// Disconnects the idle clients of a gateway that stops. Returns when their errors are sent.
 pub(crate) async fn dismiss_idle(worker: &Worker) {
     let is_idle = |client: &Handle| client.state.get() == State::Idle;
-    worker.clients.borrow().values().filter(|c| is_idle(c)).for_each(|c| console::cut(c));
+    worker.clients.borrow().values().filter(|c| is_idle(c)).for_each(|c| c.cut());
     let sent = async {
         while worker.clients.borrow().values().any(|client| client.killed.get()) {
             sleep(quorate_replication::limits::HOLD_POLL).await;

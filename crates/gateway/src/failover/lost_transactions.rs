@@ -11,15 +11,15 @@ use quorate_wire::sql::{Access, Verb, statements};
 use crate::failover::server_lost::{self, After};
 use crate::limits;
 use crate::listener::worker::Worker;
-use crate::metrics::counters::Route;
+use crate::metrics::route::{Because, Route};
 use crate::pool::checkout::settings;
 use crate::relay::message_group::{self, Group};
-use crate::routing::read_route::Because;
 use crate::routing::server_connection::writer;
-use crate::session::client::{Block, Client, Lost};
+use crate::session::client::{Client, Lost};
 use crate::session::client_loop::{End, link, linked, protocol, refuse};
 use crate::session::directives::{first_text, first_verb};
 use crate::session::settings::Unset;
+use crate::transaction::TransactionState;
 
 /// Answers the next group of messages of a client that lost its transaction block with the server.
 pub(crate) async fn after_loss(
@@ -86,7 +86,7 @@ pub(crate) async fn after_loss(
         Ok(server) => {
             link(client, &server);
             client.route.set(Route::Writer(Because::Writes));
-            client.block = Block::default();
+            client.transaction = TransactionState::default();
             client.handle.began.set(Some(worker.micros()));
             let group = Group { access: Access::Write, whole: false, ..*group };
             let after = linked(worker, client, server.into(), &group, limits::RETRIES_MAX).await;

@@ -5,21 +5,29 @@ use std::rc::Rc;
 use quorate_wire::backend::Report;
 use quorate_wire::sql::Access;
 
-use crate::failover::recorded_statements::Story;
 use crate::failover::server_lost::{self, After};
 use crate::limits;
 use crate::listener::worker::Worker;
-use crate::metrics::counters::Route;
+use crate::metrics::route::{Because, Route};
 use crate::pool::checkout::settings;
 use crate::pool::server::{Gone, Server};
 use crate::relay::message_group::Group;
 use crate::routing::monotonic_reads::{self, Unsure};
 use crate::routing::read_only;
-use crate::routing::read_route::Because;
 use crate::session::cleanup;
-use crate::session::client::{Block, Client, Ending, Lost, Pin};
+use crate::session::client::{Client, Lost};
 use crate::session::client_loop::{CUT, End, link, linked};
 use crate::session::settings::Unset;
+use crate::transaction::{Pin, Recording, SettingsToRead, TransactionState};
+
+/// Why a replica must not serve the next statement of its transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Needs {
+    /// The statement may write, or leaves session state.
+    Writer,
+    /// The client now requires data that the replica may lack.
+    NewerData,
+}
 
 /// Called when a transaction on a replica comes to a statement that needs the writer.
 ///
@@ -29,25 +37,17 @@ pub(crate) async fn goes_on(
     worker: &Rc<Worker>,
     client: &mut Client,
     server: Box<Server>,
+    needs: Needs,
 ) -> Result<After, End> {
     // The connection may soon serve another client, which a cancel request must not hit.
     *client.handle.linked.borrow_mut() = None;
-    let block = std::mem::take(&mut client.block);
+    let block = std::mem::take(&mut client.transaction);
     // Restored once the replica has reported what the transaction saw.
     let before = client.unsure;
     monotonic_reads::unsure(client, &server, &block);
-    // The repeated settings must be looked at again after the transaction.
-    let carried = Block {
-        settings: block.settings.clone(),
-        resets: block.resets.clone(),
-        set_again: block.set_again.clone(),
-        reset_all: block.reset_all,
-        set: block.set,
-        sees: block.sees,
-        ..Block::default()
-    };
-    let (lacks, reads_only) = (block.lacks, client.only_reads.is_some());
-    let rolled_back = roll_back(worker, client, block, server, before).await;
+    let carried = block.repeated();
+    let (lacks, reads_only) = (needs == Needs::NewerData, client.only_reads.is_some());
+    let rolled_back = roll_back(worker, client, &block, server, before).await;
     if client.is_pinned() {
         return Err(End::Told(Box::new(stays(client))));
     }
@@ -84,7 +84,7 @@ pub(crate) async fn goes_on(
     };
     client.route.set(Route::Writer(Because::Writes));
     link(client, &server);
-    client.block = carried;
+    client.transaction = carried;
     let group = Group { access: Access::Write, whole: false, ..Group::nothing() };
     let after =
         Box::pin(linked(worker, client, server.into(), &group, limits::RETRIES_MAX)).await?;
@@ -130,26 +130,26 @@ async fn reopen_on_writer(
 async fn roll_back(
     worker: &Worker,
     client: &mut Client,
-    mut block: Block,
+    block: &TransactionState,
     mut server: Box<Server>,
     before: Option<Unsure>,
 ) -> Result<Option<Vec<Box<[u8]>>>, Gone> {
     let account = Rc::clone(&client.account);
     // A view may have called code that left state in the session.
-    let looks = block.look || cleanup::suspicious(client, &block);
+    let looks = block.may_leave_state(account.functions().hidden_code());
     let ended = async {
-        let again = match std::mem::take(&mut block.story) {
-            Story::Told { .. } if block.failed => None,
-            Story::Told { again, read: false } => Some(again),
-            Story::Told { again, read: true } => {
+        let again = match block.recording().clone() {
+            Recording::Statements { .. } if block.progress().has_failed() => None,
+            Recording::Statements { again, read: false } => Some(again),
+            Recording::Statements { again, read: true } => {
                 let level = server.ask(b"SHOW transaction_isolation").await?;
                 let each = level.column(0, 0).is_some_and(|level| level.starts_with(b"read "));
                 each.then_some(again)
             }
-            Story::Untold | Story::Lost => None,
+            Recording::Empty | Recording::Unrepeatable => None,
         };
         // On the writer, the transaction must see all that it has read so far.
-        let seen = match cleanup::sees(client, &block) {
+        let seen = match cleanup::sees(client, block) {
             true => {
                 let silent = || Gone::Lost("the replica did not report its WAL position".into());
                 Some(monotonic_reads::shown(&mut server).await?.ok_or_else(silent)?)
@@ -157,13 +157,13 @@ async fn roll_back(
             false => None,
         };
         server.ask(b"ROLLBACK").await?;
-        if again.is_none() && (block.reset_all || !block.settings.is_empty()) {
+        let mut settings = SettingsToRead { took_effect: false, ..block.settings_to_read() };
+        if again.is_none() && !settings.changed.is_empty() {
             // An earlier transaction of the same block may have committed these settings.
-            block.end = Some(Ending::Rollback);
-            if block.reset_all {
-                cleanup::all_settings(client, &server, &mut block);
+            if settings.changed.resets_all() {
+                cleanup::all_settings(client, &server, &mut settings.changed);
             }
-            cleanup::learn(worker, client, &mut server, &block).await?;
+            cleanup::learn(worker, client, &mut server, &settings).await?;
         }
         Ok::<_, Gone>((again, seen))
     };

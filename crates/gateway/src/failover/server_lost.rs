@@ -12,17 +12,17 @@ use quorate_wire::sql::Access;
 
 use crate::listener::worker::Worker;
 use crate::metrics::counters::count;
-use crate::nodes::world::{Fate, Transaction};
 use crate::pool::connect;
 use crate::pool::server::{Part, Server};
 use crate::relay::message_group::Group;
 use crate::relay::pending_answers::{Kind, Undo};
 use crate::relay::transaction::Relay;
-use crate::routing::monotonic_reads;
-use crate::routing::read_only;
-use crate::session::client::{Block, Client, Ending, Lost, Pin};
+use crate::routing::{monotonic_reads, read_only};
+use crate::session::client::{Client, Lost};
 use crate::session::client_loop::End;
 use crate::session::sequences;
+use crate::transaction::{Ending, Pin, TransactionState};
+use crate::world::{Fate, Transaction};
 
 /// The next step for a message group after its server answered or was lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,7 +55,7 @@ pub(crate) fn refused(relay: &mut Relay<'_>, code: [u8; 5], group: &Group) -> Op
         }
         if may_lack_recent_ddl(relay, code)
             && group.access == Access::Read
-            && !relay.client.asked.spares_writer()
+            && !relay.client.reads.spares_writer()
             && read_only::allows_writer(relay.client, group).is_ok()
         {
             return Some(After::ReadOnWriter);
@@ -162,7 +162,8 @@ pub(crate) async fn lost(
         user = %client.account.user, database = %client.account.database, node = %server.node,
         "a client lost its server connection: {why}"
     );
-    let block = std::mem::take(&mut client.block);
+    let block = std::mem::take(&mut client.transaction);
+    let progress = block.progress();
     monotonic_reads::unsure(client, &server, &block);
     if server.part != Part::Replica {
         // The last sequence values of the session are lost, too.
@@ -175,7 +176,7 @@ pub(crate) async fn lost(
     let in_block = server.exchange.status != Status::Idle || has_begun_block(&server, &block);
     let pinned = client.handle.pin.get().filter(|pin| *pin != Pin::Session).map(Pin::words);
     // A session on another server would lack these.
-    let sets = !block.settings.is_empty() || block.reset_all || block.discarded;
+    let sets = block.changes_settings();
     let made = if sets {
         "the session had just changed a setting"
     } else {
@@ -184,7 +185,7 @@ pub(crate) async fn lost(
     if !server.exchange.owes_client() {
         return match (pinned, in_block) {
             (Some(because), _) => Err(End::Told(Box::new(session_lost(why, because, in_block)))),
-            (None, false) if sets || block.look => {
+            (None, false) if sets || block.has_residue() => {
                 Err(End::Told(Box::new(session_lost(why, made, false))))
             }
             (None, true) => {
@@ -199,12 +200,12 @@ pub(crate) async fn lost(
     let closing = |k: &Kind| matches!(k, Kind::Close | Kind::Closed | Kind::Sync);
     // Outside of a block, a statement commits at its Sync, after its own answer. Without an answer
     // to the Sync, the commit is not acknowledged.
-    let commits = !in_block && block.wrote;
-    let settled = block.end.is_none() && !commits;
+    let commits = !in_block && block.may_write();
+    let settled = progress.ending().is_none() && !commits;
     let closes = settled && owed.iter().all(closing) && !server.exchange.lacks_sync();
     if pinned.is_none() && closes {
         // The client may have the answer to its BEGIN, but not yet the end of that group.
-        let open = in_block || block.opens;
+        let open = in_block || progress.leaves_block_open();
         let status = if open { Status::InTransaction } else { Status::Idle };
         let held = std::mem::take(&mut client.held);
         client.end.out.extend_from_slice(&held);
@@ -217,7 +218,7 @@ pub(crate) async fn lost(
     let outcome = outcome(worker, client, &server, &block, in_block).await;
     // Undone work leaves nothing in the session.
     let leaves = match outcome {
-        Outcome::Done(tag) => tag == COMMITTED && (sets || block.look),
+        Outcome::Done(tag) => tag == COMMITTED && (sets || block.has_residue()),
         Outcome::Unknown => sets,
         Outcome::Undone | Outcome::UndoneInBlock => false,
     };
@@ -229,7 +230,7 @@ pub(crate) async fn lost(
         client.end.out.extend_from_slice(&held);
         return Err(End::Told(Box::new(session_and_work_lost(&outcome, why, because))));
     }
-    answer_open_requests(client, &mut server, (&outcome, block.opens), why);
+    answer_open_requests(client, &mut server, (&outcome, progress.leaves_block_open()), why);
     // Frees the connection's place in the pool before the wait for the client.
     drop(server);
     match stays {
@@ -243,23 +244,23 @@ pub(crate) async fn lost(
 
 /// Whether the first unanswered group began a block and no other group follows it. If that BEGIN
 /// failed, later groups would run outside of a block.
-fn has_begun_block(server: &Server, block: &Block) -> bool {
+fn has_begun_block(server: &Server, block: &TransactionState) -> bool {
     let ends = server.exchange.owed().filter(|kind| matches!(kind, Kind::Sync | Kind::Query));
-    block.begins == Some(true) && block.end.is_none() && !block.failed && ends.count() < 2
+    block.progress().is_in_own_block() && ends.count() < 2
 }
 
 async fn outcome(
     worker: &Rc<Worker>,
     client: &Client,
     server: &Server,
-    block: &Block,
+    block: &TransactionState,
     in_block: bool,
 ) -> Outcome {
-    match (in_block, block.end) {
+    match (in_block, block.progress().ending()) {
         (true, None) => Outcome::UndoneInBlock,
         (true, Some(Ending::Rollback)) => Outcome::Done(b"ROLLBACK\0"),
         (true, Some(Ending::Commit))
-            if server.exchange.status == Status::Failed && !block.recovers =>
+            if server.exchange.status == Status::Failed && !block.progress().may_recover() =>
         {
             Outcome::Done(b"ROLLBACK\0")
         }
@@ -268,14 +269,14 @@ async fn outcome(
                 return Outcome::Done(COMMITTED);
             }
             // Writes to foreign tables commit on their own servers, whatever happens here.
-            let elsewhere = block.wrote && client.account.functions().foreign_tables;
+            let elsewhere = block.may_write() && client.account.functions().foreign_tables;
             match committed(worker, client, server, block).await {
                 Outcome::Undone if elsewhere => Outcome::Unknown,
                 outcome => outcome,
             }
         }
         (true, Some(Ending::Other)) => Outcome::Unknown,
-        (false, _) if !block.wrote => Outcome::Undone,
+        (false, _) if !block.may_write() => Outcome::Undone,
         (false, _) if client.only_reads.is_some() => Outcome::Undone,
         (false, _) => Outcome::Unknown,
     }
@@ -286,9 +287,9 @@ async fn committed(
     worker: &Rc<Worker>,
     client: &Client,
     server: &Server,
-    block: &Block,
+    block: &TransactionState,
 ) -> Outcome {
-    let (Some(xid), Part::Writer(term)) = (block.xid, server.part) else {
+    let (Some(xid), Part::Writer(term)) = (block.id(), server.part) else {
         count(&client.account.counters.fates[2]);
         return Outcome::Unknown;
     };

@@ -13,8 +13,8 @@ use quorate_wire::verifier::{ITERATIONS, Verifier};
 use crate::listener::gateway::Shared;
 use crate::listener::startup::{Hello, Refused};
 use crate::listener::worker::Worker;
-use crate::nodes::world::{Found, Role};
 use crate::replication::wal_client;
+use crate::world::{Found, Role};
 use crate::{Error, limits};
 
 impl From<Refusal> for Refused {

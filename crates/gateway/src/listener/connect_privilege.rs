@@ -11,13 +11,13 @@ use quorate_wire::backend::Report;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use crate::limits;
 use crate::listener::login_settings::fatal;
 use crate::listener::worker::Worker;
 use crate::pool::account::Account;
 use crate::pool::server::Answer;
 use crate::routing::server_connection;
 use crate::session::settings::Settings;
-use crate::{console, limits};
 
 /// An account's cached privileges and settings.
 #[derive(Default)]
@@ -62,7 +62,7 @@ pub(crate) fn learn_role(worker: &Worker, account: &Rc<Account>, role: &[u8]) {
         account.renew(worker.now());
         let clients = worker.clients.borrow();
         let theirs = clients.values().filter(|client| Rc::ptr_eq(&client.account, account));
-        theirs.for_each(|client| console::cut(client));
+        theirs.for_each(|client| client.cut());
     }
 }
 

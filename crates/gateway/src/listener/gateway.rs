@@ -18,15 +18,16 @@ use crate::listener::startup::{self, Replicating, Visitor};
 use crate::listener::tls::{Tls, TlsSource};
 use crate::listener::worker::Worker;
 use crate::listener::{accept, cancel};
-use crate::metrics::counters::{self, AccountMetrics, Metrics};
-use crate::metrics::retired_accounts::Census;
+use crate::metrics::counters::{AccountMetrics, Metrics};
 use crate::net::buffered_socket::Io;
 use crate::nodes::sessions::{Ask, Asked};
-use crate::nodes::world::World;
 use crate::pool::evict::{self, Eviction};
+use crate::pool::readings;
+use crate::pool::retired_accounts::Census;
 use crate::replication::wal_client;
 use crate::session::client_loop::{self, End};
 use crate::session::sequences;
+use crate::world::World;
 use crate::{Error, console, limits};
 
 /// State that all threads of a gateway share.
@@ -452,9 +453,9 @@ async fn run_orders(worker: Rc<Worker>, mut inbox: mpsc::UnboundedReceiver<Order
             }
             Order::Console(ask) => ask.answer(&worker),
             Order::Evict(eviction, done) => drop(done.send(evict::here(&worker, &eviction))),
-            Order::Metrics(answers) => drop(answers.send(counters::of(&worker))),
+            Order::Metrics(answers) => drop(answers.send(readings::of(&worker))),
             Order::Clear => {
-                worker.clients.borrow().values().for_each(|client| console::cut(client));
+                worker.clients.borrow().values().for_each(|client| client.cut());
             }
         }
     }

@@ -8,17 +8,16 @@ use quorate_wire::Startup;
 use quorate_wire::backend::Report;
 use quorate_wire::frame::{put, put_cstr};
 
+use crate::limits;
 use crate::listener::connect_privilege;
 use crate::listener::startup::Refused;
 use crate::listener::worker::Worker;
 use crate::pool::account::Account;
 use crate::pool::server::{Answer, Reported, Server};
 use crate::relay::pending_answers::PARAMETER;
-use crate::routing::read_only;
-use crate::routing::server_connection;
-use crate::session::commit_floor;
-use crate::session::directives;
+use crate::routing::{read_only, server_connection};
 use crate::session::settings::Settings;
+use crate::session::{commit_floor, directives};
 
 /// A setting that a client asks for in its first packet: lower-case name and value.
 pub(crate) type Wish = (Box<[u8]>, Box<[u8]>);
@@ -57,7 +56,7 @@ pub(crate) async fn known(
     startup: &Startup,
     reads_only: bool,
 ) -> Result<Rc<Known>, Refused> {
-    if &*account.database == crate::console::DATABASE {
+    if &*account.database == limits::CONSOLE_DATABASE {
         return Ok(Rc::new(crate::console::known()));
     }
     let mut wishes = wishes(startup)?;

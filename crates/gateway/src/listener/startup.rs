@@ -343,7 +343,7 @@ async fn admit(
         }
     };
     let place = shared.place(worker).ok_or_else(full)?;
-    if database == crate::console::DATABASE
+    if database == limits::CONSOLE_DATABASE
         && !found.role.as_ref().is_some_and(|role| role.superuser)
     {
         let message = "only superusers may use the gateway's console";
@@ -363,7 +363,7 @@ async fn admit(
     };
     let admitted = match admitted {
         Ok(admitted) => {
-            let may_write = !reads_only && database != crate::console::DATABASE;
+            let may_write = !reads_only && database != limits::CONSOLE_DATABASE;
             tokio::select! {
                 biased;
                 confirmed = authentication::confirm(worker, &user, &found, may_write) => {
@@ -447,7 +447,7 @@ async fn complete_login(
     put(out, b'Z', |out| out.put_u8(b'I'));
     hello.end.drain().await.map_err(Error::io("answering a client's login"))?;
     hello.end.out = BytesMut::new();
-    if &*account.database == crate::console::DATABASE {
+    if &*account.database == limits::CONSOLE_DATABASE {
         return Ok(Visitor::Console(Box::new((hello.end, handle))));
     }
     let mut client = Client::new(hello.end, account, handle, known, hello.by_port);

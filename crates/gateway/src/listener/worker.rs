@@ -20,7 +20,6 @@ use tokio::sync::{Notify, Semaphore};
 use crate::failover::cut_off;
 use crate::limits;
 use crate::listener::gateway::Shared;
-use crate::nodes::world::{Found, View, World};
 use crate::pool::account::Account;
 use crate::pool::accounts::Accounts;
 use crate::pool::connect;
@@ -28,6 +27,7 @@ use crate::pool::server::{Part, Reins, Server};
 use crate::pool::thread_share::Share;
 use crate::session::client::{Handle, State};
 use crate::session::prepared_statements::Statements;
+use crate::world::{Found, View, World};
 
 /// A cached role lookup and its time.
 type Looked = (Found, u64);

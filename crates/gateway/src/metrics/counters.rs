@@ -5,11 +5,8 @@ use std::collections::BTreeMap;
 
 use quorate_core::NodeId;
 
-use crate::listener::worker::Worker;
 use crate::metrics::latency::{Histogram, Latency};
-use crate::pool::account::Account;
-use crate::routing::read_route::Because;
-use crate::session::client::{Pin, State};
+use crate::metrics::route::{Because, Route};
 
 /// Counters of an account.
 #[derive(Debug, Default)]
@@ -60,7 +57,7 @@ impl Counters {
     }
 
     /// All counters by name, except those by reason.
-    fn named(&self) -> [(&'static str, u64); 15] {
+    pub(crate) fn named(&self) -> [(&'static str, u64); 15] {
         [
             ("transactions", self.transactions.get()),
             ("on_replicas", self.on_replicas.get()),
@@ -91,33 +88,6 @@ pub(crate) fn add(counter: &Cell<u64>, n: u64) {
     counter.set(counter.get() + n);
 }
 
-/// Where a transaction went, and why there.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Route {
-    Replica,
-    Writer(Because),
-}
-
-impl Route {
-    fn index(self) -> usize {
-        match self {
-            Route::Replica => 0,
-            Route::Writer(because) => because as usize + 1,
-        }
-    }
-
-    pub(crate) fn labels(self) -> (&'static str, &'static str) {
-        match self {
-            Route::Replica => ("replica", ""),
-            Route::Writer(because) => ("writer", because.label()),
-        }
-    }
-
-    fn all() -> impl Iterator<Item = Self> {
-        std::iter::once(Route::Replica).chain(Because::ALL.into_iter().map(Route::Writer))
-    }
-}
-
 /// How long transactions of an account took, by route.
 #[derive(Debug, Default)]
 pub(crate) struct Times([OnceCell<Box<RouteTimes>>; Because::ALL.len() + 1]);
@@ -134,6 +104,20 @@ pub(crate) struct RouteTimes {
 impl Times {
     pub(crate) fn of(&self, route: Route) -> &RouteTimes {
         self.0[route.index()].get_or_init(Box::default)
+    }
+
+    /// The times of all routes.
+    pub(crate) fn read(&self) -> Vec<RouteMetrics> {
+        let routes = Route::all().map(|route| {
+            let (part, because) = route.labels();
+            let mut metrics = RouteMetrics { part, because, ..RouteMetrics::default() };
+            if let Some(times) = self.0[route.index()].get() {
+                times.transaction.add_to(&mut metrics.transaction);
+                times.first_byte.add_to(&mut metrics.first_byte);
+            }
+            metrics
+        });
+        routes.collect()
     }
 }
 
@@ -207,60 +191,6 @@ impl PoolMetrics {
     /// Connections in use or being opened.
     pub fn busy(&self) -> u64 {
         self.open.saturating_sub(self.idle)
-    }
-}
-
-/// A thread's counters, by account.
-pub(crate) fn of(worker: &Worker) -> Vec<AccountMetrics> {
-    let now = worker.now();
-    let mut all: Vec<AccountMetrics> = worker.accounts().iter().map(|a| account(a, now)).collect();
-    for client in worker.clients.borrow().values() {
-        let of = (&*client.account.database, &*client.account.user);
-        // Both are sorted by name, and a slower search would delay this thread's queries.
-        let Ok(at) = all.binary_search_by(|a| (&*a.database, &*a.user).cmp(&of)) else { continue };
-        let account = &mut all[at];
-        account.clients += 1;
-        account.waiting += u64::from(client.state.get() == State::Waiting);
-        if let Some(pin) = client.pin.get() {
-            *account.pinned.entry(pin.label()).or_default() += 1;
-        }
-    }
-    all
-}
-
-/// The counters of an account; `now` is the worker's clock.
-pub(crate) fn account(account: &Account, now: u64) -> AccountMetrics {
-    let c = &account.counters;
-    let routes = Route::all().map(|route| {
-        let (part, because) = route.labels();
-        let mut metrics = RouteMetrics { part, because, ..RouteMetrics::default() };
-        if let Some(times) = account.times.0[route.index()].get() {
-            times.transaction.add_to(&mut metrics.transaction);
-            times.first_byte.add_to(&mut metrics.first_byte);
-        }
-        metrics
-    });
-    let pools = account.pools().into_iter().map(|pool| {
-        let (idle, open, waiting) = pool.counts();
-        let [idle, open, waiting, size] = [idle, open, waiting, pool.size.get()].map(|n| n as u64);
-        let waits_ms = pool.longest_wait_ms(now);
-        let queue = Latency::default();
-        let mut metrics = PoolMetrics { idle, open, waiting, waits_ms, size, queue };
-        pool.queue.add_to(&mut metrics.queue);
-        (pool.node, metrics)
-    });
-    let to_writer = Because::ALL.iter().zip(&c.to_writer).map(|(b, n)| (b.label(), n.get()));
-    AccountMetrics {
-        database: account.database.to_string(),
-        user: account.user.to_string(),
-        counters: c.named().into_iter().collect(),
-        to_writer: to_writer.collect(),
-        pinned: Pin::ALL.iter().map(|pin| (pin.label(), 0)).collect(),
-        paused: account.paused.get(),
-        clients: 0,
-        waiting: 0,
-        routes: routes.collect(),
-        pools: pools.collect(),
     }
 }
 

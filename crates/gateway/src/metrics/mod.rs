@@ -2,5 +2,4 @@
 
 pub(crate) mod counters;
 pub(crate) mod latency;
-pub(crate) mod retired_accounts;
-pub(crate) mod transaction_times;
+pub(crate) mod route;

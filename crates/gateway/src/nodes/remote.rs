@@ -9,9 +9,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 
 use crate::nodes::stream_header;
-use crate::nodes::world::{Fate, Role, Transaction, World};
 use crate::pool::evict::Eviction;
 use crate::stream::Stream;
+use crate::world::{Fate, Role, Transaction, World};
 use crate::{Error, limits};
 
 /// Asks another node's PostgreSQL for a role; `None` when there is no such role.

@@ -12,16 +12,16 @@ use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::failover::fence::Fence;
 use crate::net::local_socket::LocalStream;
 use crate::nodes::stream_header::{self, Opening};
-use crate::nodes::world::{Local, World};
 use crate::pool::evict::Eviction;
+use crate::pool::fence::Fence;
 use crate::pool::server::Part;
 use crate::relay::pending_answers::POSITION;
 use crate::relay::server_messages::{Scan, Then};
 use crate::replication::wal_sender;
 use crate::stream::{BoxFuture, Stream};
+use crate::world::{Local, World};
 use crate::{Error, limits};
 
 /// How a stream from another gateway ended.

@@ -8,9 +8,9 @@ use quorate_wire::{CancelKey, FirstPacket, Startup, startup};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::Error;
-use crate::nodes::world::{Fate, Role, Transaction};
 use crate::pool::evict::Eviction;
 use crate::pool::server::Part;
+use crate::world::{Fate, Role, Transaction};
 
 const WRITER: u8 = 1;
 const CANCEL: u8 = 2;

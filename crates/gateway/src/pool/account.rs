@@ -11,7 +11,6 @@ use quorate_wire::Startup;
 use quorate_wire::backend::Report;
 use quorate_wire::sql::Shapes;
 
-use crate::console;
 use crate::limits;
 use crate::listener::connect_privilege::Rights;
 use crate::listener::login_settings::{How, Known};
@@ -19,9 +18,9 @@ use crate::metrics::counters::{Counters, Times};
 use crate::pool::connections::Pool;
 use crate::pool::server::{Reported, Server};
 use crate::pool::thread_share::Share;
+use crate::read_options::milliseconds;
 use crate::routing::read_only;
 use crate::session::catalog_queries::Bookmark;
-use crate::session::client::milliseconds;
 use crate::session::function_catalog::Catalog;
 use crate::session::sequences::Habits;
 use crate::session::settings::Settings;
@@ -93,7 +92,7 @@ impl Spec {
             bytes_max: pool.bytes_max,
             floor: wanted.synchronous_commit_floor,
             // The operator needs the console to enable the pool again.
-            disabled: pool.disabled.filter(|_| database != console::DATABASE),
+            disabled: pool.disabled.filter(|_| database != limits::CONSOLE_DATABASE),
             slow_ms: wanted.slow_ms,
             log_statements: wanted.log_statements,
         }

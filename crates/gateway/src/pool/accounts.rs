@@ -7,9 +7,9 @@ use std::sync::Arc;
 use quorate_core::gateway::Gateway;
 
 use crate::limits;
-use crate::metrics::retired_accounts::Census;
 use crate::pool::account::Account;
 use crate::pool::pause::Paused;
+use crate::pool::retired_accounts::Census;
 use crate::pool::thread_share::Share;
 
 /// The database and the role.

@@ -83,7 +83,7 @@ pub(crate) async fn server(
                 && retries < limits::RETRIES_MAX =>
         {
             tracing::debug!("a replica rejected a session's settings: {why}");
-            return Err(match client.asked.spares_writer() {
+            return Err(match client.reads.spares_writer() {
                 true => After::Elsewhere(server.node),
                 false => After::OnWriter,
             });

@@ -7,7 +7,6 @@ use quorate_core::gateway::SynchronousCommit;
 use tokio::time::timeout;
 
 use crate::failover::cancelled_sync_wait;
-use crate::failover::fence::Fence;
 use crate::limits;
 use crate::listener::connect_privilege;
 use crate::listener::worker::Worker;
@@ -15,11 +14,12 @@ use crate::metrics::counters::count;
 use crate::net::buffered_socket::Io;
 use crate::net::local_socket::LocalStream;
 use crate::nodes::stream_header;
-use crate::nodes::world::View;
 use crate::pool::account::Account;
+use crate::pool::fence::Fence;
 use crate::pool::server::{Gone, Part, ROLE_ID, Server};
 use crate::session::catalog_reads::learn_functions;
 use crate::session::commit_floor;
+use crate::world::View;
 
 /// Opens idle connections for a coming burst: in every pool that was used, and to the present
 /// writer for every account that uses any server.

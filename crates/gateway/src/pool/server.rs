@@ -13,11 +13,11 @@ use quorate_wire::backend::{AUTHENTICATION, ERROR, Fields, KEY_DATA, READY, Stat
 use quorate_wire::frame::{self, put, take_cstr};
 use quorate_wire::{CancelKey, Startup};
 
-use crate::failover::fence::Fence;
 use crate::limits;
 use crate::net::buffered_socket::{End, Io, Scratch};
 use crate::net::wakeup::Bell;
 use crate::pool::connections::Place;
+use crate::pool::fence::Fence;
 use crate::relay::pending_answers::{Cuts, Exchange, Kind, Stop, Undo};
 use crate::session::client::Linked;
 use crate::session::prepared_statements::{Described, Prepared, Statement};
@@ -519,9 +519,10 @@ impl Server {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use bytes::BufMut;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
 
     /// A server that accepts a login. To any query it answers with a commit whose wait for copies
     /// was cancelled, all at once.

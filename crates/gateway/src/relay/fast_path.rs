@@ -12,13 +12,12 @@ use quorate_core::gateway::PoolMode;
 use quorate_replication::gate::Verdict;
 use quorate_wire::backend::Status;
 use quorate_wire::frame::{HEADER, body_len, put, take_cstr};
-use quorate_wire::sql::{Access, Script, Why};
+use quorate_wire::sql::Access;
 
 use crate::failover::server_lost::After;
 use crate::limits;
 use crate::listener::worker::Worker;
 use crate::metrics::counters::add;
-use crate::metrics::transaction_times;
 use crate::net::buffered_socket::{Scratch, consume};
 use crate::pool::checkout;
 use crate::pool::server::{Part, Server};
@@ -29,6 +28,8 @@ use crate::routing::{acquire, monotonic_reads};
 use crate::session::client::Client;
 use crate::session::client_loop::{link, release};
 use crate::session::prepared_statements::Statement;
+use crate::session::transaction_times;
+use crate::transaction::statements::is_plain_read;
 
 /// The result of the fast path.
 pub(crate) enum Brief {
@@ -113,13 +114,13 @@ impl Asks {
         }
         if !group.is_extended {
             let (_, script) = client.peeked.query.as_ref()?;
-            return only_reads(script).then_some(Self::Query);
+            return is_plain_read(script).then_some(Self::Query);
         }
         let statement = client.peeked.statement.take()?;
         let shared = client.account.spec().reuse_unnamed
             && statement.parse_len() <= limits::SHARED_MAX
             && !statement.noisy.get();
-        (only_reads(&statement.script) && shared).then_some(Self::Prepared(statement))
+        (is_plain_read(&statement.script) && shared).then_some(Self::Prepared(statement))
     }
 
     /// Whether this connection needs no preparation for the request.
@@ -150,7 +151,7 @@ fn is_ordinary(worker: &Worker, client: &Client) -> bool {
         && client.end.out.is_empty()
         && client.end.io.is_watchable()
         && !client.handle.raise.get()
-        && !client.asked.consistency.keeps_sight()
+        && !client.reads.consistency.keeps_sight()
         && !worker.is_full()
         && !account.governed.get()
         && !account.paused.get()
@@ -160,18 +161,6 @@ fn is_ordinary(worker: &Worker, client: &Client) -> bool {
         && !account.lacks_functions(worker.coarse(), limits::FUNCTIONS_OLD_MS)
         && !functions.hidden_writes
         && !functions.suspect_views
-}
-
-/// Whether a text changes nothing in the session or the transaction.
-fn only_reads(script: &Script) -> bool {
-    script.access == Access::Read
-        && script.because == Why::None
-        && script.statements == 1
-        && script.first.is_plain()
-        && script.leaves.is_none()
-        && !script.configures
-        && !script.ends
-        && !script.begins
 }
 
 /// Sends the request and passes the answer on. If the relay must continue, returns what was sent.

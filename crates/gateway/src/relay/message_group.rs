@@ -11,10 +11,11 @@ use quorate_wire::sql::{self, Access, Leaves, Script, Verb};
 
 use crate::failover::server_lost;
 use crate::limits;
+use crate::read_options::Directive;
 use crate::session::client::Client;
-use crate::session::directives::{Directive, shows_token};
-use crate::session::effects;
+use crate::session::directives::shows_token;
 use crate::session::prepared_statements::{Statement, Statements};
+use crate::transaction::statements as kinds;
 
 /// Messages up to a Sync, a Flush or a simple query, and what they do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -122,19 +123,19 @@ impl Group {
         self.texts += 1;
         let alone = self.texts == 1 && script.statements == 1;
         self.only_begins = alone && matches!(script.first, Verb::Begin(_));
-        self.tells_nothing = alone && effects::tells_nothing(script);
+        self.tells_nothing = alone && kinds::tells_nothing(script);
         self.recalls = alone && script.recalls;
         self.recalls_too |= script.recalls;
         if script.access == Access::Write {
             self.access = Access::Write;
         }
         self.plain &= script.statements == 1 && script.first.is_plain();
-        self.stays |= effects::stays(script, text);
+        self.stays |= kinds::stays(script, text);
         self.prepares |= script.leaves.has(Leaves::PREPARED);
         self.elsewhere |= script.access == Access::Write
-            && (script.statements > 1 || !effects::is_neutral(script.first, text));
-        self.acts_there |= script.access == Access::Write && effects::acts_there(script, text);
-        self.only_modes = alone && effects::sets_modes(script.first, text);
+            && (script.statements > 1 || !kinds::is_neutral(script.first, text));
+        self.acts_there |= script.access == Access::Write && kinds::acts_there(script, text);
+        self.only_modes = alone && kinds::sets_modes(script.first, text);
         self.add_directive(script, text);
         if script.begins && self.texts > 1 && !self.begins {
             // Earlier statements belong to the same transaction, and a repetition could not

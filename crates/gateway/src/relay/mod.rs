@@ -6,5 +6,7 @@ mod own_answers;
 pub(crate) mod pending_answers;
 pub(crate) mod result_limits;
 pub(crate) mod server_messages;
+mod statement_effects;
 pub(crate) mod to_server;
 pub(crate) mod transaction;
+mod transaction_id;

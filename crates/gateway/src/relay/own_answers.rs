@@ -10,14 +10,16 @@ use quorate_wire::sql::{Script, Verb};
 use crate::failover::server_lost;
 use crate::limits;
 use crate::pool::server::{Part, Server, Unnamed};
+use crate::read_options::Directive;
 use crate::relay::pending_answers::{Kind, Undo};
+use crate::relay::statement_effects::GIVEN_UP;
 use crate::relay::transaction::Relay;
 use crate::routing::{disk_full, named_node};
 use crate::session::commit_floor::Lowers;
-use crate::session::directives::{Directive, no_token, shows_token, wrong_setting};
-use crate::session::effects::{GIVEN_UP, undoes};
+use crate::session::directives::{no_token, shows_token, wrong_setting};
 use crate::session::prepared_statements::Statement;
 use crate::session::sequences;
+use crate::transaction::statements::undoes;
 
 /// A statement name that no server has: describing it fails.
 const NO_STATEMENT: &[u8] = b"\x01quorate\0";
@@ -57,7 +59,8 @@ impl Relay<'_> {
             return None;
         }
         client.account.recalls.set(true);
-        let has_none = script.statements == 1 && !client.block.wrote && !client.is_pinned();
+        let has_none =
+            script.statements == 1 && !client.transaction.may_write() && !client.is_pinned();
         if !has_none {
             // The value would be from this block, so no connection has to be held between
             // transactions.
@@ -71,7 +74,7 @@ impl Relay<'_> {
     /// The error for a client whose block failed with a query of the gateway's own. A client that
     /// rolls back anyway gets none.
     pub(crate) fn undone(&mut self, script: &Script) -> Option<Report> {
-        let untold = std::mem::take(&mut self.client.block.untold);
+        let untold = self.client.transaction.take_unreported_abort();
         if !untold || undoes(script) || matches!(script.first, Verb::RollbackTo) {
             return None;
         }
@@ -90,7 +93,7 @@ impl Relay<'_> {
         let stops = disk_full::grows(script)
             && self.worker.is_full()
             && matches!(self.server.part, Part::Writer(_))
-            && !self.client.asked.when_full;
+            && !self.client.reads.when_full;
         if stops { disk_full::report(self.worker) } else { None }
     }
 

@@ -19,11 +19,11 @@ use quorate_wire::frame::{HEADER, body_len, take_cstr};
 
 use crate::limits;
 use crate::listener::login_settings::Wish;
-use crate::nodes::world::Token;
 use crate::relay::result_limits::{Cap, TooLarge};
 use crate::routing::read_only;
 use crate::session::described_types;
 use crate::session::prepared_statements::{Described, Mine, Named, Statement};
+use crate::world::Token;
 
 mod copy_data;
 mod cuts;
@@ -152,8 +152,6 @@ pub(crate) struct Seen {
     pub(crate) undo: Vec<Undo>,
     /// Descriptions of statements.
     pub(crate) told: Vec<Told>,
-    /// A WAL position at or after everything acknowledged so far.
-    pub(crate) position: Option<Token>,
     /// A result is above the pool's limit: what to do about it.
     pub(crate) too_large: Option<TooLarge>,
     /// The server has dropped all its prepared statements, and is about to prepare these.
@@ -205,6 +203,10 @@ pub(crate) struct Exchange {
     pub(crate) back: Vec<(Box<[u8]>, Bytes)>,
     /// The process ID of the server's backend, and the one that the client was given.
     pub(crate) pids: (i32, i32),
+    /// The number of statements in the client's last simple query.
+    pub(crate) query_statements: u32,
+    /// The WAL position that the server's node sent with the last ReadyForQuery.
+    pub(crate) position: Option<Token>,
     pub(crate) status: Status,
     pub(crate) seen: Seen,
 }
@@ -228,6 +230,8 @@ impl Default for Exchange {
             full: None,
             back: Vec::new(),
             pids: (0, 0),
+            query_statements: 0,
+            position: None,
             status: Status::Idle,
             seen: Seen::default(),
         }
@@ -465,7 +469,7 @@ impl Exchange {
                 return Ok(!ours && self.instead.is_none());
             }
             POSITION => {
-                self.seen.position = seen.and_then(Token::parse);
+                self.position = seen.and_then(Token::parse);
                 return Ok(false);
             }
             b'A' => return Ok(self.notification(seen)),

@@ -8,20 +8,15 @@ use quorate_wire::backend::Status;
 use quorate_wire::frame::{HEADER, body_len, put, take_cstr};
 use quorate_wire::sql::{Leaves, Script, Verb};
 
-use crate::failover::recorded_statements::Story;
+use crate::failover::move_to_writer::Needs;
 use crate::limits;
 use crate::pool::server::{Part, Unnamed};
 use crate::relay::message_group::{self, Group, Peeked};
 use crate::relay::pending_answers::{Kind, Undo, Whose};
+use crate::relay::statement_effects::{DEALLOCATE, frees_names};
 use crate::relay::transaction::Relay;
-use crate::session::client::{Ending, Pin};
 use crate::session::commit_floor::{self, Lowers};
-use crate::session::effects::{DEALLOCATE, frees_names};
-
-/// The prepared statement that returns the transaction's ID.
-pub(crate) const XID_STATEMENT: &[u8] = b"quorate_xid";
-/// Its text.
-pub(crate) const XID_QUERY: &[u8] = b"SELECT pg_catalog.pg_current_xact_id_if_assigned()";
+use crate::transaction::Pin;
 
 /// Why [`Relay::upstream`] stopped.
 #[derive(Debug, PartialEq, Eq)]
@@ -33,7 +28,7 @@ pub(crate) enum Up {
     /// The client sent a Terminate.
     Left,
     /// A replica must not serve the group that begins here.
-    Elsewhere,
+    Elsewhere(Needs),
 }
 
 /// A message of a client, as much of it as is there.
@@ -112,15 +107,13 @@ impl Relay<'_> {
             }
             if !self.looked_at && self.server.part == Part::Replica && !self.server.exchange.skips()
             {
-                match self.next_group(rest)? {
-                    None => return Ok((at, Up::More)),
-                    Some(group) if self.belongs_elsewhere(&group) => {
-                        // Behind a Flush the client may still wait for answers of this server's.
-                        let owes = self.server.exchange.owed().next().is_some();
-                        return Ok((at, if owes { Up::Waits } else { Up::Elsewhere }));
-                    }
-                    Some(_) => self.looked_at = true,
+                let Some(group) = self.next_group(rest)? else { return Ok((at, Up::More)) };
+                if let Some(needs) = self.belongs_elsewhere(&group) {
+                    // Behind a Flush the client may still wait for answers of this server's.
+                    let owes = self.server.exchange.owed().next().is_some();
+                    return Ok((at, if owes { Up::Waits } else { Up::Elsewhere(needs) }));
                 }
+                self.looked_at = true;
             }
             self.client.left = HEADER + len - n;
             // The rest of a message is passed on only if its beginning is.
@@ -147,18 +140,18 @@ impl Relay<'_> {
     /// Whether the writer must continue a transaction from a replica, because of its next group.
     /// The group may pin the client, or need data that the replica may lack. Or it may write, and
     /// the transaction can be repeated.
-    fn belongs_elsewhere(&mut self, group: &Group) -> bool {
+    fn belongs_elsewhere(&mut self, group: &Group) -> Option<Needs> {
         if self.server.exchange.status != Status::InTransaction {
-            return false;
+            return None;
         }
-        self.client.block.lacks = self.lacks(group);
-        let block = &self.client.block;
-        let reads_only = self.client.only_reads.is_some();
-        group.stays
-            || group.prepares && !reads_only
-            || block.lacks
-            || !reads_only && group.elsewhere && block.story.moves_with(group)
-            || !reads_only && group.acts_there
+        if self.lacks(group) {
+            return Some(Needs::NewerData);
+        }
+        let moves =
+            group.elsewhere && self.client.transaction.recording().moves_with(group.only_modes);
+        let writes =
+            self.client.only_reads.is_none() && (group.prepares || group.acts_there || moves);
+        (group.stays || writes).then_some(Needs::Writer)
     }
 
     /// Whether a message must wait for outstanding answers, because it clears statements that they
@@ -207,9 +200,8 @@ impl Relay<'_> {
 
     /// Whether a query waits, because the gateway first asks for the ID of its transaction.
     fn asks_before(&mut self, message: &Message<'_>) -> bool {
-        let block = &self.client.block;
         let in_block = self.server.exchange.status == Status::InTransaction;
-        if message.tag != b'Q' || !in_block || block.xid.is_some() && !block.asked_behind {
+        if message.tag != b'Q' || !in_block || !self.client.transaction.looks_for_id() {
             return false;
         }
         let sql = text(message.body);
@@ -227,10 +219,7 @@ impl Relay<'_> {
             b'Q' => self.query(message),
             b'F' => {
                 self.server.exchange.sent(Kind::Query, false, Undo::Nothing);
-                let block = &mut self.client.block;
-                block.writes();
-                block.sends(None);
-                (block.look, block.called) = (true, true);
+                self.client.transaction.after_function_call();
                 self.ends_group();
                 self.pass(message);
             }
@@ -239,13 +228,7 @@ impl Relay<'_> {
             b'D' => self.describe(message)?,
             b'C' => self.close(message)?,
             b'E' => {
-                // A portal continues: its statement was noted when the portal was created.
-                let goes_on = !self.binds || message.body.first() != Some(&0);
-                let block = &mut self.client.block;
-                block.unasked |= !self.binds && block.wrote;
-                if goes_on && block.may_end {
-                    block.sends(Some(Ending::Other));
-                }
+                self.client.transaction.after_execute(self.binds, message.body.first() != Some(&0));
                 let frees = self.frees.take();
                 let undo = frees.map_or(Undo::Nothing, |s| self.frees(&s.script, &s.text));
                 self.server.exchange.sent(Kind::Execute, false, undo);
@@ -303,7 +286,7 @@ impl Relay<'_> {
             return;
         }
         self.notes(&script, sql);
-        self.client.block.statements = message.extrapolate(script.statements);
+        self.server.exchange.query_statements = message.extrapolate(script.statements);
         let in_pipeline = self.server.exchange.lacks_sync();
         let deallocates = message.is_whole() && self.deallocates(&script, sql);
         let undo = if deallocates { self.frees(&script, sql) } else { Undo::Nothing };
@@ -344,7 +327,7 @@ impl Relay<'_> {
             whose = Whose::Named(name.into());
         }
         self.client.pin(Pin::Long);
-        self.client.block.sends_unknown();
+        self.client.transaction.after_unknown();
         self.server.exchange.sent(Kind::Parse, false, Undo::Parsed(whose));
         self.pass(message);
     }
@@ -404,8 +387,7 @@ impl Relay<'_> {
         let portal = take_cstr(&mut rest, WHAT)?;
         let name = take_cstr(&mut rest, WHAT)?;
         if !portal.is_empty() && self.server.part == Part::Replica {
-            // A named portal is used later, and exists only on this server.
-            self.client.block.story = Story::Lost;
+            self.client.transaction.after_named_portal();
         }
         if std::mem::take(&mut self.relied_on) {
             self.changed();
@@ -431,7 +413,7 @@ impl Relay<'_> {
                 self.ask_before_end_of_pipeline(&statement.script);
                 self.notes(&statement.script, &statement.text);
             }
-            None => self.client.block.sends_unknown(),
+            None => self.client.transaction.after_unknown(),
         }
         let deallocates = known.as_deref().is_some_and(|known| self.deallocates_bound(known));
         let server_name = if deallocates {

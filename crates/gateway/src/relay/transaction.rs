@@ -9,16 +9,17 @@ use bytes::BytesMut;
 use quorate_wire::backend::Status;
 
 use crate::failover::cancelled_sync_wait::Unheard;
+use crate::failover::move_to_writer::Needs;
 use crate::limits;
 use crate::listener::worker::Worker;
 use crate::metrics::counters::add;
-use crate::metrics::transaction_times::Micros;
 use crate::net::buffered_socket::{Io, Scratch, consume};
 use crate::pool::server::Server;
 use crate::relay::pending_answers::SpareCuts;
 use crate::relay::to_server::Up;
 use crate::session::client::{Client, State};
 use crate::session::prepared_statements::{Mine, Statement};
+use crate::session::transaction_times::Micros;
 
 mod operator_limits;
 mod query_count;
@@ -48,7 +49,7 @@ pub(crate) enum Event {
     /// A commit may have stopped waiting for copies, in a session that gets no warnings.
     Unheard,
     /// A replica must not serve what the client sends next.
-    Elsewhere,
+    Elsewhere(Needs),
     /// The answer begins with an error of this SQLSTATE, which was not passed on.
     Refused([u8; 5]),
 }
@@ -298,7 +299,7 @@ impl<'a> Relay<'a> {
             moved = true;
             if self.client.end.stash.is_empty() {
                 let up = self.requests(&scratch[..n]);
-                let used = if let Err(Event::Elsewhere) = up { 0 } else { up? };
+                let used = if let Err(Event::Elsewhere(_)) = up { 0 } else { up? };
                 self.client.end.stash.extend_from_slice(&scratch[used..n]);
             } else {
                 self.client.end.stash.extend_from_slice(&scratch[..n]);
@@ -373,9 +374,9 @@ impl<'a> Relay<'a> {
         let up = self.upstream(input);
         self.waits = matches!(up, Ok((_, Up::Waits)));
         match up {
-            Ok((0, Up::Elsewhere)) => Err(Event::Elsewhere),
+            Ok((0, Up::Elsewhere(needs))) => Err(Event::Elsewhere(needs)),
             // The messages before such a group are handled; the group itself is checked again.
-            Ok((used, Up::More | Up::Waits | Up::Elsewhere)) => {
+            Ok((used, Up::More | Up::Waits | Up::Elsewhere(_))) => {
                 self.consumed += used;
                 add(&self.client.account.counters.received, used as u64);
                 if used > 0 && self.since.is_none() {

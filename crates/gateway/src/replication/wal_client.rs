@@ -21,14 +21,15 @@ use crate::listener::login_settings::{self, Wish};
 use crate::listener::worker::Worker;
 use crate::net::buffered_socket::End;
 use crate::nodes::stream_header;
-use crate::nodes::world::Writer;
 use crate::pool::account::Account;
 use crate::pool::accounts::AccountName;
 use crate::pool::server::{Part, Reins};
 use crate::replication::wal_sender;
-use crate::session::client::{Handle, Linked, Pin, State};
+use crate::session::client::{Handle, Linked, State};
 use crate::session::client_loop::CUT;
 use crate::stream::BoxStream;
+use crate::transaction::Pin;
+use crate::world::Writer;
 
 /// The kinds of replication connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,7 +105,7 @@ pub(crate) fn allowed(account: &Account, reads_only: bool) -> Result<(), Report>
         return Err(Report::fatal("0A000", message)
             .hint("Use the gateway's port for applications, and a role without only_reads."));
     }
-    if account.database.as_ref() == crate::console::DATABASE {
+    if account.database.as_ref() == limits::CONSOLE_DATABASE {
         let message = "the gateway's console has no WAL";
         return Err(Report::fatal("0A000", message).hint("Connect to a database of your own."));
     }

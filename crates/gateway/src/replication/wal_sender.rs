@@ -13,6 +13,7 @@
 //! session ([`commands`], [`login`]).
 
 use bytes::{BufMut, Bytes, BytesMut};
+use commands::{Answer, Commands, Judge, Question};
 use quorate_core::Lsn;
 use quorate_wire::backend::{
     AUTHENTICATION, COPY_BOTH, COPY_DATA, COPY_IN, ERROR, KEY_DATA, NOTICE, READY, Report,
@@ -25,12 +26,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use commands::{Answer, Commands, Judge, Question};
-
-use crate::failover::fence::Fence;
 use crate::nodes::sessions::Ended;
-use crate::nodes::world::{Local, World};
+use crate::pool::fence::Fence;
 use crate::stream::Stream;
+use crate::world::{Local, World};
 use crate::{Error, limits};
 
 mod commands;

@@ -9,17 +9,17 @@ use quorate_wire::backend::Report;
 use quorate_wire::sql::Access;
 
 use crate::listener::worker::Worker;
-use crate::metrics::counters::Route;
-use crate::nodes::world::View;
+use crate::metrics::route::{Because, Route};
 use crate::pool::pause;
 use crate::pool::server::{Part, Server};
 use crate::relay::message_group::Group;
 use crate::routing::monotonic_reads::{self, position};
-use crate::routing::read_route::{self, Because, Way};
+use crate::routing::read_route::{self, Way};
 use crate::routing::server_connection::{Acquired, Missed, no_writer, pool_full, replica, writer};
 use crate::routing::{named_node, read_only};
 use crate::session::client::Client;
 use crate::session::sequences;
+use crate::world::View;
 
 /// Chooses the server for a group.
 pub(crate) fn way(client: &Client, view: &View, worker: &Worker, group: &Group) -> Way {
@@ -52,7 +52,7 @@ fn wanted(client: &Client, view: &View, worker: &Worker, group: &Group) -> Way {
         true => (None, (0, 0)),
         false => (position(client, view).ok().flatten(), (worker.view_age_ms(), worker.turn())),
     };
-    read_route::read(&client.asked, token, view, now, load)
+    read_route::read(&client.reads, token, view, now, load)
 }
 
 /// Finds a connection for a group, waiting as long as the settings allow. `failed` are replicas
@@ -143,7 +143,7 @@ async fn find(
                         let token = position(client, &view).ok().flatten();
                         let now = (node, worker.view_age_ms());
                         let is_lost = history_lost(client, &view, group).is_some();
-                        if !is_lost && read_route::goes_on(&client.asked, token, &view, now) {
+                        if !is_lost && read_route::goes_on(&client.reads, token, &view, now) {
                             record_replica(worker, client, node, &view);
                             return Ok(server);
                         }
@@ -274,7 +274,7 @@ pub(crate) fn looks_back(group: &Group) -> bool {
 
 /// The error for such a group if a failover lost what the session wrote or saw.
 fn history_lost(client: &Client, view: &View, group: &Group) -> Option<Report> {
-    let any = client.asked.consistency == Consistency::Eventual;
+    let any = client.reads.consistency == Consistency::Eventual;
     if any || !looks_back(group) { None } else { position(client, view).err() }
 }
 

@@ -30,7 +30,7 @@ pub(crate) fn stops(worker: &Worker, client: &Client, server: &Server) -> bool {
     worker.is_full()
         && matches!(server.part, Part::Writer(_))
         && client.only_reads.is_none()
-        && !client.asked.when_full
+        && !client.reads.when_full
 }
 
 /// The error that replaces PostgreSQL's for a rejected write.
@@ -69,8 +69,9 @@ pub(crate) fn grows(script: &Script) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use quorate_wire::sql::{Options, classify};
+
+    use super::*;
 
     #[test]
     fn only_sure_writes_are_stopped() {

@@ -15,13 +15,14 @@ use quorate_wire::backend::Report;
 
 use crate::limits;
 use crate::listener::worker::Worker;
-use crate::nodes::world::{Token, View};
 use crate::pool::server::{Answer, Gone, Part, Server};
 use crate::relay::message_group::Group;
 use crate::routing::acquire::{looks_back, present_writer};
 use crate::routing::server_connection::{self, Acquired, replica};
 use crate::session::cleanup::sees;
-use crate::session::client::{Block, Client};
+use crate::session::client::Client;
+use crate::transaction::TransactionState;
+use crate::world::{Token, View};
 
 /// The id of a transaction, with its epoch.
 pub(crate) type Xid = u64;
@@ -109,10 +110,10 @@ pub(crate) enum Unsure {
 /// lost. The position that a replica has shown is recorded separately, because the next writer must
 /// have all WAL up to that position.
 /// If history is lost already, that stays noted, and the next read reports it.
-pub(crate) fn moves(worker: &Worker, client: &mut Client, server: &Server, block: &Block) {
+pub(crate) fn moves(worker: &Worker, client: &mut Client, server: &Server) {
     if position(client, &worker.view()).is_ok() {
         let here = || server.here.then(|| worker.world.acknowledged());
-        match block.position.or_else(here).filter(|at| at.lsn > Lsn(0)) {
+        match server.exchange.position.or_else(here).filter(|at| at.lsn > Lsn(0)) {
             Some(at) => client.reach = client.reach.max(Some(at)),
             // The writer's node was fenced after the answer, and reports no position.
             None => client.unsure = client.unsure.or(Some(Unsure::Wrote)),
@@ -131,15 +132,15 @@ pub(crate) fn skips_copies(client: &Client) -> bool {
 
 /// Whether reads of the session may miss what it wrote.
 pub(crate) fn takes_any(client: &Client) -> bool {
-    matches!(client.asked.consistency, Consistency::Eventual | Consistency::Bounded)
+    matches!(client.reads.consistency, Consistency::Eventual | Consistency::Bounded)
 }
 
 /// After a session has lost its server: notes that later reads must include data whose position is
 /// unknown.
-pub(crate) fn unsure(client: &mut Client, server: &Server, block: &Block) {
+pub(crate) fn unsure(client: &mut Client, server: &Server, block: &TransactionState) {
     match server.part {
         // The client may have committed a transaction before the block that was rolled back.
-        Part::Writer(_) if sees(client, block) || block.wrote => {
+        Part::Writer(_) if sees(client, block) || block.may_write() => {
             client.unsure = client.unsure.or(Some(Unsure::Wrote));
         }
         Part::Replica if sees(client, block) => {
@@ -412,8 +413,9 @@ pub(crate) fn farther(a: Option<Token>, b: Option<Token>, view: &View) -> Option
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use quorate_core::Term;
+
+    use super::*;
 
     #[test]
     fn hidden_transactions_are_read_from_a_snapshot() {

@@ -13,12 +13,11 @@ use tokio::time::timeout;
 
 use crate::limits;
 use crate::listener::worker::Worker;
-use crate::metrics::counters::Route;
+use crate::metrics::route::{Because, Route};
 use crate::pool::connect;
 use crate::pool::server::{Part, Server};
 use crate::relay::message_group::Group;
 use crate::routing::acquire::record_replica;
-use crate::routing::read_route::Because;
 use crate::routing::server_connection::{Acquired, Missed, pool_full, replica};
 use crate::routing::{monotonic_reads, read_only};
 use crate::session::client::Client;

@@ -17,10 +17,10 @@ use quorate_wire::sql::Access;
 use crate::limits;
 use crate::listener::login_settings::Known;
 use crate::listener::worker::{Held, Worker};
-use crate::nodes::world::View;
 use crate::pool::server::{Gone, Server};
 use crate::relay::message_group::Group;
 use crate::session::client::Client;
+use crate::world::View;
 
 /// SQLSTATE of a write where nothing may be written.
 pub(crate) const CODE: [u8; 5] = *b"25006";
@@ -54,7 +54,7 @@ pub(crate) fn needs_replica(client: &Client, group: &Group) -> bool {
 /// Whether waiting may help: a replica may be able to serve the group later.
 pub(crate) fn may_come(client: &Client, group: &Group) -> bool {
     let reads = group.access == Access::Read || needs_replica(client, group);
-    reads && client.asked.consistency != Consistency::Strong
+    reads && client.reads.consistency != Consistency::Strong
 }
 
 /// Waits until there is a replica, up to `hold_ms`.

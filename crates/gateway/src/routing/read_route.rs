@@ -8,27 +8,9 @@ use quorate_core::NodeId;
 use quorate_core::contract::Action;
 use quorate_core::gateway::{Consistency, ReadFrom};
 
-use crate::nodes::world::{Distance, Replica, Token, View};
-
-/// A session's requirements for its reads.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Asked {
-    pub(crate) consistency: Consistency,
-    pub(crate) read_from: ReadFrom,
-    /// For `bounded`.
-    pub(crate) max_staleness_ms: u64,
-    /// Reads of the same key go to the same replica while it may serve them.
-    pub(crate) sticky: Option<u64>,
-    /// The session may write although the writer's disk is almost full, usually to make room.
-    pub(crate) when_full: bool,
-}
-
-impl Asked {
-    /// Whether reads are kept off the writer, unless a contract sends them there.
-    pub(crate) fn spares_writer(&self) -> bool {
-        !matches!(self.read_from, ReadFrom::Writer | ReadFrom::Prefer | ReadFrom::Nearest)
-    }
-}
+use crate::metrics::route::Because;
+use crate::read_options::ReadOptions;
+use crate::world::{Distance, Replica, Token, View};
 
 /// Where a transaction goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,59 +25,10 @@ pub(crate) enum Way {
     Nobody,
 }
 
-/// Why the writer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Because {
-    /// It may write.
-    Writes,
-    /// Reads are not split off, or the session asked for the writer.
-    Asked,
-    /// The level can only be had from the writer.
-    Strong,
-    /// No replica is known.
-    NoReplica,
-    /// No replica is known to have replayed what the session wrote or saw.
-    NotReplayed,
-    /// Every replica is further behind than allowed.
-    Lag,
-    /// A standby rejected this statement before.
-    Refused,
-    /// The session's transactions are serializable, which standbys do not support.
-    Serializable,
-}
-
-impl Because {
-    /// All of them, for counters.
-    pub(crate) const ALL: [Because; 8] = [
-        Because::Writes,
-        Because::Asked,
-        Because::Strong,
-        Because::NoReplica,
-        Because::NotReplayed,
-        Because::Lag,
-        Because::Refused,
-        Because::Serializable,
-    ];
-
-    /// As a label.
-    pub(crate) fn label(self) -> &'static str {
-        match self {
-            Because::Writes => "writes",
-            Because::Asked => "asked",
-            Because::Strong => "strong",
-            Because::NoReplica => "no_replica",
-            Because::NotReplayed => "not_replayed",
-            Because::Lag => "lag",
-            Because::Refused => "refused",
-            Because::Serializable => "serializable",
-        }
-    }
-}
-
 /// Where a read goes. `age_ms` is how long ago the view was made, `turn` chooses among equals,
 /// `load` is what a replica has to do already, in transactions.
 pub(crate) fn read(
-    asked: &Asked,
+    asked: &ReadOptions,
     token: Option<Token>,
     view: &View,
     (age_ms, turn): (u64, usize),
@@ -149,7 +82,7 @@ pub(crate) fn read(
 
 /// Whether a transaction that has begun on a replica may go on there when it asks for this.
 pub(crate) fn goes_on(
-    asked: &Asked,
+    asked: &ReadOptions,
     token: Option<Token>,
     view: &View,
     (node, age_ms): (NodeId, u64),
@@ -181,7 +114,7 @@ fn share(load: usize, replica: &Replica) -> usize {
     (load + 1).saturating_mul(cost) / usize::from(replica.weight.max(1))
 }
 
-fn lag_allowed(asked: &Asked, view: &View) -> u64 {
+fn lag_allowed(asked: &ReadOptions, view: &View) -> u64 {
     // Roles that are asked for by name have contracts of their own.
     let limit = match asked.read_from {
         ReadFrom::Reporting | ReadFrom::Analytics | ReadFrom::Dr => u64::MAX,
@@ -203,7 +136,7 @@ fn lag_allowed(asked: &Asked, view: &View) -> u64 {
 }
 
 /// Whether a replica is known to have what the session must see.
-fn has(asked: &Asked, token: Option<Token>, replica: &Replica, view: &View) -> bool {
+fn has(asked: &ReadOptions, token: Option<Token>, replica: &Replica, view: &View) -> bool {
     match asked.consistency {
         Consistency::Strong => false,
         Consistency::Bounded | Consistency::Eventual => true,
@@ -239,14 +172,14 @@ mod tests {
     use quorate_core::{Lsn, Term};
 
     use super::*;
-    use crate::nodes::world::{Broken, Writer};
+    use crate::world::{Broken, Writer};
 
     const TERM: Term = Term(5);
     const MAX_LAG_MS: u64 = 100;
 
-    fn asked(read_from: ReadFrom) -> Asked {
+    fn asked(read_from: ReadFrom) -> ReadOptions {
         let consistency = Consistency::Eventual;
-        Asked { consistency, read_from, max_staleness_ms: 50, sticky: None, when_full: false }
+        ReadOptions { consistency, read_from, max_staleness_ms: 50, sticky: None, when_full: false }
     }
 
     fn node(i: usize) -> NodeId {
@@ -335,7 +268,7 @@ mod tests {
     }
 
     /// Whether a replica keeps what was promised, as the documentation says it.
-    fn keeps(asked: &Asked, token: Option<Token>, age_ms: u64, r: &Replica) -> bool {
+    fn keeps(asked: &ReadOptions, token: Option<Token>, age_ms: u64, r: &Replica) -> bool {
         let late = r.behind_ms + age_ms;
         let meant = match asked.read_from {
             ReadFrom::Writer => false,
@@ -371,7 +304,7 @@ mod tests {
             (age_ms, turn) in (select(vec![0u64, 5, 6]), any::<usize>()),
             sticky in proptest::option::of(any::<u64>()),
         ) {
-            let asked = Asked { consistency, sticky, ..asked(read_from) };
+            let asked = ReadOptions { consistency, sticky, ..asked(read_from) };
             let token = token.map(|(term, lsn)| Token { term: Term(term), lsn: Lsn(lsn) });
             let mut view = view(replicas);
             let may = |r: &&Replica| keeps(&asked, token, age_ms, r);
@@ -477,7 +410,7 @@ mod tests {
         const REPLICAS: usize = 5;
         let all = view((0..REPLICAS).map(replica).collect());
         let goes = |view: &View, key: u64, turn: usize| {
-            let asked = Asked { sticky: Some(key), ..asked(ReadFrom::Replica) };
+            let asked = ReadOptions { sticky: Some(key), ..asked(ReadFrom::Replica) };
             serves(read(&asked, None, view, (0, turn), |node| turn * node.to_string().len()))
         };
         let mut keys = BTreeMap::new();

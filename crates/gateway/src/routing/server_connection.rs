@@ -10,12 +10,12 @@ use crate::failover::cut_off;
 use crate::limits;
 use crate::listener::worker::Worker;
 use crate::metrics::counters::count;
-use crate::nodes::world::{View, Writer};
 use crate::pool::account::Account;
 use crate::pool::connections::{Full, Had};
 use crate::pool::server::{Gone, Part, Server};
 use crate::pool::{evict, pause};
 use crate::session::settings::Settings;
+use crate::world::{View, Writer};
 
 /// A connection, or the error for the client.
 pub(crate) type Acquired = Result<Box<Server>, Box<Report>>;

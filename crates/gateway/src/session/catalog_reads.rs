@@ -15,33 +15,35 @@ use crate::session::catalog_queries::{
     Bookmark, CALLS, CHANGES, COLUMNS, FUNCTIONS, Found, HIDDEN_BUILT_IN, HIDDEN_VOLATILE,
     RELATIONS, SEQUENCES,
 };
-use crate::session::client::{Block, Client};
-use crate::session::definitions::Changes;
+use crate::session::client::Client;
 use crate::session::directives::first_text;
 use crate::session::function_catalog::Catalog;
+use crate::transaction::definitions::Changes;
+use crate::transaction::{Cleanup, Residue};
 
 /// After a transaction: records its changes, and reads the catalog if the cache is too old.
 pub(crate) async fn follow(
     worker: &Worker,
     client: &mut Client,
     server: &mut Server,
-    block: &Block,
+    cleanup: &Cleanup,
 ) -> Result<(), Gone> {
-    if block.changes >= Changes::Columns {
+    if cleanup.definitions >= Changes::Columns {
         client.account.definitions_changed();
     }
-    if block.changes >= Changes::Code {
+    if cleanup.definitions >= Changes::Code {
         client.defined_code = true;
         // Other clients need not wait for the end of this client's series.
         client.account.code_defined.set(Some(worker.now()));
     }
-    if block.changes == Changes::Everything {
+    if cleanup.definitions == Changes::Everything {
         client.account.tables_read.set(None);
     }
     if client.defined_code && Box::pin(more_follow(client)).await {
         return Ok(());
     }
-    let (now, age) = match (std::mem::take(&mut client.defined_code), block.look) {
+    let has_residue = cleanup.residue != Residue::None;
+    let (now, age) = match (std::mem::take(&mut client.defined_code), has_residue) {
         (true, _) => (worker.now(), 0),
         // The unknown function may be known by now.
         (false, true) => (worker.now(), limits::FUNCTIONS_UNKNOWN_AGE_MS),

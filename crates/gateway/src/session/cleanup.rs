@@ -12,11 +12,13 @@ use crate::listener::worker::Worker;
 use crate::pool::server::{Answer, Gone, Part, Server, Unnamed};
 use crate::routing::monotonic_reads::{self, Unsure};
 use crate::routing::read_only;
-use crate::session::catalog_reads;
-use crate::session::client::{Block, Client, Ending, Pin};
-use crate::session::commit_floor;
+use crate::session::client::Client;
 use crate::session::sequences::{self, Drawn};
 use crate::session::settings::put_literal;
+use crate::session::{catalog_reads, commit_floor};
+use crate::transaction::{
+    ChangedSettings, Cleanup, Outcome, Pin, Residue, SettingsToRead, TransactionState,
+};
 
 /// The use of the server connection after cleanup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,15 +53,19 @@ pub(crate) async fn tidy(
     client: &mut Client,
     server: &mut Server,
 ) -> Result<Next, Gone> {
-    let mut block = std::mem::take(&mut client.block);
     let pin = client.handle.pin.get();
-    let next = tidy_up(worker, client, server, &mut block).await;
-    if next.is_err() {
-        // On failure, restore the block: the client's error is built from it.
-        if !block.discarded {
-            client.handle.pin.set(client.handle.pin.get().or(pin));
-        }
-        client.block = block;
+    let cleanup = client.transaction.at_end(Outcome {
+        on_replica: server.part == Part::Replica,
+        keeps_sight: client.reads.consistency.keeps_sight(),
+        has_listable_pin: pin.is_some() && !client.handle.holds_on.get(),
+        hidden_code: client.account.functions().hidden_code(),
+    });
+    let next = tidy_up(worker, client, server, cleanup).await;
+    match next {
+        Ok(_) => client.transaction = TransactionState::default(),
+        // The client's error is built from its transaction and its pin.
+        Err(_) if client.transaction.is_discarded() => {}
+        Err(_) => client.handle.pin.set(client.handle.pin.get().or(pin)),
     }
     next
 }
@@ -68,54 +74,46 @@ async fn tidy_up(
     worker: &Rc<Worker>,
     client: &mut Client,
     server: &mut Server,
-    block: &mut Block,
+    mut cleanup: Cleanup,
 ) -> Result<Next, Gone> {
-    let sees = sees(client, block);
     let pin = client.handle.pin.get();
     match server.part {
-        // Such a transaction has read and written nothing that is stored.
-        _ if block.tells_nothing => {}
-        Part::Writer(_) if block.wrote || sees => {
-            monotonic_reads::moves(worker, client, server, block)
-        }
-        Part::Replica if sees => {
+        _ if !cleanup.notes_position => {}
+        Part::Writer(_) => monotonic_reads::moves(worker, client, server),
+        Part::Replica => {
             match Box::pin(monotonic_reads::shown(server)).await? {
                 Some(shown) => client.saw(&shown, server, &worker.view()),
-                None => monotonic_reads::unsure(client, server, block),
+                None => client.unsure = Some(Unsure::Saw(client.history.get(), server.node)),
             }
             // For the next transaction, in case the client keeps this connection.
             client.served_by(server.node, &worker.view());
         }
-        Part::Writer(_) | Part::Replica => {}
     }
-    if block.discarded {
+    if cleanup.is_discarded {
         discarded(client, server);
     }
-    let frees =
-        (block.frees || block.defined) && client.is_pinned() && !client.handle.holds_on.get();
-    if frees {
-        // `look` below pins the client again if session state remains.
+    if cleanup.unpins {
         client.unpin();
     }
-    if block.prepared {
-        deallocate_all(server).await?;
+    if cleanup.deallocates {
+        Box::pin(deallocate_all(server)).await?;
     }
-    let looks = block.look || frees || suspicious(client, block);
-    if block.reset_all || looks {
-        all_settings(client, server, block);
+    if cleanup.inspects || cleanup.settings.changed.resets_all() {
+        all_settings(client, server, &mut cleanup.settings.changed);
     }
-    if !block.settings.is_empty() {
-        Box::pin(learn(worker, client, server, block)).await?;
+    if !cleanup.settings.changed.is_empty() {
+        Box::pin(learn(worker, client, server, &cleanup.settings)).await?;
     }
-    if block.look {
+    if cleanup.residue != Residue::None {
         // Unknown code may have deallocated prepared statements.
         server.prepared.doubt_all();
     }
-    catalog_reads::follow(worker, client, server, block).await?;
-    if looks {
+    catalog_reads::follow(worker, client, server, &cleanup).await?;
+    if cleanup.inspects {
         server.asks_xid = false;
-        Box::pin(look(client, server, &block.in_code, pin)).await?;
+        Box::pin(look(client, server, &cleanup.settings_in_code, pin)).await?;
     }
+    let is_unlistable = cleanup.residue == Residue::Unlistable;
     let floor = client.account.spec().floor;
     if server.applied.get(commit_floor::NAME).is_some_and(|v| commit_floor::is_below(v, floor)) {
         Box::pin(keep_floor(client, server, floor)).await?;
@@ -126,7 +124,7 @@ async fn tidy_up(
         client.unpin();
     }
     if client.is_pinned() {
-        if block.called {
+        if is_unlistable {
             client.handle.holds_on.set(true);
         }
         // The gateway's own query would drop a long unnamed statement, which may be the reason for
@@ -143,10 +141,10 @@ async fn tidy_up(
         // On its own connection, the client could read everything that it wrote.
         client.unsure = client.unsure.or(Some(Unsure::Wrote));
     }
-    if looks && (block.called || client.account.functions().makes_others) {
+    if cleanup.inspects && (is_unlistable || client.account.functions().makes_others) {
         Box::pin(reset(server)).await?;
     }
-    if (pin.is_some() || block.wrote) && server.part != Part::Replica {
+    if (pin.is_some() || cleanup.has_written) && server.part != Part::Replica {
         sequences::note_values(worker, client, server);
     }
     Ok(Next::Release)
@@ -176,14 +174,8 @@ async fn reset(server: &mut Server) -> Result<(), Gone> {
 pub(crate) const TOKEN: &[u8] = b"quorate.token";
 
 /// Whether later reads of the session must see what it saw; what it wrote they must see anyway.
-pub(crate) fn sees(client: &Client, block: &Block) -> bool {
-    client.asked.consistency.keeps_sight() || block.sees
-}
-
-/// Whether hidden code that leaves state may have run: in a trigger, a default or a view.
-pub(crate) fn suspicious(client: &Client, block: &Block) -> bool {
-    let functions = client.account.functions();
-    functions.suspect_views || block.wrote && (functions.suspect || functions.suspect_defaults)
+pub(crate) fn sees(client: &Client, transaction: &TransactionState) -> bool {
+    client.reads.consistency.keeps_sight() || transaction.keeps_sight()
 }
 
 /// After DISCARD ALL, the client and the server's session begin anew. Prepared statements were
@@ -196,21 +188,15 @@ fn discarded(client: &mut Client, server: &mut Server) {
     client.unpin();
 }
 
-/// Marks all known settings as possibly changed: after RESET ALL, which does not reset the role,
-/// and after unknown code.
-pub(crate) fn all_settings(client: &Client, server: &Server, block: &mut Block) {
+/// Marks all known settings as possibly changed: after RESET ALL, and after unknown code.
+pub(crate) fn all_settings(client: &Client, server: &Server, changed: &mut ChangedSettings) {
     let known = [&server.applied, &client.settings, &client.startup];
     // While the writer's disk is almost full, the gateway makes this setting, not the client.
     let own = |name: &[u8]| {
         !server.forced || name != read_only::SETTING || client.settings.get(name).is_some()
     };
     let known = known.into_iter().flat_map(|settings| settings.iter());
-    for (name, _) in known.filter(|(name, _)| own(name)) {
-        block.settings.insert(name.into());
-        if block.reset_all && name[..] != *b"role" {
-            block.resets.insert(name.into());
-        }
-    }
+    known.filter(|(name, _)| own(name)).for_each(|(name, _)| changed.suspect(name));
 }
 
 /// `default_transaction_read_only`, if the session set it.
@@ -224,17 +210,16 @@ pub(crate) async fn learn(
     worker: &Worker,
     client: &mut Client,
     server: &mut Server,
-    block: &Block,
+    to_read: &SettingsToRead,
 ) -> Result<(), Gone> {
-    let gives_up = block.tells_nothing && !block.failed;
-    let stays = |(name, value): (&[u8], &[u8])| !value.is_ascii() && !block.settings.contains(name);
+    let SettingsToRead { changed, took_effect, was_block, only_set } = to_read;
+    let stays = |(name, value): (&[u8], &[u8])| !value.is_ascii() && !changed.has(name);
     let encoding = client.settings.iter().any(stays).then(|| client.encoding());
-    let names: Vec<&[u8]> = block.settings.iter().map(|name| &name[..]).collect();
+    let names: Vec<&[u8]> = changed.names().collect();
     let startup = Rc::clone(&client.startup);
     // A RESET returns to what the client asked for when it connected.
-    let goes_back = !block.failed && block.end != Some(Ending::Rollback);
-    let back = block.resets.iter().map(|name| &name[..]);
-    let back: Vec<_> = back.filter(|n| goes_back && startup.get(n).is_some()).collect();
+    let back = changed.names().filter(|name| changed.was_reset(name));
+    let back: Vec<_> = back.filter(|n| *took_effect && startup.get(n).is_some()).collect();
     let mut made_again = Vec::new();
     for some in names.chunks(limits::SETTINGS_MAX) {
         let answer = ask(server, some, &back).await?;
@@ -247,12 +232,12 @@ pub(crate) async fn learn(
         // set.
         let shown = server.applied.get(TOKEN);
         let is_meant = |(name, value): &&(&[u8], Option<&[u8]>)| {
-            *name != TOKEN || *value != shown && (gives_up || *value != Some(b""))
+            *name != TOKEN || *value != shown && (*only_set || *value != Some(b""))
         };
         client.settings = client.settings.with(learnt.iter().filter(is_meant).copied());
         server.applied = server.applied.with(learnt);
     }
-    if goes_back {
+    if *took_effect {
         let begun = client.account.spec();
         // PostgreSQL does not list some settings. Their value decides: at its default, a setting
         // was not made again.
@@ -261,14 +246,16 @@ pub(crate) async fn learn(
             let is_default =
                 matches!(value, None | Some(b"" | b"none")) || value == begun.set.get(name);
             made_again.iter().any(|made| match made.strip_prefix(b"?") {
-                Some(hidden) => hidden == name && (!is_default || block.set_again.contains(name)),
+                Some(hidden) => {
+                    hidden == name && (!is_default || changed.was_set_since_reset(name))
+                }
                 None => **made == *name,
             })
         };
         let back: Vec<_> = back.into_iter().filter(|name| !is_made_again(name)).collect();
         let values = back.iter().map(|name| (*name, startup.get(name)));
         client.settings = client.settings.with(values);
-        if block.end.is_some() {
+        if *was_block {
             let told = reset_parameters(client, server, &back);
             client.end.out.extend(told);
         }

@@ -2,7 +2,6 @@
 //! it from server to server.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -11,111 +10,22 @@ use quorate_core::gateway::{Consistency, ReadFrom};
 use quorate_core::{NodeId, Term};
 use quorate_wire::backend::Status;
 
-use crate::failover::recorded_statements::Story;
 use crate::listener::login_settings::Known;
-use crate::metrics::counters::Route;
-use crate::metrics::transaction_times::Micros;
+use crate::metrics::route::Route;
 use crate::net::buffered_socket::End;
 use crate::net::wakeup::Bell;
-use crate::nodes::world::{Replica, Token, View};
 use crate::pool::account::{Account, Spec};
 use crate::pool::server::{Part, Reins, Server};
+use crate::read_options::{Directive, ReadOptions, consistency, milliseconds};
 use crate::relay::message_group::Peeked;
 use crate::routing::disk_full;
 use crate::routing::monotonic_reads::{Shown, Unsure, Xid, farther};
-use crate::routing::read_route::Asked;
-use crate::session::definitions::Changes;
-use crate::session::directives::Directive;
 use crate::session::prepared_statements::{Described, Mine, Named, Statement};
 use crate::session::sequences::Values;
 use crate::session::settings::{ENCODING, Settings};
-
-/// Why a client keeps its server connection between transactions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Pin {
-    /// The pool is in session mode.
-    Session,
-    /// A temporary table.
-    Temporary,
-    /// A session-level advisory lock.
-    Advisory,
-    /// LISTEN.
-    Listen,
-    /// A cursor WITH HOLD.
-    Cursor,
-    /// A statement that SQL `PREPARE` made.
-    Prepared,
-    /// State that only the end of the server's session removes: a library, a replication origin, a
-    /// backup, a temporary slot.
-    Lasting,
-    /// A setting that cannot be made again on another server.
-    Setting,
-    /// Code ran that may have left state which the server cannot list.
-    Code,
-    /// A statement that is too long to be prepared again on another server.
-    Long,
-    /// The connection is for replication.
-    Replication,
-}
-
-impl Pin {
-    /// Whether the server can list such state, and so show when it is gone.
-    fn shows(self) -> bool {
-        use Pin::{Advisory, Cursor, Listen, Prepared, Temporary};
-        matches!(self, Temporary | Advisory | Listen | Cursor | Prepared)
-    }
-
-    /// For counters.
-    pub(crate) const ALL: [Pin; 11] = [
-        Pin::Session,
-        Pin::Temporary,
-        Pin::Advisory,
-        Pin::Listen,
-        Pin::Cursor,
-        Pin::Prepared,
-        Pin::Lasting,
-        Pin::Setting,
-        Pin::Code,
-        Pin::Long,
-        Pin::Replication,
-    ];
-
-    /// The metrics label.
-    pub(crate) fn label(self) -> &'static str {
-        match self {
-            Pin::Session => "session",
-            Pin::Temporary => "temporary_table",
-            Pin::Advisory => "advisory_lock",
-            Pin::Listen => "listen",
-            Pin::Cursor => "cursor",
-            Pin::Prepared => "prepare",
-            Pin::Lasting => "lasting",
-            Pin::Setting => "setting",
-            Pin::Code => "code",
-            Pin::Long => "long_statement",
-            Pin::Replication => "replication",
-        }
-    }
-
-    /// The reason for people, in the console and in errors.
-    pub(crate) fn words(self) -> &'static str {
-        match self {
-            Pin::Session => "the pool is in session mode",
-            Pin::Temporary => "the session has a temporary table",
-            Pin::Advisory => "the session holds a session-level advisory lock",
-            Pin::Listen => "the session uses LISTEN",
-            Pin::Cursor => "the session has a cursor WITH HOLD",
-            Pin::Prepared => "the session prepared a statement with PREPARE",
-            Pin::Lasting => {
-                "the session has a loaded library, backup, replication origin or temporary slot"
-            }
-            Pin::Setting => "the session changed a setting that cannot move to another server",
-            Pin::Code => "the session ran code that may have left session state",
-            Pin::Long => "the session prepared a very long statement",
-            Pin::Replication => "the client uses a replication connection",
-        }
-    }
-}
+use crate::session::transaction_times::Micros;
+use crate::transaction::{Pin, TransactionState};
+use crate::world::{Replica, Token, View};
 
 /// The part of a client that other tasks of its thread see and change.
 pub(crate) struct Handle {
@@ -148,6 +58,17 @@ pub(crate) struct Handle {
     pub(crate) bell: Bell,
 }
 
+impl Handle {
+    /// Ends a client's session, whatever the client is doing.
+    pub(crate) fn cut(&self) {
+        self.killed.set(true);
+        if let Some(linked) = self.linked.borrow().as_ref() {
+            linked.reins.cut();
+        }
+        self.bell.ring();
+    }
+}
+
 /// A client's current activity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum State {
@@ -166,142 +87,6 @@ pub(crate) struct Linked {
     pub(crate) part: Part,
     /// Milliseconds of the worker's clock.
     pub(crate) opened: u64,
-}
-
-/// How a transaction was asked to end.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ending {
-    Commit,
-    Rollback,
-    /// By one of several statements in a text, by a prepared statement, or with `AND CHAIN`.
-    Other,
-}
-
-/// The gateway's record of the current transaction.
-#[derive(Default)]
-pub(crate) struct Block {
-    /// Whether the first statement sent began a transaction block.
-    pub(crate) begins: Option<bool>,
-    /// It may have written.
-    pub(crate) wrote: bool,
-    /// It surely neither read nor changed stored data.
-    pub(crate) tells_nothing: bool,
-    /// Its transaction ID, once known.
-    pub(crate) xid: Option<u64>,
-    /// It may have written since the last query for its ID.
-    pub(crate) unasked: bool,
-    /// It may write at its very end, after any query for its ID: to run a cursor `WITH HOLD` to its
-    /// end, or to queue a notification.
-    pub(crate) acts_at_end: bool,
-    /// Its ID was queried.
-    pub(crate) asked_xid: bool,
-    /// The last query for the ID followed the client's last statement.
-    pub(crate) asked_behind: bool,
-    /// Queries for the ID without an answer.
-    pub(crate) xid_due: u32,
-    /// Such a query failed and aborted the block. The client does not know yet.
-    pub(crate) untold: bool,
-    /// For a block on a replica: how to repeat it on the writer.
-    pub(crate) story: Story,
-    /// The requirements for reads, if the block changed any `quorate.` setting.
-    pub(crate) asked: Option<Asked>,
-    /// Whether the replica satisfies `asked` is still to be checked.
-    pub(crate) asks: bool,
-    /// The replica may lack what `asked` requires.
-    pub(crate) lacks: bool,
-    /// The number of statements in its last simple query.
-    pub(crate) statements: u32,
-    /// Settings that it may have changed.
-    pub(crate) settings: BTreeSet<Box<[u8]>>,
-    /// It changed a setting or made an object, so the same text may mean something else now.
-    pub(crate) set: bool,
-    /// Members of `settings` that it reset.
-    pub(crate) resets: BTreeSet<Box<[u8]>>,
-    /// Settings of the login that it has set since their last reset.
-    pub(crate) set_again: BTreeSet<Box<[u8]>>,
-    /// State that pins the client may be gone.
-    pub(crate) frees: bool,
-    /// It used SQL `PREPARE` on a replica: the statement is dropped after the block.
-    pub(crate) prepared: bool,
-    /// It may have left state that the server can list.
-    pub(crate) look: bool,
-    /// Custom settings that its code names, such as `app.user`.
-    pub(crate) in_code: BTreeSet<Box<[u8]>>,
-    /// It ran code that the gateway has not read, and that may have changed any setting.
-    pub(crate) called: bool,
-    /// RESET ALL.
-    pub(crate) reset_all: bool,
-    /// It may have created or dropped objects, also temporary ones.
-    pub(crate) defined: bool,
-    /// The effect of its DDL on the gateway's cache of the catalog.
-    pub(crate) changes: Changes,
-    /// A statement other than `DISCARD ALL` left or removed session state.
-    pub(crate) left: bool,
-    /// `DISCARD ALL` was sent.
-    pub(crate) discards: bool,
-    /// `DISCARD ALL` was executed.
-    pub(crate) discarded: bool,
-    /// A WAL position at or after everything acknowledged, as the writer's node reported it.
-    pub(crate) position: Option<Token>,
-    /// The client got an error.
-    pub(crate) failed: bool,
-    /// How the client has asked to end it.
-    pub(crate) end: Option<Ending>,
-    /// The client asked for its end, but the block is still open. A bound `COMMIT` may yet run.
-    pub(crate) may_end: bool,
-    /// Later reads must not miss what it read, even if the session's settings allow that.
-    pub(crate) sees: bool,
-    /// Whether the last statement that began or ended a block began one.
-    pub(crate) opens: bool,
-    /// `ROLLBACK TO` was sent since the last complete answer, so a failed block may continue.
-    pub(crate) recovers: bool,
-}
-
-impl Block {
-    /// Records a statement that is sent, and how it ends the transaction. After another end, it
-    /// belongs to a transaction about which nothing is known: `Other`.
-    pub(crate) fn sends(&mut self, end: Option<Ending>) {
-        self.end = match self.end {
-            None => end,
-            Some(_) => Some(Ending::Other),
-        };
-    }
-
-    /// Records a statement whose text is unknown: it may write, or end the transaction.
-    pub(crate) fn sends_unknown(&mut self) {
-        self.writes();
-        self.sends(Some(Ending::Other));
-    }
-
-    /// Records a statement that may write.
-    pub(crate) fn writes(&mut self) {
-        self.begins.get_or_insert(false);
-        self.wrote = true;
-        self.tells_nothing = false;
-        self.unasked = true;
-    }
-
-    /// Everything sent is answered, and a block is open. If its end was requested, this is the next
-    /// transaction, or the same after its end failed: its ID must be queried again.
-    pub(crate) fn goes_on(&mut self) {
-        self.recovers = false;
-        if self.end.take().is_some() {
-            self.may_end = true;
-            self.xid = None;
-            self.asked_xid = false;
-            self.asked_behind = false;
-            // The ID is queried before the end. An earlier query could be the transaction's first,
-            // and some statements must precede any query.
-            self.unasked = false;
-        }
-    }
-
-    /// Whether its loss surely loses nothing. A writing statement may have had no transaction ID
-    /// here, and still have written to another server, as with Citus.
-    pub(crate) fn wrote_nothing(&self) -> bool {
-        let asked = self.asked_xid && self.xid_due == 0 && !self.unasked;
-        self.xid.is_none() && asked && !self.acts_at_end && !self.wrote
-    }
 }
 
 /// A client's session.
@@ -324,7 +109,7 @@ pub(crate) struct Client {
     pub(crate) startup: Rc<Settings>,
     /// The settings and the parameters reported to the client at login.
     pub(crate) greeted: Rc<Known>,
-    pub(crate) block: Block,
+    pub(crate) transaction: TransactionState,
     /// The last WAL position that it saw on replicas, or got as a token.
     pub(crate) token: Option<Token>,
     /// A WAL position at or after all its work on the writer: everything acknowledged at that time,
@@ -338,10 +123,10 @@ pub(crate) struct Client {
     /// The term whose writer the session's last replica was known to follow. The data that the
     /// replica showed belongs to the history of this term.
     pub(crate) history: Cell<Term>,
-    pub(crate) asked: Asked,
+    pub(crate) reads: ReadOptions,
     /// Its settings name a consistency level.
     names_level: bool,
-    /// The pool's settings that `asked` was derived from.
+    /// The pool's settings that `reads` was derived from.
     spec: Rc<Spec>,
     /// The server of the current transaction, and why.
     pub(crate) route: Cell<Route>,
@@ -414,13 +199,13 @@ impl Client {
             settings: Rc::clone(&startup),
             startup,
             greeted,
-            block: Block::default(),
+            transaction: TransactionState::default(),
             token: None,
             reach: None,
             ahead: Cell::new(None),
             unsure: None,
             history: Cell::new(Term(0)),
-            asked: Asked {
+            reads: ReadOptions {
                 consistency: Consistency::default(),
                 read_from: ReadFrom::default(),
                 max_staleness_ms: 0,
@@ -463,12 +248,12 @@ impl Client {
         let named = text(b"quorate.consistency").map(level);
         let otherwise = if asks { spec.on_replicas } else { spec.consistency };
         self.names_level = named.is_some();
-        self.asked.consistency = named.unwrap_or(otherwise);
-        self.asked.read_from = own.unwrap_or(spec.read_from);
-        self.asked.max_staleness_ms =
+        self.reads.consistency = named.unwrap_or(otherwise);
+        self.reads.read_from = own.unwrap_or(spec.read_from);
+        self.reads.max_staleness_ms =
             text(b"quorate.max_staleness").and_then(milliseconds).unwrap_or(spec.max_staleness_ms);
-        self.asked.sticky = text(b"quorate.sticky_key").filter(|k| !k.is_empty()).map(hash);
-        self.asked.when_full =
+        self.reads.sticky = text(b"quorate.sticky_key").filter(|k| !k.is_empty()).map(hash);
+        self.reads.when_full =
             text(disk_full::SETTING.as_bytes()).and_then(disk_full::flag) == Some(true);
         self.standard_strings = text(b"standard_conforming_strings") != Some("off");
         self.lexable = text(b"client_encoding").is_none_or(is_lexable);
@@ -498,22 +283,22 @@ impl Client {
 
     /// Applies the comment of a statement, such as `/* quorate: replica */`.
     pub(crate) fn asks(&mut self, directive: Directive) {
-        self.asked = self.asked_with(self.asked, directive);
+        self.reads = self.asked_with(self.reads, directive);
         if directive.asks_for_replicas() && !self.names_level {
-            self.asked.consistency = self.spec.on_replicas;
+            self.reads.consistency = self.spec.on_replicas;
         }
     }
 
     /// Combines what the settings ask of reads with such a comment.
-    pub(crate) fn asked_with(&self, asked: Asked, directive: Directive) -> Asked {
+    pub(crate) fn asked_with(&self, asked: ReadOptions, directive: Directive) -> ReadOptions {
         let read_from = self.spec.only_reads.is_some().then_some(asked.read_from);
         let asked = directive.over(asked);
-        Asked { read_from: read_from.unwrap_or(asked.read_from), ..asked }
+        ReadOptions { read_from: read_from.unwrap_or(asked.read_from), ..asked }
     }
 
     /// Whether a rule for its role keeps it off the writer, whatever it asks for.
     pub(crate) fn is_kept_off_writer(&self) -> bool {
-        self.spec.only_reads.is_some() && self.asked.spares_writer()
+        self.spec.only_reads.is_some() && self.reads.spares_writer()
     }
 
     /// Its statement of this name; the empty name is that of the unnamed statement.
@@ -610,33 +395,6 @@ impl Client {
     pub(crate) fn is_pinned(&self) -> bool {
         self.handle.pin.get().is_some()
     }
-}
-
-pub(crate) fn consistency(name: &str) -> Option<Consistency> {
-    Some(match name {
-        "strong" => Consistency::Strong,
-        "read_your_writes" => Consistency::ReadYourWrites,
-        "monotonic" => Consistency::Monotonic,
-        "causal" => Consistency::Causal,
-        "bounded" => Consistency::Bounded,
-        "eventual" => Consistency::Eventual,
-        _ => return None,
-    })
-}
-
-/// `500`, `500ms`, `2s`, `1min`, as PostgreSQL writes times.
-pub(crate) fn milliseconds(text: &str) -> Option<u64> {
-    let text = text.trim();
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let factor = match unit.trim() {
-        "" | "ms" => 1,
-        "s" => 1000,
-        "min" => 60_000,
-        "h" => 3_600_000,
-        _ => return None,
-    };
-    number.parse::<u64>().ok()?.checked_mul(factor)
 }
 
 /// FNV-1a: the same on every node, so every gateway chooses the same replica for a key.

@@ -22,21 +22,21 @@ use crate::limits;
 use crate::listener::worker::Worker;
 use crate::listener::{cancel, login_settings};
 use crate::metrics::counters::count;
-use crate::metrics::transaction_times;
 use crate::net::buffered_socket::{Scratch, consume};
 use crate::pool::checkout::{self, settings};
 use crate::pool::server::{Gone, Part, Server};
+use crate::read_options::Directive;
 use crate::relay::fast_path::{self, Begun, Brief};
 use crate::relay::message_group::{self, Group, peek};
 use crate::relay::pending_answers::{Kind, Undo};
 use crate::relay::result_limits::Cap;
 use crate::relay::transaction::{Event, Relay};
 use crate::routing::disk_full;
-use crate::session::cleanup;
-use crate::session::client::{Block, Client, State};
-use crate::session::directives::Directive;
+use crate::session::client::{Client, State};
 use crate::session::sequences::{Drawn, Kept};
 use crate::session::settings::Unset;
+use crate::session::{cleanup, transaction_times};
+use crate::transaction::TransactionState;
 
 /// How a session ended.
 #[derive(Debug, PartialEq, Eq)]
@@ -235,7 +235,7 @@ async fn transaction(
             Ok(After::Done) => break Ok(()),
             Ok(After::OnWriter) => (group.access, refused) = (Access::Write, true),
             Ok(After::ReadOnWriter) => {
-                client.asked.read_from = ReadFrom::Writer;
+                client.reads.read_from = ReadFrom::Writer;
                 (asks, refused) = (true, true);
             }
             Ok(After::Elsewhere(node)) => failed.push(node),
@@ -288,7 +288,7 @@ async fn once(
     link(client, &begun.server);
     let refused = refused || client.account.was_refused(group.fingerprint);
     let wrote = client.only_reads.is_none() && refused;
-    client.block = Block { wrote, tells_nothing: group.tells_nothing, ..Block::default() };
+    client.transaction = TransactionState::new(wrote, group.tells_nothing);
     let after = linked(worker, client, begun, group, retries).await;
     *client.handle.linked.borrow_mut() = None;
     after
@@ -386,7 +386,7 @@ pub(crate) async fn linked(
                         relay.barrier = false;
                         relay.reused.clear();
                         relay.since_made = relay.server.prepared.now();
-                        relay.client.block.tells_nothing = true;
+                        relay.client.transaction = TransactionState::new(false, true);
                         relay.client.handle.state.set(State::Idle);
                     }
                     Err(gone) => {
@@ -419,8 +419,8 @@ pub(crate) async fn linked(
                 Box::pin(leave(worker, client, server)).await;
                 return Err(End::Told(Box::new(report)));
             }
-            Event::Elsewhere => {
-                return Box::pin(move_to_writer::goes_on(worker, client, server)).await;
+            Event::Elsewhere(needs) => {
+                return Box::pin(move_to_writer::goes_on(worker, client, server, needs)).await;
             }
             Event::Refused(code) => match server_lost::refused(&mut relay, code, group) {
                 Some(after) => {
@@ -453,7 +453,7 @@ pub(crate) async fn linked(
                     return Ok(unused(&server));
                 }
                 // On a writer, a statement classified as a read may still have written.
-                let wrote = on_writer && relay.client.block.wrote;
+                let wrote = on_writer && relay.client.transaction.may_write();
                 if relay.guarded && repeatable && !wrote {
                     // A new request may have met a connection that had ended before.
                     let began = relay.client.handle.began.get();
@@ -496,8 +496,7 @@ async fn hold(relay: &Relay<'_>) {
 /// in the session, the state is cleared before the request runs elsewhere.
 async fn finish(client: &Client, mut server: Box<Server>) {
     let account = Rc::clone(&client.account);
-    let block = &client.block;
-    let leaves = client.is_pinned() || leaves(client, block);
+    let leaves = leaves_state(client);
     if server.exchange.lacks_sync() {
         // After an error, the server would wait for a Sync that nobody sends any more.
         server.exchange.sent(Kind::Sync, true, Undo::Nothing);
@@ -515,9 +514,9 @@ async fn finish(client: &Client, mut server: Box<Server>) {
 }
 
 /// Whether an abandoned block may have left state in its server's session.
-fn leaves(client: &Client, block: &Block) -> bool {
-    let set = block.reset_all || !block.settings.is_empty();
-    set || block.look || cleanup::suspicious(client, block)
+fn leaves_state(client: &Client) -> bool {
+    let (transaction, hidden) = (&client.transaction, client.account.functions().hidden_code());
+    client.is_pinned() || transaction.changes_settings() || transaction.may_leave_state(hidden)
 }
 
 /// Clears all state of a server's session; returns whether that succeeded.
@@ -542,8 +541,9 @@ async fn leave(worker: &Rc<Worker>, client: &mut Client, mut server: Box<Server>
         let exchange = &server.exchange;
         let waits = client.left > 0 || exchange.wants_copy_data() || exchange.lacks_sync();
         if !waits && !exchange.is_quiet() {
-            let is_open = exchange.status != Status::Idle && client.block.end.is_none();
-            if is_open || !client.block.wrote {
+            let is_open =
+                exchange.status != Status::Idle && client.transaction.progress().ending().is_none();
+            if is_open || !client.transaction.may_write() {
                 cancel::statement(worker, &server.linked);
             }
             // Until the answer comes, the connection counts against the pool's size.
@@ -557,8 +557,7 @@ async fn leave(worker: &Rc<Worker>, client: &mut Client, mut server: Box<Server>
         if server.exchange.status != Status::Idle {
             server.ask(b"ROLLBACK").await?;
         }
-        let block = &client.block;
-        if client.is_pinned() || leaves(client, block) {
+        if leaves_state(client) {
             return clear(&mut server).await;
         }
         Ok::<_, Gone>(true)

@@ -84,7 +84,7 @@ impl Relay<'_> {
         self.renew(name);
         let Some(statement) = self.client.known(name).cloned() else { return false };
         // Code may have changed the tables or settings that the statement depends on.
-        let is_over = self.client.block.look && self.made(&statement).is_none();
+        let is_over = self.client.transaction.has_residue() && self.made(&statement).is_none();
         let here = self.server.prepared.told(&statement).filter(|_| !is_over);
         let Some(told) = self.client.takes(name) else {
             // The client was told nothing yet: the first server to use the statement decides.

@@ -1,114 +1,21 @@
 //! Directives from clients to the gateway itself: SQL comments, and settings whose names begin with
 //! `quorate.`.
 
-use quorate_core::NodeId;
 use quorate_core::gateway::{Consistency, ReadFrom};
 use quorate_wire::backend::Report;
 use quorate_wire::frame::{HEADER, body_len};
 use quorate_wire::sql::{Script, Show, Verb, Why};
 
 use crate::listener::worker::Worker;
+use crate::read_options::{Directive, assignment, consistency, milliseconds};
 use crate::relay::message_group::{self, Group};
 use crate::relay::transaction::Relay;
 use crate::routing::disk_full;
 use crate::routing::monotonic_reads::{self, position};
-use crate::routing::read_route::{Asked, goes_on};
+use crate::routing::read_route::goes_on;
 use crate::session::cleanup::TOKEN;
-use crate::session::client::{Client, consistency, milliseconds};
-use crate::session::effects::contains;
-
-/// The read options in a comment such as `/* quorate: strong */`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Directive {
-    consistency: Option<Consistency>,
-    read_from: Option<ReadFrom>,
-    max_staleness_ms: Option<u64>,
-    /// The only node that may run the statement.
-    pub(crate) node: Option<NodeId>,
-    /// It has a word that the gateway does not know.
-    wrong: bool,
-}
-
-impl Directive {
-    /// Reads what follows `quorate:`.
-    pub(crate) fn parse(text: &[u8]) -> Self {
-        let mut found = Self::default();
-        let Ok(text) = std::str::from_utf8(text) else { return Self { wrong: true, ..found } };
-        for word in text.split(|c: char| c == ',' || c.is_whitespace()).filter(|w| !w.is_empty()) {
-            if let Some(level) = consistency(word) {
-                found.consistency = Some(level);
-            } else if let Some(from) = ReadFrom::from_word(word) {
-                found.read_from = Some(from);
-            } else if let Some(bound) = word.strip_prefix("max_staleness=").and_then(milliseconds) {
-                found.max_staleness_ms = Some(bound);
-            } else if let Some(Ok(node)) = word.strip_prefix("node=").map(NodeId::new) {
-                found.node = Some(node);
-            } else {
-                found.wrong = true;
-            }
-        }
-        found
-    }
-
-    /// The directive equivalent to a `quorate.` setting. An unknown level or limit, such as
-    /// `DEFAULT`, counts as the strictest.
-    fn of_setting(name: &[u8], value: &str) -> Self {
-        let none = Self::default();
-        match name {
-            b"quorate.consistency" => {
-                let level = consistency(value).unwrap_or(Consistency::Strong);
-                Self { consistency: Some(level), ..none }
-            }
-            b"quorate.read_from" => Self { read_from: ReadFrom::from_word(value), ..none },
-            b"quorate.max_staleness" => {
-                Self { max_staleness_ms: Some(milliseconds(value).unwrap_or(0)), ..none }
-            }
-            _ => none,
-        }
-    }
-
-    /// Combines what two statements ask for that one server must serve.
-    pub(crate) fn with(self, other: Self) -> Self {
-        let level = |said: Self| (said.consistency, said.max_staleness_ms);
-        let read_from = match (self.read_from, other.read_from) {
-            (_, Some(ReadFrom::Writer)) => Some(ReadFrom::Writer),
-            (first, second) => first.or(second),
-        };
-        let node = self.node.or(other.node);
-        let both = Self { wrong: self.wrong || other.wrong, read_from, node, ..self };
-        if level(self) == level(other) { both } else { both.strictest() }
-    }
-
-    /// The same at the level `strong`.
-    pub(crate) fn strictest(self) -> Self {
-        Self { consistency: Some(Consistency::Strong), ..self }
-    }
-
-    /// Applies the comment on top of what the session's settings ask for.
-    pub(crate) fn over(self, asked: Asked) -> Asked {
-        Asked {
-            consistency: self.consistency.unwrap_or(asked.consistency),
-            read_from: self.read_from.unwrap_or(asked.read_from),
-            max_staleness_ms: self.max_staleness_ms.unwrap_or(asked.max_staleness_ms),
-            ..asked
-        }
-    }
-
-    /// Whether it asks for replicas without naming a level.
-    pub(crate) fn asks_for_replicas(self) -> bool {
-        self.consistency.is_none() && !matches!(self.read_from, None | Some(ReadFrom::Writer))
-    }
-
-    /// The error for unknown words: ignoring them could give the client less than it asked for.
-    pub(crate) fn trouble(self) -> Option<Report> {
-        let message = "unknown option in a comment for the gateway";
-        let hint = "Use a consistency level, a destination or a limit (max_staleness=2s) after \
-                    \"quorate:\". Consistency levels are strong, read_your_writes, monotonic, \
-                    causal, bounded and eventual. Destinations are writer, replica, prefer, \
-                    nearest, node=NAME, and the node roles ha, read, reporting, analytics and dr.";
-        self.wrong.then(|| Report::error("22023", message).hint(hint))
-    }
-}
+use crate::session::client::Client;
+use crate::transaction::statements::contains;
 
 /// Whether a text may ask for the session's token.
 pub(crate) fn shows_token(script: &Script, sql: &[u8]) -> bool {
@@ -146,7 +53,7 @@ impl Relay<'_> {
     /// Notes a `quorate.` setting that a client makes within a transaction on a replica.
     pub(crate) fn asks(&mut self, script: &Script, sql: &[u8]) {
         let Some((name, value)) =
-            set(script, sql).filter(|(name, _)| name.starts_with(b"quorate."))
+            assignment(script, sql).filter(|(name, _)| name.starts_with(b"quorate."))
         else {
             return;
         };
@@ -159,10 +66,9 @@ impl Relay<'_> {
                 monotonic_reads::token_from(value, &view.cluster),
             );
         }
-        let asked = self.client.block.asked.unwrap_or(self.client.asked);
+        let asked = self.client.transaction.reads(self.client.reads);
         let asked = self.client.asked_with(asked, Directive::of_setting(&name, value));
-        self.client.block.asked = Some(asked);
-        self.client.block.asks = true;
+        self.client.transaction.requires(asked);
     }
 
     /// Whether a client has asked, within a transaction on a replica, for data that the replica may
@@ -172,9 +78,9 @@ impl Relay<'_> {
             // A group that only makes such a setting is checked together with the next one.
             return group.many || group.texts > 1;
         }
-        let before = self.client.block.asked.unwrap_or(self.client.asked);
+        let before = self.client.transaction.reads(self.client.reads);
         let asked = group.directive.map_or(before, |said| self.client.asked_with(before, said));
-        let asks = self.client.block.asks || asked != before;
+        let asks = self.client.transaction.is_replica_unchecked() || asked != before;
         if !asks || group.tells_nothing || group.ends && !group.many {
             return false;
         }
@@ -183,20 +89,10 @@ impl Relay<'_> {
         let has = |token| goes_on(&asked, token, &view, here);
         let is_known = self.client.unsure.is_none()
             || matches!(asked.consistency, Consistency::Eventual | Consistency::Bounded);
-        // While the replica may lack something, each group is checked again.
-        self.client.block.asks = !(is_known && position(self.client, &view).is_ok_and(has));
-        self.client.block.asks
+        let has_passed = is_known && position(self.client, &view).is_ok_and(has);
+        self.client.transaction.after_replica_check(has_passed);
+        !has_passed
     }
-}
-
-/// Whether a text within a block asks for a level at which later reads must include what this block
-/// reads.
-pub(crate) fn keeps_sight(script: &Script, sql: &[u8]) -> bool {
-    let said = match script.directive {
-        Some(said) => Some(Directive::parse(said.of(sql))),
-        None => set(script, sql).map(|(name, value)| Directive::of_setting(&name, value)),
-    };
-    said.and_then(|said| said.consistency).is_some_and(Consistency::keeps_sight)
 }
 
 /// The error for a session that asks for its token while the end of its last write is unknown.
@@ -214,19 +110,11 @@ pub(crate) fn no_token() -> Report {
 
 /// The error for a text that would give a `quorate.` setting an invalid value.
 pub(crate) fn wrong_setting(worker: &Worker, script: &Script, sql: &[u8]) -> Option<Report> {
-    let (name, value) = set(script, sql)?;
+    let (name, value) = assignment(script, sql)?;
     if value.eq_ignore_ascii_case("default") {
         return None;
     }
     wrong_value(&name, value.as_bytes(), worker)
-}
-
-/// The setting that a text changes, and its new value.
-fn set<'a>(script: &Script, sql: &'a [u8]) -> Option<(Vec<u8>, &'a str)> {
-    let Verb::Set(set) = &script.first else { return None };
-    let value = sql.get(set.value.start as usize..set.value.end as usize)?;
-    let value = std::str::from_utf8(value).ok()?.trim().trim_matches(['\'', '"']);
-    Some((set.name.text(sql).to_ascii_lowercase(), value))
 }
 
 /// The error for an invalid value, if the setting is the gateway's own.

@@ -11,8 +11,8 @@ use quorate_wire::sql::{Functions, Knowledge};
 use crate::limits;
 use crate::pool::server::Answer;
 use crate::session::catalog_queries::Found;
-use crate::session::effects::contains;
-use crate::session::function_settings::Makes;
+use crate::transaction::HiddenCode;
+use crate::transaction::function_settings::Makes;
 
 /// Functions outside `pg_catalog`, by name, and what else in the database runs code.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub(crate) struct Catalog {
     /// Some function may suppress warnings for its client.
     pub(crate) hides_warnings: bool,
     /// Functions that change settings with unknown names for longer than their transaction.
-    makers: Vec<Box<[u8]>>,
+    pub(crate) makers: Vec<Box<[u8]>>,
     /// A statement that looks like a read may write: a volatile function is behind a view, an
     /// operator, a cast, a domain's check, a policy, an aggregate or `row.function`.
     pub(crate) hidden_writes: bool,
@@ -137,9 +137,12 @@ impl Catalog {
         }
     }
 
-    /// Whether a text calls a function that may change settings with unknown names.
-    pub(crate) fn makes_unknown(&self, sql: &[u8]) -> bool {
-        self.makers.iter().any(|name| contains(sql, name))
+    /// Where code may leave session state without being named.
+    pub(crate) fn hidden_code(&self) -> HiddenCode {
+        HiddenCode {
+            in_reads: self.suspect_views,
+            in_writes: self.suspect || self.suspect_defaults,
+        }
     }
 }
 

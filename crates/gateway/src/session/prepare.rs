@@ -21,7 +21,7 @@ impl Relay<'_> {
             && (!statement.script.returns_rows || self.guarded)
             && (!statement.infers || statement.script.access == Access::Read)
             && !statement.of_its_moment
-            && !self.client.block.set
+            && !self.client.transaction.changes_texts()
             // A statement that ends a failed block must not need a Parse that failed with the
             // block.
             && !(statement.script.ends && self.server.exchange.status == Status::Failed)
@@ -42,7 +42,7 @@ impl Relay<'_> {
             || !statement.infers && self.server.prepared.told(statement).is_some();
         let plain = statement.script.first.is_plain()
             && !statement.noisy.get()
-            && !self.client.block.set
+            && !self.client.transaction.changes_texts()
             && !self.server.prepared.is_doubted(statement);
         if has && plain && certain && (self.guarded || in_block) {
             self.note_reuse(statement);
@@ -85,7 +85,7 @@ impl Relay<'_> {
         if ours || name.is_some() {
             self.describe_shared(statement, name);
         }
-        if self.client.block.set {
+        if self.client.transaction.changes_texts() {
             // The text may have another meaning after the block.
             self.server.prepared.doubt(statement);
         }
@@ -132,7 +132,8 @@ impl Relay<'_> {
         // And unknown code may have made temporary tables that hide others.
         let is_over = made <= self.since_made
             && self.server.exchange.status != Status::Failed
-            && (self.client.block.look || self.server.prepared.is_doubted(statement));
+            && (self.client.transaction.has_residue()
+                || self.server.prepared.is_doubted(statement));
         (!is_over).then_some(made)
     }
 

@@ -34,7 +34,7 @@ impl Relay<'_> {
         if exchange.cap.as_ref().is_none_or(|cap| cap.looked == now) {
             return None;
         }
-        let under_way = under_way(exchange, self.client.block.statements);
+        let under_way = under_way(exchange);
         let overdue = |cap: &mut Box<Cap>| cap.is_overdue(under_way, now, limit_ms);
         if exchange.cap.as_mut().is_some_and(overdue) {
             self.too_large(TooLarge::Cancel);
@@ -77,9 +77,8 @@ impl Relay<'_> {
 }
 
 /// How many statements the server may be running. PostgreSQL holds back the answers to several that
-/// came together, so nobody sees which of them runs. `in_text` is the number in the last simple
-/// query.
-fn under_way(exchange: &Exchange, in_text: u32) -> u32 {
+/// came together, so nobody sees which of them runs.
+fn under_way(exchange: &Exchange) -> u32 {
     let ended = exchange.cap.as_ref().map_or(0, |cap| cap.ended);
     let (mut works, mut statements) = (false, 0u32);
     for kind in exchange.owed() {
@@ -87,7 +86,7 @@ fn under_way(exchange: &Exchange, in_text: u32) -> u32 {
         // either.
         works |= !matches!(kind, Kind::Sync | Kind::CopyEnd);
         statements += match kind {
-            Kind::Query => in_text.saturating_sub(ended),
+            Kind::Query => exchange.query_statements.saturating_sub(ended),
             Kind::Execute => 1,
             _ => 0,
         };

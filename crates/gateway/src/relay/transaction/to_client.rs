@@ -83,7 +83,7 @@ impl Relay<'_> {
         if !self.guarded && self.client.held.is_empty() && exchange.takes_whole(input) {
             let sent = self.client.end.send(cx, input);
             if self.settle_end() {
-                self.client.block.goes_on();
+                self.client.transaction.continues();
             }
             return sent.map(|()| input.len()).map_err(|_| Event::ClientLeft);
         }
@@ -175,7 +175,9 @@ impl Relay<'_> {
         self.learns = self.learns && self.server.exchange.owes_word();
         let seen = &mut self.server.exchange.seen;
         if let Some(coming) = seen.forgot.take() {
-            self.client.block.discarded |= std::mem::take(&mut seen.discarded);
+            if std::mem::take(&mut seen.discarded) {
+                self.client.transaction.after_discard();
+            }
             self.forget_statements(&coming);
         }
         let seen = &mut self.server.exchange.seen;
@@ -194,13 +196,11 @@ impl Relay<'_> {
         // Here the gateway only asks for transaction IDs. Their rows begin with two bytes of count
         // and four of length.
         for row in std::mem::take(&mut seen.rows) {
-            let xid = row.get(6..).and_then(number);
-            self.client.block.xid = self.client.block.xid.or(xid);
-            self.client.block.xid_due = self.client.block.xid_due.saturating_sub(1);
+            self.client.transaction.after_id_answer(row.get(6..).and_then(number));
         }
         if goes_on {
             // After the IDs, which belong to the transaction that has ended.
-            self.client.block.goes_on();
+            self.client.transaction.continues();
         }
         if std::mem::take(&mut seen.left_out) {
             // The ignored query gets no answer that anything could wait for.
@@ -209,12 +209,9 @@ impl Relay<'_> {
         if std::mem::take(&mut seen.lacks_sync) {
             put(&mut self.server.end.out, b'S', |_| {});
         }
-        if let Some(position) = seen.position.take() {
-            self.client.block.position = Some(position);
-        }
         let failed = seen.error.is_some();
         if let Some(code) = seen.error.take() {
-            self.client.block.failed = true;
+            self.client.transaction.after_error();
             // Whether the unnamed statement exists depends on where in the pipeline the error was.
             self.server.unnamed = None;
             if server_lost::is_stale(code) {

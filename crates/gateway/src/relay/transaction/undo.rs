@@ -60,16 +60,14 @@ impl Relay<'_> {
         // With 25P02 the block had failed before, as the client knows.
         if !matches!(why, Ok(("25P02", _))) {
             tracing::info!(?why, "the gateway's own statement made a client's transaction fail");
-            self.client.block.untold = true;
+            self.client.transaction.after_own_error();
         }
     }
 
     /// Forgets the queries for the transaction's ID that are under way: they get no answer, and
     /// their prepared statement may be gone.
     pub(super) fn forget_question(&mut self) {
-        let block = &mut self.client.block;
-        if block.xid_due > 0 {
-            (block.asked_xid, block.xid_due) = (false, 0);
+        if self.client.transaction.drop_id_queries() {
             self.server.asks_xid = false;
         }
     }

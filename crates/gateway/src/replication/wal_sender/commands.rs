@@ -19,8 +19,8 @@ use tokio::time::timeout;
 
 use super::Steps;
 use crate::limits;
-use crate::nodes::world::{View, World};
 use crate::session::commit_floor::{self, Lowers};
+use crate::world::{View, World};
 
 /// Reads the setting.
 pub(super) const READ_SETTING: &str = "SELECT pg_catalog.current_setting('synchronous_commit')";

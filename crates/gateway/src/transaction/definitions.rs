@@ -3,7 +3,7 @@
 use quorate_wire::sql::{Piece, Script, Statement, Verb, statements};
 
 use crate::limits;
-use crate::session::effects::contains;
+use crate::transaction::statements::contains;
 
 /// The most that a text may change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

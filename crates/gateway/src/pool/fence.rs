@@ -6,8 +6,8 @@ use std::sync::Arc;
 use quorate_core::Term;
 use quorate_replication::gate::{Clock, Gate, Verdict};
 
-use crate::nodes::world::{Alive, Local};
 use crate::pool::server::Part;
+use crate::world::{Alive, Local};
 
 /// The check for one connection to the server, valid for the term in which the connection was
 /// opened.

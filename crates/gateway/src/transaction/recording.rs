@@ -3,49 +3,48 @@
 use quorate_wire::sql::{Access, Discard, Script, Verb};
 
 use crate::limits;
-use crate::relay::message_group::Group;
-use crate::session::effects;
+use crate::transaction::statements::takes_snapshot;
 
 /// How a transaction block on a replica can be repeated elsewhere.
-#[derive(Debug, Default)]
-pub(crate) enum Story {
+#[derive(Debug, Clone, Default)]
+pub(crate) enum Recording {
     /// Nothing was sent yet.
     #[default]
-    Untold,
+    Empty,
     /// By these statements; `read` if the block has also run queries.
-    Told { again: Vec<Box<[u8]>>, read: bool },
+    Statements { again: Vec<Box<[u8]>>, read: bool },
     /// It cannot be repeated.
-    Lost,
+    Unrepeatable,
 }
 
-impl Story {
-    /// Whether the transaction can continue elsewhere with this group. After a query, PostgreSQL
+impl Recording {
+    /// Whether the transaction can continue elsewhere with its next statement. After a query, PostgreSQL
     /// rejects other transaction modes, so the replica may report that.
-    pub(crate) fn moves_with(&self, group: &Group) -> bool {
-        matches!(self, Story::Told { read, .. } if !(*read && group.only_modes))
+    pub(crate) fn moves_with(&self, sets_modes: bool) -> bool {
+        matches!(self, Recording::Statements { read, .. } if !(*read && sets_modes))
     }
 
     /// Records a text that is sent.
     pub(crate) fn add(&mut self, script: &Script, sql: &[u8]) {
         let verb = script.first;
-        let story = std::mem::take(self);
-        *self = match story {
-            Story::Untold if matches!(verb, Verb::Begin(_)) && script.statements == 1 => {
-                Story::Told { again: vec![sql.into()], read: false }
+        let recording = std::mem::take(self);
+        *self = match recording {
+            Recording::Empty if matches!(verb, Verb::Begin(_)) && script.statements == 1 => {
+                Recording::Statements { again: vec![sql.into()], read: false }
             }
-            Story::Told { again, read } if is_read(script) => {
-                let queries = script.statements != 1 || effects::takes_snapshot(verb);
-                Story::Told { again, read: read || queries }
+            Recording::Statements { again, read } if is_read(script) => {
+                let queries = script.statements != 1 || takes_snapshot(verb);
+                Recording::Statements { again, read: read || queries }
             }
-            Story::Told { mut again, read }
+            Recording::Statements { mut again, read }
                 if script.statements == 1
                     && is_repeatable(verb)
-                    && again.len() < limits::STORY_MAX =>
+                    && again.len() < limits::RECORDED_MAX =>
             {
                 again.push(sql.into());
-                Story::Told { again, read }
+                Recording::Statements { again, read }
             }
-            _ => Story::Lost,
+            _ => Recording::Unrepeatable,
         };
     }
 }

@@ -1,17 +1,16 @@
 //! Notes which settings a client's statements change. Settings follow a client to other servers, or
 //! else pin it.
 
-use quorate_wire::backend::Status;
+use std::collections::BTreeMap;
+
 use quorate_wire::sql::{
-    Leaves, Name, Piece, Reset, Script, Span, Statement as Cut, Verb, Why, statements,
+    Leaves, Name, Options, Piece, Reset, Script, Span, Statement as Cut, Verb, Why, classify,
+    statements,
 };
 
 use crate::limits;
-use crate::relay::message_group;
-use crate::relay::transaction::Relay;
-use crate::session::client::Pin;
-use crate::session::effects::contains;
-use crate::session::function_settings::Makes;
+use crate::transaction::pin::Pin;
+use crate::transaction::{Context, Request, Text};
 
 /// Settings that do not change the meaning of statements. Neither do custom ones, such as
 /// `app.user`.
@@ -46,133 +45,141 @@ pub(crate) fn changes_texts(script: &Script, sql: &[u8]) -> bool {
     }
 }
 
-impl Relay<'_> {
-    /// Notes that unknown code runs: afterwards, the session is checked for state that it left.
-    pub(crate) fn notes_code(&mut self, sql: &[u8]) {
-        // The part beyond may change settings that nobody knows of.
-        let read = &sql[..sql.len().min(limits::CODE_READ_MAX)];
-        self.client.block.called |= read.len() < sql.len();
-        let mut makes = Makes::default();
-        makes.read(read);
-        let unknown = makes.others || self.client.account.functions().makes_unknown(read);
-        if contains(read, b"set_config") || unknown {
-            self.keeps(Pin::Code);
-        }
-        self.client.block.look = true;
-        if makes.names.len() + self.client.block.in_code.len() > limits::SETTINGS_IN_CODE_MAX {
-            return self.keeps(Pin::Code);
-        }
-        self.client.block.in_code.extend(makes.names);
+/// The settings that a transaction may have changed. Only the server knows what was rolled back, so
+/// the gateway reads these after the transaction.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ChangedSettings {
+    named: BTreeMap<Box<[u8]>, Change>,
+    reset_all: bool,
+}
+
+/// How a setting was changed. Both are false after a change by other means than `SET` or `RESET`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Change {
+    reset: bool,
+    set_since_reset: bool,
+}
+
+impl ChangedSettings {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.named.is_empty() && !self.reset_all
     }
 
-    pub(crate) fn notes_setting(&mut self, script: &Script, sql: &[u8]) {
+    /// Whether `RESET ALL` ran.
+    pub(crate) fn resets_all(&self) -> bool {
+        self.reset_all
+    }
+
+    pub(crate) fn names(&self) -> impl Iterator<Item = &[u8]> {
+        self.named.keys().map(|name| &**name)
+    }
+
+    pub(crate) fn has(&self, name: &[u8]) -> bool {
+        self.named.contains_key(name)
+    }
+
+    pub(crate) fn was_reset(&self, name: &[u8]) -> bool {
+        self.named.get(name).is_some_and(|change| change.reset)
+    }
+
+    pub(crate) fn was_set_since_reset(&self, name: &[u8]) -> bool {
+        self.named.get(name).is_some_and(|change| change.set_since_reset)
+    }
+
+    /// Adds a setting that `RESET ALL` or unknown code may have changed.
+    pub(crate) fn suspect(&mut self, name: &[u8]) {
+        // `RESET ALL` does not reset the role.
+        self.named.entry(name.into()).or_default().reset |= self.reset_all && name != b"role";
+    }
+
+    /// Records the settings that a text changes.
+    pub(super) fn after(&mut self, text: Text<'_>, context: &Context<'_>, to: &mut Vec<Request>) {
+        let (script, sql) = text;
         let name = |name: &Name| name.text(sql).to_ascii_lowercase();
         match &script.first {
-            Verb::Set(set) if script.statements == 1 => {
+            _ if script.statements != 1 => self.after_each(text, context, to),
+            Verb::Set(set) => {
                 let name = name(&set.name);
                 if ends_with_transaction(&name) {
                     return;
                 }
                 if !set.default && !moves(&name) {
-                    self.keeps(Pin::Setting);
+                    to.push(Request::Pin(Pin::Setting));
                 }
                 let range = set.value.start as usize..set.value.end as usize;
                 let value = sql.get(range).unwrap_or_default().trim_ascii();
-                match value.eq_ignore_ascii_case(b"default") {
-                    true => self.resets(&name),
-                    false => {
-                        self.client.block.resets.remove(&*name);
-                        if self.client.startup.get(&name).is_some() {
-                            self.client.block.set_again.insert(name.clone().into());
-                        }
-                        self.server.exchange.back.retain(|(of, _)| !of.eq_ignore_ascii_case(&name));
-                    }
-                }
-                self.may_set(name.into());
+                self.assign(&name, value.eq_ignore_ascii_case(b"default"), to);
             }
-            Verb::Reset(Reset::One(reset)) if script.statements == 1 => {
-                let name = name(reset);
-                self.resets(&name);
-                self.may_set(name.into());
+            Verb::Reset(Reset::One(reset)) => self.assign(&name(reset), true, to),
+            Verb::Reset(Reset::All) => {
+                self.reset_all = true;
+                self.named.values_mut().for_each(|change| change.set_since_reset = false);
+                to.push(Request::ReportLoginValue(None));
             }
-            Verb::Reset(Reset::All) if script.statements == 1 => {
-                self.client.block.reset_all = true;
-                self.client.block.set_again.clear();
-                self.goes_back(None);
-            }
-            Verb::SetSessionCharacteristics(modes) if script.statements == 1 => {
+            Verb::SetSessionCharacteristics(modes) => {
                 let made = [
                     ("isolation", modes.isolation.is_some()),
                     ("read_only", modes.read_only.is_some()),
                     ("deferrable", modes.deferrable.is_some()),
                 ];
                 for (name, _) in made.into_iter().filter(|(_, made)| *made || modes.other) {
-                    let name = format!("default_transaction_{name}");
-                    self.may_set(name.into_bytes().into());
+                    self.add(format!("default_transaction_{name}").as_bytes(), to);
                 }
             }
-            _ => self.notes_each(script, sql),
+            _ => self.after_each(text, context, to),
         }
     }
 
-    fn resets(&mut self, name: &[u8]) {
-        self.client.block.resets.insert(name.into());
-        self.client.block.set_again.remove(name);
-        self.goes_back(Some(name));
-    }
-
-    /// Notes that a setting, or all of them, return to the values of the login. Outside of a block,
-    /// the client gets these reported instead of the server's.
-    pub(crate) fn goes_back(&mut self, name: Option<&[u8]>) {
-        let exchange = &mut self.server.exchange;
-        if exchange.status != Status::Idle {
-            return;
-        }
-        let greeted = &self.client.greeted;
-        let back = &mut exchange.back;
-        for of in greeted.reported.keys() {
-            let is_meant = name.is_none_or(|name| of.eq_ignore_ascii_case(name));
-            if is_meant && !back.iter().any(|(known, _)| known == of) {
-                back.extend(greeted.login_parameter(of).map(|told| (of.clone(), told)));
-            }
-        }
-    }
-
-    /// Notes that the transaction may change a setting. With too many, the client is pinned.
-    fn may_set(&mut self, name: Box<[u8]>) {
-        if self.client.block.settings.len() >= limits::SETTINGS_MAX {
-            return self.keeps(Pin::Setting);
-        }
-        if *name == *b"session_authorization" {
-            // PostgreSQL resets the role with it.
-            self.client.block.settings.insert(Box::from(&b"role"[..]));
-        }
-        self.client.block.settings.insert(name);
-    }
-
-    /// Notes the settings of each of several statements, which drivers send when a connection
+    /// Records the settings of each of several statements, which drivers send when a connection
     /// returns to their pool; or those of `set_config` calls.
-    fn notes_each(&mut self, script: &Script, sql: &[u8]) {
-        let whole = self.client.standard_strings && self.client.lexable;
-        let Some(all) = statements(sql).filter(|_| whole) else { return self.keeps(Pin::Setting) };
+    fn after_each(&mut self, text: Text<'_>, context: &Context<'_>, to: &mut Vec<Request>) {
+        let (script, sql) = text;
+        let unknown = Request::Pin(Pin::Setting);
+        let Some(all) = statements(sql).filter(|_| context.is_readable) else {
+            return to.push(unknown);
+        };
         if script.statements == 1 {
-            match configured(&all, sql) {
+            return match configured(&all, sql) {
                 Some(names) if names.iter().all(|name| moves(name)) => {
-                    names.into_iter().for_each(|name| self.may_set(name));
+                    names.iter().for_each(|name| self.add(name, to));
                 }
-                _ => self.keeps(Pin::Setting),
-            }
-            return;
+                _ => to.push(unknown),
+            };
         }
+        let options = Options { standard_strings: true, functions: context.functions, whole: true };
         for one in all {
-            let text = one.span.of(sql);
-            let script = message_group::classify(self.client, text, true);
+            let sql = one.span.of(sql);
+            let script = classify(sql, &options);
             match script.statements {
                 1 if !script.leaves.has(Leaves::SETTING) => {}
-                1 => self.notes_setting(&script, text),
-                _ => self.keeps(Pin::Setting),
+                1 => self.after((&script, sql), context, to),
+                _ => to.push(unknown.clone()),
             }
         }
+    }
+
+    /// Records a `SET` or a `RESET`.
+    fn assign(&mut self, name: &[u8], reset: bool, to: &mut Vec<Request>) {
+        to.push(match reset {
+            true => Request::ReportLoginValue(Some(name.into())),
+            false => Request::ReportServerValue(name.into()),
+        });
+        self.add(name, to);
+        if let Some(change) = self.named.get_mut(name) {
+            *change = Change { reset, set_since_reset: !reset };
+        }
+    }
+
+    /// With too many settings, the client is pinned.
+    fn add(&mut self, name: &[u8], to: &mut Vec<Request>) {
+        if self.named.len() >= limits::SETTINGS_MAX {
+            return to.push(Request::Pin(Pin::Setting));
+        }
+        if name == b"session_authorization" {
+            // PostgreSQL resets the role with it.
+            self.named.entry(b"role"[..].into()).or_default();
+        }
+        self.named.entry(name.into()).or_default();
     }
 }
 
@@ -227,8 +234,6 @@ fn ends_with_transaction(name: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quorate_wire::sql::{Options, classify};
-
     use super::*;
 
     #[test]

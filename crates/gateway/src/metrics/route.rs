@@ -1,0 +1,77 @@
+//! Which server answered a transaction, and why.
+
+/// Where a transaction went, and why there.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Route {
+    Replica,
+    Writer(Because),
+}
+
+impl Route {
+    pub(super) fn index(self) -> usize {
+        match self {
+            Route::Replica => 0,
+            Route::Writer(because) => because as usize + 1,
+        }
+    }
+
+    pub(crate) fn labels(self) -> (&'static str, &'static str) {
+        match self {
+            Route::Replica => ("replica", ""),
+            Route::Writer(because) => ("writer", because.label()),
+        }
+    }
+
+    pub(super) fn all() -> impl Iterator<Item = Self> {
+        std::iter::once(Route::Replica).chain(Because::ALL.into_iter().map(Route::Writer))
+    }
+}
+
+/// Why the writer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Because {
+    /// It may write.
+    Writes,
+    /// Reads are not split off, or the session asked for the writer.
+    Asked,
+    /// The level can only be had from the writer.
+    Strong,
+    /// No replica is known.
+    NoReplica,
+    /// No replica is known to have replayed what the session wrote or saw.
+    NotReplayed,
+    /// Every replica is further behind than allowed.
+    Lag,
+    /// A standby rejected this statement before.
+    Refused,
+    /// The session's transactions are serializable, which standbys do not support.
+    Serializable,
+}
+
+impl Because {
+    /// All of them, for counters.
+    pub(crate) const ALL: [Because; 8] = [
+        Because::Writes,
+        Because::Asked,
+        Because::Strong,
+        Because::NoReplica,
+        Because::NotReplayed,
+        Because::Lag,
+        Because::Refused,
+        Because::Serializable,
+    ];
+
+    /// As a label.
+    pub(crate) fn label(self) -> &'static str {
+        match self {
+            Because::Writes => "writes",
+            Because::Asked => "asked",
+            Because::Strong => "strong",
+            Because::NoReplica => "no_replica",
+            Because::NotReplayed => "not_replayed",
+            Because::Lag => "lag",
+            Because::Refused => "refused",
+            Because::Serializable => "serializable",
+        }
+    }
+}

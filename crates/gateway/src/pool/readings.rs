@@ -1,0 +1,54 @@
+//! Reads the counters of a thread's accounts, pools and clients.
+
+use crate::listener::worker::Worker;
+use crate::metrics::counters::{AccountMetrics, PoolMetrics};
+use crate::metrics::latency::Latency;
+use crate::metrics::route::Because;
+use crate::pool::account::Account;
+use crate::session::client::State;
+use crate::transaction::Pin;
+
+/// A thread's counters, by account.
+pub(crate) fn of(worker: &Worker) -> Vec<AccountMetrics> {
+    let now = worker.now();
+    let mut all: Vec<AccountMetrics> = worker.accounts().iter().map(|a| account(a, now)).collect();
+    for client in worker.clients.borrow().values() {
+        let of = (&*client.account.database, &*client.account.user);
+        // Both are sorted by name, and a slower search would delay this thread's queries.
+        let Ok(at) = all.binary_search_by(|a| (&*a.database, &*a.user).cmp(&of)) else { continue };
+        let account = &mut all[at];
+        account.clients += 1;
+        account.waiting += u64::from(client.state.get() == State::Waiting);
+        if let Some(pin) = client.pin.get() {
+            *account.pinned.entry(pin.label()).or_default() += 1;
+        }
+    }
+    all
+}
+
+/// The counters of an account; `now` is the worker's clock.
+pub(crate) fn account(account: &Account, now: u64) -> AccountMetrics {
+    let c = &account.counters;
+    let pools = account.pools().into_iter().map(|pool| {
+        let (idle, open, waiting) = pool.counts();
+        let [idle, open, waiting, size] = [idle, open, waiting, pool.size.get()].map(|n| n as u64);
+        let waits_ms = pool.longest_wait_ms(now);
+        let queue = Latency::default();
+        let mut metrics = PoolMetrics { idle, open, waiting, waits_ms, size, queue };
+        pool.queue.add_to(&mut metrics.queue);
+        (pool.node, metrics)
+    });
+    let to_writer = Because::ALL.iter().zip(&c.to_writer).map(|(b, n)| (b.label(), n.get()));
+    AccountMetrics {
+        database: account.database.to_string(),
+        user: account.user.to_string(),
+        counters: c.named().into_iter().collect(),
+        to_writer: to_writer.collect(),
+        pinned: Pin::ALL.iter().map(|pin| (pin.label(), 0)).collect(),
+        paused: account.paused.get(),
+        clients: 0,
+        waiting: 0,
+        routes: account.times.read(),
+        pools: pools.collect(),
+    }
+}

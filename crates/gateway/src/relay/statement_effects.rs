@@ -1,0 +1,207 @@
+//! Records what a client's statements do, and sends the gateway's own statements that follow from
+//! this.
+
+use bytes::BufMut;
+use quorate_wire::backend::Status;
+use quorate_wire::frame::put;
+use quorate_wire::sql::{Deallocate, Leaves, Script, Verb};
+
+use crate::failover::cancelled_sync_wait;
+use crate::pool::server::{Part, Server};
+use crate::pool::vacate;
+use crate::relay::pending_answers::{Kind, Undo};
+use crate::relay::transaction::Relay;
+use crate::session::prepared_statements::Statement;
+use crate::transaction::{Context, Request};
+
+/// Servers deallocate this statement in place of a client's, which other clients may still use.
+pub(crate) const GIVEN_UP: &[u8] = b"quorate_gone";
+/// The command for that, with its terminating zero.
+pub(crate) const DEALLOCATE: &[u8] = b"DEALLOCATE quorate_gone\0";
+
+fn frees_all_names(script: &Script) -> bool {
+    script.first == Verb::Deallocate(Deallocate::All) || script.leaves.has(Leaves::CLEARS_ALL)
+}
+
+/// Whether a text frees the name of a prepared statement, or all names.
+pub(crate) fn frees_names(script: &Script) -> bool {
+    matches!(script.first, Verb::Deallocate(_)) || frees_all_names(script)
+}
+
+impl Relay<'_> {
+    /// Records what a text does to the transaction, the session and the server connection.
+    pub(crate) fn notes(&mut self, script: &Script, sql: &[u8]) {
+        let on_replica = self.server.part == Part::Replica;
+        if on_replica {
+            self.asks(script, sql);
+        } else if self.client.only_reads.is_none() {
+            vacate::before(self.worker, self.server.node, script, sql);
+        }
+        let client = &mut *self.client;
+        let catalog = client.account.functions();
+        let context = Context {
+            on_replica,
+            only_reads: client.only_reads.is_some(),
+            is_readable: client.standard_strings && client.lexable,
+            may_hide_write: catalog.hidden_writes || client.account.was_refused(script.fingerprint),
+            functions: &*catalog,
+            setters: &catalog.makers,
+        };
+        for request in client.transaction.after(script, sql, &context) {
+            match request {
+                Request::Pin(why) => self.client.pin(why),
+                Request::ReportLoginValue(name) => self.reports_login_value(name.as_deref()),
+                Request::ReportServerValue(name) => {
+                    self.server.exchange.back.retain(|(of, _)| !of.eq_ignore_ascii_case(&name));
+                }
+            }
+        }
+        self.unheard.hides |= cancelled_sync_wait::may_hide(script, sql, self.server.quiet)
+            || script.leaves.has(Leaves::UNKNOWN) && catalog.hides_warnings;
+        self.copies |= matches!(script.first, Verb::Copy(_)) || script.statements > 1;
+        self.notes_connection(script);
+    }
+
+    /// Records what a text does to the connection and its prepared statements.
+    fn notes_connection(&mut self, script: &Script) {
+        let leaves = script.leaves;
+        // A loaded library does not harm the next client.
+        let library = script.statements == 1 && script.first == Verb::Load;
+        self.server.lasting |= leaves.has(Leaves::LASTING) && !library;
+        if leaves.has(Leaves::TEMP) {
+            // A temporary object may hide a permanent one of the same name. PostgreSQL looks names
+            // up again only when a session creates its first temporary object, and another client
+            // may have done that.
+            self.server.prepared.doubt_all();
+        }
+        if frees_all_names(script) || script.statements > 1 && leaves.has(Leaves::CLEARS_PREPARED) {
+            self.barrier_due = true;
+            self.server.prepared.doubt_all();
+        }
+    }
+
+    /// Notes that a setting, or all of them, return to the values of the login. Outside of a block,
+    /// the client gets these reported instead of the server's.
+    fn reports_login_value(&mut self, name: Option<&[u8]>) {
+        let exchange = &mut self.server.exchange;
+        if exchange.status != Status::Idle {
+            return;
+        }
+        let greeted = &self.client.greeted;
+        let back = &mut exchange.back;
+        for of in greeted.reported.keys() {
+            let is_meant = name.is_none_or(|name| of.eq_ignore_ascii_case(name));
+            if is_meant && !back.iter().any(|(known, _)| known == of) {
+                back.extend(greeted.login_parameter(of).map(|told| (of.clone(), told)));
+            }
+        }
+    }
+
+    /// Records that the client learns the columns of a statement.
+    pub(crate) fn tells_of(&mut self, statement: Option<&Statement>) {
+        self.client.transaction.after_description(statement.map(|statement| &statement.script));
+    }
+
+    /// Whether a text is `DEALLOCATE` for a statement that the client prepared by protocol. Other
+    /// clients may still use this statement. So the server deallocates [`GIVEN_UP`] instead, which
+    /// this prepares.
+    pub(crate) fn deallocates(&mut self, script: &Script, sql: &[u8]) -> bool {
+        let Verb::Deallocate(Deallocate::One(name)) = &script.first else { return false };
+        self.client.statements.remove_long(&name.text(sql));
+        let is_one = script.statements == 1 && self.client.statements.has(&name.text(sql));
+        if is_one {
+            self.makes_given_up();
+        }
+        is_one
+    }
+
+    /// The same for a statement that is bound next. The server gets the replacement as its unnamed
+    /// statement.
+    pub(crate) fn deallocates_bound(&mut self, statement: &Statement) -> bool {
+        if !self.deallocates(&statement.script, &statement.text) {
+            return false;
+        }
+        self.server.unnamed = None;
+        self.server.exchange.sent(Kind::Parse, true, Undo::Nothing);
+        put(&mut self.server.end.out, b'P', |out| {
+            out.put_u8(0);
+            out.put_slice(DEALLOCATE);
+            out.put_slice(&[0, 0]);
+        });
+        true
+    }
+
+    /// Makes sure that the server has [`GIVEN_UP`].
+    pub(crate) fn makes_given_up(&mut self) {
+        // An empty statement can be prepared even in a failed block.
+        self.makes(GIVEN_UP, b"");
+    }
+
+    /// Prepares a statement of the gateway.
+    pub(crate) fn makes(&mut self, name: &[u8], text: &[u8]) {
+        let Server { exchange, end, .. } = &mut *self.server;
+        // The server may have it from an earlier transaction.
+        exchange.sent(Kind::Close, true, Undo::Nothing);
+        Server::put_close(&mut end.out, name);
+        exchange.sent(Kind::Parse, true, Undo::Nothing);
+        put(&mut end.out, b'P', |out| {
+            for part in [name, b"\0", text, b"\0\0\0"] {
+                out.put_slice(part);
+            }
+        });
+    }
+
+    /// Drops the client's statements that a text frees. Returns how to restore them if the text
+    /// fails.
+    pub(crate) fn frees(&mut self, script: &Script, sql: &[u8]) -> Undo {
+        if let Verb::Deallocate(Deallocate::One(name)) = &script.first {
+            return self.gives_up(&name.text(sql)).unwrap_or(Undo::Nothing);
+        }
+        if !frees_all_names(script) {
+            return Undo::Nothing;
+        }
+        let had = std::mem::take(&mut self.client.statements);
+        if self.guarded {
+            let had = had.iter().map(|(name, mine)| (name.clone(), Some(mine.clone())));
+            self.names.extend(had);
+        }
+        Undo::CloseAll(Box::new(had))
+    }
+
+    /// Drops a statement of the client. Returns how to restore it if the request is not executed.
+    pub(crate) fn gives_up(&mut self, name: &[u8]) -> Option<Undo> {
+        let mine = self.client.statements.remove(name)?;
+        self.names_open = true;
+        if self.guarded {
+            self.names.push((name.into(), Some(mine.clone())));
+        }
+        Some(Undo::Close { name: name.into(), mine })
+    }
+
+    /// Runs a prepared statement of the gateway, after everything sent so far.
+    pub(crate) fn runs(&mut self, name: &[u8], portal: &[u8]) {
+        let exchange = &mut self.server.exchange;
+        let out = &mut self.server.end.out;
+        exchange.sent(Kind::Bind, true, Undo::Nothing);
+        put(out, b'B', |out| {
+            for name in [portal, name] {
+                out.put_slice(name);
+                out.put_u8(0);
+            }
+            out.put_slice(&[0; 6]);
+        });
+        exchange.sent(Kind::Execute, true, Undo::Nothing);
+        put(out, b'E', |out| {
+            out.put_slice(portal);
+            out.put_slice(&[0; 5]);
+        });
+        if !portal.is_empty() {
+            exchange.sent(Kind::Close, true, Undo::Nothing);
+            put(out, b'C', |out| {
+                out.put_u8(b'P');
+                out.put_slice(portal);
+                out.put_u8(0);
+            });
+        }
+    }
+}

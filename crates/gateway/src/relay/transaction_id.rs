@@ -1,0 +1,89 @@
+//! Queries the ID of a client's transaction before the client ends it. With the ID, the gateway can
+//! look up the outcome of a `COMMIT` whose answer was lost.
+
+use quorate_wire::backend::Status;
+use quorate_wire::frame::put;
+use quorate_wire::sql::Script;
+
+use crate::pool::server::Part;
+use crate::relay::pending_answers::{Kind, Undo};
+use crate::relay::transaction::Relay;
+use crate::transaction::IdQuery;
+
+/// The name of the prepared query.
+const NAME: &[u8] = b"quorate_xid";
+const TEXT: &[u8] = b"SELECT pg_catalog.pg_current_xact_id_if_assigned()";
+
+impl Relay<'_> {
+    /// Queries the ID after the client's messages, if these may have written.
+    pub(crate) fn ask_behind(&mut self) {
+        let copies = std::mem::take(&mut self.copies);
+        // At a barrier, the prepared query is about to be dropped with the others.
+        let is_free = !copies && !self.barrier && self.client.left == 0;
+        if self.client.transaction.needs_id_now() && is_free && self.may_query_id() {
+            self.query_id(IdQuery::Behind);
+        }
+    }
+
+    /// Queries the ID before a simple query is passed on. Returns whether the client's query must
+    /// wait for the answer.
+    ///
+    /// A query right after the first write costs one more answer, which wakes both sides. Where
+    /// transactions mostly continue, it is sent together with the next statement instead.
+    pub(crate) fn ask_before(&mut self, script: &Script) -> bool {
+        if self.client.transaction.follows_first_write() {
+            self.client.account.note_continuation(!script.ends);
+        }
+        let is_free = self.may_query_id() && self.server.exchange.is_quiet();
+        let query = self.client.transaction.id_query_before(script).filter(|_| is_free);
+        let Some(query) = query else { return false };
+        self.query_id(query);
+        // If the query for the ID fails, the server ignores the client's, too: nothing else may
+        // follow it.
+        self.barrier_due |= query != IdQuery::Alone;
+        query == IdQuery::Alone
+    }
+
+    /// Queries the ID within a pipeline, before the end of the transaction.
+    pub(crate) fn ask_before_end_of_pipeline(&mut self, script: &Script) {
+        // Drivers may send Close messages before the end.
+        if self.client.transaction.id_query_before(script).is_some()
+            && script.ends
+            && self.server.exchange.owes_only_closes()
+            && self.may_query_id()
+        {
+            self.query_id(IdQuery::InPipeline);
+        }
+    }
+
+    fn may_query_id(&self) -> bool {
+        self.server.exchange.status == Status::InTransaction
+            && matches!(self.server.part, Part::Writer(_))
+            && self.worker.resolves()
+    }
+
+    fn query_id(&mut self, query: IdQuery) {
+        let transaction = &mut self.client.transaction;
+        transaction.after_id_query(query);
+        // Code that the gateway has not read may have deallocated the query.
+        let hidden = self.client.account.functions().hidden_code();
+        if !self.server.asks_xid || transaction.may_leave_state(hidden) {
+            self.makes(NAME, TEXT);
+            self.server.asks_xid = true;
+        }
+        // A simple query destroys the unnamed portal. Otherwise, this portal may be the client's.
+        self.runs(NAME, if query == IdQuery::WithNext { b"" } else { NAME });
+        let out = &mut self.server.end.out;
+        match query {
+            IdQuery::WithNext => {}
+            // The server must send the answer before the transaction ends.
+            IdQuery::InPipeline => put(out, b'H', |_| {}),
+            IdQuery::Alone | IdQuery::Behind => {
+                self.server.exchange.sent(Kind::Sync, true, Undo::Nothing);
+                put(out, b'S', |_| {});
+                // If the query fails, the client gets the error for its next message.
+                self.barrier = true;
+            }
+        }
+    }
+}

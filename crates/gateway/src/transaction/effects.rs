@@ -1,0 +1,141 @@
+//! What a transaction has done to its server's session.
+
+use std::collections::BTreeSet;
+
+use quorate_wire::sql::{Deallocate, Leaves, Verb};
+
+use crate::limits;
+use crate::transaction::definitions::{self, Changes};
+use crate::transaction::function_settings::Makes;
+use crate::transaction::pin::Pin;
+use crate::transaction::settings::{ChangedSettings, changes_texts};
+use crate::transaction::statements::contains;
+use crate::transaction::{Context, Request, Text};
+
+/// The state that a statement may leave, and the pin for it.
+const PINS: [(Leaves, Pin); 7] = [
+    (Leaves::TEMP, Pin::Temporary),
+    (Leaves::ADVISORY, Pin::Advisory),
+    (Leaves::LISTEN, Pin::Listen),
+    (Leaves::HOLD, Pin::Cursor),
+    (Leaves::PREPARED, Pin::Prepared),
+    (Leaves::LASTING, Pin::Lasting),
+    (Leaves::UNKNOWN_SETTING, Pin::Setting),
+];
+
+/// Effects that may remove the session state that pins a client to its connection.
+const CLEARS: Leaves = Leaves::CLEARS_TEMP
+    .with(Leaves::CLEARS_PREPARED)
+    .with(Leaves::CLEARS_LISTEN_OR_HOLD)
+    .with(Leaves::CLEARS_ADVISORY);
+
+/// Session state that the gateway could not foresee.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Residue {
+    #[default]
+    None,
+    /// There may be some that the server can list.
+    Listable,
+    /// Any setting may have changed, also one that the server does not list.
+    Unlistable,
+}
+
+/// How far a `DISCARD ALL` has come.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Discard {
+    #[default]
+    None,
+    Sent,
+    Executed,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Effects {
+    pub(super) settings: ChangedSettings,
+    /// Custom settings that code names, such as `app.user`.
+    pub(super) settings_in_code: BTreeSet<Box<[u8]>>,
+    pub(super) residue: Residue,
+    /// The effect of DDL on the gateway's cache of the catalog.
+    pub(super) definitions: Changes,
+    pub(super) discard: Discard,
+    /// A setting or a new object may give the same text another meaning than for other clients.
+    pub(super) changes_texts: bool,
+    /// State that pins the client may be gone.
+    pub(super) may_unpin: bool,
+    /// SQL `PREPARE` ran on a replica, where clients are not pinned.
+    pub(super) prepared_on_replica: bool,
+    /// A statement other than `DISCARD ALL` left or removed state.
+    has_other_state: bool,
+}
+
+impl Effects {
+    /// Records a statement that may create or drop objects, also temporary ones.
+    pub(super) fn after_write(&mut self, (script, sql): Text<'_>, context: &Context<'_>) {
+        self.may_unpin |= matches!(script.first, Verb::Ddl) || script.statements > 1;
+        let changes = definitions::changes(script, sql, context.is_readable);
+        self.definitions = self.definitions.max(changes);
+    }
+
+    pub(super) fn after(
+        &mut self,
+        text: Text<'_>,
+        context: &Context<'_>,
+        in_block: bool,
+    ) -> Vec<Request> {
+        let ((script, sql), mut requests) = (text, Vec::new());
+        let leaves = script.leaves;
+        self.changes_texts = self.changes_texts || changes_texts(script, sql);
+        if leaves.is_none() && script.first != Verb::Deallocate(Deallocate::All) {
+            return requests;
+        }
+        self.after_state(leaves.has(Leaves::CLEARS_ALL), &mut requests);
+        // A temporary table may end with its transaction.
+        self.may_unpin |=
+            leaves.has(CLEARS) || leaves.has(Leaves::TEMP) && (in_block || script.statements > 1);
+        self.prepared_on_replica |= leaves.has(Leaves::PREPARED) && context.on_replica;
+        let pins = PINS.into_iter().filter(|(state, _)| leaves.has(*state));
+        requests.extend(pins.map(|(_, pin)| Request::Pin(pin)));
+        if leaves.has(Leaves::UNKNOWN) {
+            self.after_code(sql, context, &mut requests);
+        }
+        if leaves.has(Leaves::SETTING) {
+            self.settings.after(text, context, &mut requests);
+        }
+        let is_pin = |request: &Request| matches!(request, Request::Pin(_));
+        if context.on_replica && requests.iter().any(is_pin) {
+            // A replica should reject such a text. The clean-up checks whether it did.
+            requests.retain(|request| !is_pin(request));
+            self.residue = Residue::Unlistable;
+        }
+        requests
+    }
+
+    fn after_state(&mut self, discards: bool, requests: &mut Vec<Request>) {
+        if discards {
+            requests.push(Request::ReportLoginValue(None));
+            self.discard = self.discard.max(Discard::Sent);
+        }
+        self.has_other_state |= !discards;
+        // Other statements in the pipeline of a `DISCARD ALL` may leave state before or after it.
+        if self.has_other_state && self.discard != Discard::None {
+            self.residue = self.residue.max(Residue::Listable);
+        }
+    }
+
+    /// Records that code runs which the gateway does not know.
+    fn after_code(&mut self, sql: &[u8], context: &Context<'_>, requests: &mut Vec<Request>) {
+        let read = &sql[..sql.len().min(limits::CODE_READ_MAX)];
+        let residue = if read.len() < sql.len() { Residue::Unlistable } else { Residue::Listable };
+        self.residue = self.residue.max(residue);
+        let mut makes = Makes::default();
+        makes.read(read);
+        let is_hidden = makes.others || context.setters.iter().any(|name| contains(read, name));
+        let fits = makes.names.len() + self.settings_in_code.len() <= limits::SETTINGS_IN_CODE_MAX;
+        if is_hidden || !fits || contains(read, b"set_config") {
+            requests.push(Request::Pin(Pin::Code));
+        }
+        if fits {
+            self.settings_in_code.extend(makes.names);
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Session state that ties a client to one server connection.
+
+/// Why a client keeps its server connection between transactions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pin {
+    /// The pool is in session mode.
+    Session,
+    /// A temporary table.
+    Temporary,
+    /// A session-level advisory lock.
+    Advisory,
+    /// LISTEN.
+    Listen,
+    /// A cursor WITH HOLD.
+    Cursor,
+    /// A statement that SQL `PREPARE` made.
+    Prepared,
+    /// State that only the end of the server's session removes: a library, a replication origin, a
+    /// backup, a temporary slot.
+    Lasting,
+    /// A setting that cannot be made again on another server.
+    Setting,
+    /// Code ran that may have left state which the server cannot list.
+    Code,
+    /// A statement that is too long to be prepared again on another server.
+    Long,
+    /// The connection is for replication.
+    Replication,
+}
+
+impl Pin {
+    /// Whether the server can list such state, and so show when it is gone.
+    pub(crate) fn shows(self) -> bool {
+        use Pin::{Advisory, Cursor, Listen, Prepared, Temporary};
+        matches!(self, Temporary | Advisory | Listen | Cursor | Prepared)
+    }
+
+    /// For counters.
+    pub(crate) const ALL: [Pin; 11] = [
+        Pin::Session,
+        Pin::Temporary,
+        Pin::Advisory,
+        Pin::Listen,
+        Pin::Cursor,
+        Pin::Prepared,
+        Pin::Lasting,
+        Pin::Setting,
+        Pin::Code,
+        Pin::Long,
+        Pin::Replication,
+    ];
+
+    /// The metrics label.
+    pub(crate) fn label(self) -> &'static str {
+        match self {
+            Pin::Session => "session",
+            Pin::Temporary => "temporary_table",
+            Pin::Advisory => "advisory_lock",
+            Pin::Listen => "listen",
+            Pin::Cursor => "cursor",
+            Pin::Prepared => "prepare",
+            Pin::Lasting => "lasting",
+            Pin::Setting => "setting",
+            Pin::Code => "code",
+            Pin::Long => "long_statement",
+            Pin::Replication => "replication",
+        }
+    }
+
+    /// The reason for people, in the console and in errors.
+    pub(crate) fn words(self) -> &'static str {
+        match self {
+            Pin::Session => "the pool is in session mode",
+            Pin::Temporary => "the session has a temporary table",
+            Pin::Advisory => "the session holds a session-level advisory lock",
+            Pin::Listen => "the session uses LISTEN",
+            Pin::Cursor => "the session has a cursor WITH HOLD",
+            Pin::Prepared => "the session prepared a statement with PREPARE",
+            Pin::Lasting => {
+                "the session has a loaded library, backup, replication origin or temporary slot"
+            }
+            Pin::Setting => "the session changed a setting that cannot move to another server",
+            Pin::Code => "the session ran code that may have left session state",
+            Pin::Long => "the session prepared a very long statement",
+            Pin::Replication => "the client uses a replication connection",
+        }
+    }
+}

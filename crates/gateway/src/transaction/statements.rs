@@ -1,0 +1,162 @@
+//! What kind of statement a text is, as far as its transaction and its session are concerned.
+
+use quorate_wire::sql::{Access, Leaves, Script, Set, Verb, Why};
+
+use crate::transaction::settings::moves;
+
+/// Whether a text is a single query that needs no record and no clean-up. The fast path relies on
+/// this.
+pub(crate) fn is_plain_read(script: &Script) -> bool {
+    script.access == Access::Read
+        && script.because == Why::None
+        && script.statements == 1
+        && script.first.is_plain()
+        && script.leaves.is_none()
+        && !script.configures
+        && !script.ends
+        && !script.begins
+}
+
+/// Whether a text only begins or ends a transaction.
+pub(super) fn is_control(script: &Script) -> bool {
+    use Verb::{Begin, Commit, PrepareTransaction, Rollback};
+    script.statements == 1
+        && matches!(script.first, Begin(_) | Commit { .. } | Rollback { .. } | PrepareTransaction)
+}
+
+/// Whether a text may make its transaction write at the very end, after any query for the ID: to
+/// run a cursor `WITH HOLD` to its end, or to queue a notification.
+pub(super) fn may_write_at_end(script: &Script) -> bool {
+    script.statements != 1
+        || matches!(script.because, Why::Function | Why::View)
+        || script.leaves.has(Leaves::HOLD)
+        || matches!(script.first, Verb::Notify | Verb::Call | Verb::Do | Verb::Execute(_))
+}
+
+/// Whether a text surely ends a transaction block and begins another.
+pub(super) fn ends_and_begins(script: &Script) -> bool {
+    match script.first {
+        Verb::Commit { chain } | Verb::Rollback { chain } if script.statements == 1 => chain,
+        Verb::Begin(_) => false,
+        _ => script.statements > 1 && script.ends && script.opens == Some(true),
+    }
+}
+
+/// Whether a text only rolls a transaction back. Its ID does not matter then.
+pub(crate) fn undoes(script: &Script) -> bool {
+    script.statements == 1 && matches!(script.first, Verb::Rollback { .. })
+}
+
+/// State that a transaction must not leave on a replica, because its client would have to stay
+/// there. (PostgreSQL itself rejects temporary objects on standbys.)
+const STAYS: Leaves = Leaves::ADVISORY
+    .with(Leaves::LISTEN)
+    .with(Leaves::HOLD)
+    .with(Leaves::LASTING)
+    .with(Leaves::UNKNOWN_SETTING);
+
+/// Whether a text leaves state for which a client must keep its connection.
+pub(crate) fn stays(script: &Script, sql: &[u8]) -> bool {
+    let fixed = match &script.first {
+        Verb::Set(set) => !set.default && !moves(&set.name.text(sql).to_ascii_lowercase()),
+        _ => false,
+    };
+    fixed || script.leaves.has(STAYS)
+}
+
+/// Whether a text takes an advisory lock, ends statements of others or changes a setting of the
+/// gateway. PostgreSQL allows this on a replica, but the effect would be only there.
+pub(crate) fn acts_there(script: &Script, sql: &[u8]) -> bool {
+    [&b"advisory_xact_lock"[..], b"pg_cancel_backend", b"pg_terminate_backend"]
+        .iter()
+        .any(|function| contains(sql, function))
+        || script.configures && contains(sql, b"quorate.")
+}
+
+/// Whether a text neither reads nor changes stored data: it makes or shows a setting.
+pub(crate) fn tells_nothing(script: &Script) -> bool {
+    let is_known = script.statements == 1 && !script.leaves.has(Leaves::UNKNOWN);
+    is_known && matches!(script.first, Verb::Set(_) | Verb::Reset(_) | Verb::Show(_))
+}
+
+/// Whether a statement that is no read still means the same on a replica as on the writer:
+/// transaction control, cursors and settings.
+pub(crate) fn is_neutral(verb: Verb, text: &[u8]) -> bool {
+    matches!(
+        verb,
+        Verb::Begin(_)
+            | Verb::Commit { .. }
+            | Verb::Rollback { .. }
+            | Verb::Savepoint
+            | Verb::RollbackTo
+            | Verb::Release
+            | Verb::Reset(_)
+            | Verb::Show(_)
+            | Verb::SetSessionCharacteristics(_)
+            | Verb::SetConstraints
+            | Verb::Declare { .. }
+            | Verb::Fetch
+            | Verb::Move
+            | Verb::Close(_)
+            | Verb::Deallocate(_)
+            | Verb::Discard(_)
+            | Verb::Empty
+    ) || match verb {
+        Verb::SetTransaction(modes) => modes.on_standby(),
+        Verb::Set(set) => standby_takes(&set, text),
+        _ => false,
+    }
+}
+
+/// Whether a standby accepts a `SET`. It rejects transaction modes that it lacks.
+fn standby_takes(set: &Set, text: &[u8]) -> bool {
+    let value = text.get(set.value.start as usize..set.value.end as usize).unwrap_or_default();
+    let name = set.name.text(text);
+    if name.eq_ignore_ascii_case(b"transaction_isolation") {
+        return !contains(value, b"serializable");
+    }
+    let on = [&b"on"[..], b"'on'", b"true", b"'true'", b"yes", b"'yes'", b"1", b"'1'"];
+    !name.eq_ignore_ascii_case(b"transaction_read_only")
+        || on.iter().any(|on| value.eq_ignore_ascii_case(on))
+}
+
+/// Whether a statement changes its transaction's modes. PostgreSQL rejects this after a query.
+pub(crate) fn sets_modes(verb: Verb, text: &[u8]) -> bool {
+    match verb {
+        Verb::SetTransaction(_) => true,
+        Verb::Set(set) => !standby_takes(&set, text),
+        _ => false,
+    }
+}
+
+/// Whether a transaction has a snapshot after a statement. Otherwise, statements may follow that
+/// must precede any query, and the gateway's query for the ID would break them.
+pub(crate) fn takes_snapshot(verb: Verb) -> bool {
+    !matches!(
+        verb,
+        Verb::Empty
+            | Verb::Set(_)
+            | Verb::Reset(_)
+            | Verb::Show(_)
+            | Verb::SetTransaction(_)
+            | Verb::SetSessionCharacteristics(_)
+            | Verb::SetConstraints
+            | Verb::Savepoint
+            | Verb::RollbackTo
+            | Verb::Release
+            | Verb::Lock
+            | Verb::Fetch
+            | Verb::Move
+            | Verb::Close(_)
+            | Verb::Listen(_)
+            | Verb::Unlisten { .. }
+            | Verb::Notify
+            | Verb::Deallocate(_)
+            | Verb::Checkpoint
+    )
+}
+
+/// Whether a text contains a word, in upper or lower case.
+pub(crate) fn contains(text: &[u8], word: &[u8]) -> bool {
+    text.windows(word.len()).any(|w| w.eq_ignore_ascii_case(word))
+}

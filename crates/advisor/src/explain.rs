@@ -239,9 +239,12 @@ fn reads(status: &ClusterStatus, document: &Document) -> String {
     }
     let spares_writer =
         !matches!(gateway.read_from, ReadFrom::Writer | ReadFrom::Prefer | ReadFrom::Nearest);
-    // If `read_from` names replicas, they must answer, although only the writer can be strong.
+    // If `read_from` names replicas, they must answer, but `strong` and `fresh` need the writer.
     let level = match gateway.consistency {
-        Consistency::Strong if spares_writer => Consistency::ReadYourWrites,
+        Consistency::Strong if gateway.read_from == ReadFrom::Nearest => {
+            Consistency::ReadYourWrites
+        }
+        level if spares_writer => level.on_replicas(),
         level => level,
     };
     if gateway.read_from == ReadFrom::Writer || level == Consistency::Strong && replicas.is_empty()
@@ -250,9 +253,9 @@ fn reads(status: &ClusterStatus, document: &Document) -> String {
     }
     if level == Consistency::Strong {
         return format!(
-            "Reads go to the writer and see all commits acknowledged so far. {} can answer reads \
-             that may miss the latest commits of other sessions. SET quorate.consistency = \
-             read_your_writes allows reads on replicas for a session, database or database role.",
+            "Reads go to the writer and see all commits acknowledged so far. {} can also answer \
+             reads that are never stale. SET quorate.consistency = fresh allows that for a \
+             session, database or database role.",
             name_list(replicas)
         );
     }
@@ -264,6 +267,9 @@ fn reads(status: &ClusterStatus, document: &Document) -> String {
     let fresh = match level {
         Consistency::Strong | Consistency::ReadYourWrites => {
             format!(", if {they_have} the session's own writes")
+        }
+        Consistency::Fresh => {
+            format!(", if {they_have} every commit so far and less to do than the writer")
         }
         Consistency::Monotonic => {
             format!(", if {they_have} everything that the session has written and seen")
@@ -516,8 +522,8 @@ mod tests {
         let mut document = careful();
         document.gateway.consistency = Consistency::Strong;
         let told = explain(&good(), &document).reads;
-        let how = "n2 and n3 can answer reads that may miss the latest commits of other sessions. \
-                   SET quorate.consistency = read_your_writes";
+        let how = "n2 and n3 can also answer reads that are never stale. SET quorate.consistency = \
+                   fresh";
         assert!(told.starts_with("Reads go to the writer and see") && told.contains(how), "{told}");
         document.gateway.read_from = ReadFrom::Replica;
         let told = explain(&good(), &document).reads;

@@ -5,6 +5,7 @@ mod authority;
 mod backups;
 mod drills;
 mod hosts;
+mod read_level;
 mod region;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +17,7 @@ use quorate_core::because::list;
 use quorate_core::document::{Document, Level, Timing};
 use quorate_core::drill::Record;
 use quorate_core::gateway::access::{self, AccessRule};
-use quorate_core::gateway::{Consistency, ReadFrom, SynchronousCommit, Tls};
+use quorate_core::gateway::{SynchronousCommit, Tls};
 use quorate_core::slots::{Level as SlotLevel, SlotsWord, Trouble};
 use quorate_core::state::{NodeKind, WallMillis};
 use quorate_core::status::NodeStatus;
@@ -315,51 +316,6 @@ fn no_standby() -> Found {
     unknown("there is no standby", "add a standby with `quorate join`")
 }
 
-/// Whether reads see other sessions' commits by default.
-fn level(facts: &Facts<'_>) -> Found {
-    let gateway = &facts.document.gateway;
-    let by_writer = match gateway.read_from {
-        ReadFrom::Writer => true,
-        ReadFrom::Prefer | ReadFrom::Nearest => gateway.consistency == Consistency::Strong,
-        ReadFrom::Replica
-        | ReadFrom::Ha
-        | ReadFrom::Read
-        | ReadFrom::Reporting
-        | ReadFrom::Analytics
-        | ReadFrom::Dr => false,
-    };
-    match by_writer || !gateway.split {
-        true => proved("by default, the writer answers all reads"),
-        false => unknown(
-            "reads on replicas can miss the latest commits of the application's other sessions",
-            "set gateway.consistency = \"strong\" in the cluster document. Lower the consistency \
-             level only for database roles whose applications may miss commits \
-             (SET quorate.consistency)",
-        ),
-    }
-}
-
-/// Whether standbys that take over are free from reads by default.
-fn separated(facts: &Facts<'_>) -> Found {
-    let gateway = &facts.document.gateway;
-    let strong = gateway.consistency == Consistency::Strong;
-    match gateway.read_from {
-        _ if !gateway.split => proved("all reads go to the writer: gateway.split is off"),
-        ReadFrom::Writer => proved("by default, reads go to the writer"),
-        ReadFrom::Prefer | ReadFrom::Nearest if strong => {
-            proved("by default, reads go to the writer, because their consistency level is strong")
-        }
-        ReadFrom::Read | ReadFrom::Reporting | ReadFrom::Analytics | ReadFrom::Dr => {
-            proved("by default, reads go to replicas with a node role other than ha")
-        }
-        ReadFrom::Replica | ReadFrom::Prefer | ReadFrom::Nearest | ReadFrom::Ha => unknown(
-            "replicas with node role ha also answer reads",
-            "add replicas with node role read and set gateway.read_from = \"read\", so that long \
-             reads avoid the ha replicas",
-        ),
-    }
-}
-
 fn contracts(facts: &Facts<'_>) -> Found {
     let these = |is: &dyn Fn(&Member) -> bool| -> Vec<NodeId> {
         standbys(facts).filter(|(_, m)| is(m)).map(|(name, _)| name).collect()
@@ -390,8 +346,7 @@ fn contracts(facts: &Facts<'_>) -> Found {
 
 fn reads(facts: &Facts<'_>, items: &mut Vec<Item>) {
     let gateway = &facts.document.gateway;
-    items.add("reads", "every read sees all earlier commits", level(facts));
-    items.add("roles", "standbys that can take over answer no reads", separated(facts));
+    read_level::add(facts, items);
     items.add(
         "contracts",
         "each standby has a replication lag limit and is within it",

@@ -120,6 +120,13 @@ impl Host {
         known.receivers = Some(receivers);
     }
 
+    /// Stores the host's load average, `None` if unknown.
+    pub fn set_load(&self, average: Option<f64>) {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let percent = |(load, cores): (f64, u32)| (100.0 * load / f64::from(cores)) as u32;
+        known.load_percent = average.zip(known.processors).map(percent);
+    }
+
     /// Stores whether a time service synchronizes the host's wall clock, `None` if unknown.
     pub fn set_synchronized(&self, synchronized: Option<bool>) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).synchronized = synchronized;

@@ -17,7 +17,7 @@ use quorate_postgres::{
     Admin, BootstrapOptions, Claim, DiskProbe, Error, Mode, Probe, Promoted, Retry, Server,
     ServerOptions, Settings, StandbyPosition, Status,
 };
-use quorate_replication::{RelayOptions, RelaySocket};
+use quorate_replication::{Ceiling, RelayOptions, RelaySocket};
 use tokio::sync::{Notify, watch};
 
 use crate::limits::{
@@ -63,6 +63,8 @@ pub struct Database {
     pub feed: RelaySocket,
     /// Connects `pg_basebackup` and `pg_rewind` to the writer.
     pub copy: RelaySocket,
+    /// How much WAL the server can show as a standby.
+    pub ceiling: Arc<Ceiling>,
     facts: watch::Sender<Facts>,
     /// The last term whose writer accepted the local WAL as part of its history (R4).
     admitted: AtomicU64,
@@ -113,6 +115,7 @@ impl Database {
             disk,
             feed: relay(options.relay_dir.clone())?,
             copy: relay(copy_dir(&options))?,
+            ceiling: Arc::default(),
             facts: watch::Sender::new(Facts::default()),
             admitted: AtomicU64::new(0),
             retired: tokio::sync::Mutex::new(false),
@@ -128,6 +131,11 @@ impl Database {
             _claim: claim,
             options,
         }))
+    }
+
+    /// The size of the server's WAL segments, once it has been started.
+    pub fn segment_bytes(&self) -> Option<u64> {
+        self.segment_bytes.get().copied()
     }
 
     /// The results of all probes.
@@ -167,7 +175,8 @@ impl Database {
 
     /// Notes that the writer of this term, or a standby of it, accepted this node's WAL as part of
     /// its own history. Until the next term, the local WAL then only grows by the writer's.
-    pub fn admit(&self, term: Term) {
+    pub fn admit(&self, term: Term, end: Lsn) {
+        self.ceiling.admit(term, end);
         self.admitted.store(term.0, Ordering::SeqCst);
     }
 
@@ -344,6 +353,7 @@ impl Database {
             self.put_mark_that_says(REWOUND, FED)?;
         }
         *self.started_with.lock().unwrap_or_else(PoisonError::into_inner) = Some(settings);
+        self.ceiling.forget();
         self.server.start().await?;
         drop(retired);
         self.admin.wait_ready(&self.server.status(), START_WAIT).await?;

@@ -11,7 +11,7 @@ use quorate_core::state::State;
 use quorate_core::upstream::feeds;
 use quorate_core::{Lsn, NodeId, Term, TimelineId};
 use quorate_link::{Kind, LinkStream, Links, clock, frame};
-use quorate_replication::{BoxFuture, BoxStream, Target};
+use quorate_replication::{BoxFuture, BoxStream, Ceiling, Target};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
@@ -93,6 +93,10 @@ pub struct Follow {
 }
 
 impl Target for Follow {
+    fn ceiling(&self) -> Option<&Ceiling> {
+        Some(&self.database.ceiling)
+    }
+
     fn open(&self) -> BoxFuture<'_, io::Result<BoxStream>> {
         Box::pin(async move {
             let incomplete = self.database.is_incomplete();
@@ -104,6 +108,7 @@ impl Target for Follow {
                 true => Some(self.database.asks_from(&end).await.map_err(io::Error::other)?),
                 false => None,
             };
+            let end_lsn = end.lsn;
             let hello = match self.cascaded {
                 false => Hello::Follow { term: self.term, end, incomplete, needs },
                 true => Hello::Cascade { term: self.term, end },
@@ -112,7 +117,7 @@ impl Target for Follow {
                 (Answer::Welcome { timelines }, stream) => {
                     *self.timelines.lock().unwrap_or_else(PoisonError::into_inner) = timelines;
                     if !incomplete {
-                        self.database.admit(self.term);
+                        self.database.admit(self.term, end_lsn);
                     }
                     Ok(Box::new(stream) as BoxStream)
                 }

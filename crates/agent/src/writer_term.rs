@@ -9,7 +9,7 @@ use quorate_core::status::SurrenderReason;
 use quorate_core::{Lsn, Moment, NodeId, Rule, Term, TimelineId};
 use quorate_link::clock;
 use quorate_postgres::{Marker, Promoted, ROLE};
-use quorate_replication::{Gate, Level, VirtualStandby};
+use quorate_replication::{Commits, Gate, Level, VirtualStandby};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
@@ -31,6 +31,8 @@ pub struct Reigning {
     pub lineage: Lineage,
     /// Turns true when this node stops being the writer. Tunnels then end.
     pub closed: watch::Receiver<bool>,
+    /// The commits of the term, for fresh reads.
+    pub commits: Option<Arc<Commits>>,
 }
 
 /// This node's work as the writer of a term. Dropping it ends everything that it started.
@@ -91,10 +93,15 @@ impl Reign {
             return None;
         }
         let aggregator = Arc::clone(&parts.aggregator);
-        let standby = VirtualStandby::new(database.options.socket(), ROLE, aggregator);
+        let standby = VirtualStandby::new(database.options.socket(), ROLE, Arc::clone(&aggregator));
+        let commits = database.segment_bytes().map(|segment_bytes| {
+            let lease = (Arc::clone(&parts.gate), clock::now as _);
+            Commits::new(term, (promoted.fork_lsn, segment_bytes), aggregator, lease)
+        });
+        let standby = run_standby(standby, commits.clone(), Arc::clone(database));
         let (closed, watch) = watch::channel(false);
         let lineage = Lineage { term, timeline: promoted.tli, forks };
-        node.reigning.send_replace(Some(Reigning { term, lineage, closed: watch }));
+        node.reigning.send_replace(Some(Reigning { term, lineage, closed: watch, commits }));
         parts.health.ask(Some(term));
         parts.heartbeats.kick();
         let own = OwnReign::begun(term, rule);
@@ -102,7 +109,7 @@ impl Reign {
             own,
             promoted,
             closed,
-            standby: quorate_tasks::spawn("aggregator", standby.run()),
+            standby: quorate_tasks::spawn("aggregator", standby),
             marker: None,
             drain: None,
             gave_up: None,
@@ -175,6 +182,20 @@ impl Reign {
             node.parts.health.renew_gate();
         }
     }
+}
+
+/// Runs the virtual standby, and confirms the commits that it finds.
+async fn run_standby(
+    standby: VirtualStandby,
+    commits: Option<Arc<Commits>>,
+    database: Arc<Database>,
+) {
+    let Some(commits) = commits else { return standby.run().await };
+    let look = || async {
+        let failed = |error: &_| tracing::debug!(%error, "cannot get a snapshot from the writer");
+        database.admin.snapshot().await.inspect_err(failed).ok()
+    };
+    tokio::join!(standby.scanning(Arc::clone(&commits)).run(), commits.confirm(look));
 }
 
 /// Whether some standby's disk answers quickly: otherwise handing over would gain nothing.

@@ -27,7 +27,7 @@ use crate::status::NodeStatus;
 use crate::tables::TablesChange;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 5;
+pub const FORMAT: u32 = 6;
 
 /// The first format that has quorum tables.
 const TABLES_FORMAT: u32 = 4;
@@ -155,6 +155,11 @@ pub const FEATURES: &[Feature] = &[
             let mut names = documents(change).into_iter().flat_map(|d| d.postgresql.keys());
             names.any(|name| name.eq_ignore_ascii_case("max_wal_senders"))
         },
+    },
+    Feature {
+        format: 6,
+        name: "the consistency level `fresh`",
+        is_used: |change| documents(change).iter().any(|d| d.gateway.uses_fresh()),
     },
 ];
 

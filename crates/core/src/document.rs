@@ -128,7 +128,7 @@ impl Default for NodeSpec {
         Self {
             role: Role::Ha,
             priority: 100,
-            weight: WEIGHT,
+            weight: DEFAULT_WEIGHT,
             promotable: None,
             sync: None,
             follow: None,
@@ -152,14 +152,15 @@ pub const ATTESTABLE: [&str; 7] = [
     "schema-changes",
 ];
 
-const WEIGHT: u8 = 10;
+/// A replica's weight unless it has its own. At `fresh`, the writer has it, too.
+pub const DEFAULT_WEIGHT: u8 = 10;
 const WEIGHT_MAX: u8 = 100;
 /// The default delay of a `delayed` copy.
 const DELAY_MS: u64 = 60 * 60 * 1000;
 const DELAY_MS_MAX: u64 = 7 * 24 * 60 * 60 * 1000;
 
 fn is_default_weight(weight: &u8) -> bool {
-    *weight == WEIGHT
+    *weight == DEFAULT_WEIGHT
 }
 
 impl NodeSpec {
@@ -358,6 +359,14 @@ pub struct Invalid {
 }
 
 impl Document {
+    /// Whether a standby sets `hot_standby_feedback`. One that answers fresh reads does by default:
+    /// a conflict with a query would stop its replay, and with it all those reads.
+    pub fn has_feedback(&self, node: NodeId) -> bool {
+        let spec = self.node(node);
+        let answers_fresh = spec.role.serves_anybody() && self.gateway.uses_fresh();
+        spec.feedback.unwrap_or(answers_fresh || spec.preset().feedback)
+    }
+
     /// Checks everything that needs no server. Returns all problems at once.
     pub fn validate(&self) -> Vec<Invalid> {
         let mut problems = Vec::new();

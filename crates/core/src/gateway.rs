@@ -35,6 +35,9 @@ pub enum Tls {
 pub enum Consistency {
     /// A read sees every commit that was acknowledged before the read began. The writer answers.
     Strong,
+    /// A read sees every commit that was acknowledged or read before the read began. Replicas answer
+    /// single queries, too.
+    Fresh,
     /// A read sees every commit of the same connection. A stored document without a level means
     /// this one, as on the nodes of commit 2612401.
     #[default]
@@ -59,17 +62,20 @@ impl Consistency {
     pub fn when_left_out(self) -> Self {
         match self {
             Self::ReadYourWrites => Self::ReadYourWrites,
-            Self::Strong | Self::Monotonic | Self::Causal | Self::Bounded | Self::Eventual => {
-                Self::Strong
-            }
+            Self::Strong
+            | Self::Fresh
+            | Self::Monotonic
+            | Self::Causal
+            | Self::Bounded
+            | Self::Eventual => Self::Strong,
         }
     }
 
     /// The level for clients that request replicas but no level, if `self` is the level for all. At
-    /// `strong`, the writer would answer them.
+    /// `strong` and `fresh`, they would need the writer.
     #[must_use]
     pub fn on_replicas(self) -> Self {
-        if self == Self::Strong { Self::ReadYourWrites } else { self }
+        if matches!(self, Self::Strong | Self::Fresh) { Self::ReadYourWrites } else { self }
     }
 
     /// Whether a read never sees less than earlier reads of its connection.
@@ -135,6 +141,11 @@ impl ReadFrom {
     /// Finds a value by its name.
     pub fn from_word(word: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|from| from.as_str() == word)
+    }
+
+    /// Whether the writer must not answer in place of a replica.
+    pub fn spares_writer(self) -> bool {
+        !matches!(self, Self::Writer | Self::Prefer | Self::Nearest)
     }
 
     /// The role that a replica must have to answer.
@@ -329,34 +340,10 @@ impl Gateway {
         problems
     }
 
-    /// The settings for a database and a role. Each field comes from the first rule of `pools` that
-    /// matches both and sets the field, otherwise from the section.
-    pub fn pool_for(&self, database: &str, role: &str) -> Pool {
-        let base = Pool {
-            spec: self.pool.clone(),
-            read_from: self.read_from,
-            only_reads: None,
-            consistency: self.consistency,
-            on_replicas: self.consistency.on_replicas(),
-            statement_timeout_ms: None,
-            rows_max: None,
-            bytes_max: None,
-            disabled: None,
-        };
-        // From the last rule to the first, so that the first one overrides the others.
-        let rules = self.pools.iter().rev().filter(|rule| rule.matches(database, role));
-        let mut pool = rules.fold(base, |pool, rule| rule.over(pool));
-        let says = |rule: &PoolRule| rule.matches(database, role) && rule.only_reads.is_some();
-        let first = self.pools.iter().position(says);
-        pool.only_reads = first.filter(|at| self.pools[*at].only_reads == Some(true));
-        if pool.only_reads.is_some()
-            || !matches!(pool.read_from, ReadFrom::Writer | ReadFrom::Prefer)
-        {
-            pool.consistency = pool.on_replicas;
-        }
-        // The two values may come from different rules.
-        pool.spec.min_idle = pool.spec.min_idle.min(pool.spec.size);
-        pool
+    /// Whether the section or one of its rules sets the level `fresh`.
+    pub fn uses_fresh(&self) -> bool {
+        let mut of_rules = self.pools.iter().filter_map(|rule| rule.consistency);
+        self.consistency == Consistency::Fresh || of_rules.any(|level| level == Consistency::Fresh)
     }
 }
 

@@ -318,3 +318,7 @@ pub const DISK_TICKS_LATE: u32 = 5;
 pub const IDS_LEFT_WARNING: u64 = 1_000_000_000;
 /// The same for a critical alert. PostgreSQL's own failsafe begins at 544 million.
 pub const IDS_LEFT_CRITICAL: u64 = 500_000_000;
+
+/// Commits that wait for a snapshot on the writer, which comes every second. With more, replicas
+/// answer no more fresh reads in that term.
+pub const UNCONFIRMED_COMMITS_MAX: usize = 1 << 20;

@@ -24,6 +24,9 @@ pub struct Vitals {
     pub breaches: BTreeSet<Invariant>,
     /// Processors that it may use.
     pub processors: Option<u32>,
+    /// The host's load average over five minutes, in per cent of those processors.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub load_percent: Option<u32>,
     /// Memory of the host, in bytes.
     pub memory: Option<u64>,
     /// Number of receivers for alerts in its `quorate.toml`.

@@ -110,6 +110,8 @@ fn main() {
         clock,
         alive: None,
         senders,
+        ceiling: Arc::default(),
+        commits: None,
     };
     let world = One { local, password, view: Arc::new(view), changes: watch::Sender::new(0) };
     let listener = std::net::TcpListener::bind(format!("127.0.0.1:{port}")).unwrap();

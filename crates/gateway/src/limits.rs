@@ -355,3 +355,39 @@ pub const PROCESS_SEARCH_WAIT: Duration = Duration::from_secs(2);
 
 /// The name of the database that is the console.
 pub(crate) const CONSOLE_DATABASE: &str = "quorate";
+
+/// How long a read waits for the floor and for a replica's replay, before the writer answers it.
+pub const REPLAY_WAIT: Duration = Duration::from_millis(10);
+
+/// Queries for the replay position without a pause, if it does not move. Replay mostly needs less
+/// time than a query.
+pub const REPLAY_QUERIES_AT_ONCE: u32 = 2;
+
+/// The pause before each further one.
+pub const REPLAY_PAUSE: Duration = Duration::from_millis(1);
+
+/// Milliseconds for which no read waits for a replica after it was late. They double each time it
+/// is late again.
+pub const LATE_SKIP_MS: u64 = 4;
+
+/// The longest such time.
+pub const LATE_SKIP_MAX_MS: u64 = 1_000;
+
+/// How long a replica's answer to a fresh read waits for the writer to show the same commits.
+pub const VISIBLE_WAIT: Duration = Duration::from_millis(100);
+
+/// Bytes of a replica's answer to a fresh read. All of it is held back until the writer shows the
+/// same commits, so the writer gives larger ones.
+pub const FRESH_ANSWER_MAX: usize = 256 * 1024;
+
+/// Microseconds from which a fresh read counts as slow. A slow statement can stop a replica's replay.
+pub const FRESH_SLOW_US: u64 = 1_000_000;
+
+/// How often the writer runs a statement after it was slow or large on a replica.
+pub const HEAVY_RUNS: u32 = 32;
+
+/// How long a stream for floors may owe an answer, and the pause before another one is opened.
+pub const FLOOR_STREAM_WAIT: Duration = Duration::from_secs(1);
+
+/// Bytes of a message on such a stream. The longest one lists databases.
+pub const FLOOR_MESSAGE_MAX: usize = 1 << 20;

@@ -21,7 +21,7 @@ pub(crate) struct ReadOptions {
 impl ReadOptions {
     /// Whether reads are kept off the writer, unless a contract sends them there.
     pub(crate) fn spares_writer(&self) -> bool {
-        !matches!(self.read_from, ReadFrom::Writer | ReadFrom::Prefer | ReadFrom::Nearest)
+        self.read_from.spares_writer()
     }
 }
 
@@ -111,9 +111,10 @@ impl Directive {
     pub(crate) fn trouble(self) -> Option<Report> {
         let message = "unknown option in a comment for the gateway";
         let hint = "Use a consistency level, a destination or a limit (max_staleness=2s) after \
-                    \"quorate:\". Consistency levels are strong, read_your_writes, monotonic, \
-                    causal, bounded and eventual. Destinations are writer, replica, prefer, \
-                    nearest, node=NAME, and the node roles ha, read, reporting, analytics and dr.";
+                    \"quorate:\". Consistency levels are strong, fresh, read_your_writes, \
+                    monotonic, causal, bounded and eventual. Destinations are writer, replica, \
+                    prefer, nearest, node=NAME, and the node roles ha, read, reporting, \
+                    analytics and dr.";
         self.wrong.then(|| Report::error("22023", message).hint(hint))
     }
 }
@@ -139,6 +140,7 @@ pub(crate) fn assignment<'a>(script: &Script, sql: &'a [u8]) -> Option<(Vec<u8>,
 pub(crate) fn consistency(name: &str) -> Option<Consistency> {
     Some(match name {
         "strong" => Consistency::Strong,
+        "fresh" => Consistency::Fresh,
         "read_your_writes" => Consistency::ReadYourWrites,
         "monotonic" => Consistency::Monotonic,
         "causal" => Consistency::Causal,

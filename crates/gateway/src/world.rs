@@ -9,6 +9,7 @@ use quorate_core::contract::Action;
 use quorate_core::gateway::Gateway;
 use quorate_core::{Lsn, NodeId, Term};
 use quorate_replication::gate::{Clock, Gate};
+use quorate_replication::{Ceiling, Commits};
 use tokio::sync::{Semaphore, watch};
 
 use crate::stream::{BoxFuture, BoxStream};
@@ -46,6 +47,9 @@ pub struct View {
     pub ends: Vec<(Term, Lsn)>,
     /// The last term that may lack commits which an earlier one acknowledged.
     pub last_loss: Option<Term>,
+    /// The database that exchanges rows with other regions. Their changes commit without waiting for
+    /// standbys.
+    pub region_database: Option<Arc<str>>,
     /// The operator's settings for gateways.
     pub wanted: Arc<Gateway>,
     /// Writes have stopped, because the disk that holds the writer's WAL is almost full: the facts,
@@ -192,6 +196,10 @@ pub struct Local {
     /// Places for replication connections of clients, [`crate::limits::REPLICATION_MAX`] at the
     /// most.
     pub senders: Arc<Semaphore>,
+    /// How much WAL the server can show as a standby.
+    pub ceiling: Arc<Ceiling>,
+    /// The server's commits while it is the writer.
+    pub commits: Option<Arc<Commits>>,
 }
 
 /// A role's attributes in PostgreSQL.

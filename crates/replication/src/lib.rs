@@ -15,6 +15,8 @@
 //! This crate knows neither TLS nor consensus: its callers pass streams, terms and rules.
 
 pub mod aggregator;
+pub mod ceiling;
+pub mod commits;
 pub mod error;
 pub mod gate;
 pub mod limits;
@@ -27,6 +29,8 @@ pub mod stream;
 pub mod virtual_standby;
 
 pub use aggregator::{Aggregator, Heard, Lagging, Level, LinkGuard, Positions, Quorum, Snapshot};
+pub use ceiling::Ceiling;
+pub use commits::{Commits, Shown};
 pub use error::Error;
 pub use gate::{Gate, Verdict};
 pub use quorate_wire::Retry;

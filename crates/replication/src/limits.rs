@@ -50,3 +50,15 @@ pub const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// How often a held response asks its gate again. A renewed lease wakes it at once.
 pub const HOLD_POLL: Duration = Duration::from_millis(5);
+
+/// How often commits are confirmed while no fresh read waits. This bounds their list.
+pub const SNAPSHOT_EVERY: Duration = Duration::from_secs(1);
+/// Snapshots in a row without a pause, if they do not show the awaited commit. Its backend mostly
+/// needs only microseconds to wake up.
+pub const SNAPSHOTS_AT_ONCE: u32 = 2;
+/// The pause before each further snapshot grows by this much.
+pub const SNAPSHOT_PAUSE: Duration = Duration::from_millis(1);
+/// The longest such pause.
+pub const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_millis(50);
+/// Most WAL that the virtual standby reads again, to find the commits that it has missed.
+pub const RESCAN_BYTES_MAX: u64 = 1 << 30;

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_core::{Lsn, TimelineId};
+use quorate_wire::Splitter;
 use rustix::fs::{Mode, OFlags};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixSocket, UnixStream};
@@ -19,7 +20,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::stream::{BoxFuture, BoxStream};
-use crate::{Error, limits};
+use crate::{Ceiling, Error, limits};
 
 /// Opens tunnels to one writer in one term.
 pub trait Target: Send + Sync {
@@ -30,6 +31,11 @@ pub trait Target: Send + Sync {
     /// The request is passed on afterwards, unless an error ends the tunnel.
     fn asked(&self, _timeline: TimelineId, _from: Lsn) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(std::future::ready(Ok(())))
+    }
+
+    /// Counts the WAL that passes, if the client is a walreceiver.
+    fn ceiling(&self) -> Option<&Ceiling> {
+        None
     }
 }
 
@@ -283,8 +289,8 @@ async fn bridge(client: &mut UnixStream, early: &[u8], mut tunnel: BoxStream, ta
         let (from_client, to_client) = client.split();
         let (from_tunnel, to_tunnel) = tokio::io::split(tunnel);
         tokio::select! {
-            passed = pass(from_client, to_tunnel, limits::FEEDBACK_CHUNK, Some(target)) => passed,
-            passed = pass(from_tunnel, to_client, limits::WAL_CHUNK, None) => passed,
+            passed = pass(from_client, to_tunnel, limits::FEEDBACK_CHUNK, Some(target), None) => passed,
+            passed = pass(from_tunnel, to_client, limits::WAL_CHUNK, None, target.ceiling()) => passed,
         }
     };
     if let Err(error) = bridged.await {
@@ -292,15 +298,16 @@ async fn bridge(client: &mut UnixStream, early: &[u8], mut tunnel: BoxStream, ta
     }
 }
 
-/// Copies all bytes until the source ends. The target learns of each request before it is passed
-/// on.
+/// Copies all bytes until the source ends. Before they pass, the target learns of each request, and
+/// the ceiling of each piece of WAL.
 async fn pass(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
     size: usize,
     target: Option<&dyn Target>,
+    ceiling: Option<&Ceiling>,
 ) -> io::Result<()> {
-    let mut chunk = vec![0; size];
+    let (mut chunk, mut stream) = (vec![0; size], Splitter::new());
     loop {
         let n = from.read(&mut chunk).await?;
         if n == 0 {
@@ -310,6 +317,9 @@ async fn pass(
             && let Some((timeline, from)) = asked_for(&chunk[..n])
         {
             target.asked(timeline, from).await?;
+        }
+        if let Some(ceiling) = ceiling {
+            ceiling.count(&mut stream, &chunk[..n]).map_err(io::Error::other)?;
         }
         to.write_all(&chunk[..n]).await?;
         to.flush().await?;

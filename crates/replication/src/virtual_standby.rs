@@ -10,16 +10,15 @@ use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
 use quorate_core::Lsn;
-use quorate_wire::Event;
-use quorate_wire::Splitter;
 use quorate_wire::backend::{COPY_BOTH, COPY_DATA, ERROR, Fields};
 use quorate_wire::replication::{FromServer, StatusUpdate, SystemIdentity, XLOG_HEADER};
+use quorate_wire::{Event, Splitter};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::local_connection::Connection;
-use crate::{Aggregator, Error, Quorum, VIRTUAL_STANDBY, limits};
+use crate::{Aggregator, Commits, Error, Quorum, VIRTUAL_STANDBY, limits};
 
 /// The connection state of the virtual standby.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,15 +34,12 @@ pub enum StandbyState {
     },
 }
 
-/// Sees all WAL in order: the position of its first byte, and the bytes.
-pub type Tap = Arc<dyn Fn(Lsn, &[u8]) + Send + Sync>;
-
 /// The virtual synchronous standby of the local server.
 pub struct VirtualStandby {
     pg_socket: PathBuf,
     user: String,
     aggregator: Arc<Aggregator>,
-    tap: Option<Tap>,
+    commits: Option<Arc<Commits>>,
     state: watch::Sender<StandbyState>,
 }
 
@@ -55,12 +51,12 @@ impl VirtualStandby {
         aggregator: Arc<Aggregator>,
     ) -> Self {
         let state = watch::Sender::new(StandbyState::Connecting);
-        Self { pg_socket: pg_socket.into(), user: user.into(), aggregator, tap: None, state }
+        Self { pg_socket: pg_socket.into(), user: user.into(), aggregator, commits: None, state }
     }
 
-    /// The same, but passes all WAL to `tap`, which must not block.
-    pub fn with_tap(self, tap: Tap) -> Self {
-        Self { tap: Some(tap), ..self }
+    /// The same, but passes all WAL of the term to `commits`.
+    pub fn scanning(self, commits: Arc<Commits>) -> Self {
+        Self { commits: Some(commits), ..self }
     }
 
     /// Subscribes to the virtual standby's connection state.
@@ -73,7 +69,17 @@ impl VirtualStandby {
         loop {
             let why = match self.stream().await {
                 Ok(()) => "the local PostgreSQL ended the stream".to_owned(),
-                Err(error) => error_chain(&error),
+                Err(error) => {
+                    // The server may have removed the WAL that the scan needs next. Commits must not
+                    // wait for that.
+                    if let (Error::Server { code, message, .. }, Some(commits)) =
+                        (&error, &self.commits)
+                        && (code.starts_with("58") || code.starts_with("XX"))
+                    {
+                        commits.give_up(message);
+                    }
+                    error_chain(&error)
+                }
             };
             let failed = StandbyState::Failed { why };
             if *self.state.borrow() != failed {
@@ -104,12 +110,13 @@ impl VirtualStandby {
         let row = connection.query_row("IDENTIFY_SYSTEM", "asking for the end of the WAL").await?;
         let SystemIdentity { timeline, flushed, .. } = SystemIdentity::parse(&row)?;
         const DOING: &str = "starting replication for the virtual standby";
-        let sql = format!("START_REPLICATION PHYSICAL {flushed} TIMELINE {timeline}");
+        let from = self.first_position(flushed);
+        let sql = format!("START_REPLICATION PHYSICAL {from} TIMELINE {timeline}");
         connection.send_query(&sql, DOING).await?;
         match connection.message(DOING).await?.tag {
             COPY_BOTH => {
-                // The stream does not contain WAL that was flushed before. Without this position,
-                // an idle server's last commit would wait for the next one.
+                // The stream may lack WAL that was flushed before. Without this position, an idle
+                // server's last commit would wait for the next one.
                 self.aggregator.own_position(flushed);
                 Ok(connection)
             }
@@ -117,7 +124,23 @@ impl VirtualStandby {
         }
     }
 
-    /// Reads WAL, counts it, passes it to the tap, and discards it.
+    /// Where the scan of commits continues, or else the end of the WAL.
+    fn first_position(&self, flushed: Lsn) -> Lsn {
+        let Some(commits) = &self.commits else { return flushed };
+        match commits.next_position() {
+            Some(next)
+                if next <= flushed && flushed.bytes_since(next) <= limits::RESCAN_BYTES_MAX =>
+            {
+                next
+            }
+            Some(_) | None => {
+                commits.give_up("the virtual standby has missed too much WAL");
+                flushed
+            }
+        }
+    }
+
+    /// Reads WAL, counts it, scans it for commits, and discards it.
     async fn receive(
         &self,
         mut reader: impl AsyncRead + Unpin,
@@ -125,7 +148,7 @@ impl VirtualStandby {
         asked: &Notify,
     ) -> Result<(), Error> {
         const DOING: &str = "receiving WAL for the virtual standby";
-        let see = if self.tap.is_some() { limits::MESSAGE_MAX } else { XLOG_HEADER };
+        let see = if self.commits.is_some() { limits::MESSAGE_MAX } else { XLOG_HEADER };
         let mut splitter = Splitter::new();
         buf.reserve(limits::WAL_CHUNK);
         loop {
@@ -163,10 +186,10 @@ impl VirtualStandby {
     fn take(&self, seen: &[u8], len: usize, asked: &Notify) -> Result<(), Error> {
         match FromServer::parse(seen)? {
             FromServer::XLogData { start, .. } => {
-                self.aggregator.own_position(Lsn(start.0 + (len - XLOG_HEADER) as u64));
-                if let Some(tap) = &self.tap {
-                    tap(start, &seen[XLOG_HEADER..]);
+                if let Some(commits) = &self.commits {
+                    commits.scan(start, &seen[XLOG_HEADER..]);
                 }
+                self.aggregator.own_position(Lsn(start.0 + (len - XLOG_HEADER) as u64));
             }
             FromServer::Keepalive { end, reply } => {
                 self.aggregator.own_position(end);

@@ -10,6 +10,7 @@ pub mod database;
 pub mod drill;
 mod exposition;
 pub mod hand_back;
+mod host_load;
 pub mod join;
 pub mod link_port;
 pub mod lock;

@@ -115,6 +115,7 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
         crate::postgres_log::rotate(Arc::clone(&node), config.file.postgres.log_max_mb),
     );
     spawn("clock-sync", crate::clock_sync::watch(Arc::clone(&node)));
+    spawn("host-load", crate::host_load::watch(Arc::clone(&node)));
     if !config.file.notify.is_empty() {
         spawn("notify", crate::notify::run(Arc::clone(&node), config.file.notify.clone()));
     }

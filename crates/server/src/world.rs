@@ -145,6 +145,7 @@ impl Cluster {
             broken_slots: broken_slots(&state),
             unjudged_slots: Arc::new(quorate_agent::slots::unjudged(&state)),
             consumers_wait: self.consumers_wait(authority, &document),
+            region_database: document.regions.database.as_deref().map(Into::into),
             wanted: Arc::new(wanted),
         }
     }
@@ -434,6 +435,8 @@ impl quorate_gateway::World for Cluster {
             clock: clock::now,
             alive: Some(alive),
             senders: Arc::clone(&self.senders),
+            ceiling: Arc::clone(&database.ceiling),
+            commits: self.node.reigning.borrow().as_ref().and_then(|reign| reign.commits.clone()),
         })
     }
 

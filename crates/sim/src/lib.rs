@@ -16,6 +16,7 @@ mod event;
 mod fate;
 mod faults;
 mod flaw;
+pub mod fresh_reads;
 mod history;
 mod host;
 mod raft;

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use quorate_scenario::{Deed, Scenario};
+use quorate_sim::fresh_reads::{self, Safeguard};
 use quorate_sim::{FLAWS, Flaw, Recipe, Trace, play};
 
 #[test]
@@ -112,4 +113,23 @@ fn a_failure_is_reduced_to_the_steps_it_needs() {
     let again = Recipe::of_scenario(&words, least.seed).unwrap();
     assert_eq!(again.plan.len(), least.plan.len());
     assert_eq!(again.document, least.document);
+}
+
+#[test]
+fn fresh_reads_are_never_stale() {
+    let mut on_replicas = 0;
+    for seed in 0..1000 {
+        let verdict = fresh_reads::run(seed, None);
+        assert_eq!(verdict.stale, 0, "seed {seed}");
+        on_replicas += verdict.on_replicas;
+    }
+    assert!(on_replicas > 10_000, "replicas answered only {on_replicas} reads");
+}
+
+#[test]
+fn fresh_reads_need_each_of_their_safeguards() {
+    for safeguard in Safeguard::ALL {
+        let is_caught = (0..1000).any(|seed| fresh_reads::run(seed, Some(safeguard)).stale > 0);
+        assert!(is_caught, "no read is stale without {safeguard:?}");
+    }
 }

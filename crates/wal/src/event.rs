@@ -119,7 +119,7 @@ pub(crate) struct Raw<'a> {
     pub(crate) segment_bytes: u64,
 }
 
-fn kind(header: &[u8]) -> Option<Kind> {
+pub(crate) fn kind(header: &[u8]) -> Option<Kind> {
     let [info, manager] = field(header, 16)?;
     let has_flag = manager == COMMIT.0 || manager == HEAP_DELETE.0;
     Some((manager, info & if has_flag { 0xF0 & !FLAG } else { 0xF0 }))

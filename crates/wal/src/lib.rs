@@ -1,4 +1,5 @@
-//! Reads PostgreSQL's WAL, and finds the record after which a restore must stop.
+//! Reads PostgreSQL's WAL: finds the record after which a restore must stop, and the commits for
+//! fresh reads ([`CommitScanner`]).
 //!
 //! PostgreSQL's own recovery targets stop just *before* the first commit that is too late. Replay has
 //! then applied all that this transaction did before its commit, and some of that cannot be undone:
@@ -13,6 +14,7 @@
 //! [`Record`]s, and [`Search`] picks the [`Stop`]. Both know only the few kinds of records that
 //! matter for that, whose layout is that of `xlogrecord.h` and `xact.h` in PostgreSQL 15 to 18.
 
+mod commits;
 mod event;
 pub mod limits;
 mod reader;
@@ -21,6 +23,7 @@ pub mod sample;
 mod search;
 mod time;
 
+pub use commits::CommitScanner;
 pub use event::{Event, Outcome, Patch, Row, Transaction};
 pub use reader::{Invalid, Reader, Record};
 pub use search::{Dropping, Found, Goal, NewTablespace, Search, Searched, Stop};

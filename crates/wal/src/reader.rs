@@ -12,7 +12,7 @@ use std::ops::ControlFlow;
 use quorate_core::Lsn;
 use quorate_core::limits::WAL_PAGE_BYTES;
 
-use crate::event::{self, Event, Raw};
+use crate::event::{self, Event, Kind, Raw};
 use crate::limits::RECORD_KEPT_MAX;
 
 /// `XLogRecord`, whose last four bytes are the checksum.
@@ -37,6 +37,9 @@ pub struct Record {
     pub xid: u32,
     /// What it means for a restore; `None` for most records.
     pub event: Option<Event>,
+    pub(crate) kind: Kind,
+    /// The version of the WAL's format.
+    pub(crate) magic: u16,
 }
 
 /// Bytes that are no WAL. A server's own WAL ends this way; in an archive this is damage.
@@ -119,6 +122,11 @@ impl Reader {
             last: None,
             record: Unfinished::default(),
         }
+    }
+
+    /// The same, but the first byte to push is that of the page of `from`.
+    pub(crate) fn from_page(from: Lsn, segment_bytes: u64) -> Self {
+        Self { at: from.0 - from.0 % WAL_PAGE_BYTES, ..Self::new(from, segment_bytes) }
     }
 
     /// The position of the next byte to push.
@@ -243,6 +251,8 @@ impl Reader {
             end: Lsn(self.resume),
             previous: Lsn(previous),
             xid: field(kept, 4).map_or(0, u32::from_ne_bytes),
+            kind: event::kind(kept).unwrap_or_default(),
+            magic,
             event: event::decode(&Raw { bytes: kept, length, at, magic, segment_bytes }),
         };
         self.record.read = 0;

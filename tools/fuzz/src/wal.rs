@@ -1,4 +1,4 @@
-//! The reader of WAL records, and the search for a moment.
+//! The reader of WAL records, the scanner of commits, and the search for a moment.
 //!
 //! Random bytes never have the right checksum. So the input is also read as a list of records, each
 //! a resource manager, an operation, a transaction, a length and a body, which are then written as
@@ -7,7 +7,7 @@
 use std::ops::ControlFlow;
 
 use quorate_wal::sample::{SEGMENT, Sample};
-use quorate_wal::{Event, Goal, Reader, Search, Time};
+use quorate_wal::{CommitScanner, Event, Goal, Reader, Search, Time};
 
 use crate::knob;
 
@@ -37,6 +37,7 @@ pub fn check(mut data: &[u8]) {
     }
     let records = wal.records();
     assert!(records.iter().skip(1).map(|record| (record.at, record.end)).eq(written));
+    check_commits(&wal, &raw, portion);
     let goal = match choice % 4 {
         0 => Goal::Time(Time(946_684_800_000_000 + i64::from(choice))),
         1 => Goal::Transaction(u32::from(choice / 4)),
@@ -57,6 +58,25 @@ pub fn check(mut data: &[u8]) {
         }
     }
     assert_eq!(wal.records().len(), records.len(), "a relocation has broken the WAL");
+}
+
+/// The scanner survives any bytes. In valid WAL it finds every commit before the record at which it
+/// gives up.
+fn check_commits(wal: &Sample, raw: &[u8], portion: usize) {
+    let scan = |bytes: &[u8]| {
+        let (mut scanner, mut ends) = (CommitScanner::new(wal.begin(), SEGMENT), Vec::new());
+        let push = |part| scanner.push(scanner.position(), part, |commit| ends.push(commit.end));
+        let stop = bytes.chunks(portion * 64).try_for_each(push).err();
+        (ends, stop.map_or(wal.end(), |invalid| invalid.at))
+    };
+    scan(raw);
+    let (ends, stop) = scan(wal.bytes());
+    for record in wal.records().iter().filter(|record| record.at < stop) {
+        if let Some(Event::Transaction(transaction)) = &record.event {
+            let is_commit = transaction.outcome == quorate_wal::Outcome::Committed;
+            assert_eq!(ends.contains(&record.end), is_commit);
+        }
+    }
 }
 
 /// A commit, a restore point, a tablespace, and the beginning of a `DROP DATABASE`.

@@ -1,4 +1,5 @@
 use quorate_core::drill::{Drill, Measures, Outcome};
+use quorate_core::gateway::{Consistency, ReadFrom};
 use quorate_core::role::Role;
 use quorate_core::slots::{Disk, DiskStanding, Next};
 use quorate_core::status::Lag;
@@ -378,6 +379,29 @@ fn items_about_reads_depend_on_the_gateway_settings() {
     assert_eq!(told(ReadFrom::Writer, own), [Verdict::Proved; 2]);
     assert_eq!(told(ReadFrom::Read, strong), [Verdict::Unknown, Verdict::Proved]);
     assert_eq!(told(ReadFrom::Replica, strong), [Verdict::Unknown; 2]);
+    assert_eq!(told(ReadFrom::Prefer, Consistency::Fresh), [Verdict::Proved, Verdict::Unknown]);
+    assert_eq!(told(ReadFrom::Replica, Consistency::Fresh)[0], Verdict::Unknown);
+    assert_eq!(told(ReadFrom::Nearest, strong)[0], Verdict::Unknown, "that is read_your_writes");
+}
+
+#[test]
+fn fresh_is_suggested_for_a_busy_writer_beside_an_idle_replica() {
+    let suggestion = |loads: [u32; 3], consistency| {
+        let mut document = careful();
+        document.gateway.consistency = consistency;
+        let mut status = cluster(&document);
+        for (name, load) in ["n1", "n2", "n3"].into_iter().zip(loads) {
+            said(&mut status, name).vitals.load_percent = Some(load);
+        }
+        let items = review(&facts(&status, &document));
+        items.into_iter().find(|item| item.id == "read-load").map(|item| item.evidence)
+    };
+    let evidence = "n1 answers all reads, at a load average of 90 % of its processors, while n3 had \
+                    little to do";
+    assert_eq!(suggestion([90, 50, 10], Consistency::Strong).as_deref(), Some(evidence));
+    assert_eq!(suggestion([90, 50, 50], Consistency::Strong), None);
+    assert_eq!(suggestion([50, 10, 10], Consistency::Strong), None);
+    assert_eq!(suggestion([90, 10, 10], Consistency::Fresh), None);
 }
 
 #[test]

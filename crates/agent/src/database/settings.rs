@@ -218,7 +218,7 @@ fn settings(document: &Document, node: NodeId, part: Part) -> Settings {
             quorate_core::document::Level::Flushed => SynchronousCommit::On,
             quorate_core::document::Level::Applied => SynchronousCommit::RemoteApply,
         },
-        hot_standby_feedback: preset.feedback,
+        hot_standby_feedback: document.has_feedback(node),
         max_standby_streaming_delay: preset.conflict_delay_ms.map(Duration::from_millis),
         apply_delay: spec.delay(),
         parameters,

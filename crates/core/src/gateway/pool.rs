@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{CLIENTS_TOP, Consistency, DAY_MS, ReadFrom, check_ranges};
+use super::{CLIENTS_TOP, Consistency, DAY_MS, Gateway, ReadFrom, check_ranges};
 use crate::document::Invalid;
 use crate::gateway::access::{check_patterns, everything, is_everything, patterns_match};
 
@@ -195,6 +195,38 @@ pub struct Pool {
     pub bytes_max: Option<u64>,
     /// If set: all logins and transactions are rejected with this text.
     pub disabled: Option<String>,
+}
+
+impl Gateway {
+    /// The settings for a database and a role. Each field comes from the first rule of `pools` that
+    /// matches both and sets the field, otherwise from the section.
+    pub fn pool_for(&self, database: &str, role: &str) -> Pool {
+        let base = Pool {
+            spec: self.pool.clone(),
+            read_from: self.read_from,
+            only_reads: None,
+            consistency: self.consistency,
+            on_replicas: self.consistency.on_replicas(),
+            statement_timeout_ms: None,
+            rows_max: None,
+            bytes_max: None,
+            disabled: None,
+        };
+        // From the last rule to the first, so that the first one overrides the others.
+        let rules = self.pools.iter().rev().filter(|rule| rule.matches(database, role));
+        let mut pool = rules.fold(base, |pool, rule| rule.over(pool));
+        let says = |rule: &PoolRule| rule.matches(database, role) && rule.only_reads.is_some();
+        let first = self.pools.iter().position(says);
+        pool.only_reads = first.filter(|at| self.pools[*at].only_reads == Some(true));
+        let is_nearest =
+            pool.read_from == ReadFrom::Nearest && pool.consistency != Consistency::Fresh;
+        if pool.only_reads.is_some() || pool.read_from.spares_writer() || is_nearest {
+            pool.consistency = pool.on_replicas;
+        }
+        // The two values may come from different rules.
+        pool.spec.min_idle = pool.spec.min_idle.min(pool.spec.size);
+        pool
+    }
 }
 
 impl PoolSpec {

@@ -42,6 +42,8 @@ pub struct Judged {
     pub report: Report,
     /// The longest time without an acknowledged write.
     pub pause: Duration,
+    /// The reads that replicas answered, and all reads, if the workload counts them.
+    pub reads_on_replicas: Option<(u64, u64)>,
 }
 
 /// The result of a round.
@@ -110,7 +112,13 @@ pub fn run(cluster: &mut Cluster, plan: Plan, clock: Clock, stop: &AtomicBool) -
             }
         };
         let report = history.check();
-        judged.push(Judged { kind, history, report, pause });
+        judged.push(Judged {
+            kind,
+            history,
+            report,
+            pause,
+            reads_on_replicas: workload.reads_on_replicas(),
+        });
     }
     note(&mut trouble, "copies", check::copies_equal(cluster));
     note(&mut trouble, "logs", logs(cluster, &struck));

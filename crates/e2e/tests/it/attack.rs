@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use quorate_e2e::attack::client::Clock;
 use quorate_e2e::attack::{Kind, Nemesis, Plan, Verdict, round};
 use quorate_e2e::wire::Session;
@@ -42,6 +42,33 @@ fn a_mixed_round_keeps_every_promise() -> Result<()> {
     ensure!(outcome.is_good(), "{}\n{}", verdict.sentence(), cluster.portrait());
     let struck: usize = outcome.struck.values().sum();
     ensure!(struck >= 3, "waited 30s in vain until three faults had struck: {:?}", outcome.struck);
+    Ok(())
+}
+
+#[test]
+#[ignore = "long, alone, 1 min"]
+fn fresh_reads_are_linearizable_and_mostly_on_replicas() -> Result<()> {
+    let scenario = Scenario::new(
+        "clients write registers, and read them at fresh from replicas and the writer, under kills, \
+         partitions, switchovers and paused replay",
+    );
+    let mut cluster = Cluster::of(3).start()?;
+    let nemeses = vec![
+        Nemesis::Kill,
+        Nemesis::KillPostmaster,
+        Nemesis::CutOne,
+        Nemesis::SwitchoverStorm,
+        Nemesis::ReplayPause,
+    ];
+    let (kinds, length) = (vec![Kind::LinearFresh], Duration::from_secs(50));
+    let plan = Plan { number: 0, seed: 3, kinds, nemeses, length };
+    let outcome = round::run(&mut cluster, plan, Clock::start(), &AtomicBool::new(false))
+        .or_else(|e| cluster.explain(e))?;
+    let judged = outcome.judged.first().with_context(|| format!("{:?}", outcome.trouble))?;
+    let (on_replicas, all) = judged.reads_on_replicas.context("no reads were counted")?;
+    scenario.step(format!("{on_replicas} of {all} reads on replicas, under {:?}", outcome.struck));
+    ensure!(outcome.is_good(), "{} {:?}\n{}", judged.report, outcome.trouble, cluster.portrait());
+    ensure!(2 * on_replicas > all, "replicas answered only {on_replicas} of {all} reads");
     Ok(())
 }
 

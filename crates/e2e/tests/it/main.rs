@@ -58,5 +58,6 @@ mod two_nodes;
 mod upgrade;
 mod upgrade_data;
 mod validation;
+mod wal_scanner;
 mod web;
 mod wraparound;

@@ -71,6 +71,10 @@ impl Pairs {
         for client in [&writer, &other] {
             let set = format!("SET quorate.consistency = '{}'", self.level);
             client.batch_execute(&set).await?;
+            if self.level == "fresh" {
+                // An idle writer would answer by itself.
+                client.batch_execute("SET quorate.read_from = 'replica'").await?;
+            }
             client.batch_execute("SET quorate.max_staleness = '1s'").await?;
         }
         Ok([writer, other])
@@ -95,7 +99,7 @@ impl Pairs {
                     other.batch_execute(&format!("SET quorate.token = '{token}'")).await?;
                     &other
                 }
-                "strong" => &other,
+                "strong" | "fresh" => &other,
                 _ => &writer,
             };
             let asked = Instant::now();
@@ -117,7 +121,7 @@ impl Pairs {
     ) {
         let stale = v < written;
         let broken = match self.level {
-            "strong" | "read_your_writes" | "causal" => stale,
+            "strong" | "fresh" | "read_your_writes" | "causal" => stale,
             "monotonic" => stale || v < newest_seen,
             "bounded" => {
                 let least = acknowledged
@@ -176,7 +180,9 @@ fn every_level_keeps_its_promise_while_a_replica_lags() -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let key = AtomicI64::new(0);
     let only = std::env::var("QUORATE_E2E_LEVEL").ok();
-    for level in ["strong", "read_your_writes", "monotonic", "causal", "bounded", "eventual"] {
+    for level in
+        ["strong", "fresh", "read_your_writes", "monotonic", "causal", "bounded", "eventual"]
+    {
         if only.as_ref().is_some_and(|only| !only.split(',').any(|name| name == level)) {
             continue;
         }
@@ -249,4 +255,39 @@ fn a_new_cluster_shows_every_acknowledged_commit_to_everybody() -> Result<()> {
         (reads[0].value(asks).ok()? == "0").then_some(())
     })?;
     local::resume_replay(&late)
+}
+
+#[test]
+fn fresh_reads_avoid_a_database_with_an_asynchronous_subscription() -> Result<()> {
+    let _scenario = Scenario::new(
+        "replicas answer fresh reads after a switchover, except in a database whose subscription \
+         commits without waiting for them",
+    );
+    let cluster = Cluster::of(2).start()?;
+    let first = cluster.wait_healthy()?.writer.unwrap_or_default();
+    cluster.command(&first, &["config", "set", "gateway.consistency", "fresh"])?;
+    cluster.command(&first, &["switchover"])?;
+    cluster.wait_healthy()?;
+    for gateway in cluster.gateways(&[]) {
+        let mut session = Session::open(gateway.addr, cluster.login())?;
+        session
+            .simple("CREATE OR REPLACE VIEW place AS SELECT pg_is_in_recovery() AS standby")?
+            .ok()?;
+        let read = "/* quorate: fresh, replica */ SELECT standby FROM place";
+        let on_replica = |session: &mut Session| {
+            let is_there = || (session.value(read).ok()? == "t").then_some(());
+            cluster.wait_until(limits::RECOVER, "a replica answers", is_there)
+        };
+        on_replica(&mut session)?;
+        let subscribe = "CREATE SUBSCRIPTION s CONNECTION 'host=/nowhere' PUBLICATION p \
+                         WITH (connect = false, slot_name = NONE)";
+        session.simple(subscribe)?.ok()?;
+        for _ in 0..20 {
+            ensure!(session.value(read)? == "f", "a replica answered despite the subscription");
+        }
+        session.simple("ALTER SUBSCRIPTION s SET (synchronous_commit = on)")?.ok()?;
+        on_replica(&mut session)?;
+        session.simple("DROP SUBSCRIPTION s")?.ok()?;
+    }
+    Ok(())
 }

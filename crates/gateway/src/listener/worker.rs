@@ -20,11 +20,13 @@ use tokio::sync::{Notify, Semaphore};
 use crate::failover::cut_off;
 use crate::limits;
 use crate::listener::gateway::Shared;
+use crate::nodes::floors::Floors;
 use crate::pool::account::Account;
 use crate::pool::accounts::Accounts;
 use crate::pool::connect;
 use crate::pool::server::{Part, Reins, Server};
 use crate::pool::thread_share::Share;
+use crate::routing::replay::Replays;
 use crate::session::client::{Handle, State};
 use crate::session::prepared_statements::Statements;
 use crate::world::{Found, View, World};
@@ -79,6 +81,8 @@ pub(crate) struct Worker {
     /// Places for lookups of roles: the first for names without any login so far, which anybody can
     /// invent.
     lookups: [Semaphore; 2],
+    pub(crate) floors: Floors,
+    pub(crate) replays: Replays,
     spare: Cell<BytesMut>,
     /// When the thread began.
     started: u64,
@@ -115,6 +119,8 @@ impl Worker {
             servers: RefCell::default(),
             roles: RefCell::default(),
             lookups: [(); 2].map(|()| Semaphore::new(limits::LOOKUPS_MAX)),
+            floors: Floors::default(),
+            replays: Replays::default(),
             spare: Cell::default(),
             started: micros(),
             coarse: Cell::new(0),

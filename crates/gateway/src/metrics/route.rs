@@ -46,11 +46,23 @@ pub(crate) enum Because {
     Refused,
     /// The session's transactions are serializable, which standbys do not support.
     Serializable,
+    /// At `fresh`: a transaction block, several statements, or a statement that is no query.
+    NotOneQuery,
+    /// At `fresh`: the statement is very long, or was slow or had a large result on a replica.
+    LargeOrSlow,
+    /// At `fresh`: the writer may show commits of this database before standbys have them.
+    AsyncCommits,
+    /// At `fresh`: the writer's node granted no floor in time.
+    NoFloor,
+    /// At `fresh`: a replica answered, but the writer was not known to show the same commits.
+    NotVisible,
+    /// At `fresh`: no replica had less to do.
+    LeastBusy,
 }
 
 impl Because {
     /// All of them, for counters.
-    pub(crate) const ALL: [Because; 8] = [
+    pub(crate) const ALL: [Because; 14] = [
         Because::Writes,
         Because::Asked,
         Because::Strong,
@@ -59,6 +71,12 @@ impl Because {
         Because::Lag,
         Because::Refused,
         Because::Serializable,
+        Because::NotOneQuery,
+        Because::LargeOrSlow,
+        Because::AsyncCommits,
+        Because::NoFloor,
+        Because::NotVisible,
+        Because::LeastBusy,
     ];
 
     /// As a label.
@@ -72,6 +90,12 @@ impl Because {
             Because::Lag => "lag",
             Because::Refused => "refused",
             Because::Serializable => "serializable",
+            Because::NotOneQuery => "not_one_query",
+            Because::LargeOrSlow => "large_or_slow",
+            Because::AsyncCommits => "async_commits",
+            Because::NoFloor => "no_floor",
+            Because::NotVisible => "not_visible",
+            Because::LeastBusy => "least_busy",
         }
     }
 }

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::net::local_socket::LocalStream;
+use crate::nodes::floor_stream;
 use crate::nodes::stream_header::{self, Opening};
 use crate::pool::evict::Eviction;
 use crate::pool::fence::Fence;
@@ -92,6 +93,16 @@ impl Sessions {
                 return self.session(&mut stream, part, packet).await;
             }
             Opening::Replication { packet } => return self.replication(stream, packet).await,
+            Opening::Floors(term) => {
+                let Some(local) = self.world.local() else { return Ok(Ended::Refused) };
+                let Some(commits) = local.commits.filter(|commits| commits.term() == term) else {
+                    return Ok(Ended::Refused);
+                };
+                return tokio::select! {
+                    () = local.gate.over(term) => Ok(Ended::Cut),
+                    served = floor_stream::serve(stream, &commits) => served.map(|()| Ended::Client),
+                };
+            }
             Opening::Cancel { key, packet } => {
                 let Some(local) = self.world.local() else {
                     return Ok(Ended::Cancel { forwarded: false });
@@ -257,10 +268,11 @@ impl Relay<'_> {
                 match stretch.then {
                     Then::Read => break,
                     Then::Ready(len) => {
-                        if !self.replica {
-                            let token = self.world.acknowledged();
-                            put(&mut out, POSITION, |out| out.put_slice(&token.encode()));
-                        }
+                        let token = match self.replica {
+                            true => self.fence.ceiling().unwrap_or_default(),
+                            false => self.world.acknowledged(),
+                        };
+                        put(&mut out, POSITION, |out| out.put_slice(&token.encode()));
                         out.put_slice(&scan.buf[..len]);
                         scan.passed(len);
                     }

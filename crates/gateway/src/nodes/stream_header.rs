@@ -21,6 +21,7 @@ const FATE: u8 = 6;
 const REPLICATION: u8 = 7;
 const SETTLED: u8 = 8;
 const EVICT: u8 = 9;
+const FLOORS: u8 = 10;
 const DOING: &str = "reading the first frame of a stream from another gateway";
 
 /// The request that opens a stream and determines its purpose.
@@ -42,6 +43,8 @@ pub(crate) enum Opening {
     Settled(Term),
     /// Closes an idle connection. Older gateways close the stream instead.
     Evict(Eviction),
+    /// Asks the writer of this term for floors, again and again. Older gateways close the stream.
+    Floors(Term),
 }
 
 fn frame(kind: u8, body: &[u8]) -> Bytes {
@@ -99,6 +102,11 @@ pub(crate) fn evict(eviction: &Eviction) -> Bytes {
     frame(EVICT, &eviction.encode())
 }
 
+/// The frame that opens a stream for floors.
+pub(crate) fn floors(term: Term) -> Bytes {
+    frame(FLOORS, &term.0.to_be_bytes())
+}
+
 /// Reads exactly the frame, and nothing behind it.
 pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Result<Opening, Error> {
     let kind = stream.read_u8().await.map_err(Error::io(DOING))?;
@@ -106,13 +114,14 @@ pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Result<Openin
     let invalid = |source| Error::Wire { doing: DOING, source };
     let unknown = || invalid(quorate_wire::Error::Invalid { what: "the purpose of a stream" });
     match kind {
-        WRITER | SETTLED => {
+        WRITER | SETTLED | FLOORS => {
             let term = body[..].try_into().map_err(|_| unknown())?;
             let term = Term(u64::from_be_bytes(term));
-            if kind == SETTLED {
-                return Ok(Opening::Settled(term));
-            }
-            Ok(Opening::Session { part: Part::Writer(term), packet: packet(stream).await? })
+            Ok(match kind {
+                SETTLED => Opening::Settled(term),
+                FLOORS => Opening::Floors(term),
+                _ => Opening::Session { part: Part::Writer(term), packet: packet(stream).await? },
+            })
         }
         REPLICA => Ok(Opening::Session { part: Part::Replica, packet: packet(stream).await? }),
         REPLICATION => Ok(Opening::Replication { packet: packet(stream).await? }),

@@ -126,6 +126,8 @@ pub(crate) struct Account {
     pub(crate) rights: Rights,
     /// Fingerprints of statements that a standby rejected.
     refused: RefCell<HashSet<u64>>,
+    /// Statements that were slow or large on a replica, and how often the writer is to run each.
+    heavy: RefCell<HashMap<u64, u32>>,
     functions: RefCell<Rc<Catalog>>,
     /// Where the read of `functions` ended.
     bookmark: RefCell<Bookmark>,
@@ -176,6 +178,7 @@ impl Account {
             logins: RefCell::default(),
             rights: Rights::default(),
             refused: RefCell::default(),
+            heavy: RefCell::default(),
             functions: RefCell::default(),
             bookmark: RefCell::default(),
             shapes: RefCell::default(),
@@ -373,6 +376,27 @@ impl Account {
             refused.clear();
         }
         refused.insert(fingerprint);
+    }
+
+    /// Records that a fresh read was slow or large on a replica.
+    pub(crate) fn remember_heavy(&self, fingerprint: u64) {
+        let mut heavy = self.heavy.borrow_mut();
+        if heavy.len() >= limits::REFUSED_MAX {
+            heavy.clear();
+        }
+        heavy.insert(fingerprint, limits::HEAVY_RUNS);
+    }
+
+    /// Whether the writer is to run such a read. Counts one of these runs: with other values, the
+    /// statement may be light.
+    pub(crate) fn take_heavy_run(&self, fingerprint: u64) -> bool {
+        let mut heavy = self.heavy.borrow_mut();
+        let Some(runs) = heavy.get_mut(&fingerprint) else { return false };
+        *runs -= 1;
+        if *runs == 0 {
+            heavy.remove(&fingerprint);
+        }
+        true
     }
 
     /// The startup packet for a server connection. `raised` overrides the `synchronous_commit` of

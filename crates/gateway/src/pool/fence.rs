@@ -4,10 +4,11 @@
 use std::sync::Arc;
 
 use quorate_core::Term;
+use quorate_replication::Ceiling;
 use quorate_replication::gate::{Clock, Gate, Verdict};
 
 use crate::pool::server::Part;
-use crate::world::{Alive, Local};
+use crate::world::{Alive, Local, Token};
 
 /// The check for one connection to the server, valid for the term in which the connection was
 /// opened.
@@ -18,6 +19,7 @@ pub(crate) struct Fence {
     clock: Clock,
     /// Whether the postmaster lives. Set only for a writer.
     alive: Option<Alive>,
+    ceiling: Arc<Ceiling>,
 }
 
 impl Fence {
@@ -30,7 +32,7 @@ impl Fence {
         let alive = local.alive.clone().filter(|_| !replica);
         #[cfg(feature = "sabotage")]
         let alive = alive.filter(|_| !crate::sabotage::is("lifeline"));
-        Some(Self { gate, term, clock: local.clock, alive })
+        Some(Self { gate, term, clock: local.clock, alive, ceiling: Arc::clone(&local.ceiling) })
     }
 
     /// For the server in the role that a gateway expects. The term must match, too: a transaction's
@@ -46,6 +48,11 @@ impl Fence {
             Verdict::Pass if !self.postmaster_lives() => Verdict::Cut,
             verdict => verdict,
         }
+    }
+
+    /// A standby has shown no WAL beyond this position so far.
+    pub(crate) fn ceiling(&self) -> Option<Token> {
+        self.ceiling.get().map(|(term, lsn)| Token { term, lsn })
     }
 
     /// Waits until the gate no longer holds answers. Returns whether they may leave.

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 
 use bytes::{Bytes, BytesMut};
-use quorate_core::{NodeId, Term};
+use quorate_core::{Lsn, NodeId, Term};
 use quorate_wire::backend::{AUTHENTICATION, ERROR, Fields, KEY_DATA, READY, Status};
 use quorate_wire::frame::{self, put, take_cstr};
 use quorate_wire::{CancelKey, Startup};
@@ -23,6 +23,7 @@ use crate::session::client::Linked;
 use crate::session::prepared_statements::{Described, Prepared, Statement};
 use crate::session::sequences::{Drawn, Kept};
 use crate::session::settings::Settings;
+use crate::world::Token;
 
 /// SQL for the ID of the role that a session was opened for.
 pub(crate) const ROLE_ID: &str =
@@ -227,6 +228,11 @@ impl Answer {
             body = rest.get(value.unwrap_or(0)..)?;
         }
         None
+    }
+
+    /// A column of the first row, as a WAL position.
+    pub(crate) fn lsn(&self, column: usize) -> Option<Lsn> {
+        str::from_utf8(self.column(0, column)?).ok()?.parse().ok()
     }
 
     /// Whether it was cancelled, or ran into a timeout.
@@ -459,6 +465,12 @@ impl Server {
         for (name, value) in self.exchange.seen.parameters.drain(..) {
             self.reported.insert(name, value);
         }
+    }
+
+    /// For a replica: its last complete answer showed no WAL beyond this position. `None` if its
+    /// node does not know one, or is too old to report it.
+    pub(crate) fn ceiling(&self) -> Option<Token> {
+        self.fence.as_ref().map_or(self.exchange.position, Fence::ceiling)
     }
 
     /// Whether the gate before the server has closed since the connection was opened.

@@ -20,11 +20,11 @@ use crate::listener::worker::Worker;
 use crate::metrics::counters::add;
 use crate::net::buffered_socket::{Scratch, consume};
 use crate::pool::checkout;
-use crate::pool::server::{Part, Server};
+use crate::pool::server::Server;
 use crate::relay::message_group::Group;
 use crate::relay::pending_answers::whole;
 use crate::relay::to_server::put_bind;
-use crate::routing::{acquire, monotonic_reads};
+use crate::routing::{acquire, fresh, monotonic_reads};
 use crate::session::client::Client;
 use crate::session::client_loop::{link, release};
 use crate::session::prepared_statements::Statement;
@@ -86,6 +86,7 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client, group: &Grou
     let now = worker.micros();
     let took = client.handle.began.get().map_or(0, |began| now.saturating_sub(began));
     client.account.counters.answered(took);
+    fresh::note_duration(client, &server, group, took);
     client.account.counters.served(client.route.get());
     transaction_times::ends(client, &server, None, now);
     release(worker, client, server);
@@ -128,8 +129,6 @@ impl Asks {
         Rc::ptr_eq(&server.applied, &client.settings)
             && client.late.get().is_none()
             && !server.forced
-            // The writer's node adds positions to the answers.
-            && (server.here || server.part == Part::Replica)
             && match self {
                 Self::Query => true,
                 Self::Prepared(statement) => {
@@ -271,16 +270,19 @@ fn answered(
         Poll::Ready(read) => read.unwrap_or(0),
     };
     add(&client.account.counters.sent, n as u64);
-    let answer = &scratch[..n];
+    let answer = &mut scratch[..n];
     // R12: check after PostgreSQL produced the bytes, before they leave.
     let passes = server.fence.as_ref().is_none_or(|fence| fence.check() == Verdict::Pass);
-    if !passes
-        || whole(answer) != Some(Status::Idle)
-        || pass_on(cx, worker, client, answer, parsed).is_err()
-    {
+    let whole = whole(answer).filter(|whole| passes && whole.status == Status::Idle);
+    let Some(whole) = whole.filter(|whole| {
+        server.exchange.position = whole.position;
+        fresh::may_leave(client, server)
+    }) else {
         server.end.stash.extend_from_slice(answer);
         return Poll::Ready(false);
-    }
+    };
+    // A client that is gone shows at the next read.
+    let _ = pass_on(cx, worker, client, whole.without_position(answer), parsed);
     Poll::Ready(true)
 }
 

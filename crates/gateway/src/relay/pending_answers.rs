@@ -38,8 +38,9 @@ pub(crate) use whole::whole;
 /// The tag of ParameterStatus.
 pub(crate) const PARAMETER: u8 = b'S';
 
-/// The tag of a message that PostgreSQL never sends: with it, the writer's node reports a
-/// [`Token`].
+/// The tag of a message that PostgreSQL never sends: with it, another node reports a [`Token`]
+/// before each ReadyForQuery. A writer's covers all acknowledged commits, and a replica's is its
+/// ceiling.
 pub(crate) const POSITION: u8 = 1;
 
 /// PostgreSQL's command tag for a rolled back transaction.

@@ -1,7 +1,7 @@
 //! Splits a server's answers at the messages before which the node must act.
 //!
 //! Bytes pass in the chunks in which they came, except an incomplete notice or ReadyForQuery. A
-//! notice about a cancelled wait must not reach the client, and a writer's position goes before
+//! notice about a cancelled wait must not reach the client, and the node's WAL position goes before
 //! each ReadyForQuery.
 
 use bytes::{Buf, BytesMut};
@@ -92,10 +92,11 @@ fn is_cancelled_wait(part: Part<'_>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use bytes::BufMut;
     use proptest::prelude::*;
     use quorate_wire::frame::put;
+
+    use super::*;
 
     const WAIT: &[u8] = b"VWARNING\0C01000\0Fsyncrep.c\0RSyncRepWaitForLSN\0\0";
 

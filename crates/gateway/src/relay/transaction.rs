@@ -52,6 +52,19 @@ pub(crate) enum Event {
     Elsewhere(Needs),
     /// The answer begins with an error of this SQLSTATE, which was not passed on.
     Refused([u8; 5]),
+    /// The answer to a fresh read is too large to be held back.
+    Oversized,
+}
+
+/// How long a relay holds an answer back while it is `guarded`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Holds {
+    /// Until it has surely begun, or has more than so many bytes.
+    Beginning(usize),
+    /// To its end, for a fresh read. An error stops the relay first.
+    All,
+    /// The same after such an error, which the client is to get.
+    AllWithError,
 }
 
 /// A client and its present server connection.
@@ -62,8 +75,7 @@ pub(crate) struct Relay<'a> {
     /// The answer is held back until it has surely begun, so that the request can be repeated
     /// elsewhere.
     pub(crate) guarded: bool,
-    /// How many bytes of the answer are held back at most.
-    pub(crate) held_max: usize,
+    pub(crate) holds: Holds,
     /// Each group is answered before the next one is passed on, which may have to go elsewhere.
     pub(crate) one_at_a_time: bool,
     /// The current group was already checked, or a part of it was passed on.
@@ -142,7 +154,7 @@ impl<'a> Relay<'a> {
             server,
             worker,
             guarded,
-            held_max: limits::HELD_MAX,
+            holds: Holds::Beginning(limits::HELD_MAX),
             one_at_a_time,
             looked_at: true,
             asked: false,
@@ -268,7 +280,10 @@ impl<'a> Relay<'a> {
             return Ok(false);
         }
         // A message that has begun is passed on to its end: no answer comes before.
-        if self.is_barred() && self.client.left == 0 || self.waits_for_end() || self.holds()? {
+        if self.is_barred() && self.client.left == 0
+            || self.waits_for_end()
+            || self.waits_for_writer()?
+        {
             return self.listen(cx, scratch);
         }
         let (mut moved, mut enough) = (false, false);

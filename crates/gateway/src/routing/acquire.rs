@@ -8,6 +8,7 @@ use quorate_core::gateway::{Consistency, PoolMode};
 use quorate_wire::backend::Report;
 use quorate_wire::sql::Access;
 
+use crate::limits;
 use crate::listener::worker::Worker;
 use crate::metrics::route::{Because, Route};
 use crate::pool::pause;
@@ -16,10 +17,10 @@ use crate::relay::message_group::Group;
 use crate::routing::monotonic_reads::{self, position};
 use crate::routing::read_route::{self, Way};
 use crate::routing::server_connection::{Acquired, Missed, no_writer, pool_full, replica, writer};
-use crate::routing::{named_node, read_only};
+use crate::routing::{fresh, named_node, read_only, replay};
 use crate::session::client::Client;
 use crate::session::sequences;
-use crate::world::View;
+use crate::world::{Replica, View};
 
 /// Chooses the server for a group.
 pub(crate) fn way(client: &Client, view: &View, worker: &Worker, group: &Group) -> Way {
@@ -47,12 +48,70 @@ fn wanted(client: &Client, view: &View, worker: &Worker, group: &Group) -> Way {
     if client.serializable && !client.is_kept_off_writer() {
         return Way::Writer(Because::Serializable);
     }
+    if client.reads.consistency == Consistency::Fresh {
+        return fresh::way(client, view, worker, group);
+    }
     let load = |node| client.account.load(node);
     let (token, now) = match view.replicas.is_empty() {
         true => (None, (0, 0)),
         false => (position(client, view).ok().flatten(), (worker.view_age_ms(), worker.turn())),
     };
-    read_route::read(&client.reads, token, view, now, load)
+    let has = |r: &Replica| token.is_some_and(|token| replay::has(worker, client, r, token));
+    match (read_route::read(&client.reads, token, view, now, load, has), token) {
+        (Way::Writer(Because::NotReplayed) | Way::Nobody, Some(token))
+            if client.fallback.get().is_none() =>
+        {
+            let is_prompt =
+                |r: &Replica| view.writer.is_some() && replay::is_prompt(worker, r, token.term);
+            read_route::read(&client.reads, Some(token), view, now, load, is_prompt)
+        }
+        (way, _) => way,
+    }
+}
+
+/// Whether a replica is known to meet the client's level now. Never at `fresh`.
+fn is_suitable(worker: &Worker, client: &Client, view: &View, node: NodeId) -> bool {
+    let token = position(client, view).ok().flatten();
+    let has = |r: &Replica| token.is_some_and(|token| replay::has(worker, client, r, token));
+    read_route::goes_on(&client.reads, token, view, (node, worker.view_age_ms()), has)
+}
+
+/// Makes sure that a replica meets the client's level, and waits a moment for its replay if that
+/// helps. Otherwise gives the connection back.
+async fn admit(
+    worker: &Worker,
+    client: &Client,
+    group: &Group,
+    mut server: Box<Server>,
+) -> Option<Box<Server>> {
+    // The replica may have fallen behind during the wait for the connection.
+    let (view, node, mut source) = (worker.view(), server.node, None);
+    let is_lost = history_lost(client, &view, group).is_some();
+    let is_fresh = client.reads.consistency == Consistency::Fresh;
+    if is_fresh && !is_lost {
+        let admitted = fresh::admit(worker, client, server).await;
+        let admitted = admitted.inspect_err(|because| client.fallback.set(Some(*because))).ok()?;
+        (server, source) = (admitted.0, Some(admitted.1));
+    } else if is_lost || !is_suitable(worker, client, &view, node) {
+        let token = position(client, &view).ok().flatten().filter(|_| !is_lost);
+        let only_lacks_replay =
+            read_route::goes_on(&client.reads, None, &view, (node, worker.view_age_ms()), |_| {
+                false
+            });
+        let Some(token) = token.filter(|_| only_lacks_replay) else {
+            client.account.put(server);
+            return None;
+        };
+        let deadline = tokio::time::Instant::now() + limits::REPLAY_WAIT;
+        let Some(reached) = replay::reach(worker, client, server, (token, deadline)).await else {
+            client.fallback.set(Some(Because::NotReplayed));
+            return None;
+        };
+        server = reached;
+    }
+    record_replica(worker, client, node, &view);
+    client.floor_from.replace(source);
+    Some(server)
 }
 
 /// Finds a connection for a group, waiting as long as the settings allow. `failed` are replicas
@@ -138,16 +197,10 @@ async fn find(
                 }
                 match found {
                     Ok(server) => {
-                        // The replica may have fallen behind during the wait.
-                        view = worker.view();
-                        let token = position(client, &view).ok().flatten();
-                        let now = (node, worker.view_age_ms());
-                        let is_lost = history_lost(client, &view, group).is_some();
-                        if !is_lost && read_route::goes_on(&client.reads, token, &view, now) {
-                            record_replica(worker, client, node, &view);
+                        if let Some(server) = Box::pin(admit(worker, client, group, server)).await {
                             return Ok(server);
                         }
-                        account.put(server);
+                        view = worker.view();
                         continue;
                     }
                     Err(Missed::Full(full)) => {
@@ -179,7 +232,7 @@ async fn find(
         // Clients wait for a suitable replica as others wait for a writer.
         let since = *since.get_or_insert_with(|| worker.now());
         let gives_up = worker.now() >= since + view.wanted.hold_ms || view.cut_off.is_some();
-        if gives_up || !read_only::may_come(client, group) {
+        if gives_up || !read_only::may_come(client, &view, group) {
             return Err(refused);
         }
         let _held = read_only::held(worker, &view)?;
@@ -203,11 +256,16 @@ pub(crate) fn at_once(worker: &Worker, client: &Client, group: &Group) -> Option
             at_hand(client, &view, group)
         }
         Way::Replica { node, incarnation } => {
-            let pool = client.account.pool(node);
-            let server = pool.at_hand(Part::Replica, &client.settings)?;
+            let source = match client.reads.consistency {
+                Consistency::Fresh => Some(fresh::admit_at_once(worker, client, &view, node)?),
+                _ if is_suitable(worker, client, &view, node) => None,
+                _ => return None,
+            };
+            let server = client.account.pool(node).at_hand(Part::Replica, &client.settings)?;
             // The view describes an earlier start of that server.
             (server.incarnation == incarnation).then(|| {
                 record_replica(worker, client, node, &view);
+                client.floor_from.replace(source);
                 server
             })
         }
@@ -242,9 +300,16 @@ fn way_without(
 }
 
 fn no_suitable_replica(client: &Client) -> Report {
-    let report = Report::error("57P03", "no replica can answer this read now").detail(
-        "There is no suitable replica, or each one has too much replication lag for this read.",
-    );
+    let detail = match client.reads.consistency {
+        Consistency::Fresh => {
+            "At the level fresh, only a replica that keeps up with the writer answers, and only a \
+             single query with a small result."
+        }
+        _ => {
+            "There is no suitable replica, or each one has too much replication lag for this read."
+        }
+    };
+    let report = Report::error("57P03", "no replica can answer this read now").detail(detail);
     match client.only_reads.as_deref().filter(|_| client.is_kept_off_writer()) {
         Some(why) => report.hint(format!(
             "{why} Try again in a moment, or accept older data: SET quorate.consistency = eventual."
@@ -296,6 +361,7 @@ fn at_hand(client: &Client, view: &View, group: &Group) -> Option<Box<Server>> {
 pub(super) fn record_replica(worker: &Worker, client: &Client, node: NodeId, view: &View) {
     worker.turned();
     client.route.set(Route::Replica);
+    client.floor_from.take();
     client.served_by(node, view);
     client.late.set(lateness(view, node));
 }

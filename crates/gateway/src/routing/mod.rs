@@ -2,8 +2,10 @@
 
 pub(crate) mod acquire;
 pub(crate) mod disk_full;
+pub(crate) mod fresh;
 pub(crate) mod monotonic_reads;
 pub(crate) mod named_node;
 pub(crate) mod read_only;
 pub(crate) mod read_route;
+pub(crate) mod replay;
 pub(crate) mod server_connection;

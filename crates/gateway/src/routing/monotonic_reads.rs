@@ -29,25 +29,58 @@ pub(crate) type Xid = u64;
 
 /// Upper bounds of the data that a replica has shown at one moment.
 pub(crate) struct Shown {
-    /// It has shown no WAL behind this position.
+    /// A server that has replayed up to here has all that the replica has shown.
     pub(crate) lsn: Lsn,
+    /// The replica's replay position.
+    pub(crate) replayed: Lsn,
     /// It has shown no transaction with this ID or a later one.
     pub(crate) below: Xid,
 }
 
-/// Reads a replica's replay position and snapshot `xmax`. Returns `None` if the query fails.
+/// A replica that has shown a session the data up to `lsn`, whatever its replay position says.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Sighting {
+    node: NodeId,
+    incarnation: u64,
+    pub(crate) lsn: Lsn,
+}
+
+impl Sighting {
+    pub(crate) fn new(server: &Server, shown: &Shown) -> Self {
+        Self { node: server.node, incarnation: server.incarnation, lsn: shown.lsn }
+    }
+
+    pub(crate) fn is_of(self, node: NodeId, incarnation: u64) -> bool {
+        (self.node, self.incarnation) == (node, incarnation)
+    }
+}
+
+/// Reads the bounds of what a replica has shown. Returns `None` if the query fails.
+///
+/// The replay position alone is no bound: PostgreSQL shows a commit before it advances that position.
+/// If the replica has received more WAL, it may thus show the next record. One byte beyond the replay
+/// position stands for that record, because replay stops only at the ends of records. The received
+/// position itself would keep the session off a lagging replica.
 pub(crate) async fn shown(server: &mut Server) -> Result<Option<Shown>, Gone> {
     let sql = b"SELECT pg_catalog.pg_last_wal_replay_lsn(), \
-                pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())";
+                pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot()), \
+                pg_catalog.pg_last_wal_receive_lsn()";
     read_position(server, sql).await
 }
 
-/// Reads a WAL position and a transaction ID from a server.
+/// Reads a WAL position, a transaction ID and, from a replica, the received position.
 async fn read_position(server: &mut Server, sql: &[u8]) -> Result<Option<Shown>, Gone> {
     let answer = server.ask(sql).await?;
-    let lsn = answer.column(0, 0).and_then(|v| std::str::from_utf8(v).ok());
-    let lsn = lsn.and_then(|v| v.parse().ok());
-    Ok(lsn.zip(xid(&answer, 0, 1)).map(|(lsn, below)| Shown { lsn, below }))
+    Ok(answer.lsn(0).zip(xid(&answer, 0, 1)).map(|(replayed, below)| {
+        let lsn = Lsn(replayed.0 + u64::from(answer.lsn(2) > Some(replayed)));
+        Shown { lsn, replayed, below }
+    }))
+}
+
+/// Whether a position needs WAL after the end of its term. A replica that had replayed exactly up to
+/// the end, and received more (see [`shown`]), mostly had only a part of the next record.
+fn is_beyond(lsn: Lsn, end: Lsn) -> bool {
+    lsn.0.saturating_sub(1) > end.0
 }
 
 fn xid(answer: &Answer, row: usize, column: usize) -> Option<Xid> {
@@ -67,7 +100,7 @@ pub(crate) fn present(token: Token, view: &View) -> Result<Token, Report> {
         return Ok(token);
     }
     match end_of(&view.ends, token.term) {
-        Some(end) if token.lsn > end => {
+        Some(end) if is_beyond(token.lsn, end) => {
             let message = "history lost: a failover lost commits that this session had seen";
             Err(Report::error(HISTORY_LOST, message)
                 .detail(format!(
@@ -77,7 +110,7 @@ pub(crate) fn present(token: Token, view: &View) -> Result<Token, Report> {
                 ))
                 .hint(HINT_CONTINUES))
         }
-        _ => Ok(Token { term: writer.term, lsn: token.lsn }),
+        end => Ok(Token { term: writer.term, lsn: token.lsn.min(end.unwrap_or(token.lsn)) }),
     }
 }
 
@@ -213,10 +246,11 @@ pub(crate) async fn find_position(
 pub(crate) fn accept_loss(worker: &Worker, client: &mut Client, told: &Report) {
     let view = worker.view();
     let Some(writer) = view.writer.filter(|_| told.code == HISTORY_LOST) else { return };
-    let left = |token: Token| end_of(&view.ends, token.term).filter(|end| token.lsn > *end);
+    let left =
+        |token: Token| end_of(&view.ends, token.term).filter(|end| is_beyond(token.lsn, *end));
     if let Some(end) = client.token.and_then(left).or_else(|| client.reach.and_then(left)) {
         client.token = Some(Token { term: writer.term, lsn: end });
-        client.reach = None;
+        (client.reach, client.sighting) = (None, None);
         client.ahead.set(None);
         // Later positions were not noted while the lost one was the furthest.
         client.unsure = Some(Unsure::Wrote);
@@ -330,7 +364,10 @@ async fn told(
     for which in by_progress(&view) {
         let of = (&client.account, &client.settings);
         let Ok(mut server) = replica(worker, of, &view, which).await else { continue };
-        match committed(&mut server, token.lsn, xids).await {
+        let sighting = client.sighting.filter(|seen| seen.is_of(which.0, which.1));
+        let lsn =
+            if sighting.is_some_and(|seen| seen.lsn >= token.lsn) { Lsn(0) } else { token.lsn };
+        match committed(&mut server, lsn, xids).await {
             Ok(committed) => {
                 client.account.put(server);
                 if committed.is_some() {
@@ -354,7 +391,7 @@ fn by_progress(view: &View) -> Vec<(NodeId, u64)> {
 /// far.
 async fn committed(server: &mut Server, lsn: Lsn, xids: &[Xid]) -> Result<Option<Vec<Xid>>, Gone> {
     // This comes first: when the replica reports on the transactions, it is as far or further.
-    let Some(shown) = shown(server).await?.filter(|shown| shown.lsn >= lsn) else {
+    let Some(shown) = shown(server).await?.filter(|shown| shown.replayed >= lsn) else {
         return Ok(None);
     };
     // PostgreSQL rejects a question about IDs that it does not know.
@@ -401,13 +438,15 @@ pub(crate) fn token_from(text: &str, cluster: &str) -> Option<(Token, Option<Xid
 pub(crate) fn takes(client: &mut Client, view: &View, taken: Option<(Token, Option<Xid>)>) {
     let Some((taken, ahead)) = taken else { return };
     client.ahead.set(client.ahead.get().max(ahead));
+    client.sighting = None;
     client.token = farther(client.token, Some(taken), view);
 }
 
 /// The token that requires more. All terms share one WAL, so the position decides. A token of lost
 /// history comes first, so that the next read reports the loss.
 pub(crate) fn farther(a: Option<Token>, b: Option<Token>, view: &View) -> Option<Token> {
-    let is_lost = |token: &Token| end_of(&view.ends, token.term).is_some_and(|end| token.lsn > end);
+    let is_lost =
+        |token: &Token| end_of(&view.ends, token.term).is_some_and(|end| is_beyond(token.lsn, end));
     a.into_iter().chain(b).max_by_key(|token| (is_lost(token), token.lsn, token.term))
 }
 
@@ -439,7 +478,9 @@ mod tests {
         assert_eq!(farther(token(2, 400), token(3, 600), &view), token(3, 600));
         assert_eq!(farther(None, token(2, 1), &view), token(2, 1));
         // The history of this token was lost, and the session must get that error.
-        assert_eq!(farther(token(2, 501), token(3, 900), &view), token(2, 501));
+        assert_eq!(farther(token(2, 508), token(3, 900), &view), token(2, 508));
+        // Its replica had only begun to receive a record after the end.
+        assert_eq!(farther(token(2, 501), token(3, 900), &view), token(3, 900));
     }
 
     #[test]

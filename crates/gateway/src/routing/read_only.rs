@@ -19,6 +19,7 @@ use crate::listener::login_settings::Known;
 use crate::listener::worker::{Held, Worker};
 use crate::pool::server::{Gone, Server};
 use crate::relay::message_group::Group;
+use crate::routing::fresh;
 use crate::session::client::Client;
 use crate::world::View;
 
@@ -52,9 +53,13 @@ pub(crate) fn needs_replica(client: &Client, group: &Group) -> bool {
 }
 
 /// Whether waiting may help: a replica may be able to serve the group later.
-pub(crate) fn may_come(client: &Client, group: &Group) -> bool {
+pub(crate) fn may_come(client: &Client, view: &View, group: &Group) -> bool {
     let reads = group.access == Access::Read || needs_replica(client, group);
-    reads && client.reads.consistency != Consistency::Strong
+    match client.reads.consistency {
+        Consistency::Strong => false,
+        Consistency::Fresh => fresh::lasting_obstacle(client, view, group).is_none(),
+        _ => reads,
+    }
 }
 
 /// Waits until there is a replica, up to `hold_ms`.

@@ -6,6 +6,7 @@
 
 use quorate_core::NodeId;
 use quorate_core::contract::Action;
+use quorate_core::document::DEFAULT_WEIGHT;
 use quorate_core::gateway::{Consistency, ReadFrom};
 
 use crate::metrics::route::Because;
@@ -26,13 +27,15 @@ pub(crate) enum Way {
 }
 
 /// Where a read goes. `age_ms` is how long ago the view was made, `turn` chooses among equals,
-/// `load` is what a replica has to do already, in transactions.
+/// `load` is what a replica has to do already, in transactions. `also` holds for replicas that meet the
+/// level, or will in a moment, although the view does not show that.
 pub(crate) fn read(
     asked: &ReadOptions,
     token: Option<Token>,
     view: &View,
     (age_ms, turn): (u64, usize),
     load: impl Fn(NodeId) -> usize,
+    also: impl Fn(&Replica) -> bool,
 ) -> Way {
     let named = asked.read_from.role();
     let is_meant = |r: &&Replica| match named {
@@ -59,17 +62,17 @@ pub(crate) fn read(
         return otherwise(Because::NoReplica);
     }
     let lag = lag_allowed(asked, view);
-    let fresh = |r: &&Replica| !withheld(r) && r.behind_ms.saturating_add(age_ms) <= lag;
-    let meant = || view.replicas.iter().filter(is_meant).filter(fresh);
+    let is_recent = |r: &&Replica| !withheld(r) && r.behind_ms.saturating_add(age_ms) <= lag;
+    let meant = || view.replicas.iter().filter(is_meant).filter(is_recent);
     if meant().next().is_none() {
         return otherwise(Because::Lag);
     }
-    let may = meant().filter(|r| has(asked, token, r, view));
+    let may = meant().filter(|r| has(asked, token, r, view) || also(r));
     let best = match asked.sticky {
         Some(key) => may.max_by_key(|r| mix(key, r.node)),
         None => next(may, turn, |r| {
             let far = (asked.read_from == ReadFrom::Nearest).then_some(r.distance);
-            (far, share(load(r.node), r))
+            (far, share(load(r.node), r.distance, r.weight))
         }),
     };
     let nearer = |r: &Replica| view.writer_distance.is_some_and(|writer| writer < r.distance);
@@ -86,10 +89,13 @@ pub(crate) fn goes_on(
     token: Option<Token>,
     view: &View,
     (node, age_ms): (NodeId, u64),
+    also: impl Fn(&Replica) -> bool,
 ) -> bool {
     let lag = lag_allowed(asked, view);
     let serves = |r: &Replica| {
-        r.node == node && r.behind_ms.saturating_add(age_ms) <= lag && has(asked, token, r, view)
+        r.node == node
+            && r.behind_ms.saturating_add(age_ms) <= lag
+            && (has(asked, token, r, view) || asked.consistency != Consistency::Fresh && also(r))
     };
     asked.read_from != ReadFrom::Writer && view.replicas.iter().any(serves)
 }
@@ -106,12 +112,31 @@ fn next<'a, R: Ord>(
     equals.nth(turn)
 }
 
-/// A replica's load with one more transaction, divided by its weight. In another zone it counts
+/// Whether the writer has no more to do than this replica, and is no farther away. It is quicker
+/// then, because its reads wait for nothing.
+pub(crate) fn is_writer_better(
+    asked: &ReadOptions,
+    view: &View,
+    replica: NodeId,
+    load: impl Fn(NodeId) -> usize,
+) -> bool {
+    let replica = view.replicas.iter().find(|r| r.node == replica);
+    let (Some(r), Some(writer), Some(distance)) = (replica, view.writer, view.writer_distance)
+    else {
+        return false;
+    };
+    let is_candidate = !asked.spares_writer() && asked.sticky.is_none();
+    let is_farther = asked.read_from == ReadFrom::Nearest && distance > r.distance;
+    let writers = share(load(writer.node), distance, DEFAULT_WEIGHT);
+    is_candidate && !is_farther && writers <= share(load(r.node), r.distance, r.weight)
+}
+
+/// A server's load with one more transaction, divided by its weight. In another zone it counts
 /// double, because the way there costs time, and usually money.
-fn share(load: usize, replica: &Replica) -> usize {
+fn share(load: usize, distance: Distance, weight: u8) -> usize {
     // In thousandths of a transaction, so that weights matter at a low load, too.
-    let cost = if replica.distance == Distance::Far { 2000 } else { 1000 };
-    (load + 1).saturating_mul(cost) / usize::from(replica.weight.max(1))
+    let cost = if distance == Distance::Far { 2000 } else { 1000 };
+    (load + 1).saturating_mul(cost) / usize::from(weight.max(1))
 }
 
 fn lag_allowed(asked: &ReadOptions, view: &View) -> u64 {
@@ -128,6 +153,7 @@ fn lag_allowed(asked: &ReadOptions, view: &View) -> u64 {
     match asked.consistency {
         Consistency::Bounded => asked.max_staleness_ms.min(limit),
         Consistency::Strong
+        | Consistency::Fresh
         | Consistency::ReadYourWrites
         | Consistency::Monotonic
         | Consistency::Causal
@@ -138,7 +164,7 @@ fn lag_allowed(asked: &ReadOptions, view: &View) -> u64 {
 /// Whether a replica is known to have what the session must see.
 fn has(asked: &ReadOptions, token: Option<Token>, replica: &Replica, view: &View) -> bool {
     match asked.consistency {
-        Consistency::Strong => false,
+        Consistency::Strong | Consistency::Fresh => false,
         Consistency::Bounded | Consistency::Eventual => true,
         Consistency::ReadYourWrites | Consistency::Monotonic | Consistency::Causal => {
             let Some(token) = token else { return true };
@@ -283,7 +309,7 @@ mod tests {
         };
         let has = token.is_none_or(|t| t.term == TERM && r.term == TERM && r.replayed >= t.lsn);
         let sees = match asked.consistency {
-            Consistency::Strong => false,
+            Consistency::Strong | Consistency::Fresh => false,
             Consistency::ReadYourWrites | Consistency::Monotonic | Consistency::Causal => has,
             Consistency::Bounded => late <= asked.max_staleness_ms,
             Consistency::Eventual => true,
@@ -308,7 +334,7 @@ mod tests {
             let token = token.map(|(term, lsn)| Token { term: Term(term), lsn: Lsn(lsn) });
             let mut view = view(replicas);
             let may = |r: &&Replica| keeps(&asked, token, age_ms, r);
-            let way = read(&asked, token, &view, (age_ms, turn), |_| 0);
+            let way = read(&asked, token, &view, (age_ms, turn), |_| 0, |_| false);
             match serves(way) {
                 Some(node) => prop_assert!(view.replicas.iter().filter(may).any(|r| r.node == node)),
                 None => prop_assert_eq!(view.replicas.iter().filter(may).count(), 0),
@@ -326,7 +352,7 @@ mod tests {
             }
             // With the writer on this host, only a replica on this host is as near.
             view.writer_distance = Some(Distance::Here);
-            let way = read(&asked, token, &view, (age_ms, turn), |_| 0);
+            let way = read(&asked, token, &view, (age_ms, turn), |_| 0, |_| false);
             if read_from == ReadFrom::Nearest && let Some(node) = serves(way) {
                 let found = view.replicas.iter().find(|r| r.node == node);
                 prop_assert_eq!(found.map(|r| r.distance), Some(Distance::Here));
@@ -348,7 +374,7 @@ mod tests {
             };
             for turn in 0..reads {
                 let load_of = |node| load.get(&node).copied().unwrap_or(0);
-                let way = read(&asked(ReadFrom::Replica), None, &view, (0, turn), load_of);
+                let way = read(&asked(ReadFrom::Replica), None, &view, (0, turn), load_of, |_| false);
                 let chosen = view.replicas.iter().find(|r| Some(r.node) == serves(way)).unwrap();
                 let then = busy(chosen, load_of(chosen.node) + 1);
                 for other in &view.replicas {
@@ -370,7 +396,7 @@ mod tests {
             let equals = view.replicas.iter().filter(|r| r.behind_ms == 0).count();
             let mut reads = BTreeMap::new();
             for turn in first * equals..(first + 3) * equals {
-                let way = read(&asked(ReadFrom::Replica), None, &view, (0, turn), |_| 0);
+                let way = read(&asked(ReadFrom::Replica), None, &view, (0, turn), |_| 0, |_| false);
                 *reads.entry(serves(way)).or_insert(0) += 1;
             }
             prop_assert_eq!(reads.len(), equals);
@@ -388,7 +414,7 @@ mod tests {
             let mut view = view(all.iter().enumerate().map(with).collect());
             view.writer_distance = Some(writer);
             let load = |of| (0..all.len()).find(|i| node(*i) == of).map_or(0, |i| all[i].1);
-            let way = read(&asked(ReadFrom::Nearest), None, &view, (0, 0), load);
+            let way = read(&asked(ReadFrom::Nearest), None, &view, (0, 0), load, |_| false);
             let nearest = view.replicas.iter().map(|r| r.distance).min().unwrap();
             match serves(way) {
                 Some(node) => {
@@ -411,7 +437,14 @@ mod tests {
         let all = view((0..REPLICAS).map(replica).collect());
         let goes = |view: &View, key: u64, turn: usize| {
             let asked = ReadOptions { sticky: Some(key), ..asked(ReadFrom::Replica) };
-            serves(read(&asked, None, view, (0, turn), |node| turn * node.to_string().len()))
+            serves(read(
+                &asked,
+                None,
+                view,
+                (0, turn),
+                |node| turn * node.to_string().len(),
+                |_| false,
+            ))
         };
         let mut keys = BTreeMap::new();
         for key in 0..KEYS {

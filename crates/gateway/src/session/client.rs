@@ -11,15 +11,16 @@ use quorate_core::{NodeId, Term};
 use quorate_wire::backend::Status;
 
 use crate::listener::login_settings::Known;
-use crate::metrics::route::Route;
+use crate::metrics::route::{Because, Route};
 use crate::net::buffered_socket::End;
 use crate::net::wakeup::Bell;
+use crate::nodes::floors::Source;
 use crate::pool::account::{Account, Spec};
 use crate::pool::server::{Part, Reins, Server};
 use crate::read_options::{Directive, ReadOptions, consistency, milliseconds};
 use crate::relay::message_group::Peeked;
 use crate::routing::disk_full;
-use crate::routing::monotonic_reads::{Shown, Unsure, Xid, farther};
+use crate::routing::monotonic_reads::{Shown, Sighting, Unsure, Xid, farther};
 use crate::session::prepared_statements::{Described, Mine, Named, Statement};
 use crate::session::sequences::Values;
 use crate::session::settings::{ENCODING, Settings};
@@ -123,7 +124,13 @@ pub(crate) struct Client {
     /// The term whose writer the session's last replica was known to follow. The data that the
     /// replica showed belongs to the history of this term.
     pub(crate) history: Cell<Term>,
+    /// The replica that showed it the data of `token`.
+    pub(crate) sighting: Option<Sighting>,
     pub(crate) reads: ReadOptions,
+    /// For a fresh read on a replica: the writer whose floor that replica has replayed.
+    pub(crate) floor_from: RefCell<Option<Source>>,
+    /// Why a replica has failed its current read, which therefore waits for no other replica.
+    pub(crate) fallback: Cell<Option<Because>>,
     /// Its settings name a consistency level.
     names_level: bool,
     /// The pool's settings that `reads` was derived from.
@@ -212,6 +219,9 @@ impl Client {
                 sticky: None,
                 when_full: false,
             },
+            sighting: None,
+            floor_from: RefCell::new(None),
+            fallback: Cell::new(None),
             names_level: false,
             route: Cell::new(Route::Replica),
             late: Cell::new(None),
@@ -246,10 +256,10 @@ impl Client {
         let own = own.and_then(ReadFrom::from_word);
         let asks = self.by_port.is_some() || own.is_some_and(|from| from != ReadFrom::Writer);
         let named = text(b"quorate.consistency").map(level);
-        let otherwise = if asks { spec.on_replicas } else { spec.consistency };
+        self.reads.read_from = own.unwrap_or(spec.read_from);
+        let otherwise = if asks { self.level_on_replicas() } else { spec.consistency };
         self.names_level = named.is_some();
         self.reads.consistency = named.unwrap_or(otherwise);
-        self.reads.read_from = own.unwrap_or(spec.read_from);
         self.reads.max_staleness_ms =
             text(b"quorate.max_staleness").and_then(milliseconds).unwrap_or(spec.max_staleness_ms);
         self.reads.sticky = text(b"quorate.sticky_key").filter(|k| !k.is_empty()).map(hash);
@@ -260,6 +270,16 @@ impl Client {
         // `ALTER ROLE` keeps the spelling.
         self.serializable = text(b"default_transaction_isolation")
             .is_some_and(|level| level.eq_ignore_ascii_case("serializable"));
+    }
+
+    /// The level if the client asks for replicas and names none. `fresh` stays as long as the writer
+    /// may answer in their place.
+    fn level_on_replicas(&self) -> Consistency {
+        let has_writer = self.by_port.is_none() && !self.reads.spares_writer();
+        match self.spec.consistency {
+            Consistency::Fresh if has_writer => Consistency::Fresh,
+            _ => self.spec.on_replicas,
+        }
     }
 
     /// Whether the settings were last applied with this configuration of the pool.
@@ -285,7 +305,7 @@ impl Client {
     pub(crate) fn asks(&mut self, directive: Directive) {
         self.reads = self.asked_with(self.reads, directive);
         if directive.asks_for_replicas() && !self.names_level {
-            self.reads.consistency = self.spec.on_replicas;
+            self.reads.consistency = self.level_on_replicas();
         }
     }
 
@@ -373,6 +393,10 @@ impl Client {
         let is_it = |r: &&Replica| r.node == server.node && r.incarnation == server.incarnation;
         let follows = view.replicas.iter().find(is_it).map(|r| r.term);
         let token = Token { term: follows.unwrap_or(self.history.get()), lsn: shown.lsn };
+        let had = self.sighting.filter(|had| had.is_of(server.node, server.incarnation));
+        let reached = had.map_or(shown.replayed, |had| had.lsn.max(shown.replayed));
+        let showed_all = self.token.is_none_or(|before| before.lsn <= reached);
+        self.sighting = showed_all.then(|| Sighting::new(server, shown));
         self.token = farther(self.token, Some(token), view);
         // Needed even if the token did not move: the writer may not yet show all that is
         // acknowledged.

@@ -22,7 +22,9 @@ use crate::limits;
 use crate::listener::worker::Worker;
 use crate::listener::{cancel, login_settings};
 use crate::metrics::counters::count;
+use crate::metrics::route::Because;
 use crate::net::buffered_socket::{Scratch, consume};
+use crate::nodes::floors::Source;
 use crate::pool::checkout::{self, settings};
 use crate::pool::server::{Gone, Part, Server};
 use crate::read_options::Directive;
@@ -30,8 +32,8 @@ use crate::relay::fast_path::{self, Begun, Brief};
 use crate::relay::message_group::{self, Group, peek};
 use crate::relay::pending_answers::{Kind, Undo};
 use crate::relay::result_limits::Cap;
-use crate::relay::transaction::{Event, Relay};
-use crate::routing::disk_full;
+use crate::relay::transaction::{Event, Holds, Relay};
+use crate::routing::{disk_full, fresh};
 use crate::session::client::{Client, State};
 use crate::session::sequences::{Drawn, Kept};
 use crate::session::settings::Unset;
@@ -65,6 +67,7 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client) -> End {
             Box::pin(after_loss(worker, client, &group)).await
         } else {
             transaction_times::begins(client, worker.micros());
+            client.fallback.set(None);
             match fast_path::serve(worker, client, &group).await {
                 Brief::Answered => continue,
                 Brief::GoesOn(begun) => transaction(worker, client, &group, Ok(begun)).await,
@@ -325,6 +328,12 @@ pub(crate) async fn linked(
         && (!on_writer || alone)
         && group.len <= limits::REPLAY_MAX
         && (repeatable || group.is_extended && group.plain);
+    let witness = fresh::witness(client, &server);
+    if witness.is_some() && !guarded {
+        // Too many attempts have failed to allow for one more.
+        client.account.put(server);
+        return Ok(fall_back(client, Because::NotVisible));
+    }
     // An earlier group must not be repeated in place of this one.
     client.replay = BytesMut::new();
     if guarded {
@@ -343,11 +352,18 @@ pub(crate) async fn linked(
     server.exchange.full = disk_full::refusal(worker, server.forced);
     let mut relay = Relay::new(client, &mut server, worker, guarded, one_at_a_time);
     relay.ahead = ahead;
-    relay.held_max = if group.many { limits::HELD_MAX } else { limits::HELD_READ_MAX };
+    let held_max = if group.many { limits::HELD_MAX } else { limits::HELD_READ_MAX };
+    relay.holds = if witness.is_some() { Holds::All } else { Holds::Beginning(held_max) };
     loop {
         let event = relay.run().await;
         match event {
             Event::Quiet => {
+                if let Some(source) = &witness
+                    && let Err(because) = Box::pin(confirm(&mut relay, group, source)).await
+                {
+                    Box::pin(finish(client, server)).await;
+                    return Ok(fall_back(client, because));
+                }
                 relay.client.account.counters.served(relay.client.route.get());
                 let last = relay.stamp.unwrap_or_else(|| worker.micros());
                 transaction_times::ends(relay.client, relay.server, relay.first.take(), last);
@@ -428,12 +444,15 @@ pub(crate) async fn linked(
                     Box::pin(finish(client, server)).await;
                     return Ok(after);
                 }
-                None => {
-                    relay.guarded = false;
-                    relay.server.exchange.to_the_end = false;
-                    worker.keep_spare(std::mem::take(&mut relay.client.replay));
-                }
+                None if witness.is_some() => relay.holds = Holds::AllWithError,
+                None => relay.unguard(),
             },
+            Event::Oversized => {
+                // The connection ends, so that the replica stops its work.
+                relay.rewind();
+                client.account.remember_heavy(group.fingerprint);
+                return Ok(fall_back(client, Because::LargeOrSlow));
+            }
             Event::ClientLeft => {
                 Box::pin(leave(worker, client, server)).await;
                 return Err(End::Left);
@@ -472,6 +491,28 @@ pub(crate) async fn linked(
             }
         }
     }
+}
+
+/// Sends a replica's answer to a fresh read once the writer shows the same commits. Otherwise takes
+/// the attempt back.
+async fn confirm(relay: &mut Relay<'_>, group: &Group, source: &Source) -> Result<(), Because> {
+    let confirmed = fresh::confirm(relay.worker, relay.client, relay.server, source).await;
+    if confirmed.is_err() {
+        relay.rewind();
+        return confirmed;
+    }
+    relay.release().await;
+    let now = relay.worker.micros();
+    let took = relay.client.handle.began.get().map_or(0, |began| now.saturating_sub(began));
+    fresh::note_duration(relay.client, relay.server, group, took);
+    relay.stamp = Some(now);
+    Ok(())
+}
+
+/// Lets the writer repeat a fresh read.
+fn fall_back(client: &Client, because: Because) -> After {
+    client.fallback.set(Some(because));
+    After::Again
 }
 
 /// Puts a connection back after it has served a transaction.

@@ -10,12 +10,13 @@ use crate::listener::worker::Worker;
 use crate::read_options::{Directive, assignment, consistency, milliseconds};
 use crate::relay::message_group::{self, Group};
 use crate::relay::transaction::Relay;
-use crate::routing::disk_full;
 use crate::routing::monotonic_reads::{self, position};
 use crate::routing::read_route::goes_on;
+use crate::routing::{disk_full, replay};
 use crate::session::cleanup::TOKEN;
 use crate::session::client::Client;
 use crate::transaction::statements::contains;
+use crate::world::Replica;
 
 /// Whether a text may ask for the session's token.
 pub(crate) fn shows_token(script: &Script, sql: &[u8]) -> bool {
@@ -86,7 +87,12 @@ impl Relay<'_> {
         }
         let view = self.worker.view();
         let here = (self.server.node, self.worker.view_age_ms());
-        let has = |token| goes_on(&asked, token, &view, here);
+        let has_replayed = |r: &Replica, token| replay::has(self.worker, self.client, r, token);
+        let has = |token: Option<_>| {
+            goes_on(&asked, token, &view, here, |r| {
+                token.is_some_and(|token| has_replayed(r, token))
+            })
+        };
         let is_known = self.client.unsure.is_none()
             || matches!(asked.consistency, Consistency::Eventual | Consistency::Bounded);
         let has_passed = is_known && position(self.client, &view).is_ok_and(has);
@@ -127,7 +133,7 @@ pub(crate) fn wrong_value(name: &[u8], value: &[u8], worker: &Worker) -> Option<
     let (good, hint) = match &*name {
         "quorate.consistency" => (
             consistency(value).is_some(),
-            "Use strong, read_your_writes, monotonic, causal, bounded or eventual.",
+            "Use strong, fresh, read_your_writes, monotonic, causal, bounded or eventual.",
         ),
         "quorate.read_from" => (
             ReadFrom::from_word(value).is_some(),

@@ -130,7 +130,8 @@ fn each_kind_of_statement_gets_its_pins_and_its_cleanup() {
             []
         DISCARD ALL | LISTEN a
             [pin:listen position inspect]
-    "#]].assert_eq(&cases.map(row).concat());
+    "#]]
+    .assert_eq(&cases.map(row).concat());
 }
 
 #[test]

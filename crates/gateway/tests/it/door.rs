@@ -14,6 +14,7 @@ use quorate_gateway::{
     Alive, Ask, BoxFuture, BoxStream, Distance, Fate, Found, Gate, Gateway, Local, Made, Metrics,
     Port, Replica, Role, Sessions, Tls, TlsSource, Token, Transaction, View, World, Writer,
 };
+use quorate_replication::{Ceiling, Commits};
 use tokio::sync::{Semaphore, watch};
 use tokio_postgres::{Client, NoTls};
 
@@ -83,6 +84,9 @@ pub(crate) struct Cluster {
     pub(crate) dialled_most: AtomicUsize,
     /// Whether cancel requests reach their server.
     pub(crate) cancels: watch::Sender<bool>,
+    /// The standby's ceiling and the writer's commits, for tests of fresh reads.
+    pub(crate) ceiling: Arc<Ceiling>,
+    pub(crate) commits: Mutex<Option<Arc<Commits>>>,
     admin: Client,
 }
 
@@ -104,7 +108,8 @@ impl World for Town {
     }
 
     fn local(&self) -> Option<Local> {
-        self.local.clone()
+        let commits = self.cluster.commits.lock().unwrap().clone();
+        self.local.clone().map(|local| Local { commits, ..local })
     }
 
     fn acknowledged(&self) -> Token {
@@ -361,6 +366,8 @@ impl Door {
             dialling: AtomicUsize::new(0),
             dialled_most: AtomicUsize::new(0),
             cancels: watch::Sender::new(true),
+            ceiling: Arc::default(),
+            commits: Mutex::default(),
             admin,
         });
         let town = |local, others| Town {
@@ -650,7 +657,16 @@ fn local(socket: PathBuf, gate: Arc<Gate>, reads: Arc<Gate>, cluster: &Cluster) 
     let lives = Arc::clone(&cluster.alive);
     let alive: Alive = Arc::new(move || lives.load(Ordering::SeqCst));
     let senders = Arc::new(Semaphore::new(quorate_gateway::limits::REPLICATION_MAX));
-    Local { socket, gate, reads, clock: || NOW, alive: Some(alive), senders }
+    Local {
+        socket,
+        gate,
+        reads,
+        clock: || NOW,
+        alive: Some(alive),
+        senders,
+        ceiling: Arc::clone(&cluster.ceiling),
+        commits: None,
+    }
 }
 
 async fn connect(server: &Server, database: &str) -> Result<Client> {

@@ -14,6 +14,7 @@ mod door;
 mod elsewhere;
 mod evict;
 mod faults;
+mod fresh;
 mod full;
 mod governed;
 mod log;

@@ -25,27 +25,27 @@ mod wraparound;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use quorate_core::{Lsn, NodeId, Term, TimelineId};
-use tokio::sync::{Semaphore, watch};
-use tokio_postgres::SimpleQueryRow;
-use tokio_postgres::error::SqlState;
-
 pub(crate) use connection::Remote;
 pub use connection::checkpoint_behind;
+use connection::{Pool, Superuser};
 pub use consumers::{Ended, Slots};
 pub(crate) use delayed_replay::PastSpan;
 pub use drill::{DRILL, KeptLog};
+use failures::Failures;
 pub use freeze::StandbyPosition;
 use probe::Identity;
 pub use probe::{Probe, WalReceiver};
 pub use promote::Promoted;
+use quorate_core::fresh::Snapshot;
+use quorate_core::{Lsn, NodeId, Term, TimelineId};
 pub use slot_sync::Decoder;
 pub use slots::{Setting, Slot};
+use tokio::sync::{Semaphore, watch};
+use tokio_postgres::SimpleQueryRow;
+use tokio_postgres::error::SqlState;
 
 use crate::limits::{LOGIN_QUESTIONS_MAX, READY_POLL};
 use crate::{Error, ServerOptions, Status};
-use connection::{Pool, Superuser};
-use failures::Failures;
 
 /// Quorate's connections to the local server. They cost little while the server is down, and
 /// reconnect by themselves.
@@ -63,6 +63,8 @@ pub struct Admin {
     /// Queries about roles. Anybody who reaches the gateway can cause many of them, and they must
     /// not delay others.
     logins: Pool,
+    /// Snapshots, for which fresh reads wait.
+    snapshots: Pool,
     login_permits: Semaphore,
     superuser: Superuser,
     failures: Failures,
@@ -114,6 +116,7 @@ impl Admin {
             marker: pool(false),
             slow: pool(false),
             logins: pool(true),
+            snapshots: pool(true),
             superuser,
             failures,
             login_permits: Semaphore::new(LOGIN_QUESTIONS_MAX),
@@ -217,6 +220,24 @@ impl Admin {
     /// [`Error::Connect`], [`Error::Sql`].
     pub async fn checkpoint(&self) -> Result<(), Error> {
         self.slow.ask("write a checkpoint", "CHECKPOINT").await.map(drop)
+    }
+
+    /// The transactions that have ended, and the databases with a subscription whose commits do not
+    /// wait for standbys.
+    ///
+    /// # Errors
+    /// [`Error::Connect`], [`Error::Sql`].
+    pub async fn snapshot(&self) -> Result<(Snapshot, Vec<String>), Error> {
+        let sql = "SELECT pg_current_snapshot(), (SELECT string_agg(DISTINCT \
+                   replace(replace(datname, '%', '%25'), ',', '%2C'), ',') \
+                   FROM pg_subscription s JOIN pg_database d ON d.oid = s.subdbid \
+                   WHERE lower(subsynccommit) IN ('off', 'local', 'false', 'no', '0'))";
+        let row = self.snapshots.prepared_row("report a snapshot", "snapshot", sql).await?;
+        let [text, names] = [0, 1].map(|column| row.get(column).unwrap_or_default());
+        let names = names.split_terminator(',');
+        let databases = names.map(|name| name.replace("%2C", ",").replace("%25", "%")).collect();
+        let unreadable = || Error::Unreadable { what: "a snapshot", value: text.to_owned() };
+        Ok((Snapshot::parse(text).ok_or_else(unreadable)?, databases))
     }
 
     /// The end of the WAL on this writer's disk.

@@ -277,6 +277,7 @@ async fn run_demo(demo: &mut Demo, args: &DemoArgs, began: Instant) -> Result<()
         return Box::pin(regions::run(demo)).await;
     }
     print_now(&format!("starting three nodes on this host, in {}", demo.dir.display()));
+    let is_new = !demo.node_dir(0).join("quorate.toml").exists();
     start_first_node(demo).await?;
     let password = fs::read_to_string(demo.node_dir(0).join("superuser.password"))?;
     let password = password.trim().to_owned();
@@ -285,6 +286,10 @@ async fn run_demo(demo: &mut Demo, args: &DemoArgs, began: Instant) -> Result<()
     print_now(&format!("first row written after {:.1} s", began.elapsed().as_secs_f64()));
     join_others(demo).await?;
     wait_until_complete(demo).await?;
+    if is_new {
+        let first = demo.node_dir(0).display().to_string();
+        demo.quorate(&["config", "set", "gateway.consistency", "fresh", "--dir", &first]).await?;
+    }
     print_now(&format!("three nodes after {:.1} s\n", began.elapsed().as_secs_f64()));
     operate::print_status(&demo.global(0)).await?;
     guide(demo, &password).await;

@@ -332,7 +332,7 @@ pub enum Command {
 pub(crate) async fn dispatch(cli: Cli) -> anyhow::Result<()> {
     let global = &cli.global;
     match cli.command {
-        Command::Demo(args) => demo::demo(global, args).await,
+        Command::Demo(args) => Box::pin(demo::demo(global, args)).await,
         Command::Init(args) => cluster::init(global, *args).await,
         Command::Join(args) => cluster::join(global, args).await,
         Command::Run => quorate_server::start::run(global.dir()).await,

@@ -1,7 +1,7 @@
-//! Registers that all clients write, read and swap at `strong`. Clients move on to new keys after a
+//! Registers that all clients write, read and swap at `strong` or `fresh`. Clients move on to new keys after a
 //! while, so that each key's history stays short enough for the check.
 
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use anyhow::{Context, Result};
 use quorate_history::linear::Action;
@@ -17,22 +17,37 @@ const TURN: i64 = 150;
 
 pub(super) struct Linear {
     table: String,
+    level: &'static str,
     next: AtomicI64,
+    reads: AtomicU64,
+    reads_on_replicas: AtomicU64,
     recorder: Recorder<Action>,
 }
 
 impl Linear {
-    pub(super) fn new(round: usize) -> Self {
+    pub(super) fn new(round: usize, level: &'static str) -> Self {
         Self {
-            table: format!("public.linear_{round}"),
+            table: format!("public.linear_{level}_{round}"),
+            level,
+            reads: AtomicU64::new(0),
+            reads_on_replicas: AtomicU64::new(0),
             next: AtomicI64::new(1),
             recorder: Recorder::new(|action| !matches!(action, Action::Read { .. })),
         }
     }
 
     fn read(&self, client: &mut Client, key: i64) -> Result<i64, String> {
-        let sql = format!("SELECT v FROM {} WHERE k = {key}", self.table);
-        client.ask(&sql).answer().map(|answer| number(&answer.value()))
+        // Left to itself, a writer with so little to do would answer most reads.
+        let from = if client.random.below(8) == 0 { "writer" } else { "replica" };
+        let Self { level, table, .. } = self;
+        let sql = format!(
+            "/* quorate: {level}, {from} */ SELECT v, standby FROM {table}, public.place WHERE k = {key}"
+        );
+        let answer = client.ask(&sql).answer()?;
+        let by_replica = answer.rows().first().is_some_and(|row| row[1].as_deref() == Some("t"));
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        self.reads_on_replicas.fetch_add(by_replica.into(), Ordering::Relaxed);
+        Ok(number(&answer.value()))
     }
 }
 
@@ -50,7 +65,7 @@ impl Workload for Linear {
     }
 
     fn greeting(&self) -> Vec<String> {
-        vec!["SET quorate.consistency = 'strong'".to_owned()]
+        vec![format!("SET quorate.consistency = '{}'", self.level)]
     }
 
     fn clients(&self) -> usize {
@@ -96,6 +111,10 @@ impl Workload for Linear {
             self.recorder.note(client, span, action, Outcome::Ok, String::new());
         }
         Ok(Recorded::Linear(self.recorder.take()))
+    }
+
+    fn reads_on_replicas(&self) -> Option<(u64, u64)> {
+        Some((self.reads_on_replicas.load(Ordering::Relaxed), self.reads.load(Ordering::Relaxed)))
     }
 
     fn pulse(&self) -> Pulse {

@@ -37,6 +37,11 @@ pub trait Workload: Send + Sync {
     /// Reads the final rows, after all clients have ended. Returns the whole history.
     fn finish(&self, client: &mut Client) -> Result<Recorded>;
 
+    /// The reads that replicas answered, and all reads, if it counts them.
+    fn reads_on_replicas(&self) -> Option<(u64, u64)> {
+        None
+    }
+
     /// Acknowledged writes so far.
     fn pulse(&self) -> Pulse;
 }
@@ -52,6 +57,8 @@ pub enum Kind {
     Register(Level),
     /// Registers that all clients write, at `strong`.
     Linear,
+    /// The same at `fresh`, where replicas answer most reads.
+    LinearFresh,
     /// Transfers between accounts.
     Bank,
     /// One number.
@@ -62,7 +69,7 @@ pub enum Kind {
 
 impl Kind {
     /// All workloads.
-    pub const ALL: [Kind; 14] = [
+    pub const ALL: [Kind; 15] = [
         Kind::Append(Isolation::ReadCommitted),
         Kind::Append(Isolation::RepeatableRead),
         Kind::Append(Isolation::Serializable),
@@ -74,6 +81,7 @@ impl Kind {
         Kind::Register(Level::Bounded),
         Kind::Register(Level::Eventual),
         Kind::Linear,
+        Kind::LinearFresh,
         Kind::Bank,
         Kind::Counter,
         Kind::Ambiguous,
@@ -83,7 +91,8 @@ impl Kind {
     pub fn of_round(round: usize) -> Vec<Kind> {
         let append = Self::ALL[round % 3];
         let levels = [Self::ALL[4 + round % 3], Self::ALL[7 + round % 3]];
-        let others = [Kind::Set, Kind::Linear, Kind::Bank, Kind::Counter, Kind::Ambiguous];
+        let linear = [Kind::LinearFresh, Kind::Linear][round % 2];
+        let others = [Kind::Set, linear, Kind::Bank, Kind::Counter, Kind::Ambiguous];
         [append].into_iter().chain(levels).chain(others).collect()
     }
 
@@ -102,7 +111,8 @@ impl Kind {
             Kind::Append(isolation) => Box::new(append::Append::new(isolation, round)),
             Kind::Set => Box::new(set::Set::new(round)),
             Kind::Register(level) => Box::new(register::Register::new(level, round)),
-            Kind::Linear => Box::new(linear::Linear::new(round)),
+            Kind::Linear => Box::new(linear::Linear::new(round, "strong")),
+            Kind::LinearFresh => Box::new(linear::Linear::new(round, "fresh")),
             Kind::Bank => Box::new(bank::Bank::new(round)),
             Kind::Counter => Box::new(counter::Counter::new(round)),
             Kind::Ambiguous => Box::new(ambiguous::Ambiguous::new(round)),
@@ -119,6 +129,7 @@ impl fmt::Display for Kind {
             Kind::Set => "set".to_owned(),
             Kind::Register(level) => format!("register-{}", level.name().replace('_', "-")),
             Kind::Linear => "linear".to_owned(),
+            Kind::LinearFresh => "linear-fresh".to_owned(),
             Kind::Bank => "bank".to_owned(),
             Kind::Counter => "counter".to_owned(),
             Kind::Ambiguous => "ambiguous".to_owned(),

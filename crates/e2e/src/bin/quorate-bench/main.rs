@@ -33,6 +33,10 @@ pub(crate) enum Bench {
     Failover(failover::Options),
     /// Cost of the gateway, compared with PgBouncer and a direct connection to the same PostgreSQL.
     Gateway(gateway::Options),
+    /// Reads on three nodes at `fresh`, compared with `strong`, with and without a CPU quota.
+    Reads(gateway::Options),
+    /// TPC-B on disk, from PgBouncer with a plain PostgreSQL to Quorate, one difference at a time.
+    Commits(gateway::Options),
     /// The relay that `gateway` compares with: it forwards bytes to this socket.
     #[command(hide = true)]
     PassBytes { server: PathBuf },
@@ -105,6 +109,8 @@ fn main() -> Result<()> {
     match Cli::parse().bench {
         Bench::Failover(options) => failover::run(&options),
         Bench::Gateway(options) => gateway::run(&options),
+        Bench::Reads(options) => gateway::reads::run(&options),
+        Bench::Commits(options) => gateway::commits::run(&options),
         Bench::PassBytes { server } => gateway::bare::run(&server),
         Bench::Backup(options) => backup::run(&options),
         Bench::Lag(options) => lag::run(&options),

@@ -22,6 +22,12 @@ pub(crate) fn median(values: &[Duration]) -> Duration {
     }
 }
 
+/// The middle one of some rates or ratios; zero of nothing.
+pub(crate) fn middle(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied().unwrap_or_default()
+}
+
 /// Seconds with two decimals.
 pub(crate) fn seconds(time: Duration) -> String {
     format!("{:.2} s", time.as_secs_f64())

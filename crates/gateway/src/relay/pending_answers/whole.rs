@@ -3,7 +3,8 @@
 use quorate_wire::backend::{DATA_ROW, READY, Status};
 use quorate_wire::frame::{HEADER, body_len};
 
-use super::{Exchange, Kind};
+use super::{Exchange, Kind, POSITION};
+use crate::world::Token;
 
 impl Exchange {
     /// Records such an answer, if it is the only one owed and the client sent a simple query. The
@@ -15,7 +16,7 @@ impl Exchange {
         if !alone || !self.expect.front().is_some_and(asked) {
             return false;
         }
-        let Some(status) = whole(input) else { return false };
+        let Some(Whole { status, position: None }) = whole(input) else { return false };
         self.expect.pop_front();
         self.status = status;
         (self.copying, self.copies, self.undone) = (false, false, false);
@@ -24,9 +25,32 @@ impl Exchange {
     }
 }
 
-/// The transaction status at the end of such an answer, if `answer` is a whole one.
-pub(crate) fn whole(answer: &[u8]) -> Option<Status> {
-    let mut rest = answer;
+/// The end of such an answer.
+pub(crate) struct Whole {
+    pub(crate) status: Status,
+    /// What another node has added before the ReadyForQuery.
+    pub(crate) position: Option<Token>,
+}
+
+/// Bytes of a ReadyForQuery, and of a position.
+const READY_LEN: usize = HEADER + 1;
+const POSITION_LEN: usize = HEADER + 16;
+
+impl Whole {
+    /// Turns the answer into the client's.
+    pub(crate) fn without_position<'a>(&self, answer: &'a mut [u8]) -> &'a [u8] {
+        if self.position.is_none() {
+            return answer;
+        }
+        let ready = answer.len() - READY_LEN;
+        answer.copy_within(ready.., ready - POSITION_LEN);
+        &answer[..answer.len() - POSITION_LEN]
+    }
+}
+
+/// `None` unless `answer` is a whole one.
+pub(crate) fn whole(answer: &[u8]) -> Option<Whole> {
+    let (mut rest, mut position) = (answer, None);
     loop {
         let header = rest.first_chunk::<HEADER>()?;
         let (message, behind) = rest.split_at_checked(HEADER + body_len(header).ok()?)?;
@@ -37,7 +61,12 @@ pub(crate) fn whole(answer: &[u8]) -> Option<Status> {
             // CommandComplete. The effects of `DISCARD` and `DEALLOCATE` must be recorded, so they
             // do not match.
             b'C' if body.first() != Some(&b'D') => rest = behind,
-            READY if behind.is_empty() => return Status::parse(body).ok(),
+            POSITION if behind.len() == READY_LEN && behind[0] == READY => {
+                (rest, position) = (behind, Some(Token::parse(body)?));
+            }
+            READY if behind.is_empty() => {
+                return Some(Whole { status: Status::parse(body).ok()?, position });
+            }
             _ => return None,
         }
     }
@@ -45,9 +74,14 @@ pub(crate) fn whole(answer: &[u8]) -> Option<Status> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use bytes::BytesMut;
     use quorate_wire::frame::put;
+
+    use super::*;
+
+    fn status(answer: &[u8]) -> Option<Status> {
+        whole(answer).map(|whole| whole.status)
+    }
 
     fn answer(messages: &[(u8, &[u8])]) -> BytesMut {
         let mut out = BytesMut::new();
@@ -62,12 +96,12 @@ mod tests {
         let (row, done) = ((b'D', &b"\0\x01\0\0\0\x011"[..]), (b'C', &b"SELECT 1\0"[..]));
         let description = (b'T', &b"\0\0"[..]);
         let all = answer(&[description, row, row, done, (b'Z', b"I")]);
-        assert_eq!(whole(&all), Some(Status::Idle));
+        assert_eq!(status(&all), Some(Status::Idle));
         for n in 0..all.len() {
-            assert_eq!(whole(&all[..n]), None, "only {n} bytes");
+            assert_eq!(status(&all[..n]), None, "only {n} bytes");
         }
         let more = answer(&[description, done, (b'Z', b"I"), (b'S', b"TimeZone\0UTC\0")]);
-        assert_eq!(whole(&more), None);
+        assert_eq!(status(&more), None);
         for other in [
             (b'N', &b"SNOTICE\0\0"[..]),
             (b'E', b"SERROR\0\0"),
@@ -79,9 +113,9 @@ mod tests {
             (b'C', b"DEALLOCATE ALL\0"),
         ] {
             let all = answer(&[description, other, done, (b'Z', b"I")]);
-            assert_eq!(whole(&all), None, "{other:?}");
+            assert_eq!(status(&all), None, "{other:?}");
         }
         let open = answer(&[description, done, (b'Z', b"T")]);
-        assert_eq!(whole(&open), Some(Status::InTransaction));
+        assert_eq!(status(&open), Some(Status::InTransaction));
     }
 }

@@ -44,7 +44,7 @@ impl Relay<'_> {
 
     /// Whether a pinned client waits for the next writer, as all others do.
     #[inline]
-    pub(super) fn holds(&mut self) -> Result<bool, Event> {
+    pub(super) fn waits_for_writer(&mut self) -> Result<bool, Event> {
         let waited = std::mem::take(&mut self.held);
         self.held = self.client.is_pinned()
             && matches!(self.server.part, Part::Writer(_))

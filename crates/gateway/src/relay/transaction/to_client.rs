@@ -9,7 +9,7 @@ use quorate_replication::gate::Verdict;
 use quorate_wire::backend::Status;
 use quorate_wire::frame::put;
 
-use super::{Event, Relay};
+use super::{Event, Holds, Relay};
 use crate::failover::server_lost;
 use crate::limits;
 use crate::metrics::counters::add;
@@ -87,7 +87,8 @@ impl Relay<'_> {
             }
             return sent.map(|()| input.len()).map_err(|_| Event::ClientLeft);
         }
-        let (used, stop) = match exchange.take(input, &mut self.cuts, self.guarded) {
+        let stops_at_error = self.guarded && self.holds != Holds::AllWithError;
+        let (used, stop) = match exchange.take(input, &mut self.cuts, stops_at_error) {
             Ok(taken) => taken,
             Err(error) => return Err(Event::ServerLost(error.to_string())),
         };
@@ -98,6 +99,7 @@ impl Relay<'_> {
         self.settle_seen();
         sent.map_err(|_| Event::ClientLeft)?;
         match stop {
+            Stop::More if self.is_oversized() => Err(Event::Oversized),
             Stop::More => Ok(used),
             Stop::Fatal(code, why) => {
                 self.dismissed = code == server_lost::DISMISSED;
@@ -108,6 +110,25 @@ impl Relay<'_> {
         }
     }
 
+    fn is_oversized(&self) -> bool {
+        !matches!(self.holds, Holds::Beginning(_))
+            && self.client.held.len() > limits::FRESH_ANSWER_MAX
+    }
+
+    /// From here on, the request cannot be repeated.
+    pub(crate) fn unguard(&mut self) {
+        self.guarded = false;
+        self.server.exchange.to_the_end = false;
+        self.worker.keep_spare(std::mem::take(&mut self.client.replay));
+    }
+
+    /// Sends an answer that was held back to its end.
+    pub(crate) async fn release(&mut self) {
+        self.unguard();
+        // A client that is gone shows at the next read.
+        let _ = std::future::poll_fn(|cx| Poll::Ready(self.reply(cx, &[]))).await;
+    }
+
     /// Stashes what is left to handle after an event.
     fn keep(&mut self, rest: &[u8], event: Event) -> Event {
         self.server.end.stash = BytesMut::from(rest);
@@ -116,14 +137,13 @@ impl Relay<'_> {
 
     /// Sends the parts for the client, or holds them back until the answer has surely begun.
     pub(super) fn reply(&mut self, cx: &mut Context<'_>, input: &[u8]) -> io::Result<()> {
-        let exchange = &mut self.server.exchange;
-        let begun = exchange.seen.ready
-            || exchange.seen.answered && !exchange.to_the_end
-            || self.client.held.len() > self.held_max;
-        if self.guarded && begun {
-            self.guarded = false;
-            exchange.to_the_end = false;
-            self.worker.keep_spare(std::mem::take(&mut self.client.replay));
+        let exchange = &self.server.exchange;
+        let begun = exchange.seen.ready || exchange.seen.answered && !exchange.to_the_end;
+        if let Holds::Beginning(most) = self.holds
+            && self.guarded
+            && (begun || self.client.held.len() > most)
+        {
+            self.unguard();
         }
         if self.cuts.is_empty() && (self.guarded || self.client.held.is_empty()) {
             return Ok(());

@@ -24,6 +24,9 @@ use crate::Build;
 
 pub(crate) mod bare;
 mod cases;
+pub(crate) mod commits;
+mod quota;
+pub(crate) mod reads;
 mod rig;
 
 mod bulk;

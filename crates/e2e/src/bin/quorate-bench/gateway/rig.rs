@@ -1,6 +1,7 @@
 //! The cluster, the database and PgBouncer that all cases use.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -24,6 +25,15 @@ pub(crate) const PASSWORD: &str = "bench-password";
 const IDLE_WATCH: Duration = Duration::from_secs(5);
 /// How long a statement that prepares the database may take.
 const PREPARE: Duration = Duration::from_secs(600);
+
+/// Resets pgbench's tables after a run that wrote.
+pub(crate) const TIDY: [&str; 5] = [
+    "TRUNCATE pgbench_history",
+    "VACUUM pgbench_branches",
+    "VACUUM pgbench_tellers",
+    "VACUUM pgbench_accounts",
+    "CHECKPOINT",
+];
 
 /// Where memory-backed storage usually is.
 const MEMORY: &str = "/dev/shm";
@@ -73,6 +83,13 @@ pub(crate) struct Route {
     pub(crate) address: Address,
     /// The cluster document that it needs.
     document: Option<String>,
+}
+
+impl Route {
+    /// Through a proxy, with any cluster document.
+    pub(crate) fn to(label: &str, via: Via, address: SocketAddr) -> Self {
+        Self { label: label.to_owned(), via, address: Address::Tcp(address), document: None }
+    }
 }
 
 /// All running parts.
@@ -135,25 +152,44 @@ impl Rig {
 
     /// The relay, which does the minimum of any proxy.
     pub(crate) fn bare(&self) -> Route {
-        let address = Address::Tcp(self.bare.address());
-        Route { label: "bytes only".to_owned(), via: Via::Bare, address, document: None }
+        Route::to("bytes only", Via::Bare, self.bare.address())
     }
 
     /// The gateway with and without splitting of reads and writes.
     pub(crate) fn split_routes(&self, options: &Options) -> Result<Vec<Route>> {
-        [false, true]
-            .map(|split| {
-                let mut fields = options.set.clone();
-                fields.push(format!("gateway.split={split}"));
-                Ok(Route {
-                    label: format!("Quorate, split {}", if split { "on" } else { "off" }),
-                    via: Via::Quorate,
-                    address: Address::Tcp(self.gateway()),
-                    document: Some(document(options.pool, &fields)?),
-                })
-            })
-            .into_iter()
-            .collect()
+        let route =
+            |label, split| self.route_with(options, label, format!("gateway.split={split}"));
+        Ok(vec![route("Quorate, split off", false)?, route("Quorate, split on", true)?])
+    }
+
+    /// The gateway with one more field in the cluster document.
+    pub(crate) fn route_with(
+        &self,
+        options: &Options,
+        label: &str,
+        field: String,
+    ) -> Result<Route> {
+        let document = document(options.pool, &[&options.set[..], &[field]].concat())?;
+        Ok(Route { document: Some(document), ..Route::to(label, Via::Quorate, self.gateway()) })
+    }
+
+    /// The data directories of all nodes.
+    pub(crate) fn data_dirs(&self) -> Vec<PathBuf> {
+        self.cluster.data_nodes_up().map(|node| node.data_dir()).collect()
+    }
+
+    /// The gateway's counters for the benchmark's role.
+    pub(crate) fn counters(&self) -> Result<BTreeMap<String, f64>> {
+        let mut config = self.cluster.login().config();
+        config.host(self.gateway().ip().to_string()).port(self.gateway().port()).dbname("quorate");
+        let rows = local::run(&config, "SHOW COUNTERS", limits::LOCAL_QUERY)?;
+        let counter = |row: Vec<Option<String>>| match &row[..] {
+            [_, Some(user), Some(name), Some(n)] if user == USER => {
+                Some((name.clone(), n.parse().ok()?))
+            }
+            _ => None,
+        };
+        Ok(rows.into_iter().filter_map(counter).collect())
     }
 
     /// Gives the cluster the document that a route needs.
@@ -171,13 +207,7 @@ impl Rig {
 
     /// Resets the tables before runs that write. Not part of a run.
     pub(crate) fn tidy(&self) -> Result<()> {
-        for sql in [
-            "TRUNCATE pgbench_history",
-            "VACUUM pgbench_branches",
-            "VACUUM pgbench_tellers",
-            "VACUUM pgbench_accounts",
-            "CHECKPOINT",
-        ] {
+        for sql in TIDY {
             self.sql(sql)?;
         }
         Ok(())
@@ -192,7 +222,7 @@ impl Rig {
     pub(crate) fn meters(&self) -> Result<Meters> {
         let nodes: Vec<_> = self.cluster.data_nodes_up().collect();
         let quorate: Vec<_> = nodes.iter().filter_map(|n| n.pid()).collect();
-        let data: Vec<_> = nodes.iter().map(|n| n.data_dir()).collect();
+        let data = self.data_dirs();
         let data: Vec<_> = data.iter().map(PathBuf::as_path).collect();
         Meters::read(&quorate, [self.pgbouncer.pid(), self.bare.pid()], &data)
     }

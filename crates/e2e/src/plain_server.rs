@@ -1,0 +1,75 @@
+//! A PostgreSQL server without Quorate, on a Unix socket only.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Instant;
+
+use anyhow::{Result, ensure};
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::{limits, postgres};
+
+/// The server. Dropping it stops it at once.
+#[derive(Debug)]
+pub struct PlainServer {
+    bin: PathBuf,
+    dir: PathBuf,
+    postmaster: Child,
+}
+
+impl PlainServer {
+    /// Creates `dir`, with the socket and `data` in it. Every role logs in without a password.
+    pub fn start(bin: &Path, dir: &Path, initdb: &[String], settings: &[String]) -> Result<Self> {
+        fs::create_dir_all(dir)?;
+        fs::set_permissions(dir, fs::Permissions::from_mode(0o777))?;
+        let data = dir.join("data");
+        let mut create = postgres::as_postgres(&bin.join("initdb"))?;
+        let status = create
+            .args(["-N", "-A", "trust", "-U", "postgres"])
+            .args(initdb)
+            .arg(&data)
+            .status()?;
+        ensure!(status.success(), "initdb in {} ended with {status}", dir.display());
+        let mut server = postgres::as_postgres(&bin.join("postgres"))?;
+        server.args(["-h", "", "-D"]).arg(&data).arg("-k").arg(dir);
+        server.args(settings.iter().map(|setting| format!("--{setting}")));
+        let server = Self { bin: bin.to_owned(), dir: dir.to_owned(), postmaster: server.spawn()? };
+        let deadline = Instant::now() + limits::RECOVER;
+        while !server.client("pg_isready")?.status()?.success() {
+            ensure!(Instant::now() < deadline, "the server in {} does not start", dir.display());
+            std::thread::sleep(limits::POLL);
+        }
+        Ok(server)
+    }
+
+    /// The directory of its socket.
+    pub fn socket_dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// One of PostgreSQL's client programs, as the superuser of this server.
+    pub fn client(&self, program: &str) -> Result<Command> {
+        let mut command = postgres::as_postgres(&self.bin.join(program))?;
+        command.env("PGHOST", &self.dir).env("PGPORT", "5432").env("PGUSER", "postgres");
+        Ok(command)
+    }
+
+    /// Runs each statement as a transaction of its own. Returns the rows as `psql -At` prints them.
+    pub fn sql(&self, statements: &[&str]) -> Result<String> {
+        let mut psql = self.client("psql")?;
+        psql.args(["-XAtq", "-v", "ON_ERROR_STOP=1"])
+            .args(statements.iter().flat_map(|sql| ["-c", sql]));
+        let output = psql.stdout(Stdio::piped()).stderr(Stdio::piped()).output()?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        Ok(String::from_utf8(output.stdout)?.trim().to_owned())
+    }
+}
+
+impl Drop for PlainServer {
+    fn drop(&mut self) {
+        let _ = kill_process(Pid::from_child(&self.postmaster), Signal::QUIT);
+        let _ = self.postmaster.wait();
+    }
+}

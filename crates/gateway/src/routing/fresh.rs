@@ -1,0 +1,176 @@
+//! Reads at the level `fresh` (R19): which ones a replica may answer, and their two waits.
+//! [`quorate_core::fresh`] explains the rule.
+//!
+//! ```text
+//!   get the floor ─▶ wait for replay ─▶ run the query ─▶ wait until the writer shows the same ─▶ client
+//!         └───────────────┴───── late: the writer answers instead ─────┘
+//! ```
+
+use quorate_core::gateway::ReadFrom;
+use quorate_core::{Lsn, NodeId};
+use quorate_wire::sql::Access;
+use tokio::time::{Instant, timeout};
+
+use crate::limits;
+use crate::listener::worker::Worker;
+use crate::metrics::route::Because;
+use crate::nodes::floors::Source;
+use crate::pool::server::{Part, Server};
+use crate::relay::message_group::Group;
+use crate::routing::monotonic_reads::skips_copies;
+use crate::routing::read_route::{self, Way};
+use crate::routing::replay;
+use crate::session::client::Client;
+use crate::world::{Replica, Token, View};
+
+/// Chooses the server for a read.
+pub(crate) fn way(client: &Client, view: &View, worker: &Worker, group: &Group) -> Way {
+    let reads = &client.reads;
+    if reads.read_from == ReadFrom::Writer {
+        return Way::Writer(Because::Asked);
+    }
+    if view.replicas.is_empty() {
+        return Way::Writer(Because::NoReplica);
+    }
+    let obstacle = lasting_obstacle(client, view, group);
+    let source = match obstacle.map_or_else(|| source(client, view, worker), Err) {
+        Ok(source) => source,
+        Err(because) => return Way::Writer(because),
+    };
+    if client.account.take_heavy_run(group.fingerprint) {
+        return Way::Writer(Because::LargeOrSlow);
+    }
+    let (now, load) = ((worker.view_age_ms(), worker.turn()), |node| client.account.load(node));
+    let is_prompt = |replica: &Replica| replay::is_prompt(worker, replica, source.term());
+    match read_route::read(reads, None, view, now, load, is_prompt) {
+        Way::Replica { node, .. } if read_route::is_writer_better(reads, view, node, load) => {
+            Way::Writer(Because::LeastBusy)
+        }
+        // As at `strong`, the level counts for more than the choice of a server.
+        Way::Nobody => Way::Writer(Because::NotReplayed),
+        way => way,
+    }
+}
+
+/// Why no replica can answer this read, however long it waits.
+pub(crate) fn lasting_obstacle(client: &Client, view: &View, group: &Group) -> Option<Because> {
+    let is_query = group.access == Access::Read && group.plain && group.whole;
+    if !is_query || group.texts > 1 || group.many {
+        Some(Because::NotOneQuery)
+    } else if group.len > limits::REPLAY_MAX {
+        Some(Because::LargeOrSlow)
+    } else if skips_copies(client)
+        || view.region_database.as_deref() == Some(&client.account.database)
+    {
+        Some(Because::AsyncCommits)
+    } else if client.ahead.get().is_some() {
+        // At a weaker level, the session may have seen commits beyond the floor.
+        Some(Because::NotVisible)
+    } else {
+        client.fallback.get()
+    }
+}
+
+/// The writer, if it grants floors that cover this client's database.
+fn source(client: &Client, view: &View, worker: &Worker) -> Result<Source, Because> {
+    let source = view.writer.and_then(|writer| worker.floors.of(&worker.world, writer));
+    let source = source.filter(|source| !source.is_late()).ok_or(Because::NoFloor)?;
+    match source.shown().ok_or(Because::NoFloor)?.is_asynchronous(&client.account.database) {
+        true => Err(Because::AsyncCommits),
+        false => Ok(source),
+    }
+}
+
+/// The writer whose floor this replica has replayed, if that is known without a wait.
+pub(crate) fn admit_at_once(
+    worker: &Worker,
+    client: &Client,
+    view: &View,
+    node: NodeId,
+) -> Option<Source> {
+    let source = worker.floors.of(&worker.world, view.writer?)?;
+    let floor = Token { term: source.term(), lsn: source.floor_now()? };
+    let replica = view.replicas.iter().find(|replica| replica.node == node)?;
+    replay::has(worker, client, replica, floor).then_some(source)
+}
+
+/// The first wait: until the replica has replayed every commit that the writer may show.
+pub(crate) async fn admit(
+    worker: &Worker,
+    client: &Client,
+    server: Box<Server>,
+) -> Result<(Box<Server>, Source), Because> {
+    let (deadline, view) = (Instant::now() + limits::REPLAY_WAIT, worker.view());
+    let granted = async {
+        let source = source(client, &view, worker)?;
+        let lsn = source.floor().await.ok_or(Because::NoFloor)?;
+        Ok((Token { term: source.term(), lsn }, source))
+    };
+    let (floor, source) = match granted.await {
+        Ok(granted) => granted,
+        Err(because) => {
+            client.account.put(server);
+            return Err(because);
+        }
+    };
+    let is_it = |r: &&Replica| r.node == server.node && r.incarnation == server.incarnation;
+    let has_floor =
+        view.replicas.iter().find(is_it).is_some_and(|r| replay::has(worker, client, r, floor));
+    #[cfg(feature = "sabotage")]
+    let has_floor = has_floor || crate::sabotage::is("fresh-replay");
+    if has_floor {
+        return Ok((server, source));
+    }
+    let server = replay::reach(worker, client, server, (floor, deadline)).await;
+    Ok((server.ok_or(Because::NotReplayed)?, source))
+}
+
+/// The writer that must show what this server answers to the client's present read, if any must.
+pub(crate) fn witness(client: &Client, server: &Server) -> Option<Source> {
+    #[cfg(feature = "sabotage")]
+    if crate::sabotage::is("fresh-hold") {
+        return None;
+    }
+    (server.part == Part::Replica).then(|| client.floor_from.borrow().clone())?
+}
+
+/// The ceiling of a server's last answer, if it belongs to the history of that writer.
+fn ceiling(server: &Server, source: &Source) -> Option<Lsn> {
+    server.ceiling().filter(|ceiling| ceiling.term == source.term()).map(|ceiling| ceiling.lsn)
+}
+
+/// Whether a server's complete answer may leave without a wait.
+pub(crate) fn may_leave(client: &Client, server: &Server) -> bool {
+    witness(client, server).is_none_or(|source| {
+        ceiling(server, &source).zip(source.shown()).is_some_and(|(ceiling, shown)| {
+            shown.visible >= ceiling && !shown.is_asynchronous(&client.account.database)
+        })
+    })
+}
+
+/// The second wait: until the writer shows every commit that the complete answer may contain.
+pub(crate) async fn confirm(
+    worker: &Worker,
+    client: &Client,
+    server: &Server,
+    source: &Source,
+) -> Result<(), Because> {
+    let shown = async { source.shows(ceiling(server, source)?).await };
+    match timeout(limits::VISIBLE_WAIT, shown).await.ok().flatten() {
+        Some(shown) if shown.is_asynchronous(&client.account.database) => {
+            Err(Because::AsyncCommits)
+        }
+        Some(_) => Ok(()),
+        None => {
+            replay::skip(worker, (server.node, server.incarnation), limits::LATE_SKIP_MAX_MS);
+            Err(Because::NotVisible)
+        }
+    }
+}
+
+/// Keeps a statement off replicas for a while if it was slow there.
+pub(crate) fn note_duration(client: &Client, server: &Server, group: &Group, micros: u64) {
+    if micros >= limits::FRESH_SLOW_US && witness(client, server).is_some() {
+        client.account.remember_heavy(group.fingerprint);
+    }
+}

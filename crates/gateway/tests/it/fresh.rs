@@ -1,0 +1,260 @@
+//! Reads that wait for a standby's replay, and the level `fresh`.
+
+use std::sync::{Arc, Mutex};
+
+use anyhow::Result;
+use quorate_core::fresh::Snapshot;
+use quorate_core::gateway::{Consistency, ReadFrom, SynchronousCommit};
+use quorate_core::{Lsn, Moment, Policy, Rule, Term};
+use quorate_gateway::Distance;
+use quorate_replication::{Aggregator, Commits, Level, VirtualStandby};
+use tokio::task::JoinSet;
+
+use crate::door::{Door, FOREVER, Mode, NOW, TERM, in_both_modes, node};
+use crate::metrics::mine;
+use crate::raw::{Answer, Raw, Say};
+use crate::reads::{WHERE, goes};
+use crate::server::{eventually, value};
+
+in_both_modes! {
+    a_read_sees_a_commit_that_its_standby_has_not_replayed
+    a_read_does_not_show_a_commit_that_the_writer_still_hides
+    a_writer_without_a_lease_grants_no_floor
+    the_writer_answers_what_a_standby_cannot_vouch_for
+    errors_and_prepared_statements_pass_through_a_standby
+    own_writes_and_sights_let_a_session_stay_on_its_standby
+}
+
+const READ: &str = "SELECT v || ' ' || standby FROM counter, place";
+const SEGMENT_BYTES: u64 = 16 << 20;
+
+/// A writer whose commits are followed, and a standby. No heartbeat reports the standby's replay.
+struct Fresh {
+    door: Door,
+    aggregator: Arc<Aggregator>,
+    subscribing: Arc<Mutex<Vec<String>>>,
+    _tasks: JoinSet<()>,
+}
+
+impl Fresh {
+    async fn new(mode: Mode) -> Result<Self> {
+        let door = Door::with_standby(mode).await?;
+        let (aggregator, writer) = (Aggregator::new(), node("n1"));
+        let rule = Rule { generation: 1, cohort: [writer].into(), policy: Policy::Copies(1) };
+        aggregator.begin(TERM, writer, rule);
+        let fork = door.value("SELECT pg_current_wal_flush_lsn()").await?.parse()?;
+        let lease = (Arc::clone(&door.gate), (|| NOW) as _);
+        let commits = Commits::new(TERM, (fork, SEGMENT_BYTES), Arc::clone(&aggregator), lease);
+        *door.cluster.commits.lock().unwrap() = Some(Arc::clone(&commits));
+        let standby = VirtualStandby::new(door.server.socket(), "quorate", Arc::clone(&aggregator));
+        let (mut tasks, subscribing) = (JoinSet::new(), Arc::<Mutex<Vec<String>>>::default());
+        tasks.spawn(standby.scanning(Arc::clone(&commits)).run());
+        let (admin, databases) = (door.admin().await?, Arc::clone(&subscribing));
+        tasks.spawn(async move {
+            let look = || async {
+                let text = value(&admin, "SELECT pg_current_snapshot()").await.ok()?;
+                Some((Snapshot::parse(&text)?, databases.lock().unwrap().clone()))
+            };
+            commits.confirm(look).await;
+        });
+        let fresh = Self { door, aggregator, subscribing, _tasks: tasks };
+        fresh.write("CREATE TABLE counter AS SELECT 0 AS v").await?;
+        fresh.door.standby_follows().await?;
+        fresh.door.replayed(1).await?;
+        fresh.door.change(|view| view.writer_distance = Some(Distance::Zone));
+        fresh.door.want(|wanted| wanted.consistency = Consistency::Fresh);
+        Ok(fresh)
+    }
+
+    /// Commits on the writer, past the gateway.
+    async fn write(&self, sql: &str) -> Result<()> {
+        self.door.admin().await?.batch_execute(sql).await?;
+        self.release().await
+    }
+
+    /// Waits until all WAL is released, and counts it as received by the standby.
+    async fn release(&self) -> Result<()> {
+        let end: Lsn = self.door.value("SELECT pg_current_wal_flush_lsn()").await?.parse()?;
+        self.door.cluster.ceiling.admit(TERM, end);
+        assert!(self.aggregator.wait_for(end, Level::Flush).await);
+        self.door.acknowledged(TERM, end.0);
+        Ok(())
+    }
+
+    /// A client at `fresh` whose reads the standby has begun to answer.
+    async fn reader(&self) -> Result<Raw> {
+        let mut raw = self.door.raw().await?;
+        raw.ask("SET quorate.consistency = fresh; SET quorate.read_from = replica").await?.ok();
+        goes(&mut raw, true).await;
+        Ok(raw)
+    }
+
+    async fn pause_replay(&self) -> Result<()> {
+        let standby = self.door.standby.as_ref().unwrap();
+        standby.value("SELECT pg_wal_replay_pause()").await?;
+        let state = async || standby.value("SELECT pg_get_wal_replay_pause_state()").await.ok();
+        eventually("replay pauses", async || (state().await? == "paused").then_some(())).await;
+        Ok(())
+    }
+
+    /// Repeats a read until the writer answers it for this reason, and checks each answer. On a busy
+    /// host, another wait may run out first.
+    async fn goes_to_writer(&self, raw: &mut Raw, (sql, answer): (&str, &str), reason: &str) {
+        let count = async || mine(&self.door).await.to_writer[reason];
+        let before = count().await;
+        eventually(reason, async || {
+            assert_eq!(raw.value(sql).await.unwrap(), answer, "{reason}");
+            (count().await > before).then_some(())
+        })
+        .await;
+    }
+}
+
+async fn a_read_sees_a_commit_that_its_standby_has_not_replayed(mode: Mode) -> Result<()> {
+    let fresh = Fresh::new(mode).await?;
+    let mut raw = fresh.reader().await?;
+    fresh.pause_replay().await?;
+    fresh.write("UPDATE counter SET v = 1").await?;
+    fresh.goes_to_writer(&mut raw, (READ, "1 off"), "not_replayed").await;
+    fresh.door.standby.as_ref().unwrap().value("SELECT pg_wal_replay_resume()").await?;
+    goes(&mut raw, true).await;
+    assert!(raw.value(READ).await?.starts_with('1'));
+    Ok(())
+}
+
+async fn a_read_does_not_show_a_commit_that_the_writer_still_hides(mode: Mode) -> Result<()> {
+    let fresh = Fresh::new(mode).await?;
+    let (door, mut raw) = (&fresh.door, fresh.reader().await?);
+    let admin = door.admin().await?;
+    // The commit is released, as far as the aggregator knows, but its backend does not wake up.
+    admin.batch_execute("ALTER SYSTEM SET synchronous_standby_names = 'nobody'").await?;
+    admin.batch_execute("SELECT pg_reload_conf(); SET synchronous_commit = on").await?;
+    // The server takes a moment to notice that commits must wait.
+    let counts = tokio::spawn(async move {
+        while admin.batch_execute("UPDATE counter SET v = v + 1").await.is_ok() {}
+    });
+    door.in_server("wait_event = 'SyncRep'").await;
+    counts.abort();
+    let shown: i32 = door.value("SELECT v FROM counter").await?.parse()?;
+    fresh.release().await?;
+    door.standby_follows().await?;
+    fresh.goes_to_writer(&mut raw, (READ, &format!("{shown} off")), "not_visible").await;
+    door.value("SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
+        .await?;
+    goes(&mut raw, true).await;
+    assert_eq!(raw.value("SELECT v FROM counter").await?, (shown + 1).to_string());
+    Ok(())
+}
+
+async fn a_writer_without_a_lease_grants_no_floor(mode: Mode) -> Result<()> {
+    let fresh = Fresh::new(mode).await?;
+    let mut raw = fresh.reader().await?;
+    fresh.door.gate.renew(TERM, Moment(0));
+    raw.say(Say::new().query(WHERE)).await?;
+    assert!(raw.is_silent().await, "another writer may have later commits");
+    fresh.door.gate.renew(TERM, FOREVER);
+    assert_eq!(raw.answer().await?.value(), "off");
+    goes(&mut raw, true).await;
+    Ok(())
+}
+
+async fn the_writer_answers_what_a_standby_cannot_vouch_for(mode: Mode) -> Result<()> {
+    let fresh = Fresh::new(mode).await?;
+    let (door, mut raw) = (&fresh.door, fresh.reader().await?);
+    let place = (WHERE, "off");
+    let block = "BEGIN READ ONLY; SELECT standby FROM place; COMMIT";
+    fresh.goes_to_writer(&mut raw, (block, "off"), "not_one_query").await;
+    let large = "SELECT standby, repeat('x', 300000) FROM place";
+    fresh.goes_to_writer(&mut raw, (large, "off"), "large_or_slow").await;
+    fresh.goes_to_writer(&mut door.raw().await?, place, "least_busy").await;
+
+    door.want(|wanted| wanted.synchronous_commit_floor = SynchronousCommit::Local);
+    door.heard().await;
+    fresh.goes_to_writer(&mut raw, place, "async_commits").await;
+    door.want(|wanted| wanted.synchronous_commit_floor = SynchronousCommit::On);
+    door.change(|view| view.region_database = Some(door.database.as_str().into()));
+    door.heard().await;
+    fresh.goes_to_writer(&mut raw, place, "async_commits").await;
+    door.change(|view| view.region_database = None);
+    goes(&mut raw, true).await;
+
+    fresh.subscribing.lock().unwrap().push(door.database.clone());
+    fresh.write("UPDATE counter SET v = 1").await?;
+    fresh.goes_to_writer(&mut raw, place, "async_commits").await;
+    fresh.subscribing.lock().unwrap().clear();
+    fresh.write("UPDATE counter SET v = 2").await?;
+    goes(&mut raw, true).await;
+
+    // The standby now follows a later writer, of which this gateway has not heard.
+    door.cluster.ceiling.admit(Term(TERM.0 + 1), Lsn(1));
+    fresh.goes_to_writer(&mut raw, place, "not_visible").await;
+
+    // A writer that is too old, or has met WAL that it does not understand.
+    door.cluster.commits.lock().unwrap().take();
+    door.writer(Term(TERM.0 + 1));
+    door.heard().await;
+    fresh.goes_to_writer(&mut raw, place, "no_floor").await;
+    Ok(())
+}
+
+async fn errors_and_prepared_statements_pass_through_a_standby(mode: Mode) -> Result<()> {
+    let fresh = Fresh::new(mode).await?;
+    let mut raw = fresh.reader().await?;
+    let on_standby = async |raw: &mut Raw, say: &dyn Fn() -> Say, check: &dyn Fn(&Answer)| {
+        let before = mine(&fresh.door).await.counters["on_replicas"];
+        eventually("the standby answers", async || {
+            check(&raw.exchange(say()).await.unwrap());
+            (mine(&fresh.door).await.counters["on_replicas"] > before).then_some(())
+        })
+        .await;
+    };
+    let fails = || Say::new().statement("SELECT 1 / (3 - i) FROM generate_series(1, 3) i").sync();
+    on_standby(&mut raw, &fails, &|answer| {
+        assert_eq!((answer.code(), answer.rows.len()), ("22012", 2))
+    })
+    .await;
+    raw.exchange(Say::new().parse("p", "SELECT v + $1::int FROM counter").sync()).await?.ok();
+    on_standby(&mut raw, &|| Say::new().run("p", &["7"]), &|answer| {
+        assert_eq!(answer.value(), "7")
+    })
+    .await;
+
+    // An attempt that is taken back leaves the statement's name free.
+    fresh.door.cluster.ceiling.admit(TERM, Lsn(u64::MAX));
+    let prepares = Say::new().parse("q", WHERE).run("q", &[]);
+    assert_eq!(raw.exchange(prepares).await?.value(), "off");
+    assert_eq!(raw.exchange(Say::new().run("q", &[])).await?.value(), "off");
+    Ok(())
+}
+
+async fn own_writes_and_sights_let_a_session_stay_on_its_standby(mode: Mode) -> Result<()> {
+    let fresh = Fresh::new(mode).await?;
+    let door = &fresh.door;
+    door.want(|wanted| {
+        (wanted.consistency, wanted.read_from) = (Consistency::Monotonic, ReadFrom::Prefer)
+    });
+    door.change(|view| view.acknowledged = Some(Lsn(u64::MAX)));
+    let mut raw = door.raw().await?;
+    raw.ask("UPDATE counter SET v = 1").await?.ok();
+    fresh.release().await?;
+    raw.ask("UPDATE counter SET v = v WHERE false").await?.ok();
+    goes(&mut raw, true).await;
+
+    // With more WAL received, the standby may have shown the next record.
+    fresh.pause_replay().await?;
+    fresh.write("UPDATE counter SET v = 2").await?;
+    let standby = door.standby.as_ref().unwrap();
+    let has_more = "SELECT pg_last_wal_receive_lsn() > pg_last_wal_replay_lsn()";
+    eventually("WAL arrives", async || (standby.value(has_more).await.ok()? == "t").then_some(()))
+        .await;
+    let replayed: Lsn = standby.value("SELECT pg_last_wal_replay_lsn()").await?.parse()?;
+    for _ in 0..3 {
+        assert_eq!(raw.value(READ).await?, "1 on");
+    }
+    let token = raw.value("SHOW quorate.token").await?;
+    assert_eq!(token.split('.').nth(2), Some(&*format!("{:X}", replayed.0 + 1)), "{token}");
+    let mut other = door.raw().await?;
+    other.ask(&format!("SET quorate.token = '{token}'")).await?.ok();
+    assert_eq!(other.value(READ).await?, "2 off", "another session has no such proof");
+    Ok(())
+}

@@ -1,0 +1,233 @@
+//! The writer's side of fresh reads (R19): follows the commits of one term, grants floors, and finds
+//! out how far the writer shows its commits. [`quorate_core::fresh`] explains the rule.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quorate_core::fresh::{Ledger, Snapshot};
+use quorate_core::{Lsn, Term};
+use quorate_wal::CommitScanner;
+use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
+use tokio::time::{sleep, timeout};
+
+use crate::gate::{Clock, Gate, Verdict};
+use crate::{Aggregator, Level, limits};
+
+/// What the writer shows.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Shown {
+    /// Every commit before this position is released and visible.
+    pub visible: Lsn,
+    /// Databases with a subscription that commits without waiting for standbys. The floor misses
+    /// such commits.
+    pub asynchronous: Arc<[String]>,
+}
+
+impl Shown {
+    /// Whether fresh reads of this database need the writer.
+    pub fn is_asynchronous(&self, database: &str) -> bool {
+        self.asynchronous.iter().any(|name| name == database)
+    }
+}
+
+/// The commits of one term.
+pub struct Commits {
+    term: Term,
+    aggregator: Arc<Aggregator>,
+    lease: (Arc<Gate>, Clock),
+    /// `None` once a commit may have been missed.
+    state: Mutex<Option<State>>,
+    changed: Notify,
+    /// Wakes [`Commits::confirm`].
+    awaited: Notify,
+}
+
+struct State {
+    scanner: CommitScanner,
+    ledger: Ledger,
+    asynchronous: Arc<[String]>,
+    /// Readers wait until `visible` is here.
+    wanted: Lsn,
+}
+
+impl Commits {
+    /// For the writer of a term, whose own WAL begins at `fork`.
+    pub fn new(
+        term: Term,
+        (fork, segment_bytes): (Lsn, u64),
+        aggregator: Arc<Aggregator>,
+        lease: (Arc<Gate>, Clock),
+    ) -> Arc<Self> {
+        let (scanner, ledger) = (CommitScanner::new(fork, segment_bytes), Ledger::new(fork));
+        let state =
+            Mutex::new(Some(State { scanner, ledger, asynchronous: Arc::default(), wanted: fork }));
+        let (changed, awaited) = (Notify::new(), Notify::new());
+        Arc::new(Self { term, aggregator, lease, state, changed, awaited })
+    }
+
+    /// The term.
+    pub fn term(&self) -> Term {
+        self.term
+    }
+
+    /// The floor for a read that arrived before this call, if it is known at once.
+    pub fn floor_now(&self) -> Option<Lsn> {
+        self.grant(self.released(Level::Write)?)
+    }
+
+    /// The same, but waits for the scanner: standbys may confirm WAL before it has read that WAL.
+    pub async fn floor(&self) -> Option<Lsn> {
+        let released = self.released(Level::Write)?;
+        loop {
+            let changed = self.changed();
+            if self.lock().as_ref()?.ledger.floor(released).is_some() {
+                return self.grant(released);
+            }
+            changed.await;
+        }
+    }
+
+    fn grant(&self, released: Lsn) -> Option<Lsn> {
+        let floor = self.lock().as_ref()?.ledger.floor(released)?;
+        // The read's ceiling will be at the floor or beyond.
+        self.want(floor);
+        // Without the lease, another writer may have acknowledged later commits (R13).
+        let (gate, clock) = &self.lease;
+        let has_lease = gate.check(self.term, clock()) == Verdict::Pass;
+        #[cfg(feature = "sabotage")]
+        let has_lease = has_lease || crate::sabotage::is("fresh-lease");
+        has_lease.then_some(floor)
+    }
+
+    /// What the writer is known to show. `None` if that is unknown for the rest of the term.
+    pub fn shown(&self) -> Option<Shown> {
+        let state = self.lock();
+        let State { ledger, asynchronous, .. } = state.as_ref()?;
+        Some(Shown { visible: ledger.visible(), asynchronous: Arc::clone(asynchronous) })
+    }
+
+    /// Asks for snapshots until `visible` has reached this position.
+    pub fn want(&self, position: Lsn) {
+        if let Some(state) = self.lock().as_mut().filter(|state| state.wanted < position) {
+            state.wanted = position;
+            self.awaited.notify_one();
+        }
+    }
+
+    /// Resolves at the first change of [`Commits::shown`] after this call.
+    pub fn changed(&self) -> Notified<'_> {
+        self.changed.notified()
+    }
+
+    /// Confirms commits until dropped. `look` returns a snapshot of the writer, and the databases
+    /// with asynchronous subscriptions in that same snapshot. So a reader that waits for a
+    /// `CREATE SUBSCRIPTION` to be visible also learns of the subscription.
+    pub async fn confirm<F>(&self, look: impl Fn() -> F)
+    where
+        F: Future<Output = Option<(Snapshot, Vec<String>)>>,
+    {
+        let mut in_vain = 0u32;
+        loop {
+            let _ = timeout(limits::SNAPSHOT_EVERY, self.is_awaited()).await;
+            let Some(before) = self.confirmable(|_| true) else { continue };
+            if let Some((snapshot, asynchronous)) = look().await {
+                self.take(&snapshot, asynchronous);
+            }
+            let has_moved = self.shown().is_some_and(|shown| shown.visible > before);
+            in_vain = if has_moved { 0 } else { in_vain.saturating_add(1) };
+            if let Some(pauses @ 1..) = in_vain.checked_sub(limits::SNAPSHOTS_AT_ONCE - 1) {
+                sleep((limits::SNAPSHOT_PAUSE * pauses).min(limits::SNAPSHOT_PAUSE_MAX)).await;
+            }
+        }
+    }
+
+    /// Waits until a snapshot could help a waiting reader.
+    async fn is_awaited(&self) {
+        let is_wanted = |state: &State| state.ledger.visible() < state.wanted;
+        let mut released = self.aggregator.watch();
+        loop {
+            let changed = self.changed();
+            if self.confirmable(is_wanted).is_some() {
+                return;
+            }
+            // Without readers, commits do not wake this task.
+            let has_readers = self.lock().as_ref().is_some_and(is_wanted);
+            tokio::select! {
+                () = self.awaited.notified() => {}
+                () = changed, if has_readers => {}
+                _ = released.changed(), if has_readers => {}
+            }
+        }
+    }
+
+    /// `visible`, if a snapshot may raise it and `condition` holds.
+    fn confirmable(&self, condition: impl Fn(&State) -> bool) -> Option<Lsn> {
+        let (durable, state) = (self.released(Level::Flush)?, self.lock());
+        let state = state.as_ref().filter(|state| condition(state))?;
+        state.ledger.needs_snapshot(durable).then(|| state.ledger.visible())
+    }
+
+    fn take(&self, snapshot: &Snapshot, asynchronous: Vec<String>) {
+        let Some(durable) = self.released(Level::Flush) else { return };
+        if let Some(state) = self.lock().as_mut() {
+            state.ledger.confirm(snapshot, durable);
+            #[cfg(feature = "sabotage")]
+            if crate::sabotage::is("fresh-snapshot") {
+                // Between them, these two snapshots show every transaction.
+                state.ledger.confirm(&Snapshot::new(0, []), durable);
+                state.ledger.confirm(&Snapshot::new(1 << 31, []), durable);
+            }
+            if *state.asynchronous != asynchronous {
+                state.asynchronous = asynchronous.into();
+            }
+        }
+        self.changed.notify_waiters();
+    }
+
+    /// Where the virtual standby must begin to stream, so that no commit is missed.
+    pub(crate) fn next_position(&self) -> Option<Lsn> {
+        self.lock().as_ref().map(|state| state.scanner.position())
+    }
+
+    /// Reads the next WAL.
+    pub(crate) fn scan(&self, start: Lsn, bytes: &[u8]) {
+        let problem = self.lock().as_mut().and_then(|State { scanner, ledger, .. }| {
+            if let Err(invalid) = scanner.push(start, bytes, |commit| ledger.add(commit)) {
+                return Some(invalid.to_string());
+            }
+            ledger.scanned_to(scanner.position());
+            ledger.is_overfull().then(|| "PostgreSQL has long confirmed no commits".to_owned())
+        });
+        match problem {
+            Some(problem) => self.give_up(&problem),
+            None => self.changed.notify_waiters(),
+        }
+    }
+
+    /// Grants no more floors in this term.
+    pub(crate) fn give_up(&self, why: &str) {
+        if self.lock().take().is_some() {
+            tracing::warn!(
+                why,
+                "cannot follow the writer's commits: the writer answers all fresh reads until the \
+                 next switchover"
+            );
+        }
+        self.changed.notify_waiters();
+    }
+
+    fn released(&self, level: Level) -> Option<Lsn> {
+        let quorum = self.aggregator.quorum();
+        quorum.at(level).filter(|_| quorum.term == self.term)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<State>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl std::fmt::Debug for Commits {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Commits").field("term", &self.term).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,129 @@
+//! Finds the commit records in a running server's WAL. Stops for good at anything that it does not
+//! understand, because that could hide a commit.
+
+use std::ops::ControlFlow;
+
+use quorate_core::Lsn;
+use quorate_core::fresh::Commit;
+
+use crate::event::{COMMIT, COMMIT_PREPARED};
+use crate::limits::RECORD_KEPT_MAX;
+use crate::{Event, Invalid, Reader, Record};
+
+/// `XLOG_PAGE_MAGIC` of PostgreSQL 15 to 18.
+const FORMATS: [u16; 4] = [0xD110, 0xD113, 0xD116, 0xD118];
+
+/// The last operation of transactions in these versions: `XLOG_XACT_INVALIDATIONS`.
+const LAST_OPERATION: u8 = 0x60;
+
+/// Reads consecutive WAL, in portions of any size.
+#[derive(Debug)]
+pub struct CommitScanner(Reader);
+
+impl CommitScanner {
+    /// Reports the commits that begin at `from` or later.
+    pub fn new(from: Lsn, segment_bytes: u64) -> Self {
+        Self(Reader::from_page(from, segment_bytes))
+    }
+
+    /// The position of the next byte to push. The first one is that of a page.
+    pub fn position(&self) -> Lsn {
+        self.0.position()
+    }
+
+    /// Reads the bytes that begin at `start`, and gives each complete commit record to `found`.
+    ///
+    /// # Errors
+    /// [`Invalid`] for a gap, for damage, and for unknown kinds of WAL. Push nothing after that.
+    pub fn push(
+        &mut self,
+        start: Lsn,
+        bytes: &[u8],
+        mut found: impl FnMut(Commit),
+    ) -> Result<(), Invalid> {
+        if start != self.position() {
+            return Err(Invalid { at: start, problem: "a gap before it" });
+        }
+        let mut unknown = Ok(());
+        let _ = self.0.push(bytes, &mut |record| match commit(&record) {
+            Ok(commit) => {
+                commit.into_iter().for_each(&mut found);
+                ControlFlow::Continue(())
+            }
+            Err(problem) => {
+                unknown = Err(Invalid { at: record.at, problem });
+                ControlFlow::Break(())
+            }
+        })?;
+        unknown
+    }
+}
+
+fn commit(record: &Record) -> Result<Option<Commit>, &'static str> {
+    const NO_ID: &str = "a commit without a transaction ID";
+    if !FORMATS.contains(&record.magic) {
+        return Err("the format of an unknown version of PostgreSQL");
+    }
+    let xid = match (record.kind, &record.event) {
+        (COMMIT, _) => record.xid,
+        // The ID follows long lists, and the reader keeps only the beginning of a huge record.
+        (COMMIT_PREPARED, Some(Event::Transaction(transaction)))
+            if record.end.bytes_since(record.at) <= RECORD_KEPT_MAX as u64 =>
+        {
+            *transaction.xids.last().ok_or(NO_ID)?
+        }
+        (COMMIT_PREPARED, _) => return Err(NO_ID),
+        ((manager, operation), _) if manager == COMMIT.0 && operation > LAST_OPERATION => {
+            return Err("an unknown record of a transaction");
+        }
+        _ => return Ok(None),
+    };
+    if xid == 0 { Err(NO_ID) } else { Ok(Some(Commit { at: record.at, end: record.end, xid })) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Time;
+    use crate::sample::{SEGMENT, Sample};
+
+    fn scan(wal: &Sample, bytes: &[u8], from: Lsn) -> Result<Vec<Commit>, &'static str> {
+        let (mut scanner, mut commits) = (CommitScanner::new(from, SEGMENT), Vec::new());
+        for part in bytes[(scanner.position().0 - wal.begin().0) as usize..].chunks(1000) {
+            let pushed = scanner.push(scanner.position(), part, |commit| commits.push(commit));
+            pushed.map_err(|invalid| invalid.problem)?;
+        }
+        Ok(commits)
+    }
+
+    #[test]
+    fn a_scan_begins_within_a_segment_and_crosses_a_switch() {
+        let mut wal = Sample::new();
+        wal.filler(20_000);
+        let (_, fork) = wal.commit(5, Time(0));
+        wal.abort(6, Time(0));
+        let (at, end) = wal.commit(7, Time(0));
+        wal.switch();
+        let (last_at, last_end) = wal.commit(8, Time(0));
+        let commits = [Commit { at, end, xid: 7 }, Commit { at: last_at, end: last_end, xid: 8 }];
+        assert_eq!(scan(&wal, wal.bytes(), fork), Ok(commits.to_vec()));
+    }
+
+    #[test]
+    fn unknown_wal_ends_the_scan() {
+        let problem = |write: fn(&mut Sample), change: fn(&mut [u8])| {
+            let mut wal = Sample::new();
+            write(&mut wal);
+            let mut bytes = wal.bytes().to_vec();
+            change(&mut bytes);
+            scan(&wal, &bytes, wal.begin()).unwrap_err()
+        };
+        let commit: fn(&mut Sample) = |wal| _ = wal.commit(7, Time(0));
+        assert!(problem(commit, |bytes| bytes[0] = 0x1A).contains("unknown version"));
+        assert!(problem(commit, |bytes| bytes[66] ^= 1).contains("checksum"));
+        assert!(problem(|wal| _ = wal.raw((1, 0x70), 7, &[]), |_| {}).contains("unknown record"));
+        assert!(problem(|wal| _ = wal.raw(COMMIT_PREPARED, 0, &[]), |_| {}).contains("without"));
+        let gap = CommitScanner::new(Lsn(SEGMENT), SEGMENT).push(Lsn(SEGMENT + 8), &[0], drop);
+        assert_eq!(gap.unwrap_err().problem, "a gap before it");
+    }
+}

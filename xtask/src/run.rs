@@ -33,7 +33,8 @@ pub fn sim(args: &[String]) -> Result<()> {
 pub fn bench(args: &[String]) -> Result<()> {
     postgresql()?;
     let given = args.iter().any(|arg| arg == "--pgbouncer" || arg.starts_with("--pgbouncer="));
-    if args.first().is_some_and(|bench| bench == "gateway") && !given {
+    let has_peer = |bench: &String| ["gateway", "reads", "commits"].contains(&bench.as_str());
+    if args.first().is_some_and(has_peer) && !given {
         pgbouncer()?;
     }
     if args.first().is_some_and(|bench| bench == "backup") && !on_path("pgbackrest") {

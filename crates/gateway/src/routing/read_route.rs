@@ -92,10 +92,10 @@ pub(crate) fn goes_on(
     also: impl Fn(&Replica) -> bool,
 ) -> bool {
     let lag = lag_allowed(asked, view);
+    let may_use_replay = !matches!(asked.consistency, Consistency::Strong | Consistency::Fresh);
     let serves = |r: &Replica| {
-        r.node == node
-            && r.behind_ms.saturating_add(age_ms) <= lag
-            && (has(asked, token, r, view) || asked.consistency != Consistency::Fresh && also(r))
+        let has_data = has(asked, token, r, view) || may_use_replay && also(r);
+        r.node == node && r.behind_ms.saturating_add(age_ms) <= lag && has_data
     };
     asked.read_from != ReadFrom::Writer && view.replicas.iter().any(serves)
 }

@@ -360,6 +360,7 @@ pub(crate) fn take_token(worker: &Worker, client: &mut Client) {
         let taken = monotonic_reads::token_from(text, &view.cluster);
         if taken.is_none() {
             (client.token, client.reach, client.unsure) = (None, None, None);
+            client.sighting = None;
         }
         monotonic_reads::takes(client, &view, taken);
         // From here on the gateway keeps it for the session.

@@ -161,9 +161,20 @@ async fn a_writer_without_a_lease_grants_no_floor(mode: Mode) -> Result<()> {
 async fn the_writer_answers_what_a_standby_cannot_vouch_for(mode: Mode) -> Result<()> {
     let fresh = Fresh::new(mode).await?;
     let (door, mut raw) = (&fresh.door, fresh.reader().await?);
+    door.change(|view| view.acknowledged = Some(Lsn(u64::MAX)));
     let place = (WHERE, "off");
     let block = "BEGIN READ ONLY; SELECT standby FROM place; COMMIT";
     fresh.goes_to_writer(&mut raw, (block, "off"), "not_one_query").await;
+    for level in ["strong", "fresh"] {
+        let mut raw = door.raw().await?;
+        raw.ask("SET quorate.consistency = monotonic").await?.ok();
+        goes(&mut raw, true).await;
+        raw.ask("BEGIN READ ONLY").await?.ok();
+        assert_eq!(raw.value(WHERE).await?, "on");
+        raw.ask(&format!("SET LOCAL quorate.consistency = {level}")).await?.ok();
+        assert_eq!(raw.value(WHERE).await?, "off", "a block that now asks for {level}");
+        raw.ask("COMMIT").await?.ok();
+    }
     let large = "SELECT standby, repeat('x', 300000) FROM place";
     fresh.goes_to_writer(&mut raw, (large, "off"), "large_or_slow").await;
     fresh.goes_to_writer(&mut door.raw().await?, place, "least_busy").await;

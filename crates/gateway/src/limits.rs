@@ -357,7 +357,8 @@ pub const PROCESS_SEARCH_WAIT: Duration = Duration::from_secs(2);
 pub(crate) const CONSOLE_DATABASE: &str = "quorate";
 
 /// How long a read waits for the floor and for a replica's replay, before the writer answers it.
-pub const REPLAY_WAIT: Duration = Duration::from_millis(10);
+/// A replica that is short of CPU often needs more than 10 ms, and then the writer is short of it, too.
+pub const REPLAY_WAIT: Duration = Duration::from_millis(30);
 
 /// Queries for the replay position without a pause, if it does not move. Replay mostly needs less
 /// time than a query.

@@ -6,19 +6,22 @@
 //! or lacks copies never does.
 
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 
-use bytes::{Buf, BytesMut};
+use bytes::BytesMut;
 use quorate_core::Lsn;
 use quorate_wire::backend::{COPY_BOTH, COPY_DATA, ERROR, Fields};
 use quorate_wire::replication::{FromServer, StatusUpdate, SystemIdentity, XLOG_HEADER};
 use quorate_wire::{Event, Splitter};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::sync::{Notify, watch};
-use tokio::time::{sleep, timeout};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::local_connection::Connection;
 use crate::{Aggregator, Commits, Error, Quorum, VIRTUAL_STANDBY, limits};
+
+const RECEIVING: &str = "receiving WAL for the virtual standby";
 
 /// The connection state of the virtual standby.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -96,12 +99,7 @@ impl VirtualStandby {
         let connection = start.await.map_err(|_| Error::TimedOut { doing: DOING })??;
         tracing::info!("the virtual standby is streaming");
         self.state.send_replace(StandbyState::Streaming);
-        let (reader, writer) = connection.stream.into_split();
-        let asked = Notify::new();
-        tokio::select! {
-            ended = self.receive(reader, connection.buf, &asked) => ended,
-            failed = self.report(writer, &asked) => failed,
-        }
+        self.exchange(connection).await
     }
 
     async fn start(&self) -> Result<Connection, Error> {
@@ -140,94 +138,93 @@ impl VirtualStandby {
         }
     }
 
-    /// Reads WAL, counts it, scans it for commits, and discards it.
-    async fn receive(
+    /// Reads WAL, and reports each released position at once. While fenced, only answers requests,
+    /// without a position.
+    ///
+    /// One loop does both: WAL often releases commits by itself, and a second task would have to be
+    /// woken for each of them.
+    async fn exchange(
         &self,
-        mut reader: impl AsyncRead + Unpin,
-        mut buf: BytesMut,
-        asked: &Notify,
+        Connection { mut stream, mut buf, .. }: Connection,
     ) -> Result<(), Error> {
-        const DOING: &str = "receiving WAL for the virtual standby";
-        let see = if self.commits.is_some() { limits::MESSAGE_MAX } else { XLOG_HEADER };
-        let mut splitter = Splitter::new();
+        let (mut splitter, mut out) = (Splitter::new(), BytesMut::new());
+        let (mut released, mut reported) = (self.aggregator.watch(), Quorum::default());
+        let mut repeat = limits::FEEDBACK_REPEAT_MIN;
+        let mut timer = pin!(sleep(repeat));
         buf.reserve(limits::WAL_CHUNK);
         loop {
-            loop {
-                let step = splitter.step(&buf, |tag| match tag {
-                    COPY_DATA => see,
-                    _ => quorate_wire::limits::NOTICE_MAX,
-                })?;
-                let used = step.used;
-                match step.event {
-                    None => {
-                        buf.advance(used);
-                        break;
-                    }
-                    Some(Event::Head(_)) => {}
-                    Some(Event::End(part)) => match part.tag {
-                        COPY_DATA => self.take(part.seen, part.len, asked)?,
-                        ERROR => {
-                            let fields = Fields::parse(part.seen)?;
-                            let (code, message) = (fields.code().into(), fields.message().into());
-                            return Err(Error::Server { doing: DOING, code, message });
-                        }
-                        b'c' => return Ok(()),
-                        _ => {}
-                    },
-                }
-                buf.advance(used);
+            let Some(is_asked) = self.take_all(&mut splitter, &mut buf)? else { return Ok(()) };
+            let quorum = *released.borrow_and_update();
+            let repeats = timer.is_elapsed();
+            if repeats {
+                repeat = (repeat * 2).min(limits::FEEDBACK_REPEAT_MAX);
+                timer.as_mut().reset(Instant::now() + repeat);
             }
-            if reader.read_buf(&mut buf).await.map_err(Error::io(DOING))? == 0 {
-                return Err(Error::Closed { doing: DOING });
+            if is_asked || quorum.write.is_some() && (repeats || quorum != reported) {
+                update(&quorum).put(&mut out);
+                let doing = "sending a status update to the local PostgreSQL";
+                stream.write_all_buf(&mut out).await.map_err(Error::io(doing))?;
+            }
+            reported = quorum;
+            tokio::select! {
+                read = stream.read_buf(&mut buf) => {
+                    if read.map_err(Error::io(RECEIVING))? == 0 {
+                        return Err(Error::Closed { doing: RECEIVING });
+                    }
+                }
+                // An aggregator lives as long as this borrow of it: the channel is never closed.
+                _ = released.changed() => {}
+                () = &mut timer => {}
             }
         }
     }
 
-    fn take(&self, seen: &[u8], len: usize, asked: &Notify) -> Result<(), Error> {
+    /// Handles all bytes that were read. Returns whether the server asks for a status update, or
+    /// `None` if it has ended the stream.
+    fn take_all(&self, splitter: &mut Splitter, buf: &mut BytesMut) -> Result<Option<bool>, Error> {
+        let see = if self.commits.is_some() { limits::MESSAGE_MAX } else { XLOG_HEADER };
+        let (mut rest, mut is_asked) = (&buf[..], false);
+        loop {
+            let step = splitter.step(rest, |tag| match tag {
+                COPY_DATA => see,
+                _ => quorate_wire::limits::NOTICE_MAX,
+            })?;
+            rest = &rest[step.used..];
+            match step.event {
+                None => break,
+                Some(Event::Head(_)) => {}
+                Some(Event::End(part)) => match part.tag {
+                    COPY_DATA => is_asked |= self.take(part.seen, part.len)?,
+                    ERROR => {
+                        let fields = Fields::parse(part.seen)?;
+                        let (code, message) = (fields.code().into(), fields.message().into());
+                        return Err(Error::Server { doing: RECEIVING, code, message });
+                    }
+                    b'c' => return Ok(None),
+                    _ => {}
+                },
+            }
+        }
+        buf.clear();
+        Ok(Some(is_asked))
+    }
+
+    /// Counts WAL, scans it for commits, and discards it. Returns whether the server asks for a
+    /// status update.
+    fn take(&self, seen: &[u8], len: usize) -> Result<bool, Error> {
         match FromServer::parse(seen)? {
             FromServer::XLogData { start, .. } => {
                 if let Some(commits) = &self.commits {
                     commits.scan(start, &seen[XLOG_HEADER..]);
                 }
                 self.aggregator.own_position(Lsn(start.0 + (len - XLOG_HEADER) as u64));
+                Ok(false)
             }
             FromServer::Keepalive { end, reply } => {
                 self.aggregator.own_position(end);
-                if reply {
-                    asked.notify_one();
-                }
+                Ok(reply)
             }
-            FromServer::Other => {}
-        }
-        Ok(())
-    }
-
-    /// Reports each released position at once. While fenced, only answers requests, without a
-    /// position.
-    async fn report(
-        &self,
-        mut writer: impl AsyncWrite + Unpin,
-        asked: &Notify,
-    ) -> Result<(), Error> {
-        let mut released = self.aggregator.watch();
-        let mut repeat = limits::FEEDBACK_REPEAT_MIN;
-        let mut must_answer = false;
-        let mut out = BytesMut::new();
-        loop {
-            let quorum = *released.borrow_and_update();
-            if must_answer || quorum.write.is_some() {
-                out.clear();
-                update(&quorum).put(&mut out);
-                let doing = "sending a status update to the local PostgreSQL";
-                writer.write_all(&out).await.map_err(Error::io(doing))?;
-            }
-            must_answer = false;
-            tokio::select! {
-                // An aggregator lives as long as this borrow of it: the channel is never closed.
-                _ = released.changed() => {}
-                () = asked.notified() => must_answer = true,
-                () = sleep(repeat) => repeat = (repeat * 2).min(limits::FEEDBACK_REPEAT_MAX),
-            }
+            FromServer::Other => Ok(false),
         }
     }
 }

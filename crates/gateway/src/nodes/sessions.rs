@@ -248,11 +248,11 @@ impl Relay<'_> {
         to: &mut (impl AsyncWrite + Unpin),
     ) -> Ended {
         let mut scan = Scan::default();
-        let mut out = BytesMut::new();
+        let (mut chunk, mut out) = (vec![0; limits::CHUNK], BytesMut::new());
         loop {
-            scan.buf.reserve(limits::CHUNK);
-            match from.read_buf(&mut scan.buf).await {
-                Ok(n) if n > 0 => {}
+            // A read into `scan.buf` would first fill all its free room with zeros.
+            match from.read(&mut chunk).await {
+                Ok(n) if n > 0 => scan.buf.extend_from_slice(&chunk[..n]),
                 _ => return Ended::Server,
             }
             loop {

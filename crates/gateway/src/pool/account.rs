@@ -300,6 +300,9 @@ impl Account {
 
     /// The pool for a server.
     pub(crate) fn pool(&self, node: NodeId) -> Rc<Pool> {
+        if let Some(pool) = self.pools.borrow().values().find(|pool| pool.node == node) {
+            return Rc::clone(pool);
+        }
         let spec = self.spec();
         let mut pools = self.pools.borrow_mut();
         Rc::clone(pools.entry(node).or_insert_with(|| {
@@ -364,6 +367,7 @@ impl Account {
     }
 
     /// Whether a standby has rejected this statement.
+    #[inline]
     pub(crate) fn was_refused(&self, fingerprint: u64) -> bool {
         let refused = self.refused.borrow();
         !refused.is_empty() && refused.contains(&fingerprint)

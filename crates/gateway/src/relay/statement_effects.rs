@@ -12,6 +12,7 @@ use crate::pool::vacate;
 use crate::relay::pending_answers::{Kind, Undo};
 use crate::relay::transaction::Relay;
 use crate::session::prepared_statements::Statement;
+use crate::transaction::statements::is_plain;
 use crate::transaction::{Context, Request};
 
 /// Servers deallocate this statement in place of a client's, which other clients may still use.
@@ -20,7 +21,8 @@ pub(crate) const GIVEN_UP: &[u8] = b"quorate_gone";
 pub(crate) const DEALLOCATE: &[u8] = b"DEALLOCATE quorate_gone\0";
 
 fn frees_all_names(script: &Script) -> bool {
-    script.first == Verb::Deallocate(Deallocate::All) || script.leaves.has(Leaves::CLEARS_ALL)
+    matches!(script.first, Verb::Deallocate(Deallocate::All))
+        || script.leaves.has(Leaves::CLEARS_ALL)
 }
 
 /// Whether a text frees the name of a prepared statement, or all names.
@@ -34,8 +36,6 @@ impl Relay<'_> {
         let on_replica = self.server.part == Part::Replica;
         if on_replica {
             self.asks(script, sql);
-        } else if self.client.only_reads.is_none() {
-            vacate::before(self.worker, self.server.node, script, sql);
         }
         let client = &mut *self.client;
         let catalog = client.account.functions();
@@ -47,7 +47,24 @@ impl Relay<'_> {
             functions: &*catalog,
             setters: &catalog.makers,
         };
-        for request in client.transaction.after(script, sql, &context) {
+        let requests = client.transaction.after(script, sql, &context);
+        if !is_plain(script) {
+            self.notes_session((script, sql), requests, catalog.hides_warnings);
+        }
+    }
+
+    /// Does what follows from a text that is not plain. `code_hides`: some function of the database
+    /// may suppress warnings.
+    fn notes_session(
+        &mut self,
+        (script, sql): (&Script, &[u8]),
+        requests: Vec<Request>,
+        code_hides: bool,
+    ) {
+        if self.server.part != Part::Replica && self.client.only_reads.is_none() {
+            vacate::before(self.worker, self.server.node, script, sql);
+        }
+        for request in requests {
             match request {
                 Request::Pin(why) => self.client.pin(why),
                 Request::ReportLoginValue(name) => self.reports_login_value(name.as_deref()),
@@ -57,7 +74,7 @@ impl Relay<'_> {
             }
         }
         self.unheard.hides |= cancelled_sync_wait::may_hide(script, sql, self.server.quiet)
-            || script.leaves.has(Leaves::UNKNOWN) && catalog.hides_warnings;
+            || script.leaves.has(Leaves::UNKNOWN) && code_hides;
         self.copies |= matches!(script.first, Verb::Copy(_)) || script.statements > 1;
         self.notes_connection(script);
     }
@@ -66,7 +83,7 @@ impl Relay<'_> {
     fn notes_connection(&mut self, script: &Script) {
         let leaves = script.leaves;
         // A loaded library does not harm the next client.
-        let library = script.statements == 1 && script.first == Verb::Load;
+        let library = script.statements == 1 && matches!(script.first, Verb::Load);
         self.server.lasting |= leaves.has(Leaves::LASTING) && !library;
         if leaves.has(Leaves::TEMP) {
             // A temporary object may hide a permanent one of the same name. PostgreSQL looks names

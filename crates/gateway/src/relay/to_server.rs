@@ -298,20 +298,14 @@ impl Relay<'_> {
             true => put(&mut self.server.end.out, b'Q', |out| out.put_slice(DEALLOCATE)),
             false => self.pass(message),
         }
-        // This query of the gateway's own ends in a Sync. If an earlier part of the client's
-        // pipeline fails, the server must ignore everything up to the client's own Sync.
-        if in_pipeline || self.client.account.more_follows() {
-            self.copies = false;
-        } else {
-            self.ask_behind();
-        }
+        self.ask_behind_or_later(in_pipeline);
     }
 
     fn sync(&mut self, message: Message<'_>) {
         self.server.exchange.sent(Kind::Sync, false, Undo::Nothing);
         self.ends_group();
         self.pass(message);
-        self.ask_behind();
+        self.ask_behind_or_later(false);
     }
 
     /// Passes on a text that is too long to be prepared again elsewhere, and pins the client.
@@ -351,7 +345,7 @@ impl Relay<'_> {
             return Ok(());
         }
         // Not at the Bind, when the answer to this Parse would be outstanding.
-        self.ask_before_end_of_pipeline(&statement.script);
+        self.ask_in_pipeline(&statement.script);
         self.send_token(&statement.script, &statement.text);
         if name.is_empty() {
             self.drops_unnamed();
@@ -410,7 +404,7 @@ impl Relay<'_> {
                     self.fail(&report);
                     return Ok(());
                 }
-                self.ask_before_end_of_pipeline(&statement.script);
+                self.ask_in_pipeline(&statement.script);
                 self.notes(&statement.script, &statement.text);
             }
             None => self.client.transaction.after_unknown(),

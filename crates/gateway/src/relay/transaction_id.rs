@@ -16,20 +16,22 @@ const TEXT: &[u8] = b"SELECT pg_catalog.pg_current_xact_id_if_assigned()";
 
 impl Relay<'_> {
     /// Queries the ID after the client's messages, if these may have written.
-    pub(crate) fn ask_behind(&mut self) {
+    ///
+    /// That costs one more answer, which wakes both sides. Where transactions mostly continue, the
+    /// query is sent together with the next statement instead. It also waits `in_pipeline`: it ends
+    /// in a Sync, but after an error the server must ignore everything up to the client's own Sync.
+    pub(crate) fn ask_behind_or_later(&mut self, in_pipeline: bool) {
+        let is_later = in_pipeline || self.client.account.more_follows();
         let copies = std::mem::take(&mut self.copies);
         // At a barrier, the prepared query is about to be dropped with the others.
         let is_free = !copies && !self.barrier && self.client.left == 0;
-        if self.client.transaction.needs_id_now() && is_free && self.may_query_id() {
+        if !is_later && is_free && self.client.transaction.needs_id_now() && self.may_query_id() {
             self.query_id(IdQuery::Behind);
         }
     }
 
     /// Queries the ID before a simple query is passed on. Returns whether the client's query must
     /// wait for the answer.
-    ///
-    /// A query right after the first write costs one more answer, which wakes both sides. Where
-    /// transactions mostly continue, it is sent together with the next statement instead.
     pub(crate) fn ask_before(&mut self, script: &Script) -> bool {
         if self.client.transaction.follows_first_write() {
             self.client.account.note_continuation(!script.ends);
@@ -44,15 +46,20 @@ impl Relay<'_> {
         query == IdQuery::Alone
     }
 
-    /// Queries the ID within a pipeline, before the end of the transaction.
-    pub(crate) fn ask_before_end_of_pipeline(&mut self, script: &Script) {
-        // Drivers may send Close messages before the end.
-        if self.client.transaction.id_query_before(script).is_some()
-            && script.ends
-            && self.server.exchange.owes_only_closes()
-            && self.may_query_id()
+    /// Queries the ID before a Parse or a Bind of this text.
+    pub(crate) fn ask_in_pipeline(&mut self, script: &Script) {
+        // Drivers may send Close messages first.
+        if !self.client.transaction.looks_for_id()
+            || !self.may_query_id()
+            || !self.server.exchange.owes_only_closes()
         {
-            self.query_id(IdQuery::InPipeline);
+            return;
+        }
+        if self.client.transaction.follows_first_write() {
+            self.client.account.note_continuation(!script.ends);
+        }
+        if self.client.transaction.id_query_before(script).is_some() {
+            self.query_id(if script.ends { IdQuery::InPipeline } else { IdQuery::WithGroup });
         }
     }
 
@@ -75,7 +82,7 @@ impl Relay<'_> {
         self.runs(NAME, if query == IdQuery::WithNext { b"" } else { NAME });
         let out = &mut self.server.end.out;
         match query {
-            IdQuery::WithNext => {}
+            IdQuery::WithNext | IdQuery::WithGroup => {}
             // The server must send the answer before the transaction ends.
             IdQuery::InPipeline => put(out, b'H', |_| {}),
             IdQuery::Alone | IdQuery::Behind => {

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use quorate_core::NodeId;
 use quorate_core::contract::Action;
-use quorate_core::gateway::{Consistency, PoolMode};
+use quorate_core::gateway::{Consistency, PoolMode, ReadFrom};
 use quorate_wire::backend::Report;
 use quorate_wire::sql::Access;
 
@@ -50,6 +50,11 @@ fn wanted(client: &Client, view: &View, worker: &Worker, group: &Group) -> Way {
     }
     if client.reads.consistency == Consistency::Fresh {
         return fresh::way(client, view, worker, group);
+    }
+    // The usual case, before any work for replicas.
+    if client.reads.consistency == Consistency::Strong && client.reads.read_from != ReadFrom::Writer
+    {
+        return Way::Writer(Because::Strong);
     }
     let load = |node| client.account.load(node);
     let (token, now) = match view.replicas.is_empty() {

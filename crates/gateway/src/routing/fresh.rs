@@ -24,6 +24,7 @@ use crate::session::client::Client;
 use crate::world::{Replica, Token, View};
 
 /// Chooses the server for a read.
+#[inline(never)]
 pub(crate) fn way(client: &Client, view: &View, worker: &Worker, group: &Group) -> Way {
     let reads = &client.reads;
     if reads.read_from == ReadFrom::Writer {
@@ -140,7 +141,12 @@ fn ceiling(server: &Server, source: &Source) -> Option<Lsn> {
 }
 
 /// Whether a server's complete answer may leave without a wait.
+#[inline]
 pub(crate) fn may_leave(client: &Client, server: &Server) -> bool {
+    server.part != Part::Replica || is_confirmed(client, server)
+}
+
+fn is_confirmed(client: &Client, server: &Server) -> bool {
     witness(client, server).is_none_or(|source| {
         ceiling(server, &source).zip(source.shown()).is_some_and(|(ceiling, shown)| {
             shown.visible >= ceiling && !shown.is_asynchronous(&client.account.database)
@@ -169,6 +175,7 @@ pub(crate) async fn confirm(
 }
 
 /// Keeps a statement off replicas for a while if it was slow there.
+#[inline]
 pub(crate) fn note_duration(client: &Client, server: &Server, group: &Group, micros: u64) {
     if micros >= limits::FRESH_SLOW_US && witness(client, server).is_some() {
         client.account.remember_heavy(group.fingerprint);

@@ -13,6 +13,7 @@ use crate::session::directives::first_text;
 pub(crate) type Micros = u64;
 
 /// Notes that a transaction begins, and keeps its text if that may be logged.
+#[inline]
 pub(crate) fn begins(client: &mut Client, now: Micros) {
     client.handle.began.set(Some(now));
     let spec = client.account.spec();

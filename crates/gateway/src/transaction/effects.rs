@@ -85,7 +85,7 @@ impl Effects {
         let ((script, sql), mut requests) = (text, Vec::new());
         let leaves = script.leaves;
         self.changes_texts = self.changes_texts || changes_texts(script, sql);
-        if leaves.is_none() && script.first != Verb::Deallocate(Deallocate::All) {
+        if leaves.is_none() && !matches!(script.first, Verb::Deallocate(Deallocate::All)) {
             return requests;
         }
         self.after_state(leaves.has(Leaves::CLEARS_ALL), &mut requests);

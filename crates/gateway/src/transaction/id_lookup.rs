@@ -15,6 +15,8 @@ pub(crate) enum IdQuery {
     Alone,
     /// Together with the simple query after it.
     WithNext,
+    /// Together with the client's next messages of the extended protocol.
+    WithGroup,
     /// Before the client's next message, and answered before that is executed.
     InPipeline,
 }

@@ -172,6 +172,7 @@ impl TransactionState {
     }
 
     /// Records a statement that is sent.
+    #[inline]
     pub(crate) fn after(
         &mut self,
         script: &Script,
@@ -183,14 +184,18 @@ impl TransactionState {
             self.replica.recording.add(script, sql);
             self.replica.is_unchecked |= ends_and_begins(script);
         }
-        self.data.keeps_sight |= keeps_sight(script, sql);
+        let is_plain = statements::is_plain(script);
+        self.data.keeps_sight |=
+            (!is_plain || script.directive.is_some()) && keeps_sight(script, sql);
         self.data.is_none &= statements::tells_nothing(script);
         self.data.may_write_at_end |= may_write_at_end(script);
         if script.access == Access::Write && script.changes {
             // The writes of a transaction were recorded before its `COMMIT`.
             if !context.only_reads && !is_control(script) {
                 self.after_write(script.statements != 1 || takes_snapshot(script.first));
-                self.effects.after_write((script, sql), context);
+                if !is_plain {
+                    self.effects.after_write((script, sql), context);
+                }
             }
         } else if !context.on_replica {
             if self.data.may_write && matches!(script.first, Verb::Fetch | Verb::Move) {
@@ -201,6 +206,9 @@ impl TransactionState {
                 self.after_write(takes_snapshot(script.first));
                 self.data.may_write_at_end = true;
             }
+        }
+        if is_plain {
+            return Vec::new();
         }
         self.effects.after((script, sql), context, self.progress.has_begin())
     }

@@ -6,15 +6,20 @@ use crate::transaction::settings::moves;
 
 /// Whether a text is a single query that needs no record and no clean-up. The fast path relies on
 /// this.
+#[inline]
 pub(crate) fn is_plain_read(script: &Script) -> bool {
-    script.access == Access::Read
-        && script.because == Why::None
-        && script.statements == 1
+    script.access == Access::Read && script.because == Why::None && is_plain(script)
+}
+
+/// Whether a text is a single statement that only reads or changes rows, as most are. It has no effect
+/// on its session.
+#[inline]
+pub(crate) fn is_plain(script: &Script) -> bool {
+    script.statements == 1
         && script.first.is_plain()
         && script.leaves.is_none()
-        && !script.configures
-        && !script.ends
-        && !script.begins
+        && script.because != Why::Function
+        && !(script.configures || script.ends || script.begins)
 }
 
 /// Whether a text only begins or ends a transaction.

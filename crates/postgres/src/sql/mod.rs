@@ -228,7 +228,7 @@ impl Admin {
     /// # Errors
     /// [`Error::Connect`], [`Error::Sql`].
     pub async fn snapshot(&self) -> Result<(Snapshot, Vec<String>), Error> {
-        let sql = "SELECT pg_current_snapshot(), (SELECT string_agg(DISTINCT \
+        let sql = "SELECT pg_current_snapshot(), (SELECT string_agg( \
                    replace(replace(datname, '%', '%25'), ',', '%2C'), ',') \
                    FROM pg_subscription s JOIN pg_database d ON d.oid = s.subdbid \
                    WHERE lower(subsynccommit) IN ('off', 'local', 'false', 'no', '0'))";

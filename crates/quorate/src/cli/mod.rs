@@ -332,7 +332,7 @@ pub enum Command {
 pub(crate) async fn dispatch(cli: Cli) -> anyhow::Result<()> {
     let global = &cli.global;
     match cli.command {
-        Command::Demo(args) => Box::pin(demo::demo(global, args)).await,
+        Command::Demo(args) => demo::demo(global, args).await,
         Command::Init(args) => cluster::init(global, *args).await,
         Command::Join(args) => cluster::join(global, args).await,
         Command::Run => quorate_server::start::run(global.dir()).await,
@@ -359,7 +359,7 @@ pub(crate) async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Backfill(args) => backfill::backfill(global, args).await,
         Command::Backup { command, full } => backup::backup(global, command, full).await,
         Command::Restore(args) => restore::restore(global, args).await,
-        Command::Delayed { command } => delayed::delayed(global, command).await,
+        Command::Delayed { command } => Box::pin(delayed::delayed(global, command)).await,
         Command::Ddl { command: DdlCommand::Check { file } } => ddl::check(global, &file).await,
         Command::Drill(args) => drill::drill(global, args).await,
         Command::Slots(args) => slots::slots(global, args).await,

@@ -49,6 +49,7 @@ impl Whole {
 }
 
 /// `None` unless `answer` is a whole one.
+#[inline(always)]
 pub(crate) fn whole(answer: &[u8]) -> Option<Whole> {
     let (mut rest, mut position) = (answer, None);
     loop {

@@ -31,12 +31,12 @@ const fn case(name: &'static str, args: &'static [&'static str], clients: usize)
 
 /// Each case, whether the servers have a quota, and the target for `fresh` ÷ `strong`.
 const CASES: [(Case, bool, f64); 6] = [
-    (case("quota, reads only", READS, 24), true, 2.5),
-    (case("quota, 5 % writes", FEW_WRITES, 24), true, 2.0),
-    (case("no quota, reads only", READS, 24), false, 0.9),
-    (case("no quota, 5 % writes", FEW_WRITES, 24), false, 0.9),
-    (case("no quota, one client", READS, 1), false, 0.9),
-    (case("no quota, 95 % writes", FEW_READS, 24), false, 0.95),
+    (case("quota-reads", READS, 24), true, 2.5),
+    (case("quota-5%-writes", FEW_WRITES, 24), true, 2.0),
+    (case("free-reads", READS, 24), false, 0.9),
+    (case("free-5%-writes", FEW_WRITES, 24), false, 0.9),
+    (case("free-1-client", READS, 1), false, 0.9),
+    (case("free-95%-writes", FEW_READS, 24), false, 0.95),
 ];
 
 /// Measures, and prints a table.
@@ -52,6 +52,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     let route = |level| rig.route_with(options, level, format!("gateway.consistency=\"{level}\""));
     let routes = [route("strong")?, route("fresh")?];
+    for route in &routes {
+        // Under a quota, new server processes would need seconds to fill their caches.
+        once(&rig, route, &CASES[1].0, Duration::from_secs(1))?;
+    }
     let mut rows = Vec::new();
     for (case, has_quota, target) in CASES.iter().filter(|(case, ..)| options.wants(case.name)) {
         let limited = rig.data_dirs().into_iter().filter(|_| *has_quota);

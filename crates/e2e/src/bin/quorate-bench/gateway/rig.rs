@@ -109,7 +109,8 @@ impl Rig {
     /// Starts all parts, and fills the database.
     pub(crate) fn start(options: &Options) -> Result<Self> {
         let base = base(options)?;
-        let mut builder = Cluster::of(1 + options.replicas).reads_on_replicas().below(&base);
+        let mut builder =
+            Cluster::of(1 + options.replicas).without_cables().reads_on_replicas().below(&base);
         builder = builder.binary(options.build.binary()?);
         if let Some(bin) = &options.build.bin_dir {
             for number in 1..=1 + options.replicas {

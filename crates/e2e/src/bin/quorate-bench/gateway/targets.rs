@@ -71,12 +71,12 @@ impl Target {
 
 fn proxy_cpu(results: &Results) -> Vec<Target> {
     let cases = [
-        ("simple-16", 1.0),
-        ("extended-16", 1.0),
-        ("prepared-16", 0.9),
-        ("simple-64", 1.0),
-        ("extended-64", 1.0),
-        ("prepared-64", 0.9),
+        ("simple-16", 0.8),
+        ("extended-16", 0.8),
+        ("prepared-16", 0.8),
+        ("simple-64", 0.8),
+        ("extended-64", 0.8),
+        ("prepared-64", 0.8),
         ("tpcb-simple-16", 1.0),
         ("tpcb-prepared-16", 1.0),
         ("tpcb-simple-64", 1.0),

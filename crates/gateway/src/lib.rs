@@ -13,6 +13,7 @@
 mod console;
 pub mod error;
 pub mod failover;
+mod floors;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 pub mod limits;

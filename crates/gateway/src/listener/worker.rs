@@ -18,9 +18,9 @@ use quorate_core::gateway::access::{AccessRule, AccessRules, Action, TlsNeed};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::failover::cut_off;
+use crate::floors::Floors;
 use crate::limits;
 use crate::listener::gateway::Shared;
-use crate::nodes::floors::Floors;
 use crate::pool::account::Account;
 use crate::pool::accounts::Accounts;
 use crate::pool::connect;

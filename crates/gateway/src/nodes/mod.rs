@@ -1,7 +1,5 @@
 //! The other nodes: what a gateway asks them and does for them.
 
-pub(crate) mod floor_stream;
-pub(crate) mod floors;
 pub mod remote;
 pub mod sessions;
 pub(crate) mod stream_header;

@@ -13,7 +13,6 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::net::local_socket::LocalStream;
-use crate::nodes::floor_stream;
 use crate::nodes::stream_header::{self, Opening};
 use crate::pool::evict::Eviction;
 use crate::pool::fence::Fence;
@@ -23,7 +22,7 @@ use crate::relay::server_messages::{Scan, Then};
 use crate::replication::wal_sender;
 use crate::stream::{BoxFuture, Stream};
 use crate::world::{Local, World};
-use crate::{Error, limits};
+use crate::{Error, floors, limits};
 
 /// How a stream from another gateway ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,7 +99,7 @@ impl Sessions {
                 };
                 return tokio::select! {
                     () = local.gate.over(term) => Ok(Ended::Cut),
-                    served = floor_stream::serve(stream, &commits) => served.map(|()| Ended::Client),
+                    served = floors::stream::serve(stream, &commits) => served.map(|()| Ended::Client),
                 };
             }
             Opening::Cancel { key, packet } => {

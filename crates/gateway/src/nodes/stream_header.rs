@@ -21,7 +21,7 @@ const FATE: u8 = 6;
 const REPLICATION: u8 = 7;
 const SETTLED: u8 = 8;
 const EVICT: u8 = 9;
-const FLOORS: u8 = 10;
+const FLOORS: u8 = crate::floors::stream::KIND;
 const DOING: &str = "reading the first frame of a stream from another gateway";
 
 /// The request that opens a stream and determines its purpose.
@@ -100,11 +100,6 @@ pub(crate) fn settled(term: Term) -> Bytes {
 /// The frame that asks for an idle connection to be closed.
 pub(crate) fn evict(eviction: &Eviction) -> Bytes {
     frame(EVICT, &eviction.encode())
-}
-
-/// The frame that opens a stream for floors.
-pub(crate) fn floors(term: Term) -> Bytes {
-    frame(FLOORS, &term.0.to_be_bytes())
 }
 
 /// Reads exactly the frame, and nothing behind it.

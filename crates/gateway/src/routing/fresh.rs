@@ -11,10 +11,10 @@ use quorate_core::{Lsn, NodeId};
 use quorate_wire::sql::Access;
 use tokio::time::{Instant, timeout};
 
+use crate::floors::Source;
 use crate::limits;
 use crate::listener::worker::Worker;
 use crate::metrics::route::Because;
-use crate::nodes::floors::Source;
 use crate::pool::server::{Part, Server};
 use crate::relay::message_group::Group;
 use crate::routing::monotonic_reads::skips_copies;

@@ -10,11 +10,11 @@ use quorate_core::gateway::{Consistency, ReadFrom};
 use quorate_core::{NodeId, Term};
 use quorate_wire::backend::Status;
 
+use crate::floors::Source;
 use crate::listener::login_settings::Known;
 use crate::metrics::route::{Because, Route};
 use crate::net::buffered_socket::End;
 use crate::net::wakeup::Bell;
-use crate::nodes::floors::Source;
 use crate::pool::account::{Account, Spec};
 use crate::pool::server::{Part, Reins, Server};
 use crate::read_options::{Directive, ReadOptions, consistency, milliseconds};

@@ -10,7 +10,7 @@ use quorate_core::gateway::ReadFrom;
 use quorate_replication::gate::Verdict;
 use quorate_wire::Error;
 use quorate_wire::backend::{Report, Status};
-use quorate_wire::frame::{HEADER, body_len, put};
+use quorate_wire::frame::{HEADER, body_len};
 use quorate_wire::sql::Access;
 
 use crate::failover::cancelled_sync_wait::{self, Unheard};
@@ -18,24 +18,23 @@ use crate::failover::cut_off::last_word;
 use crate::failover::lost_transactions::{after_loss, closes_first, turn_away};
 use crate::failover::move_to_writer;
 use crate::failover::server_lost::{self, After};
+use crate::floors::Source;
 use crate::limits;
+use crate::listener::login_settings;
 use crate::listener::worker::Worker;
-use crate::listener::{cancel, login_settings};
 use crate::metrics::counters::count;
 use crate::metrics::route::Because;
 use crate::net::buffered_socket::{Scratch, consume};
-use crate::nodes::floors::Source;
 use crate::pool::checkout::{self, settings};
-use crate::pool::server::{Gone, Part, Server};
+use crate::pool::server::{Part, Server};
 use crate::read_options::Directive;
 use crate::relay::fast_path::{self, Begun, Brief};
 use crate::relay::message_group::{self, Group, peek};
-use crate::relay::pending_answers::{Kind, Undo};
 use crate::relay::result_limits::Cap;
 use crate::relay::transaction::{Event, Holds, Relay};
 use crate::routing::{disk_full, fresh};
+use crate::session::abandoned::{finish, leave};
 use crate::session::client::{Client, State};
-use crate::session::sequences::{Drawn, Kept};
 use crate::session::settings::Unset;
 use crate::session::{cleanup, transaction_times};
 use crate::transaction::TransactionState;
@@ -530,80 +529,5 @@ async fn hold(relay: &Relay<'_>) {
         while fence.check() == Verdict::Hold {
             fence.passed().await;
         }
-    }
-}
-
-/// Lets a server finish a request whose answer nobody wants, and puts it back. If that left state
-/// in the session, the state is cleared before the request runs elsewhere.
-async fn finish(client: &Client, mut server: Box<Server>) {
-    let account = Rc::clone(&client.account);
-    let leaves = leaves_state(client);
-    if server.exchange.lacks_sync() {
-        // After an error, the server would wait for a Sync that nobody sends any more.
-        server.exchange.sent(Kind::Sync, true, Undo::Nothing);
-        put(&mut server.end.out, b'S', |_| {});
-    }
-    (server.drawn, server.kept) = (Drawn::Several, Kept::Anybody);
-    let clean = async {
-        server.settle().await?;
-        if leaves { clear(&mut server).await } else { Ok(true) }
-    };
-    if matches!(tokio::time::timeout(limits::FINISH_WAIT, clean).await, Ok(Ok(true))) {
-        account.put(server);
-    }
-    client.unpin();
-}
-
-/// Whether an abandoned block may have left state in its server's session.
-fn leaves_state(client: &Client) -> bool {
-    let (transaction, hidden) = (&client.transaction, client.account.functions().hidden_code());
-    client.is_pinned() || transaction.changes_settings() || transaction.may_leave_state(hidden)
-}
-
-/// Clears all state of a server's session; returns whether that succeeded.
-async fn clear(server: &mut Server) -> Result<bool, Gone> {
-    let cleared = server.ask(b"DISCARD ALL").await?.failed().is_none();
-    server.forget_statements();
-    (server.applied, server.drawn) = (Rc::default(), Drawn::Nobody);
-    // Notifications and the like were for the former client.
-    server.end.stash.clear();
-    Ok(cleared)
-}
-
-/// After a client has left: rolls its open transaction back. A running write outside of a block
-/// continues to its end.
-async fn leave(worker: &Rc<Worker>, client: &mut Client, mut server: Box<Server>) {
-    if !server.exchange.is_quiet() || client.left > 0 {
-        if !server.end.out.is_empty() {
-            // Statements that the client sent before it disconnected still run. Read their answers,
-            // or the server would block.
-            let _ = tokio::time::timeout(limits::FINISH_WAIT, server.settle()).await;
-        }
-        let exchange = &server.exchange;
-        let waits = client.left > 0 || exchange.wants_copy_data() || exchange.lacks_sync();
-        if !waits && !exchange.is_quiet() {
-            let is_open =
-                exchange.status != Status::Idle && client.transaction.progress().ending().is_none();
-            if is_open || !client.transaction.may_write() {
-                cancel::statement(worker, &server.linked);
-            }
-            // Until the answer comes, the connection counts against the pool's size.
-            tokio::task::spawn_local(async move { server.step().await });
-        }
-        return;
-    }
-    let account = Rc::clone(&client.account);
-    (server.drawn, server.kept) = (Drawn::Several, Kept::Anybody);
-    let clean = async {
-        if server.exchange.status != Status::Idle {
-            server.ask(b"ROLLBACK").await?;
-        }
-        if leaves_state(client) {
-            return clear(&mut server).await;
-        }
-        Ok::<_, Gone>(true)
-    };
-    if matches!(tokio::time::timeout(limits::FINISH_WAIT, clean).await, Ok(Ok(true))) {
-        account.put(server);
     }
 }

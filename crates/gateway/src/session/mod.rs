@@ -1,5 +1,6 @@
 //! One client: its loop, its state between transactions, and the clean-up after each.
 
+mod abandoned;
 pub(crate) mod catalog_queries;
 pub(crate) mod catalog_reads;
 pub(crate) mod cleanup;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
-use quorate_core::Lsn;
+use quorate_core::{Lsn, Term};
 use quorate_replication::{Commits, Shown};
 use quorate_wire::frame::{self, put};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -12,6 +12,9 @@ use tokio::time::{interval, timeout};
 
 use crate::stream::Stream;
 use crate::{Error, limits};
+
+/// The kind of the first frame, which has the term. See `nodes::stream_header`.
+pub(crate) const KIND: u8 = 10;
 
 const DOING: &str = "exchanging floors for fresh reads with another node";
 
@@ -62,6 +65,15 @@ pub(crate) struct Channel<S> {
 impl<S: Stream> Channel<S> {
     pub(crate) fn new(stream: S) -> Self {
         Self { stream, input: BytesMut::new(), output: BytesMut::new() }
+    }
+
+    /// The gateway's end of a new stream to the writer of this term.
+    pub(crate) fn opening(stream: S, term: Term) -> Self {
+        let mut channel = Self::new(stream);
+        channel.output.put_u8(KIND);
+        channel.output.put_u32(u64::BITS / 8);
+        channel.output.put_u64(term.0);
+        channel
     }
 
     pub(crate) fn queue(&mut self, message: &Message) {

@@ -1,6 +1,8 @@
 //! A gateway thread's access to the writer's floor and `visible` (R19): directly on the writer's
 //! node, and otherwise over one stream that all its reads share.
 
+pub(crate) mod stream;
+
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -11,9 +13,8 @@ use quorate_replication::{Commits, Shown};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
+use self::stream::{Channel, Message};
 use crate::limits;
-use crate::nodes::floor_stream::{Channel, Message};
-use crate::nodes::{remote, stream_header};
 use crate::world::{World, Writer};
 
 /// The source for the present term, once a fresh read has needed it.
@@ -161,11 +162,10 @@ impl Remote {
         writer: Writer,
     ) -> Result<std::convert::Infallible, String> {
         let silent = |_| "it does not answer".to_owned();
-        let mut stream =
+        let stream =
             timeout(limits::OPEN_WAIT, world.dial(writer.node)).await.map_err(silent)??;
         let text = |error: crate::Error| error.to_string();
-        remote::ask(&mut stream, &stream_header::floors(self.term)).await.map_err(text)?;
-        let mut channel = Channel::new(stream);
+        let mut channel = Channel::opening(stream, self.term);
         let mut ticks = tokio::time::interval(limits::FLOOR_STREAM_WAIT);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut known, mut asked_for, mut was_silent) = (Shown::default(), Lsn(0), false);

@@ -24,7 +24,7 @@ const FORMAT_1: &str = include_str!("format/1.json");
 ///   it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
-const NEWER: [(&str, &str); 53] = [
+const NEWER: [(&str, &str); 55] = [
     ("alert::Rule", "archive-conflict"),
     ("alert::Rule", "attention"),
     ("alert::Rule", "backup-missing"),
@@ -60,6 +60,7 @@ const NEWER: [(&str, &str); 53] = [
     ("drill::Measures", "restore"),
     ("drill::Targets", "archive_lag_ms"),
     ("drill::Targets", "restore_ms"),
+    ("gateway::Consistency", "fresh"),
     ("state::Change", "archive"),
     ("state::Change", "replace"),
     ("state::Change", "tables"),
@@ -71,6 +72,7 @@ const NEWER: [(&str, &str); 53] = [
     ("status::Vitals", "altered"),
     ("status::Vitals", "failing_statements"),
     ("status::Vitals", "findings"),
+    ("status::Vitals", "load_percent"),
     ("status::Vitals", "missing_libraries"),
     ("status::Vitals", "refused_copies"),
     ("status::Vitals", "wraparound"),

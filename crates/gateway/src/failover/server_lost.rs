@@ -53,6 +53,10 @@ pub(crate) fn refused(relay: &mut Relay<'_>, code: [u8; 5], group: &Group) -> Op
         if is_interrupted || is_fault_of_host(code) {
             return Some(After::Elsewhere(relay.server.node));
         }
+        // A replica keeps a lock until it replays the rollback, which no floor covers.
+        if &code == b"55P03" && relay.client.floor_from.borrow().is_some() {
+            return Some(After::ReadOnWriter);
+        }
         if may_lack_recent_ddl(relay, code)
             && group.access == Access::Read
             && !relay.client.reads.spares_writer()

@@ -272,10 +272,11 @@ impl Client {
             .is_some_and(|level| level.eq_ignore_ascii_case("serializable"));
     }
 
-    /// The level if the client asks for replicas and names none. `fresh` stays as long as the writer
-    /// may answer in their place.
+    /// The level if the client asks for replicas and names none. `fresh` needs the writer to answer
+    /// in their place, so it ends for a client that a port, a rule or a node role keeps off it.
     fn level_on_replicas(&self) -> Consistency {
-        let has_writer = self.by_port.is_none() && !self.reads.spares_writer();
+        let takes_any = self.reads.read_from == ReadFrom::Replica && !self.is_kept_off_writer();
+        let has_writer = self.by_port.is_none() && (takes_any || !self.reads.spares_writer());
         match self.spec.consistency {
             Consistency::Fresh if has_writer => Consistency::Fresh,
             _ => self.spec.on_replicas,

@@ -84,7 +84,7 @@ impl Fresh {
     /// A client at `fresh` whose reads the standby has begun to answer.
     async fn reader(&self) -> Result<Raw> {
         let mut raw = self.door.raw().await?;
-        raw.ask("SET quorate.consistency = fresh; SET quorate.read_from = replica").await?.ok();
+        raw.ask("SET quorate.read_from = replica").await?.ok();
         goes(&mut raw, true).await;
         Ok(raw)
     }

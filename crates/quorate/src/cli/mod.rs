@@ -205,7 +205,7 @@ pub enum Command {
         #[arg(long, default_value_t = 30)]
         wait: u64,
     },
-    /// Pause automation: no failover and no change of the commit rule until `quorate resume`.
+    /// Pause automation: no failover or change of the commit rule until `quorate resume`.
     Pause,
     /// Resume automation.
     Resume,

@@ -414,7 +414,7 @@ fn worries(status: &ClusterStatus, document: &Document) -> Vec<String> {
             zone.map_or("no node has a `zone`".to_owned(), |z| format!("all are in zone {z}"));
         worries.push(format!("all data nodes may fail together: {why}"));
     }
-    worries.extend(lost_updates(&document.regions));
+    worries.extend(status.region.as_ref().and_then(|it| lost_updates(it, &document.regions)));
     if document.gateway.tls != Tls::Required {
         worries.push("clients may connect without TLS: set gateway.tls = \"required\"".to_owned());
     }

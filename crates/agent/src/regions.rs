@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quorate_core::compatibility::WHOLE_SCHEMAS_FORMAT;
 use quorate_core::document::Document;
 use quorate_core::limits::REGION_SLOT_BYTES;
 use quorate_core::region::{RegionReport, RegionSummary, RegionsSpec, slot_of};
@@ -23,7 +24,10 @@ use crate::writer_term::Reigning;
 
 mod commands;
 
-pub use commands::{admin, check_tables, create, discard, join, parked, report, resolve, token};
+pub use commands::{
+    add_schemas, admin, check_schemas, check_tables, create, discard, join, parked, report,
+    resolve, running, token,
+};
 
 /// The first storage format whose nodes open a sealed password.
 const SEAL_FORMAT: u32 = 5;
@@ -78,11 +82,19 @@ impl Cluster for Writer {
     }
 
     fn opens_seals(&self) -> bool {
-        let (state, peers) = (self.0.parts.consensus.state(), self.0.parts.health.peers());
-        let format = |name: &NodeId| Some(peers.get(name)?.status.as_ref()?.format);
-        let mut others = state.nodes.keys().filter(|name| **name != self.0.parts.me);
-        !state.ca.key.is_empty() && others.all(|name| format(name) >= Some(SEAL_FORMAT))
+        !self.secret().is_empty() && older_node(&self.0, SEAL_FORMAT).is_none()
     }
+
+    fn follows_schemas(&self) -> bool {
+        older_node(&self.0, WHOLE_SCHEMAS_FORMAT).is_none()
+    }
+}
+
+/// Another node that is not known to read a storage format.
+fn older_node(node: &Node, wanted: u32) -> Option<NodeId> {
+    let (state, peers) = (node.parts.consensus.state(), node.parts.health.peers());
+    let format = |name: &NodeId| Some(peers.get(name)?.status.as_ref()?.format);
+    state.nodes.keys().copied().find(|name| *name != node.parts.me && format(name) < Some(wanted))
 }
 
 /// The region as its writer reports it. `None`: the cluster is no region.
@@ -173,6 +185,10 @@ async fn keep_slots(node: &Node, region: &Region, home: &Home) -> Infallible {
                 let admin =
                     if let Some(admin) = kept.take() { admin } else { home.admin().await? };
                 keep_slots_once(node, &admin, &peers).await?;
+                // The rules of whole schemas are in the database, from where they travel.
+                if region.report().schemas.is_some() {
+                    change_document(node, |document| document.regions.tables.clear()).await?;
+                }
                 kept = Some(admin);
                 Ok(())
             };

@@ -1,6 +1,6 @@
 //! Regions that all write.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::region::{RegionReport, TableRule};
 use quorate_core::state::WallMillis;
@@ -11,6 +11,14 @@ use serde_json::Value;
 use crate::Tag;
 use crate::cluster::TOKEN_MINUTES_MAX;
 use crate::endpoint::endpoints;
+
+mod schemas;
+
+pub use schemas::{
+    MigrationStage, MigrationStep, RegionMigration, RegionMigrationRequest, RegionMoveRequest,
+    RegionRuleRequest, RegionRuleSet, RegionSchemasChanged, RegionSchemasCheckRequest,
+    RegionSchemasChecked, RegionSchemasRequest, RuleChoice,
+};
 
 endpoints! {
     Tag { name: "regions", about: "Clusters that all take writes, and exchange their changes." };
@@ -49,6 +57,25 @@ endpoints! {
     /// Begin to remove a lost region permanently.
     RemoveRegion: Post "/api/region/remove", RegionRemoveRequest => RegionLeaving,
         example {"name": "eu", "heir": "us"};
+    /// List everything that keeps regions from exchanging whole schemas.
+    CheckRegionSchemas: Post "/api/region/schemas/check", RegionSchemasCheckRequest => RegionSchemasChecked,
+        example {"database": "shop", "schemas": ["public"], "rules": {"public.cache": "local"}};
+    /// Exchange whole schemas from now on, with this region as the schema region.
+    AddRegionSchemas: Post "/api/region/schemas/add", RegionSchemasRequest => RegionSchemasChanged,
+        example {"schemas": ["public"]};
+    /// Change a table rule of a whole schema, in all regions.
+    SetRegionRule: Post "/api/region/schemas/rule", RegionRuleRequest => RegionRuleSet,
+        example {"table": "public.cache", "rule": "local"};
+    /// Make another region the schema region.
+    MoveRegionSchemas: Post "/api/region/schemas/move", RegionMoveRequest => RegionSchemasChanged,
+        example {"to": "eu"};
+    /// Begin, renew or end a migration, during which the other regions hold their writes.
+    ///
+    /// A migration ends by itself 15 seconds after its last request.
+    RegionMigrate: Post "/api/region/migration", RegionMigrationRequest => RegionMigration,
+        example {"id": "deploy-17", "step": "renew"};
+    /// End this region's hold of writes, although the migration's end has not arrived.
+    ResumeRegionWrites: Post "/api/region/resume", () => RegionSchemasChanged;
 }
 
 /// The names that a region can have.
@@ -63,6 +90,13 @@ pub struct RegionCreateRequest {
     pub name: String,
     /// The database whose tables the regions exchange.
     pub database: String,
+    /// The schemas whose tables and schema changes the regions exchange. Without any, regions exchange
+    /// the tables of `[regions.tables]`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub schemas: BTreeSet<String>,
+    /// Rules for tables of these schemas, by `schema.table` or `schema.*`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub rules: BTreeMap<String, RuleChoice>,
 }
 
 /// A request to become a further region.

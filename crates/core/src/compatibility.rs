@@ -27,7 +27,10 @@ use crate::status::NodeStatus;
 use crate::tables::TablesChange;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 6;
+pub const FORMAT: u32 = 7;
+
+/// The first format whose writers follow the schema changes of other regions.
+pub const WHOLE_SCHEMAS_FORMAT: u32 = 7;
 
 /// The first format that has quorum tables.
 const TABLES_FORMAT: u32 = 4;

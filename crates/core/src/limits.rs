@@ -301,6 +301,8 @@ pub const REGION_LAG_MS: u64 = 60_000;
 pub const REGION_CURRENT_MS: u64 = 3_000;
 /// Most peers in a writer's heartbeat, whose size is limited.
 pub const REGION_PEERS_SHOWN: usize = 64;
+/// Most schemas that a writer's heartbeat names.
+pub const REGION_SCHEMAS_SHOWN: usize = 20;
 /// Bytes after which a writer's heartbeat cuts a text about its region.
 pub const REGION_TEXT_BYTES: usize = 240;
 /// The first budget of another region's slot. Quorate drops the slot beyond it.

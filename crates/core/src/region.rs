@@ -13,7 +13,7 @@ mod report;
 mod rule;
 mod summary;
 
-pub use report::{PeerReport, RegionReport, RegionStage, Removal};
+pub use report::{PeerReport, RegionReport, RegionStage, Removal, SchemaReport};
 pub use rule::{Merge, Resolution, TableRule, Writes};
 pub use summary::RegionSummary;
 pub(crate) use summary::stream_words;

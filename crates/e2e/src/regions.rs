@@ -14,6 +14,8 @@ use crate::wire::Session;
 use crate::workload::Login;
 use crate::{Builder, Cluster, limits, postgres};
 
+mod whole;
+
 /// The database that the regions exchange.
 pub const DATABASE: &str = "shop";
 
@@ -25,6 +27,8 @@ pub struct Regions {
     pub schema: String,
     /// The lines of `[regions.tables]`.
     pub rules: String,
+    /// The options with which the first region is created, besides its database.
+    create_options: Vec<String>,
     /// By the region that connects and its target: a cable to each of the target's gateways.
     cables: BTreeMap<(String, String), Vec<Cable>>,
 }
@@ -46,6 +50,7 @@ impl Regions {
             all: Vec::new(),
             schema: schema.into(),
             rules: rules.into(),
+            create_options: Vec::new(),
             cables: BTreeMap::new(),
         }
     }
@@ -75,7 +80,9 @@ impl Regions {
             }
         }
         if self.all.is_empty() {
-            region.command(&["create", &region.name, "--database", DATABASE])?;
+            let create = ["create", &region.name, "--database", DATABASE];
+            let options = self.create_options.iter().map(String::as_str);
+            region.command(&create.into_iter().chain(options).collect::<Vec<_>>())?;
         }
         self.all.push(region);
         self.configure()
@@ -199,14 +206,19 @@ impl Index<&str> for Regions {
 impl Region {
     /// Starts a cluster that has the database and its tables.
     pub fn start(name: &str, builder: Builder, schema: &str) -> Result<Self> {
-        let cluster = builder.start()?;
-        let gateways: Vec<_> = cluster.nodes().iter().map(|node| node.gateway()).collect();
-        Session::open(gateways[0], cluster.login())?
+        let region = Self::empty(name, builder)?;
+        Session::open(region.gateways[0], region.cluster.login())?
             .simple(&format!("CREATE DATABASE {DATABASE}"))?
             .ok()?;
-        let region = Self { name: name.to_owned(), cluster, gateways };
         region.run(schema)?;
         Ok(region)
+    }
+
+    /// Starts a cluster without the database.
+    pub fn empty(name: &str, builder: Builder) -> Result<Self> {
+        let cluster = builder.start()?;
+        let gateways = cluster.nodes().iter().map(|node| node.gateway()).collect();
+        Ok(Self { name: name.to_owned(), cluster, gateways })
     }
 
     fn node(&self) -> Result<&crate::cluster::Node> {

@@ -92,7 +92,7 @@ impl Connection {
         Ok(())
     }
 
-    async fn flush(&mut self) -> Result<Vec<Row>, Error> {
+    pub(crate) async fn flush(&mut self) -> Result<Vec<Row>, Error> {
         let deferred = std::mem::take(&mut self.deferred);
         if deferred.statements() == 0 {
             return Ok(Vec::new());
@@ -138,6 +138,21 @@ impl Connection {
         self.ask(pipeline.finish(), READY).await
     }
 
+    /// Closes all prepared statements, whose result types a schema change may have altered.
+    ///
+    /// # Errors
+    /// Any [`Error`].
+    pub async fn forget_statements(&mut self) -> Result<(), Error> {
+        self.batch("DEALLOCATE ALL").await?;
+        self.statements.clear();
+        Ok(())
+    }
+
+    /// Waits this long for each answer from now on.
+    pub fn wait_for_answers(&mut self, wait: Duration) {
+        self.answer_wait = Some(wait);
+    }
+
     /// The number of statements that the last request has completed.
     pub fn completed(&self) -> usize {
         self.inbox.completed
@@ -163,6 +178,16 @@ impl Connection {
     pub(crate) async fn send(&mut self, out: BytesMut) -> Result<(), Error> {
         let sent = timeout(ANSWER_WAIT, write(&mut self.io, &out)).await;
         sent.map_err(|_| Error::Silent(ANSWER_WAIT))?
+    }
+
+    /// The next message, within the time for an answer.
+    pub(crate) async fn timely_message(&mut self) -> Result<Message, Error> {
+        // Most messages have arrived already, and need no timer.
+        if let Some(message) = self.inbox.received()? {
+            return Ok(message);
+        }
+        let wait = self.answer_wait.unwrap_or(ANSWER_WAIT);
+        timeout(wait, self.message()).await.map_err(|_| Error::Silent(wait))?
     }
 
     /// The next message. A cancelled call loses nothing.
@@ -208,18 +233,23 @@ impl Inbox {
 
     async fn message(&mut self, io: &mut (impl AsyncRead + Unpin)) -> Result<Message, Error> {
         loop {
-            match frame::take(&mut self.buf, self.message_max)? {
-                Some(Message { tag: ERROR, body }) => {
-                    let fields = Fields::parse(&body)?;
-                    let (code, message) = (fields.code().into(), fields.message().into());
-                    return Err(Error::Server { code, message });
-                }
-                Some(message) => return Ok(message),
-                None => self.buf.reserve(READ_BYTES),
+            if let Some(message) = self.received()? {
+                return Ok(message);
             }
+            self.buf.reserve(READ_BYTES);
             if io.read_buf(&mut self.buf).await? == 0 {
                 return Err(Error::Closed);
             }
+        }
+    }
+
+    fn received(&mut self) -> Result<Option<Message>, Error> {
+        match frame::take(&mut self.buf, self.message_max)? {
+            Some(Message { tag: ERROR, body }) => {
+                let fields = Fields::parse(&body)?;
+                Err(Error::Server { code: fields.code().into(), message: fields.message().into() })
+            }
+            other => Ok(other),
         }
     }
 }

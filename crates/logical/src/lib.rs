@@ -1,11 +1,13 @@
 //! Reads PostgreSQL's logical replication stream from another cluster's gateway.
 //!
 //! [`Connection`] logs in and runs SQL, [`Stream`] receives a slot's messages, and [`pgoutput`]
-//! decodes them. A [`Pipeline`] applies many changes in one round trip.
+//! decodes them. A [`Pipeline`] applies many changes in one round trip, and [`copy_cursor`] loads
+//! a table.
 //!
 //! Invariant: no SQL is sent to another host before the server has proved that it knows the password.
 
 mod connection;
+mod copy;
 mod error;
 pub mod limits;
 pub mod literal;
@@ -16,6 +18,7 @@ mod stream;
 mod tls;
 
 pub use connection::{Connection, Row};
+pub use copy::{CopyError, copy_cursor};
 pub use error::Error;
 pub use login::{Login, TEXT_SETTINGS};
 pub use pipeline::{Pipeline, Statement};

@@ -10,3 +10,5 @@ pub const ANSWER_WAIT: Duration = Duration::from_secs(60);
 pub const LOGIN_MESSAGE_MAX: usize = 64 * 1024;
 /// Bytes that one read of the socket asks for.
 pub const READ_BYTES: usize = 64 * 1024;
+/// Bytes after which a copy sends its rows on.
+pub const COPY_BYTES: usize = 64 * 1024;

@@ -1,9 +1,12 @@
 //! The errors of this crate.
 
-use quorate_logical::Error as Wire;
+use quorate_logical::{CopyError, Error as Wire};
 
 /// The SQLSTATE of `RAISE`. Quorate's functions raise whole sentences for operators.
 const RAISED: &str = "P0001";
+/// That SQLSTATE, and those for a removed region and for another region than the schema region.
+const REFUSALS: [&str; 3] = [RAISED, "QR021", "QR024"];
+const NEEDS_MIGRATION: &str = "QR023";
 
 /// A failure. Its text contains no row values.
 #[derive(Debug, thiserror::Error)]
@@ -27,6 +30,22 @@ pub enum Error {
         /// The cause.
         source: Box<Error>,
     },
+    /// Another region's schema change fails in this one.
+    #[error(
+        "schema change {number} ({summary}) fails here: {source}. Remove the cause in this region. \
+         Or make the change by hand, and run SELECT quorate.skip_change({number})"
+    )]
+    Change {
+        /// The change's number.
+        number: u64,
+        /// The beginning of its statement, without strings.
+        summary: String,
+        /// The cause.
+        source: Box<Error>,
+    },
+    /// Only a migration allows the change.
+    #[error("{0}")]
+    NeedsMigration(String),
     /// The connection to the local server failed. Another attempt may work.
     #[error("the local PostgreSQL failed: {0}")]
     Local(String),
@@ -56,7 +75,12 @@ impl Error {
     /// Whether another attempt would end alike.
     pub fn is_final(&self) -> bool {
         match self {
-            Self::Refused(_) | Self::Sql { .. } | Self::Table { .. } | Self::Unreadable(_) => true,
+            Self::Refused(_)
+            | Self::Sql { .. }
+            | Self::Table { .. }
+            | Self::Change { .. }
+            | Self::NeedsMigration(_)
+            | Self::Unreadable(_) => true,
             Self::Peer { source, .. } => source.is_answer(),
             Self::Local(_) | Self::NoWriter | Self::Busy | Self::Spool(_) => false,
         }
@@ -64,6 +88,13 @@ impl Error {
 
     pub(crate) fn peer(address: &str) -> impl Fn(Wire) -> Self {
         move |source| Self::Peer { address: address.to_owned(), source }
+    }
+
+    pub(crate) fn of_copy(address: &str) -> impl Fn(CopyError) -> Self {
+        move |error| match error {
+            CopyError::Source(error) => Self::peer(address)(error),
+            CopyError::Target(error) => error.into(),
+        }
     }
 
     /// Names the table in an error of the local server.
@@ -95,7 +126,10 @@ impl From<Wire> for Error {
 impl From<tokio_postgres::Error> for Error {
     fn from(error: tokio_postgres::Error) -> Self {
         match error.as_db_error() {
-            Some(raised) if raised.code().code() == RAISED => {
+            Some(raised) if raised.code().code() == NEEDS_MIGRATION => {
+                Self::NeedsMigration(raised.message().into())
+            }
+            Some(raised) if REFUSALS.contains(&raised.code().code()) => {
                 Self::Refused(raised.message().into())
             }
             Some(error) => Self::of_server(error.code().code(), error.message()),

@@ -17,6 +17,9 @@ pub(crate) const APPLIER: &str = "quorate_apply";
 /// The purpose of the judge's session. Quorate's triggers treat it as an application.
 pub(crate) const JUDGE: &str = "judge";
 
+/// The commit timestamp that `quorate.version` reads as "older than all".
+pub(crate) const ANCIENT: &str = "2000-01-01 12:00+00";
+
 /// Settings of the applier's sessions, which override those of the database.
 const SETTINGS: [(&str, &str); 16] = [
     // A peer keeps each change until a commit set of this cluster holds it.
@@ -76,19 +79,9 @@ impl Home {
         let (client, connection) = self.login.connect(NoTls).await?;
         // The task ends with the client.
         tokio::spawn(connection);
-        let wait = ENROL_LOCK_WAIT.as_millis().to_string();
-        let own = [
-            ("synchronous_commit", "on"),
-            ("jit", "off"),
-            ("lock_timeout", &wait),
-            // This session calls `quorate.adapt` itself, once for all statements of a table rule.
-            ("quorate.adapting", "on"),
-        ];
-        let set = |(name, value): &(&str, &str)| format!("SET {name} = {};", escape_literal(value));
-        client
-            .batch_execute(&TEXT_SETTINGS.iter().chain(&own).map(set).collect::<String>())
-            .await?;
-        Ok(Admin(client))
+        let admin = Admin(client);
+        admin.configure().await?;
+        Ok(admin)
     }
 
     /// Connects as the applier, for a purpose that `pg_stat_activity` shows. Fails while the session
@@ -123,6 +116,22 @@ pub(crate) fn application_name(purpose: &str) -> String {
 }
 
 impl Admin {
+    /// Gives the session its settings.
+    pub(crate) async fn configure(&self) -> Result<(), Error> {
+        let wait = ENROL_LOCK_WAIT.as_millis().to_string();
+        let own = [
+            ("synchronous_commit", "on"),
+            ("jit", "off"),
+            ("standard_conforming_strings", "on"),
+            ("lock_timeout", &wait),
+            // Event triggers leave this session's changes alone. It calls `quorate.adapt` itself.
+            ("quorate.adapting", "on"),
+        ];
+        let set = |(name, value): &(&str, &str)| format!("SET {name} = {};", escape_literal(value));
+        let all: String = TEXT_SETTINGS.iter().chain(&own).map(set).collect();
+        Ok(self.0.batch_execute(&all).await?)
+    }
+
     /// Whether the server records commit timestamps, which are the versions of rows.
     ///
     /// # Errors

@@ -15,6 +15,8 @@
 //! - A tombstone stays until all regions have all older changes. That time is the *horizon*.
 //! - A version stays known until the horizon has passed it, even if PostgreSQL freezes the row.
 //! - No value enters a column whose type differs from the peer's.
+//! - With whole schemas, all regions run the same schema changes in the same order, and no row is
+//!   applied before a change that its region had. See [`rules::migration`].
 //! - Every rejected change has a row in `quorate.conflict`.
 
 mod apply;
@@ -30,6 +32,6 @@ mod upkeep;
 
 pub use error::Error;
 pub use home::{Admin, Home};
-pub use peers::{Invitation, Token};
+pub use peers::{Invitation, Offer, Token};
 pub use region::{Cluster, Region};
 pub use upkeep::{Conflict, ConflictFilter, Keep, ParkedRow, discard, resolve};

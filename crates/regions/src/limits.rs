@@ -37,6 +37,17 @@ pub const LOCK_ATTEMPTS: u32 = 8;
 /// Longest wait for a table's lock at enrolment. Applications queue behind that lock.
 pub const ENROL_LOCK_WAIT: Duration = Duration::from_secs(1);
 
+/// Time after its command's last request at which a migration ends by itself.
+pub const MIGRATION_LEASE: Duration = Duration::from_secs(15);
+/// Interval of looks at a migration that is under way, and at a schema change that a stream waits for.
+pub const MIGRATION_LOOK: Duration = Duration::from_millis(50);
+/// Wait for a schema change after which a stream reports it.
+pub const CHANGE_WAIT_SHOWN: Duration = Duration::from_secs(3);
+/// Longest wait of a schema change for a table's lock. Applications queue behind it.
+pub const CHANGE_LOCK_WAIT: Duration = Duration::from_secs(2);
+/// Longest pause before a failed schema change runs again. It locks its table each time.
+pub const CHANGE_RETRY_MAX: Duration = Duration::from_secs(60);
+
 /// Distance of the horizon from the confirmed heartbeats. Transactions take their timestamps shortly
 /// before they commit, so the two orders may differ.
 pub const HORIZON_MARGIN: Duration = Duration::from_secs(1);
@@ -52,6 +63,10 @@ pub const SAVE_COMMITS: i64 = 100_000;
 pub const SAVE_COMMITS_PER_ROW: i64 = 128;
 /// Most keys in one chunk of a copy or a comparison.
 pub const CHUNK_KEYS: usize = 5000;
+/// Most rows that one chunk searches for recent changes, after a join has loaded the table.
+pub const CHUNK_SEARCHED_ROWS: usize = 200_000;
+/// Longest wait for a peer that reads a whole table without a key.
+pub const TABLE_READ_WAIT: Duration = Duration::from_secs(3600);
 /// Bytes after which a chunk ends.
 pub const CHUNK_BYTES: usize = 4 << 20;
 /// Most keys that one transaction repairs, places or judges. Appliers wait meanwhile.
@@ -68,5 +83,7 @@ pub const JOIN_LAG_MAX: Duration = Duration::from_secs(15);
 pub const CONFLICTS_MAX: u32 = 1000;
 /// Most parked rows that one request returns.
 pub const PARKED_MAX: u32 = 1000;
+/// Most objects of each region that a refusal names as different.
+pub const DIFFERENCES_SHOWN: usize = 50;
 /// Random bytes of a password.
 pub const PASSWORD_BYTES: usize = 24;

@@ -1,6 +1,6 @@
-//! A connection for short questions to a peer, which several tasks share.
+//! Connections to a peer. Several tasks share one for short questions.
 
-use quorate_logical::{Connection, Row, literal};
+use quorate_logical::{Connection, Login, Row, literal};
 use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -11,8 +11,45 @@ use crate::home::single;
 use crate::limits::{BATCH_EVERY, HELLO_WAIT};
 use crate::schema::types::{self, TYPES};
 
+/// Only whole schemas publish partitions by their root. Every release answers this.
+const HAS_SCHEMAS: &str =
+    "SELECT to_json(pubviaroot) FROM pg_publication WHERE pubname = 'quorate_regions'";
+
 const ARE_VISIBLE: &str =
     "SELECT to_json(NOT EXISTS (SELECT FROM pg_locks WHERE transactionid = ANY ($1::xid[])))";
+
+/// The way to a peer's database.
+pub(crate) struct Source {
+    /// The peer's name.
+    pub(crate) peer: String,
+    pub(crate) address: String,
+    pub(crate) login: Login,
+    /// Whether the peer has the functions of version 3. Quorate 0.2.0 lacks them.
+    pub(crate) is_upgraded: bool,
+}
+
+impl Source {
+    /// A further connection.
+    pub(crate) async fn connect(&self) -> Result<Connection, Error> {
+        Connection::open(&self.address, &self.login).await.map_err(Error::peer(&self.address))
+    }
+
+    /// Runs a query on such a connection that returns one JSON value, or no row.
+    pub(crate) async fn ask<T: DeserializeOwned>(
+        &self,
+        connection: &mut Connection,
+        sql: &str,
+        values: &[Option<&str>],
+    ) -> Result<T, Error> {
+        let rows = connection.query(sql, values).await.map_err(Error::peer(&self.address))?;
+        from_json(single(rows).as_deref())
+    }
+
+    /// Runs statements on such a connection.
+    pub(crate) async fn run(&self, connection: &mut Connection, sql: &str) -> Result<(), Error> {
+        connection.batch(sql).await.map_err(Error::peer(&self.address))
+    }
+}
 
 /// After an error, the connection must be dropped.
 pub(crate) struct Questions {
@@ -40,6 +77,11 @@ impl Questions {
         values: &[Option<&str>],
     ) -> Result<T, Error> {
         from_json(single(self.rows(sql, values).await?).as_deref())
+    }
+
+    /// Whether the peer exchanges whole schemas. Its catalogs may then be ahead of its stream.
+    pub(crate) async fn has_schemas(&self) -> Result<bool, Error> {
+        self.ask(HAS_SCHEMAS, &[]).await
     }
 
     /// Fails unless these tables have the same types in both regions. A stream can bring a transaction

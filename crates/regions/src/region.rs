@@ -28,6 +28,8 @@ pub trait Cluster: Send + Sync {
     fn secret(&self) -> String;
     /// Whether every node could open a password that is sealed with that secret.
     fn opens_seals(&self) -> bool;
+    /// Whether every node could follow schema changes as the writer.
+    fn follows_schemas(&self) -> bool;
 }
 
 /// A region, on its writer in one term.
@@ -37,7 +39,10 @@ pub struct Region {
     shared: Mutex<Shared>,
     /// The session of repairs. A repair holds the lock from reading a peer's rows to writing them, so
     /// that their tombstones stay meanwhile.
+    /// A schema change takes it too, so that no repair writes rows that it has read before.
     pub(crate) repairs: tokio::sync::Mutex<Option<Connection>>,
+    /// Signals a step of a migration to the task that holds writes.
+    pub(crate) migration_step: tokio::sync::Notify,
 }
 
 #[derive(Default)]
@@ -48,6 +53,10 @@ pub(crate) struct Shared {
     pub(crate) views: BTreeMap<String, Vec<Member>>,
     /// Whether the database is no region: before a join, or after its schema was dropped.
     pub(crate) is_absent: bool,
+    /// The peers that are still joining.
+    pub(crate) joining: BTreeSet<String>,
+    /// Why the stream from a peer waits, although it is connected.
+    pub(crate) waits: BTreeMap<String, String>,
     /// The failures of tasks, by task.
     problems: BTreeMap<String, String>,
 }
@@ -58,6 +67,10 @@ pub(crate) struct Own {
     pub(crate) stage: RegionStage,
     /// The digest of the rules.
     pub(crate) rules: String,
+    /// Whether the regions exchange whole schemas, whose rules travel.
+    pub(crate) has_schemas: bool,
+    /// The former names of columns that are not free yet, for `quorate.names_for_peer`.
+    pub(crate) former_names: Option<String>,
     /// The password of this region's role in the other regions.
     pub(crate) password: String,
     pub(crate) is_cut: bool,
@@ -71,7 +84,8 @@ impl Region {
         let (name, database) = (home.region.clone(), home.database.clone());
         let report = RegionReport { name, database, ..RegionReport::default() };
         let shared = Mutex::new(Shared { report, ..Shared::default() });
-        Self { home, cluster, shared, repairs: tokio::sync::Mutex::default() }
+        let (repairs, migration_step) = Default::default();
+        Self { home, cluster, shared, repairs, migration_step }
     }
 
     /// Works until it is dropped. Failed tasks start again, and [`Self::report`] shows why.
@@ -89,7 +103,12 @@ impl Region {
     /// The present state.
     pub fn report(&self) -> RegionReport {
         let shared = self.shared();
-        RegionReport { problem: shared.problems.values().next().cloned(), ..shared.report.clone() }
+        let mut report = shared.report.clone();
+        report.problem = shared.problems.values().next().cloned();
+        for (name, peer) in &mut report.peers {
+            peer.problem = peer.problem.take().or_else(|| shared.waits.get(name).cloned());
+        }
+        report
     }
 
     /// The names of the peers, once the database has answered.
@@ -123,6 +142,21 @@ impl Region {
             self.note(task, Some(&error).filter(|error| !matches!(error, Error::Busy)));
             sleep(TICK).await;
         }
+    }
+
+    /// Takes the session of repairs out of its lock, or connects. The caller puts it back if all
+    /// went well.
+    pub(crate) async fn repair_session(
+        &self,
+        kept: &mut Option<Connection>,
+    ) -> Result<Connection, Error> {
+        // Quorate may have ended the idle session, and a failure would restart a whole check.
+        if let Some(mut db) = kept.take()
+            && db.batch("SELECT").await.is_ok()
+        {
+            return Ok(db);
+        }
+        self.home.session_with("quorate:repair").await
     }
 
     pub(crate) fn shared(&self) -> MutexGuard<'_, Shared> {

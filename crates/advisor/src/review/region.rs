@@ -35,7 +35,7 @@ pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
     let attention = problems(region, Rule::RegionAttention).unwrap_or_else(calm);
     add("region-attention", "nothing in this region waits for an operator", attention);
     let title = "applications tolerate concurrent changes in two regions";
-    items.add("region-conflicts", title, conflicts(facts));
+    items.add("region-conflicts", title, conflicts(facts, region));
     let title = "this region takes writes during a network partition, and catches up afterwards";
     items.add("region-drill", title, rehearsed(facts, &[Drill::RegionCut]));
 }
@@ -89,8 +89,8 @@ fn equal(region: &RegionSummary, now: u64) -> Found {
     if age <= COMPARISON_FRESH_MS { proved(evidence) } else { unknown(evidence, compare) }
 }
 
-fn conflicts(facts: &Facts<'_>) -> Found {
-    let Some(risk) = lost_updates(&facts.document.regions) else {
+fn conflicts(facts: &Facts<'_>, region: &RegionSummary) -> Found {
+    let Some(risk) = lost_updates(region, &facts.document.regions) else {
         return proved("no table has conflict = \"latest\" or \"region\"");
     };
     let todo = "use writes = \"owner\" or conflict = \"merge\", or accept the loss: [attested] \

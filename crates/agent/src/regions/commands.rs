@@ -1,21 +1,33 @@
 //! The commands of `quorate region`, on the writer's node.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use quorate_api::regions::{
+    RegionCreateRequest, RegionSchemasCheckRequest, RegionSchemasChecked, RegionSchemasRequest,
+};
+use quorate_core::compatibility::WHOLE_SCHEMAS_FORMAT;
 use quorate_core::document::Document;
-use quorate_core::region::{COMMIT_TIMESTAMPS, RegionReport, RegionsSpec, TableRule, check_kept};
-use quorate_regions::{Admin, Error, Home, Invitation, Keep, ParkedRow, Token};
+use quorate_core::region::{
+    COMMIT_TIMESTAMPS, RegionReport, RegionStage, RegionsSpec, TableRule, check_kept,
+};
+use quorate_regions::{Admin, Error, Home, Invitation, Keep, Offer, ParkedRow, Region, Token};
 
-use super::{change_document, gateways, home};
+use super::{change_document, gateways, home, older_node};
 use crate::node::Node;
 
 /// Makes the cluster a region. Returns whether its servers must restart.
 ///
 /// # Errors
 /// The reason and a remedy. The cluster is unchanged then.
-pub async fn create(node: &Node, name: &str, database: &str) -> Result<bool, Error> {
+pub async fn create(node: &Node, request: &RegionCreateRequest) -> Result<bool, Error> {
+    let RegionCreateRequest { name, database, schemas, rules } = request;
     let home = candidate(node, name, database)?;
-    home.admin().await?.create(&home).await?;
+    if !schemas.is_empty() {
+        check_upgraded(node)?;
+    }
+    let whole = RegionSchemasRequest { schemas: schemas.clone(), rules: rules.clone() };
+    home.admin().await?.create(&home, &whole).await?;
     change_document(node, |document| rename(document, name, database)).await?;
     Ok(check_servers(node, &home).await.is_err())
 }
@@ -32,6 +44,14 @@ pub async fn token(node: &Node, minutes: u32) -> Result<String, Error> {
     let refused = admin.keep_rules(&node.parts.consensus.state().document().regions.tables).await?;
     if let Some(why) = refused.into_values().next() {
         return Err(Error::Refused(why));
+    }
+    if let Some(offer) = admin.offer(&home).await? {
+        let server = node.parts.database.as_ref().ok_or(Error::NoWriter)?;
+        let script =
+            server.admin.dump_schemas(&home.database, &offer.outside, Offer::includes).await;
+        let failed =
+            |error| Error::Refused(format!("cannot read the schema for the new region: {error}"));
+        admin.store_offer(&offer, &script.map_err(failed)?).await?;
     }
     Ok(admin.token(&home, minutes).await?.to_string())
 }
@@ -52,6 +72,9 @@ pub async fn join(node: &Node, name: &str, address: &str, token: &str) -> Result
             "the other regions have a different table rule for {table}. Remove [regions.tables] \
              from the local cluster document to adopt the other regions' table rules"
         )));
+    }
+    if invitation.has_schemas() {
+        check_upgraded(node)?;
     }
     invitation.check(&home).await?;
     change_document(node, |document| {
@@ -104,6 +127,54 @@ pub async fn check_tables(
     on_writer(node, "", database)?.admin().await?.check_rules(tables).await
 }
 
+/// Lists all obstacles to exchanging whole schemas of a database. Changes nothing.
+///
+/// # Errors
+/// When the database does not exist, or this node is not the writer.
+pub async fn check_schemas(
+    node: &Node,
+    request: &RegionSchemasCheckRequest,
+) -> Result<RegionSchemasChecked, Error> {
+    let whole =
+        RegionSchemasRequest { schemas: request.schemas.clone(), rules: request.rules.clone() };
+    let admin = on_writer(node, "", &request.database)?.admin().await?;
+    let mut checked = admin.check_schemas(&whole).await?;
+    let cluster = [check_upgraded(node).err(), candidate(node, "a", &request.database).err()];
+    // A region keeps its name, so only a new one is tried with another.
+    let is_region = node.parts.consensus.state().document().regions.name.is_some();
+    let cluster = cluster.into_iter().take(if is_region { 1 } else { 2 }).flatten();
+    checked.obstacles.extend(cluster.map(|error| error.to_string()));
+    Ok(checked)
+}
+
+/// Makes the regions exchange whole schemas. Returns the number of that change.
+///
+/// # Errors
+/// All obstacles, each with its remedy.
+pub async fn add_schemas(node: &Node, request: &RegionSchemasRequest) -> Result<u64, Error> {
+    check_upgraded(node)?;
+    running(node)?.add_schemas(request).await
+}
+
+/// The region's work on this writer.
+///
+/// # Errors
+/// When the cluster is no region, or this node is not its writer.
+pub fn running(node: &Node) -> Result<Arc<Region>, Error> {
+    region(node)?;
+    let running = node.regions.lock().clone();
+    running.filter(|it| it.report().stage != RegionStage::Starting).ok_or(Error::NoWriter)
+}
+
+/// An older node would apply no schema changes as the writer.
+fn check_upgraded(node: &Node) -> Result<(), Error> {
+    older_node(node, WHOLE_SCHEMAS_FORMAT).map_or(Ok(()), |name| {
+        Err(Error::Refused(format!(
+            "node {name} is down, or runs a Quorate that cannot exchange whole schemas: start or upgrade it"
+        )))
+    })
+}
+
 /// Decides an open conflict.
 ///
 /// # Errors
@@ -123,8 +194,7 @@ pub async fn parked(
 ) -> Result<Vec<ParkedRow>, Error> {
     let admin = admin(node).await?;
     if retry {
-        let running = node.regions.lock().clone();
-        Box::pin(running.ok_or(Error::NoWriter)?.retry_parked()).await?;
+        Box::pin(running(node)?.retry_parked()).await?;
     }
     admin.parked(table).await
 }

@@ -35,6 +35,28 @@ pub struct RegionReport {
     pub parked: u64,
     /// Foreign keys that rows violate, with the number of such rows at the last comparison.
     pub orphans: BTreeMap<String, u64>,
+    /// Set if the regions exchange whole schemas.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schemas: Option<SchemaReport>,
+}
+
+/// The schemas whose tables and schema changes regions exchange.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(rename = "RegionSchemas")]
+pub struct SchemaReport {
+    /// The schemas.
+    pub names: BTreeSet<String>,
+    /// The schema region: the only region that accepts schema changes.
+    pub region: String,
+    /// The number of the last schema change that this region has.
+    pub changes: u64,
+    /// Whether `quorate region migrate` is under way, as far as this region knows.
+    pub is_migrating: bool,
+    /// Whether this region holds writes to the exchanged tables, because of a migration.
+    pub is_holding: bool,
+    /// The number of tables whose rule discards one of two concurrent changes.
+    pub discarding_tables: u64,
 }
 
 /// Whether a region takes writes to the exchanged tables.

@@ -93,13 +93,23 @@ impl TableRule {
         }
     }
 
+    /// The rule `latest`, which a whole schema has unless an operator chooses another one.
+    pub fn latest() -> Self {
+        Self { conflict: Some(Resolution::Latest), ..Self::default() }
+    }
+
+    /// Whether the rule discards one of two concurrent changes of a row.
+    pub fn discards(&self) -> bool {
+        matches!(self.conflict, Some(Resolution::Latest | Resolution::Region))
+    }
+
     /// The region that decides conflicts afterwards, if the rule has one.
     pub fn judge(&self) -> Option<&str> {
         self.judge.as_ref().or(self.order.first()).map(String::as_str)
     }
 
     /// The fields that are wrong, each with its problem.
-    pub(super) fn problems(&self) -> Vec<(&'static str, String)> {
+    pub fn problems(&self) -> Vec<(&'static str, String)> {
         use Resolution as R;
         let is_owned = self.writes == Writes::Owner;
         let is = |rule| self.conflict == Some(rule);

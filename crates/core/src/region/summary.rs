@@ -6,9 +6,11 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{PeerReport, RegionReport, RegionStage};
+use super::{PeerReport, RegionReport, RegionStage, SchemaReport};
 use crate::human_readable::seconds;
-use crate::limits::{REGION_CURRENT_MS, REGION_PEERS_SHOWN, REGION_TEXT_BYTES};
+use crate::limits::{
+    REGION_CURRENT_MS, REGION_PEERS_SHOWN, REGION_SCHEMAS_SHOWN, REGION_TEXT_BYTES,
+};
 
 /// A [`RegionReport`] of limited size, without control characters.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
@@ -32,6 +34,9 @@ pub struct RegionSummary {
     pub parked: u64,
     /// Rows that violated a foreign key at the last comparison.
     pub orphans: u64,
+    /// Set if the regions exchange whole schemas.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schemas: Option<SchemaReport>,
 }
 
 impl RegionSummary {
@@ -50,7 +55,17 @@ impl RegionSummary {
             conflicts_open: report.conflicts_open,
             parked: report.parked,
             orphans: report.orphans.values().sum(),
+            schemas: report.schemas.map(|all| SchemaReport {
+                names: all.names.iter().take(REGION_SCHEMAS_SHOWN).map(|s| shorten(s)).collect(),
+                region: shorten(&all.region),
+                ..all
+            }),
         }
+    }
+
+    /// Whether the region holds writes because of a migration.
+    pub fn is_holding(&self) -> bool {
+        self.schemas.as_ref().is_some_and(|schemas| schemas.is_holding)
     }
 
     /// The stage, as in "region us takes writes".
@@ -58,6 +73,7 @@ impl RegionSummary {
         match self.stage {
             RegionStage::Starting => "has no report from a writer yet",
             RegionStage::Joining => "is still copying tables, and takes no writes yet",
+            RegionStage::Active if self.is_holding() => "holds writes during a migration",
             RegionStage::Active => "takes writes",
             RegionStage::Removed => "is REMOVED, and takes no writes",
         }
@@ -84,7 +100,7 @@ impl RegionSummary {
     /// # Errors
     /// The first obstacle, as a sentence.
     pub fn check_current(&self) -> Result<(), String> {
-        if self.stage != RegionStage::Active {
+        if self.stage != RegionStage::Active || self.is_holding() {
             return Err(format!("region {} {}", self.name, self.stage_words()));
         }
         for (name, peer) in &self.peers {

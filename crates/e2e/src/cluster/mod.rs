@@ -153,6 +153,11 @@ impl Cluster {
         }
     }
 
+    /// The binary of commands.
+    pub fn binary(&self) -> &Binary {
+        &self.binary
+    }
+
     /// Uses another binary from now on, for commands and for nodes that start later.
     pub fn use_binary(&mut self, binary: Binary) {
         self.binary = binary;

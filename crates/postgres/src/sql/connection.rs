@@ -102,7 +102,7 @@ impl Default for Superuser {
 }
 
 impl Superuser {
-    fn name(&self) -> String {
+    pub(super) fn name(&self) -> String {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 

@@ -17,6 +17,7 @@ mod freeze;
 mod libraries;
 mod probe;
 mod promote;
+mod schema_dump;
 mod slot_sync;
 mod slots;
 mod validation_query;

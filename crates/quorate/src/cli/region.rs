@@ -1,5 +1,6 @@
 //! `quorate region`: clusters that all take writes, and exchange their changes.
 
+use std::ffi::OsString;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -7,17 +8,21 @@ use clap::{Subcommand, ValueEnum};
 use quorate_api::regions::{
     self, CompareRegions, ConflictFilter, CreateRegion, DiscardParkedRow, JoinRegion,
     ListParkedRows, Region, RegionConflicts, RegionCreateRequest, RegionDiscardRequest,
-    RegionJoinRequest, RegionParkedRequest, RegionRemoveRequest, RegionResolveRequest, RegionToken,
-    RegionTokenRequest, RemoveRegion, ResolveRegionConflict,
+    RegionJoinRequest, RegionParkedRequest, RegionRemoveRequest, RegionResolveRequest,
+    RegionSchemasRequest, RegionToken, RegionTokenRequest, RemoveRegion, ResolveRegionConflict,
+    RuleChoice,
 };
 use quorate_core::region::{RegionReport, RegionStage};
 use serde_json::json;
 
+use self::schemas::Whole;
 use super::Global;
 use super::api_client::{self, Failure};
 use super::cluster::read_token;
 use super::operate::{confirm, print_result, restart};
 
+mod migrate;
+mod schemas;
 pub mod text;
 
 /// Seconds to wait for each server's restart.
@@ -32,6 +37,16 @@ const POLLS_STOPPED_MAX: u32 = 60;
 /// The commands of `quorate region`.
 #[derive(Debug, Subcommand)]
 pub enum RegionCommand {
+    /// List everything that keeps regions from exchanging whole schemas, each with its remedy. The
+    /// command changes nothing. The exit code is 3 if there is an obstacle.
+    #[command(mut_arg("schemas", |arg| arg.required(true)))]
+    Check {
+        /// The database.
+        #[arg(long)]
+        database: String,
+        #[command(flatten)]
+        whole: Whole,
+    },
     /// Make this cluster the first region. The command restarts PostgreSQL once, on one node after
     /// the other.
     Create {
@@ -40,6 +55,46 @@ pub enum RegionCommand {
         /// The database whose tables the regions exchange.
         #[arg(long)]
         database: String,
+        #[command(flatten)]
+        whole: Whole,
+    },
+    /// Make existing regions exchange whole schemas, or further ones. This region then makes all schema
+    /// changes.
+    #[command(mut_arg("schemas", |arg| arg.required(true)))]
+    Convert {
+        #[command(flatten)]
+        whole: Whole,
+    },
+    /// Run a command that changes the schema, while all other regions hold their writes.
+    ///
+    /// Changes such as a new type or a new unique key need that. Example: quorate region migrate --
+    /// python manage.py migrate
+    Migrate {
+        /// Seconds to wait for the other regions before the command runs. They hold writes meanwhile.
+        #[arg(long, default_value_t = migrate::WAIT, value_name = "SECONDS")]
+        wait: u32,
+        /// The command and its arguments.
+        #[arg(last = true, required = true)]
+        command: Vec<OsString>,
+    },
+    /// Change the rule of a table in a whole schema, in all regions.
+    Rule {
+        /// schema.table, which need not exist yet, or 'schema.*' for the schema's default.
+        table: String,
+        /// latest, local, default, or a table rule such as '{ writes = "owner", owner = "region" }'.
+        #[arg(value_parser = schemas::parse_rule)]
+        rule: RuleChoice,
+    },
+    /// Let another region make the schema changes from now on. Run this command in the present one.
+    MoveSchema {
+        /// That region.
+        to: String,
+    },
+    /// Take writes again, although this region is cut off from a migration that may still run.
+    Resume {
+        /// Do not ask for confirmation.
+        #[arg(long)]
+        yes: bool,
     },
     /// Print a join token that lets one other cluster join the regions.
     Token {
@@ -47,8 +102,8 @@ pub enum RegionCommand {
         #[arg(long, default_value_t = 60)]
         minutes: u32,
     },
-    /// Make this cluster an additional region, and copy the rows. The command restarts PostgreSQL
-    /// once, on one node after the other.
+    /// Make this cluster an additional region, and copy the rows. With whole schemas, the database, the
+    /// roles and the tables arrive too. The command restarts PostgreSQL once, on one node after the other.
     Join {
         /// A gateway of the region that created the join token: host:6432.
         address: String,
@@ -126,7 +181,15 @@ pub enum Keep {
 /// `quorate region`.
 pub(crate) async fn region(global: &Global, command: RegionCommand) -> Result<()> {
     match command {
-        RegionCommand::Create { name, database } => create(global, name, database).await,
+        RegionCommand::Check { database, whole } => schemas::check(global, database, whole).await,
+        RegionCommand::Create { name, database, whole } => {
+            create(global, name, database, whole).await
+        }
+        RegionCommand::Convert { whole } => schemas::convert(global, whole).await,
+        RegionCommand::Migrate { wait, command } => migrate::run(global, wait, &command).await,
+        RegionCommand::Rule { table, rule } => schemas::set_rule(global, table, rule).await,
+        RegionCommand::MoveSchema { to } => schemas::move_duty(global, to).await,
+        RegionCommand::Resume { yes } => schemas::resume(global, yes).await,
         RegionCommand::Token { minutes } => {
             let request = RegionTokenRequest { minutes };
             api_client::print::<RegionToken>(global, request, |made| made.token).await
@@ -169,13 +232,17 @@ async fn status(global: &Global) -> Result<RegionReport> {
     api_client::call::<Region>(global, ()).await
 }
 
-async fn create(global: &Global, name: String, database: String) -> Result<()> {
-    let request = RegionCreateRequest { name, database };
+async fn create(global: &Global, name: String, database: String, whole: Whole) -> Result<()> {
+    let RegionSchemasRequest { schemas, rules } = whole.into();
+    let next = match schemas.is_empty() {
+        true => "list the tables to exchange in [regions.tables], then run `quorate region token`",
+        false => "run `quorate region token` for each further region",
+    };
+    let request = RegionCreateRequest { name, database, schemas, rules };
     let created = api_client::call::<CreateRegion>(global, request).await?;
     if created.restart {
         restart_servers(global).await?;
     }
-    let next = "list the tables to exchange in [regions.tables], then run `quorate region token`";
     let text = format!("this cluster is region {}: {next}", created.region);
     print_result(global, &text, json!({ "region": created.region }));
     Ok(())

@@ -3,37 +3,31 @@
 //! From PostgreSQL 16 on, a rollback advances the replication origin, too. So a transaction names
 //! the end of the one before it, and an empty transaction names the real end afterwards. A crash
 //! between the two would repeat one transaction, which changes no row but looks like a conflict.
-//! Transactions with conflicts or with a judge therefore also store their end in a table.
+//! Transactions with conflicts, with a judge or with a table without a key therefore also store their
+//! end in a table.
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorate_core::Lsn;
+use quorate_core::region::RegionStage;
 use quorate_logical::pgoutput::{Commit, Message};
-use quorate_logical::{Connection, Pipeline, Statement};
+use quorate_logical::{Connection, Pipeline};
 use tokio::time::Instant;
 
-use super::conflicts::Record;
 use super::fast::{self, Piece, Statements};
-use super::keys::Locked;
 use super::spool::Spool;
-use super::steps::{KeyPart, Relations, Step, parse};
-use super::{TURN, parts, twins, wait_for_clock};
-use crate::home::json;
-use crate::limits::{
-    APPLY_SLICE, ARRAY_ROWS_MIN, BATCH_TRANSACTIONS, LOCK_ATTEMPTS, LOCK_WAIT, STREAK_MAX,
-};
-use crate::rules::Version;
-use crate::rules::conflict::{Change, decide, explain};
-use crate::rules::judge::needs_judge;
-use crate::rules::merge::{Arrival, Part};
+use super::steps::{Heartbeat, Relations, Step, parse};
+use super::{TURN, wait_for_clock};
+use crate::home::{Admin, json};
+use crate::limits::{APPLY_SLICE, BATCH_TRANSACTIONS, STREAK_MAX};
+use crate::rules::{Version, migration};
 use crate::schema::Table;
-use crate::{Error, Home};
+use crate::{Error, Region};
 
 /// While a copy is due, this region lacks older changes of the peer.
-const HEARD: &str = "
-    UPDATE quorate.progress SET heard = $2, reported = $3,
+pub(super) const HEARD: &str = "
+    UPDATE quorate.progress SET heard = $2, reported = $3, needs = $4, held = $5, drained = $6,
         complete = CASE WHEN EXISTS (SELECT FROM quorate.copy WHERE region = $1) THEN complete ELSE $2 END
     WHERE region = $1";
 
@@ -41,12 +35,7 @@ const HEARD: &str = "
 const SETUP: &str =
     "SELECT pg_current_xact_id(), pg_replication_origin_xact_setup($1, quorate.moment($2))";
 
-/// The false condition keeps the row of this statement out of the next one's answer.
-const SETUP_SLOW: &str = "
-    SELECT WHERE num_nulls(pg_replication_origin_xact_setup($1, quorate.moment($2)),
-        set_config('lock_timeout', $3, true)) < 0";
-
-const APPLIED: &str = "UPDATE quorate.progress SET applied = $2 WHERE region = $1";
+pub(super) const APPLIED: &str = "UPDATE quorate.progress SET applied = $2 WHERE region = $1";
 
 /// A peer's transaction.
 pub(super) struct Transaction {
@@ -62,42 +51,48 @@ pub(crate) struct KnownRules {
 }
 
 /// A session that owns a peer's replication origin. After an error, it must be dropped.
-pub(crate) struct Applier {
+pub(crate) struct Applier<'a> {
     pub(crate) db: Connection,
-    home: String,
-    peer: String,
+    pub(super) region: &'a Region,
+    pub(super) peer: String,
     rules: KnownRules,
     /// The position in the peer's WAL up to which all changes are applied.
-    applied: Lsn,
-    relations: Relations,
+    pub(super) applied: Lsn,
+    /// The number of the schema change under which the tables and statements below were made.
+    pub(super) changes: u64,
+    pub(super) relations: Relations,
     /// The tables by name, for parts.
-    tables: HashMap<String, Arc<Table>>,
-    statements: Statements,
+    pub(super) tables: HashMap<String, Arc<Table>>,
+    pub(super) statements: Statements,
+    /// The superuser's session that hands schema changes to this one, from the first change on.
+    pub(super) admin: Option<Admin>,
     /// Transactions in the next round trip. Conflicts halve the number.
     window: usize,
     /// Transactions that skip the fast path after the next conflict. Conflicts in a row double it.
     streak: usize,
-    setup: Statement,
-    chain: Statement,
 }
 
-impl Applier {
-    pub(crate) async fn open(home: &Home, peer: &str, rules: KnownRules) -> Result<Self, Error> {
-        let mut db = home.session_with(&format!("quorate_{peer}")).await?;
+impl<'a> Applier<'a> {
+    pub(crate) async fn open(
+        region: &'a Region,
+        peer: &str,
+        rules: KnownRules,
+    ) -> Result<Self, Error> {
         let mut this = Self {
-            setup: db.prepare(SETUP).await?,
-            chain: db.prepare("COMMIT AND CHAIN").await?,
-            db,
-            home: home.region.clone(),
+            db: region.home.session_with(&format!("quorate_{peer}")).await?,
+            region,
             peer: peer.to_owned(),
             rules,
             applied: Lsn(0),
+            changes: 0,
             relations: Relations::default(),
             tables: HashMap::new(),
             statements: Statements::default(),
+            admin: None,
             window: BATCH_TRANSACTIONS,
             streak: 1,
         };
+        this.look_for_changes().await?;
         let stored = "SELECT applied - '0/0' FROM quorate.progress WHERE region = $1";
         let stored = Lsn(json(&mut this.db, stored, &[Some(peer)]).await?);
         this.applied = this.flush().await?.0.max(stored);
@@ -137,7 +132,7 @@ impl Applier {
     }
 
     /// Records that the peer has no further changes before a position.
-    pub(super) async fn skip_to(&mut self, end: Lsn) -> Result<(), Error> {
+    pub(crate) async fn skip_to(&mut self, end: Lsn) -> Result<(), Error> {
         let end = self.applied.max(end);
         let sql = "SELECT pg_current_xact_id(), pg_replication_origin_xact_setup($1, now())";
         self.db.query(sql, &[Some(&end.to_string())]).await?;
@@ -147,11 +142,8 @@ impl Applier {
 
     /// Applies the first transactions, for about [`APPLY_SLICE`]. Returns their number. A joining region
     /// records no conflicts: it has no changes of its own, and its copies overtake the streams.
-    pub(super) async fn apply(
-        &mut self,
-        all: &mut [Transaction],
-        is_joining: bool,
-    ) -> Result<usize, Error> {
+    pub(super) async fn apply(&mut self, all: &mut [Transaction]) -> Result<usize, Error> {
+        let is_joining = self.region.own().stage == RegionStage::Joining;
         let newest = all.iter().map(|one| one.commit.at).max().unwrap_or_default();
         wait_for_clock(&mut self.db, newest).await?;
         let (mut next, until) = (0, Instant::now() + APPLY_SLICE);
@@ -182,17 +174,19 @@ impl Applier {
     }
 
     /// Takes the turn for several transactions. Otherwise each would wait for a whole repair.
-    async fn take_turn(&mut self) -> Result<(), Error> {
+    pub(super) async fn take_turn(&mut self) -> Result<(), Error> {
         self.lock_turn("pg_advisory_lock").await
     }
 
-    async fn end_turn(&mut self) -> Result<(), Error> {
+    pub(super) async fn end_turn(&mut self) -> Result<(), Error> {
         self.unlock_turn("pg_advisory_unlock").await
     }
 
+    /// Another applier runs schema changes only while it has the turn.
     async fn lock_turn(&mut self, function: &str) -> Result<(), Error> {
         let sql = format!("SELECT set_config('lock_timeout', '0', true), {function}({TURN})");
-        Ok(self.db.query(&sql, &[]).await.map(drop)?)
+        self.db.query(&sql, &[]).await?;
+        self.look_for_changes().await.map(drop)
     }
 
     async fn unlock_turn(&mut self, function: &str) -> Result<(), Error> {
@@ -204,23 +198,23 @@ impl Applier {
     async fn apply_fast(&mut self, all: &[Transaction]) -> Result<usize, Error> {
         let (mut pipeline, mut ends, mut before) = (Pipeline::default(), Vec::new(), self.applied);
         self.statements.begin();
+        let (setup, chain) =
+            (self.db.prepare(SETUP).await?, self.db.prepare("COMMIT AND CHAIN").await?);
         pipeline.push(self.db.prepare("BEGIN").await?, []);
         for one in all {
-            let Some((piece, received)) = self.plain(one)? else { break };
+            let Some((piece, heartbeat)) = self.plain(one)? else { break };
             let at = one.commit.at.to_string();
-            pipeline.push(self.setup, [Some(&*before.to_string()), Some(&at)]);
+            pipeline.push(setup, [Some(&*before.to_string()), Some(&at)]);
             piece.encode(&at, &mut self.db, &mut self.statements, &mut pipeline).await?;
-            if let Some(received) = &received {
-                pipeline.push(
-                    self.db.prepare(HEARD).await?,
-                    [&self.peer, &at, received].map(|v| Some(&**v)),
-                );
+            if let Some(heartbeat) = heartbeat {
+                let values = self.heard(&at, heartbeat);
+                pipeline.push(self.db.prepare(HEARD).await?, values.iter().map(|v| Some(&**v)));
             }
-            if piece.changes().any(|(table, _)| table.rule.judge().is_some()) {
+            if piece.changes().any(|(it, _)| it.rule.judge().is_some() || it.is_keyless()) {
                 let end = one.commit.end.to_string();
                 pipeline.push(self.db.prepare(APPLIED).await?, [Some(&*self.peer), Some(&end)]);
             }
-            pipeline.push(self.chain, []);
+            pipeline.push(chain, []);
             ends.push(pipeline.statements());
             before = one.commit.end;
         }
@@ -240,22 +234,32 @@ impl Applier {
     }
 
     /// The changes of a transaction that may take the fast path, and its heartbeat.
-    fn plain(&self, transaction: &Transaction) -> Result<Option<(Piece, Option<String>)>, Error> {
+    fn plain(
+        &self,
+        transaction: &Transaction,
+    ) -> Result<Option<(Piece, Option<Heartbeat>)>, Error> {
         let Some(messages) = transaction.spool.in_memory() else { return Ok(None) };
         let version = self.version(transaction.commit);
         let (mut piece, mut heartbeat) = (Piece::default(), None);
         for data in messages {
             let message = parse(data)?;
-            if matches!(message, Message::Relation(_)) {
+            if matches!(message, Message::Relation(_))
+                || self.relations.unresolved(&message).is_some()
+            {
                 return Ok(None);
             }
             for step in self.relations.steps(message, &version)? {
                 match step {
-                    Step::Change(table, change) if fast::suits(&table) => {
+                    Step::Change(table, change)
+                        if fast::suits(&table) && (!table.is_keyless() || change.old.is_none()) =>
+                    {
                         piece.push(&table, change)
                     }
-                    Step::Heartbeat { received, rules } if self.check(&rules, &version).is_ok() => {
-                        heartbeat = Some(received);
+                    Step::Heartbeat(it)
+                        if self.check(&it, &version).is_ok()
+                            && !migration::must_wait(self.changes, it.needs) =>
+                    {
+                        heartbeat = Some(it);
                     }
                     _ => return Ok(None),
                 }
@@ -264,166 +268,20 @@ impl Applier {
         Ok(Some((piece, heartbeat)))
     }
 
-    /// Applies one transaction, and gives way to applications that hold its locks.
-    async fn apply_patiently(
-        &mut self,
-        one: &mut Transaction,
-        is_joining: bool,
-    ) -> Result<(), Error> {
-        let relations = self.relations.clone();
-        for attempt in 0..LOCK_ATTEMPTS {
-            match self.apply_one(one, LOCK_WAIT * (1 << attempt), is_joining).await {
-                Err(Error::Busy) => self.db.batch("ROLLBACK").await?,
-                done => return done,
-            }
-            self.relations.clone_from(&relations);
-            self.end_turn().await?;
-            self.take_turn().await?;
-        }
-        Err(Error::Busy)
+    /// The parameters of [`HEARD`].
+    pub(super) fn heard(&self, at: &str, heartbeat: Heartbeat) -> [String; 6] {
+        let Heartbeat { received, needs, held, drained, .. } = heartbeat;
+        let [needs, held, drained] = [needs, held, drained].map(|number| number.to_string());
+        [self.peer.clone(), at.to_owned(), received, needs, held, drained]
     }
 
-    async fn apply_one(
-        &mut self,
-        one: &mut Transaction,
-        lock_wait: Duration,
-        is_joining: bool,
-    ) -> Result<(), Error> {
-        let (version, at) = (self.version(one.commit), one.commit.at.to_string());
-        let (before, wait) = (self.applied.to_string(), lock_wait.as_millis().to_string());
-        self.db.defer("BEGIN", &[]).await?;
-        self.db.defer(SETUP_SLOW, &[Some(&before), Some(&at), Some(&wait)]).await?;
-        let (mut piece, mut merging) = (Piece::default(), None);
-        for data in one.spool.read()? {
-            let data = data?;
-            let message = parse(&data)?;
-            if let Message::Relation(relation) = &message {
-                self.apply_piece(&mut piece, &at, is_joining).await?;
-                self.apply_merge(merging.take(), None, is_joining).await?;
-                if let Some(table) = self.relations.add(&mut self.db, relation).await? {
-                    self.statements.forget(&table);
-                    self.tables.insert(table.name.clone(), table);
-                }
-            }
-            for step in self.relations.steps(message, &version)? {
-                match step {
-                    Step::Change(table, change) if fast::suits(&table) => {
-                        piece.push(&table, change)
-                    }
-                    // The change waits for its part, which usually follows at once.
-                    Step::Change(table, change) => {
-                        self.apply_merge(merging.replace((table, change)), None, is_joining)
-                            .await?;
-                    }
-                    Step::Part(part) => {
-                        self.apply_merge(merging.take(), Some(part), is_joining).await?
-                    }
-                    Step::Discard(row) => twins::follow(&mut self.db, &self.peer, row).await?,
-                    Step::Heartbeat { received, rules } => {
-                        self.check(&rules, &version)?;
-                        self.db
-                            .defer(HEARD, &[&self.peer, &at, &received].map(|v| Some(&**v)))
-                            .await?;
-                    }
-                }
-            }
-            if piece.is_full() {
-                self.apply_piece(&mut piece, &at, is_joining).await?;
-            }
-        }
-        self.apply_merge(merging, None, is_joining).await?;
-        self.apply_piece(&mut piece, &at, is_joining).await?;
-        self.db.defer(APPLIED, &[Some(&self.peer), Some(&one.commit.end.to_string())]).await?;
-        self.db.query("COMMIT", &[]).await?;
-        self.applied = one.commit.end;
-        Ok(())
-    }
-
-    /// Applies and empties a piece: at once if it meets no conflict, or else key by key.
-    async fn apply_piece(
-        &mut self,
-        piece: &mut Piece,
-        at: &str,
-        is_joining: bool,
-    ) -> Result<(), Error> {
-        let piece = std::mem::take(piece);
-        if piece.rows() < ARRAY_ROWS_MIN || !self.try_piece(&piece, at).await? {
-            for (table, change) in piece.changes() {
-                let done = self.apply_change(table, change, None, is_joining).await;
-                done.map_err(|error| error.in_table(&table.name))?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns `false` and changes nothing if the piece meets a conflict.
-    async fn try_piece(&mut self, piece: &Piece, at: &str) -> Result<bool, Error> {
-        let mut pipeline = Pipeline::default();
-        self.statements.begin();
-        pipeline.push(self.db.prepare("SAVEPOINT piece").await?, []);
-        piece.encode(at, &mut self.db, &mut self.statements, &mut pipeline).await?;
-        pipeline.push(self.db.prepare("RELEASE piece").await?, []);
-        match self.db.run(pipeline).await.map_err(Error::from) {
-            Err(Error::Sql { .. }) => self.db.batch("ROLLBACK TO piece; RELEASE piece").await?,
-            other => return other.map(|_| true),
-        }
-        Ok(false)
-    }
-
-    /// Applies a change of a table with merged columns, then a part: together if their key is the same.
-    async fn apply_merge(
-        &mut self,
-        change: Option<(Arc<Table>, Change)>,
-        mut part: Option<KeyPart>,
-        is_joining: bool,
-    ) -> Result<(), Error> {
-        if let Some((table, change)) = change {
-            let own =
-                part.take_if(|it| it.table == table.name && it.key == table.changed_key(&change));
-            let done = self.apply_change(&table, &change, own.map(|it| it.part), is_joining).await;
-            done.map_err(|error| error.in_table(&table.name))?;
-        }
-        let Some(KeyPart { table, key, part }) = part else { return Ok(()) };
-        let Some(table) = self.tables.get(&table) else { return Ok(()) };
-        let named = |error: Error| error.in_table(&table.name);
-        let locked = Locked::new(&mut self.db, table, key).await.map_err(named)?;
-        let state = locked.state.clone();
-        parts::store(&mut self.db, locked, state, vec![part], Arrival::Stream).await.map_err(named)
-    }
-
-    /// Applies or rejects the change of one key, and records a conflict.
-    async fn apply_change(
-        &mut self,
-        table: &Table,
-        change: &Change,
-        part: Option<Part>,
-        is_joining: bool,
-    ) -> Result<(), Error> {
-        let (db, key) = (&mut self.db, table.changed_key(change));
-        let locked = Locked::new(db, table, key.clone()).await?;
-        let merged: Vec<_> = table.merged().map(|(at, _)| at).collect();
-        let decision = decide(change, &locked.state, &merged);
-        if let Some(kind) = decision.conflict.filter(|_| !is_joining) {
-            let because = explain(&table.rule, (&change.new.version).max(&locked.state.version));
-            let mut record =
-                Record::new(kind, decision.applies, because, &locked.state, &change.new);
-            record.old = change.old.as_ref();
-            if table.rule.judge() == Some(&self.home) && needs_judge(change, decision) {
-                record.state = "waiting";
-            }
-            record.insert(db, table, &key).await?;
-        }
-        let state = if decision.applies { change.new.clone() } else { locked.state.clone() };
-        parts::store(db, locked, state, Vec::from_iter(part), Arrival::Stream).await
-    }
-
-    fn version(&self, commit: Commit) -> Version {
+    pub(super) fn version(&self, commit: Commit) -> Version {
         Version { at: commit.at, region: self.peer.clone() }
     }
 
-    /// Stops at the heartbeat with which the peer begins other rules.
-    fn check(&self, digest: &str, version: &Version) -> Result<(), Error> {
-        if digest == self.rules.digest || version.at <= self.rules.at {
+    /// Stops at the heartbeat with which the peer begins other rules. Those of whole schemas travel.
+    pub(super) fn check(&self, heartbeat: &Heartbeat, version: &Version) -> Result<(), Error> {
+        if heartbeat.rules == self.rules.digest || version.at <= self.rules.at || self.changes > 0 {
             return Ok(());
         }
         Err(Error::Refused(format!("{} has changed [regions.tables]", self.peer)))

@@ -74,7 +74,7 @@ impl Piece {
             Some((last, run))
                 if last.id == table.id
                     && Operation::of(&run[0]) == Operation::of(&change)
-                    && !self.keys.contains(&key) =>
+                    && (table.is_keyless() || !self.keys.contains(&key)) =>
             {
                 run.push(change);
             }
@@ -161,8 +161,10 @@ impl Statements {
         }
         let write = db.prepare(&write(table, form)).await?;
         let check = match operation {
-            Operation::Insert => Some(db.prepare(&unbury(table, as_arrays)).await?),
-            Operation::Update | Operation::Delete => None,
+            Operation::Insert if !table.is_keyless() => {
+                Some(db.prepare(&unbury(table, as_arrays)).await?)
+            }
+            Operation::Insert | Operation::Update | Operation::Delete => None,
         };
         self.prepared.insert((table.id, form), (write, check));
         Ok((write, check))
@@ -197,7 +199,7 @@ fn source(columns: &[&Column], as_arrays: bool) -> (String, &'static str) {
 
 /// The statement that changes rows. Parameters: the old row, the new row, the commit timestamp.
 fn write(table: &Table, Form { operation, as_arrays, reads_keys }: Form) -> String {
-    let (sql, width) = (&table.sql, table.columns.len());
+    let (sql, scan, width) = (&table.sql, &table.scan, table.columns.len());
     let rows = if operation == Operation::Update { 2 } else { 1 };
     let columns: Vec<_> = table.columns.iter().cycle().take(rows * width).collect();
     let (source, count) = source(&columns, as_arrays);
@@ -242,10 +244,10 @@ fn write(table: &Table, Form { operation, as_arrays, reads_keys }: Form) -> Stri
             format!("done AS (SELECT FROM {source} WHERE {at} IS NULL)")
         }
         Operation::Update => format!(
-            "done AS (UPDATE ONLY {sql} t SET {assignments} FROM {source} WHERE {is_expected} RETURNING 1)"
+            "done AS (UPDATE {scan} t SET {assignments} FROM {source} WHERE {is_expected} RETURNING 1)"
         ),
         Operation::Delete => format!(
-            "done AS (DELETE FROM ONLY {sql} t USING {source} WHERE {is_expected} RETURNING {}),
+            "done AS (DELETE FROM {scan} t USING {source} WHERE {is_expected} RETURNING {}),
              tombstones AS ({})",
             table.each_key(", ", |k, _, column| format!("t.{} AS key{k}", column.sql())),
             table.bury("TABLE done")

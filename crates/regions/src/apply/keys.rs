@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use quorate_core::Because;
-use quorate_logical::{Connection, literal};
+use quorate_logical::Connection;
 use serde::Deserialize;
 
 use super::conflicts::Record;
@@ -55,9 +55,9 @@ impl<'a> Locked<'a> {
     ) -> Result<Self, Error> {
         let mut this = Self { table, key, state: State::default(), visible: None, kind: None };
         let select = format!(
-            "SELECT t.xmin, {} FROM ONLY {} t WHERE {} AND {} FOR NO KEY UPDATE",
+            "SELECT t.xmin, {} FROM {} t WHERE {} AND {} FOR NO KEY UPDATE",
             table.each(|_, column| format!("t.{}", column.sql())),
-            table.sql,
+            table.scan,
             this.row_has_key(),
             table.is_unchanged()
         );
@@ -215,12 +215,13 @@ impl<'a> Locked<'a> {
         }
         let own = table.each_key(", ", |_, n, column| format!("${n}::{}", column.type_name));
         let sql = format!(
-            "WITH candidate AS (SELECT {})
-             SELECT {}, ({}) < ({own}) FROM ONLY {} t WHERE (({})) AND ({}) <> ({own}) FOR UPDATE OF t",
+            "WITH candidate AS (SELECT *{} FROM (SELECT {}) given)
+             SELECT {}, ({}) < ({own}) FROM {} t WHERE (({})) AND ({}) <> ({own}) FOR UPDATE OF t",
+            table.generated.iter().flat_map(|column| [", ", column]).collect::<String>(),
             table.each(|n, column| format!("${n}::{} AS {}", column.type_name, column.sql())),
             table.each_key(", ", |_, _, column| format!("t.{}", column.sql())),
             table.each_key(", ", |_, _, column| format!("t.{}{}", column.sql(), column.collate())),
-            table.sql,
+            table.scan,
             table.collisions.join(") OR ("),
             table.each_key(", ", |_, _, column| format!("t.{}", column.sql())),
         );
@@ -244,23 +245,30 @@ impl<'a> Locked<'a> {
                 return Ok(Some(xmin.clone()));
             }
             (Some(_), assignments) => format!(
-                "UPDATE ONLY {} SET {assignments} WHERE {} RETURNING xmin",
-                table.sql,
+                "UPDATE {} SET {assignments} WHERE {} RETURNING xmin",
+                table.scan,
                 table.each_key(" AND ", |_, n, c| format!("{} = {}", c.sql(), value(n, c)))
             ),
             (None, _) => format!(
-                "INSERT INTO {} ({}) OVERRIDING SYSTEM VALUE VALUES ({}) RETURNING xmin",
+                "INSERT INTO {} ({}) OVERRIDING SYSTEM VALUE VALUES ({}) RETURNING {}",
                 table.sql,
                 table.each(|_, column| column.sql()),
-                table.each(value)
+                table.each(value),
+                // PostgreSQL cannot always return a system column of a row that it has routed.
+                if table.is_partitioned { "NULL" } else { "xmin" }
             ),
         };
-        Ok(single(db.query(&sql, &texts(row)).await?))
+        let xmin = single(db.query(&sql, &texts(row)).await?);
+        if xmin.is_some() || !table.is_partitioned {
+            return Ok(xmin);
+        }
+        let read = format!("SELECT t.xmin FROM {} t WHERE {}", table.scan, self.row_has_key());
+        Ok(single(db.query(&read, &self.values(&[])).await?))
     }
 
     pub(crate) async fn delete_visible(&self, db: &mut Connection) -> Result<(), Error> {
         if self.visible.is_some() {
-            let sql = format!("DELETE FROM ONLY {} t WHERE {}", self.table.sql, self.row_has_key());
+            let sql = format!("DELETE FROM {} t WHERE {}", self.table.scan, self.row_has_key());
             db.query(&sql, &self.values(&[])).await?;
         }
         Ok(())
@@ -277,7 +285,7 @@ impl<'a> Locked<'a> {
         let (table, n) = (self.table, self.key.len());
         let parked = state.row.as_ref().filter(|_| kind == "parked");
         let row = format!("${}::text", n + 7);
-        let literal = parked.filter(|_| table.travels.is_some()).map(literal::record);
+        let literal = parked.filter(|_| table.travels.is_some()).map(|row| table.record(row));
         let sql = format!(
             "INSERT INTO {keys} VALUES ({key}, {values}, EXISTS (
                  SELECT FROM (SELECT ({row}::{sql}).*) t WHERE {row} IS NOT NULL AND NOT ({travels})))

@@ -12,16 +12,19 @@ use crate::home::json;
 use crate::limits::CLOCK_AHEAD_MAX;
 
 mod applier;
+mod changes;
 pub(crate) mod conflicts;
 pub(crate) mod fast;
 pub(crate) mod keys;
 pub(crate) mod parts;
+mod slow;
 mod spool;
 mod steps;
 mod stream;
 pub(crate) mod twins;
 
 pub(crate) use applier::{Applier, KnownRules};
+pub(crate) use changes::SchemaChange;
 pub(crate) use stream::receive;
 
 /// The key of the advisory lock that is the turn: "quorate" in ASCII.

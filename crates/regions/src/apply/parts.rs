@@ -52,7 +52,7 @@ async fn add(
 ) -> Result<Vec<Part>, Error> {
     let (table, key) = (locked.table, key_json(&locked.key));
     let id = [Some(table.name.as_str()), Some(key.as_str())];
-    let stored: Option<Vec<Part>> = json(db, &table.parts("$1", "0"), &id[1..]).await?;
+    let stored: Option<Vec<Part>> = json(db, &table.parts(), &id[1..]).await?;
     let mut parts = stored.unwrap_or_default();
     for part in new {
         if !merge::add(&mut parts, part.clone(), arrival) {

@@ -1,11 +1,12 @@
 //! Turns a peer's `pgoutput` messages into changes of local tables.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use quorate_logical::Connection;
 use quorate_logical::pgoutput::{self, Message, Relation, Value};
 
+use super::changes::SchemaChange;
 use super::twins::Discard;
 use crate::Error;
 use crate::error::from_json;
@@ -14,17 +15,33 @@ use crate::rules::merge::Part;
 use crate::rules::{Row, State, Version};
 use crate::schema::{Key, Layout, Table};
 
-/// The peer's tables, by its IDs.
+/// Begins the names of Quorate's own tables.
+const OWN: &str = "quorate.";
+
+/// The peer's tables, by its IDs. Each finds its local table when a row needs it, because a schema change
+/// may lie between a description and the next row.
 #[derive(Clone, Default)]
-pub(super) struct Relations(HashMap<u32, Target>);
+pub(super) struct Relations {
+    described: HashMap<u32, Arc<Description>>,
+    targets: HashMap<u32, Target>,
+}
+
+/// A table as the peer has described it.
+struct Description {
+    /// `schema.table`.
+    name: String,
+    columns: Vec<String>,
+}
 
 #[derive(Clone)]
 enum Target {
     Table(Arc<Table>, Layout),
-    /// A table of Quorate: its name, and its columns.
-    Own(String, Vec<String>),
+    /// A table of Quorate.
+    Own(Arc<Description>),
     /// Neither region exchanges the table any more.
     Nothing,
+    /// A migration has removed or renamed the table, and the peer has written it all the same.
+    Gone(Arc<Description>),
 }
 
 /// The local effect of a message.
@@ -32,7 +49,20 @@ pub(super) enum Step {
     Change(Arc<Table>, Change),
     Part(KeyPart),
     Discard(Discard),
-    Heartbeat { received: String, rules: String },
+    Heartbeat(Heartbeat),
+    Schema(Box<SchemaChange>),
+    /// A change of a table that is gone: the table, and the old and the new row as JSON.
+    Stray(String, [Option<String>; 2]),
+}
+
+/// A row of `quorate.heartbeat`.
+pub(super) struct Heartbeat {
+    pub(super) received: String,
+    pub(super) rules: String,
+    /// The schema change that the following rows may need.
+    pub(super) needs: u64,
+    pub(super) held: u64,
+    pub(super) drained: u64,
 }
 
 /// A part of a row's merged columns.
@@ -47,22 +77,45 @@ pub(super) fn parse(data: &[u8]) -> Result<Message<'_>, Error> {
 }
 
 impl Relations {
+    pub(super) fn describe(&mut self, theirs: &Relation<'_>) {
+        let name = format!("{}.{}", theirs.schema, theirs.name);
+        let columns = theirs.columns.iter().map(|&column| column.into()).collect();
+        self.described.insert(theirs.id, Arc::new(Description { name, columns }));
+        self.targets.remove(&theirs.id);
+    }
+
+    /// Forgets the local tables, after a schema change.
+    pub(super) fn forget(&mut self) {
+        self.targets.clear();
+    }
+
+    /// The ID of a message's table, if [`Self::resolve`] must find the local one first.
+    pub(super) fn unresolved(&self, message: &Message<'_>) -> Option<u32> {
+        let (Message::Insert { table, .. }
+        | Message::Update { table, .. }
+        | Message::Delete { table, .. }) = message
+        else {
+            return None;
+        };
+        Some(*table).filter(|id| !self.targets.contains_key(id))
+    }
+
     /// Finds the local table for a peer's table.
-    pub(super) async fn add(
+    pub(super) async fn resolve(
         &mut self,
         db: &mut Connection,
-        theirs: &Relation<'_>,
+        id: u32,
+        has_schemas: bool,
     ) -> Result<Option<Arc<Table>>, Error> {
-        let table =
-            Table::find(db, &format!("{}.{}", theirs.schema, theirs.name)).await?.map(Arc::new);
+        let Some(theirs) = self.described.get(&id).cloned() else { return Ok(None) };
+        let table = Table::find(db, &theirs.name).await?.map(Arc::new);
         let target = match &table {
             Some(table) => Target::Table(Arc::clone(table), table.layout(&theirs.columns)?),
-            None if theirs.schema == "quorate" => {
-                Target::Own(theirs.name.into(), theirs.columns.iter().map(|&c| c.into()).collect())
-            }
+            None if theirs.name.starts_with(OWN) => Target::Own(theirs),
+            None if has_schemas => Target::Gone(theirs),
             None => Target::Nothing,
         };
-        self.0.insert(theirs.id, target);
+        self.targets.insert(id, target);
         Ok(table)
     }
 
@@ -76,12 +129,16 @@ impl Relations {
             Message::Insert { table, new } => (table, None, Some(new)),
             Message::Update { table, old, new } => (table, Some(old), Some(new)),
             Message::Delete { table, old } => (table, Some(old), None),
-            Message::Truncate => return Err(Error::Unreadable("a TRUNCATE in the stream".into())),
+            // The schema change before a TRUNCATE has emptied its tables.
             _ => return Ok(Vec::new()),
         };
-        let (table, layout) = match self.0.get(&id) {
+        let (table, layout) = match self.targets.get(&id) {
             Some(Target::Table(table, layout)) => (table, layout),
-            Some(Target::Own(name, columns)) => return own(name, columns, new, version),
+            Some(Target::Own(theirs)) => return own(theirs, new, version),
+            Some(Target::Gone(theirs)) => {
+                let rows = [old.flatten(), new].map(|row| row.map(|row| named(theirs, &row)));
+                return Ok(vec![Step::Stray(theirs.name.clone(), rows)]);
+            }
             Some(Target::Nothing) => return Ok(Vec::new()),
             None => {
                 return Err(Error::Unreadable(
@@ -122,21 +179,41 @@ fn text(value: &Value<'_>) -> Option<Option<String>> {
     }
 }
 
+fn named(table: &Description, row: &pgoutput::Row<'_>) -> String {
+    let values = table.columns.iter().zip(row).filter_map(|(name, v)| Some((name, text(v)?)));
+    serde_json::json!(values.collect::<BTreeMap<_, _>>()).to_string()
+}
+
 /// The step for a new row of one of Quorate's tables. Each region deletes old parts by itself.
 fn own(
-    table: &str,
-    columns: &[String],
+    table: &Description,
     new: Option<pgoutput::Row<'_>>,
     version: &Version,
 ) -> Result<Vec<Step>, Error> {
     let Some(new) = new else { return Ok(Vec::new()) };
-    let get = |name: &str| {
-        let value = columns.iter().position(|column| column == name).and_then(|at| new.get(at));
-        let lacking = || Error::Unreadable(format!("quorate.{table}.{name}"));
-        value.and_then(text).flatten().ok_or_else(lacking)
+    let find = |name: &str| {
+        let place = table.columns.iter().position(|column| column == name);
+        place.and_then(|at| text(new.get(at)?)).flatten()
     };
-    Ok(match table {
-        "heartbeat" => vec![Step::Heartbeat { received: get("received")?, rules: get("rules")? }],
+    let get =
+        |name: &str| find(name).ok_or_else(|| Error::Unreadable(format!("{}.{name}", table.name)));
+    // Quorate 0.2.0 sends none of these numbers.
+    let number = |name: &str| find(name).and_then(|text| text.parse().ok()).unwrap_or(0);
+    Ok(match &table.name[OWN.len()..] {
+        "heartbeat" => vec![Step::Heartbeat(Heartbeat {
+            received: get("received")?,
+            rules: get("rules")?,
+            needs: number("needs"),
+            held: number("held"),
+            drained: number("drained"),
+        })],
+        "change" => vec![Step::Schema(Box::new(SchemaChange {
+            number: number("number"),
+            region: get("region")?,
+            kind: get("kind")?,
+            statement: find("statement"),
+            detail: from_json(Some(&get("detail")?))?,
+        }))],
         "part" => vec![Step::Part(KeyPart {
             table: get("table_name")?,
             key: from_json(Some(&get("key")?))?,

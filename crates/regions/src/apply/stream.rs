@@ -4,10 +4,9 @@ use std::convert::Infallible;
 use std::path::Path;
 
 use quorate_core::Lsn;
-use quorate_core::region::RegionStage;
 use quorate_logical::pgoutput::Message;
 use quorate_logical::{Event, Stream};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep_until};
 
 use super::applier::{Applier, Transaction};
 use super::spool::Spool;
@@ -19,7 +18,7 @@ use crate::{Error, Region};
 /// Applies a peer's changes until something fails.
 pub(crate) async fn receive(
     region: &Region,
-    mut applier: Applier,
+    mut applier: Applier<'_>,
     mut stream: Stream,
     questions: &Questions,
 ) -> Result<Infallible, Error> {
@@ -49,16 +48,18 @@ pub(crate) async fn receive(
             }
             () = sleep_until(next_batch), if !inbox.whole.is_empty() => {
                 next_batch = Instant::now() + BATCH_EVERY;
-                let is_joining = region.own().stage == RegionStage::Joining;
                 let Described { tables, by } = std::mem::take(&mut inbox.described);
+                let mut batch = inbox.lend();
                 let applying = async {
-                    if !tables.is_empty() {
+                    // The types of whole schemas are equal under equal schema changes.
+                    if !tables.is_empty() && applier.changes() == 0 && !questions.has_schemas().await? {
                         questions.check_types(&mut applier.db, &tables, &by).await?;
                     }
-                    applier.apply(&mut inbox.whole, is_joining).await
+                    applier.apply(&mut batch).await
                 };
-                let done = keep_alive(&mut stream, feedback.confirmed, applying).await?;
-                inbox.remove(done);
+                let reader = (&mut stream, &mut inbox, region.home.spool_dir.as_path());
+                let done = read_during(reader, feedback.confirmed, applying, &failed).await?;
+                inbox.take_back(batch, done);
             }
         }
         heard = Instant::now();
@@ -68,15 +69,25 @@ pub(crate) async fn receive(
     }
 }
 
-/// Repeats the last feedback during long work. Otherwise the peer would end the stream after its
-/// `wal_sender_timeout`, and decode a large transaction again.
-async fn keep_alive<T>(stream: &mut Stream, confirmed: Lsn, work: impl Future<Output = T>) -> T {
+/// Reads ahead while the applier works, so that the peer decodes meanwhile. It also repeats the last
+/// feedback: otherwise the peer would end the stream after its `wal_sender_timeout`, and decode a large
+/// transaction again.
+async fn read_during<T>(
+    (stream, inbox, dir): (&mut Stream, &mut Inbox, &Path),
+    confirmed: Lsn,
+    work: impl Future<Output = Result<T, Error>>,
+    failed: &impl Fn(quorate_logical::Error) -> Error,
+) -> Result<T, Error> {
     let mut work = Box::pin(work);
+    let mut ticks = interval_at(Instant::now() + FEEDBACK_EVERY, FEEDBACK_EVERY);
+    // The work needs no stream, so it may finish first.
+    let mut read = Ok(());
     loop {
-        match timeout(FEEDBACK_EVERY, &mut work).await {
-            Ok(done) => return done,
-            // The work needs no stream, and the next read reports the failure.
-            Err(_) => drop(stream.confirm(confirmed).await),
+        tokio::select! {
+            biased;
+            done = &mut work => return read.and(done),
+            _ = ticks.tick() => drop(stream.confirm(confirmed).await),
+            result = inbox.fill(stream, dir, failed), if read.is_ok() && !inbox.is_full() => read = result,
         }
     }
 }
@@ -85,8 +96,10 @@ async fn keep_alive<T>(stream: &mut Stream, confirmed: Lsn, work: impl Future<Ou
 #[derive(Default)]
 struct Inbox {
     whole: Vec<Transaction>,
-    /// The bytes of these transactions in memory.
+    /// The bytes in memory of these transactions, and of those that the applier has.
     bytes: usize,
+    /// The number of transactions that the applier has.
+    lent: usize,
     /// The messages of the next transaction.
     next: Spool,
     /// Whether a transaction has begun, and if so whether the peer has applied it for another region.
@@ -141,12 +154,37 @@ impl Inbox {
         Ok(())
     }
 
-    fn is_full(&self) -> bool {
-        self.whole.len() >= BATCH_TRANSACTIONS || self.bytes >= PIECE_BYTES
+    /// Reads until the inbox is full. A cancelled call loses nothing.
+    async fn fill(
+        &mut self,
+        stream: &mut Stream,
+        dir: &Path,
+        failed: &impl Fn(quorate_logical::Error) -> Error,
+    ) -> Result<(), Error> {
+        while !self.is_full() {
+            self.add(stream.receive().await.map_err(failed)?, dir)?;
+        }
+        Ok(())
     }
 
-    fn remove(&mut self, first: usize) {
-        self.bytes -= self.whole.drain(..first).map(|one| one.spool.bytes()).sum::<usize>();
+    /// Whether it has one batch, and while the applier works a second one.
+    fn is_full(&self) -> bool {
+        let batches = if self.lent > 0 { 2 } else { 1 };
+        self.whole.len() + self.lent >= batches * BATCH_TRANSACTIONS
+            || self.bytes >= batches * PIECE_BYTES
+    }
+
+    /// Hands the first batch to the applier.
+    fn lend(&mut self) -> Vec<Transaction> {
+        self.lent = self.whole.len().min(BATCH_TRANSACTIONS);
+        self.whole.drain(..self.lent).collect()
+    }
+
+    /// Takes back the transactions of a batch that follow the `done` ones.
+    fn take_back(&mut self, mut batch: Vec<Transaction>, done: usize) {
+        self.bytes -= batch.drain(..done).map(|one| one.spool.bytes()).sum::<usize>();
+        self.whole.splice(..0, batch);
+        self.lent = 0;
     }
 }
 

@@ -14,12 +14,14 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::Member;
+use super::catch_up::catch_up;
 use crate::apply::{self, Applier, KnownRules};
-use crate::home::json;
+use crate::home::{Admin, json};
 use crate::limits::TICK;
-use crate::questions::Questions;
+use crate::questions::{Questions, Source};
 use crate::region::micros;
 use crate::schema::{PUBLICATION, types};
+use crate::upkeep::bulk;
 use crate::{Error, Region, upkeep};
 
 /// A peer's answer to `quorate.hello`.
@@ -37,11 +39,21 @@ struct Hello {
     rules: String,
 }
 
+impl Hello {
+    /// Whether the slot lacks changes that follow a position.
+    fn begins_after(&self, applied: Lsn) -> bool {
+        self.confirmed.is_none_or(|begin| Lsn(begin) > applied)
+    }
+}
+
 /// A connection for questions to a peer.
 struct Link<'a> {
     region: &'a Region,
     peer: &'a Member,
+    source: &'a Source,
     questions: &'a Questions,
+    /// A superuser's session, while former names of columns are not free.
+    admin: Option<Admin>,
     /// The defaults of the peer's added columns, as this region has last recorded them.
     defaults: Option<Value>,
     /// The digest of this region's rules when the stream began.
@@ -69,43 +81,20 @@ fn report(region: &Region, peer: &Member, change: impl FnOnce(&mut PeerReport)) 
 }
 
 async fn attempt(region: &Region, peer: &Member) -> Result<Infallible, Error> {
-    let (home, own) = (&region.home, region.own());
     check_own(region)?;
-    let login = Login {
-        database: home.database.clone(),
-        role: role_of(&home.region),
-        password: own.password,
+    let rules = region.own().rules;
+    let (source, connection) = reach(region, &peer.name, &peer.gateways).await?;
+    let questions = Questions::new(&peer.name, &source.address, connection);
+    let mut link = Link {
+        region,
+        peer,
+        source: &source,
+        questions: &questions,
+        defaults: None,
+        rules,
+        admin: None,
     };
-    let (address, connection) = connect(&peer.gateways, &login).await?;
-    let questions = Questions::new(&peer.name, &address, connection);
-    let mut link = Link { region, peer, questions: &questions, defaults: None, rules: own.rules };
-    let hello = link.hello(true).await?;
-    let rules = KnownRules { digest: hello.rules, at: hello.now };
-    let mut applier = Applier::open(home, &peer.name, rules).await?;
-    upkeep::agree(&mut applier.db, &questions).await?;
-    let slot_made = hello.slot_made;
-    applier.use_slot(slot_made.unwrap_or_default()).await?;
-    let (slot, from) = (slot_of(&home.region), applier.applied());
-    let stream = Stream::start(&address, &login, &slot, PUBLICATION, from).await;
-    let stream = stream.map_err(Error::peer(&address))?;
-
-    // Only this stream moves the slot now. A slot that begins too late is a new one.
-    let hello = link.hello(false).await?;
-    if hello.slot_made != slot_made {
-        return Err(Error::Refused(format!("{} has replaced the slot for this region", peer.name)));
-    }
-    if hello.stage == RegionStage::Joining {
-        let has_nothing = "DELETE FROM quorate.copy WHERE region = $1";
-        applier.db.query(has_nothing, &[Some(&peer.name)]).await?;
-    } else if hello.confirmed.is_none_or(|begin| Lsn(begin) > from) {
-        tracing::info!(
-            region = peer.name,
-            "the stream has a gap, so this region copies all differences"
-        );
-        applier.db.query("SELECT quorate.need_copy($1, NULL)", &[Some(&peer.name)]).await?;
-    }
-    tracing::info!(region = peer.name, %from, "receiving another region's changes");
-
+    let (applier, stream) = Box::pin(link.start()).await?;
     let polling = async {
         loop {
             sleep(TICK).await;
@@ -119,7 +108,7 @@ async fn attempt(region: &Region, peer: &Member) -> Result<Infallible, Error> {
     tokio::select! {
         failed = Box::pin(apply::receive(region, applier, stream, &questions)) => failed,
         failed = polling => failed,
-        never = region.keep(&task, || upkeep::compare(region, &peer.name, &address, &login)) => match never {},
+        never = region.keep(&task, || upkeep::compare(region, &source)) => match never {},
     }
 }
 
@@ -133,6 +122,21 @@ fn check_own(region: &Region) -> Result<(), Error> {
         ));
     }
     Ok(())
+}
+
+/// Logs in at a peer.
+pub(super) async fn reach(
+    region: &Region,
+    peer: &str,
+    gateways: &[String],
+) -> Result<(Source, Connection), Error> {
+    let (home, password) = (&region.home, region.own().password);
+    let login = Login { database: home.database.clone(), role: role_of(&home.region), password };
+    let (address, mut connection) = connect(gateways, &login).await?;
+    let mut source = Source { peer: peer.to_owned(), address, login, is_upgraded: false };
+    let is_upgraded = "SELECT to_json(to_regproc('quorate.schema_changes') IS NOT NULL)";
+    source.is_upgraded = source.ask(&mut connection, is_upgraded, &[]).await?;
+    Ok((source, connection))
 }
 
 /// Connects to the gateway that answers first.
@@ -157,7 +161,55 @@ async fn connect(gateways: &[String], login: &Login) -> Result<(String, Connecti
     })
 }
 
-impl Link<'_> {
+impl<'a> Link<'a> {
+    /// Closes what the stream cannot bring, or schedules that, and starts the stream.
+    async fn start(&mut self) -> Result<(Applier<'a>, Stream), Error> {
+        let (region, source, name) = (self.region, self.source, &self.peer.name);
+        let hello = self.hello(true).await?;
+        let rules = KnownRules { digest: hello.rules.clone(), at: hello.now };
+        let mut applier = Applier::open(region, name, rules).await?;
+        let has_schemas = applier.changes() > 0 || self.questions.has_schemas().await?;
+        if !has_schemas {
+            upkeep::agree(&mut applier.db, self.questions).await?;
+        }
+        let slot_made = hello.slot_made;
+        applier.use_slot(slot_made.unwrap_or_default()).await?;
+        let must_load = !bulk::due(&mut applier.db).await?.is_empty();
+        if hello.stage == RegionStage::Joining && must_load {
+            return Err(Error::Refused(format!("{name} is still joining")));
+        } else if hello.stage != RegionStage::Joining && has_schemas && source.is_upgraded {
+            let has_gap = must_load || hello.begins_after(applier.applied());
+            catch_up(region, &mut applier, source, has_gap).await?;
+        }
+        if must_load {
+            report(region, self.peer, |stream| stream.problem = None);
+            bulk::load_all(region, source, self.questions).await?;
+        }
+        let (slot, from) = (slot_of(&region.home.region), applier.applied());
+        let stream = Stream::start(&source.address, &source.login, &slot, PUBLICATION, from).await;
+        let stream = stream.map_err(Error::peer(&source.address))?;
+
+        // Only this stream moves the slot now. A slot that begins too late is a new one.
+        let hello = self.hello(false).await?;
+        let has_gap = hello.begins_after(from);
+        if hello.slot_made != slot_made
+            || has_gap && has_schemas && hello.stage != RegionStage::Joining
+        {
+            return Err(Error::Refused(format!("{name} has replaced the slot for this region")));
+        } else if hello.stage == RegionStage::Joining {
+            let has_nothing = "DELETE FROM quorate.copy WHERE region = $1";
+            applier.db.query(has_nothing, &[Some(name)]).await?;
+        } else if has_gap {
+            tracing::info!(
+                region = name,
+                "the stream has a gap, so this region copies all differences"
+            );
+            applier.db.query("SELECT quorate.need_copy($1, NULL)", &[Some(name)]).await?;
+        }
+        tracing::info!(region = name, %from, "receiving another region's changes");
+        Ok((applier, stream))
+    }
+
     /// Asks for the peer's state, and fails unless the stream may run.
     async fn hello(&mut self, frees_slot: bool) -> Result<Hello, Error> {
         let (region, name, asked) = (self.region, &self.peer.name, Instant::now());
@@ -184,16 +236,23 @@ impl Link<'_> {
         if hello.members.iter().any(|it| it.name == region.home.region && it.heir.is_some()) {
             return Err(Error::Refused(format!("{name} has removed this region")));
         }
-        if own.rules != self.rules {
+        match hello.stage {
+            RegionStage::Joining => region.shared().joining.insert(name.clone()),
+            _ => region.shared().joining.remove(name),
+        };
+        if !own.has_schemas && own.rules != self.rules {
             return Err(Error::Refused("this region has changed [regions.tables]".to_owned()));
         }
-        if hello.rules != self.rules {
+        if !own.has_schemas && hello.rules != self.rules {
             return Err(self.other_rules().await?);
         }
         if hello.confirmed.is_none() {
             return Err(Error::Refused(format!("{name} is creating the slot for this region")));
         }
-        self.learn_defaults().await?;
+        if !own.has_schemas {
+            self.learn_defaults().await?;
+        }
+        self.follow_names(own.former_names).await?;
         Ok(hello)
     }
 
@@ -214,6 +273,21 @@ impl Link<'_> {
                 list(tables)
             ),
         }))
+    }
+
+    /// Frees the former names of columns, once the peer cannot send them. See `schema/names.sql`.
+    async fn follow_names(&mut self, former: Option<String>) -> Result<(), Error> {
+        let kept = self.admin.take();
+        let Some(former) = former.filter(|_| self.source.is_upgraded) else { return Ok(()) };
+        let ask = "SELECT quorate.names_for_peer($1)";
+        let theirs = self.questions.ask::<Value>(ask, &[Some(&former)]).await?.to_string();
+        let admin = if let Some(admin) = kept { admin } else { self.region.home.admin().await? };
+        let follow = "SELECT quorate.follow_names($1, $2::text::jsonb)";
+        match admin.0.execute(follow, &[&self.peer.name, &theirs]).await.map_err(Error::from) {
+            Ok(_) | Err(Error::Busy) => self.admin = Some(admin),
+            Err(other) => return Err(other),
+        }
+        Ok(())
     }
 
     async fn learn_defaults(&mut self) -> Result<(), Error> {

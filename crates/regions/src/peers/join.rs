@@ -9,12 +9,14 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use postgres_protocol::password::scram_sha_256;
+use quorate_api::regions::RegionSchemasRequest;
 use quorate_core::region::TableRule;
 use quorate_logical::{Connection, Login};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::offer::Received;
 use super::{Member, Token};
 use crate::error::from_json;
 use crate::home::{Admin, single};
@@ -29,7 +31,10 @@ pub struct Invitation {
     from: String,
     /// The encoding of that region's database.
     encoding: String,
+    /// The tables of `[regions.tables]`.
     tables: BTreeMap<String, Offered>,
+    /// The whole schemas.
+    offer: Option<Received>,
 }
 
 /// A table that the regions exchange.
@@ -49,12 +54,19 @@ impl Admin {
     /// Makes the database a region without peers, unless it is this region already.
     ///
     /// # Errors
-    /// [`Error::Refused`] if it is another region, or a copy of one.
-    pub async fn create(self, home: &Home) -> Result<(), Error> {
+    /// [`Error::Refused`] if it is another region or a copy of one, or with the obstacles of the schemas.
+    pub async fn create(self, home: &Home, whole: &RegionSchemasRequest) -> Result<(), Error> {
         self.begin_change().await?;
         let is_same = "SELECT to_json((name, cluster) = ($1, $2)) FROM quorate.home";
         if self.json::<Option<bool>>(is_same, &[&home.region, &home.cluster]).await? != Some(true) {
             self.set_home(home, "active", &[]).await?;
+        }
+        if !whole.schemas.is_empty() || !whole.rules.is_empty() {
+            if self.json("SELECT to_json(quorate.has_peers())", &[]).await? {
+                let why = "other regions have joined this one: use `quorate region convert`";
+                return Err(Error::Refused(why.to_owned()));
+            }
+            self.adopt(whole, Vec::new()).await?;
         }
         Ok(self.0.batch_execute("COMMIT").await?)
     }
@@ -78,6 +90,8 @@ impl Admin {
         let password = password()?;
         let verifier = scram_sha_256(password.as_bytes());
         self.0.batch_execute("DELETE FROM quorate.home").await?;
+        let rename = "UPDATE quorate.plan SET region = $1 WHERE region IS NOT NULL";
+        self.0.execute(rename, &[&home.region]).await?;
         let insert = "INSERT INTO quorate.home VALUES ($1, $2, 0, $3, $4, $5, $6)";
         self.0
             .execute(
@@ -144,7 +158,20 @@ impl Invitation {
         let tables = from_json(single(answer.map_err(Error::peer(address))?).as_deref())?;
         let answer = connection.query(ENCODING, &[]).await;
         let encoding = from_json(single(answer.map_err(Error::peer(address))?).as_deref())?;
-        Ok(Self { connection, address: address.to_owned(), from, encoding, tables })
+        let has_offers = "SELECT to_json(to_regproc('quorate.offer_for') IS NOT NULL)";
+        let answer = connection.query(has_offers, &[]).await;
+        let mut offer = None;
+        if from_json(single(answer.map_err(Error::peer(address))?).as_deref())? {
+            let answer = connection.query("SELECT quorate.offer_for($1, $2)", &me).await;
+            offer = from_json(single(answer.map_err(Error::peer(address))?).as_deref())?;
+        }
+        let tables = if offer.is_some() { BTreeMap::new() } else { tables };
+        Ok(Self { connection, address: address.to_owned(), from, encoding, tables, offer })
+    }
+
+    /// Whether the regions exchange whole schemas.
+    pub fn has_schemas(&self) -> bool {
+        self.offer.is_some()
     }
 
     /// The rules of the regions.
@@ -152,12 +179,15 @@ impl Invitation {
         self.tables.iter().map(|(name, table)| (name.clone(), table.rule.clone())).collect()
     }
 
-    /// Checks that the database has the regions' tables, empty and with the same columns. Changes
-    /// nothing.
+    /// Checks that the database has the regions' tables, empty and with the same columns, or room for
+    /// their whole schemas. Changes nothing, but creates an absent database for whole schemas.
     ///
     /// # Errors
     /// [`Error::Refused`] with the first difference.
     pub async fn check(&self, home: &Home) -> Result<(), Error> {
+        if let Some(offer) = &self.offer {
+            offer.create_database(home).await?;
+        }
         let admin = home.admin().await?;
         self.prepare(&admin, home, &[]).await?;
         Ok(admin.0.batch_execute("ROLLBACK").await?)
@@ -212,10 +242,20 @@ impl Invitation {
             )));
         }
         admin.begin_change().await?;
-        let me = admin.set_home(home, "joining", gateways).await?;
+        if admin.has_schemas().await? {
+            return Err(Error::Refused(format!(
+                "database {} has whole schemas of its own region: drop the database, and join again",
+                home.database
+            )));
+        }
+        let mut me = admin.set_home(home, "joining", gateways).await?;
         // Tombstones from before the join would delete the regions' rows.
         for name in admin.rules().await?.keys() {
             admin.set_rule(name, None).await?;
+        }
+        if let Some(offer) = &self.offer {
+            offer.install(admin).await?;
+            me["has_schemas"] = true.into();
         }
         for (name, Offered { rule, definition: theirs }) in &self.tables {
             let table = admin.fit(name, rule).await?;

@@ -4,14 +4,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::rules::removal::{Record, Step};
 
+mod catch_up;
 mod commands;
 mod follow;
 mod join;
+mod offer;
+mod schemas;
 mod seal;
 mod supervise;
 mod token;
 
 pub use join::Invitation;
+pub use offer::Offer;
 pub(crate) use supervise::supervise;
 pub use token::Token;
 

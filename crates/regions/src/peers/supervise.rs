@@ -22,7 +22,8 @@ use crate::{Error, Region};
 const READ: &str = "
     SELECT json_build_object('stage', stage, 'password', password, 'members', quorate.members(),
         'is_cut', coalesce(cut_until > clock_timestamp(), false), 'rules', rules, 'horizon', horizon,
-        'unsent_after', unsent_after,
+        'unsent_after', unsent_after, 'has_schemas', quorate.has_schemas(), 'is_upgraded', is_upgraded,
+        'former_names', quorate.former_names()::text,
         'has_new_tables', EXISTS (SELECT FROM quorate.exchanged WHERE NOT is_copied),
         'progress', (SELECT coalesce(json_object_agg(region, p), '{}') FROM (
             SELECT *, (SELECT count(*) FROM quorate.copy c WHERE c.region = g.region) AS copies
@@ -35,6 +36,7 @@ const END_COPY: &str = "
     SELECT quorate.step_sequences(relid) FROM quorate.exchanged WHERE NOT is_copied;
     UPDATE quorate.exchanged SET is_copied = true
     WHERE NOT is_copied AND name NOT IN (SELECT table_name FROM quorate.copy);
+    DELETE FROM quorate.loaded;
     UPDATE quorate.home SET stage = 'active' WHERE stage = 'joining'";
 
 /// The region's state in its database.
@@ -48,6 +50,9 @@ struct Stored {
     is_cut: bool,
     unsent_after: Option<i64>,
     rules: String,
+    has_schemas: bool,
+    is_upgraded: bool,
+    former_names: Option<String>,
     horizon: i64,
     has_new_tables: bool,
     progress: BTreeMap<String, Progress>,
@@ -155,6 +160,8 @@ fn publish(region: &Region, stored: &Stored, password: String) {
     shared.own = Own {
         stage: stored.stage,
         rules: stored.rules.clone(),
+        has_schemas: stored.has_schemas,
+        former_names: stored.former_names.clone(),
         password,
         is_cut: stored.is_cut,
         clock: Some((stored.now, Instant::now())),
@@ -208,6 +215,9 @@ async fn change(region: &Region, admin: &Admin, stored: &Stored) -> Result<(), E
     let gateways = region.cluster.gateways();
     if stored.members[0].gateways != gateways {
         admin.0.execute("UPDATE quorate.home SET gateways = $1", &[&gateways]).await?;
+    }
+    if !stored.is_upgraded && region.cluster.follows_schemas() {
+        admin.0.batch_execute("UPDATE quorate.home SET is_upgraded = true").await?;
     }
     let sealed =
         seal::seal(&stored.password, &region.cluster.secret(), &stored.members[0].verifier);

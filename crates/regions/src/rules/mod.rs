@@ -9,6 +9,7 @@ pub mod agreement;
 pub mod conflict;
 pub mod judge;
 pub mod merge;
+pub mod migration;
 pub mod removal;
 pub mod types;
 pub mod unique;

@@ -4,12 +4,12 @@
 //! change an object, raise [`VERSION`] and add a step to [`Admin::migrate_from`]. Peers may still
 //! run the release before, so a step must keep the functions that they call.
 
-use super::{LOCK, Table};
+use super::LOCK;
 use crate::Error;
 use crate::home::Admin;
 
 /// The version that this program uses. Quorate 0.2.0 stores none, which counts as version 0.
-const VERSION: i32 = 2;
+const VERSION: i32 = 3;
 
 /// The objects that version 2 adds or replaces.
 const VERSION_2: [&str; 9] = [
@@ -23,6 +23,33 @@ const VERSION_2: [&str; 9] = [
     include_str!("obstacles.sql"),
     include_str!("rights.sql"),
 ];
+
+/// The objects that version 3 adds or replaces, most of them for whole schemas.
+const VERSION_3: [&str; 17] = [
+    include_str!("plan.sql"),
+    include_str!("names.sql"),
+    include_str!("statements.sql"),
+    include_str!("shapes.sql"),
+    include_str!("steps.sql"),
+    include_str!("table_sql.sql"),
+    include_str!("enrol.sql"),
+    include_str!("follow.sql"),
+    include_str!("resend.sql"),
+    include_str!("hold.sql"),
+    include_str!("capture.sql"),
+    include_str!("older_triggers.sql"),
+    include_str!("replay.sql"),
+    include_str!("adopt.sql"),
+    include_str!("offer.sql"),
+    include_str!("bulk.sql"),
+    include_str!("grants.sql"),
+];
+
+/// Gives the exchanged tables of older versions what new ones get.
+const RENEW_TABLES: &str = "
+    SELECT quorate.create_functions(e), quorate.record_columns(relid) FROM quorate.exchanged e;
+    UPDATE quorate.exchanged e SET last_key_sql = quorate.last_key_sql(e) WHERE e.last_key_sql IS NULL;
+    SELECT quorate.adapt(NULL), quorate.record_obstacles()";
 
 const VERSION_TABLE: &str = "
     CREATE TABLE quorate.schema_version AS SELECT 0 AS version;
@@ -60,7 +87,8 @@ impl Admin {
                 self.add_walks().await?;
                 Ok(self.0.batch_execute(VERSION_TABLE).await?)
             }
-            1 => self.add_guards().await,
+            1 => self.run_all(&VERSION_2).await,
+            2 => self.run_all(&[&VERSION_3[..], &[RENEW_TABLES]].concat()).await,
             _ => Err(Error::Unreadable(format!("version {version} of the schema quorate"))),
         }
     }
@@ -82,28 +110,17 @@ impl Admin {
         Ok(version)
     }
 
-    /// Adds the objects of version 2, and gives the exchanged tables what new ones get.
-    async fn add_guards(&self) -> Result<(), Error> {
-        for objects in VERSION_2 {
-            self.0.batch_execute(objects).await?;
+    async fn run_all(&self, scripts: &[&str]) -> Result<(), Error> {
+        for script in scripts {
+            self.0.batch_execute(script).await?;
         }
-        let all = "SELECT to_json(ARRAY(SELECT quorate.describe(relid) FROM quorate.exchanged))";
-        for table in self.json::<Vec<Table>>(all, &[]).await? {
-            self.0.batch_execute(&table.create_functions()).await?;
-        }
-        Ok(self.0.batch_execute("SELECT quorate.adapt(NULL), quorate.record_obstacles()").await?)
+        Ok(())
     }
 
     /// Databases of version 0 exist with and without these functions.
     async fn add_walks(&self) -> Result<(), Error> {
         if self.json("SELECT to_json(to_regproc('quorate.last_key') IS NULL)", &[]).await? {
             self.0.batch_execute(include_str!("walks.sql")).await?;
-        }
-        let older = "SELECT to_json(ARRAY(
-            SELECT quorate.describe(relid) FROM quorate.exchanged WHERE last_key_sql IS NULL))";
-        for table in self.json::<Vec<Table>>(older, &[]).await? {
-            let record = "UPDATE quorate.exchanged SET last_key_sql = $2 WHERE name = $1";
-            self.0.execute(record, &[&table.name, &table.last_key()]).await?;
         }
         Ok(())
     }

@@ -3,10 +3,11 @@
 mod enrol;
 mod migrations;
 mod table;
-mod triggers;
 pub(crate) mod types;
+mod whole;
 
 pub(crate) use table::{Column, Key, Layout, Table, key_json};
+pub(crate) use whole::stored_rule;
 
 use crate::Error;
 use crate::home::Admin;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use postgres_protocol::escape::escape_identifier;
+use postgres_protocol::escape::{escape_identifier, escape_literal};
 use quorate_core::region::{Merge, TableRule};
-use quorate_logical::Connection;
+use quorate_logical::{Connection, literal};
 use serde::Deserialize;
 
 use crate::Error;
@@ -23,10 +23,18 @@ pub(crate) struct Table {
     pub(crate) name: String,
     /// The name in SQL.
     pub(crate) sql: String,
+    /// The table in `FROM`: with its partitions, but without tables that inherit from it.
+    pub(crate) scan: String,
+    pub(crate) is_partitioned: bool,
     pub(crate) rule: TableRule,
+    /// The columns whose values travel. Each region computes the generated ones.
     pub(crate) columns: Vec<Column>,
+    /// The names of all columns, in the order of the table's row type.
+    stored: Vec<String>,
+    /// For each generated column: its expression and its name, as in a select list.
+    pub(crate) generated: Vec<String>,
     key: Vec<String>,
-    /// The names of former columns.
+    /// The names of former and of generated columns.
     dropped: Vec<String>,
     /// For each further unique key: the condition that a row collides with the row `candidate`.
     pub(crate) collisions: Vec<String>,
@@ -89,6 +97,11 @@ impl Table {
         self.columns.iter().position(|column| column.name == name)
     }
 
+    /// Whether the table has no key. Regions then exchange only its inserts.
+    pub(crate) fn is_keyless(&self) -> bool {
+        self.key.is_empty()
+    }
+
     /// The places of the primary key's columns.
     pub(crate) fn key_places(&self) -> impl Iterator<Item = usize> {
         self.key.iter().filter_map(|name| self.place(name))
@@ -104,18 +117,18 @@ impl Table {
     }
 
     /// The places of the key's columns whose values mean nothing: serial numbers and UUIDs.
-    fn generated(&self) -> Vec<usize> {
+    fn meaningless(&self) -> Vec<usize> {
         let is_generated = |column: &Column| column.is_serial || column.type_name == "uuid";
         self.key_places().filter(|at| is_generated(&self.columns[*at])).collect()
     }
 
     /// Whether two regions can store one fact under two keys, in rows that collide.
     pub(crate) fn may_have_twins(&self) -> bool {
-        !self.collisions.is_empty() && !self.generated().is_empty()
+        !self.collisions.is_empty() && !self.meaningless().is_empty()
     }
 
     pub(crate) fn are_twins(&self, one: &Row, other: &Row) -> bool {
-        unique::are_twins(one, other, &self.generated())
+        unique::are_twins(one, other, &self.meaningless())
     }
 
     /// The merged columns, with their places.
@@ -153,10 +166,35 @@ impl Table {
         pieces.collect::<Vec<_>>().join(", ")
     }
 
+    /// The statement that gives keys tombstones with the version of the current transaction.
+    pub(crate) fn bury(&self, keys: &str) -> String {
+        format!(
+            "INSERT INTO {0} ({1}, kind) SELECT *, 'deleted' FROM ({keys}) buried ON CONFLICT ({1})
+             DO UPDATE SET (kind, xid, at, region, parked, because, stays)
+                 = ('deleted', NULL, NULL, NULL, NULL, NULL, false)",
+            self.keys(),
+            self.key_names()
+        )
+    }
+
+    /// The query for the parts of the row with the key `$1`, as JSON.
+    pub(crate) fn parts(&self) -> String {
+        format!(
+            "SELECT jsonb_agg(jsonb_build_object('writer', writer, 'value', value, 'at',
+                 coalesce(p.at, v.at), 'region', coalesce(p.region, v.region)) ORDER BY writer COLLATE \"C\")
+             FROM quorate.part p, quorate.version(p.xmin) v WHERE table_name = {} AND p.key = $1",
+            escape_literal(&self.name)
+        )
+    }
+
     /// A true condition that PostgreSQL rejects once the table has further columns. A statement that
     /// was prepared before would leave their values as they are.
     pub(crate) fn is_unchanged(&self) -> String {
-        format!("(true OR ROW({})::{} IS NULL)", self.each(|_, _| "NULL".to_owned()), self.sql)
+        format!(
+            "(true OR ROW({})::{} IS NULL)",
+            vec!["NULL"; self.stored.len()].join(", "),
+            self.sql
+        )
     }
 
     /// Matches a peer's columns with the local ones, by their present or former names.
@@ -177,7 +215,20 @@ impl Table {
 
     /// The layout of local rows.
     pub(crate) fn own_layout(&self) -> Layout {
-        Layout((0..self.columns.len()).map(Some).collect())
+        let place = |column: &Column| self.stored.iter().position(|name| *name == column.name);
+        Layout(self.columns.iter().map(place).collect())
+    }
+
+    /// A row as a value of the table's type. Its generated columns are null.
+    pub(crate) fn record(&self, row: &Row) -> String {
+        let value = |name: &String| self.place(name).and_then(|at| row[at].clone());
+        literal::record(&self.stored.iter().map(value).collect())
+    }
+
+    /// Reads a value of the table's type, whose columns have this layout.
+    pub(crate) fn read_record(&self, layout: &Layout, record: &str) -> Option<Row> {
+        let mut values = literal::parse_record(record)?;
+        self.row(layout, |at| values.get_mut(at).map(Option::take))
     }
 
     /// A local row from a peer's values. `None` if `value` has none for one of the peer's places.

@@ -8,29 +8,29 @@
 
 use std::convert::Infallible;
 
-use quorate_logical::{Connection, Login, Row, literal};
+use quorate_logical::Connection;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
-use super::repair::{self, Purpose};
-use crate::error::from_json;
-use crate::home::{json, single};
-use crate::limits::{CHUNK_BYTES, CHUNK_KEYS, COMPARE_EVERY, HORIZON_WAIT, TICK};
+use super::reader::{Chunk, Reader, Walk};
+use crate::home::json;
+use crate::limits::{COMPARE_EVERY, HORIZON_WAIT, TICK};
+use crate::questions::Source;
 use crate::region::{micros, rest};
-use crate::schema::Table;
-use crate::schema::types::{self, TYPES};
 use crate::{Error, Region};
 
+/// A table without a key may have to wait for all streams, so it comes last.
 const DUE: &str = "
     SELECT json_build_object('now', quorate.micros(clock_timestamp()),
         'horizon', (SELECT horizon FROM quorate.heartbeat), 'is_asked', compare_at = '-infinity',
         'is_due', compare_at < now(),
-        'copy', (SELECT json_build_array(id, table_name, after::text) FROM quorate.copy
-                 WHERE region = $1 ORDER BY id LIMIT 1))
+        'copy', (SELECT json_build_array(c.id, table_name, after::text, is_loaded IS TRUE)
+                 FROM quorate.copy c LEFT JOIN quorate.exchanged e ON e.name = table_name LEFT JOIN quorate.loaded USING (relid)
+                 WHERE region = $1 ORDER BY states_sql = '', c.id LIMIT 1))
     FROM quorate.progress WHERE region = $1";
 
-const OTHERS: &str =
-    "SELECT to_json(ARRAY(SELECT name FROM quorate.region WHERE heir IS NULL AND name <> $1))";
+/// The ID, the table and the last key of a copy, and whether a join has loaded the table.
+type DueCopy = (i64, String, Option<String>, bool);
 
 #[derive(Deserialize)]
 struct Due {
@@ -39,8 +39,7 @@ struct Due {
     /// Whether an operator waits for a check.
     is_asked: bool,
     is_due: bool,
-    /// The ID, the table and the last key of the next copy.
-    copy: Option<(i64, String, Option<String>)>,
+    copy: Option<DueCopy>,
 }
 
 /// A check of all tables that is under way.
@@ -53,20 +52,6 @@ struct Check {
     repaired: u64,
 }
 
-/// Reads chunks from one peer.
-struct Reader<'a> {
-    region: &'a Region,
-    peer: &'a str,
-    address: &'a str,
-    login: &'a Login,
-    connection: Option<Connection>,
-    /// The table that the reader walks, and the key at which the walk ends.
-    end: Option<(String, String)>,
-    /// Whether the last chunk differed. The next one is then read without asking for its hash.
-    expects_difference: bool,
-    rows_read: u64,
-}
-
 /// The name of this task in messages.
 pub(crate) fn compare_task(peer: &str) -> String {
     format!("compare tables with {peer}")
@@ -74,39 +59,15 @@ pub(crate) fn compare_task(peer: &str) -> String {
 
 /// Copies and checks until something fails. The peer's stream must run: it brings the changes that
 /// follow a chunk.
-pub(crate) async fn compare(
-    region: &Region,
-    peer: &str,
-    address: &str,
-    login: &Login,
-) -> Result<Infallible, Error> {
+pub(crate) async fn compare(region: &Region, source: &Source) -> Result<Infallible, Error> {
+    let peer = source.peer.as_str();
     let mut db = region.home.session(&format!("compare {peer}")).await?;
-    let mut reader = Reader {
-        region,
-        peer,
-        address,
-        login,
-        connection: None,
-        end: None,
-        expects_difference: false,
-        rows_read: 0,
-    };
+    let mut reader = Reader::new(region, source);
     let mut check = None::<Check>;
     loop {
         let due: Due = json(&mut db, DUE, &[Some(peer)]).await?;
-        if let Some((id, table, after)) = due.copy {
-            let (last, _) = reader.chunk(&table, after.as_deref(), Purpose::Copy).await?;
-            let id = id.to_string();
-            match last {
-                Some(last) => {
-                    db.query(
-                        "UPDATE quorate.copy SET after = $2 WHERE id = $1",
-                        &[Some(&id), Some(&last)],
-                    )
-                    .await?
-                }
-                None => db.query("DELETE FROM quorate.copy WHERE id = $1", &[Some(&id)]).await?,
-            };
+        if let Some(due) = due.copy {
+            copy(&mut reader, &mut db, due).await?;
         } else if due.is_asked || due.is_due && check.is_none() {
             let begin = "UPDATE quorate.progress SET compare_at = now() WHERE region = $1
                          RETURNING to_json(ARRAY(SELECT name FROM quorate.exchanged ORDER BY 1 DESC))";
@@ -126,10 +87,9 @@ pub(crate) async fn compare(
                 sleep(TICK / 4).await;
                 continue;
             }
-            reader.advance(check).await?;
+            check.advance(&mut reader, &mut db).await?;
         } else {
-            (reader.connection, reader.rows_read) = (None, 0);
-            reader.publish();
+            reader.rest();
             sleep(TICK / 2).await;
         }
         region.note(&compare_task(peer), None);
@@ -161,134 +121,38 @@ async fn finish(
     Ok(())
 }
 
-impl Reader<'_> {
-    async fn advance(&mut self, check: &mut Check) -> Result<(), Error> {
-        let (begun, Some(table)) = (Instant::now(), check.tables.last()) else { return Ok(()) };
-        let (last, repaired) = self.chunk(table, check.after.as_deref(), Purpose::Check).await?;
-        check.repaired += repaired;
+impl Check {
+    async fn advance(&mut self, reader: &mut Reader<'_>, db: &mut Connection) -> Result<(), Error> {
+        let (begun, Some(table)) = (Instant::now(), self.tables.last()) else { return Ok(()) };
+        let walk = Walk { table, after: self.after.as_deref(), copy: None, only_recent: false };
+        let Some(Chunk { last, changed }) = reader.chunk(db, walk).await? else {
+            sleep(TICK / 4).await;
+            return Ok(());
+        };
+        self.repaired += changed;
         if last.is_none() {
-            check.tables.pop();
+            self.tables.pop();
         }
-        check.after = last;
-        if !check.is_asked {
+        self.after = last;
+        if !self.is_asked {
             rest(begun, TICK / 100).await;
         }
         Ok(())
     }
+}
 
-    /// Compares and repairs the keys after `after`. Returns the last one unless the table has ended,
-    /// and the number of changed rows.
-    async fn chunk(
-        &mut self,
-        name: &str,
-        after: Option<&str>,
-        purpose: Purpose,
-    ) -> Result<(Option<String>, u64), Error> {
-        let region = self.region;
-        let mut repairs = region.repairs.lock().await;
-        // Quorate may have ended the idle session, and a failure would restart the whole check.
-        let is_open = match repairs.as_mut() {
-            Some(db) => db.batch("SELECT").await.is_ok(),
-            None => false,
-        };
-        let mut db = match repairs.take().filter(|_| is_open) {
-            Some(db) => db,
-            None => region.home.session_with("quorate:repair").await?,
-        };
-        let done = match Table::find(&mut db, name).await? {
-            Some(table) => {
-                let done = self.compare_chunk(&mut db, table, after, purpose).await;
-                done.map_err(|error| error.in_table(name))?
-            }
-            None => (None, 0),
-        };
-        *repairs = Some(db);
-        self.publish();
-        Ok(done)
-    }
-
-    async fn compare_chunk(
-        &mut self,
-        db: &mut Connection,
-        table: Table,
-        after: Option<&str>,
-        purpose: Purpose,
-    ) -> Result<(Option<String>, u64), Error> {
-        let horizon: i64 = json(db, "SELECT horizon FROM quorate.heartbeat", &[]).await?;
-        let limits = [horizon.to_string(), CHUNK_KEYS.to_string(), CHUNK_BYTES.to_string()];
-        let name = table.name.clone();
-        let Some(end) = self.end_of(&name, after).await? else { return Ok((None, 0)) };
-        let asked = [Some(&*name), after, Some(&limits[0]), Some(&limits[1]), Some(&limits[2])];
-        let local =
-            |function: &str| format!("SELECT * FROM quorate.{function}($1, $2, $6, $3, $4, $5)");
-        let cell = |row: &Row, at: usize| row.get(at).cloned().flatten();
-        if !self.expects_difference {
-            let theirs = self.read(&asked, &end, true).await?.pop().unwrap_or_default();
-            let Some(last) = cell(&theirs, 0) else { return Ok((None, 0)) };
-            let ours = db.query(&local("digest"), &[&asked[..], &[Some(&last)]].concat()).await?;
-            if ours.first().and_then(|ours| cell(ours, 2)) == cell(&theirs, 3) {
-                self.rows_read += cell(&theirs, 1).and_then(|keys| keys.parse().ok()).unwrap_or(0);
-                return Ok((Some(last), 0));
-            }
-        }
-        let mut theirs = self.read(&asked, &end, false).await?;
-        let columns = theirs.pop().and_then(|names| cell(&names, 0));
-        let Some(last) = theirs.last().and_then(|row| cell(row, 0)) else {
-            self.expects_difference = false;
-            return Ok((None, 0));
-        };
-        self.rows_read += theirs.len() as u64;
-        let types = single(self.ask(TYPES, &[Some(&literal::array([Some(&*name)]))]).await?);
-        types::check(db, self.peer, &from_json(types.as_deref())?).await?;
-        let others = json(db, OTHERS, &[Some(self.peer)]).await?;
-        let ours = db.query(&local("states"), &[&asked[..], &[Some(&last)]].concat()).await?;
-        let chunk = repair::Chunk {
-            table: table.into(),
-            home: self.region.home.region.clone(),
-            peer: self.peer.to_owned(),
-            others,
-            horizon,
-            purpose,
-            stage: self.region.own().stage,
-        };
-        let changed = chunk.repair(db, columns.as_deref(), theirs, ours).await?;
-        self.expects_difference = changed > 0;
-        Ok((Some(last), changed))
-    }
-
-    /// The key at which the walk of a table ends. `None` if the peer has no keys.
-    async fn end_of(&mut self, table: &str, after: Option<&str>) -> Result<Option<String>, Error> {
-        if after.is_none() || self.end.as_ref().is_none_or(|(walked, _)| walked != table) {
-            let key = single(self.ask("SELECT quorate.last_key($1)", &[Some(table)]).await?);
-            self.end = key.map(|key| (table.to_owned(), key));
-        }
-        Ok(self.end.as_ref().map(|(_, key)| key.clone()))
-    }
-
-    async fn read(
-        &mut self,
-        asked: &[Option<&str>],
-        end: &str,
-        as_digest: bool,
-    ) -> Result<Vec<Row>, Error> {
-        let sql = format!("SELECT * FROM quorate.read_keys($1, $2, $6, $3, $4, $5, {as_digest})");
-        self.ask(&sql, &[asked, &[Some(end)]].concat()).await
-    }
-
-    async fn ask(&mut self, sql: &str, values: &[Option<&str>]) -> Result<Vec<Row>, Error> {
-        let failed = Error::peer(self.address);
-        let connection = match &mut self.connection {
-            Some(connection) => connection,
-            None => self
-                .connection
-                .insert(Connection::open(self.address, self.login).await.map_err(&failed)?),
-        };
-        connection.query(sql, values).await.map_err(&failed)
-    }
-
-    fn publish(&self) {
-        if let Some(peer) = self.region.shared().report.peers.get_mut(self.peer) {
-            peer.rows_read = self.rows_read;
+/// Copies the next chunk of a table, or waits a moment.
+async fn copy(reader: &mut Reader<'_>, db: &mut Connection, due: DueCopy) -> Result<(), Error> {
+    let (id, table, after, only_recent) = due;
+    let walk = Walk { table: &table, after: after.as_deref(), copy: Some(id), only_recent };
+    let id = id.to_string();
+    match reader.chunk(db, walk).await?.map(|chunk| chunk.last) {
+        None => sleep(TICK / 4).await,
+        Some(None) => _ = db.query("DELETE FROM quorate.copy WHERE id = $1", &[Some(&id)]).await?,
+        Some(Some(last)) => {
+            let record = "UPDATE quorate.copy SET after = $2 WHERE id = $1";
+            db.query(record, &[Some(&id), Some(&last)]).await?;
         }
     }
+    Ok(())
 }

@@ -33,7 +33,7 @@ const AS_JSON: &str = "json_build_object('id', id, 'applied', applied, 'old', re
 
 /// The check that `quorate.check_write` makes for applications. Its trigger skips the applier's role.
 const TAKES_WRITES: &str = "SELECT FROM quorate.home, quorate.exchanged e
-    WHERE e.name = $1 AND stage = 'active' AND (e.is_copied OR NOT e.was_empty)";
+    WHERE e.name = $1 AND stage = 'active' AND (e.is_copied OR NOT e.was_empty) AND quorate.passes_hold()";
 
 const CLOSE: &str =
     "UPDATE quorate.conflict SET state = $2, because = $3 WHERE id = ANY ($1::bigint[])";
@@ -75,7 +75,8 @@ pub(super) async fn run(region: &Region) -> Result<Infallible, Error> {
     loop {
         let keys: BTreeSet<(String, Key)> = json(&mut db, &due, &[]).await?;
         let mut is_idle = true;
-        for (table, key) in keys {
+        let is_holding = region.report().schemas.is_some_and(|schemas| schemas.is_holding);
+        for (table, key) in keys.into_iter().filter(|_| !is_holding) {
             db.batch("BEGIN").await?;
             let end = match decide(&mut db, &table, key).await {
                 Err(Error::Busy) => "ROLLBACK",
@@ -174,20 +175,20 @@ async fn verdict(
     };
     let function = format!("{}.{}", escape_identifier(schema), escape_identifier(name));
     let call = format!("SELECT {function}($1::{0}, $2::{0})::text", table.sql);
-    let mut row = locked.state.row.as_ref().map(literal::record);
+    let mut row = locked.state.row.as_ref().map(|row| table.record(row));
     for loser in losers {
-        let loser = loser.row.as_ref().map(literal::record);
+        let loser = loser.row.as_ref().map(|row| table.record(row));
         row = single(db.query(&call, &[row.as_deref(), loser.as_deref()]).await?);
     }
-    let row = row.as_deref().and_then(literal::parse_record);
+    let row = row.map(|record| table.read_record(&table.own_layout(), &record));
     if row
         .as_ref()
-        .is_some_and(|row| row.len() != table.columns.len() || table.key_of(row) != locked.key)
+        .is_some_and(|row| row.as_ref().is_none_or(|row| table.key_of(row) != locked.key))
     {
         let message = "the function returned a row with a different primary key".to_owned();
         return Err(Error::Sql { code: "22000".to_owned(), message });
     }
-    write(db, locked, row.as_ref()).await?;
+    write(db, locked, row.flatten().as_ref()).await?;
     Ok(Some(format!("{schema}.{name} has computed the row from both versions")))
 }
 

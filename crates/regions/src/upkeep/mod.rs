@@ -19,11 +19,15 @@ use crate::schema::{Key, Table};
 use crate::{Error, Region};
 
 mod agreement;
+pub(crate) mod bulk;
 mod compare;
 mod conflicts;
+mod hold;
 mod judge;
+mod keyless;
 mod obstacles;
 mod parked;
+mod reader;
 mod repair;
 mod twins;
 
@@ -35,7 +39,7 @@ pub use parked::{ParkedRow, discard};
 
 /// A removed region holds the horizon back until the remaining ones have all that it has sent.
 const BEAT: &str = "
-    UPDATE quorate.heartbeat SET received = p.complete,
+    UPDATE quorate.heartbeat SET received = p.complete, needs = greatest(needs, (SELECT changes FROM quorate.plan)),
         horizon = greatest(horizon, least(p.complete, p.reported) - $1)
     FROM (SELECT least(min(complete), quorate.micros(clock_timestamp())) AS complete,
               min(reported) FILTER (WHERE heir IS NULL) AS reported
@@ -68,6 +72,7 @@ pub(crate) async fn run(region: &Region) -> Infallible {
         region.keep(obstacles::TASK, || obstacles::run(region)),
         region.keep(PARKED, || settle(region)),
         region.keep(COUNTS, || keep_counts(region)),
+        region.keep(hold::TASK, || hold::run(region)),
         region.keep(judge::TASK, || judge::run(region)),
     )
     .0
@@ -100,17 +105,13 @@ async fn keep_rules(region: &Region) -> Result<Infallible, Error> {
     loop {
         let begun = Instant::now();
         let refused = admin.keep_rules(&region.cluster.spec().tables).await?;
-        let rules = admin.rules().await?;
+        let rules = admin.rules_in_words().await?;
         admin.drop_expired_tokens().await?;
-        admin.0.batch_execute("SELECT quorate.allow_dumps()").await?;
+        admin.0.batch_execute("SELECT quorate.allow_dumps(), quorate.keep_publication()").await?;
         region.note(RULES, None);
         // A refused rule may have locked its table, so applications get time before the next attempt.
         let pause = if refused.is_empty() { TICK / 2 } else { TICK.max(begun.elapsed() * 5) };
-        publish_rules(
-            region,
-            rules.iter().map(|(t, rule)| (t.clone(), rule.to_string())).collect(),
-            refused,
-        );
+        publish_rules(region, rules, refused);
         sleep(pause).await;
     }
 }
@@ -138,14 +139,16 @@ async fn keep_counts(region: &Region) -> Result<Infallible, Error> {
 }
 
 impl Region {
-    /// Updates the report's numbers of conflicts and parked rows.
+    /// Updates the report's numbers of conflicts, parked rows and schema changes.
     ///
     /// # Errors
     /// [`Error::Sql`], [`Error::Local`].
     pub async fn count(&self, admin: &Admin) -> Result<(), Error> {
         let most = i64::try_from(REGION_LOCAL_TABLES_SHOWN).unwrap_or(i64::MAX);
         let counts: (u64, u64, u64, BTreeSet<String>) = admin.json(COUNT, &[&most]).await?;
+        let schemas = admin.schema_report().await?;
         let report = &mut self.shared().report;
+        report.schemas = schemas;
         (report.conflicts_today, report.conflicts_open, report.parked, report.local_tables) =
             counts;
         Ok(())
@@ -186,10 +189,10 @@ async fn settle_table(db: &mut Connection, table: &Table) -> Result<(), Error> {
     let sql = |from: &str| {
         format!(
             "SELECT {names} FROM {} k WHERE kind IN ('parked', 'missing') AND {from}
-                 AND (kind = 'parked' OR EXISTS (SELECT FROM ONLY {} t WHERE {}))
+                 AND (kind = 'parked' OR EXISTS (SELECT FROM {} t WHERE {}))
              ORDER BY {names} LIMIT {KEYS_AT_ONCE}",
             table.keys(),
-            table.sql,
+            table.scan,
             table.each_key(" AND ", |k, _, column| format!("t.{} = k.key{k}", column.sql())),
         )
     };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use quorate_core::Because;
 use quorate_core::region::RegionStage;
-use quorate_logical::{Connection, Pipeline, literal};
+use quorate_logical::{Connection, Pipeline};
 
 use crate::Error;
 use crate::apply::conflicts::Record;
@@ -14,14 +14,12 @@ use crate::apply::fast::{Piece, Statements};
 use crate::apply::keys::Locked;
 use crate::apply::{TURN, begin_now, parts, wait_for_clock};
 use crate::error::from_json;
+use crate::home::ANCIENT;
 use crate::limits::{KEYS_AT_ONCE, LOCK_WAIT};
 use crate::rules::conflict::{Change, Sides, repairs};
 use crate::rules::merge::{Arrival, Part};
 use crate::rules::{Row, State, Version};
 use crate::schema::{Key, Layout, Table};
-
-/// The commit timestamp that `quorate.version` reads as "older than all".
-const ANCIENT: &str = "2000-01-01 12:00+00";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
@@ -54,11 +52,7 @@ impl Entry {
         let unreadable = || Error::Unreadable(format!("a row of {}", table.name));
         let [key, at, region, literal, parked, parts] = row.try_into().map_err(|_| unreadable())?;
         let row = match (literal, parked) {
-            (Some(literal), _) => {
-                let mut values = literal::parse_record(&literal).ok_or_else(unreadable)?;
-                let row = table.row(layout, |at| values.get_mut(at).map(Option::take));
-                Some(row.ok_or_else(unreadable)?)
-            }
+            (Some(literal), _) => Some(table.read_record(layout, &literal).ok_or_else(unreadable)?),
             (None, Some(parked)) => Some(table.named_row(from_json(Some(&parked))?)?),
             (None, None) => None,
         };

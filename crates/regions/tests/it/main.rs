@@ -2,10 +2,13 @@
 //!
 //! The model imitates the triggers, the applier, the copies and the judge, and leaves each decision
 //! to the rules. It has no PostgreSQL, no locks and no failovers, and it keeps all tombstones.
+//! [`migrating`] is a second model, for schema changes.
 
 mod examples;
 mod histories;
 mod invariants;
+mod migrating;
+mod migrations;
 mod parts;
 mod region;
 mod world;

@@ -1,8 +1,10 @@
 //! Regions that all write.
 
+mod forward;
 pub(crate) mod metrics;
 pub(crate) mod page;
 pub(crate) mod routes;
+mod schemas;
 
 use std::fmt;
 use std::sync::Arc;

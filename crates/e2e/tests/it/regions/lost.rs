@@ -21,23 +21,15 @@ fn a_copy_ends_although_rows_keep_arriving() -> Result<()> {
     let _scenario = Scenario::new("a region joins while each chunk of its copy finds new rows");
     let mut regions = Regions::start(SCHEMA, RULES, vec![("us", Cluster::of(1))])?;
     regions.connect(Region::start("eu", Cluster::of(1), SCHEMA)?)?;
-    // The region begins as an earlier version has left it, and upgrades itself.
     regions["us"].wait_for("SELECT count(*) FROM quorate.exchanged", "2")?;
-    regions["us"].run(
-        "DROP FUNCTION quorate.last_key, quorate.read_keys;
-         ALTER TABLE quorate.exchanged DROP last_key_sql;
-         DROP TABLE quorate.schema_version",
-    )?;
-    let owner = "SELECT proowner::regrole FROM pg_proc WHERE proname = 'last_key'";
-    regions["us"].wait_for(owner, "quorate_apply")?;
     // A function in front of the real one inserts a row before each chunk is read.
     regions["us"].run(
-        "ALTER FUNCTION quorate.read_keys RENAME TO real_keys;
-         CREATE FUNCTION quorate.read_keys(text, jsonb, jsonb, bigint, int, int, boolean)
+        "ALTER FUNCTION quorate.read_recent RENAME TO real_keys;
+         CREATE FUNCTION quorate.read_recent(text, jsonb, jsonb, bigint, int, int)
          RETURNS TABLE (key text, at bigint, region text, literal text, parked text, parts text)
          LANGUAGE sql SECURITY DEFINER AS $$
              INSERT INTO public.orders (region, v) VALUES ('us', 'during the copy');
-             SELECT * FROM quorate.real_keys($1, $2, $3, $4, $5, $6, $7) $$",
+             SELECT * FROM quorate.real_keys($1, $2, $3, $4, $5, $6) $$",
     )?;
     regions["us"].run("INSERT INTO orders (region, v) VALUES ('us', 'before the copy')")?;
     regions.join_last()?;

@@ -22,6 +22,7 @@ mod schema;
 mod tap;
 mod types;
 mod versions;
+mod whole;
 
 /// Two regions of one node each. `eu` runs the newest PostgreSQL that the tests have.
 fn pair(schema: &str, rules: &str) -> Result<Regions> {

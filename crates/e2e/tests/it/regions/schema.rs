@@ -46,7 +46,7 @@ fn columns_are_added_and_renamed_under_load() -> Result<()> {
 
     scenario.step("changes after which regions would differ");
     for (change, why) in [
-        ("ALTER TABLE t ADD a int", "cannot reuse the name a"),
+        ("ALTER TABLE t DROP c; ALTER TABLE t ADD c int", "cannot reuse the name c"),
         ("ALTER TABLE t ALTER n TYPE bigint", "rewrites all rows"),
         ("ALTER TABLE t RENAME id TO key", "must not change"),
         ("ALTER TABLE t RENAME TO u", "must not change"),
@@ -57,6 +57,13 @@ fn columns_are_added_and_renamed_under_load() -> Result<()> {
     ] {
         us.rejects(change, why)?;
     }
+
+    scenario.step("former names become free once both regions have given them up");
+    regions.wait_for("SELECT quorate.former_names() IS NULL", "t")?;
+    us.run("ALTER TABLE t ADD b int; UPDATE t SET b = 7")?;
+    eu.wait_status("lacks the column \\\"b\\\" here")?;
+    eu.run("ALTER TABLE t ADD b int")?;
+    eu.wait_for("SELECT min(b) = 7 AND count(b) = count(*) FROM t", "t")?;
 
     scenario.step("a table with rows is added, and `latest` becomes a counter");
     us.run("INSERT INTO late (v) SELECT 'old' FROM generate_series(1, 500); DELETE FROM t; INSERT INTO t VALUES (1, '', 10)")?;

@@ -1,8 +1,9 @@
 //! The text output of `quorate region`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_api::regions::{Conflict, ParkedRow};
+use quorate_api::regions::{Conflict, ParkedRow, RegionSchemasChecked};
 use quorate_core::backup::utc;
 use quorate_core::because::list;
 use quorate_core::human_readable::seconds;
@@ -15,6 +16,9 @@ pub fn status(report: &RegionReport) -> String {
     let stage = match report.stage {
         RegionStage::Starting => "starting",
         RegionStage::Joining => "still copying tables, no writes yet",
+        RegionStage::Active if report.schemas.as_ref().is_some_and(|it| it.is_holding) => {
+            "holds writes during a migration"
+        }
         RegionStage::Active => "takes writes",
         RegionStage::Removed => "REMOVED by the other regions, takes no writes",
     };
@@ -23,8 +27,12 @@ pub fn status(report: &RegionReport) -> String {
     lines.extend(report.peers.iter().map(|(name, peer)| stream(name, peer)));
     lines.extend(report.removed.iter().map(|(name, it)| removal(name, it)));
     lines.push(String::new());
-    let width = report.tables.keys().map(|table| table.chars().count()).max().unwrap_or_default();
-    lines.extend(report.tables.iter().map(|(table, rule)| format!("{table:width$}  {rule}")));
+    lines.extend(report.schemas.iter().map(|schemas| {
+        let migration = if schemas.is_migrating { "; a migration is under way" } else { "" };
+        let (names, region, changes) = (list(&schemas.names), &schemas.region, schemas.changes);
+        format!("schema {names}: changed only in {region}, last change {changes}{migration}")
+    }));
+    lines.extend(rules(&report.tables));
     lines.extend(report.refused.values().map(|why| format!("TABLE RULE NOT IN FORCE: {why}")));
     if !report.local_tables.is_empty() {
         lines.push(format!("not exchanged: {}", list(&report.local_tables)));
@@ -42,6 +50,22 @@ pub fn status(report: &RegionReport) -> String {
             .map(|(key, n)| format!("rows that violate the foreign key {key}: {n}")),
     );
     printable(&lines)
+}
+
+/// `quorate region check`.
+pub fn checked(checked: &RegionSchemasChecked) -> String {
+    let mut lines = rules(&checked.tables);
+    lines.push(String::new());
+    lines.extend(checked.obstacles.iter().map(|obstacle| format!("OBSTACLE: {obstacle}")));
+    if checked.obstacles.is_empty() {
+        lines.push("no obstacles".to_owned());
+    }
+    printable(&lines)
+}
+
+fn rules(tables: &BTreeMap<String, String>) -> Vec<String> {
+    let width = tables.keys().map(|table| table.chars().count()).max().unwrap_or_default();
+    tables.iter().map(|(table, rule)| format!("{table:width$}  {rule}")).collect()
 }
 
 /// The streams, while a command waits.

@@ -1,7 +1,6 @@
-//! Routes for regions. Any node takes the request and forwards it to the writer's node.
+//! Routes for regions.
 
 use quorate_agent::regions;
-use quorate_api::Endpoint;
 use quorate_api::cluster::TOKEN_MINUTES_MAX;
 use quorate_api::regions::{
     CheckRegionRules, CompareRegions, ConflictFilter, CreateRegion, DiscardParkedRow, JoinRegion,
@@ -11,16 +10,15 @@ use quorate_api::regions::{
     RegionResolved, RegionRulesChecked, RegionToken, RegionTokenRequest, RemoveRegion,
     ResolveRegionConflict,
 };
-use quorate_core::NodeId;
 use quorate_core::document::Document;
-use quorate_regions::Error;
 
-use crate::context::{Api, Reply, Routes, send};
-use crate::web::problem::{Problem, refused, unavailable};
+use super::forward::on_writer;
+use crate::context::{Api, Reply, Routes};
+use crate::web::problem::{Problem, refused};
 
 /// The routes.
 pub(crate) fn routes() -> Routes {
-    Routes::default()
+    super::schemas::routes()
         .on::<Region>(status)
         .on::<CreateRegion>(create)
         .on::<RegionToken>(token)
@@ -34,33 +32,13 @@ pub(crate) fn routes() -> Routes {
         .on::<RemoveRegion>(remove)
 }
 
-fn writer(api: &Api) -> Result<NodeId, Problem> {
-    api.node.status().writer.ok_or_else(|| unavailable("there is no writer now: try again"))
-}
-
-/// Does the work on the writer's node, or sends the request there.
-async fn on_writer<E: Endpoint>(
-    api: &Api,
-    ask: &E::Request,
-    work: impl Future<Output = Result<E::Response, Error>>,
-) -> Reply<E> {
-    let writer = writer(api)?;
-    if writer != api.node.parts.me {
-        return send::<E>(api, writer, ask).await;
-    }
-    Box::pin(work).await.map_err(|error| match error.is_final() {
-        true => refused(error.to_string()),
-        false => unavailable(format!("{error}: try again")),
-    })
-}
-
 async fn status(api: Api, (): ()) -> Reply<Region> {
     on_writer::<Region>(&api, &(), regions::report(&api.node)).await
 }
 
 async fn create(api: Api, ask: RegionCreateRequest) -> Reply<CreateRegion> {
     let work = async {
-        let restart = Box::pin(regions::create(&api.node, &ask.name, &ask.database)).await?;
+        let restart = Box::pin(regions::create(&api.node, &ask)).await?;
         Ok(RegionEntered { region: ask.name.clone(), restart })
     };
     on_writer::<CreateRegion>(&api, &ask, work).await

@@ -1,0 +1,102 @@
+//! Loads empty tables with `COPY`.
+//!
+//! The rows count as older than all others. That is right for those from before the horizon, which all
+//! regions have. The copy that follows needs to read only the later ones, and gives them their versions.
+
+use std::collections::BTreeSet;
+
+use postgres_protocol::escape::escape_identifier;
+use quorate_logical::{Connection, copy_cursor};
+
+use crate::home::{ANCIENT, json};
+use crate::questions::{Questions, Source};
+use crate::schema::Table;
+use crate::{Error, Region};
+
+/// The cursor that a peer's functions open.
+pub(super) const CURSOR: &str = "quorate_rows";
+
+const DUE: &str = "
+    SELECT to_json(ARRAY(SELECT e.name FROM quorate.exchanged e, quorate.home
+        WHERE stage = 'joining' AND relid NOT IN (SELECT relid FROM quorate.loaded) ORDER BY 1))";
+
+const RECORD: &str =
+    "INSERT INTO quorate.loaded SELECT relid, $2 FROM quorate.exchanged WHERE name = $1";
+
+/// The tables that a joining region has not tried to load yet. No stream may start before that.
+pub(crate) async fn due(db: &mut Connection) -> Result<Vec<String>, Error> {
+    json(db, DUE, &[]).await
+}
+
+/// Loads these tables from a peer. A table that cannot be loaded is left to the copy. No migration runs
+/// during a join, so a schema change meanwhile leaves the rows as they are.
+pub(crate) async fn load_all(
+    region: &Region,
+    source: &Source,
+    questions: &Questions,
+) -> Result<(), Error> {
+    let mut repairs = region.repairs.lock().await;
+    let mut db = region.repair_session(&mut repairs).await?;
+    let mut connection = source.connect().await?;
+    for name in due(&mut db).await? {
+        let Some(table) = Table::find(&mut db, &name).await? else { continue };
+        let mut is_loaded = false;
+        db.batch(&format!("BEGIN; SELECT pg_replication_origin_xact_setup('0/0', '{ANCIENT}')"))
+            .await?;
+        if source.is_upgraded && suits(&mut db, &table).await? {
+            db.batch("SAVEPOINT load").await?;
+            source.run(&mut connection, "BEGIN").await?;
+            match load(region, (source, &mut connection), &mut db, &table).await {
+                // A constraint may reject old rows, which the copy then parks.
+                Err(Error::Sql { .. }) => db.batch("ROLLBACK TO load").await?,
+                loaded => is_loaded = loaded?,
+            }
+            source.run(&mut connection, "COMMIT").await?;
+            questions.check_types(&mut db, std::slice::from_ref(&name), &[]).await?;
+        }
+        db.query(RECORD, &[Some(&name), Some(&is_loaded.to_string())]).await?;
+        db.batch("COMMIT").await?;
+    }
+    *repairs = Some(db);
+    Ok(())
+}
+
+/// Whether a table is empty, and needs nothing but its rows.
+pub(crate) async fn suits(db: &mut Connection, table: &Table) -> Result<bool, Error> {
+    let is_empty = format!(
+        "SELECT to_json(NOT EXISTS (SELECT FROM {} WHERE {}) AND NOT EXISTS (SELECT FROM {}))",
+        table.scan,
+        table.travels.as_deref().unwrap_or("true"),
+        table.keys()
+    );
+    Ok(!table.is_keyless() && table.rule.merge.is_empty() && json(db, &is_empty, &[]).await?)
+}
+
+/// Loads a peer's rows, within a transaction on each connection. Returns whether the table now has all
+/// rows from before the horizon.
+pub(crate) async fn load(
+    region: &Region,
+    (source, connection): (&Source, &mut Connection),
+    db: &mut Connection,
+    table: &Table,
+) -> Result<bool, Error> {
+    let (names, is_complete): (Vec<String>, bool) =
+        source.ask(connection, "SELECT quorate.open_rows($1)", &[Some(&table.name)]).await?;
+    let has_columns =
+        BTreeSet::from_iter(&names) == table.columns.iter().map(|c| &c.name).collect();
+    if has_columns {
+        let names: Vec<_> = names.iter().map(|name| escape_identifier(name)).collect();
+        let copy = format!("COPY {} ({}) FROM STDIN", table.sql, names.join(", "));
+        // Nobody reads notices while the rows are sent.
+        db.batch("SET LOCAL client_min_messages = error").await?;
+        let progress = |rows| {
+            if let Some(peer) = region.shared().report.peers.get_mut(&source.peer) {
+                (peer.rows_read, peer.problem) = (peer.rows_read + rows, None);
+            }
+        };
+        let copied = copy_cursor((connection, CURSOR), (db, &copy), progress).await;
+        copied.map_err(Error::of_copy(&source.address))?;
+    }
+    source.run(connection, &format!("CLOSE {CURSOR}")).await?;
+    Ok(has_columns && is_complete)
+}

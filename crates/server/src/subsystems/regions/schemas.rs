@@ -1,0 +1,66 @@
+//! Routes for regions that exchange whole schemas.
+
+use quorate_agent::regions::{self, running};
+use quorate_api::regions::{
+    AddRegionSchemas, CheckRegionSchemas, MoveRegionSchemas, RegionMigrate, RegionMigrationRequest,
+    RegionMoveRequest, RegionRuleRequest, RegionRuleSet, RegionSchemasChanged,
+    RegionSchemasCheckRequest, RegionSchemasRequest, ResumeRegionWrites, SetRegionRule,
+};
+use quorate_regions::Error;
+
+use super::forward::on_writer;
+use crate::context::{Api, Reply, Routes};
+
+/// The routes.
+pub(super) fn routes() -> Routes {
+    Routes::default()
+        .on::<CheckRegionSchemas>(check)
+        .on::<AddRegionSchemas>(add)
+        .on::<SetRegionRule>(rule)
+        .on::<MoveRegionSchemas>(move_duty)
+        .on::<RegionMigrate>(migrate)
+        .on::<ResumeRegionWrites>(resume)
+}
+
+async fn check(api: Api, ask: RegionSchemasCheckRequest) -> Reply<CheckRegionSchemas> {
+    let work = Box::pin(regions::check_schemas(&api.node, &ask));
+    on_writer::<CheckRegionSchemas>(&api, &ask, work).await
+}
+
+async fn add(api: Api, ask: RegionSchemasRequest) -> Reply<AddRegionSchemas> {
+    let work = async {
+        Ok(RegionSchemasChanged { changes: Box::pin(regions::add_schemas(&api.node, &ask)).await? })
+    };
+    on_writer::<AddRegionSchemas>(&api, &ask, work).await
+}
+
+async fn rule(api: Api, ask: RegionRuleRequest) -> Reply<SetRegionRule> {
+    let work = async {
+        match Box::pin(running(&api.node)?.set_rule(&ask)).await {
+            Err(Error::NeedsMigration(_)) => Ok(RegionRuleSet { needs_migration: true }),
+            done => done.map(|()| RegionRuleSet { needs_migration: false }),
+        }
+    };
+    on_writer::<SetRegionRule>(&api, &ask, work).await
+}
+
+async fn move_duty(api: Api, ask: RegionMoveRequest) -> Reply<MoveRegionSchemas> {
+    let work = async {
+        Ok(RegionSchemasChanged {
+            changes: Box::pin(running(&api.node)?.move_schemas(&ask.to)).await?,
+        })
+    };
+    on_writer::<MoveRegionSchemas>(&api, &ask, work).await
+}
+
+async fn migrate(api: Api, ask: RegionMigrationRequest) -> Reply<RegionMigrate> {
+    let work = async { Box::pin(running(&api.node)?.migrate(&ask.id, ask.step)).await };
+    on_writer::<RegionMigrate>(&api, &ask, work).await
+}
+
+async fn resume(api: Api, (): ()) -> Reply<ResumeRegionWrites> {
+    let work = async {
+        Ok(RegionSchemasChanged { changes: Box::pin(running(&api.node)?.resume()).await? })
+    };
+    on_writer::<ResumeRegionWrites>(&api, &(), work).await
+}

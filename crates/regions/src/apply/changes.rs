@@ -11,7 +11,7 @@ use super::applier::Applier;
 use super::fast::Statements;
 use crate::home::{ANCIENT, Admin, application_name, json};
 use crate::limits::{CHANGE_LOCK_WAIT, CHANGE_WAIT_SHOWN, MIGRATION_LOOK};
-use crate::rules::migration::must_wait;
+use crate::rules::migration::{may_run, must_wait};
 use crate::{Error, Region};
 
 const TASK: &str = "follow the schema";
@@ -24,6 +24,9 @@ const HAND_OVER: &str = "
 /// A peer may then fetch the removed region's last changes from the others' logs.
 const HAS_LOST_LEADER: &str = "
     SELECT to_json(EXISTS (SELECT FROM quorate.plan JOIN quorate.region r ON r.name = region WHERE removal <> 'announced'))";
+
+const IS_STUCK_ON_ROWS: &str = "
+    SELECT to_json(EXISTS (SELECT FROM quorate.next_change WHERE region = $1) AND EXISTS (SELECT FROM quorate.copy))";
 
 /// A row of `quorate.change`.
 #[derive(Debug, Deserialize)]
@@ -39,6 +42,11 @@ impl SchemaChange {
     /// Whether the change relies on the rows of a table.
     pub(crate) fn is_breaking(&self) -> bool {
         self.detail["breaking"].as_array().is_some_and(|tables| !tables.is_empty())
+    }
+
+    /// The time at which a migration has ended with this change.
+    pub(crate) fn released_at(&self) -> Option<i64> {
+        self.detail["released_at"].as_i64()
     }
 
     /// The table whose rows follow as updates.
@@ -97,6 +105,12 @@ impl Applier<'_> {
         json(&mut self.db, HAS_LOST_LEADER, &[]).await
     }
 
+    /// Whether a change of this stream has not run while rows were missing. The copy of those rows waits
+    /// for that change, so the change must come from the log.
+    pub(crate) async fn is_stuck_on_rows(&mut self) -> Result<bool, Error> {
+        json(&mut self.db, IS_STUCK_ON_ROWS, &[Some(&self.peer)]).await
+    }
+
     /// Waits until another stream has brought a change.
     pub(super) async fn wait_for_change(&mut self, needs: u64) -> Result<(), Error> {
         let (begun, waiting) = (Instant::now(), Waiting(self.region, self.peer.clone()));
@@ -130,6 +144,13 @@ impl Applier<'_> {
             )));
         }
         self.hand_over(change, None).await?;
+        let is_copying = "SELECT to_json(EXISTS (SELECT FROM quorate.copy WHERE region = $1))";
+        let is_copying = json(&mut self.db, is_copying, &[Some(&self.peer)]).await?;
+        if !lacks_rows && !may_run(change.is_breaking(), is_copying) {
+            return Err(Error::Refused(format!(
+                "schema change {number} needs rows that are not copied yet"
+            )));
+        }
         // The change's author may have replaced the session's prepared statements.
         let run = format!(
             "SELECT quorate.run_change({number}, {lacks_rows}); SET LOCAL lock_timeout = {}",

@@ -32,9 +32,9 @@ pub(super) async fn catch_up(
     senders.extend(has_gap.then(|| source.peer.clone()));
     applier.begin_catch_up().await?;
     source.run(&mut connection, "BEGIN").await?;
-    let (last, end): (u64, u64) =
+    let (last, end, now): (u64, u64, i64) =
         source.ask(&mut connection, "SELECT quorate.pin_schemas()", &[]).await?;
-    let (first, mut has_emptied) = (applier.changes(), false);
+    let (first, mut has_emptied, mut quiet_until) = (applier.changes(), false, None);
     while applier.changes() < last {
         let fetch = format!("SELECT quorate.change_for_peer({})", applier.changes() + 1);
         let change: Option<SchemaChange> = source.ask(&mut connection, &fetch, &[]).await?;
@@ -43,11 +43,14 @@ pub(super) async fn catch_up(
         let ran = applier.run_change(&change, true, CHANGE_LOCK_WAIT).await;
         ran.inspect_err(|error| applier.report_failure(error))?;
         has_emptied |= change.is_breaking();
+        quiet_until =
+            if change.is_breaking() { None } else { quiet_until.or(change.released_at()) };
         *repairs = None;
     }
     let has_changed = applier.changes() > first;
     if has_emptied && applier.changes() == last && region.own().stage != RegionStage::Joining {
-        refill(region, (source, &mut connection), &mut applier.db).await?;
+        refill(region, (source, &mut connection), &mut applier.db, quiet_until.unwrap_or(now))
+            .await?;
     }
     if has_gap || has_changed {
         let from = Some(source.peer.as_str()).filter(|_| !has_emptied);
@@ -70,17 +73,20 @@ pub(super) async fn catch_up(
 }
 
 /// Loads the tables that the changes have emptied, so that no application sees them empty. This region
-/// has held its writes since before those changes, so the peer has all its rows and deletes.
+/// has held its writes since before those changes, so the peer has all its rows and deletes. No other region
+/// wrote before `quiet_until`, so the rows from before then need no versions.
 async fn refill(
     region: &Region,
     (source, connection): (&Source, &mut Connection),
     db: &mut Connection,
+    quiet_until: i64,
 ) -> Result<(), Error> {
     let all = "SELECT to_json(ARRAY(SELECT quorate.describe(relid) FROM quorate.exchanged ORDER BY name))";
     for table in json::<Vec<Table>>(db, all, &[]).await? {
         if bulk::suits(db, &table).await? {
             let loaded = bulk::load(region, (source, connection), db, &table).await;
-            loaded.map_err(|error| error.in_table(&table.name))?;
+            let is_loaded = loaded.map_err(|error| error.in_table(&table.name))?;
+            bulk::record(db, &table.name, is_loaded.then_some(quiet_until)).await?;
         }
     }
     Ok(())

@@ -178,7 +178,9 @@ impl<'a> Link<'a> {
         if hello.stage == RegionStage::Joining && must_load {
             return Err(Error::Refused(format!("{name} is still joining")));
         } else if hello.stage != RegionStage::Joining && has_schemas && source.is_upgraded {
-            let has_gap = must_load || hello.begins_after(applier.applied());
+            let has_gap = must_load
+                || hello.begins_after(applier.applied())
+                || applier.is_stuck_on_rows().await?;
             catch_up(region, &mut applier, source, has_gap).await?;
         }
         if must_load {

@@ -127,6 +127,12 @@ pub fn must_wait(own: u64, needs: u64) -> bool {
     own < needs
 }
 
+/// Whether a change from a stream may run. One that relies on a table's rows must not meet a table that
+/// still lacks rows of an earlier gap: the region then takes the change from the log, as in a gap.
+pub fn may_run(is_breaking: bool, is_copying: bool) -> bool {
+    !(is_breaking && is_copying)
+}
+
 /// Whether a region may repair its rows by a peer's. Under another schema change, the peer may still have
 /// rows that a migration has removed without tombstones.
 pub fn may_repair(own: u64, peer: u64, is_running: bool) -> bool {

@@ -83,7 +83,7 @@ BEGIN
         ELSIF rule IS NOT NULL THEN
             obstacles := obstacles || ARRAY(
                 SELECT format('table %s %s. Or keep its rows local: --rule %1$s=local', quorate.name_of(one), why) FROM quorate.misfits(one, rule) why
-                UNION ALL SELECT why FROM quorate.sequences(one), quorate.sequence_problem(one, seq, coalesce(pg_sequence_last_value(seq), 0)) why
+                UNION ALL SELECT DISTINCT why FROM quorate.sequences(one), quorate.sequence_problem(one, seq, coalesce(pg_sequence_last_value(seq), 0)) why
                 WHERE why IS NOT NULL);
             INSERT INTO quorate.exchanged (id, name, relid, rule, used, shape, states_sql, is_copied, was_empty)
             VALUES (-one::oid::int, quorate.name_of(one), one, rule, '{}', '', '', true, false) ON CONFLICT DO NOTHING;

@@ -1,8 +1,8 @@
 -- Copies whole tables, and compares the tables without a key.
 
--- The tables that a joining region has tried to load at once. After a load, only the rows that changed
--- since the horizon need a comparison.
-CREATE TABLE quorate.loaded (relid regclass PRIMARY KEY, is_loaded boolean NOT NULL);
+-- The tables that this region has tried to load at once, until their copies have ended. Only the rows that
+-- changed after the horizon and after `since` need a comparison. Null: the load has failed.
+CREATE TABLE quorate.loaded (relid regclass PRIMARY KEY, since bigint);
 
 -- A peer's rows of a table without a key, with their times, while they are compared.
 CREATE UNLOGGED TABLE quorate.incoming (at bigint, literal text, is_missing boolean NOT NULL DEFAULT false);
@@ -38,7 +38,8 @@ BEGIN
     OPEN rows NO SCROLL FOR EXECUTE format('SELECT %s FROM %s WHERE %s',
         (SELECT string_agg(quote_ident(n), ', ') FROM unnest(names) n), quorate.scan(relid), coalesce(quorate.travels(relid), 'true'));
     PERFORM pg_logical_emit_message(true, 'quorate', '');
-    RETURN json_build_array(names, NOT EXISTS (SELECT FROM quorate.copy WHERE table_name = name));
+    RETURN json_build_array(names, NOT EXISTS (
+        SELECT FROM quorate.copy WHERE table_name = name AND quorate.role_of(region) <> session_user));
 END $$;
 
 -- Like `quorate.states`, but without the plain rows from before the horizon.

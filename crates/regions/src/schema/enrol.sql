@@ -105,24 +105,33 @@ BEGIN
     END LOOP;
 END $$;
 
--- Generates everything for an exchanged table that depends on its key, its columns or its rule.
-CREATE FUNCTION quorate.generate(changed regclass) RETURNS void LANGUAGE plpgsql AS $$
+-- Generates everything for a table that depends on its key, its columns or its rule. Returns its new row
+-- for quorate.exchanged.
+CREATE FUNCTION quorate.generated(e quorate.exchanged) RETURNS quorate.exchanged LANGUAGE plpgsql AS $$
 DECLARE
-    e quorate.exchanged := (SELECT x FROM quorate.exchanged x WHERE relid = changed);
-    key text[] := quorate.key(changed);
+    key text[] := quorate.key(e.relid);
 BEGIN
     IF to_regclass('quorate.keys_' || e.id) IS NULL THEN
         PERFORM quorate.create_keys(e);
     END IF;
     PERFORM quorate.create_functions(e), quorate.guard(e);
     e.used := ARRAY(
-        SELECT attname::text FROM quorate.columns(changed)
+        SELECT attname::text FROM quorate.columns(e.relid)
         WHERE attname = ANY (key) OR attname = e.rule ->> 'owner' OR e.rule -> 'merge' ? attname
-            OR attnum IN (SELECT refobjsubid FROM pg_depend WHERE refobjid = changed AND classid = 'pg_publication_rel'::regclass));
-    UPDATE quorate.exchanged SET used = e.used, shape = quorate.shape(changed, e.used),
-        states_sql = CASE WHEN key = '{}' THEN '' ELSE quorate.states_sql(e, false) END,
-        last_key_sql = CASE WHEN key = '{}' THEN '' ELSE quorate.last_key_sql(e) END,
-        outline = CASE WHEN quorate.has_schemas() THEN quorate.outline(changed) END
+            OR attnum IN (SELECT refobjsubid FROM pg_depend WHERE refobjid = e.relid AND classid = 'pg_publication_rel'::regclass));
+    e.shape := quorate.shape(e.relid, e.used);
+    e.states_sql := CASE WHEN key = '{}' THEN '' ELSE quorate.states_sql(e, false) END;
+    e.last_key_sql := CASE WHEN key = '{}' THEN '' ELSE quorate.last_key_sql(e) END;
+    e.outline := CASE WHEN quorate.has_schemas() THEN quorate.outline(e.relid) END;
+    RETURN e;
+END $$;
+
+CREATE FUNCTION quorate.generate(changed regclass) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    e quorate.exchanged := quorate.generated((SELECT x FROM quorate.exchanged x WHERE relid = changed));
+BEGIN
+    UPDATE quorate.exchanged
+    SET (used, shape, states_sql, last_key_sql, outline) = (e.used, e.shape, e.states_sql, e.last_key_sql, e.outline)
     WHERE relid = changed;
 END $$;
 
@@ -132,6 +141,7 @@ DECLARE
     publish text := format('ALTER PUBLICATION quorate_regions ADD TABLE ONLY %s', added)
         || coalesce(' WHERE ((' || (rule ->> 'stays') || E'\n) IS NOT TRUE)', '');
     problem text := quorate.unfit(added, rule);
+    e quorate.exchanged;
     function record;
 BEGIN
     -- A table that is unfit anyway is not locked.
@@ -156,10 +166,11 @@ BEGIN
         RAISE 'table % cannot use its `stays` condition: %. Use only the table''s columns and built-in operators',
             quorate.name_of(added), SQLERRM;
     END;
-    INSERT INTO quorate.exchanged (id, name, relid, rule, used, shape, states_sql, is_copied, was_empty)
-    VALUES (id, quorate.name_of(added), added, rule, '{}', '', '', is_copied, false);
+    SELECT id, quorate.name_of(added), added, rule, is_copied, false, '{}'
+    INTO e.id, e.name, e.relid, e.rule, e.is_copied, e.was_empty, e.sequences;
+    e := quorate.generated(e);
+    INSERT INTO quorate.exchanged SELECT e.*;
     DELETE FROM quorate.loaded WHERE relid = added;
-    PERFORM quorate.generate(added);
     FOR function IN
         SELECT p.oid::regprocedure AS name, pronamespace FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace
         WHERE rule ? 'function' AND nspname || '.' || proname = rule ->> 'function' AND pronargs = 2

@@ -2,21 +2,23 @@
 -- the change's class by what it did to the catalogs. Every region runs this for every change.
 
 -- The properties of a table whose change other regions' concurrent writes could contradict.
-CREATE FUNCTION quorate.outline(changed regclass) RETURNS jsonb LANGUAGE sql STABLE
-RETURN jsonb_build_object(
-    'key', (SELECT coalesce(jsonb_agg(jsonb_build_array(attnum, atttypid, atttypmod, attcollation) ORDER BY k), '[]')
-            FROM unnest(quorate.key(changed)) WITH ORDINALITY key (name, k) JOIN quorate.columns(changed) ON attname = name),
-    'key_names', quorate.key(changed),
-    'types', (SELECT coalesce(jsonb_object_agg(attnum, concat_ws(' ', atttypid, atttypmod, attcollation, attgenerated)), '{}')
-              FROM quorate.columns(changed)),
-    'names', ARRAY(SELECT attname FROM quorate.columns(changed) ORDER BY attnum),
-    'required', ARRAY(SELECT attnum FROM quorate.columns(changed) WHERE attnotnull ORDER BY 1),
-    'constraints', ARRAY(
-        SELECT concat_ws(' ', member::oid, c.oid, convalidated) FROM quorate.family(changed) member JOIN pg_constraint c ON conrelid = member
-        WHERE contype IN ('c', 'f') AND conislocal AND conparentid = 0
-        UNION SELECT concat_ws(' ', indrelid, indexrelid) FROM pg_index WHERE indrelid = changed AND indisunique ORDER BY 1),
-    'family', ARRAY(SELECT member::oid::bigint FROM quorate.family(changed) member ORDER BY 1),
-    'travels', quorate.travels(changed));
+CREATE FUNCTION quorate.outline(changed regclass) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN jsonb_build_object(
+        'key', (SELECT coalesce(jsonb_agg(jsonb_build_array(attnum, atttypid, atttypmod, attcollation) ORDER BY k), '[]')
+                FROM unnest(quorate.key(changed)) WITH ORDINALITY key (name, k) JOIN quorate.columns(changed) ON attname = name),
+        'key_names', quorate.key(changed),
+        'types', (SELECT coalesce(jsonb_object_agg(attnum, concat_ws(' ', atttypid, atttypmod, attcollation, attgenerated)), '{}')
+                  FROM quorate.columns(changed)),
+        'names', ARRAY(SELECT attname FROM quorate.columns(changed) ORDER BY attnum),
+        'required', ARRAY(SELECT attnum FROM quorate.columns(changed) WHERE attnotnull ORDER BY 1),
+        'constraints', ARRAY(
+            SELECT concat_ws(' ', member::oid, c.oid, convalidated) FROM quorate.family(changed) member JOIN pg_constraint c ON conrelid = member
+            WHERE contype IN ('c', 'f') AND conislocal AND conparentid = 0
+            UNION SELECT concat_ws(' ', indrelid, indexrelid) FROM pg_index WHERE indrelid = changed AND indisunique ORDER BY 1),
+        'family', ARRAY(SELECT member::oid::bigint FROM quorate.family(changed) member ORDER BY 1),
+        'travels', quorate.travels(changed));
+END $$;
 
 -- The rule that a table should have, or null if its rows stay local.
 CREATE FUNCTION quorate.rule_of(regclass) RETURNS jsonb LANGUAGE sql STABLE
@@ -192,7 +194,11 @@ BEGIN
     UPDATE quorate.rule SET relid = made FROM unnest(created) made WHERE name = quorate.name_of(made);
     FOREACH changed IN ARRAY coalesce(tables, quorate.whole_tables()) LOOP
         SELECT * INTO e FROM quorate.exchanged WHERE relid = changed;
-        IF FOUND THEN
+        IF FOUND AND tables IS NULL AND NOT e.rule ? 'function' AND e.outline = quorate.outline(changed) THEN
+            PERFORM quorate.guard(e) FROM quorate.family(changed) member, unnest('{SELECT,INSERT,UPDATE,DELETE,TRUNCATE}'::text[]) needed
+            WHERE NOT has_table_privilege('quorate_apply', member, needed) OR NOT has_schema_privilege('quorate_apply',
+                (SELECT relnamespace FROM pg_class WHERE oid = member), 'USAGE') LIMIT 1;
+        ELSIF FOUND THEN
             result := quorate.follow_table(e, created::oid[] || attached, statement, computed);
             breaking := breaking || CASE WHEN result.is_breaking THEN ARRAY[e.name] END;
             resent := resent || CASE WHEN result.needs_resend THEN ARRAY[changed] END;

@@ -5,8 +5,8 @@ SELECT quorate.make_private(('quorate.' || name)::regclass) FROM unnest(ARRAY[
     'offer', 'loaded', 'incoming']) name;
 REVOKE ALL ON ALL ROUTINES IN SCHEMA quorate FROM PUBLIC;
 
-GRANT SELECT ON quorate.whole_schema, quorate.plan, quorate.lease TO quorate_apply;
-GRANT SELECT, INSERT ON quorate.loaded TO quorate_apply;
+GRANT SELECT ON quorate.whole_schema, quorate.plan, quorate.lease, quorate.next_change TO quorate_apply;
+GRANT SELECT, INSERT, UPDATE, DELETE ON quorate.loaded TO quorate_apply;
 GRANT SELECT, INSERT, TRUNCATE ON quorate.incoming TO quorate_apply;
 GRANT EXECUTE ON ROUTINE quorate.has_schemas, quorate.is_quiet, quorate.quoted, quorate.name_of, quorate.family, quorate.scan,
     quorate.key_index, quorate.travels, quorate.expressions_of, quorate.each_key, quorate.states_sql, quorate.commit_time_sql,

@@ -134,8 +134,8 @@ END $$;
 CREATE FUNCTION quorate.end_migration() RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM quorate.lock_plan();
-    PERFORM quorate.log_change('release', NULL, '{}') FROM quorate.plan p, quorate.lease l
-    WHERE p.migration IS NOT NULL AND (l.migration = p.migration AND until > clock_timestamp()) IS NOT TRUE;
+    PERFORM quorate.log_change('release', NULL, jsonb_build_object('released_at', quorate.micros(clock_timestamp())))
+    FROM quorate.plan p, quorate.lease l WHERE p.migration IS NOT NULL AND (l.migration = p.migration AND until > clock_timestamp()) IS NOT TRUE;
 END $$;
 
 -- The facts for `rules::migration`.

@@ -150,13 +150,13 @@ CREATE FUNCTION quorate.schema_changes() RETURNS bigint
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 RETURN (SELECT changes FROM quorate.plan, quorate.caller());
 
--- For peers: keeps the schemas as they are until the transaction ends. Returns their last change, and a
--- position in the WAL that follows it. The message makes the commit wait until a standby holds that WAL.
+-- For peers: keeps the schemas as they are until the transaction ends. Returns their last change, a position
+-- in the WAL that follows it, and the time. The message makes the commit wait until a standby holds that WAL.
 CREATE FUNCTION quorate.pin_schemas() RETURNS json
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '2s' AS $$
 BEGIN
     LOCK quorate.exchanged IN ROW SHARE MODE;
-    RETURN json_build_array(quorate.schema_changes(), pg_logical_emit_message(true, 'quorate', '') - '0/0');
+    RETURN json_build_array(quorate.schema_changes(), pg_logical_emit_message(true, 'quorate', '') - '0/0', quorate.micros(now()));
 EXCEPTION WHEN lock_not_available THEN
     RAISE 'a transaction is changing the schema: this region continues afterwards';
 END $$;

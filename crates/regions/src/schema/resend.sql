@@ -32,6 +32,7 @@ BEGIN
         PERFORM quorate.write_rows(format('TRUNCATE %s', quorate.scan(emptied)));
     END IF;
     PERFORM quorate.clear_keys(e);
+    DELETE FROM quorate.loaded WHERE relid = e.relid;
 END $$;
 
 -- Tells the other regions to empty a table or a partition.

@@ -1,6 +1,9 @@
 -- Describes the tables that regions can exchange. Whole schemas add partitioned tables, generated
 -- columns, and tables without a primary key.
 
+-- pg_dump writes invalid SQL for a function whose results have names and whose parameter has none.
+UPDATE pg_proc SET proargnames[1] = 'given' WHERE oid IN ('quorate.sequences'::regproc, 'quorate.version'::regproc);
+
 CREATE FUNCTION quorate.quoted(name text) RETURNS text LANGUAGE sql IMMUTABLE
 RETURN '"' || replace(name, '"', '""') || '"';
 
@@ -25,21 +28,26 @@ CREATE FUNCTION quorate.scan(regclass) RETURNS text LANGUAGE sql STABLE
 RETURN (SELECT CASE relkind WHEN 'p' THEN '' ELSE 'ONLY ' END || $1::text FROM pg_class WHERE oid = $1);
 
 -- The index that identifies a table's rows: the primary key, or else a plain unique key without nulls.
-CREATE FUNCTION quorate.key_index(regclass) RETURNS oid LANGUAGE sql STABLE
-RETURN (
-    SELECT indexrelid FROM pg_index
-    WHERE indrelid = $1 AND (indisprimary OR indisunique AND indisvalid AND indimmediate AND indpred IS NULL
-        AND quorate.has_schemas() AND NOT EXISTS (
-            SELECT FROM generate_series(0, indnkeyatts - 1) k JOIN pg_opclass o ON o.oid = indclass[k]
-                LEFT JOIN pg_attribute ON (attrelid, attnum) = (indrelid, indkey[k])
-            WHERE attnotnull IS NOT TRUE OR attgenerated <> '' OR indcollation[k] <> attcollation
-                OR NOT opcdefault OR opcnamespace <> 'pg_catalog'::regnamespace))
-    ORDER BY indisprimary DESC, (SELECT relname FROM pg_class WHERE oid = indexrelid) LIMIT 1);
+-- Functions that run for many tables are PL/pgSQL, which keeps their plans.
+CREATE FUNCTION quorate.key_index(regclass) RETURNS oid LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN (
+        SELECT indexrelid FROM pg_index
+        WHERE indrelid = $1 AND (indisprimary OR indisunique AND indisvalid AND indimmediate AND indpred IS NULL
+            AND quorate.has_schemas() AND NOT EXISTS (
+                SELECT FROM generate_series(0, indnkeyatts - 1) k JOIN pg_opclass o ON o.oid = indclass[k]
+                    LEFT JOIN pg_attribute ON (attrelid, attnum) = (indrelid, indkey[k])
+                WHERE attnotnull IS NOT TRUE OR attgenerated <> '' OR indcollation[k] <> attcollation
+                    OR NOT opcdefault OR opcnamespace <> 'pg_catalog'::regnamespace))
+        ORDER BY indisprimary DESC, (SELECT relname FROM pg_class WHERE oid = indexrelid) LIMIT 1);
+END $$;
 
-CREATE OR REPLACE FUNCTION quorate.key(regclass) RETURNS text[] LANGUAGE sql STABLE
-RETURN ARRAY(SELECT attname::text FROM pg_index, generate_series(0, indnkeyatts - 1) k, pg_attribute
-             WHERE indexrelid = (SELECT quorate.key_index($1)) AND (attrelid, attnum) = (indrelid, indkey[k])
-             ORDER BY k);
+CREATE OR REPLACE FUNCTION quorate.key(regclass) RETURNS text[] LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN ARRAY(SELECT attname::text FROM pg_index, generate_series(0, indnkeyatts - 1) k, pg_attribute
+                 WHERE indexrelid = (SELECT quorate.key_index($1)) AND (attrelid, attnum) = (indrelid, indkey[k])
+                 ORDER BY k);
+END $$;
 
 -- For each unique index but the key: the condition that a row collides with `candidate`.
 CREATE OR REPLACE FUNCTION quorate.collisions(regclass) RETURNS text[] LANGUAGE sql STABLE
@@ -57,9 +65,11 @@ RETURN ARRAY(
     GROUP BY indexrelid, applies ORDER BY 1);
 
 -- The condition that a row may leave its region, or null if all rows may.
-CREATE FUNCTION quorate.travels(regclass) RETURNS text LANGUAGE sql STABLE
-RETURN (SELECT pg_get_expr(prqual, prrelid) FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid
-        WHERE prrelid = $1 AND pubname = 'quorate_regions');
+CREATE FUNCTION quorate.travels(regclass) RETURNS text LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN (SELECT pg_get_expr(prqual, prrelid) FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid
+            WHERE prrelid = $1 AND pubname = 'quorate_regions');
+END $$;
 
 -- All reasons why regions would not end equal with a table under a rule.
 CREATE FUNCTION quorate.misfits(exchanged regclass, rule jsonb) RETURNS SETOF text LANGUAGE plpgsql STABLE AS $$

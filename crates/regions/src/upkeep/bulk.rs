@@ -20,8 +20,9 @@ const DUE: &str = "
     SELECT to_json(ARRAY(SELECT e.name FROM quorate.exchanged e, quorate.home
         WHERE stage = 'joining' AND relid NOT IN (SELECT relid FROM quorate.loaded) ORDER BY 1))";
 
-const RECORD: &str =
-    "INSERT INTO quorate.loaded SELECT relid, $2 FROM quorate.exchanged WHERE name = $1";
+const RECORD: &str = "
+    INSERT INTO quorate.loaded SELECT relid, $2 FROM quorate.exchanged WHERE name = $1
+    ON CONFLICT (relid) DO UPDATE SET since = excluded.since";
 
 /// The tables that a joining region has not tried to load yet. No stream may start before that.
 pub(crate) async fn due(db: &mut Connection) -> Result<Vec<String>, Error> {
@@ -54,11 +55,21 @@ pub(crate) async fn load_all(
             source.run(&mut connection, "COMMIT").await?;
             questions.check_types(&mut db, std::slice::from_ref(&name), &[]).await?;
         }
-        db.query(RECORD, &[Some(&name), Some(&is_loaded.to_string())]).await?;
+        record(&mut db, &name, is_loaded.then_some(0)).await?;
         db.batch("COMMIT").await?;
     }
     *repairs = Some(db);
     Ok(())
+}
+
+/// Records a load. No change that is still under way is older than `since`, or than the horizon.
+pub(crate) async fn record(
+    db: &mut Connection,
+    name: &str,
+    since: Option<i64>,
+) -> Result<(), Error> {
+    let since = since.map(|at| at.to_string());
+    Ok(db.query(RECORD, &[Some(name), since.as_deref()]).await.map(drop)?)
 }
 
 /// Whether a table is empty, and needs nothing but its rows.

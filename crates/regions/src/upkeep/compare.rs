@@ -24,13 +24,18 @@ const DUE: &str = "
     SELECT json_build_object('now', quorate.micros(clock_timestamp()),
         'horizon', (SELECT horizon FROM quorate.heartbeat), 'is_asked', compare_at = '-infinity',
         'is_due', compare_at < now(),
-        'copy', (SELECT json_build_array(c.id, table_name, after::text, is_loaded IS TRUE)
+        'copy', (SELECT json_build_array(c.id, table_name, after::text, since)
                  FROM quorate.copy c LEFT JOIN quorate.exchanged e ON e.name = table_name LEFT JOIN quorate.loaded USING (relid)
                  WHERE region = $1 ORDER BY states_sql = '', c.id LIMIT 1))
     FROM quorate.progress WHERE region = $1";
 
-/// The ID, the table and the last key of a copy, and whether a join has loaded the table.
-type DueCopy = (i64, String, Option<String>, bool);
+/// A join keeps these records until its end, because it loads every table without one.
+const FORGET_LOADS: &str = "
+    DELETE FROM quorate.loaded l USING quorate.exchanged e, quorate.home
+    WHERE e.relid = l.relid AND stage <> 'joining' AND e.name NOT IN (SELECT table_name FROM quorate.copy)";
+
+/// The ID, the table and the last key of a copy, and `since` of a table that was loaded.
+type DueCopy = (i64, String, Option<String>, Option<i64>);
 
 #[derive(Deserialize)]
 struct Due {
@@ -124,7 +129,7 @@ async fn finish(
 impl Check {
     async fn advance(&mut self, reader: &mut Reader<'_>, db: &mut Connection) -> Result<(), Error> {
         let (begun, Some(table)) = (Instant::now(), self.tables.last()) else { return Ok(()) };
-        let walk = Walk { table, after: self.after.as_deref(), copy: None, only_recent: false };
+        let walk = Walk { table, after: self.after.as_deref(), copy: None, since: None };
         let Some(Chunk { last, changed }) = reader.chunk(db, walk).await? else {
             sleep(TICK / 4).await;
             return Ok(());
@@ -143,12 +148,15 @@ impl Check {
 
 /// Copies the next chunk of a table, or waits a moment.
 async fn copy(reader: &mut Reader<'_>, db: &mut Connection, due: DueCopy) -> Result<(), Error> {
-    let (id, table, after, only_recent) = due;
-    let walk = Walk { table: &table, after: after.as_deref(), copy: Some(id), only_recent };
+    let (id, table, after, since) = due;
+    let walk = Walk { table: &table, after: after.as_deref(), copy: Some(id), since };
     let id = id.to_string();
     match reader.chunk(db, walk).await?.map(|chunk| chunk.last) {
         None => sleep(TICK / 4).await,
-        Some(None) => _ = db.query("DELETE FROM quorate.copy WHERE id = $1", &[Some(&id)]).await?,
+        Some(None) => {
+            db.defer("DELETE FROM quorate.copy WHERE id = $1", &[Some(&id)]).await?;
+            db.query(FORGET_LOADS, &[]).await?;
+        }
         Some(Some(last)) => {
             let record = "UPDATE quorate.copy SET after = $2 WHERE id = $1";
             db.query(record, &[Some(&id), Some(&last)]).await?;

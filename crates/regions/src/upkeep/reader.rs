@@ -29,8 +29,8 @@ pub(super) struct Walk<'a> {
     pub(super) after: Option<&'a str>,
     /// The ID of the copy, unless this is a check.
     pub(super) copy: Option<i64>,
-    /// Whether this region has all plain rows from before the horizon.
-    pub(super) only_recent: bool,
+    /// Set if this region has all plain rows from before this time, and from before the horizon.
+    pub(super) since: Option<i64>,
 }
 
 /// A chunk that is compared and repaired.
@@ -145,7 +145,9 @@ impl<'a> Reader<'a> {
         walk: Walk<'_>,
     ) -> Result<Option<Chunk>, Error> {
         let horizon: i64 = json(db, "SELECT horizon FROM quorate.heartbeat", &[]).await?;
-        let limits = [horizon.to_string(), CHUNK_KEYS.to_string(), CHUNK_BYTES.to_string()];
+        let since = walk.since.filter(|_| self.source.is_upgraded).map(|at| at.max(horizon));
+        let limits =
+            [since.unwrap_or(horizon).to_string(), CHUNK_KEYS.to_string(), CHUNK_BYTES.to_string()];
         let Some(end) = self.end_of(walk).await? else { return Ok(Some(Chunk::default())) };
         let asked =
             [Some(walk.table), walk.after, Some(&limits[0]), Some(&limits[1]), Some(&limits[2])];
@@ -153,7 +155,7 @@ impl<'a> Reader<'a> {
             format!("SELECT * FROM quorate.{function}($1, $2, $6, $3, $4, $5{more})")
         };
         let up_to = |last| [&asked[..], &[Some(last)]].concat();
-        let only_recent = walk.only_recent && self.source.is_upgraded;
+        let only_recent = since.is_some();
         if !self.expects_difference && !only_recent {
             let theirs = self
                 .ask(&call("read_keys", ", true"), &up_to(&end))

@@ -57,6 +57,7 @@ pub(crate) enum Guard {
     Marks,
     EqualSchemas,
     EmptyingAfterGap,
+    CompleteRows,
 }
 
 #[derive(Debug, Clone)]
@@ -286,6 +287,14 @@ impl World {
                 return false;
             }
             Record::Schema(logged) if waits(logged.number - 1) => return false,
+            Record::Schema(logged)
+                if !migration::may_run(
+                    logged.ddl.needs_quiet(),
+                    region.heard[&from].is_copying,
+                ) && self.without != Some(Guard::CompleteRows) =>
+            {
+                return self.catch_up(to, from);
+            }
             Record::Heartbeat(it) => {
                 region
                     .heard

@@ -28,12 +28,14 @@ fn event() -> impl Strategy<Value = Vec<Event>> {
             45..70 => vec![Event::Write(at, key, Some(value))],
             70..76 => vec![Event::Write(at, key, None)],
             76..110 => vec![Event::Step(at)],
-            // All regions but perhaps one make progress with all their peers.
-            110..130 => {
-                let others = (0..4).filter(|region| *region != at);
-                let progress = |to| [Event::Repair(to, peer), Event::Step(to)];
-                let receive = |to| (0..64).map(move |n| Event::Deliver(to, n % 4));
-                others.flat_map(|to| receive(to).chain(progress(to))).collect()
+            // All regions make progress for a while, but one stream stands still.
+            110..120 => {
+                let runs = |to: usize, from: usize| (to, from) != (at % 3, peer % 3);
+                let receive = |to| {
+                    (0..64).filter(move |n| runs(to, n % 3)).map(move |n| Event::Deliver(to, n % 3))
+                };
+                let round = (0..4).flat_map(|to| receive(to).chain([Event::Step(to)]));
+                round.collect::<Vec<_>>().repeat(value as usize + 1)
             }
             _ => vec![Event::Deliver(at, peer); 1 << (value + 1)],
         }
@@ -43,7 +45,10 @@ fn event() -> impl Strategy<Value = Vec<Event>> {
 /// The same histories in each run, each with its number of regions.
 fn histories() -> impl Iterator<Item = (usize, Vec<Event>)> {
     let mut runner = TestRunner::new(Config { rng_seed: RngSeed::Fixed(1), ..Config::default() });
-    let history = (3..=4usize, vec(event(), 0..400).prop_map(|events| events.concat()));
+    let history = (
+        prop::sample::select(vec![3, 3, 4]),
+        vec(event(), 0..400).prop_map(|events| events.concat()),
+    );
     std::iter::repeat_with(move || {
         history.new_tree(&mut runner).expect("no filter rejects it").current()
     })
@@ -59,9 +64,14 @@ fn regions_end_as_one_database_would() {
 
 #[test]
 fn each_protection_is_needed() {
-    for guard in
-        [Guard::Quiet, Guard::Drained, Guard::Marks, Guard::EqualSchemas, Guard::EmptyingAfterGap]
-    {
+    for guard in [
+        Guard::Quiet,
+        Guard::Drained,
+        Guard::Marks,
+        Guard::EqualSchemas,
+        Guard::EmptyingAfterGap,
+        Guard::CompleteRows,
+    ] {
         let fails = |(count, events): (usize, Vec<Event>)| {
             catch_unwind(|| World::play(count, Some(guard), &events)).is_err()
         };

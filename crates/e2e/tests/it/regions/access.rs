@@ -53,6 +53,18 @@ fn ordinary_schemas_are_exchanged_checked_and_dumped() -> Result<()> {
     let dump = Command::new(postgres::bin_dir()?.join("pg_dump")).arg(login).output()?;
     ensure!(dump.status.success(), "{}", String::from_utf8_lossy(&dump.stderr));
     ensure!(String::from_utf8_lossy(&dump.stdout).contains("\tsealed:"), "the password is plain");
+    let file = us.cluster.dir().join("dump.sql");
+    std::fs::write(&file, dump.stdout)?;
+    us.run("CREATE DATABASE restored")?;
+    let mut psql = Command::new(postgres::bin_dir()?.join("psql"));
+    psql.arg(format!("{} dbname=restored", us.conninfo()?)).args([
+        "-X",
+        "-v",
+        "ON_ERROR_STOP=1",
+        "-f",
+    ]);
+    let restored = psql.arg(file).output()?;
+    ensure!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));
     us.run("ALTER FUNCTION filled OWNER TO postgres; ALTER TABLE t OWNER TO postgres")?;
     us.wait_for(may_read, "f")?;
     regions.check("t")

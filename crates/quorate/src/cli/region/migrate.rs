@@ -3,6 +3,7 @@
 //! The cluster keeps the migration open only while this program renews it, so the other regions write
 //! again if this program or its host dies.
 
+use std::cell::Cell;
 use std::ffi::OsString;
 use std::pin::pin;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use quorate_api::regions::{
     MigrationStage, MigrationStep, RegionMigrate, RegionMigration, RegionMigrationRequest,
 };
+use quorate_regions::limits::MIGRATION_LEASE;
 use serde_json::json;
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
@@ -75,7 +77,7 @@ pub(super) async fn during<T>(
     work: impl Future<Output = Result<T>>,
 ) -> Result<T> {
     let id = format!("{}-{}", std::process::id(), jiff::Timestamp::now().as_nanosecond());
-    let migration = Migration { global, id };
+    let migration = Migration { global, id, renewed: Cell::new(Instant::now()) };
     let is_running = |state: &RegionMigration| state.stage == MigrationStage::Running;
     let begun =
         migration.wait(MigrationStep::Begin, Duration::from_secs(wait.into()), is_running).await;
@@ -92,7 +94,8 @@ pub(super) async fn during<T>(
             work.await
         }
     };
-    let was_open = migration.ask(MigrationStep::Renew).await.is_ok_and(|state| is_running(&state));
+    let was_open = migration.renewed.get().elapsed() < MIGRATION_LEASE
+        || migration.ask(MigrationStep::Renew).await.is_ok_and(|state| is_running(&state));
     let is_over = |state: &RegionMigration| state.waits_for.is_empty();
     let ended = migration
         .wait(MigrationStep::End, END_WAIT.max(started.elapsed() * END_WAIT_FACTOR), is_over)
@@ -110,14 +113,22 @@ pub(super) async fn during<T>(
 struct Migration<'a> {
     global: &'a Global,
     id: String,
+    /// When the last request began that found the migration running.
+    renewed: Cell<Instant>,
 }
 
 impl Migration<'_> {
     async fn ask(&self, step: MigrationStep) -> Result<RegionMigration> {
         let request = RegionMigrationRequest { id: self.id.clone(), step };
+        let asked = Instant::now();
         let answer =
             timeout(ANSWER_WAIT, api_client::call::<RegionMigrate>(self.global, request)).await;
-        answer.map_err(|_| Failure::Unreachable("the writer does not answer".to_owned()))?
+        let state =
+            answer.map_err(|_| Failure::Unreachable("the writer does not answer".to_owned()))??;
+        if state.stage == MigrationStage::Running {
+            self.renewed.set(asked);
+        }
+        Ok(state)
     }
 
     /// Repeats a step until the migration's state is as wanted, also across a failover.
@@ -146,7 +157,7 @@ impl Migration<'_> {
             };
             if begun.elapsed() > most {
                 bail!(Failure::Unreachable(format!("after {} s, {why}", most.as_secs())));
-            } else if shown.elapsed() > RENEW_EVERY {
+            } else if shown.elapsed() > RENEW_EVERY && !why.is_empty() {
                 self.say(&format!("waiting: {why}"));
                 shown = Instant::now();
             }

@@ -101,9 +101,9 @@ fn apply(rig: &Rig, options: &Options) -> Result<Rows> {
          FROM generate_series(1, 1000) k"
     );
     let cases = [
-        ("one update", singles, 1, single, "0.6"),
-        ("1000 updates", batches, 1000, updates, "1.5"),
-        ("1000 inserts", batches, 1000, inserts, "1.5"),
+        ("one update", singles, 1, single, "0.8"),
+        ("1000 updates", batches, 1000, updates, "1.1"),
+        ("1000 inserts", batches, 1000, inserts, "1.1"),
     ];
     let mut table = Rows::new();
     for (what, count, rows, statement, target) in cases {
@@ -260,11 +260,16 @@ fn join(rig: &mut Rig, options: &Options) -> Result<Rows> {
         sleep(Duration::from_secs(options.seconds));
         Ok(())
     })?;
+    let pid = ap.cluster.nodes()[0].pid().context("ap does not run")?;
+    forget_peak(pid)?;
+    let memory = resident(pid)?;
     let ours = while_writing(rig, || rig.join_third())?;
+    let growth = format!("{:.1} MB", peak(pid)?.saturating_sub(memory) as f64 / 1e6);
     let theirs = while_writing(rig, || {
         let _copy = Subscription::create(us, ap, &Way::Native.table(BIG), true)?;
         wait(ap, "SELECT bool_and(srsubstate IN ('s', 'r')) FROM pg_subscription_rel").map(drop)
     })?;
+    let ratio = ours.0.as_secs_f64() / theirs.0.as_secs_f64();
     let writes =
         |times: &[Duration]| format!("{}, {}", percentile(times, 99), percentile(times, 100));
     let what = format!(
@@ -272,7 +277,8 @@ fn join(rig: &mut Rig, options: &Options) -> Result<Rows> {
         options.megabytes
     );
     Ok(vec![
-        row(&what, [seconds(ours.0), seconds(theirs.0)], ""),
+        row(&what, [format!("{}, {ratio:.2} ×", seconds(ours.0)), seconds(theirs.0)], "2 ×"),
+        row("growth of the joining region's process", [growth, String::new()], "at most 100 MB"),
         row(
             "writes in the other regions before: p99, longest",
             [writes(&before), writes(&before)],

@@ -98,7 +98,11 @@ fn interrupt(regions: &mut Regions, round: usize, step: Step, fault: Fault) -> R
     }
     drop(blocker);
     regions.heal();
-    command.wait()?;
+    let is_done = command.wait()?.success();
+    ensure!(
+        is_done || matches!(fault, Fault::KillCommand | Fault::KillWriter("us")),
+        "it has failed"
+    );
     regions
         .wait_for("SELECT migration IS NULL AND NOT quorate.is_holding() FROM quorate.plan", "t")?;
     regions.all.iter().try_for_each(|region| region.run("INSERT INTO ledger DEFAULT VALUES"))?;

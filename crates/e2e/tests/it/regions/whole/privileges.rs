@@ -69,9 +69,8 @@ fn a_change_runs_with_its_authors_rights_only() -> Result<()> {
     eu.rejects(&as_tenant(forged), "make the change in region us")?;
     us.run(&as_tenant(forged))?;
     eu.wait_for("SELECT tableowner FROM pg_tables WHERE tablename = 'forged'", "tenant")?;
-    us.rejects(&as_tenant("ALTER TABLE own ADD CHECK (probe() <> '') NOT VALID"), "QR023")?;
-    let error =
-        us.migrate("SET LOCAL ROLE tenant; ALTER TABLE own ADD CHECK (probe() <> '')").err();
+    us.rejects(&as_tenant("ALTER TABLE own ADD CHECK (trap() > 0) NOT VALID"), "QR023")?;
+    let error = us.migrate("SET LOCAL ROLE tenant; ALTER TABLE own ADD CHECK (trap() > 0)").err();
     ensure!(
         error.is_some_and(|it| it.to_string().contains("runs no code of a role")),
         "the check was accepted"

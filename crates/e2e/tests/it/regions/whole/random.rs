@@ -19,7 +19,7 @@ const ADDITIVE: [&str; 4] = [
 
 const QUIET: [&str; 5] = [
     "ALTER TABLE t ALTER n TYPE bigint, ALTER id TYPE bigint",
-    "ALTER TABLE t ALTER n TYPE int USING (n + random() * 9) % 1000, ALTER id TYPE int",
+    "ALTER TABLE t ALTER n TYPE int USING (n + random() * 9)::int % 1000, ALTER id TYPE int",
     "ALTER TABLE t ADD u# uuid NOT NULL DEFAULT gen_random_uuid() UNIQUE; ALTER TABLE t DROP CONSTRAINT t_u#_key",
     "DELETE FROM t WHERE n % 2 = 1; ALTER TABLE t ADD CONSTRAINT even CHECK (n % 2 = 0); ALTER TABLE t DROP CONSTRAINT even",
     "TRUNCATE t; INSERT INTO t (id) SELECT generate_series(0, 9)",

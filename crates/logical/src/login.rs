@@ -84,6 +84,8 @@ impl Connection {
             ("user", login.role.as_str()),
             ("database", login.database.as_str()),
             ("application_name", "quorate region"),
+            // PostgreSQL overestimates queries of its catalogs, and would compile them for seconds.
+            ("jit", "off"),
         ];
         this.send(Startup::new(&[&who, more, &TEXT_SETTINGS].concat()).encode()).await?;
         let offered = this.login_step(SASL).await?;

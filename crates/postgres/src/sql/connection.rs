@@ -22,7 +22,7 @@ use crate::{Error, PORT, ROLE, SUPERUSER, ServerOptions};
 
 /// Settings of each session. They take precedence over those of roles, databases and configuration
 /// files.
-const SETTINGS: [(&str, &str); 15] = [
+const SETTINGS: [(&str, &str); 16] = [
     ("search_path", "pg_catalog"),
     ("role", "none"),
     ("synchronous_commit", "off"),
@@ -40,6 +40,8 @@ const SETTINGS: [(&str, &str); 15] = [
     ("datestyle", "ISO"),
     ("local_preload_libraries", ""),
     ("default_table_access_method", "heap"),
+    // Compiling a query of the catalogs can take longer than its time limit.
+    ("jit", "off"),
 ];
 
 /// Keeps at most one idle connection. Concurrent callers get connections of their own.

@@ -60,3 +60,21 @@ fn streams_wait_while_types_differ() -> Result<()> {
     ensure!(eu.command(&["compare"])?["peers"]["us"]["repaired"] == 1);
     regions.wait_for("SELECT v FROM t", "1.2389")
 }
+
+#[test]
+#[ignore = "long"]
+fn no_question_of_a_peer_is_compiled() -> Result<()> {
+    let _scenario = Scenario::new(
+        "a stream asks for a table's types: PostgreSQL does not load its compiler for that, which \
+         on a busy host takes longer than the stream waits",
+    );
+    let regions = pair(SCHEMA, &latest_for("t"))?;
+    regions["us"].run("INSERT INTO t VALUES (1)")?;
+    regions.wait_for("SELECT count(*) FROM t", "1")?;
+    let compiling = regions["us"].value(
+        "SELECT count(*) FROM pg_stat_activity WHERE usename = 'region_peer_eu'
+             AND pg_read_file(format('/proc/%s/maps', pid), 0, 1 << 20, true) ~ 'llvmjit'",
+    )?;
+    ensure!(compiling == "0", "{compiling} sessions have compiled a query");
+    Ok(())
+}

@@ -309,7 +309,7 @@ async fn drain(node: &Node, target: Option<NodeId>, over: &Over) -> Result<(), S
 
 /// Waits until several checks in a row find no running transaction: other nodes' gateways learn of
 /// the switchover a moment later.
-async fn calm(database: &Database) {
+pub(crate) async fn calm(database: &Database) {
     let mut calm = 0;
     while calm < CALM_LOOKS {
         match database.admin.busy_backends().await {

@@ -8,6 +8,7 @@
 
 mod connection;
 mod copy;
+pub mod definitions;
 mod error;
 pub mod limits;
 pub mod literal;

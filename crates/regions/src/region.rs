@@ -55,6 +55,8 @@ pub(crate) struct Shared {
     pub(crate) is_absent: bool,
     /// The peers that are still joining.
     pub(crate) joining: BTreeSet<String>,
+    /// The peers that have parked rows.
+    pub(crate) parking: BTreeSet<String>,
     /// Why the stream from a peer waits, although it is connected.
     pub(crate) waits: BTreeMap<String, String>,
     /// The failures of tasks, by task.

@@ -148,7 +148,8 @@ pub(crate) fn wrong_value(name: &[u8], value: &[u8], worker: &Worker) -> Option<
                 || monotonic_reads::token_from(value, &worker.view().cluster).is_some(),
             "Use a token that SHOW quorate.token has returned in this cluster.",
         ),
-        "quorate.sticky_key" => return None,
+        // The event triggers of regions read the second one.
+        "quorate.sticky_key" | "quorate.local" => return None,
         disk_full::SETTING => (disk_full::flag(value).is_some(), "Use on or off."),
         _ => (
             false,

@@ -253,6 +253,11 @@ impl<'a> Link<'a> {
         }
         if !own.has_schemas {
             self.learn_defaults().await?;
+        } else if self.source.is_upgraded {
+            match self.questions.ask("SELECT to_json(quorate.has_parked())", &[]).await? {
+                true => region.shared().parking.insert(name.clone()),
+                false => region.shared().parking.remove(name),
+            };
         }
         self.follow_names(own.former_names).await?;
         Ok(hello)

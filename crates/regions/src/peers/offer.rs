@@ -1,6 +1,6 @@
 //! What a joining region gets of whole schemas: the database, the roles, and a dump without rows.
 
-use postgres_protocol::escape::{escape_identifier, escape_literal};
+use quorate_logical::definitions::{create_database, without_psql};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -10,6 +10,12 @@ use crate::{Error, Home};
 /// The kinds of a dump's objects that stay in their cluster.
 const LOCAL_KINDS: [&str; 5] =
     ["EVENT TRIGGER ", "SERVER ", "FOREIGN SERVER ", "FOREIGN DATA WRAPPER ", "USER MAPPING "];
+
+/// Such a check may reject old rows when a new region inserts them.
+const UNPROVEN_CHECKS: &str = "
+    SELECT to_json(string_agg(pg_describe_object(c.tableoid, c.oid, 0), ', ')) FROM pg_constraint c
+    WHERE contype = 'c' AND NOT convalidated AND (quorate.root_of(conrelid) IN (SELECT relid FROM quorate.exchanged)
+        OR contypid IN (SELECT id FROM quorate.used_objects(NULL)))";
 
 const STORE: &str = "
     WITH outdated AS (DELETE FROM quorate.offer)
@@ -63,6 +69,11 @@ impl Admin {
             return Err(Error::Refused(
                 "a migration is under way: get the token afterwards".to_owned(),
             ));
+        }
+        if let Some(checks) = self.json::<Option<String>>(UNPROVEN_CHECKS, &[]).await? {
+            return Err(Error::Refused(format!(
+                "a new region could not store old rows that violate a check that is NOT VALID: validate or drop {checks}"
+            )));
         }
         let outside = Vec::deserialize(&state["outside"]).unwrap_or_default();
         Ok(Some(Offer { state, outside }))
@@ -127,35 +138,6 @@ impl Received {
     }
 }
 
-fn create_database(name: &str, like: &Value) -> String {
-    let text = |field: &str| like[field].as_str().map(escape_literal);
-    // PostgreSQL 17 has renamed the column.
-    let locale = text("datlocale").or_else(|| text("daticulocale")).unwrap_or_default();
-    let provider = match like["datlocprovider"].as_str() {
-        Some("i") => format!("LOCALE_PROVIDER icu ICU_LOCALE {locale}"),
-        Some("b") => format!("LOCALE_PROVIDER builtin BUILTIN_LOCALE {locale}"),
-        _ => "LOCALE_PROVIDER libc".to_owned(),
-    };
-    let [encoding, collate, ctype] =
-        ["encoding", "datcollate", "datctype"].map(|field| text(field).unwrap_or_default());
-    format!(
-        "CREATE DATABASE {} TEMPLATE template0 ENCODING {encoding} LC_COLLATE {collate} LC_CTYPE {ctype} {provider}",
-        escape_identifier(name)
-    )
-}
-
-/// A dump without its commands for psql, and without a setting that PostgreSQL 15 and 16 lack.
-fn without_psql(script: &str) -> String {
-    let key = script.lines().find_map(|line| line.strip_prefix("\\restrict ")).unwrap_or_default();
-    [
-        format!("\n\\restrict {key}\n"),
-        format!("\n\\unrestrict {key}\n"),
-        "\nSET transaction_timeout = 0;\n".into(),
-    ]
-    .iter()
-    .fold(script.to_owned(), |script, line| script.replacen(line, "\n", 1))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -170,11 +152,5 @@ mod tests {
             ("USER MAPPING - USER MAPPING shop SERVER remote postgres", false),
         ];
         assert_eq!(entries.map(|(entry, _)| (entry, Offer::includes(entry))), entries);
-    }
-
-    #[test]
-    fn a_function_keeps_text_that_looks_like_a_command_for_psql() {
-        let script = "--\n\\restrict k\nAS $$\n\\unrestrict x\n$$;\n\\unrestrict k\n";
-        assert_eq!(without_psql(script), "--\nAS $$\n\\unrestrict x\n$$;\n");
     }
 }

@@ -33,6 +33,7 @@ const READ: &str = "
 
 /// The copied rows may have keys that the sequences have not passed yet.
 const END_COPY: &str = "
+    SELECT quorate.fill_views() FROM quorate.home WHERE stage = 'joining';
     SELECT quorate.step_sequences(relid) FROM quorate.exchanged WHERE NOT is_copied;
     UPDATE quorate.exchanged SET is_copied = true
     WHERE NOT is_copied AND name NOT IN (SELECT table_name FROM quorate.copy);

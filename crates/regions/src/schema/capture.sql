@@ -248,6 +248,9 @@ DECLARE
     result record;
 BEGIN
     PERFORM quorate.lock_plan(), quorate.check_statement(tag, CASE WHEN is_copy THEN '' ELSE outline END, tables, path);
+    IF tag IN ('CREATE TABLE', 'ALTER TABLE') AND quorate.has_moving_bounds(statement, outline) THEN
+        PERFORM quorate.cannot_travel('each region would compute other bounds for the partition', 'Write the bounds as constants.');
+    END IF;
     breaking := breaking || quorate.check_type_change(outline);
     IF is_copy THEN
         statement := quorate.create_table_sql(created[1]);
@@ -262,6 +265,19 @@ BEGIN
     PERFORM quorate.log_change('statement', statement, detail || jsonb_build_object('breaking', breaking || result.breaking));
     PERFORM quorate.resend(relid) FROM quorate.exchanged WHERE relid = ANY (CASE WHEN is_copy THEN created ELSE result.resent END);
 END $$;
+
+-- Whether further schema changes may follow that rely on the present statement, such as on a view's rows.
+CREATE FUNCTION quorate.is_migrating() RETURNS boolean LANGUAGE sql STABLE
+RETURN quorate.schema_region() = (SELECT name FROM quorate.home) AND (quorate.is_quiet()
+    OR EXISTS (SELECT FROM pg_locks WHERE (pid, relation, mode) = (pg_backend_pid(), 'quorate.change'::regclass, 'RowExclusiveLock')));
+
+-- Whether the bounds of a new partition depend on the clock or on chance.
+CREATE FUNCTION quorate.has_moving_bounds(statement text, outline text) RETURNS boolean LANGUAGE sql STABLE
+RETURN EXISTS (
+    SELECT FROM substring(split_part(outline, ' partition by ', 1) FROM ' for values .*') bounds
+    WHERE bounds ~ ' (current_date|current_time|localtime)' OR bounds ~ '^ for values from' AND statement ~* '''(now|today|tomorrow|yesterday)'''
+        OR EXISTS (SELECT FROM regexp_matches(bounds, '(\w+) [(]', 'g') called JOIN pg_proc ON proname = called[1]::name
+                   WHERE provolatile = 'v' OR provolatile = 's' AND (pronargs = 0 OR pg_proc.oid >= 16384)));
 
 CREATE FUNCTION quorate.after_change() RETURNS event_trigger LANGUAGE plpgsql SECURITY DEFINER
 SET search_path = pg_catalog, pg_temp SET jit = off SET standard_conforming_strings = on SET lc_messages = 'C'
@@ -295,7 +311,10 @@ BEGIN
     END IF;
     IF EXISTS (SELECT FROM quorate.whole_schema WHERE to_regnamespace(quote_ident(name)) IS NULL) THEN
         PERFORM quorate.cannot_travel('it drops or renames an exchanged schema', 'Drop the objects in the schema instead.');
-    ELSIF objects.is_inside IS NOT TRUE OR TG_TAG IN ('REFRESH MATERIALIZED VIEW', 'REINDEX') THEN
+    ELSIF objects.is_inside IS NOT TRUE OR TG_TAG = 'REINDEX' OR TG_TAG = 'REFRESH MATERIALIZED VIEW' AND NOT quorate.is_migrating() THEN
+        IF TG_TAG = 'CREATE SCHEMA' THEN
+            RAISE WARNING 'the new schema stays in this region' USING HINT = 'To exchange it, add it with `quorate region convert`.';
+        END IF;
         RETURN;
     END IF;
     PERFORM set_config('quorate.adapting', 'on', true);

@@ -35,7 +35,9 @@ DECLARE
         SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off SET plan_cache_mode = force_generic_plan '
         || CASE WHEN e.rule ? 'merge' THEN $sql$SET DateStyle = 'ISO' SET IntervalStyle = 'postgres' SET TimeZone = 'UTC'
             SET extra_float_digits = 3 SET bytea_output = 'hex' SET lc_monetary = 'C'$sql$ ELSE '' END
-        || ' AS %4$L; REVOKE ALL ON FUNCTION quorate.%1$s FROM PUBLIC; ALTER FUNCTION quorate.%1$s OWNER TO %3$s';
+        || ' AS %4$L; REVOKE ALL ON FUNCTION quorate.%1$s FROM PUBLIC; ALTER FUNCTION quorate.%1$s OWNER TO %3$s'
+        -- PostgreSQL copies a trigger to a new partition with the rights of the role that adds it.
+        || CASE WHEN quorate.scan(e.relid) LIKE 'ONLY %' THEN '' ELSE '; GRANT EXECUTE ON FUNCTION quorate.%1$s TO PUBLIC' END;
 BEGIN
     EXECUTE format(template, 'written_' || e.id, 'DEFINER', 'quorate_apply', quorate.written_sql(e));
     IF quorate.merging_sql(e) IS NOT NULL THEN

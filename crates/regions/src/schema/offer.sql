@@ -127,3 +127,22 @@ BEGIN ATOMIC
     UPDATE quorate.plan SET region = state ->> 'region', changes = (state ->> 'changes')::bigint;
     UPDATE quorate.heartbeat SET needs = (state ->> 'changes')::bigint;
 END;
+
+-- Fills the materialized views of a region that has just copied its rows. One view may need another.
+CREATE FUNCTION quorate.fill_views() RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    view regclass;
+    has_filled boolean := true;
+BEGIN
+    WHILE has_filled LOOP
+        has_filled := false;
+        FOR view IN SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE NOT relispopulated AND quorate.is_whole(nspname) LOOP
+            BEGIN
+                EXECUTE format('REFRESH MATERIALIZED VIEW %s', view);
+                has_filled := true;
+            EXCEPTION WHEN OTHERS THEN
+                -- Readers get PostgreSQL's error, with its remedy. That must not keep a region from joining.
+            END;
+        END LOOP;
+    END LOOP;
+END $$;

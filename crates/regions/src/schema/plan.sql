@@ -55,6 +55,9 @@ CREATE TABLE quorate.running (kind text NOT NULL);
 -- 1 while this region holds writes. A sequence shows its present value to every snapshot.
 CREATE SEQUENCE quorate.hold MINVALUE 0 START 0;
 
+-- The number of parked rows at the last count. Peers ask for it too often to count again.
+CREATE SEQUENCE quorate.parked_count MINVALUE 0 START 0;
+
 -- `needs`: the rows that follow in the stream may need this schema change. `held`: this region writes no
 -- more during this migration. `drained`: it also has all earlier writes of the other regions.
 ALTER TABLE quorate.heartbeat
@@ -149,6 +152,11 @@ END $$;
 CREATE FUNCTION quorate.schema_changes() RETURNS bigint
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 RETURN (SELECT changes FROM quorate.plan, quorate.caller());
+
+-- For peers: whether this region has parked rows, which a migration could not see.
+CREATE FUNCTION quorate.has_parked() RETURNS boolean
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+RETURN (SELECT last_value > 0 FROM quorate.parked_count, quorate.caller());
 
 -- For peers: keeps the schemas as they are until the transaction ends. Returns their last change, a position
 -- in the WAL that follows it, and the time. The message makes the commit wait until a standby holds that WAL.

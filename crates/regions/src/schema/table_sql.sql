@@ -122,7 +122,12 @@ RETURN (
 -- Most keys have no record, and the first query finds that out cheaply.
 CREATE FUNCTION quorate.written_sql(e quorate.exchanged) RETURNS text LANGUAGE plpgsql STABLE AS $$
 DECLARE
-    no_subscription text := $sql$
+    -- Every role may use the function of a partitioned table, so it must refuse the rows of any other.
+    own_rows_only text := CASE WHEN quorate.scan(e.relid) LIKE 'ONLY %' THEN '' ELSE format($sql$
+        IF pg_partition_root(TG_RELID) IS DISTINCT FROM %L::regclass THEN
+            RAISE insufficient_privilege USING MESSAGE = 'this trigger''s function belongs to another table';
+        END IF;$sql$, e.relid) END;
+    checks text := own_rows_only || $sql$
         IF pg_replication_origin_session_is_setup() THEN
             RAISE 'a subscription cannot write %: other regions would not receive the change',
                 TG_RELID::regclass USING ERRCODE = 'feature_not_supported';
@@ -130,14 +135,15 @@ DECLARE
 BEGIN
     IF quorate.key(e.relid) = '{}' THEN
         RETURN format('BEGIN %s IF TG_OP <> ''INSERT'' THEN PERFORM quorate.check_keyless(TG_RELID); END IF; RETURN NULL; END',
-            no_subscription);
+            checks);
     END IF;
     RETURN format($sql$#variable_conflict use_column
         DECLARE
-            quorate_is_gone boolean := TG_OP <> 'INSERT' AND (%1$s) IS NOT TRUE;
+            quorate_is_gone boolean;
             quorate_newest bigint;
             quorate_is_parked boolean;
         BEGIN %2$s
+            quorate_is_gone := TG_OP <> 'INSERT' AND (%1$s) IS NOT TRUE;
             IF TG_OP <> 'DELETE' THEN
                 PERFORM FROM quorate.keys_%3$s k WHERE %5$s;
             END IF;
@@ -159,7 +165,7 @@ BEGIN
             %10$s
             RETURN NULL;
         END$sql$,
-        quorate.each_key(e.relid, 'OLD.%2$s = NEW.%2$s', ' AND '), no_subscription, e.id,
+        quorate.each_key(e.relid, 'OLD.%2$s = NEW.%2$s', ' AND '), checks, e.id,
         quorate.each_key(e.relid, 'k.key%1$s = OLD.%2$s', ' AND '), quorate.each_key(e.relid, 'k.key%1$s = NEW.%2$s', ' AND '),
         quorate.checks_sql(e),
         -- For other regions, a row that must stay from now on is deleted.

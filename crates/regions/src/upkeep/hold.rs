@@ -146,6 +146,9 @@ impl Region {
                 _ if peer.changes < view.changes => {
                     Some(format!("{name} lacks earlier schema changes"))
                 }
+                _ if self.shared().parking.contains(name) => {
+                    Some(format!("{name} has parked rows: see `quorate region parked` there"))
+                }
                 _ => None,
             });
         }

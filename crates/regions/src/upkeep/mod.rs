@@ -146,6 +146,8 @@ impl Region {
     pub async fn count(&self, admin: &Admin) -> Result<(), Error> {
         let most = i64::try_from(REGION_LOCAL_TABLES_SHOWN).unwrap_or(i64::MAX);
         let counts: (u64, u64, u64, BTreeSet<String>) = admin.json(COUNT, &[&most]).await?;
+        let publish = "SELECT setval('quorate.parked_count', $1) FROM quorate.parked_count WHERE last_value <> $1";
+        admin.0.execute(publish, &[&counts.2.cast_signed()]).await?;
         let schemas = admin.schema_report().await?;
         let report = &mut self.shared().report;
         report.schemas = schemas;

@@ -7,6 +7,7 @@ use quorate_e2e::{Cluster, Scenario};
 use super::newest;
 
 mod commands;
+mod derived;
 mod faults;
 mod privileges;
 mod random;

@@ -94,7 +94,15 @@ fn each_class_of_change_travels_or_is_rejected() -> Result<()> {
     eu.wait_status("(ALTER TABLE log DROP line) fails here")?;
     eu.run("DROP VIEW own.v")?;
     eu.wait_for("SELECT level FROM log", "3")?;
-    eu.run("BEGIN; SET LOCAL quorate.local = on; CREATE TABLE twice (id int PRIMARY KEY); COMMIT")?;
+    let mut by_hand = eu.session()?;
+    for sql in [
+        "BEGIN",
+        "SET LOCAL quorate.local = on",
+        "CREATE TABLE twice (id int PRIMARY KEY)",
+        "COMMIT",
+    ] {
+        by_hand.simple(sql)?.ok()?;
+    }
     us.run("CREATE TABLE twice (id int PRIMARY KEY); INSERT INTO twice VALUES (1)")?;
     eu.wait_status("already exists")?;
     eu.run("SELECT quorate.skip_change(number) FROM quorate.next_change")?;

@@ -36,6 +36,9 @@ HARMLESS = {
         "/api/region/resolve", "/api/region/compare", "/api/region/remove",
         "/api/region/parked", "/api/region/discard",
     ],
+    "do nothing unless a cluster follows": [
+        "/api/lead", "/api/lead/return", "/api/follow", "/api/follow/forget", "/api/follow/copy",
+    ],
     "do nothing unless a drill is running": [
         "/api/drill/abort", "/api/drill/fault", "/api/drill/heal", "/api/drill/stage",
         "/api/drill/clear",
@@ -74,6 +77,7 @@ NEVER_SUCCEED = [
     *SKIPPED,
     *HARMLESS["do nothing without an archive"],
     *HARMLESS["do nothing unless the cluster is a region"],
+    "/api/lead/return", "/api/follow", "/api/follow/forget", "/api/follow/copy",
     "/api/slots/lag", "/api/slots/drop", "/api/slots/ack", "/api/drill/abort", "/api/drill/fault",
     "/api/drill/stage",
 ]

@@ -17,6 +17,7 @@ use quorate_core::status::{Doing, StandbyLink};
 use quorate_core::{NodeId, Policy, Rule};
 use serde::Serialize;
 
+mod follow;
 pub mod region;
 
 use region::lost_updates;
@@ -46,20 +47,28 @@ pub struct Explanation {
     /// The exchanged tables, and the cost of a lost region. `None`: the cluster is no region.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
+    /// The follower, and the cost of a lost leader. `None`: no cluster follows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub follow: Option<String>,
     /// Risks that an administrator should know.
     pub worries: Vec<String>,
 }
 
 /// Explains a cluster from what one node sees of it.
 pub fn explain(status: &ClusterStatus, document: &Document) -> Explanation {
-    Explanation {
+    let own = Explanation {
         writes: writes(status, document),
         copies: copies(status, document),
         reads: reads(status, document),
         failure: failure(status),
         backups: backups(status),
         region: status.region.as_ref().map(|it| region::explain(it, &document.regions)),
+        follow: None,
         worries: worries(status, document),
+    };
+    match &status.follow {
+        Some(follow) => follow::explain(follow, document, own),
+        None => own,
     }
 }
 

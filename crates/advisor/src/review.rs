@@ -4,6 +4,7 @@
 mod authority;
 mod backups;
 mod drills;
+mod follow;
 mod hosts;
 mod read_level;
 mod region;
@@ -64,6 +65,7 @@ pub fn review(facts: &Facts<'_>) -> Vec<Item> {
     region::add(facts, &mut items);
     hosts::add(facts, &mut items);
     add_attested(facts, &mut items);
+    follow::add(facts, &mut items);
     if facts.status.leader.is_none() {
         items.iter_mut().for_each(|item| make_unknown(item, facts.status.me));
     }

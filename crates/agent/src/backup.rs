@@ -139,7 +139,7 @@ pub async fn run(node: Arc<Node>) {
 
 /// Why the archive could not be used.
 #[derive(Debug)]
-struct Failure {
+pub(crate) struct Failure {
     /// The failure, its cause and a remedy.
     text: String,
     /// The cause without object names: equal as long as the reason is the same.
@@ -178,7 +178,7 @@ impl From<Failure> for String {
 }
 
 /// Runs work that may block as long as the archive does.
-async fn apart<T: Send + 'static>(
+pub(crate) async fn apart<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, quorate_backup::Error> + Send + 'static,
 ) -> Result<T, Failure> {
     quorate_backup::apart(work).await.map_err(Failure::from)

@@ -265,6 +265,13 @@ impl Database {
         follows && self.fact() == ServerFact::Standby
     }
 
+    /// Whether the walreceiver streamed at the last probe.
+    pub fn streams(&self) -> bool {
+        let facts = self.facts.borrow();
+        let receiver = facts.probe.as_ref().and_then(|probe| probe.walreceiver.as_ref());
+        receiver.is_some_and(|receiver| receiver.status.as_deref() == Some("streaming"))
+    }
+
     /// Whether the server has replayed all WAL that it has.
     pub fn has_replayed_all(&self) -> bool {
         self.facts.borrow().probe.as_ref().is_some_and(Probe::has_replayed_all)
@@ -522,12 +529,10 @@ impl Database {
         settings: &Settings,
         progress: impl FnMut(u64, u64),
     ) -> Result<(), Error> {
-        self.may_be_replaced()?;
-        self.server.stop(Mode::Immediate).await;
+        self.before_copy().await?;
         let dir = copy_dir(&self.options);
         quorate_postgres::clone_from(&self.options, settings, &dir, None, progress).await?;
-        self.take_mark(REWOUND)?;
-        self.take_mark(SPOILT)
+        self.after_copy()
     }
 
     /// Rewinds to the writer's history through the copy relay.

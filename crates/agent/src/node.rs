@@ -21,6 +21,7 @@ use crate::alerts::no_leader::Alone;
 use crate::alerts::{Host, Pending};
 use crate::backup::Backups;
 use crate::database::Database;
+use crate::follow::Following;
 use crate::health::Health;
 use crate::lag::Lags;
 use crate::promise::PromiseFile;
@@ -96,6 +97,8 @@ pub struct Node {
     pub backups: Backups,
     /// The exchange of changes with other regions.
     pub regions: Regions,
+    /// What this node knows of the cluster that follows or leads.
+    pub following: Following,
     /// Alerts that do not fire yet.
     pub pending: Pending,
     /// The alert `no-majority` of this node.
@@ -122,6 +125,7 @@ impl Node {
             carry: Carry::default(),
             backups: Backups::default(),
             regions: Regions::default(),
+            following: Following::default(),
             pending: Pending::default(),
             vitals: Host::default(),
             coordinator: Mutex::default(),
@@ -209,12 +213,14 @@ impl Node {
                 let heard_ms = peer.heard.map(|at| now.since(at).as_millis() as u64);
                 let spec = document.node(*name);
                 let lag = word.as_ref().and_then(|w| w.lags.get(name)).copied();
+                let lag = lag.or_else(|| self.following.node_lag(&state, peer.status.as_ref()?));
                 let member = Member {
                     node: node.clone(),
                     role: spec.role,
                     contract: spec.contract(),
                     lag,
                     late_because: lag
+                        .filter(|_| state.lead.leads())
                         .and_then(|lag| observed::late_because(&view, *name, &lag, word.as_ref())),
                     lately: self.lags.percentiles(*name).filter(|_| writer != Some(*name)),
                     heard_ms,
@@ -248,8 +254,9 @@ impl Node {
             findings: Vec::new(),
             breaches,
             alerts: crate::alerts::told(self, &state),
-            backups: crate::backup::standing(&state, word.as_ref()),
+            backups: crate::backup::standing(&state, word.as_ref()).filter(|_| state.lead.leads()),
             region: crate::regions::summary(&document, word.as_ref()),
+            follow: self.following.status(self, &state),
             nodes,
         };
         status.with_findings(found)

@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use crate::database::{Database, Part};
+use crate::follow::{self, FromSource};
 use crate::limits::JOB_RETRY;
 use crate::node::Node;
 use crate::run::Memory;
@@ -35,8 +36,8 @@ pub enum Message {
     Progress(String),
     /// A commit set holds the marker that was written under this rule.
     Marked { term: Term, rule: u64 },
-    /// The preparation of a switchover ended.
-    Drained { term: Term, failed: Option<String> },
+    /// The preparation of a switchover ended; that of a handover with the end of the WAL.
+    Drained { term: Term, result: Result<Option<Lsn>, String> },
     /// A proposal to consensus ended.
     Proposed { what: &'static str },
 }
@@ -222,7 +223,8 @@ fn fence(node: &Arc<Node>, memory: &mut Memory) {
     node.parts.aggregator.fence();
     node.parts.health.ask(None);
     node.reigning.send_replace(None);
-    if memory.reign.take().is_some() {
+    if let Some(reign) = memory.reign.take() {
+        memory.handed_over = reign.handed_over.map(|end| (reign.own.term, end));
         tracing::warn!("fenced: this node no longer answers clients as the writer");
     }
 }
@@ -248,7 +250,8 @@ fn follow(node: &Arc<Node>, memory: &mut Memory, from: NodeId, term: Term) {
     {
         return;
     }
-    let cascaded = node.parts.consensus.state().authority.writer != Some(from);
+    let is_source = from == node.parts.me;
+    let cascaded = !is_source && node.parts.consensus.state().authority.writer != Some(from);
     let target = Follow {
         from,
         cascaded,
@@ -258,15 +261,22 @@ fn follow(node: &Arc<Node>, memory: &mut Memory, from: NodeId, term: Term) {
         news: memory.feed_news.clone(),
         timelines: Mutex::default(),
     };
-    database.feed.set_target(Some(Arc::new(target)));
+    node.following.forget_feed();
+    database.feed.set_target(Some(match is_source {
+        true => Arc::new(FromSource { node: Arc::clone(node), local: target }),
+        false => Arc::new(target),
+    }));
     memory.feed = Feed::Open { from, term };
-    tracing::info!(%from, %term, "requesting WAL from another node");
+    if !is_source {
+        tracing::info!(%from, %term, "requesting WAL from another node");
+    }
 }
 
 pub fn surrender(node: &Arc<Node>, memory: &mut Memory, term: Term, reason: SurrenderReason) {
     fence(node, memory);
+    let end = memory.handed_over.filter(|(of, _)| *of == term).map(|(_, end)| end);
     tracing::warn!(%term, reason = reason.words(), "this node resigned as the writer");
-    memory.surrender = Some(Surrender { term, reason, released: true });
+    memory.surrender = Some(Surrender { term, reason, released: true, end });
     memory.stepped_down = Some(quorate_link::clock::now());
 }
 
@@ -463,7 +473,7 @@ async fn promote(
 /// Connects the socket for `pg_basebackup` and `pg_rewind` to the writer.
 pub fn connect_copies(node: &Node, database: &Database, (writer, term): (NodeId, Term)) {
     let target = Copy { writer, term, links: node.parts.links.clone() };
-    database.copy.set_target(Some(Arc::new(target)));
+    database.copy.set_target(follow::copy_target(node).or_else(|| Some(Arc::new(target))));
 }
 
 async fn clone(
@@ -477,12 +487,20 @@ async fn clone(
     if let Some(failed) = forget_slots(node) {
         return failed;
     }
-    tracing::info!(from = %source.0, "copying the data directory");
-    let progress = |done: u64, total: u64| {
+    let (state, messages) = (node.parts.consensus.state(), messages.clone());
+    let progress = move |done: u64, total: u64| {
         let percent = (done * 100).checked_div(total).unwrap_or(0).min(100);
         let text = format!("{percent} % of {} MB copied", total / 1_048_576);
         let _ = messages.try_send(Message::Progress(text));
     };
+    if let Some(source) = state.lead.source() {
+        let settings = as_standby(node, database);
+        let copied = Box::pin(follow::clone(node, database, (source, &settings), progress)).await;
+        database.copy.set_target(None);
+        let failed = |why| Outcome::Failed { what: "copy the data directory", why };
+        return copied.map_or_else(failed, |()| Outcome::Done);
+    }
+    tracing::info!(from = %source.0, "copying the data directory");
     let result = database.clone_from(&as_standby(node, database), progress).await;
     database.copy.set_target(None);
     match result {
@@ -502,7 +520,9 @@ async fn rewind(
     if let Some(failed) = forget_slots(node) {
         return failed;
     }
-    tracing::info!(to = %source.0, "rewinding");
+    if source.0 != node.parts.me {
+        tracing::info!(to = %source.0, "rewinding");
+    }
     let line = |text: &str| {
         let _ = messages.try_send(Message::Progress(text.to_owned()));
     };

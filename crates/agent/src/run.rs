@@ -54,6 +54,8 @@ pub struct Memory {
     pub report: Option<Report>,
     /// The term that this node gave up, and why.
     pub surrender: Option<Surrender>,
+    /// The term that ended with a handover to the cluster that follows, and the end of its commits.
+    pub handed_over: Option<(Term, Lsn)>,
     /// When this node last gave up a term.
     pub stepped_down: Option<Moment>,
     /// The last promotion: its term, its result, and the history of the new timeline.
@@ -298,6 +300,7 @@ impl Memory {
             fork: None,
             report: None,
             surrender: None,
+            handed_over: None,
             stepped_down: None,
             promoted: None,
             reign: None,
@@ -336,9 +339,10 @@ impl Memory {
             surrender: self.surrender.as_ref(),
             reign: self.reign.as_ref().map(|r| &r.own),
             writer_open: word.is_some(),
-            writer_serving: word.as_ref().is_some_and(|w| w.serving),
+            writer_serving: word.as_ref().is_some_and(|w| w.serving)
+                || node.following.source_serves(state),
             writer_waits: self.writer_waits.is_some_and(|at| clock::now().since(at) > REJOIN_WAIT),
-            lease_clear: node.parts.health.lease_clear(term),
+            lease_clear: node.parts.health.lease_clear(term) && node.following.may_serve(state),
             upstream,
             restart: self.restart.is_some() && !self.restarting,
             starved: node.parts.database.as_ref().is_some_and(|d| d.lacks_resources()),
@@ -376,18 +380,22 @@ impl Memory {
                     reign.own.marked = Some(rule);
                 }
             }
-            Message::Drained { term, failed } => self.drained(node, term, failed),
+            Message::Drained { term, result } => self.drained(node, term, result),
             Message::Proposed { what } => {
                 self.proposing.remove(what);
             }
         }
     }
 
-    fn drained(&mut self, node: &Arc<Node>, term: Term, failed: Option<String>) {
+    fn drained(&mut self, node: &Arc<Node>, term: Term, result: Result<Option<Lsn>, String>) {
         let Some(reign) = self.reign.as_mut().filter(|r| r.own.term == term) else { return };
-        let Some(why) = failed else {
-            reign.own.drained = true;
-            return;
+        let why = match result {
+            Ok(end) => {
+                // After an abort, clients may have committed more.
+                (reign.own.drained, reign.handed_over) = (true, end.filter(|_| reign.drains()));
+                return;
+            }
+            Err(why) => why,
         };
         tracing::warn!(%term, why, "this node aborted the switchover and is serving clients again");
         reign.gave_up = Some(why);

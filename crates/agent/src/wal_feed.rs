@@ -99,46 +99,16 @@ impl Target for Follow {
 
     fn open(&self) -> BoxFuture<'_, io::Result<BoxStream>> {
         Box::pin(async move {
-            let incomplete = self.database.is_incomplete();
-            let end = self.database.lineage(self.term).await.map_err(io::Error::other)?;
-            let end = end.ok_or_else(|| {
-                io::Error::other("this node does not know the end of the WAL yet")
-            })?;
-            let needs = match incomplete {
-                true => Some(self.database.asks_from(&end).await.map_err(io::Error::other)?),
-                false => None,
-            };
+            let (end, needs) = self.own_end().await?;
+            let incomplete = needs.is_some();
             let end_lsn = end.lsn;
             let hello = match self.cascaded {
                 false => Hello::Follow { term: self.term, end, incomplete, needs },
                 true => Hello::Cascade { term: self.term, end },
             };
-            match greet(&self.links, self.from, &hello).await? {
-                (Answer::Welcome { timelines }, stream) => {
-                    *self.timelines.lock().unwrap_or_else(PoisonError::into_inner) = timelines;
-                    if !incomplete {
-                        self.database.admit(self.term, end_lsn);
-                    }
-                    Ok(Box::new(stream) as BoxStream)
-                }
-                (Answer::Diverged { fork }, _) => {
-                    let _ = self.news.send(FeedNews::Diverged { term: self.term, fork }).await;
-                    Err(io::Error::other(format!(
-                        "local WAL diverged from the writer's WAL at {fork}"
-                    )))
-                }
-                (Answer::LogGone, _) => {
-                    let _ = self.news.send(FeedNews::LogGone { term: self.term }).await;
-                    Err(io::Error::other("the writer no longer has the WAL that this node needs"))
-                }
-                (Answer::NotServing { because }, _) => {
-                    if self.cascaded {
-                        let news = FeedNews::Refused { term: self.term, because: because.clone() };
-                        let _ = self.news.send(news).await;
-                    }
-                    Err(io::Error::other(because))
-                }
-            }
+            let (answer, stream) = greet(&self.links, self.from, &hello).await?;
+            self.accept(answer, end_lsn, incomplete).await?;
+            Ok(Box::new(stream) as BoxStream)
         })
     }
 
@@ -155,6 +125,52 @@ impl Target for Follow {
 }
 
 impl Follow {
+    /// The end of the local WAL. For incomplete data, also where the WAL begins that it needs.
+    pub(crate) async fn own_end(&self) -> io::Result<(Report, Option<Lsn>)> {
+        let incomplete = self.database.is_incomplete();
+        let end = self.database.lineage(self.term).await.map_err(io::Error::other)?;
+        let end =
+            end.ok_or_else(|| io::Error::other("this node does not know the end of the WAL yet"))?;
+        let needs = match incomplete {
+            true => Some(self.database.asks_from(&end).await.map_err(io::Error::other)?),
+            false => None,
+        };
+        Ok((end, needs))
+    }
+
+    /// Acts on the sender's answer. Fails unless WAL follows.
+    pub(crate) async fn accept(
+        &self,
+        answer: Answer,
+        end_lsn: Lsn,
+        incomplete: bool,
+    ) -> io::Result<()> {
+        match answer {
+            Answer::Welcome { timelines } => {
+                *self.timelines.lock().unwrap_or_else(PoisonError::into_inner) = timelines;
+                if !incomplete {
+                    self.database.admit(self.term, end_lsn);
+                }
+                Ok(())
+            }
+            Answer::Diverged { fork } => {
+                let _ = self.news.send(FeedNews::Diverged { term: self.term, fork }).await;
+                Err(io::Error::other(format!("local WAL diverged from the writer's WAL at {fork}")))
+            }
+            Answer::LogGone => {
+                let _ = self.news.send(FeedNews::LogGone { term: self.term }).await;
+                Err(io::Error::other("the writer no longer has the WAL that this node needs"))
+            }
+            Answer::NotServing { because } => {
+                if self.cascaded {
+                    let news = FeedNews::Refused { term: self.term, because: because.clone() };
+                    let _ = self.news.send(news).await;
+                }
+                Err(io::Error::other(because))
+            }
+        }
+    }
+
     /// Reports that the local server asks for a timeline that the writer never had.
     fn report_unknown(&self, timeline: TimelineId) {
         // Only the writer sends its timelines.
@@ -281,6 +297,8 @@ impl Memory {
     pub(crate) fn upstream_of(&mut self, node: &Node, state: &State) -> Option<NodeId> {
         let authority = &state.authority;
         let wish = state.document().node(node.parts.me).follow;
+        let wish =
+            if state.lead.leads() { wish } else { node.with_view(quorate_core::follow::head) };
         // A node in the cohort must follow the writer itself: its copy counts for commits.
         let may_cascade = !authority.cohort().contains(&node.parts.me);
         let wish = wish.filter(|wish| may_cascade && authority.writer != Some(*wish));

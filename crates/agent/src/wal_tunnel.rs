@@ -164,7 +164,7 @@ async fn streaming_end(database: &Database, term: Term) -> Result<Option<Report>
 
 /// Waits until this node is the writer of the caller's term, then checks the history of the
 /// caller's WAL. Without `end`, the caller wants a copy of the database.
-async fn judge(
+pub(crate) async fn judge(
     node: &Node,
     peer: NodeId,
     (end, needs): (Option<&Report>, Option<Lsn>),

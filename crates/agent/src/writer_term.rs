@@ -14,6 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 use crate::database::Database;
+use crate::follow::give;
 use crate::limits::{
     CALM_LOOKS, CALM_POLL, CALM_WAIT, CHECKPOINT_WAIT, DISK_STUCK_AFTER, DRAIN_WAIT, MARKER_RETRY,
     QUIET_WAIT,
@@ -48,6 +49,8 @@ pub struct Reign {
     /// Why this node gave up the planned switchover, until the plan is deleted from the replicated
     /// state.
     pub gave_up: Option<String>,
+    /// In a handover to the cluster that follows: the end of all commits, while the gate is closed.
+    pub handed_over: Option<Lsn>,
     leased_until: Moment,
 }
 
@@ -113,6 +116,7 @@ impl Reign {
             marker: None,
             drain: None,
             gave_up: None,
+            handed_over: None,
             leased_until: clock::now() + parts.health.lease_length(),
         })
     }
@@ -155,11 +159,16 @@ impl Reign {
             return;
         }
         let (node, term) = (Arc::clone(node), self.own.term);
+        let plan = node.parts.consensus.state().authority.switchover.clone();
+        let timeline = self.promoted.tli;
         let over = Over::default();
         let ours = Arc::clone(&over);
         let task = quorate_tasks::spawn("switchover-drain", async move {
-            let failed = drain(&node, target, &ours).await.err();
-            let _ = messages.send(Message::Drained { term, failed }).await;
+            let result = match plan.is_some_and(|plan| plan.to_follower) {
+                true => drain_for_follower(&node, (term, timeline), &ours).await.map(Some),
+                false => drain(&node, target, &ours).await.map(|()| None),
+            };
+            let _ = messages.send(Message::Drained { term, result }).await;
         });
         self.drain = Some(Drain { task, over });
     }
@@ -173,6 +182,7 @@ impl Reign {
     pub fn resume(&mut self, node: &Node) {
         self.drain = None;
         self.own.drained = false;
+        self.handed_over = None;
         let gate = &node.parts.gate;
         gate.drain(false);
         // The preparation closed the gate, unless a later term did: then this node asks for no
@@ -257,6 +267,38 @@ async fn drain(node: &Node, target: Option<NodeId>, over: &Over) -> Result<(), S
              again later"
         ));
     }
+    close_gate(node, over).await?;
+    let end = database.admin.current_flush_lsn().await.map_err(|e| e.to_string())?;
+    let caught_up = async {
+        while target_position(node, target) < Some(end) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    match tokio::time::timeout(DRAIN_WAIT, caught_up).await {
+        Ok(()) => Ok(()),
+        Err(_) => Err(format!("the next writer did not catch up in {} s", DRAIN_WAIT.as_secs())),
+    }
+}
+
+/// Prepares a handover to the cluster that follows. Returns the end of all acknowledged commits.
+async fn drain_for_follower(
+    node: &Node,
+    (term, timeline): (Term, TimelineId),
+    over: &Over,
+) -> Result<Lsn, String> {
+    let obstacles = give::obstacles(node).await;
+    if !obstacles.is_empty() {
+        return Err(obstacles.join("; "));
+    }
+    close_gate(node, over).await?;
+    tracing::info!("holding clients until the follower has all WAL");
+    give::last_wal(node, marker_held(node, term, timeline)).await
+}
+
+/// Makes a checkpoint, lets running transactions end, and then closes the gate.
+async fn close_gate(node: &Node, over: &Over) -> Result<(), String> {
+    let parts = &node.parts;
+    let database = parts.database.as_ref().ok_or("no data directory")?;
     match tokio::time::timeout(CHECKPOINT_WAIT, database.admin.checkpoint()).await {
         Ok(Ok(())) => {}
         Ok(Err(e)) => return Err(format!("the checkpoint before the switchover failed: {e}")),
@@ -295,16 +337,7 @@ async fn drain(node: &Node, target: Option<NodeId>, over: &Over) -> Result<(), S
             "statements are still running: clients get no acknowledgement of their commits"
         );
     }
-    let end = database.admin.current_flush_lsn().await.map_err(|e| e.to_string())?;
-    let caught_up = async {
-        while target_position(node, target) < Some(end) {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    match tokio::time::timeout(DRAIN_WAIT, caught_up).await {
-        Ok(()) => Ok(()),
-        Err(_) => Err(format!("the next writer did not catch up in {} s", DRAIN_WAIT.as_secs())),
-    }
+    Ok(())
 }
 
 /// Waits until several checks in a row find no running transaction: other nodes' gateways learn of

@@ -79,6 +79,9 @@ pub struct TokenRequest {
     /// Minutes until the join token expires.
     #[schemars(range(min = 1, max = TOKEN_MINUTES_MAX))]
     pub minutes: u64,
+    /// Whether the token admits a cluster that follows, instead of a node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follower: bool,
 }
 
 /// A join token for one host.

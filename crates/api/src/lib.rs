@@ -13,6 +13,7 @@ pub mod cluster;
 pub mod documents;
 pub mod drills;
 mod endpoint;
+pub mod follow;
 pub mod lag;
 pub mod node_name;
 pub mod openapi;

@@ -9,12 +9,13 @@ use quorate_core::backup::Standing;
 use quorate_core::candidates::Candidate;
 use quorate_core::contract::Contract;
 use quorate_core::finding::{Finding, Severity};
+use quorate_core::follow::FollowStatus;
 use quorate_core::invariant::Breach;
 use quorate_core::lag::{Cause, Percentiles};
 use quorate_core::limits::WORD_FRESH;
 use quorate_core::region::RegionSummary;
 use quorate_core::role::Role;
-use quorate_core::state::{Node, WallMillis};
+use quorate_core::state::{Node, Stance, WallMillis};
 use quorate_core::status::{Lag, NodeStatus};
 use quorate_core::{Because, NodeId, Term};
 use schemars::JsonSchema;
@@ -67,6 +68,9 @@ pub struct ClusterStatus {
     /// The region's state. `None`: the cluster is no region.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<RegionSummary>,
+    /// The relation to a cluster that follows or leads. `None`: there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub follow: Option<FollowStatus>,
     /// Members.
     pub nodes: BTreeMap<NodeId, Member>,
 }
@@ -86,6 +90,11 @@ impl ClusterStatus {
     /// Whether this node hears no majority, so that another writer may have been elected long ago.
     pub fn is_cut_off(&self) -> bool {
         self.writer.is_none() && self.phase != Phase::Electing && self.leader.is_none()
+    }
+
+    /// The relation to the leader, if this cluster has no writer because it does not lead.
+    pub fn led_by_other(&self) -> Option<&FollowStatus> {
+        self.follow.as_ref().filter(|follow| follow.stance != Stance::Leads)
     }
 
     /// A member, if it was heard lately.

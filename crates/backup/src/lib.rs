@@ -28,6 +28,7 @@ mod encrypted;
 
 mod codec;
 mod folder;
+mod follower;
 mod full_folders;
 mod head;
 mod listing;
@@ -65,6 +66,7 @@ pub use document::{documents, store_document};
 pub use error::{Error, StoreError};
 pub use feeder::{Feeder, Placed};
 pub use folder::{Claim, claim_timeline, newest_timeline, own_listing, periodic_listing, survey};
+pub use follower::{newest_listing, supersede, superseded};
 pub use full_folders::FullFolders;
 pub use head::{head, write_head};
 pub use listing::{lineage, listing};

@@ -15,9 +15,11 @@ use crate::{Lsn, NodeId, Policy, Rule, Term, TimelineId};
 
 pub mod ancestry;
 pub mod commit_rule;
+mod inheritance;
 pub mod lease;
 mod replacement;
 
+pub use inheritance::Inheritance;
 pub use replacement::Replacement;
 
 /// The phase of a term.
@@ -63,6 +65,9 @@ pub struct Switchover {
     pub term: Term,
     /// The next writer. Unset: the best candidate.
     pub target: Option<NodeId>,
+    /// Whether the cluster that follows takes over, instead of a node of this one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub to_follower: bool,
 }
 
 /// The authority record.
@@ -99,6 +104,9 @@ pub struct Authority {
     /// The last restore in place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replacement: Option<Replacement>,
+    /// The WAL before the first reign, if another cluster or server wrote it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inherited: Option<Inheritance>,
 }
 
 /// Why a change of the authority record is rejected.
@@ -107,7 +115,8 @@ pub type Refusal = String;
 impl Authority {
     /// The term of each timeline.
     pub fn reign_of(&self) -> BTreeMap<TimelineId, Term> {
-        self.reigns.iter().map(|r| (r.timeline, r.term)).collect()
+        let inherited = self.inherited.map(|wal| (wal.timeline, wal.term));
+        self.reigns.iter().map(|r| (r.timeline, r.term)).chain(inherited).collect()
     }
 
     /// The position of a report, for comparison with others (R8).
@@ -234,6 +243,7 @@ impl Authority {
         });
         if self.reigns.len() > REIGNS_MAX {
             self.reigns.remove(0);
+            self.inherited = None;
         }
         self.writer = Some(node);
         self.phase = Phase::Granted;
@@ -361,6 +371,7 @@ pub fn judge(
     let positions: BTreeMap<NodeId, Position> = reports
         .iter()
         .filter(|(n, report)| cohort.contains(n) && !authority.is_given_up(report))
+        .filter(|(_, report)| !authority.lacks_inheritance(report))
         .map(|(n, r)| (*n, authority.position(r, &reign_of)))
         .collect();
     let one_has_all = authority.has_all(&positions);
@@ -376,6 +387,12 @@ pub fn judge(
                 list(rule.cohort.difference(&reporters)),
             ));
         }
+    }
+    if let Some(Inheritance { end, .. }) = authority.inherited.filter(|_| positions.is_empty()) {
+        return Err(format!(
+            "no node that reported has the former leader's WAL up to {end}. Start the other nodes, \
+             or accept the loss with `quorate failover --allow-loss any`"
+        ));
     }
     let best = positions.values().max().copied().ok_or("no node of the cohort reported")?;
     if let Some(replacement) = authority.pending_replacement() {

@@ -34,6 +34,9 @@ struct Rank {
 
 /// Every data node but the writer, best candidate first.
 pub fn candidates(view: &ClusterView<'_>) -> Vec<Candidate> {
+    if !view.state.lead.leads() {
+        return Vec::new();
+    }
     let authority = &view.state.authority;
     let document = view.state.document();
     let mut ranked: Vec<(Rank, Candidate)> = view

@@ -27,7 +27,10 @@ use crate::status::NodeStatus;
 use crate::tables::TablesChange;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 7;
+pub const FORMAT: u32 = 8;
+
+/// The first format whose clusters can follow each other.
+const FOLLOW_FORMAT: u32 = 8;
 
 /// The first format whose writers follow the schema changes of other regions.
 pub const WHOLE_SCHEMAS_FORMAT: u32 = 7;
@@ -164,6 +167,14 @@ pub const FEATURES: &[Feature] = &[
         name: "the consistency level `fresh`",
         is_used: |change| documents(change).iter().any(|d| d.gateway.uses_fresh()),
     },
+    Feature {
+        format: FOLLOW_FORMAT,
+        name: "a cluster that follows",
+        is_used: |change| match change {
+            Change::Adopt { state } => !state.lead.is_unused(),
+            change => matches!(change, Change::Lead { .. }),
+        },
+    },
 ];
 
 /// The alert rules that a change names.
@@ -236,6 +247,7 @@ pub fn in_use(state: &State) -> u32 {
     let least = if state.tables.is_unused() { 1 } else { TABLES_FORMAT };
     let least = if state.tables.packs_sets { PACKED_SETS_FORMAT } else { least };
     let least = if state.archive.is_unused() { least } else { FOLDER_FORMAT };
+    let least = if state.lead.is_unused() { least } else { FOLLOW_FORMAT };
     needed(&change, FEATURES).map_or(1, |feature| feature.format).max(least)
 }
 

@@ -16,7 +16,7 @@ use crate::limits::{
     FLAP_MAX, FLAP_WINDOW, LOSSY_WAIT, OPEN_WAIT, OPEN_WAIT_MAX, PREFERRED_WAIT, REPLAY_SOON,
 };
 use crate::report::Report;
-use crate::state::{Change, State};
+use crate::state::{Change, LeadChange, State};
 use crate::status::{Doing, NodeStatus};
 use crate::{Lsn, Moment, NodeId, Policy, Term};
 
@@ -140,6 +140,9 @@ pub fn decide(view: &ClusterView<'_>, memory: &mut Memory) -> Verdict {
     if view.state.cluster_id.is_empty() {
         return wait("op-init", "there is no cluster yet");
     }
+    if let Some(why) = view.state.lead.why_no_writer() {
+        return wait("R20", why);
+    }
     let since = memory.observe(view);
     match authority.phase {
         Phase::Electing => electing(view, since),
@@ -225,7 +228,7 @@ fn serving(view: &ClusterView<'_>, memory: &mut Memory) -> Verdict {
     let Some(writer) = authority.writer else {
         return wait("R1", "the Raft record names no writer for this term");
     };
-    if let Some(verdict) = lost_writer(view, memory, writer) {
+    if let Some(verdict) = give_lead(view, writer).or_else(|| lost_writer(view, memory, writer)) {
         return verdict;
     }
     if view.state.paused {
@@ -235,6 +238,14 @@ fn serving(view: &ClusterView<'_>, memory: &mut Memory) -> Verdict {
         return change;
     }
     wait("serving", format!("{writer} writes in term {}", authority.term))
+}
+
+/// The handover to the cluster that follows, once the writer has resigned for it (R20).
+fn give_lead(view: &ClusterView<'_>, writer: NodeId) -> Option<Verdict> {
+    let term = view.state.authority.switchover.as_ref().filter(|plan| plan.to_follower)?.term;
+    let end = view.status(writer)?.surrender.as_ref().filter(|s| s.term == term)?.end?;
+    let because = Because::new("R20", format!("{writer} stopped at {end} for the other cluster"));
+    Some(Verdict { change: Some(LeadChange::Give { term, end }.into()), because })
 }
 
 /// If the writer is lost: the election, or why there is none.

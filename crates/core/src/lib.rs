@@ -19,6 +19,7 @@ pub mod document;
 pub mod drill;
 pub mod finding;
 pub mod findings;
+pub mod follow;
 pub mod fresh;
 pub mod gateway;
 pub mod health;

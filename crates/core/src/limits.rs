@@ -324,3 +324,16 @@ pub const IDS_LEFT_CRITICAL: u64 = 500_000_000;
 /// Commits that wait for a snapshot on the writer, which comes every second. With more, replicas
 /// answer no more fresh reads in that term.
 pub const UNCONFIRMED_COMMITS_MAX: usize = 1 << 20;
+
+/// Timelines that a cluster skips when it leads without the other one: more than the other may use
+/// meanwhile, even with a forced epoch. Each skipped timeline costs a file and a flush on every node.
+pub const FORCED_LEAD_TIMELINES: u32 = 2 * FORCED_EPOCH_TIMELINES;
+/// Timelines that a cluster skips after a foreign server has shut down, in case it starts again.
+pub const SERVER_LEAD_TIMELINES: u32 = 10;
+/// Most WAL that a follower may lack when a planned handover begins: writes pause until it has all.
+pub const HANDOVER_LAG: u64 = 16 * 1024 * 1024;
+/// Replication lag, or silence of the other side, from which a follower has a finding. An idle
+/// cluster renews its archive's head only every [`HEAD_EVERY_MS`].
+pub const FOLLOWER_LATE_MS: u64 = 2 * HEAD_EVERY_MS;
+/// Most positions of the leader that a follower remembers for its replication lag.
+pub const LEADER_ENDS_MAX: usize = 1024;

@@ -3,6 +3,7 @@
 //! The agent's loop gathers a [`NodeView`], calls [`decide`], performs the actions and waits for a
 //! change. Actions are idempotent, and contain the term in which they were decided.
 
+mod follower;
 mod writer_term;
 
 use serde::{Deserialize, Serialize};
@@ -192,7 +193,8 @@ pub enum Action {
     /// Promote the server to exactly this timeline (R9).
     Promote { term: Term, timeline: TimelineId },
     /// Open a WAL stream from this node: the writer, or a standby. That node checks the local WAL
-    /// (R4).
+    /// (R4). Here and in `Clone` and `Rewind`, the local node stands for the source of a cluster
+    /// that follows.
     Follow { from: NodeId, term: Term },
     /// Copy the database from the writer.
     Clone { from: NodeId, term: Term },
@@ -292,6 +294,9 @@ fn promise(term: Term, why: impl Into<String>) -> Decision {
 fn data_node(view: &NodeView<'_>) -> Decision {
     if let Data::Refused(why) = &view.data {
         return act(vec![Action::Fence], Doing::Broken, "op-data", why.clone());
+    }
+    if let Some(decision) = follower::decide(view) {
+        return decision;
     }
     let authority = &view.state.authority;
     let mine = authority.writer == Some(view.me);

@@ -2,16 +2,20 @@
 
 mod archive;
 mod drills;
+mod lead;
 mod members;
 mod slots;
+mod source;
 mod tables;
 mod validations;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub use archive::{ArchiveChange, ArchiveState, Left, Moved, cluster_of, folder_name};
+pub use lead::{Claim, Handover, Lead, LeadChange, Stance, follower_token};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+pub use source::{Folder, Partner, Places, Secret, Source};
 
 use crate::alert::{self, Alert, Alerts, Silence};
 use crate::authority::{Authority, Phase, Switchover};
@@ -155,6 +159,9 @@ pub struct State {
     /// The cluster's folder in the archive.
     #[serde(default, skip_serializing_if = "ArchiveState::is_unused")]
     pub archive: ArchiveState,
+    /// Whether this cluster leads, and which other one follows or leads.
+    #[serde(default, skip_serializing_if = "Lead::is_unused")]
+    pub lead: Lead,
 }
 
 /// The alerts that a silence covers, as text.
@@ -249,6 +256,8 @@ pub enum Change {
     Tables { change: TablesChange },
     /// Changes the cluster's relation to its archive.
     Archive { change: ArchiveChange },
+    /// Changes which cluster leads.
+    Lead { change: Box<LeadChange> },
 }
 
 /// A change and when it was proposed.
@@ -370,6 +379,7 @@ impl State {
             Change::Validate { name, document, ran } => self.validate(at, name, *document, ran),
             Change::Tables { change } => self.change_tables(at, change),
             Change::Archive { change } => self.change_archive(at, change),
+            Change::Lead { change } => self.change_lead(at, change),
             Change::BeginElection { .. }
             | Change::Grant { .. }
             | Change::AllowLoss { .. }
@@ -396,6 +406,7 @@ impl State {
     /// # Errors
     /// Why not, and what to do.
     pub fn may_replace(&self, node: NodeId) -> Result<(), String> {
+        self.check_leads()?;
         if !self.document().regions.peers.is_empty() {
             return Err(
                 "the other regions would keep the commits that this restore discards: use --into"
@@ -412,6 +423,7 @@ impl State {
     }
 
     fn change_authority(&mut self, at: WallMillis, change: &Change) -> Applied {
+        self.check_leads()?;
         if let Change::OpenRule { rule, .. } = change {
             self.check_rule(rule)?;
         }
@@ -540,7 +552,7 @@ impl State {
         if authority.rule().is_none_or(|r| r.cohort.len() < 2) {
             return Err("no other node could take over".to_owned());
         }
-        authority.switchover = Some(Switchover { term, target });
+        authority.switchover = Some(Switchover { term, target, to_follower: false });
         Ok(())
     }
 
@@ -560,6 +572,9 @@ impl State {
             return Err(format!("sync_nodes: {stranger} is not a data node of the cluster"));
         }
         crate::region::check_kept(&self.document().regions, &document.regions)?;
+        if document.regions.name.is_some() && self.lead.other.is_some() {
+            return Err("a cluster that follows, or has a follower, cannot be a region".to_owned());
+        }
         let version = expect + 1;
         self.documents.push_back(DocumentVersion { version, at, document: document.clone() });
         if self.documents.len() > DOCUMENTS_MAX {
@@ -595,6 +610,10 @@ impl State {
         authority.preferred = None;
         // The survivor's data counts, also if a restore in place had given it up.
         authority.replacement = None;
+        authority.inherited = None;
+        if !self.lead.leads() {
+            authority.rules.clear();
+        }
         self.note(at, "forced-epoch", because.clone());
         Ok(())
     }

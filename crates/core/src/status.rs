@@ -59,6 +59,9 @@ pub struct Surrender {
     pub reason: SurrenderReason,
     /// Whether its lease is released, too, so that it answers no reads.
     pub released: bool,
+    /// In a handover to the cluster that follows: every acknowledged commit lies before this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub end: Option<Lsn>,
 }
 
 /// Why a writer gave up.

@@ -16,6 +16,7 @@ use crate::limits;
 #[derive(Debug, Clone)]
 pub struct Binary {
     path: PathBuf,
+    env: Vec<(String, String)>,
 }
 
 /// Where a node listens, on 127.0.0.1.
@@ -70,7 +71,13 @@ impl Binary {
     pub fn at(path: PathBuf) -> Result<Self> {
         let path = std::fs::canonicalize(&path)
             .with_context(|| format!("no quorate binary at {}", path.display()))?;
-        Ok(Self { path })
+        Ok(Self { path, env: Vec::new() })
+    }
+
+    /// The same binary, whose commands get an environment variable.
+    #[must_use]
+    pub fn with_env(&self, key: &str, value: &str) -> Self {
+        Self { path: self.path.clone(), env: vec![(key.to_owned(), value.to_owned())] }
     }
 
     /// Where it is.
@@ -162,6 +169,7 @@ impl Binary {
     fn command(&self, subcommand: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(&self.path);
         command.arg(subcommand).env_remove("QUORATE_SABOTAGE").stdin(Stdio::null());
+        command.envs(self.env.clone());
         command
     }
 }

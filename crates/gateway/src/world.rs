@@ -32,6 +32,8 @@ pub struct View {
     /// This node has had no majority for some seconds: the nodes that it cannot reach, as one
     /// sentence. Then no writer is known, and clients are sent to other gateways.
     pub cut_off: Option<Arc<str>>,
+    /// The cluster does not lead, so all sessions are read-only: where writes belong, as a hint.
+    pub follows: Option<Arc<str>>,
     /// Standbys that serve reads.
     pub replicas: Vec<Replica>,
     /// Nodes that have been silent for so long that reads do not wait for their answers.

@@ -45,6 +45,6 @@ pub use kind::Kind;
 pub use links::{Links, dial_join};
 pub use outage::Outage;
 pub use server::{Arrival, Cause, Incoming, Listener, Refusal};
-pub use stream::LinkStream;
+pub use stream::{LinkStream, tune};
 pub use token::Token;
 pub use trust::expires_at;

@@ -34,14 +34,19 @@ impl LinkStream {
         pass: Pass,
     ) -> Self {
         let tls = Box::new(tls.into());
+        let stream = Self { tls, peer, kind, outage, pass };
         if matches!(kind, Kind::Sql | Kind::Wal) {
-            // A client or a disk may pause for long, which the kernel would treat like a lost host.
             // The users of these streams detect a lost node themselves.
-            if let Err(error) = sockopt::set_tcp_user_timeout(tls.get_ref().0, 0) {
-                tracing::debug!(%error, "cannot exempt a stream from the timeout for slow readers");
-            }
+            stream.allow_slow_reader();
         }
-        Self { tls, peer, kind, outage, pass }
+        stream
+    }
+
+    /// A client or a disk may pause for long, which the kernel would treat like a lost host.
+    pub fn allow_slow_reader(&self) {
+        if let Err(error) = sockopt::set_tcp_user_timeout(self.tls.get_ref().0, 0) {
+            tracing::debug!(%error, "cannot exempt a stream from the timeout for slow readers");
+        }
     }
 
     /// The node at the other end, by its certificate. `None` only for an incoming stream of a node
@@ -94,7 +99,7 @@ impl std::fmt::Debug for LinkStream {
 }
 
 /// Sends small messages at once, and detects a dead host even while nothing is sent.
-pub(crate) fn tune(socket: &impl AsFd) -> io::Result<()> {
+pub fn tune(socket: &impl AsFd) -> io::Result<()> {
     sockopt::set_tcp_nodelay(socket, true)?;
     sockopt::set_socket_keepalive(socket, true)?;
     sockopt::set_tcp_keepidle(socket, limits::KEEPALIVE_IDLE)?;

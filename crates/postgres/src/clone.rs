@@ -8,7 +8,7 @@ use quorate_core::{Lsn, TimelineId};
 use tokio_postgres::SimpleQueryMessage;
 
 use crate::bootstrap::replace_signal;
-use crate::files::{remove, remove_tree};
+use crate::files::{remove, remove_tree, replace};
 use crate::redo::SavedWal;
 use crate::sql::Remote;
 use crate::staging::Staging;
@@ -46,21 +46,79 @@ pub async fn clone_from(
     settings: &Settings,
     conn_dir: &Path,
     slot: Option<&str>,
+    progress: impl FnMut(u64, u64),
+) -> Result<Cloned, Error> {
+    clone(options, settings, (conn_dir, slot, false), progress).await
+}
+
+/// As [`clone_from`], from a server that Quorate does not run. Its configuration stays behind,
+/// because it names files and commands of its own host.
+///
+/// # Errors
+/// As for [`clone_from`].
+pub async fn clone_foreign(
+    options: &ServerOptions,
+    settings: &Settings,
+    conn_dir: &Path,
+    progress: impl FnMut(u64, u64),
+) -> Result<Cloned, Error> {
+    clone(options, settings, (conn_dir, None, true), progress).await
+}
+
+/// Replaces the data directory by one that `fill` makes at the given path, such as from a backup.
+///
+/// # Errors
+/// The outer one as for [`clone_from`]; the inner one is that of `fill`.
+pub async fn clone_by<E, F: Future<Output = Result<(), E>>>(
+    options: &ServerOptions,
+    settings: &Settings,
+    fill: impl FnOnce(PathBuf) -> F,
+) -> Result<Result<Cloned, E>, Error> {
+    options.check()?;
+    let staging = Staging::begin(&options.data_dir, "cloning", options.run_as.as_ref())?;
+    match fill(staging.path()).await {
+        Ok(()) => install(options, settings, staging, Vec::new()).await.map(Ok),
+        Err(error) => Ok(Err(error)),
+    }
+}
+
+async fn clone(
+    options: &ServerOptions,
+    settings: &Settings,
+    (conn_dir, slot, is_foreign): (&Path, Option<&str>, bool),
     mut progress: impl FnMut(u64, u64),
 ) -> Result<Cloned, Error> {
     options.check()?;
     SavedWal::clear(options);
     tablespaces::clear(options, &Staging::old_notes(&options.data_dir, "cloning")).await;
     let staging = Staging::begin(&options.data_dir, "cloning", options.run_as.as_ref())?;
-    let restarted = staging.restarted;
-    if restarted {
+    if staging.restarted {
         tracing::info!("an earlier copy of the data directory did not finish; starting over");
     }
-    let places = tablespaces::within(options, tablespaces::of_server(conn_dir).await?);
+    let places = match tablespaces::of_server(conn_dir).await {
+        // The role may be allowed replication only. Tablespaces then keep their paths.
+        Err(_) if is_foreign => Vec::new(),
+        found => tablespaces::within(options, found?),
+    };
     let _shared = tablespaces::share(&places)?;
     tablespaces::note(&staging.notes(), &places)?;
     copy(options, conn_dir, (&staging.path(), "stream", slot), &places, &mut progress).await?;
-    let made = staging.open()?;
+    if is_foreign {
+        for name in ["postgresql.conf", "postgresql.auto.conf"] {
+            replace(&staging.open()?.join(name), b"", options.run_as.as_ref())?;
+        }
+    }
+    install(options, settings, staging, places).await
+}
+
+/// Gives a complete copy Quorate's files, and puts it in place.
+async fn install(
+    options: &ServerOptions,
+    settings: &Settings,
+    staging: Staging,
+    places: Vec<Place>,
+) -> Result<Cloned, Error> {
+    let (made, restarted) = (staging.open()?, staging.restarted);
     conf::write_into(&made.join(""), options, settings)?;
     replace_signal(&made.join(""), options)?;
     let (node, lost) = (options.clone(), Error::io("move the WAL of", &options.data_dir));

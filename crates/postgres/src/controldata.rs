@@ -99,6 +99,38 @@ pub async fn log_end(
     Ok(None)
 }
 
+/// Whether the last record before `end` is a primary's shutdown checkpoint.
+///
+/// # Errors
+/// [`Error::Io`].
+pub async fn ends_with_shutdown(
+    options: &ServerOptions,
+    (timeline, end): (TimelineId, Lsn),
+    segment_bytes: u64,
+) -> Result<bool, Error> {
+    /// More than a checkpoint's record and a page's header.
+    const RECORD_BYTES_MAX: u64 = 256;
+    let before = end.0.saturating_sub(RECORD_BYTES_MAX);
+    // A server that archives begins a new segment first, so the one before ends with zeros.
+    for start in [before, before.max(end.0 - end.0 % segment_bytes)] {
+        let mut command = tool::command(options, "pg_waldump");
+        command.arg("--path").arg(options.data_dir.join("pg_wal"));
+        command.arg(format!("--timeline={timeline}"));
+        command.args([format!("--start={}", Lsn(start)), format!("--end={end}")]);
+        let mut last = None;
+        tool::run(command, None, |line| {
+            if let Some((_, what)) = line.split_once("desc: ") {
+                last = Some(what.starts_with("CHECKPOINT_SHUTDOWN"));
+            }
+        })
+        .await?;
+        if last == Some(true) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Finds the end in `pg_waldump`'s error. The tool stops at the first incomplete record and reports
 /// the byte: `… invalid record length at 0/1528510: wanted 24, got 0`. Where a record was cut
 /// short, it reports `… invalid magic number 0000 in WAL segment 000000010000000000000005, LSN

@@ -45,6 +45,7 @@ mod deathsig;
 mod files;
 mod procfs;
 mod settings_trial;
+mod staged_wal;
 mod staging;
 mod tablespace_directory;
 mod tablespaces;
@@ -53,12 +54,12 @@ mod wal_directory;
 
 pub use bootstrap::{BootstrapOptions, Directory, bootstrap, examine, is_ours};
 pub use checkpoint::checkpoint_end;
-pub use clone::{Cloned, Rewound, clone_from, rewind_from, try_rewind};
+pub use clone::{Cloned, Rewound, clone_by, clone_foreign, clone_from, rewind_from, try_rewind};
 pub use conf::{
     Settings, SynchronousCommit, WalLevel, Written, check as check_setting, judge as judge_setting,
     kept_log, write as write_settings,
 };
-pub use controldata::{ControlData, log_end, read as read_control_data};
+pub use controldata::{ControlData, ends_with_shutdown, log_end, read as read_control_data};
 pub use deathsig::become_subreaper;
 pub use directory_lock::Claim;
 pub use disk_probe::{DiskHealth, DiskProbe};
@@ -89,11 +90,12 @@ pub use sql::{
     Admin, Cancelled, DRILL, Decoder, Ended as SlotEnded, KeptLog, Login, Marker, Probe, Promoted,
     Setting, Slot, Slots, StandbyPosition, WalReceiver, checkpoint_behind,
 };
+pub use staged_wal::StagedWal;
 pub use tablespaces::base as tablespace_location;
 pub use target::Target;
 pub use timelines::{
-    Position, begin as begin_timeline, history, keep as keep_log, reserve as reserve_timelines,
-    sends,
+    Position, begin as begin_timeline, history, keep as keep_log, position_at,
+    reserve as reserve_timelines, sends,
 };
 pub use wal_directory::place_wal;
 

@@ -42,7 +42,7 @@ use crate::limits::{HISTORY_BYTES_MAX, TIMELINES_RESERVED_MAX};
 use crate::{Error, ServerOptions, User, skipped_timelines};
 
 /// The content of a reservation. PostgreSQL skips comment lines.
-const RESERVED: &str = "# reserved by Quorate: no server has used this timeline\n";
+pub(crate) const RESERVED: &str = "# reserved by Quorate: no server has used this timeline\n";
 
 /// The end of the WAL that a server holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -294,6 +294,19 @@ pub(crate) fn held(data_dir: &Path, lsn: Lsn, segment_bytes: u64) -> Result<Time
         what: "the timeline of this server's WAL",
         value: format!("no WAL segment at or before {lsn}"),
     })
+}
+
+/// A position within this server's WAL, with its history.
+///
+/// # Errors
+/// [`Error::Io`], [`Error::Unreadable`].
+pub fn position_at(
+    options: &ServerOptions,
+    lsn: Lsn,
+    segment_bytes: u64,
+) -> Result<Position, Error> {
+    let tli = held(&options.data_dir, lsn, segment_bytes)?;
+    Ok(Position { tli, lsn, forks: forks(&options.data_dir, tli)? })
 }
 
 /// The name of the last segment that contains WAL of this server.

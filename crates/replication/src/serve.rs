@@ -21,7 +21,7 @@ use tokio::time::{MissedTickBehavior, timeout};
 
 use crate::relay_socket::start_replication;
 use crate::stream::Stream;
-use crate::{Aggregator, Error, LinkGuard, Positions, QUORATE_USER, VIRTUAL_STANDBY};
+use crate::{Aggregator, Error, Level, LinkGuard, Positions, QUORATE_USER, VIRTUAL_STANDBY};
 use crate::{limits, local_connection};
 
 /// First byte of a command.
@@ -59,6 +59,9 @@ pub enum Purpose {
     /// A standby streams from this standby, or needs WAL before it can start: its feedback does not
     /// count.
     Uncounted,
+    /// A node of a cluster that follows. It gets only WAL that a commit set holds, so that no
+    /// failover here makes it diverge. Its feedback does not count.
+    Follower(Arc<Aggregator>),
     /// pg_basebackup or pg_rewind copies this server: no feedback, SQL allowed.
     Clone,
 }
@@ -107,7 +110,7 @@ pub async fn serve_wal<S: Stream>(mut stream: S, serve: Serve) -> Result<Ended, 
         }
     };
     let (mut guard, verified) = match &purpose {
-        Purpose::Clone | Purpose::Uncounted => (None, Lsn(0)),
+        Purpose::Clone | Purpose::Uncounted | Purpose::Follower(_) => (None, Lsn(0)),
         Purpose::Follow { aggregator, term, verified, .. } => {
             match aggregator.attach(peer, *term) {
                 Some(guard) => (Some(guard), *verified),
@@ -128,9 +131,9 @@ pub async fn serve_wal<S: Stream>(mut stream: S, serve: Serve) -> Result<Ended, 
             None => std::future::pending().await,
         }
     };
-    let asks = matches!(purpose, Purpose::Follow { .. });
+
     let ended = tokio::select! {
-        ended = forward(from_server, to_peer, &sent, asks) => ended?,
+        ended = forward(from_server, to_peer, &sent, &purpose) => ended?,
         ended = backward(from_peer, early, to_server, guard.as_ref(), &purpose, &sent) => ended?,
         () = over => Ended::Superseded,
         _ = closed.wait_for(|&closed| closed) => Ended::Closed,
@@ -199,7 +202,7 @@ fn refusal(startup: &Startup, peer: NodeId, purpose: &Purpose) -> Option<&'stati
     match (purpose, replication) {
         (_, Some(b"true")) => None,
         (Purpose::Clone, None) => None,
-        (Purpose::Follow { .. } | Purpose::Uncounted, _) => {
+        (Purpose::Follow { .. } | Purpose::Uncounted | Purpose::Follower(_), _) => {
             Some("a standby's WAL tunnel allows only physical replication")
         }
         (Purpose::Clone, Some(_)) => Some("logical replication does not pass through a WAL tunnel"),
@@ -217,14 +220,15 @@ fn renamed(mut startup: Startup, peer: NodeId) -> Startup {
 
 /// Server to standby. Counts WAL before sending it, as the standby may confirm it at once.
 ///
-/// With `asks`, often asks the standby for its positions: by itself, PostgreSQL reports what it has
+/// Often asks a counted standby for its positions: by itself, PostgreSQL reports what it has
 /// replayed only once a second.
 async fn forward(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
     sent: &AtomicU64,
-    asks: bool,
+    purpose: &Purpose,
 ) -> Result<Ended, Error> {
+    let asks = matches!(purpose, Purpose::Follow { .. });
     let mut splitter = Splitter::new();
     let mut chunk = vec![0; limits::WAL_CHUNK];
     let mut streaming = false;
@@ -259,6 +263,11 @@ async fn forward(
                 let end = start.0.saturating_add((part.len - XLOG_HEADER) as u64);
                 sent.fetch_max(end, Ordering::Relaxed);
             }
+        }
+        if let Purpose::Follower(aggregator) = purpose
+            && !aggregator.wait_for(Lsn(sent.load(Ordering::Relaxed)), Level::Flush).await
+        {
+            return Ok(Ended::Superseded);
         }
         send(&mut to, &chunk[..n]).await?;
     }

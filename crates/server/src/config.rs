@@ -51,6 +51,9 @@ pub struct ConfigFile {
     /// Other addresses for nodes' link ports: `n2 = "10.1.0.2:6433"`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub routes: BTreeMap<NodeId, String>,
+    /// The same for the cluster that follows or leads: `"db1:6433" = "203.0.113.7:16433"`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub follow_routes: BTreeMap<String, String>,
 }
 
 /// The certificate for applications, as PEM files. Quorate reads them again every minute.

@@ -70,7 +70,12 @@ pub(crate) type Reply<E> = Result<<E as Endpoint>::Response, Problem>;
 /// # Errors
 /// The reason if the change did not take effect, or may not have.
 pub(crate) async fn propose(api: &Api, change: Change) -> Result<(), Problem> {
-    match api.node.propose(change).await {
+    propose_on(&api.node, change).await
+}
+
+/// The same outside of a request.
+pub(crate) async fn propose_on(node: &Node, change: Change) -> Result<(), Problem> {
+    match node.propose(change).await {
         Ok(Answer::Done) => Ok(()),
         Ok(Answer::Refused { because }) => Err(refused(because)),
         Err(e) => Err(unavailable(format!("{e}. {}", e.hint()))),
@@ -100,4 +105,9 @@ pub(crate) async fn send<E: Endpoint>(api: &Api, node: NodeId, request: &E::Requ
     check_member(api, node)?;
     let answered = ask_node::<E>(&api.node, node, request).await;
     answered.map_err(|e| unavailable(format!("cannot reach {node}: {e:#}")))?
+}
+
+/// The error of a request that needs a writer. In a cluster that does not lead, none will come.
+pub(crate) fn no_writer(api: &Api, text: &str) -> Problem {
+    api.node.parts.consensus.state().check_leads().map_or_else(refused, |()| unavailable(text))
 }

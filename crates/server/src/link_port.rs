@@ -70,6 +70,7 @@ pub(crate) struct Served {
 enum Request {
     Join(Box<JoinRequest>),
     Peer(Question),
+    Follow(Box<quorate_agent::follow::call::Call>),
 }
 
 /// Serves one incoming connection.
@@ -175,6 +176,10 @@ async fn answer_join(served: &Served, mut stream: LinkStream) -> anyhow::Result<
     let Served { node, subsystems, admission, .. } = served;
     let ask = match read_request(&mut stream, JOIN_WAIT).await? {
         Request::Join(ask) => ask,
+        Request::Follow(call) => {
+            Box::pin(quorate_agent::follow::serve(Arc::clone(node), *call, stream)).await;
+            return Ok(());
+        }
         Request::Peer(question) => {
             let admission = admission.as_deref();
             return peers::answer(admission, (node, subsystems), &question, &mut stream).await;

@@ -117,7 +117,7 @@ impl Snapshot {
             &gauge("quorate_writer_serving", "1 while a writer serves clients."),
             flag(serves),
         )?;
-        let electing = flag(status.phase == Phase::Electing);
+        let electing = flag(status.phase == Phase::Electing && status.led_by_other().is_none());
         out.one(&gauge("quorate_electing", "1 while an election is under way."), electing)?;
         let reigns = status.authority.reigns.last().map_or(0.0, |r| r.term.0 as f64);
         out.one(&gauge("quorate_last_reign_term", "Term of the last writer."), reigns)?;

@@ -103,6 +103,10 @@ impl Probes {
             Some(why.to_string())
         } else if !state.nodes.contains_key(&parts.me) {
             Some("this node has not received the cluster's state yet, or was removed".to_owned())
+        } else if view.follows.is_some() {
+            view.replicas
+                .is_empty()
+                .then(|| "this cluster does not lead, and serves no reads".to_owned())
         } else if !self.knew_writer.load(Ordering::SeqCst) && self.began.elapsed() < CUT_OFF_KNOWN {
             Some("this node has just started, and knows no writer yet".to_owned())
         } else {
@@ -116,8 +120,12 @@ impl Probes {
             let end = end.filter(|(term, ..)| *term == authority.term);
             Standby {
                 serves_anybody: replica.role.serves_anybody(),
-                in_cohort: authority.rules.iter().all(|rule| rule.cohort.contains(&parts.me)),
-                lag: end.map(|(_, end, _)| end.bytes_since(replica.replayed)),
+                in_cohort: state.lead.leads()
+                    && authority.rules.iter().all(|rule| rule.cohort.contains(&parts.me)),
+                lag: end
+                    .map(|(_, end, _)| end)
+                    .or_else(|| self.node.following.leader_end(&state))
+                    .map(|end| end.bytes_since(replica.replayed)),
             }
         });
         Facts { closed, stopping: self.stopping.load(Ordering::SeqCst), writes, standby }

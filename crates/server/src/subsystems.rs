@@ -1,6 +1,7 @@
 //! The parts of Quorate that a cluster may use or not. ARCHITECTURE.md says how to add one.
 
 pub(crate) mod backups;
+pub(crate) mod follow;
 pub(crate) mod regions;
 pub(crate) mod slots;
 pub(crate) mod tables;
@@ -21,6 +22,7 @@ const FINDINGS_EVERY: Duration = Duration::from_millis(500);
 fn all() -> Vec<Entry> {
     vec![
         entry(|node, _, _| backups::Backups(Arc::clone(node))),
+        entry(|node, config, _| follow::Follow::new(node, config)),
         entry(|node, _, _| slots::Slots::new(node)),
         entry(|node, _, _| regions::Regions(Arc::clone(node))),
         entry(tables::Tables::new),

@@ -29,6 +29,7 @@ use serde::{Deserialize, Serialize};
 use service::Service;
 pub use survey::{Plan, Request, survey};
 
+pub use self::settings::is_of_former_host;
 use crate::config::{Config, passable_dir, with_hint};
 use crate::database::server_options;
 

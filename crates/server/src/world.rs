@@ -1,6 +1,8 @@
 //! The cluster as this node's gateway sees it: the writer, the replicas, and the fate of
 //! transactions.
 
+mod follower;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::Pin;
@@ -117,8 +119,12 @@ impl Cluster {
         let state = self.node.parts.consensus.state();
         let authority = &state.authority;
         let cut_off = self.forming.as_ref().and_then(|f| f.reason()).or_else(|| self.cut_off());
+        let follows = follower::hint(&state.lead);
         // Without this check, the last report of a silent writer would count forever.
-        let writer = cut_off.clone().map_or_else(|| self.writer(authority), Err);
+        let writer = cut_off
+            .clone()
+            .or(state.lead.why_no_writer())
+            .map_or_else(|| self.writer(authority), Err);
         let (writer, because) = match writer {
             Ok(writer) => (Some(writer), String::new()),
             Err(because) => (None, because),
@@ -126,6 +132,7 @@ impl Cluster {
         let document = state.document();
         let mut wanted = document.gateway.clone();
         wanted.synchronous_commit_floor = document.synchronous_commit_floor();
+        wanted.max_lag_ms += follower::unmeasured_ms(&self.node, &state);
         let distance = |node| self.distance(&state, node);
         View {
             writer_distance: writer.map(|writer| distance(writer.node)),
@@ -136,6 +143,7 @@ impl Cluster {
             writer,
             because,
             cut_off: cut_off.map(Into::into),
+            follows,
             replicas: self.replicas(&state, &document),
             silent: self.silent(),
             lost: self.lost(),
@@ -289,7 +297,10 @@ impl Cluster {
                 true => parts.reads.term().is_some() && admitted(),
                 false => server.reads,
             };
-            let follows = status.doing == Doing::Following && status.term == authority.term;
+            // A follower that has lost its source still serves the reads that accept its lag.
+            let is_cut = status.doing == Doing::Detached && state.lead.source().is_some();
+            let follows =
+                (status.doing == Doing::Following || is_cut) && status.term == authority.term;
             if !open || !server.in_recovery || !follows {
                 continue;
             }
@@ -297,7 +308,10 @@ impl Cluster {
             if !spec.role.serves() {
                 continue;
             }
-            let age = marks.ends.age(server.replayed, now);
+            let age = match state.lead.leads() {
+                true => marks.ends.age(server.replayed, now),
+                false => self.node.following.lag(authority.term, server.replayed),
+            };
             let lag = lags.and_then(|l| l.get(node)).filter(|lag| lag.broken_ms.is_some());
             let distance = self.distance(state, *node);
             replicas.push(Replica {
@@ -469,6 +483,16 @@ impl quorate_gateway::World for Cluster {
             {
                 return Ok(Found { role, sure: true });
             }
+            if view.follows.is_some() {
+                let nearest = view.replicas.iter().min_by_key(|replica| replica.distance);
+                let role = match nearest.filter(|replica| !replica.here) {
+                    Some(replica) => remote::role(self.dial(replica.node).await?, &name)
+                        .await
+                        .map_err(|e| e.to_string())?,
+                    None => self.role_here(name).await?,
+                };
+                return Ok(Found { role, sure: false });
+            }
             let sure = writer.is_some_and(|w| w.here);
             if !state.document().node(self.node.parts.me).role.serves() {
                 return Err(
@@ -534,7 +558,7 @@ impl quorate_gateway::World for Cluster {
             let found = async {
                 loop {
                     // This node will not learn the fate. The client can ask another node.
-                    if self.view().cut_off.is_some() {
+                    if self.view().cut_off.is_some() || self.view().follows.is_some() {
                         return Fate::Unknown;
                     }
                     if let Some(fate) = self.fate_now(transaction).await {

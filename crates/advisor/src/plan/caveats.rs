@@ -114,6 +114,14 @@ fn regions_cannot(needs: &Needs, layout: &Layout, commits: &Commits) -> Vec<Stri
                 node.region, node.name
             ) + &third_place(needs),
         });
+        if let Some(node) = other {
+            list.push(format!(
+                "A whole cluster in {} after that loss: recovery leaves one node. A cluster that \
+                 follows (`quorate init --follow`) has its own majority and a way back, and loses \
+                 only its replication lag.",
+                node.region
+            ));
+        }
     }
     if needs.survive == Domain::Region {
         list.push(

@@ -57,6 +57,19 @@ impl Database {
         replacement::install(&self.options, timeline)
     }
 
+    /// Stops the server, whose data a copy is about to replace.
+    pub(crate) async fn before_copy(&self) -> Result<(), Error> {
+        self.may_be_replaced()?;
+        self.server.stop(Mode::Immediate).await;
+        Ok(())
+    }
+
+    /// Removes the marks of the data that a copy has replaced.
+    pub(crate) fn after_copy(&self) -> Result<(), Error> {
+        self.take_mark(REWOUND)?;
+        self.take_mark(SPOILT)
+    }
+
     /// The file of a mark, beside the data directory.
     fn mark(&self, what: &str) -> PathBuf {
         self.options.data_dir.with_extension(what)

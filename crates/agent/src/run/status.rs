@@ -20,7 +20,7 @@ use crate::writer_term::Reign;
 pub(super) fn publish(node: &Arc<Node>, memory: &Memory, state: &State, decision: &Decision) {
     let parts = &node.parts;
     let database = parts.database.as_ref();
-    let status = NodeStatus {
+    let mut status = NodeStatus {
         node: parts.me,
         kind: parts.kind,
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -48,7 +48,9 @@ pub(super) fn publish(node: &Arc<Node>, memory: &Memory, state: &State, decision
             health.latency.unwrap_or_default().max(waiting).as_millis() as u64
         }),
         upstream: match memory.feed {
-            Feed::Open { from, .. } if state.authority.writer != Some(from) => Some(from),
+            Feed::Open { from, .. } if state.authority.writer != Some(from) && from != parts.me => {
+                Some(from)
+            }
             _ => None,
         },
         disk: node.slots.disk(),
@@ -59,12 +61,11 @@ pub(super) fn publish(node: &Arc<Node>, memory: &Memory, state: &State, decision
         coordinating: parts.consensus.is_leader().then(|| node.coordinator_reason()),
         vitals: node.vitals.now(node),
     };
+    if let (Some(source), Some(database)) = (state.lead.source(), database) {
+        node.following.correct(&mut status, source, database.streams());
+    }
     #[cfg(feature = "sabotage")]
-    let status = {
-        let mut status = status;
-        crate::sabotage::distort(&mut status);
-        status
-    };
+    crate::sabotage::distort(&mut status);
     let follows = feeds(&status, status.term).then_some(status.term);
     node.follows.send_if_modified(|now| std::mem::replace(now, follows) != follows);
     let urgent = parts.health.set_status(status);

@@ -148,12 +148,16 @@ fn copies(node: &Node, state: &State) -> BTreeMap<NodeId, CopyEnd> {
         (flushed.0 > 0).then_some(CopyEnd::At(flushed))
     };
     let others = state.data_nodes().filter(|of| *of != node.parts.me);
-    others.map(|of| (of, end(of).unwrap_or(CopyEnd::Unheard))).collect()
+    let follower = state.lead.partner().filter(|_| state.lead.leads()).map(|_| {
+        let needs = node.following.outlook().and_then(|(outlook, _)| outlook.needs);
+        (node.following.name(), needs.map_or(CopyEnd::Unheard, CopyEnd::At))
+    });
+    others.map(|of| (of, end(of).unwrap_or(CopyEnd::Unheard))).chain(follower).collect()
 }
 
 /// How far the archive is, as the writer reports; `None` while the cluster has none.
 fn archived(node: &Node, state: &State) -> Option<CopyEnd> {
-    state.document().archive.to?;
+    state.document().archive.to.filter(|_| state.lead.leads())?;
     let writer = state.authority.writer;
     let status = writer.and_then(|writer| node.parts.health.peers().remove(&writer)?.status);
     let archived = status.and_then(|status| status.writer?.archived);

@@ -15,7 +15,9 @@ const AREA: &str = "cluster";
 pub(super) fn find(scene: &Scene<'_>, all: &mut Vec<Finding>) {
     let view = scene.view;
     breaches(scene, all);
-    all.extend(why_nobody_writes(scene).map(|why| writer_down(view.me, &why)));
+    if view.state.lead.leads() {
+        all.extend(why_nobody_writes(scene).map(|why| writer_down(view.me, &why)));
+    }
     if scene.knowledge.leader.is_none() {
         let heard = view.voters.iter().filter(|voter| recent(view, **voter).is_some()).count();
         all.push(match 2 * heard > view.voters.len() {
@@ -60,6 +62,7 @@ pub(super) fn find(scene: &Scene<'_>, all: &mut Vec<Finding>) {
     }
     if let Some(plan) = &view.state.authority.switchover {
         let to = plan.target.map_or("the best standby".to_owned(), |node| node.to_string());
+        let to = if plan.to_follower { "the cluster that follows" } else { &to };
         all.push(note("switchover", format!("a switchover to {to} is under way")));
     }
 }

@@ -77,6 +77,7 @@ fn broken_replication(scene: &Scene<'_>, node: NodeId) -> Option<Finding> {
             let is_fed = report.standbys.contains_key(&node) || status.upstream.is_some();
             writer != node && (status.doing != Doing::Following || !is_fed)
         }
+        None if scene.view.state.lead.source().is_some() => status.doing != Doing::Following,
         None => status.doing == Doing::Broken,
     };
     let progress = status.progress.map(|progress| format!(" ({progress})")).unwrap_or_default();

@@ -124,7 +124,7 @@ impl Seen {
 
     fn surrenders(&mut self, name: &str, reason: SurrenderReason) {
         let term = self.status(name).term;
-        self.status(name).surrender = Some(Surrender { term, reason, released: true });
+        self.status(name).surrender = Some(Surrender { term, reason, released: true, end: None });
     }
 
     /// No node hears `name` any more.
@@ -847,7 +847,7 @@ fn async_removes_a_copy_without_its_promise_from_the_rule() {
 fn a_switchover_ends_with_the_named_node_as_writer() {
     let mut seen = Seen::serving();
     let (term, target) = (Term(4), Some(node("c")));
-    seen.state.authority.switchover = Some(Switchover { term, target });
+    seen.state.authority.switchover = Some(Switchover { term, target, to_follower: false });
     assert_eq!(seen.decide().change, None, "the writer drains first");
     seen.surrenders("a", SurrenderReason::Switchover);
     seen.apply();

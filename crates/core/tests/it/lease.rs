@@ -351,6 +351,7 @@ impl Model for Leases {
                     term: OLD,
                     reason: quorate_core::status::SurrenderReason::LeaseLost,
                     released: true,
+                    end: None,
                 };
                 let status = NodeStatus { surrender: Some(surrender), ..status(0, term) };
                 let _ = world.nodes[0].table.set_status(status, now);

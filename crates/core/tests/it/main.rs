@@ -7,6 +7,7 @@ mod coordinator;
 mod disk;
 mod fixture;
 mod format;
+mod lead_model;
 mod lease;
 mod model;
 mod node;

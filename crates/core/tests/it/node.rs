@@ -292,7 +292,7 @@ fn a_serving_writer_whose_agent_restarted_gives_up_in_any_state_of_its_server() 
 fn a_node_that_gave_up_stays_fenced_until_the_next_term() {
     let state = state(4, Phase::Serving, Some("a"));
     let surrender =
-        Surrender { term: Term(4), reason: SurrenderReason::Switchover, released: true };
+        Surrender { term: Term(4), reason: SurrenderReason::Switchover, released: true, end: None };
     let server = Server::Writer(TimelineId(5));
     let up = NodeView { surrender: Some(&surrender), server, ..view(&state) };
     assert_eq!(decide(&up).actions, [Action::Fence, Action::StopServer]);
@@ -342,7 +342,8 @@ fn a_rule_change_is_adopted_marked_and_only_then_closed() {
 fn a_switchover_drains_first_and_a_restart_gives_the_term_up() {
     let mut state = state(4, Phase::Serving, Some("a"));
     let (term, target) = (Term(4), Some(node("b")));
-    state.authority.switchover = Some(quorate_core::authority::Switchover { term, target });
+    state.authority.switchover =
+        Some(quorate_core::authority::Switchover { term, target, to_follower: false });
     let drain = Action::Drain { term, target };
     assert_eq!(reigning(&state, &own(1)).actions, [drain]);
     let drained = OwnReign { drained: true, ..own(1) };

@@ -41,6 +41,11 @@ const PASSWORD: &str = "end-to-end";
 const SABOTAGE: &str = "QUORATE_SABOTAGE";
 
 impl Cluster {
+    /// As [`Builder::config`], for the nodes that are made from now on.
+    pub fn set_config(&mut self, text: &str) {
+        self.builder = self.builder.clone().config(text);
+    }
+
     /// A cluster of `n` data nodes named `n1`, `n2`, and so on.
     pub fn of(n: usize) -> Builder {
         Builder { data_nodes: n, ..Builder::default() }

@@ -19,6 +19,11 @@ impl Node {
         SocketAddr::from(([127, 0, 0, 1], self.ports.web))
     }
 
+    /// Address of its link port, without a cable.
+    pub fn link(&self) -> SocketAddr {
+        SocketAddr::from(([127, 0, 0, 1], self.ports.link))
+    }
+
     /// Address of its read-only port, if the cluster has such ports.
     pub fn read_only(&self) -> Option<SocketAddr> {
         self.read_only.map(|port| SocketAddr::from(([127, 0, 0, 1], port)))

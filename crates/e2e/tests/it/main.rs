@@ -22,6 +22,7 @@ mod cut_off;
 mod data_directory;
 mod documents;
 mod drills;
+mod follow;
 mod from_archive;
 mod full_disk;
 mod gateway;

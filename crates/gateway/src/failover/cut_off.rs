@@ -52,10 +52,13 @@ pub(crate) async fn dismiss_idle(worker: &Worker) {
 
 /// The error for a client that is disconnected: by an operator, unless the gateway stops or is cut
 /// off.
-pub(crate) fn last_word(worker: &Worker) -> Report {
+pub(crate) fn last_word(worker: &Worker, client: &Handle) -> Report {
     if worker.shared.upgrade().is_some_and(|shared| shared.stopping.load(Ordering::SeqCst)) {
         return Report::fatal("57P01", "this node's gateway is shutting down")
             .hint("Reconnect, to another node if there is one.");
+    }
+    if client.of_follower != worker.view().follows.is_some() {
+        return super::follower::lead_changed(&worker.view());
     }
     let by_operator = "an operator terminated this connection";
     report(&worker.view(), "57P01")

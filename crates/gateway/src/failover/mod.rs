@@ -2,6 +2,7 @@
 
 pub(crate) mod cancelled_sync_wait;
 pub(crate) mod cut_off;
+pub(crate) mod follower;
 pub(crate) mod lost_transactions;
 pub(crate) mod move_to_writer;
 pub(crate) mod server_lost;

@@ -14,7 +14,7 @@ use rustix::net::sockopt;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use crate::failover::cut_off;
+use crate::failover::{cut_off, follower};
 use crate::listener::gateway::{Place, Shared};
 use crate::listener::login_settings::Known;
 use crate::listener::tls::Tls;
@@ -42,6 +42,8 @@ pub(crate) struct Hello {
     pub(crate) address: SocketAddr,
     /// Set if the client uses the read-only port: the hint that it gets with a rejected write.
     pub(crate) by_port: Option<Arc<str>>,
+    /// Whether the cluster does not lead. Every port is read-only then.
+    of_follower: bool,
 }
 
 /// A connection that has logged in, by kind.
@@ -73,7 +75,9 @@ pub(crate) async fn enter(
     let Some(mut hello) = greeting.await.map_err(|_| Error::TimedOut { doing })?? else {
         return Ok(None);
     };
-    hello.by_port = writes_at.as_deref().map(read_only::of_port);
+    let follows = worker.view().follows.clone();
+    hello.of_follower = follows.is_some();
+    hello.by_port = follows.or_else(|| writes_at.as_deref().map(read_only::of_port));
     let startup = match std::mem::replace(&mut hello.first, FirstPacket::Ssl) {
         FirstPacket::Startup(startup) => startup,
         FirstPacket::Cancel(key) => {
@@ -236,6 +240,7 @@ async fn read_first_packet(
                     encrypted,
                     address,
                     by_port: None,
+                    of_follower: false,
                 }));
             }
         }
@@ -321,6 +326,11 @@ async fn admit(
         if cut_off::rejects(&view, &database, reads_only) {
             return Err(report.into());
         }
+    }
+    if database != limits::CONSOLE_DATABASE
+        && let Some(report) = follower::no_replica(&worker.view())
+    {
+        return Err(report.into());
     }
     let full = || {
         Report::fatal("53300", "too many clients on this node")
@@ -474,6 +484,7 @@ fn handle(
         application: RefCell::new(name.into()),
         encrypted: hello.encrypted,
         by_port: hello.by_port.is_some(),
+        of_follower: hello.of_follower,
         since: worker.now(),
         state: Cell::new(State::Idle),
         began: Cell::new(None),
@@ -486,6 +497,9 @@ fn handle(
         bell: Bell::default(),
     });
     worker.clients.borrow_mut().insert(handle.id, Rc::clone(&handle));
+    if hello.of_follower != worker.view().follows.is_some() {
+        handle.cut();
+    }
     let key = CancelKey {
         pid: handle.id as i32,
         secret: bytes::Bytes::copy_from_slice(cancel::secret(&handle.secret, version)),

@@ -381,6 +381,9 @@ impl Worker {
         }
         self.cut(&view);
         cut_off::send_away(self);
+        if before.follows.is_some() != view.follows.is_some() {
+            self.clients.borrow().values().for_each(|client| client.cut());
+        }
         if before.writer != view.writer {
             for pool in self.accounts().iter().flat_map(|a| a.pools()) {
                 pool.retry_all();

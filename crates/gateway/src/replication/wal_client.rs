@@ -211,7 +211,7 @@ pub(crate) async fn serve(
 /// account.
 fn ended(worker: &Worker, handle: &Handle) -> Option<Report> {
     let stopped = handle.account.refusal().map(login_settings::fatal);
-    stopped.or_else(|| handle.killed.get().then(|| last_word(worker)))
+    stopped.or_else(|| handle.killed.get().then(|| last_word(worker, handle)))
 }
 
 fn gone(why: &str) -> Report {
@@ -286,6 +286,9 @@ pub(crate) async fn writer(worker: &Worker, since: u64) -> Result<Writer, Report
         }
         if let Some(refusal) = cut_off::refusal(&view) {
             return Err(refusal);
+        }
+        if let Some(hint) = view.follows.as_deref() {
+            return Err(Report::fatal("57P03", "this cluster does not lead").hint(hint));
         }
         let held = worker.hold(view.wanted.held_max as usize);
         if held.is_none() || worker.now() >= since + view.wanted.hold_ms {

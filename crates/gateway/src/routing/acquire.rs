@@ -8,6 +8,7 @@ use quorate_core::gateway::{Consistency, PoolMode, ReadFrom};
 use quorate_wire::backend::Report;
 use quorate_wire::sql::Access;
 
+use crate::failover::follower;
 use crate::limits;
 use crate::listener::worker::Worker;
 use crate::metrics::route::{Because, Route};
@@ -66,8 +67,10 @@ fn wanted(client: &Client, view: &View, worker: &Worker, group: &Group) -> Way {
         (Way::Writer(Because::NotReplayed) | Way::Nobody, Some(token))
             if client.fallback.get().is_none() =>
         {
-            let is_prompt =
-                |r: &Replica| view.writer.is_some() && replay::is_prompt(worker, r, token.term);
+            let is_prompt = |r: &Replica| {
+                (view.writer.is_some() || view.follows.is_some())
+                    && replay::is_prompt(worker, r, token.term)
+            };
             read_route::read(&client.reads, Some(token), view, now, load, is_prompt)
         }
         (way, _) => way,
@@ -181,6 +184,19 @@ async fn find(
             return Err(Box::new(lost));
         }
         let refused = match way_without(client, &view, worker, group, &failed) {
+            Way::Writer(because) if view.follows.is_some() => {
+                let reads =
+                    client.only_reads.is_some() && (group.access != Access::Write || group.begins);
+                match (because, follower::no_writer(&view)) {
+                    (Because::NotReplayed | Because::NoReplica, _) if reads => {
+                        Box::new(follower::too_late())
+                    }
+                    (Because::Lag, _) if reads => return Err(Box::new(follower::too_late())),
+                    (_, refusal) => {
+                        return Err(Box::new(refusal.unwrap_or_else(follower::too_late)));
+                    }
+                }
+            }
             Way::Writer(because) => match read_only::allows_writer(client, group) {
                 Ok(()) => {
                     client.route.set(Route::Writer(because));

@@ -194,6 +194,11 @@ pub(crate) async fn find_position(
     let Some(unsure) = client.unsure.filter(|_| needs) else {
         return Ok(());
     };
+    if worker.view().follows.is_some() {
+        client.unsure = None;
+        let message = "history lost: this session's replica is gone, and others may have less";
+        return Err(Box::new(Report::error(HISTORY_LOST, message).hint("Nothing ran. Try again.")));
+    }
     // Not from a snapshot, which ends at the last finished transaction: a replica may have shown a
     // later one.
     let sql = b"SELECT pg_catalog.pg_current_wal_insert_lsn(), pg_catalog.pg_current_xact_id()";

@@ -152,6 +152,8 @@ fn lag_allowed(asked: &ReadOptions, view: &View) -> u64 {
     };
     match asked.consistency {
         Consistency::Bounded => asked.max_staleness_ms.min(limit),
+        // No writer could answer instead.
+        Consistency::Eventual if view.follows.is_some() => u64::MAX,
         Consistency::Strong
         | Consistency::Fresh
         | Consistency::ReadYourWrites
@@ -170,7 +172,8 @@ fn has(asked: &ReadOptions, token: Option<Token>, replica: &Replica, view: &View
             let Some(token) = token else { return true };
             // The caller has converted tokens of earlier terms to the present one, as far as their
             // WAL was kept.
-            view.writer.is_some_and(|w| w.term == token.term && replica.term == w.term)
+            let term = view.writer.map(|w| w.term).or(view.follows.as_ref().map(|_| view.term));
+            term.is_some_and(|term| term == token.term && replica.term == term)
                 && replica.replayed >= token.lsn
         }
     }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use quorate_core::NodeId;
 use quorate_wire::backend::Report;
 
-use crate::failover::cut_off;
+use crate::failover::{cut_off, follower};
 use crate::limits;
 use crate::listener::worker::Worker;
 use crate::metrics::counters::count;
@@ -68,7 +68,8 @@ async fn wait_for_server(
             }
             tries += 1;
         }
-        if let Some(refusal) = cut_off::refusal(&view) {
+        let follows = if replicas_first { follower::no_replica } else { follower::no_writer };
+        if let Some(refusal) = follows(&view).or_else(|| cut_off::refusal(&view)) {
             return Err(Box::new(refusal));
         }
         let since = *since.get_or_insert_with(|| worker.now());

@@ -38,6 +38,8 @@ pub(crate) struct Handle {
     pub(crate) encrypted: bool,
     /// It uses the read-only port.
     pub(crate) by_port: bool,
+    /// Whether the cluster did not lead at its login.
+    pub(crate) of_follower: bool,
     /// Milliseconds of the worker's clock.
     pub(crate) since: u64,
     pub(crate) state: Cell<State>,

@@ -60,7 +60,7 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client) -> End {
             Err(error) => return End::Told(Box::new(protocol(&error))),
         };
         if client.handle.killed.get() {
-            return End::Told(Box::new(last_word(worker)));
+            return End::Told(Box::new(last_word(worker, &client.handle)));
         }
         let served = if client.lost.is_some() {
             Box::pin(after_loss(worker, client, &group)).await
@@ -266,7 +266,7 @@ async fn once(
     refused: bool,
 ) -> Result<After, End> {
     if client.handle.killed.get() {
-        return Err(End::Told(Box::new(last_word(worker))));
+        return Err(End::Told(Box::new(last_word(worker, &client.handle))));
     }
     if let Some(report) = group.directive.and_then(Directive::trouble) {
         turn_away(worker, client, group, report);
@@ -430,7 +430,8 @@ pub(crate) async fn linked(
             }
             Event::Stopped => {
                 let report = client.account.refusal();
-                let report = report.map_or_else(|| last_word(worker), login_settings::fatal);
+                let report =
+                    report.map_or_else(|| last_word(worker, &client.handle), login_settings::fatal);
                 Box::pin(leave(worker, client, server)).await;
                 return Err(End::Told(Box::new(report)));
             }

@@ -13,6 +13,7 @@ mod consumers;
 mod delayed_replay;
 mod drill;
 mod failures;
+mod follow;
 mod freeze;
 mod libraries;
 mod probe;

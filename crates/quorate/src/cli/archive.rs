@@ -92,7 +92,7 @@ const STALE_MAX: Duration = Duration::from_secs(70);
 const STALE_LOOK: Duration = Duration::from_secs(1);
 
 /// The place and the folder of the one archive at or below a location.
-async fn locate(archive: &Path, access: &Access) -> Result<(String, String)> {
+pub(super) async fn locate(archive: &Path, access: &Access) -> Result<(String, String)> {
     let (named, access) = (normal(archive)?, access.clone());
     let find = move || {
         let folders = quorate_backup::folders(&named, &access).map_err(|e| failed(e.into()))?;

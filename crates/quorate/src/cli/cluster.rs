@@ -106,6 +106,7 @@ pub(super) fn new_file(args: &NodeArgs, witness: bool) -> Result<ConfigFile> {
         tls: None,
         notify: Vec::new(),
         routes: Default::default(),
+        follow_routes: Default::default(),
     })
 }
 
@@ -125,6 +126,9 @@ fn check_postgres(file: &ConfigFile) -> Result<()> {
 /// `quorate init`.
 pub(crate) async fn init(global: &Global, args: InitArgs) -> Result<()> {
     let file = new_file(&args.node, false)?;
+    if let Some(source) = &args.follow {
+        return Box::pin(super::follower::init(global, source, &args.source, file)).await;
+    }
     if args.existing.take_over.is_some() {
         let plan = take_over::check(global, (&args.existing, &args.node), file, false).await?;
         let Some(plan) = plan else { return Ok(()) };

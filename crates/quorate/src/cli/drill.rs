@@ -28,6 +28,7 @@ const PLACE_WAIT: Duration = Duration::from_secs(60);
 /// `quorate drill`.
 pub(crate) async fn drill(global: &Global, args: DrillArgs) -> Result<()> {
     match args.what {
+        DrillWord::Lead => super::lead::drill(global, &args).await,
         DrillWord::List => list(global).await,
         DrillWord::Abort => abort(global).await,
         DrillWord::One(drill) => {

@@ -23,7 +23,7 @@ use super::restore::source::{Destination, Shown, Source, say};
 use super::restore::{Recovery, hinted};
 use super::{Global, InitArgs};
 
-mod document;
+pub(super) mod document;
 mod liveness;
 
 /// The options of `quorate init` for a cluster that continues an archive.
@@ -33,7 +33,7 @@ pub struct FromArchive {
     /// Restore the data and the cluster document from this archive: the former archive.to, such as
     /// /mnt/backups or s3://acme/shop. Add the cluster's folder if several clusters archive there.
     /// Credentials come from archive.env in --dir, or from the environment.
-    #[arg(long, value_name = "DIR|URL", conflicts_with = "take_over")]
+    #[arg(long, value_name = "DIR|URL", conflicts_with = "take_over", group = "continues")]
     pub from_archive: Option<PathBuf>,
     /// The file with the secret key of an encrypted archive.
     #[arg(long, value_name = "FILE", requires = "from_archive")]
@@ -41,8 +41,8 @@ pub struct FromArchive {
     #[command(flatten)]
     pub recovery: Recovery,
     /// The new cluster's archive.to, or `none`. Default: the place of the former archive, where the
-    /// new cluster gets a folder of its own.
-    #[arg(long, value_name = "DIR|URL", requires = "from_archive")]
+    /// new cluster gets a folder of its own. Also with --follow.
+    #[arg(long, value_name = "DIR|URL", requires = "continues")]
     pub archive_to: Option<PathBuf>,
     /// Do not ask, even if the former cluster still archives.
     #[arg(long, requires = "from_archive")]
@@ -121,7 +121,7 @@ pub(super) async fn init(
     Ok(())
 }
 
-fn check_new(dir: &Path, password: Option<&str>) -> Result<()> {
+pub(super) fn check_new(dir: &Path, password: Option<&str>) -> Result<()> {
     if dir.join(FILE).exists() {
         bail!("{} already holds a node: choose another --dir", dir.display());
     }
@@ -137,7 +137,7 @@ fn check_new(dir: &Path, password: Option<&str>) -> Result<()> {
 
 /// Proves that the new cluster can write its archive. If the test file `stays`, it begins the
 /// cluster's folder: a node takes an empty one for a missing mount.
-async fn probe(
+pub(super) async fn probe(
     global: &Global,
     (document, folder, node): (&Document, &str, NodeId),
     stays: bool,

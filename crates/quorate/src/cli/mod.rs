@@ -13,9 +13,11 @@ pub mod ddl;
 pub mod delayed;
 pub mod demo;
 pub mod drill;
+mod follower;
 mod from_archive;
 mod generated;
 mod help;
+mod lead;
 mod moment;
 mod new_node;
 pub mod operate;
@@ -59,6 +61,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Repair", &["failover", "rebuild", "address", "recover"]),
     ("Change schema and data", &["ddl", "backfill"]),
     ("Back up and restore", &["backup", "restore", "delayed"]),
+    ("Survive a region, or move", &["lead", "follow"]),
     ("Write in more than one place", &["region", "tables"]),
     ("Prove", &["review", "validate", "drill"]),
 ];
@@ -113,7 +116,7 @@ pub enum Command {
     /// unless --dir keeps it for the next demo.
     Demo(DemoArgs),
     /// Create a new cluster with this host as its first node. Its database is empty, or comes from a
-    /// running PostgreSQL or an archive.
+    /// running PostgreSQL or an archive. With --follow, it stays a standby of its source.
     Init(Box<InitArgs>),
     /// Add this host to a cluster, with a join token from `quorate token`.
     Join(JoinArgs),
@@ -282,6 +285,12 @@ pub enum Command {
     Drill(DrillArgs),
     /// Show each replication slot's owner and the WAL that it keeps; adopt or drop slots.
     Slots(SlotsArgs),
+    /// Make this cluster, a follower, the one that takes writes. The other cluster stops first and
+    /// then follows, so no commit is lost. If the command is interrupted, repeat it in either cluster.
+    Lead(lead::LeadArgs),
+    /// Make a former leader follow the cluster that has taken its place. Its nodes rewind the commits
+    /// that the other cluster lacks, and keep their WAL in pg/lost-log.
+    Follow(lead::FollowArgs),
     /// Let several clusters take writes to the same tables, and exchange their changes.
     Region {
         #[command(subcommand)]
@@ -325,6 +334,9 @@ pub enum Command {
         /// Minutes until the join token expires.
         #[arg(long, default_value_t = 60)]
         minutes: u64,
+        /// Admit a whole cluster that follows this one instead: see `quorate init --follow`.
+        #[arg(long)]
+        follower: bool,
     },
 }
 
@@ -375,7 +387,9 @@ pub(crate) async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Address { node, host, more, link_port } => {
             address::address(global, (node, host), &more, link_port).await
         }
-        Command::Token { minutes } => operate::token(global, minutes).await,
+        Command::Token { minutes, follower } => operate::token(global, minutes, follower).await,
+        Command::Lead(args) => lead::lead(global, &args).await,
+        Command::Follow(args) => lead::follow(global, args).await,
     }
 }
 
@@ -430,6 +444,7 @@ pub struct DrillArgs {
     /// A drill: switchover, replica-lag, slot-pile-up, consensus-leader-loss, region-cut,
     /// writer-crash, host-loss, partition or restore. Or one of these actions:
     ///   all    run every possible drill
+    ///   lead   in a follower: take the lead, and return it
     ///   list   show past drills
     ///   abort  end the running drill
     #[arg(verbatim_doc_comment)]
@@ -459,6 +474,8 @@ pub enum DrillWord {
     One(Drill),
     /// Run all drills.
     All,
+    /// Take the lead from the other cluster, and return it.
+    Lead,
     /// List past drills.
     List,
     /// End the running drill.
@@ -471,6 +488,7 @@ impl std::str::FromStr for DrillWord {
     fn from_str(text: &str) -> Result<Self, String> {
         match text {
             "all" => Ok(Self::All),
+            "lead" => Ok(Self::Lead),
             "list" => Ok(Self::List),
             "abort" => Ok(Self::Abort),
             name => name.parse().map(Self::One),

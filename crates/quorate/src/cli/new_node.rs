@@ -56,6 +56,14 @@ pub struct InitArgs {
     /// --from-archive the former one.
     #[arg(long, conflicts_with = "take_over")]
     pub superuser_password_file: Option<PathBuf>,
+    /// Follow a leader until `quorate lead`. The source is one of these:
+    ///   HOST:6433             a node of another cluster; asks for the token of
+    ///                         `quorate token --follower`, or reads QUORATE_TOKEN
+    ///   "host=A,B user=NAME"  any PostgreSQL, with the password in PGPASSWORD
+    ///   /mnt/backups, s3://…  a cluster's archive
+    #[arg(long, value_name = "SOURCE", verbatim_doc_comment, group = "continues")]
+    #[arg(conflicts_with_all = ["take_over", "timing", "superuser_password_file", "Recovery", "key_file", "yes"])]
+    pub follow: Option<String>,
     #[command(flatten, next_help_heading = "From a running server")]
     pub existing: take_over::TakeOver,
     #[command(flatten, next_help_heading = "From an archive")]

@@ -160,6 +160,13 @@ pub(crate) async fn restart(
         return restart_one(global, node, wait).await;
     }
     let status = fetch_status(global).await?;
+    if status.led_by_other().is_some() {
+        for (node, _) in status.nodes.iter().filter(|(_, m)| m.node.kind == NodeKind::Data) {
+            restart_one(global, Some(*node), wait).await?;
+            wait_following(global, *node, wait).await?;
+        }
+        return Ok(());
+    }
     let writer = serving(&status).ok_or_else(|| {
         Failure::Refused("there is no writer now: try again after the election".to_owned())
     })?;
@@ -210,7 +217,7 @@ async fn wait_following(global: &Global, node: NodeId, wait: u64) -> Result<()> 
             .get(&node)
             .and_then(|m| m.status.as_ref())
             .is_some_and(|s| s.doing == Doing::Following);
-        if attached && follows {
+        if (attached || status.led_by_other().is_some()) && follows {
             return Ok(());
         }
         if Instant::now() >= deadline {
@@ -271,15 +278,20 @@ pub(crate) async fn standalone(global: &Global, yes: bool) -> Result<()> {
 }
 
 /// `quorate token`.
-pub(crate) async fn token(global: &Global, minutes: u64) -> Result<()> {
+pub(crate) async fn token(global: &Global, minutes: u64, follower: bool) -> Result<()> {
     let mut link = None;
-    api_client::print::<Token>(global, TokenRequest { minutes }, |made| {
+    api_client::print::<Token>(global, TokenRequest { minutes, follower }, |made| {
         link = made.link;
         made.token
     })
     .await?;
     if !global.json && std::io::stdout().is_terminal() {
         let link = link.as_deref().unwrap_or("host:6433");
+        if follower {
+            eprintln!("\nWithin {minutes} minutes, on the first host of the other cluster:");
+            eprintln!("  quorate init --follow {link}     (asks for this token)");
+            return Ok(());
+        }
         eprintln!("\nThis join token admits one host within {minutes} minutes. On the new host:");
         eprintln!("  quorate join {link}     (asks for the join token)");
         eprintln!("  quorate run");

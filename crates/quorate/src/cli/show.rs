@@ -56,8 +56,8 @@ pub(crate) async fn explain(global: &Global, long: bool) -> Result<()> {
     for sentence in [&told.writes, &told.copies, &told.reads, &told.failure, &told.backups] {
         println!("{sentence}");
     }
-    if let Some(region) = &told.region {
-        println!("{region}");
+    for sentence in told.region.iter().chain(&told.follow) {
+        println!("{sentence}");
     }
     if long {
         println!();
@@ -85,10 +85,16 @@ pub fn picture(status: &ClusterStatus) -> String {
         (Some(w), Phase::Granted) => format!("{w} is becoming the writer"),
         (_, Phase::Electing) | (None, _) => "no writer: an election is under way".to_owned(),
     };
+    let writer = status.led_by_other().map_or(writer, |follow| follow.line());
     let paused = if status.paused { " · AUTOMATION PAUSED" } else { "" };
     let _ =
         writeln!(out, "cluster {} · term {} · {writer}{paused}", status.cluster_id, status.term);
-    let _ = writeln!(out, "{}", rule_words(status));
+    if status.led_by_other().is_none() {
+        let _ = writeln!(out, "{}", rule_words(status));
+        if let Some(follow) = &status.follow {
+            let _ = writeln!(out, "this cluster {}", follow.line());
+        }
+    }
     if let Some(backups) = &status.backups {
         let drill = LastRestore::words(backups.drill.as_ref(), status.at);
         let _ = writeln!(out, "backups: {}; {drill}", backups.reach());
@@ -168,6 +174,8 @@ fn row(status: &ClusterStatus, name: NodeId, member: &Member) -> Vec<String> {
         None => unknown(),
     };
     let contract = match member.lag.filter(|_| copies) {
+        // Only a writer judges contracts.
+        _ if status.led_by_other().is_some() => dash(),
         Some(lag) if lag.broken_ms.is_some() => {
             let late = Duration::from_millis(lag.replay_ms);
             let recovers = member.contract.recovers(late, lag.bytes).is_some();

@@ -41,7 +41,7 @@ pub(super) fn map(status: &ClusterStatus) -> Markup {
                         p.line.soft { (status.me) " cannot reach a majority of the voters" }
                     } @else {
                         b.name { "No writer" }
-                        p.line.soft { "term " (status.term) " · an election is under way" }
+                        p.line.soft { "term " (status.term) @if status.led_by_other().is_some() { " · this cluster does not lead" } @else { " · an election is under way" } }
                     }
                 },
             }

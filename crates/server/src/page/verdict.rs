@@ -58,6 +58,9 @@ pub(super) fn is_heard(status: &ClusterStatus, name: NodeId) -> bool {
 
 /// The sentence about the whole cluster while no node accepts writes, as far as this node knows.
 fn no_writer(status: &ClusterStatus) -> String {
+    if let Some(follow) = status.led_by_other() {
+        return format!("This cluster takes no writes: it {}.", follow.line());
+    }
     if status.is_cut_off() {
         return "This node is cut off, and does not know which node takes writes.".to_owned();
     }

@@ -92,9 +92,20 @@ impl Options {
             listen.gateway.set_ip(Ipv6Addr::UNSPECIFIED.into());
             listen.link.set_ip(Ipv6Addr::UNSPECIFIED.into());
         }
-        let (zone, postgres, notify, routes) = Default::default();
+        let (zone, postgres, notify, routes, follow_routes) = Default::default();
         let (witness, tls) = (false, None);
-        Ok(ConfigFile { name, advertise, zone, witness, listen, postgres, tls, notify, routes })
+        Ok(ConfigFile {
+            name,
+            advertise,
+            zone,
+            witness,
+            listen,
+            postgres,
+            tls,
+            notify,
+            routes,
+            follow_routes,
+        })
     }
 
     /// The first cluster document.

@@ -15,7 +15,7 @@ use quorate_api::status::{ClusterStatus, writes};
 use quorate_consensus::{Consensus, Kind as ErrorKind};
 use quorate_core::authority::{self, Phase};
 use quorate_core::slots::DiskLevel;
-use quorate_core::state::Change;
+use quorate_core::state::{Change, LeadChange, follower_token};
 use quorate_core::{Answer, Because, NodeId, Term};
 use quorate_link::Authority;
 use tokio::sync::oneshot;
@@ -90,12 +90,20 @@ async fn token(api: Api, ask: TokenRequest) -> Reply<Token> {
         .and_then(|a| quorate_link::Token::generate(a.fingerprint()))
         .map_err(|e| unavailable(e.to_string()))?;
     let expires = wall_millis() + ask.minutes * 60_000;
-    propose(&api, Change::AddToken { hash: made.secret_hash(), expires }).await?;
+    let mut hash = made.secret_hash();
+    if ask.follower {
+        // The present follower may need a new token.
+        state.may_pair(state.lead.partner().map(|partner| partner.id.as_str())).map_err(refused)?;
+        api.node.check_readers(&LeadChange::Forget.into()).map_err(refused)?;
+        hash = follower_token(&hash);
+    }
+    propose(&api, Change::AddToken { hash, expires }).await?;
     let link = state.nodes.get(&api.node.parts.me).map(|n| n.link.clone());
     Ok(JoinToken { token: made.to_string(), expires, link })
 }
 
 fn check_target(api: &Api, to: Option<NodeId>) -> Result<(), Problem> {
+    api.node.parts.consensus.state().check_leads().map_err(refused)?;
     let Some(to) = to else { return Ok(()) };
     let status = api.node.status();
     if !status.nodes.contains_key(&to) {
@@ -149,7 +157,7 @@ pub(crate) async fn hand_over(api: &Api, to: Option<NodeId>) -> Reply<Switchover
 /// shows it a little later.
 async fn is_planned(api: &Api, term: Term, target: Option<NodeId>) -> bool {
     let mut state = api.node.parts.consensus.watch();
-    let plan = Some(authority::Switchover { term, target });
+    let plan = Some(authority::Switchover { term, target, to_follower: false });
     let planned = state.wait_for(|s| s.authority.term > term || s.authority.switchover == plan);
     timeout(OUTCOME_WAIT, planned).await.is_ok_and(|seen| seen.is_ok())
 }
@@ -157,6 +165,7 @@ async fn is_planned(api: &Api, term: Term, target: Option<NodeId>) -> bool {
 async fn failover(api: Api, ask: FailoverRequest) -> Reply<Failover> {
     check_target(&api, ask.to)?;
     let state = api.node.parts.consensus.state();
+
     let mut term = state.authority.term;
     if state.authority.phase != Phase::Electing {
         if ask.to.is_some() {
@@ -263,7 +272,7 @@ pub(crate) async fn rebuild_node(api: &Api, node: Option<NodeId>) -> Reply<Rebui
     let status = api.node.status();
     // A lost writer's last report may still say that it writes.
     let serving = writes(&status).is_some_and(|writer| writer != status.me);
-    if !serving {
+    if !serving && !api.node.following.source_serves(&api.node.parts.consensus.state()) {
         return Err(refused(
             "no other node is the writer: Quorate does not delete a data directory that may be \
              the last one",

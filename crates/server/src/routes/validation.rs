@@ -4,8 +4,8 @@
 use quorate_agent::validation::run_for_person;
 use quorate_api::validation::{Validate, ValidateRequest, Validations};
 
-use crate::context::{Api, Reply, Routes, forward};
-use crate::web::problem::{refused, unavailable};
+use crate::context::{Api, Reply, Routes, forward, no_writer};
+use crate::web::problem::refused;
 
 /// The routes.
 pub(super) fn routes() -> Routes {
@@ -14,7 +14,7 @@ pub(super) fn routes() -> Routes {
 
 async fn validate(api: Api, ask: ValidateRequest) -> Reply<Validate> {
     let writer = api.node.status().writer;
-    let writer = writer.ok_or_else(|| unavailable("there is no writer now: try again"))?;
+    let writer = writer.ok_or_else(|| no_writer(&api, "there is no writer now: try again"))?;
     if let Some(reply) = forward::<Validate>(&api, Some(writer), &ask).await {
         return reply;
     }

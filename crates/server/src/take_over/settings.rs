@@ -35,6 +35,11 @@ const WAL_SENDERS: &str = "max_wal_senders";
 /// Senders beside today's: one for commits, one for a backup, and two for the copy of a new node.
 const WAL_SENDERS_SPARE: u64 = 4;
 
+/// Whether a setting is about a server's own host or standbys, and so means nothing in a cluster.
+pub fn is_of_former_host(name: &str) -> bool {
+    REPLACED.iter().any(|start| name.starts_with(start)) || OF_FORMER_STANDBYS.contains(&name)
+}
+
 /// The settings for `[postgresql]`. `is_owned` tells whether Quorate chooses a setting itself.
 pub(super) fn carried(
     facts: &Facts,

@@ -291,7 +291,7 @@ impl World {
         self.fence(node);
         let now = self.moment(node);
         if let Some(agent) = self.agent(node) {
-            agent.surrender = Some(Surrender { term, reason, released: true });
+            agent.surrender = Some(Surrender { term, reason, released: true, end: None });
             agent.stepped_down = Some(now);
         }
     }

@@ -74,6 +74,7 @@ fn decision(world: &World, flaw: Flaw, i: usize) -> Decision {
         term: Term(u64::from(node.surrendered)),
         reason: SurrenderReason::Crash,
         released: true,
+        end: None,
     });
     let reign = node.own.as_ref().map(|own| OwnReign {
         term: Term(u64::from(own.term)),

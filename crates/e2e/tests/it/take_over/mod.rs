@@ -1,7 +1,7 @@
 //! Quorate takes over servers that it did not create, and hands them back.
 
 mod debian;
-mod patroni;
+pub(crate) mod patroni;
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};

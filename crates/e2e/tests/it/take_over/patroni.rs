@@ -15,19 +15,19 @@ use super::debian::{output, users_dir};
 use super::value;
 use crate::common::{flows, patient};
 
-const NAMES: [&str; 3] = ["n1", "n2", "n3"];
+pub(crate) const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
 /// Three members and their etcd. They work in the test's directory, so the harness ends them.
-struct Patroni {
+pub(crate) struct Patroni {
     program: PathBuf,
-    home: PathBuf,
+    pub(crate) home: PathBuf,
     members: Vec<Child>,
     _etcd: Child,
 }
 
 impl Patroni {
     /// Starts etcd, and writes each member's configuration.
-    fn new(cluster: &Cluster, program: PathBuf) -> Result<Self> {
+    pub(crate) fn new(cluster: &Cluster, program: PathBuf) -> Result<Self> {
         let home = cluster.dir().join("patroni");
         users_dir(&home)?;
         let [clients, peers] = [free_port()?, free_port()?].map(|port| format!("127.0.0.1:{port}"));
@@ -70,7 +70,7 @@ impl Patroni {
         Ok(Self { program, home, members: Vec::new(), _etcd })
     }
 
-    fn start(&mut self, name: &str) -> Result<()> {
+    pub(crate) fn start(&mut self, name: &str) -> Result<()> {
         let log = std::fs::File::options().create(true).append(true).open(self.home.join("log"))?;
         let mut member = postgres::as_postgres(&self.program)?;
         member.arg(format!("{name}.yml")).current_dir(&self.home).stderr(log);
@@ -78,13 +78,13 @@ impl Patroni {
         Ok(())
     }
 
-    fn control(&self, words: &[&str]) -> Result<String> {
+    pub(crate) fn control(&self, words: &[&str]) -> Result<String> {
         let mut control = postgres::as_postgres(&self.program.with_file_name("patronictl"))?;
         output(control.current_dir(&self.home).args(["-c", "n1.yml"]).args(words))
     }
 
     /// Waits until n1 leads, and this many members stream from it.
-    fn wait(&self, cluster: &Cluster, standbys: usize) -> Result<()> {
+    pub(crate) fn wait(&self, cluster: &Cluster, standbys: usize) -> Result<()> {
         let waited = cluster.wait_until(limits::REJOIN, "Patroni's members work", || {
             let members: Vec<Value> =
                 serde_json::from_str(&self.control(&["list", "-f", "json"]).ok()?).ok()?;

@@ -19,7 +19,7 @@ const OWN_ARCHIVE: [&str; 3] = ["archive_mode", "archive_command", "archive_libr
 
 /// The newest document in the archive, fit for a cluster of the one node `me`, and a sentence
 /// about each difference.
-pub(super) async fn restore(
+pub(in crate::cli) async fn restore(
     from: &Opened,
     node: &ServerOptions,
     me: NodeId,
@@ -70,7 +70,7 @@ pub(super) async fn restore(
 }
 
 /// Removes what only the former cluster's nodes and peers can satisfy.
-fn adapt(document: &mut Document, me: NodeId) -> Vec<String> {
+pub(in crate::cli) fn adapt(document: &mut Document, me: NodeId) -> Vec<String> {
     let mut notes = Vec::new();
     if document.nodes.get(&me).is_some_and(|spec| !spec.counts(document.timing)) {
         document.nodes.remove(&me);

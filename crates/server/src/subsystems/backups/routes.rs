@@ -18,7 +18,7 @@ use quorate_core::state::{ArchiveChange, Change, folder_name};
 use quorate_core::{Because, NodeId};
 use tokio::time::timeout;
 
-use crate::context::{Api, Reply, Routes, forward, propose, send};
+use crate::context::{Api, Reply, Routes, forward, no_writer, propose, send};
 use crate::web::problem::{Problem, refused, unavailable};
 
 /// How long a node may take to prove that it can use the archive: a file system that is away may block for ever.
@@ -133,7 +133,7 @@ async fn new_folder(api: Api, (): ()) -> Reply<NewArchiveFolder> {
 
 /// Witnesses need not reach the archive: they ask the writer.
 fn writer(api: &Api) -> Result<NodeId, Problem> {
-    api.node.status().writer.ok_or_else(|| unavailable("there is no writer now: try again"))
+    api.node.status().writer.ok_or_else(|| no_writer(api, "there is no writer now: try again"))
 }
 
 async fn probe(api: Api, ask: ArchiveProbeRequest) -> Reply<ProbeArchive> {

@@ -4,11 +4,11 @@ use quorate_api::Endpoint;
 use quorate_core::NodeId;
 use quorate_regions::Error;
 
-use crate::context::{Api, Reply, send};
+use crate::context::{Api, Reply, no_writer, send};
 use crate::web::problem::{Problem, refused, unavailable};
 
 fn writer(api: &Api) -> Result<NodeId, Problem> {
-    api.node.status().writer.ok_or_else(|| unavailable("there is no writer now: try again"))
+    api.node.status().writer.ok_or_else(|| no_writer(api, "there is no writer now: try again"))
 }
 
 /// Does the work on the writer's node, or sends the request there.

@@ -10,8 +10,8 @@ use quorate_api::slots::{
 };
 use quorate_core::NodeId;
 
-use crate::context::{Api, Reply, Routes, forward, send};
-use crate::web::problem::{Problem, refused, unavailable};
+use crate::context::{Api, Reply, Routes, forward, no_writer, send};
+use crate::web::problem::{Problem, refused};
 
 /// The routes.
 pub(crate) fn routes() -> Routes {
@@ -25,7 +25,7 @@ pub(crate) fn routes() -> Routes {
 /// The named node, by default the writer.
 fn node_or_writer(api: &Api, node: Option<NodeId>) -> Result<NodeId, Problem> {
     node.or_else(|| api.node.status().writer)
-        .ok_or_else(|| unavailable("there is no writer now: try again, or name a node (--node)"))
+        .ok_or_else(|| no_writer(api, "there is no writer now: try again, or name a node (--node)"))
 }
 
 /// The writer's slots, as reported by the writer's node.

@@ -1,0 +1,184 @@
+//! The messages between two clusters, and their calling side.
+//!
+//! The clusters have different CAs, so they use the stream of hosts without a certificate. The
+//! caller checks the CA's fingerprint, and then proves itself with the pair's secret.
+
+use quorate_api::follow::LeadAnswer;
+use quorate_core::document::Document;
+use quorate_core::state::{Claim, Handover, Partner, Places, Secret, Stance};
+use quorate_core::{Lsn, Report};
+use quorate_link::{LinkStream, Token, dial_join, frame};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::limits::{ANSWER_WAIT, GIVE_WAIT, MESSAGE_BYTES_MAX};
+use crate::wal_feed;
+
+/// A request.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Call {
+    /// The pair's secret; for `Inspect` and `Pair`, a token.
+    pub(super) key: Secret,
+    pub(super) follow: Ask,
+}
+
+/// What the caller wants.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Ask {
+    /// An [`Offer`] for the cluster with this ID. Changes nothing.
+    Inspect { cluster: String },
+    /// To become the follower.
+    Pair(Partner),
+    /// The other's [`Outlook`] for its own. The stream stays open for more.
+    Look(Box<Outlook>),
+    /// WAL after `end`; see [`wal_feed::Hello::Follow`].
+    Wal { number: u64, end: Report, needs: Option<Lsn> },
+    /// A tunnel for `pg_basebackup` or `pg_rewind`.
+    Copy { number: u64 },
+    /// The writer's obstacles to a handover.
+    Obstacles,
+    /// That the other cluster, a follower, tries once to take the lead: the second half of a drill.
+    TakeBack,
+    /// The lead.
+    Give { number: u64, given: Option<Handover> },
+}
+
+/// The answer to an [`Ask`].
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Reply {
+    /// To `Inspect` and `Pair`.
+    Offer(Box<Offer>),
+    /// To `Look`.
+    Outlook(Box<Outlook>),
+    /// To `Wal` and `Copy`.
+    Tunnel(wal_feed::Answer),
+    /// To `Obstacles`.
+    Obstacles(Vec<String>),
+    /// To `Give`.
+    Given(Handover),
+    /// To `TakeBack`.
+    Tried(LeadAnswer),
+    /// To any, with the reason.
+    Refused(String),
+}
+
+/// What a follower must know before it begins.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Offer {
+    /// The leading cluster's ID.
+    pub cluster: String,
+    /// The number of its lead.
+    pub number: u64,
+    /// Its addresses.
+    pub places: Places,
+    /// PostgreSQL's system identifier.
+    pub system_id: u64,
+    /// PostgreSQL's version, such as `15.20`.
+    pub version: String,
+    /// Its cluster document.
+    pub document: Document,
+}
+
+/// A cluster as one of its nodes sees it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Outlook {
+    /// Its part.
+    pub stance: Stance,
+    /// The last change of the lead that it knows.
+    pub number: u64,
+    /// Its open handover.
+    pub given: Option<Handover>,
+    /// Its claim, while it leads.
+    pub claim: Option<Claim>,
+    /// Its addresses. `None`: the node knows no coordinator, so all of this may be outdated.
+    pub places: Option<Places>,
+    /// Its writer.
+    pub writer: Option<WriterEnd>,
+    /// As a follower: the position of the node that is furthest behind.
+    pub needs: Option<Lsn>,
+    /// As a follower: its replication lag.
+    pub lag_ms: Option<u64>,
+}
+
+/// A writer and its WAL.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct WriterEnd {
+    /// Its link port.
+    pub link: String,
+    /// Where its WAL ended.
+    pub end: Lsn,
+    /// How long ago that was.
+    pub age_ms: u64,
+}
+
+/// The error for a [`Reply`] of another kind than was asked for.
+pub const UNEXPECTED: &str = "it answered another question: run the same version in both clusters";
+
+/// Calls a node of the other cluster.
+///
+/// # Errors
+/// The node's refusal, or why it did not answer.
+pub async fn call(
+    address: &str,
+    partner: &Partner,
+    ask: Ask,
+) -> Result<(Reply, LinkStream), String> {
+    let mut stream = dial_join(address, partner.fingerprint).await.map_err(|e| e.to_string())?;
+    Ok((again(&mut stream, partner, ask).await?, stream))
+}
+
+pub(super) async fn again(
+    stream: &mut LinkStream,
+    partner: &Partner,
+    ask: Ask,
+) -> Result<Reply, String> {
+    let wait = match ask {
+        Ask::Give { .. } | Ask::Pair(_) => GIVE_WAIT + ANSWER_WAIT,
+        Ask::TakeBack => 2 * GIVE_WAIT,
+        _ => ANSWER_WAIT,
+    };
+    let call = Call { key: partner.secret.clone(), follow: ask };
+    let asked = async {
+        frame::write_json(stream, &call, MESSAGE_BYTES_MAX).await?;
+        frame::read_json(stream, MESSAGE_BYTES_MAX).await
+    };
+    match timeout(wait, asked).await {
+        Ok(Ok(Reply::Refused(why))) => Err(why),
+        Ok(reply) => reply.map_err(|e| e.to_string()),
+        Err(_) => Err(format!("no answer within {} s", wait.as_secs())),
+    }
+}
+
+/// Sends `Inspect` or `Pair` with a token.
+///
+/// # Errors
+/// As for [`call`].
+pub async fn with_token(address: &str, token: &Token, ask: Ask) -> Result<Offer, String> {
+    let secret = Secret(token.to_string());
+    let leader = Partner { fingerprint: token.fingerprint, secret, ..Partner::default() };
+    match call(address, &leader, ask).await?.0 {
+        Reply::Offer(offer) => Ok(*offer),
+        _ => Err(UNEXPECTED.to_owned()),
+    }
+}
+
+/// Becomes the follower of the cluster at this address. Returns that cluster and its number.
+///
+/// # Errors
+/// As for [`call`].
+pub async fn pair(
+    address: &str,
+    token: &Token,
+    own: &quorate_link::Authority,
+    places: Places,
+) -> Result<(Partner, u64), String> {
+    let fingerprint = own.fingerprint();
+    let secret = Secret(Token::generate(fingerprint).map_err(|e| e.to_string())?.secret_hash());
+    let me =
+        Partner { id: own.cluster_id().to_owned(), fingerprint, secret: secret.clone(), places };
+    let Offer { cluster: id, number, places, .. } =
+        with_token(address, token, Ask::Pair(me)).await?;
+    Ok((Partner { id, fingerprint: token.fingerprint, secret, places }, number))
+}

@@ -1,0 +1,115 @@
+//! The leading cluster's part in a planned change of the lead.
+
+use std::sync::Arc;
+
+use quorate_core::because::list;
+use quorate_core::follow::{Step, next_step};
+use quorate_core::human_readable::bytes;
+use quorate_core::limits::{HANDOVER_LAG, WAL_PAGE_BYTES};
+use quorate_core::state::{Handover, State};
+use quorate_core::{Answer, Lsn};
+use tokio::time::{sleep, timeout};
+
+use super::limits::{CATCH_UP_POLL, CATCH_UP_WAIT, GIVE_WAIT};
+use crate::node::Node;
+
+/// Hands the lead over, or repeats the handover that is open.
+pub(super) async fn give(
+    node: &Node,
+    number: u64,
+    given: Option<Handover>,
+) -> Result<Handover, String> {
+    let failed = |e: quorate_consensus::Error| e.to_string();
+    let before = node.parts.consensus.read().await.map_err(failed)?;
+    let change = match next_step(&before, number, given) {
+        Step::Answer(handover) => return Ok(handover),
+        Step::Refuse(why) => return Err(why.to_owned()),
+        Step::Propose(change) => *change,
+    };
+    if let Answer::Refused { because } = node.propose(change.into()).await.map_err(failed)? {
+        return Err(because);
+    }
+    node.parts.consensus.read().await.map_err(failed)?;
+    let mut states = node.parts.consensus.watch();
+    let ended = states.wait_for(|now: &Arc<State>| now.authority.switchover.is_none());
+    let is_late = timeout(GIVE_WAIT, ended).await.is_err();
+    let after = node.parts.consensus.state();
+    match next_step(&after, number, given) {
+        Step::Answer(handover) => Ok(handover),
+        _ if is_late => Err("its writer has not finished the handover yet".to_owned()),
+        Step::Propose(_) | Step::Refuse(_) => {
+            let kinds = ["switchover-dropped", "election", "hand-over"];
+            let why = after.events.iter().rfind(|event| kinds.contains(&event.kind.as_str()));
+            Err(why.map(|event| event.because.sentence.clone()).unwrap_or_default())
+        }
+    }
+}
+
+/// On the writer: everything that keeps it from handing over.
+pub(crate) async fn obstacles(node: &Node) -> Vec<String> {
+    let state = node.parts.consensus.state();
+    let (Some(database), Some(_)) = (&node.parts.database, node.serves(&state)) else {
+        return vec!["its writer does not serve now".to_owned()];
+    };
+    let (admin, name) = (&database.admin, node.following.name());
+    let facts = async {
+        let (slots, end) = (admin.lasting_slots().await?, admin.current_flush_lsn().await?);
+        Ok::<_, quorate_postgres::Error>((slots, end, admin.flushed_by(name.as_str()).await?))
+    };
+    let (slots, end, flushed) = match facts.await {
+        Ok(facts) => facts,
+        Err(error) => return vec![error.to_string()],
+    };
+    let mut all = Vec::new();
+    match flushed.map(|flushed| end.bytes_since(flushed)) {
+        None => all.push("no node of the follower streams from its writer".to_owned()),
+        Some(0..=HANDOVER_LAG) => {}
+        Some(_) => all.push(format!("the follower lacks more than {} of WAL", bytes(HANDOVER_LAG))),
+    }
+    if !slots.is_empty() {
+        all.push(format!(
+            "replication slots do not move with the lead, so their consumers would miss changes: \
+             drop {} there with `quorate slots drop`",
+            list(&slots)
+        ));
+    }
+    if state.drill.is_some() {
+        all.push("a drill is running there".to_owned());
+    }
+    if node.following.outlook().is_none() {
+        let why = node.following.failure().unwrap_or_default();
+        all.push(format!("it cannot reach this cluster, so it could not follow: {why}"));
+    }
+    all
+}
+
+/// On a writer whose gate is closed: waits until the follower has all WAL, and returns its end.
+///
+/// `marker` is a synchronous commit. It flushes the commits that did not wait for the disk.
+pub(crate) async fn last_wal(
+    node: &Node,
+    marker: impl Future<Output = bool>,
+) -> Result<Lsn, String> {
+    let admin = &node.parts.database.as_ref().ok_or("no data directory")?.admin;
+    let name = node.following.name();
+    let caught_up = async {
+        if !marker.await {
+            return Err("its last commit has too few copies".to_owned());
+        }
+        let mut end = Lsn(0);
+        // A flush up to a page's end may lie within a record, which no standby can replay.
+        while end.0.is_multiple_of(WAL_PAGE_BYTES) {
+            if end.0 > 0 {
+                admin.end_an_id().await.map_err(|e| e.to_string())?;
+                sleep(CATCH_UP_POLL).await;
+            }
+            end = admin.current_flush_lsn().await.map_err(|e| e.to_string())?;
+        }
+        while admin.flushed_by(name.as_str()).await.map_err(|e| e.to_string())? < Some(end) {
+            sleep(CATCH_UP_POLL).await;
+        }
+        Ok(end)
+    };
+    let late = |_| format!("the follower did not catch up in {} s", CATCH_UP_WAIT.as_secs());
+    timeout(CATCH_UP_WAIT, caught_up).await.map_err(late)?
+}

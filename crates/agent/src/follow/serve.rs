@@ -1,0 +1,169 @@
+//! Answers the other cluster of a pair, and a cluster that wants to follow.
+
+use std::sync::Arc;
+
+use quorate_core::state::{LeadChange, Partner, Secret, State};
+use quorate_core::{Answer as Applied, Lsn, Report};
+use quorate_link::{LinkStream, Token, clock, frame};
+use quorate_replication::{Purpose, Serve, serve_wal};
+use subtle::ConstantTimeEq;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::timeout;
+
+use super::call::{Ask, Call, Offer, Reply};
+use super::give;
+use super::limits::{ANSWER_WAIT, MESSAGE_BYTES_MAX, STREAMS_MAX};
+use super::watch::{learn, outlook};
+use crate::node::{Node, wall_millis};
+use crate::wal_feed::{Answer, Lineage};
+use crate::wal_tunnel::judge;
+
+static STREAMS: Semaphore = Semaphore::const_new(STREAMS_MAX);
+
+/// Answers a call. Returns soon: only a caller with the pair's secret gets a task of its own.
+pub async fn serve(node: Arc<Node>, Call { key, follow: ask }: Call, mut stream: LinkStream) {
+    let reply = match ask {
+        Ask::Inspect { cluster } => offer(&node, &key, &cluster, None).await,
+        Ask::Pair(partner) => offer(&node, &key, &partner.id, Some(&partner)).await,
+        _ if partner(&node.parts.consensus.state(), &key).is_none() => {
+            Err("it no longer knows this cluster: pair both again with `quorate follow ADDRESS`"
+                .to_owned())
+        }
+        ask => {
+            let Ok(place) = STREAMS.try_acquire() else { return };
+            tokio::spawn(async move {
+                let (mut states, _place) = (node.parts.consensus.watch(), place);
+                let forgotten =
+                    async { states.wait_for(|s| partner(s, &key).is_none()).await.is_ok() };
+                tokio::select! {
+                    _ = Box::pin(converse(&node, &key, ask, stream)) => {}
+                    _ = forgotten => {}
+                }
+            });
+            return;
+        }
+    };
+    send(&mut stream, reply).await;
+}
+
+fn partner(state: &State, key: &Secret) -> Option<Partner> {
+    state.lead.partner().filter(|p| p.secret.0.as_bytes().ct_eq(key.0.as_bytes()).into()).cloned()
+}
+
+async fn send(stream: &mut LinkStream, reply: Result<Reply, String>) -> Option<()> {
+    let reply = reply.unwrap_or_else(Reply::Refused);
+    timeout(ANSWER_WAIT, frame::write_json(stream, &reply, MESSAGE_BYTES_MAX)).await.ok()?.ok()
+}
+
+async fn converse(
+    node: &Arc<Node>,
+    key: &Secret,
+    mut ask: Ask,
+    mut stream: LinkStream,
+) -> Option<()> {
+    loop {
+        let reply = match ask {
+            Ask::Look(theirs) => {
+                learn(node, &partner(&node.parts.consensus.state(), key)?, &theirs).await;
+                Ok(Reply::Outlook(Box::new(outlook(node))))
+            }
+            Ask::TakeBack => {
+                node.following.take_lead.get()?(Arc::clone(node)).await.map(Reply::Tried)
+            }
+            Ask::Obstacles => Ok(Reply::Obstacles(give::obstacles(node).await)),
+            Ask::Give { number, given } => give::give(node, number, given).await.map(Reply::Given),
+            Ask::Wal { number, end, needs } => {
+                return tunnel(node, number, (Some(&end), needs), stream).await;
+            }
+            Ask::Copy { number } => return tunnel(node, number, (None, None), stream).await,
+            Ask::Inspect { .. } | Ask::Pair(_) => return None,
+        };
+        send(&mut stream, reply).await?;
+        let next = frame::read_json::<Call, _>(&mut stream, MESSAGE_BYTES_MAX);
+        ask = timeout(2 * ANSWER_WAIT, next).await.ok()?.ok()?.follow;
+    }
+}
+
+async fn offer(
+    node: &Node,
+    token: &Secret,
+    id: &str,
+    pair: Option<&Partner>,
+) -> Result<Reply, String> {
+    let token_hash = token.0.parse::<Token>().map_err(|e| e.to_string())?.secret_hash();
+    let state = node.parts.consensus.read().await.map_err(|e| format!("{e}. {}", e.hint()))?;
+    state.check_follower_token(wall_millis(), &token_hash)?;
+    state.may_pair(Some(id))?;
+    if id == state.cluster_id {
+        return Err("a cluster cannot follow itself: name a node of the other one".to_owned());
+    }
+    let server =
+        state.authority.writer.and_then(|w| node.parts.health.peers().remove(&w)?.status?.server);
+    let (server, system_id) =
+        server.zip(state.system_id).ok_or("it has no writer now: try again")?;
+    if let Some(partner) = pair.cloned() {
+        let paired = node.propose(LeadChange::Pair { partner, token_hash }.into()).await;
+        if let Applied::Refused { because } = paired.map_err(|e| format!("{e}. {}", e.hint()))? {
+            return Err(because);
+        }
+    }
+    Ok(Reply::Offer(Box::new(Offer {
+        cluster: state.cluster_id.clone(),
+        number: state.lead.number,
+        places: state.places(),
+        system_id,
+        version: server.version,
+        document: state.document(),
+    })))
+}
+
+/// Sends WAL after `end`, or without it a copy of the database.
+async fn tunnel(
+    node: &Node,
+    number: u64,
+    (end, needs): (Option<&Report>, Option<Lsn>),
+    mut stream: LinkStream,
+) -> Option<()> {
+    let (state, peer) = (node.parts.consensus.state(), node.following.name());
+    let (term, database) = (state.authority.term, node.parts.database.as_ref()?);
+    let (_open, never) = watch::channel(false);
+    // A former writer would call the follower's newer WAL diverged, and rewind it to its own.
+    let is_leased = node.parts.health.lease_until().is_some_and(|until| until > clock::now());
+    let is_writer = node.serves(&state).is_some() && is_leased && state.lead.number >= number;
+    let (answer, served) = if is_writer {
+        let (answer, admitted) = judge(node, peer, (end, needs), term).await;
+        let follower = Purpose::Follower(Arc::clone(&node.parts.aggregator));
+        let purpose = if end.is_some() { follower } else { Purpose::Clone };
+        (answer, admitted.map(|(reign, _)| (purpose, reign.closed)))
+    } else if let Some(lineage) = rest_of_handover(node, &state, end).await {
+        (Answer::Welcome { timelines: lineage.timelines() }, Some((Purpose::Uncounted, never)))
+    } else {
+        (Answer::NotServing { because: "it has no writer that serves now".to_owned() }, None)
+    };
+    send(&mut stream, Ok(Reply::Tunnel(answer))).await?;
+    let (purpose, closed) = served?;
+    match purpose {
+        Purpose::Clone => stream.allow_slow_reader(),
+        // A standby that has just started may serve no reads until a transaction ends.
+        Purpose::Follower(_) => drop(database.admin.end_an_id().await),
+        Purpose::Follow { .. } | Purpose::Uncounted => {}
+    }
+    let serve = Serve { pg_socket: database.options.socket(), peer, purpose, closed };
+    let mut states = node.parts.consensus.watch();
+    let over = async { states.wait_for(|now| now.authority.term != term).await.is_ok() };
+    tokio::select! {
+        ended = serve_wal(stream, serve) => tracing::debug!(?ended, "a follower's tunnel ended"),
+        _ = over => {}
+    }
+    Some(())
+}
+
+/// This standby's history, if the caller lacks WAL of an open handover that this standby has. The
+/// caller's cluster may have lost the only node that had received all of it.
+async fn rest_of_handover(node: &Node, state: &State, end: Option<&Report>) -> Option<Lineage> {
+    let (wal, term) = (state.lead.given?.wal, state.authority.term);
+    let own = node.parts.database.as_ref()?.lineage(term).await.ok()??;
+    let has_all = own.owner() == wal.timeline && own.lsn >= wal.end;
+    let lineage = Lineage { term, timeline: own.timeline, forks: own.forks };
+    (has_all && end?.lsn < wal.end && lineage.admits(end?).is_ok()).then_some(lineage)
+}

@@ -1,0 +1,179 @@
+//! Keeps looking at the other side: who leads, and how far the leader's WAL goes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_core::observed;
+use quorate_core::state::{Claim, LeadChange, Partner, Source, State};
+use quorate_link::{LinkStream, clock};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::call::{Ask, Outlook, Reply, UNEXPECTED, WriterEnd, again, call};
+use super::foreign;
+use super::knowledge::heard;
+use super::limits::{ANSWER_FRESH, ANSWER_WAIT, LOOK_EVERY, SERVER_LOOK_EVERY};
+use super::login::Login;
+use crate::node::Node;
+
+/// An open stream to the other cluster, and its address.
+type Line = (LinkStream, String);
+
+/// Runs until the process ends.
+pub(super) async fn run(node: Arc<Node>) {
+    let (mut states, mut line) = (node.parts.consensus.watch(), None);
+    loop {
+        let state = Arc::clone(&states.borrow_and_update());
+        match &state.lead.other {
+            Some(Source::Cluster(partner)) => {
+                let looked = Box::pin(look(&node, &state, partner, line.take())).await;
+                node.following.lock().reached(looked.as_ref().err().cloned());
+                node.following.lock().has_looked = true;
+                line = looked.ok().flatten();
+                sleep(LOOK_EVERY).await;
+            }
+            Some(source @ Source::Server { .. }) => {
+                let looked = look_at_server(&node, &state, source).await;
+                node.following.lock().reached(looked.err());
+                sleep(SERVER_LOOK_EVERY).await;
+            }
+            Some(Source::Archive(_)) | None => {
+                line = None;
+                node.following.lock().reached(None);
+                if states.changed().await.is_err() {
+                    return std::future::pending().await;
+                }
+            }
+        }
+    }
+}
+
+/// Returns the stream, unless another node may know more.
+async fn look(
+    node: &Node,
+    state: &State,
+    partner: &Partner,
+    line: Option<Line>,
+) -> Result<Option<Line>, String> {
+    let (asked, ask) = (clock::now(), Ask::Look(Box::new(outlook(node))));
+    let (reply, line) = match line {
+        Some((mut stream, address)) => (again(&mut stream, partner, ask).await?, (stream, address)),
+        None => ask_all(node, partner, ask)
+            .await
+            .inspect_err(|_| node.following.lock().outlook = None)?,
+    };
+    let Reply::Outlook(theirs) = reply else { return Err(UNEXPECTED.to_owned()) };
+    let stays = {
+        let mut known = node.following.lock();
+        if let Some(writer) = theirs.writer.as_ref().filter(|_| theirs.number >= state.lead.number)
+        {
+            known
+                .ends(state.authority.term)
+                .note(writer.end, asked - Duration::from_millis(writer.age_ms));
+            known.served = Some(clock::now());
+        } else if state.lead.leads() {
+            // The time without a writer begins with a handover at the earliest.
+            known.led = Some(asked);
+        }
+        known.outlook = Some(((*theirs).clone(), line.1.clone(), clock::now()));
+        is_informed(&theirs)
+            || known.served.max(known.led).is_some_and(|at| asked.since(at) < ANSWER_FRESH)
+                && theirs.places.is_some()
+    };
+    learn(node, partner, &theirs).await;
+    Ok(stays.then_some(line))
+}
+
+/// Asks the other cluster for its outlook. `None`: no node answers.
+pub async fn look_now(node: &Node, partner: &Partner) -> Option<Outlook> {
+    match ask_all(node, partner, Ask::Look(Box::new(outlook(node)))).await.ok()?.0 {
+        Reply::Outlook(theirs) => Some(*theirs),
+        _ => None,
+    }
+}
+
+fn is_informed(outlook: &Outlook) -> bool {
+    outlook.places.is_some() && (outlook.writer.is_some() || outlook.claim.is_none())
+}
+
+/// Asks all nodes at once, because each lost host would cost a timeout.
+async fn ask_all(node: &Node, partner: &Partner, ask: Ask) -> Result<(Reply, Line), String> {
+    let mut calls = JoinSet::new();
+    for link in &partner.places.links {
+        let (address, partner, ask) = (node.following.route(link), partner.clone(), ask.clone());
+        calls.spawn(async move {
+            let (reply, stream) = call(&address, &partner, ask).await?;
+            Ok::<_, String>((reply, (stream, address)))
+        });
+    }
+    let (mut last, mut failures) = (None, Vec::new());
+    while let Some(Ok(answer)) = calls.join_next().await {
+        match answer {
+            Ok(answer) if matches!(&answer.0, Reply::Outlook(o) if is_informed(o)) => {
+                return Ok(answer);
+            }
+            Ok(answer) => last = Some(answer),
+            Err(why) => failures.push(why),
+        }
+    }
+    last.ok_or_else(|| failures.into_iter().min().unwrap_or_default())
+}
+
+/// This cluster as this node sees it.
+pub(super) fn outlook(node: &Node) -> Outlook {
+    let (state, nodes) = (node.parts.consensus.state(), heard(node));
+    let is_leased = node.with_view(|view| observed::writer_word(view).is_some_and(|w| w.leased));
+    let writer = state.authority.writer.filter(|_| is_leased).and_then(|name| {
+        let (term, end, at) = node.parts.health.log_end(name)?;
+        let (link, age_ms) =
+            (state.nodes.get(&name)?.link.clone(), clock::now().since(at).as_millis() as u64);
+        (term == state.authority.term).then_some(WriterEnd { link, end, age_ms })
+    });
+    let servers = nodes.iter().filter_map(|status| status.server.as_ref());
+    Outlook {
+        stance: state.lead.stance,
+        number: state.lead.number,
+        given: state.lead.given,
+        claim: state.claim(),
+        places: node.parts.consensus.status().leader.map(|_| state.places()),
+        writer,
+        needs: servers.filter(|server| server.reads).map(|server| server.flushed).min(),
+        lag_ms: node.following.best_lag_ms(&state, &nodes),
+    }
+}
+
+/// Records what is new in the other cluster's outlook. The next exchange repeats a failed proposal.
+pub(super) async fn learn(node: &Node, partner: &Partner, theirs: &Outlook) {
+    if let Some(claim) = &theirs.claim {
+        heed(node, claim).await;
+    }
+    let state = node.parts.consensus.state();
+    let moved = theirs.places.clone().filter(|places| *places != partner.places);
+    let moved = moved.map(|places| LeadChange::Moved { cluster: partner.id.clone(), places });
+    let is_told =
+        state.lead.untold.as_ref().is_some_and(|(claim, _)| claim.number <= theirs.number);
+    let told = is_told.then_some(LeadChange::Told { number: theirs.number });
+    for change in moved.into_iter().chain(told).filter(|_| node.parts.consensus.is_leader()) {
+        let _ = timeout(ANSWER_WAIT, node.propose(change.into())).await;
+    }
+}
+
+/// Acts on another cluster's claim. If this cluster leads, the new term fences its writer.
+pub(super) async fn heed(node: &Node, claim: &Claim) {
+    if node.parts.consensus.state().yields_to(claim) {
+        node.following.lock().claim = Some(claim.clone());
+        let change = LeadChange::Yield { claim: claim.clone() };
+        let _ = timeout(ANSWER_WAIT / 2, node.propose(change.into())).await;
+    }
+}
+
+async fn look_at_server(node: &Node, state: &State, source: &Source) -> Result<(), String> {
+    let asked = clock::now();
+    let found = foreign::best(&Login::of(source)?, state.system_id).await?;
+    let mut known = node.following.lock();
+    known.served = Some(clock::now());
+    if !found.is_standby {
+        known.ends(state.authority.term).note(found.end, asked);
+    }
+    Ok(())
+}

@@ -1,0 +1,103 @@
+//! Where the WAL of a cluster that follows comes from.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// The other side. A cluster stays recorded after a change of the lead, because it follows then.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Source {
+    /// Another cluster of Quorate.
+    Cluster(Partner),
+    /// Any PostgreSQL that allows replication.
+    Server {
+        /// `host:port` of each server that may be the primary.
+        hosts: Vec<String>,
+        /// The connection string.
+        login: Secret,
+        /// The password, unless the connection string has it.
+        password: Option<Secret>,
+    },
+    /// A cluster's archive.
+    Archive(Folder),
+}
+
+/// The other cluster of a pair.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Partner {
+    /// Its ID.
+    pub id: String,
+    /// SHA-256 of its CA's certificate.
+    pub fingerprint: [u8; 32],
+    /// Both clusters know it, and show it only to a node with a certificate of the other's CA.
+    pub secret: Secret,
+    /// Where it is.
+    pub places: Places,
+}
+
+/// The addresses of a cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Places {
+    /// Its link ports.
+    pub links: Vec<String>,
+    /// Its gateways.
+    pub gateways: Vec<String>,
+    /// Its archive.
+    pub archive: Option<Folder>,
+}
+
+/// A cluster's folder in an archive.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Folder {
+    /// That cluster's `archive.to`.
+    pub to: String,
+    /// The folder's name.
+    pub name: String,
+}
+
+/// A text that is never logged or shown.
+#[derive(Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Secret(pub String);
+
+impl Source {
+    /// The archive that has the other side's WAL.
+    pub fn archive(&self) -> Option<&Folder> {
+        match self {
+            Self::Cluster(partner) => partner.places.archive.as_ref(),
+            Self::Server { .. } => None,
+            Self::Archive(folder) => Some(folder),
+        }
+    }
+
+    /// Where applications reach the other side.
+    pub fn gateways(&self) -> &[String] {
+        match self {
+            Self::Cluster(partner) => &partner.places.gateways,
+            Self::Server { hosts, .. } => hosts,
+            Self::Archive(_) => &[],
+        }
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cluster(partner) => write!(f, "cluster {}", partner.id),
+            Self::Server { hosts, .. } => write!(f, "PostgreSQL at {}", hosts.join(", ")),
+            Self::Archive(folder) => write!(f, "the archive {folder}"),
+        }
+    }
+}
+
+impl fmt::Display for Folder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.to.trim_end_matches('/'), self.name)
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret")
+    }
+}

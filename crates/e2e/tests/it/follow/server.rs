@@ -1,0 +1,78 @@
+//! A database moves from a PostgreSQL that Quorate does not run.
+
+use std::time::Instant;
+
+use anyhow::{Result, ensure};
+use quorate_e2e::{Cluster, Scenario, limits, postgres};
+
+use super::{
+    SEIZE, follows, init, invitation, lead, refused, run, sql, start_follower, status, workload,
+};
+use crate::common::{flows, settle};
+use crate::take_over::patroni::{NAMES, Patroni};
+
+#[test]
+#[ignore = "long, alone, patroni, 2 min"]
+fn patronis_database_moves_to_new_hosts_under_load() -> Result<()> {
+    let Some(program) = std::env::var_os("QUORATE_TEST_PATRONI") else {
+        eprintln!("not run: QUORATE_TEST_PATRONI does not name Patroni's program");
+        return Ok(());
+    };
+    let scenario =
+        Scenario::new("`lead` refuses until the primary has shut down cleanly, and loses nothing");
+    let (old, mut new) = (Cluster::of(3).without_nodes()?, Cluster::of(3).without_nodes()?);
+    let mut patroni = Patroni::new(&old, program.into())?;
+    patroni.start("n1")?;
+    patroni.wait(&old, 0)?;
+    NAMES[1..].iter().try_for_each(|name| patroni.start(name))?;
+    patroni.wait(&old, 2)?;
+    quorate_e2e::workload::prepare(old.login(), old.node("n1")?.gateway())?;
+    let workload = workload([&old, &new]);
+    let hosts: Vec<String> = old.nodes().iter().map(|node| node.gateway().to_string()).collect();
+    let source = format!("postgresql://repl@{}", hosts.join(","));
+    refused(
+        init(&mut new, &["--follow", &source], ("PGPASSWORD", "wrong")),
+        "password authentication failed",
+    )?;
+    start_follower(&mut new, &source, ("PGPASSWORD", "repl"))?;
+    refused(run(&new, &["lead", "--wait", "0"]), "still takes writes")?;
+    refused(run(&new, &SEIZE), "still takes writes")?;
+
+    let stranger = Cluster::of(1).start()?;
+    let (token, link) = invitation(&stranger)?;
+    let with_token = new.binary().with_env("QUORATE_TOKEN", &token);
+    refused(
+        with_token.json(new.node("n1")?.dir(), &["follow", &link, "--yes"]),
+        "another database",
+    )?;
+    ensure!(status(&stranger)["follow"].is_null());
+    drop(stranger);
+
+    patroni.control(&["switchover", "--leader", "n1", "--candidate", "n2", "--force"])?;
+    new.wait_until(limits::REJOIN, "all of Patroni's members work again", || {
+        (patroni.control(&["list"]).ok()?.matches("streaming").count() == 2).then_some(())
+    })?;
+    follows(&new)?;
+    patroni.control(&["pause", "--wait"])?;
+    let pg_ctl = |args: &[&str]| {
+        let mut command = postgres::program("pg_ctl")?;
+        ensure!(command.args(args).arg("-D").arg(patroni.home.join("n2")).status()?.success());
+        Ok(())
+    };
+    pg_ctl(&["stop", "-m", "immediate"])?;
+    refused(run(&new, &["lead", "--wait", "2"]), "cannot take the lead")?;
+    pg_ctl(&["start", "-l", "/dev/null"])?;
+    follows(&new)?;
+    flows(&new, &workload)?;
+
+    let began = Instant::now();
+    pg_ctl(&["stop", "-m", "fast"])?;
+    scenario.step(lead(&new)?.to_string());
+    flows(&new, &workload)?;
+    scenario.step(format!(
+        "writes paused for {:?}",
+        workload.snapshot().longest_gap(began, Instant::now())
+    ));
+    ensure!(sql(&new, "SHOW work_mem")? == "7MB");
+    settle(&scenario, &new, workload)
+}

@@ -1,0 +1,186 @@
+//! `quorate init --follow`: makes the first node of a cluster that follows.
+//!
+//! All checks come before any change, here or at the source. The running node copies the data.
+
+mod server;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, anyhow};
+use quorate_agent::follow::archive::first_backup;
+use quorate_agent::follow::call::{Ask, pair, with_token};
+use quorate_core::document::Document;
+use quorate_core::state::{Change, Folder, LeadChange, Places, Source};
+use quorate_link::{Authority, Token};
+use quorate_postgres::{Install, ServerOptions, User};
+use quorate_server::config::{Config, ConfigFile, passable_dir};
+use serde_json::json;
+
+use super::Global;
+use super::api_client::Failure;
+use super::archive::{self, ArchiveArgs};
+use super::cluster::{found, new_authority, read_token};
+use super::from_archive::{FromArchive, check_new, document, probe};
+use super::operate::print_result;
+use super::restore::hinted;
+
+/// What the source has reported.
+struct Leader {
+    contact: Contact,
+    system_id: u64,
+    /// The settings that the new cluster begins with.
+    document: Document,
+    /// What the operator should know.
+    notes: Vec<String>,
+}
+
+enum Contact {
+    /// A cluster that has yet to accept this one.
+    Unpaired(Token),
+    Ready(Source),
+}
+
+pub(super) async fn init(
+    global: &Global,
+    from: &str,
+    args: &FromArchive,
+    mut file: ConfigFile,
+) -> Result<()> {
+    let (dir, authority, name) = (std::path::absolute(global.dir())?, new_authority()?, file.name);
+    check_new(&dir, None)?;
+    let is_server = ["postgres://", "postgresql://"].iter().any(|scheme| from.starts_with(scheme));
+    let is_archive = !is_server
+        && (from.starts_with(['/', '.'])
+            || from.split('=').next().is_some_and(|start| start.contains("://")));
+    let Leader { contact, system_id, mut document, mut notes } = match from {
+        _ if is_archive => of_archive(global, from, args, &mut file).await?,
+        _ if is_server || from.contains('=') => server::inspect(from, &mut file).await?,
+        _ => of_cluster(from, &authority, &mut file).await?,
+    };
+    notes.extend(adapt(&mut document, &file, args)?);
+    let id = authority.cluster_id();
+    probe(global, (&document, id, name), false).await?;
+    passable_dir(&dir)?;
+    let (source, number) = match contact {
+        Contact::Ready(source) => (source, 0),
+        Contact::Unpaired(token) => {
+            let node = Config { dir: dir.clone(), file: file.clone() }.node();
+            let places =
+                Places { links: vec![node.link], gateways: vec![node.gateway], archive: None };
+            let paired = pair(from, &token, &authority, places).await;
+            let (partner, number) = paired.map_err(|why| cannot_follow(from, &why))?;
+            (Source::Cluster(partner), number)
+        }
+    };
+    probe(global, (&document, id, name), true).await?;
+    notes.push(match &document.archive.to {
+        Some(to) => format!("once it leads, the cluster archives to {to}/{id}"),
+        None => "the cluster has no archive for the time when it leads: set archive.to".to_owned(),
+    });
+    let (config, follows) = (Config::create(&dir, file)?, source.to_string());
+    let changes = [Change::SystemId { system_id }, LeadChange::Follow { source, number }.into()];
+    found(&config, &authority, document, changes).await?;
+    let dir = global.dir().display();
+    let mut lines =
+        vec![format!("created cluster {id} with node {name} in {dir}; it follows {follows}")];
+    lines.extend(notes.iter().map(|note| format!("note: {note}")));
+    lines.push(format!(
+        "next: quorate run --dir {dir}, which copies the data. Then join more nodes"
+    ));
+    let answer = json!({ "cluster_id": id, "node": name, "follows": follows, "notes": notes });
+    print_result(global, &lines.join("\n"), answer);
+    Ok(())
+}
+
+/// The token from `QUORATE_TOKEN`, or else from standard input.
+pub(super) fn token() -> Result<Token> {
+    let text =
+        std::env::var("QUORATE_TOKEN").or_else(|_| read_token("quorate token --follower"))?;
+    text.parse().context("the token of `quorate token --follower`")
+}
+
+fn cannot_follow(address: &str, why: &str) -> Failure {
+    Failure::Refused(format!("cannot follow the cluster at {address}: {why}"))
+}
+
+async fn of_cluster(address: &str, own: &Authority, file: &mut ConfigFile) -> Result<Leader> {
+    let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    anyhow::ensure!(
+        has_port,
+        "--follow needs HOST:PORT, a connection string, or an archive's absolute path or URL"
+    );
+    let (token, inspect) = (token()?, Ask::Inspect { cluster: own.cluster_id().to_owned() });
+    let offer =
+        with_token(address, &token, inspect).await.map_err(|why| cannot_follow(address, &why))?;
+    programs(&offer.version, file)?;
+    let notes = vec![
+        "the cluster document is a copy of the leader's: make later changes in both clusters"
+            .to_owned(),
+    ];
+    Ok(Leader {
+        contact: Contact::Unpaired(token),
+        system_id: offer.system_id,
+        document: offer.document,
+        notes,
+    })
+}
+
+async fn of_archive(
+    global: &Global,
+    from: &str,
+    args: &FromArchive,
+    file: &mut ConfigFile,
+) -> Result<Leader> {
+    let opened =
+        archive::open(global, &ArchiveArgs { archive: Some(from.into()), key_file: None }, None)
+            .await?;
+    let listing = &opened.catalog.listing;
+    let options = programs(&first_backup(listing).map_err(Failure::Refused)?.postgresql, file)?;
+    let (document, notes) = document::restore(&opened, &options, file.name, args).await?;
+    let (to, name) = archive::locate(Path::new(from), &archive::access(global, None)).await?;
+    let contact = Contact::Ready(Source::Archive(Folder { to, name }));
+    Ok(Leader { contact, system_id: listing.record.system_id, document, notes })
+}
+
+/// Finds the programs of the source's major version, and names them in the node's file. The result
+/// serves only to check settings.
+fn programs(version: &str, file: &mut ConfigFile) -> Result<ServerOptions> {
+    let major = version.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default();
+    let usual =
+        Some(PathBuf::from(format!("/usr/lib/postgresql/{major}/bin"))).filter(|dir| dir.exists());
+    let install =
+        Install::find(file.postgres.bin.as_deref().or(usual.as_deref())).map_err(hinted)?;
+    if install.major.to_string() != major {
+        return Err(anyhow!(Failure::Refused(format!(
+            "the source runs PostgreSQL {major}, and the programs in {} are version {}. A follower needs \
+             the same major version: name its programs with --postgres-bin",
+            install.bin_dir.display(),
+            install.version
+        ))));
+    }
+    if Install::find(None).ok().as_ref() != Some(&install) {
+        file.postgres.bin = Some(install.bin_dir.clone());
+    }
+    Ok(quorate_postgres::home(install, User::for_server(None).map_err(hinted)?, Path::new("/")))
+}
+
+/// Removes what belongs to the leader's nodes, and chooses the archive.
+fn adapt(document: &mut Document, file: &ConfigFile, args: &FromArchive) -> Result<Vec<String>> {
+    document.nodes.clear();
+    document.slots.clear();
+    match args.archive_to.as_deref() {
+        Some(none) if none == Path::new("none") => {
+            (document.archive, document.backup) = Default::default()
+        }
+        Some(to) => document.archive.to = Some(archive::normal(to)?),
+        None => {}
+    }
+    let notes = document::adapt(document, file.name);
+    let problems: Vec<String> = document.validate().iter().map(ToString::to_string).collect();
+    anyhow::ensure!(
+        problems.is_empty(),
+        "the source's settings do not fit a new cluster: {}",
+        problems.join("; ")
+    );
+    Ok(notes)
+}

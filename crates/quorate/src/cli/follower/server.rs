@@ -1,0 +1,118 @@
+//! Checks a PostgreSQL that a new cluster is to follow, and reads its settings.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use quorate_agent::follow::foreign;
+use quorate_agent::follow::login::Login;
+use quorate_core::because::list;
+use quorate_core::document::Document;
+use quorate_core::gateway::Gateway;
+use quorate_core::state::{Secret, Source};
+use quorate_postgres::check_setting;
+use quorate_server::config::ConfigFile;
+use quorate_server::take_over::is_of_former_host;
+
+use super::{Contact, Leader, programs};
+use crate::cli::api_client::Failure;
+
+/// Quorate's own `max_wal_senders` leaves room for its nodes, unless the server's is higher.
+const SETTINGS: &str = "SELECT lower(name), current_setting(name) FROM pg_settings \
+    WHERE source IN ('configuration file', 'command line') AND name <> 'max_wal_senders'";
+
+const FACTS: &str = "SELECT \
+    EXISTS (SELECT FROM pg_roles WHERE rolname = 'postgres' AND rolsuper AND rolcanlogin), \
+    pg_has_role('pg_read_all_settings', 'USAGE'), current_setting('wal_keep_size') = '0'";
+
+const STAYS_BEHIND: &str = "pg_hba.conf stays behind: gateways accept every role's password from any \
+    address until you add [[gateway.access]]. Replication slots and the rows of unlogged tables stay \
+    behind, too";
+
+pub(super) async fn inspect(text: &str, file: &mut ConfigFile) -> Result<Leader> {
+    let password = std::env::var("PGPASSWORD").ok();
+    let login = Login::parse(text, password.as_deref()).map_err(Failure::Refused)?;
+    let (mut servers, mut obstacles, mut notes) = (Vec::new(), Vec::new(), Vec::new());
+    for (host, found) in foreign::survey(&login).await {
+        match found {
+            Ok(found) => servers.push(found),
+            Err(error) => obstacles.push(format!("cannot replicate from {host}: {error}")),
+        }
+    }
+    let ids: BTreeSet<u64> = servers.iter().map(|server| server.system_id).collect();
+    if ids.len() > 1 {
+        obstacles.push(format!(
+            "the hosts have different databases (system identifiers {})",
+            list(&ids)
+        ));
+    }
+    let refusal = |all: &[String]| {
+        Failure::Refused(format!("nothing has changed, because:\n- {}", all.join("\n- ")))
+    };
+    let Some(primary) = servers.iter().find(|server| !server.is_standby) else {
+        obstacles.extend(
+            servers
+                .first()
+                .map(|_| "no host is a primary: name every server of that cluster".to_owned()),
+        );
+        return Err(refusal(&obstacles).into());
+    };
+    let options = programs(primary.session.reported("server_version").unwrap_or_default(), file);
+    obstacles.extend(options.as_ref().err().map(|error| format!("{error:#}")));
+    let settings =
+        read(&login, &primary.host, (&mut obstacles, &mut notes)).await.unwrap_or_else(|error| {
+            notes.push(format!(
+            "the server's settings stay behind, because the role cannot use the database postgres \
+             ({error}). Add them to [postgresql]. The database must have the superuser postgres"
+        ));
+            Vec::new()
+        });
+    let options =
+        options.ok().filter(|_| obstacles.is_empty()).ok_or_else(|| refusal(&obstacles))?;
+    let pairs = settings.into_iter().filter_map(|row| <[String; 2]>::try_from(row).ok());
+    let kept = pairs.filter(|[name, value]| {
+        !is_of_former_host(name) && check_setting(&options, name, value).is_ok()
+    });
+    let document = Document {
+        postgresql: kept.map(Into::into).collect(),
+        gateway: Gateway::of_new_cluster(),
+        ..Document::default()
+    };
+    notes.push(STAYS_BEHIND.to_owned());
+    let source = Source::Server {
+        hosts: login.hosts.clone(),
+        login: Secret(text.to_owned()),
+        password: password.map(Secret),
+    };
+    Ok(Leader { contact: Contact::Ready(source), system_id: primary.system_id, document, notes })
+}
+
+/// Returns the name and value of each setting that the server's operator chose.
+async fn read(
+    login: &Login,
+    host: &str,
+    (obstacles, notes): (&mut Vec<String>, &mut Vec<String>),
+) -> std::io::Result<Vec<Vec<String>>> {
+    let mut session = login.open(host, false).await?;
+    let facts = session.rows(FACTS).await?.concat();
+    let [has_superuser, sees_all, keeps_none] =
+        [0, 1, 2].map(|nth| facts.get(nth).is_some_and(|fact| fact == "t"));
+    if !has_superuser {
+        obstacles.push(
+            "Quorate needs a superuser named postgres: CREATE ROLE postgres SUPERUSER LOGIN"
+                .to_owned(),
+        );
+    }
+    notes.push(match sees_all {
+        true => "[postgresql] has the server's settings".to_owned(),
+        false => "[postgresql] has only the settings that the role may read: add others, such as \
+                  shared_preload_libraries"
+            .to_owned(),
+    });
+    if keeps_none {
+        notes.push(
+            "the server's wal_keep_size is 0, so a node that falls behind must copy the data again"
+                .to_owned(),
+        );
+    }
+    session.rows(SETTINGS).await
+}

@@ -1,0 +1,58 @@
+//! A cluster that follows, or has a follower.
+
+mod copies;
+mod lead;
+pub(crate) mod metrics;
+pub(crate) mod page;
+mod routes;
+mod seize;
+
+use std::fmt;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use quorate_agent::Node;
+use quorate_api::status::ClusterStatus;
+use quorate_core::finding::Finding;
+
+use crate::config::Config;
+use crate::context::{Api, Panel, Routes, Subsystem};
+use crate::exposition::Out;
+
+pub(super) struct Follow(Arc<Node>);
+
+impl Follow {
+    pub(super) fn new(node: &Arc<Node>, config: &Config) -> Self {
+        node.following.set_routes(config.file.follow_routes.clone());
+        Self(Arc::clone(node))
+    }
+}
+
+impl Subsystem for Follow {
+    fn start(self: Arc<Self>) {
+        quorate_agent::follow::start(&self.0, |node| {
+            Box::pin(async move {
+                lead::attempt(&node, Default::default()).await.map_err(|problem| problem.1)
+            })
+        });
+    }
+
+    fn routes() -> Routes {
+        routes::routes()
+    }
+
+    /// A witness reads no archive, so it may not know the lag.
+    fn findings(&self) -> Vec<Finding> {
+        let node = &self.0;
+        let status = node.following.status(node, &node.parts.consensus.state());
+        status.filter(|_| node.parts.database.is_some()).map(|s| s.findings()).unwrap_or_default()
+    }
+
+    fn metrics(&self, status: &ClusterStatus, out: &mut Out<'_>) -> fmt::Result {
+        metrics::encode(status, out)
+    }
+
+    fn panel<'a>(&'a self, _: &'a Api, status: &'a ClusterStatus) -> BoxFuture<'a, Option<Panel>> {
+        Box::pin(async { status.follow.as_ref().map(page::panel) })
+    }
+}

@@ -1,0 +1,72 @@
+//! What the nodes of a follower have. They are asked, because writes would pause for a heartbeat.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_agent::Node;
+use quorate_api::follow::FollowerCopy;
+use quorate_core::authority::Inheritance;
+use quorate_core::follow::{Copy, first_rule, holds};
+use quorate_core::{NodeId, Rule, State};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::web::client::ask_node;
+
+/// Longest time for a node's answer.
+const ANSWER_WAIT: Duration = Duration::from_secs(3);
+/// Longest time in one attempt until enough nodes have replayed the leader's last WAL.
+const REPLAY_WAIT: Duration = Duration::from_secs(10);
+/// Pause between two checks of that.
+const REPLAY_POLL: Duration = Duration::from_millis(20);
+
+pub(super) type Copies = BTreeMap<NodeId, Copy>;
+
+/// The copies of the nodes that answer, and whose copies count for commits.
+pub(super) async fn gather(me: &Arc<Node>, state: &State) -> Copies {
+    let (document, status) = (state.document(), me.status());
+    let counts = |node: &NodeId| {
+        document.node(*node).counts(document.timing)
+            && !state.leaving.contains(node)
+            && status.hears(*node).is_some()
+    };
+    let ask = |node| {
+        let me = Arc::clone(me);
+        timeout(ANSWER_WAIT, async move {
+            let copy = match node == me.parts.me {
+                false => ask_node::<FollowerCopy>(&me, node, &()).await.ok()?.ok(),
+                true => quorate_agent::follow::own_copy(&me).await.ok(),
+            };
+            Some((node, copy?))
+        })
+    };
+    let asked: JoinSet<_> = state.data_nodes().filter(counts).map(ask).collect();
+    asked.join_all().await.into_iter().flatten().flatten().collect()
+}
+
+/// The most advanced copy.
+pub(super) fn best(copies: &Copies) -> Option<&Copy> {
+    copies.values().max_by_key(|copy| (copy.wal.timeline, copy.wal.end))
+}
+
+/// The first commit rule of these nodes.
+pub(super) fn rule(state: &State, copies: &Copies) -> Result<Rule, String> {
+    first_rule(state, copies.keys().copied().collect())
+}
+
+/// Waits until a commit set has this WAL, so that the loss of a node cannot take it away.
+pub(super) async fn held(me: &Arc<Node>, state: &State, wal: &Inheritance) -> Result<Rule, String> {
+    let deadline = Instant::now() + REPLAY_WAIT;
+    loop {
+        let copies = gather(me, state).await;
+        let rule = rule(state, &copies)?;
+        if rule.is_commit_set(&holds(&copies, wal)) {
+            return Ok(rule);
+        }
+        if Instant::now() > deadline {
+            return Err(format!("too few nodes have replayed the WAL up to {}", wal.end));
+        }
+        sleep(REPLAY_POLL).await;
+    }
+}

@@ -1,0 +1,174 @@
+//! One attempt to take the lead as planned. It keeps no state: after a crash at any step, the next
+//! attempt continues from the records of both clusters.
+
+use std::io::ErrorKind;
+use std::sync::Arc;
+
+use quorate_agent::Node;
+use quorate_agent::follow::call::{self, Ask, UNEXPECTED, call};
+use quorate_agent::follow::foreign;
+use quorate_agent::follow::login::Login;
+use quorate_api::follow::{Lead, LeadAnswer, LeadOutcome, LeadRequest};
+use quorate_core::Because;
+use quorate_core::limits::HANDOVER_LAG;
+use quorate_core::state::{LeadChange, Partner, Source, Stance, State};
+use quorate_core::status::Doing;
+
+use super::{copies, seize};
+use crate::context::{Reply, propose_on};
+use crate::web::problem::{Problem, refused, unavailable};
+
+const IF_GONE: &str = "If it is lost, see `quorate lead --without-the-other`";
+
+/// The state with every change that a majority has agreed on.
+pub(super) async fn current(me: &Arc<Node>) -> Result<Arc<State>, Problem> {
+    me.parts.consensus.read().await.map_err(|e| unavailable(format!("{e}. {}", e.hint())))
+}
+
+pub(super) fn answer(
+    outcome: LeadOutcome,
+    sentences: impl IntoIterator<Item = String>,
+) -> Reply<Lead> {
+    Ok(LeadAnswer { outcome, sentences: sentences.into_iter().collect(), loss: None })
+}
+
+pub(super) fn waiting(obstacles: impl IntoIterator<Item = String>) -> Reply<Lead> {
+    answer(LeadOutcome::Waiting, obstacles)
+}
+
+pub(super) async fn attempt(me: &Arc<Node>, ask: LeadRequest) -> Reply<Lead> {
+    let state = current(me).await?;
+    if state.authority.switchover.as_ref().is_some_and(|plan| plan.to_follower) {
+        return waiting(["this cluster is handing the lead over".to_owned()]);
+    }
+    match state.lead.source() {
+        _ if state.lead.leads() => {
+            answer(LeadOutcome::Taken, ["this cluster leads already".to_owned()])
+        }
+        _ if ask.without_the_other => Box::pin(seize::attempt(me, &state, ask.dry_run)).await,
+        Some(Source::Cluster(partner)) => {
+            Box::pin(from_cluster(me, &state, partner, ask.dry_run)).await
+        }
+        Some(source @ Source::Server { .. }) => from_server(me, &state, source, ask.dry_run).await,
+        Some(Source::Archive(_)) => Err(refused(format!(
+            "an archive cannot stop its cluster. For a change without loss, connect to that cluster \
+             first: `quorate follow HOST:6433`. {IF_GONE}"
+        ))),
+        None => Err(refused(format!(
+            "another cluster has taken the lead, and this one lacks its commits: run `quorate \
+             follow` first. {IF_GONE}"
+        ))),
+    }
+}
+
+async fn from_cluster(
+    me: &Arc<Node>,
+    state: &State,
+    partner: &Partner,
+    dry_run: bool,
+) -> Reply<Lead> {
+    let (other, following) = (format!("cluster {}", partner.id), &me.following);
+    let copies = copies::gather(me, state).await;
+    let mut obstacles: Vec<String> = copies::rule(state, &copies).err().into_iter().collect();
+    let Some((outlook, address)) = following.outlook() else {
+        let why = following.failure().unwrap_or_else(|| "no answer yet".to_owned());
+        obstacles.push(format!("cannot reach {other}: {why}. {IF_GONE}"));
+        return waiting(obstacles);
+    };
+    match (outlook.stance, outlook.writer) {
+        // The handover is open, and nobody writes until it is finished.
+        (Stance::Follows, _) => {}
+        (_, None) => obstacles.push(format!("{other} has no writer now. {IF_GONE}")),
+        (_, Some(writer)) => {
+            obstacles.extend(unsettled(me));
+            let late = copies
+                .iter()
+                .filter(|(_, copy)| writer.end.bytes_since(copy.wal.end) > HANDOVER_LAG);
+            obstacles
+                .extend(late.map(|(node, _)| format!("{node} has too much WAL left to replay")));
+            let theirs = match call(&following.route(&writer.link), partner, Ask::Obstacles).await {
+                Ok((call::Reply::Obstacles(theirs), _)) => theirs,
+                other => vec![other.err().unwrap_or_else(|| UNEXPECTED.to_owned())],
+            };
+            obstacles.extend(theirs.iter().map(|why| format!("{other}: {why}")));
+        }
+    }
+    if !obstacles.is_empty() {
+        return waiting(obstacles);
+    }
+    if dry_run {
+        return answer(
+            LeadOutcome::Ready,
+            [format!("{other} can hand the lead over, without loss")],
+        );
+    }
+    tracing::info!("asking {other} for the lead");
+    let give = Ask::Give { number: state.lead.number, given: state.lead.given };
+    let handover = match call(&address, partner, give).await {
+        Ok((call::Reply::Given(handover), _)) => handover,
+        // Not `waiting`: each further attempt would pause the leader's writes again.
+        failed => {
+            return Err(unavailable(format!(
+                "{other} has not confirmed the handover: {}. `quorate status` shows whether it still \
+             leads. Run `quorate lead` again, in the cluster that should lead",
+                failed.err().as_deref().unwrap_or(UNEXPECTED)
+            )));
+        }
+    };
+    let end = handover.wal.end;
+    tracing::info!(%end, "{other} has handed the lead over");
+    let rule = match copies::held(me, state, &handover.wal).await {
+        Ok(rule) => rule,
+        Err(why) => return waiting([format!("NO CLUSTER WRITES: {other} has stopped, but {why}")]),
+    };
+    propose_on(me, LeadChange::Take { handover, rule }.into()).await?;
+    answer(
+        LeadOutcome::Taken,
+        [format!("writes stopped at {end}, and this cluster has all of them; {other} follows")],
+    )
+}
+
+/// The nodes that do not follow yet. A new term would end their rewind, and cost them a new copy.
+fn unsettled(me: &Arc<Node>) -> Vec<String> {
+    let status = me.status();
+    let heard = status.nodes.keys().filter_map(|node| status.hears(*node)?.status.as_ref());
+    let busy = heard
+        .filter(|s| s.term != status.term || !matches!(s.doing, Doing::Following | Doing::Witness));
+    busy.map(|s| format!("{} does not follow yet: {}", s.node, s.because.sentence)).collect()
+}
+
+/// Quorate cannot stop a foreign primary. Its shutdown checkpoint proves that it has sent all WAL.
+async fn from_server(me: &Arc<Node>, state: &State, source: &Source, dry_run: bool) -> Reply<Lead> {
+    let copies = copies::gather(me, state).await;
+    let (best, mut obstacles) = (copies::best(&copies), Vec::new());
+    for (host, found) in foreign::survey(&Login::of(source).map_err(refused)?).await {
+        obstacles.extend(match found {
+            Ok(found) if !found.is_standby => Some(seize::still_writes(&host)),
+            Ok(found) => best
+                .filter(|own| (found.timeline, found.end) > (own.wal.timeline, own.wal.end))
+                .map(|_| format!("the standby {host} has WAL that this cluster lacks")),
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => None,
+            Err(error) => {
+                Some(format!("cannot tell whether {host} takes writes: {error}. {IF_GONE}"))
+            }
+        });
+    }
+    if obstacles.is_empty() && best.is_some_and(|best| !best.ends_with_shutdown) {
+        obstacles.push(format!(
+            "this cluster's WAL does not end with the primary's shutdown, so commits may be missing. \
+             Start the primary, let this cluster catch up, and stop it with `pg_ctl stop -m fast`. {IF_GONE}"
+        ));
+    }
+    obstacles.extend(copies::rule(state, &copies).err());
+    let Some(wal) = best.filter(|_| obstacles.is_empty()).map(|best| best.wal) else {
+        return waiting(obstacles);
+    };
+    let text = format!("the primary shut down at {}, and this cluster has all of its WAL", wal.end);
+    if dry_run {
+        return answer(LeadOutcome::Ready, [text]);
+    }
+    let (term, because) = (state.authority.term, Because::new("R20", &text));
+    let rule = copies::rule(state, &copies).map_err(refused)?;
+    propose_on(me, LeadChange::Seize { term, wal, rule, is_whole: true, because }.into()).await?;
+    answer(LeadOutcome::Taken, [text, seize::cannot_fence(source)])
+}

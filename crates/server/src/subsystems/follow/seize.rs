@@ -1,0 +1,170 @@
+//! `quorate lead --without-the-other`: gets what can still be had, and states what may be missing.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_agent::Node;
+use quorate_agent::follow::login::Login;
+use quorate_agent::follow::{archive, foreign};
+use quorate_api::follow::{Lead, LeadAnswer, LeadOutcome, Loss};
+use quorate_core::backup::Lineage;
+use quorate_core::follow::Copy;
+use quorate_core::human_readable::{bytes, clock};
+use quorate_core::state::{LeadChange, Source, Stance, State};
+use quorate_core::{Because, Lsn};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::copies::{self, Copies};
+use super::lead::waiting;
+use crate::context::{Reply, propose_on};
+use crate::web::problem::{Problem, refused};
+
+/// Longest time for a listing of the other side's archive, which may be lost with its region.
+const ARCHIVE_WAIT: Duration = Duration::from_secs(10);
+/// Time without progress after which the rest of the WAL counts as lost. Nodes turn to the archive
+/// only when their stream has timed out.
+const PROGRESS_WAIT: Duration = Duration::from_secs(20);
+/// Pause between two checks of the progress.
+const PROGRESS_POLL: Duration = Duration::from_millis(200);
+
+pub(super) fn still_writes(host: &str) -> String {
+    format!(
+        "{host} is a primary, and still takes writes: stop it with `pg_ctl stop -m fast`. Pause its \
+         failover first, such as with `patronictl pause --wait`"
+    )
+}
+
+pub(super) fn cannot_fence(source: &Source) -> String {
+    format!("Quorate cannot fence {source}: make sure that no server there becomes a primary again")
+}
+
+pub(super) async fn attempt(me: &Arc<Node>, state: &State, dry_run: bool) -> Reply<Lead> {
+    check_absent(me, state).await?;
+    let (archived, note) = survey_archive(me, state).await;
+    // A folder may end with a history that its cluster has given up.
+    let archive_end = |copy: &Copy| {
+        archived
+            .as_ref()
+            .filter(|(of, _)| of.holds(copy.wal.timeline, copy.wal.end))
+            .map(|(_, end)| *end)
+    };
+    let copies = match catch_up(me, state, archive_end).await {
+        Ok(copies) => copies,
+        Err(why) => return waiting([why]),
+    };
+    let (rule, best) = match (copies::rule(state, &copies), copies::best(&copies)) {
+        (Ok(rule), Some(best)) => (rule, best),
+        (rule, _) => return waiting(rule.err()),
+    };
+    let known = copies.values().filter_map(|copy| copy.leader_end).chain(archive_end(best)).max();
+    let loss = Loss {
+        end: best.wal.end,
+        bytes_at_least: known.unwrap_or_default().bytes_since(best.received),
+        complete_until: best.complete_until,
+    };
+    let mut sentences = vec![loss_words(&loss)];
+    sentences.extend(note);
+    sentences.extend(state.lead.other.as_ref().map(|source| {
+        match source {
+            Source::Server { .. } => cannot_fence(source),
+            Source::Cluster(_) | Source::Archive(_) => {
+                "if the former leader still runs, it takes writes \
+            until it learns of this, by link or archive: keep applications away from it"
+                    .to_owned()
+            }
+        }
+    }));
+    if !dry_run {
+        let because = Because::new(
+            "R20",
+            format!("an operator took the lead without the other side: {}", sentences[0]),
+        );
+        let (term, wal) = (state.authority.term, best.wal);
+        propose_on(me, LeadChange::Seize { term, wal, rule, is_whole: false, because }.into())
+            .await?;
+    }
+    let outcome = if dry_run { LeadOutcome::Ready } else { LeadOutcome::Taken };
+    Ok(LeadAnswer { outcome, sentences, loss: Some(loss) })
+}
+
+/// Refuses if a change without loss is possible.
+async fn check_absent(me: &Arc<Node>, state: &State) -> Result<(), Problem> {
+    if let Some(partner) = state.lead.partner()
+        && let Some(theirs) = quorate_agent::follow::look_now(me, partner).await
+    {
+        let can_return = (theirs.stance, state.lead.stance) == (Stance::Follows, Stance::Follows)
+            && theirs.places.is_some();
+        if theirs.writer.is_some() || can_return {
+            let id = &partner.id;
+            return Err(refused(format!(
+                "cluster {id} answers and works: use `quorate lead`, which loses nothing"
+            )));
+        }
+    }
+    if let Some(Ok(login)) = state.lead.source().map(Login::of) {
+        let mut found = foreign::survey(&login).await.into_iter().flat_map(|(_, found)| found);
+        if let Some(primary) = found.find(|f| !f.is_standby && Some(f.system_id) == state.system_id)
+        {
+            return Err(refused(still_writes(&primary.host)));
+        }
+    }
+    Ok(())
+}
+
+/// The history and the end of the other side's archive, and a sentence about it.
+async fn survey_archive(me: &Arc<Node>, state: &State) -> (Option<(Lineage, Lsn)>, Option<String>) {
+    let Some(folder) = state.lead.source().and_then(Source::archive) else { return (None, None) };
+    let surveyed = timeout(ARCHIVE_WAIT, archive::survey(me, folder)).await;
+    match surveyed.unwrap_or_else(|_| Err("it does not answer".to_owned())) {
+        Err(why) => (None, Some(format!("the archive {folder} may have more WAL: {why}"))),
+        Ok(listing) => {
+            let end = listing.wal.end(&listing.lineage);
+            let note = end.map(|end| format!("the archive {folder} ends at {end}"));
+            (end.map(|end| (listing.lineage, end)), note)
+        }
+    }
+}
+
+/// Waits until the nodes have replayed what they and the archive have, or make no progress.
+///
+/// # Errors
+/// The progress, if there is more to come.
+async fn catch_up(
+    me: &Arc<Node>,
+    state: &State,
+    archive_end: impl Fn(&Copy) -> Option<Lsn>,
+) -> Result<Copies, String> {
+    let (deadline, mut first) = (Instant::now() + PROGRESS_WAIT, None);
+    loop {
+        let copies = copies::gather(me, state).await;
+        let Some(best) = copies::best(&copies) else { return Ok(copies) };
+        let equals = copies.values().filter(|copy| copy.wal.timeline == best.wal.timeline);
+        let most =
+            equals.map(|copy| copy.received).chain(archive_end(best)).max().unwrap_or_default();
+        let (end, began) = (best.wal.end, *first.get_or_insert(best.wal.end));
+        if end >= most || best.has_replayed_all && best.received >= most {
+            return Ok(copies);
+        }
+        match (Instant::now() > deadline, end > began) {
+            (true, true) => {
+                return Err(format!("{} of WAL are left to replay", bytes(most.bytes_since(end))));
+            }
+            (true, false) => return Ok(copies),
+            (false, _) => sleep(PROGRESS_POLL).await,
+        }
+    }
+}
+
+fn loss_words(loss: &Loss) -> String {
+    let time =
+        loss.complete_until.map(|at| format!(", with every commit from before {}", clock(at)));
+    let amount = match loss.bytes_at_least {
+        0 => "it knows of no later WAL, but cannot rule that out".to_owned(),
+        least => format!("at least {} of WAL, perhaps more", bytes(least)),
+    };
+    format!(
+        "this cluster has the WAL up to {}{}. Later commits may be missing: {amount}",
+        loss.end,
+        time.unwrap_or_default()
+    )
+}

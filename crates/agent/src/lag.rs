@@ -93,7 +93,7 @@ impl Lags {
         broken(&judged.lags) != before
     }
 
-    /// Stores the lags that the writer reports.
+    /// Stores the lags that the writer reports, or in a follower those behind the leader.
     fn remember(&self, node: &Node) {
         let state = node.parts.consensus.state();
         let health = &node.parts.health;
@@ -102,10 +102,19 @@ impl Lags {
         };
         let writer = state.authority.writer.filter(is_heard);
         let word = writer.and_then(|w| health.status_of(w)?.writer);
-        let Some(word) = word.filter(|w| w.term == state.authority.term) else { return };
+        let lags: BTreeMap<NodeId, Lag> = match word.filter(|w| w.term == state.authority.term) {
+            Some(word) => word.lags,
+            None if state.lead.leads() => return,
+            None => {
+                let statuses = health.peers().into_values().filter_map(|peer| peer.status);
+                statuses
+                    .filter_map(|s| Some((s.node, node.following.node_lag(&state, &s)?)))
+                    .collect()
+            }
+        };
         let mut histories = lock(&self.histories);
         histories.retain(|n, _| state.nodes.contains_key(n));
-        for (name, lag) in &word.lags {
+        for (name, lag) in &lags {
             let Lag { disk_ms, replay_ms, bytes, .. } = *lag;
             let point = Point { at: wall_millis(), replay_ms, disk_ms, bytes };
             histories.entry(*name).or_default().add(point);

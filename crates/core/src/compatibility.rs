@@ -384,6 +384,18 @@ mod tests {
     }
 
     #[test]
+    fn a_follower_needs_format_8_of_members_and_of_hosts_that_join() {
+        use crate::state::{LeadChange, Partner, Source};
+        let change =
+            LeadChange::Follow { source: Source::Cluster(Partner::default()), number: 0 }.into();
+        assert_eq!(needed(&change, FEATURES).map(|feature| feature.format), Some(8));
+        let mut state = State::default();
+        state.apply(&crate::Command { at: 0, change });
+        assert_eq!(in_use(&state), 8);
+        assert!(check_joining(&state, FEATURES, NodeId::new("n4").unwrap(), 7).is_err());
+    }
+
+    #[test]
     fn a_member_that_was_never_heard_may_be_an_old_one() {
         let pause = Change::Pause { paused: true, because: Because::default() };
         let silent = [(NodeId::new("n3").unwrap(), None)];

@@ -61,6 +61,11 @@ pub async fn survey(node: &Node, folder: &Folder) -> Result<Listing, String> {
     with_store(node, folder, |store| newest_listing(&*store, &mut FullFolders::default())).await
 }
 
+/// The last sign of life of the folder's cluster, if it can be read.
+pub async fn head(node: &Node, folder: &Folder) -> Option<Head> {
+    with_store(node, folder, |store| quorate_backup::head(&*store)).await.ok()?
+}
+
 /// Places the WAL that follows `end`. Returns whether there was any.
 pub(super) async fn place(
     node: &Node,

@@ -4,7 +4,7 @@
 //! segment open then, and closing the relay for an election also ends the placing (rule R22).
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 
 use quorate_core::state::{Folder, Partner, Source};
 use quorate_core::{Lsn, Report, TimelineId};
@@ -51,6 +51,13 @@ impl Target for FromSource {
     }
 
     fn asked(&self, timeline: TimelineId, from: Lsn) -> BoxFuture<'_, io::Result<()>> {
+        // A foreign standby may be promoted while it streams. A new tunnel checks its new history.
+        let is_foreign = self.node.parts.consensus.state().lead.partner().is_none();
+        let newest =
+            self.local.timelines.lock().unwrap_or_else(PoisonError::into_inner).last().copied();
+        if is_foreign && Some(timeline) > newest {
+            return Box::pin(async { Err(io::Error::other("the server has a new timeline")) });
+        }
         self.local.asked(timeline, from)
     }
 }

@@ -10,8 +10,9 @@ use quorate_wire::backend::{self, ERROR, Fields};
 use quorate_wire::{Event, FirstPacket, Splitter, Startup, frame, startup};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
-use super::limits::TUNNEL_BYTES;
+use super::limits::{STANDBY_STREAM, TUNNEL_BYTES};
 use super::login::{Login, Session};
 use crate::wal_feed::Answer;
 
@@ -96,6 +97,9 @@ pub(super) async fn stream(
     gone: impl Fn() + Send + Sync + 'static,
 ) -> Result<(Answer, BoxStream), String> {
     let Found { host, timeline, end, is_standby, mut session, .. } = best(login, system_id).await?;
+    if is_standby && (timeline, end) <= (own.owner(), own.lsn) {
+        return Err("no server there is a primary now".to_owned());
+    }
     if (timeline, end) < (own.owner(), own.lsn) {
         return Err(format!("{host} has less WAL than this node"));
     }
@@ -116,12 +120,10 @@ pub(super) async fn stream(
     let (near, mut far) = tokio::io::duplex(TUNNEL_BYTES);
     tokio::spawn(async move {
         read_startup(&mut far).await?;
-        bridge(far, session, move || {
-            if !is_standby {
-                gone()
-            }
-        })
-        .await
+        match is_standby {
+            true => timeout(STANDBY_STREAM, bridge(far, session, || ())).await?,
+            false => bridge(far, session, gone).await,
+        }
     });
     Ok((answer, Box::new(near)))
 }

@@ -8,7 +8,7 @@ use quorate_api::follow::LeadAnswer;
 use quorate_core::follow::{FROM_ARCHIVE, FollowStatus, LeaderEnds, Way};
 use quorate_core::state::{Claim, Source, Stance, State};
 use quorate_core::status::{Doing, Lag, NodeStatus};
-use quorate_core::{Because, Lsn, Moment, NodeId, Term, observed};
+use quorate_core::{Because, Lsn, Moment, NodeId, Term, TimelineId, observed};
 use quorate_link::clock;
 use quorate_replication::BoxFuture;
 
@@ -36,6 +36,8 @@ pub(super) struct Known {
     pub(super) outlook: Option<(Outlook, String, Moment)>,
     /// When the source last had a writer.
     pub(super) served: Option<Moment>,
+    /// The timeline of a foreign primary.
+    pub(super) server_timeline: Option<TimelineId>,
     /// When this cluster last led.
     pub(super) led: Option<Moment>,
     /// Why the other side does not answer, and since when.

@@ -6,6 +6,8 @@ use std::time::Duration;
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// Pause between two logins at a foreign server, which may log each.
 pub(super) const SERVER_LOOK_EVERY: Duration = Duration::from_secs(2);
+/// Longest stream from a foreign standby. A primary that shuts down waits only for its own streams.
+pub(super) const STANDBY_STREAM: Duration = Duration::from_secs(10);
 /// Longest time for a connection and one short answer, between any two regions.
 pub(super) const ANSWER_WAIT: Duration = Duration::from_secs(5);
 /// Longest time for a handover: a checkpoint, the drain, and consensus.

@@ -22,8 +22,13 @@ type Line = (LinkStream, String);
 /// Runs until the process ends.
 pub(super) async fn run(node: Arc<Node>) {
     let (mut states, mut line) = (node.parts.consensus.watch(), None);
+    let mut pair = None;
     loop {
         let state = Arc::clone(&states.borrow_and_update());
+        let secret = state.lead.partner().map(|partner| partner.secret.clone());
+        if pair != secret {
+            (pair, line, node.following.lock().outlook) = (secret, None, None);
+        }
         match &state.lead.other {
             Some(Source::Cluster(partner)) => {
                 let looked = Box::pin(look(&node, &state, partner, line.take())).await;
@@ -38,7 +43,6 @@ pub(super) async fn run(node: Arc<Node>) {
                 sleep(SERVER_LOOK_EVERY).await;
             }
             Some(Source::Archive(_)) | None => {
-                line = None;
                 node.following.lock().reached(None);
                 if states.changed().await.is_err() {
                     return std::future::pending().await;
@@ -173,6 +177,10 @@ async fn look_at_server(node: &Node, state: &State, source: &Source) -> Result<(
     let mut known = node.following.lock();
     known.served = Some(clock::now());
     if !found.is_standby {
+        // A failover there may have lost the WAL of earlier positions.
+        if known.server_timeline.replace(found.timeline) != Some(found.timeline) {
+            *known.ends(state.authority.term) = Default::default();
+        }
         known.ends(state.authority.term).note(found.end, asked);
     }
     Ok(())

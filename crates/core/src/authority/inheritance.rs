@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Authority;
-use crate::report::Report;
+use crate::report::{Report, shared};
 use crate::{Lsn, Rule, Term, TimelineId};
 
 /// The WAL with which a cluster took the lead.
@@ -44,7 +44,8 @@ impl Authority {
         let Some(wal) = self.inherited else { return false };
         let owner = report.owner();
         let is_own = self.reigns.iter().any(|reign| reign.timeline == owner);
-        let missing = wal.end.bytes_since(report.lsn);
-        !is_own && (owner != wal.timeline || missing > self.allow_loss.unwrap_or(0))
+        // An archive may have brought a later timeline since the operator's command.
+        let shared = shared(wal.timeline, owner, &report.forks).min(report.lsn);
+        !is_own && wal.end.bytes_since(shared) > self.allow_loss.unwrap_or(0)
     }
 }

@@ -25,6 +25,9 @@ pub fn choose_node(
     let state = view.state;
     let chosen = |node, text| Ok((node, Because::new("backup-node", text)));
     let refused = |text| Err(Because::new("backup-node", text));
+    if let Some(why) = state.lead.why_no_writer() {
+        return refused(format!("{why}: take backups in the cluster that leads"));
+    }
     let serves =
         |n: &NodeId| view.status(*n).and_then(|s| s.writer.as_ref()).is_some_and(|w| w.serving);
     let writer = state.authority.writer.filter(|_| state.authority.phase == Phase::Serving);

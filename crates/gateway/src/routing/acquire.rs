@@ -17,7 +17,9 @@ use crate::pool::server::{Part, Server};
 use crate::relay::message_group::Group;
 use crate::routing::monotonic_reads::{self, position};
 use crate::routing::read_route::{self, Way};
-use crate::routing::server_connection::{Acquired, Missed, no_writer, pool_full, replica, writer};
+use crate::routing::server_connection::{
+    Acquired, Missed, any, no_writer, pool_full, replica, writer,
+};
 use crate::routing::{fresh, named_node, read_only, replay};
 use crate::session::client::Client;
 use crate::session::sequences;
@@ -184,6 +186,16 @@ async fn find(
             return Err(Box::new(lost));
         }
         let refused = match way_without(client, &view, worker, group, &failed) {
+            // Any replica will do. Otherwise a session could not even lower its level.
+            Way::Writer(_) | Way::Nobody
+                if view.follows.is_some()
+                    && client.only_reads.is_some()
+                    && (group.ours || group.tells_nothing)
+                    && !group.many =>
+            {
+                client.route.set(Route::Replica);
+                return Box::pin(any(worker, &client.account, &client.settings)).await;
+            }
             Way::Writer(because) if view.follows.is_some() => {
                 let reads =
                     client.only_reads.is_some() && (group.access != Access::Write || group.begins);

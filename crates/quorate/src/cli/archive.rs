@@ -155,6 +155,9 @@ async fn of_cluster(global: &Global, access: &Access, needs_own: bool) -> Result
     let to = document.archive.to.context(
         "the cluster has no archive: set archive.to in the cluster document (`quorate config edit`)",
     )?;
+    if operate::fetch_status(global).await?.led_by_other().is_some() {
+        bail!("this cluster archives only while it leads: name a cluster's folder with --archive");
+    }
     let complete = flush(global).await;
     let (status, began) = (operate::fetch_status(global).await?, Instant::now());
     if let Some(why) = status.backups.as_ref().and_then(|standing| standing.left.as_ref()) {

@@ -97,6 +97,11 @@ pub(super) async fn lead(global: &Global, args: &LeadArgs) -> Result<()> {
     let (writer, term) = loop {
         let status = fetch_status(global).await.context("this cluster has taken the lead")?;
         if let Some(writer) = writes(&status) {
+            if status.backups.is_some() {
+                eprintln!(
+                    "note: a cluster takes no backups while it follows: run `quorate backup`"
+                );
+            }
             break (writer, status.term);
         }
         let why = vec![format!("the election: {}", status.because.sentence)];
@@ -134,11 +139,18 @@ async fn until_following(global: &Global, wait: u64, subject: &str) -> Result<()
     loop {
         let status = fetch_status(global).await?;
         let busy = busy_nodes(&status);
-        if let Some(follow) = status.follow.filter(|follow| follow.way.is_some() && busy.is_empty())
+        if let Some(follow) = status
+            .follow
+            .filter(|follow| follow.way.is_some() && follow.lag_ms.is_some() && busy.is_empty())
         {
             print_result(global, &format!("{subject} {}", follow.line()), json!(follow));
             return Ok(());
         }
+        let busy = if busy.is_empty() {
+            vec!["the nodes replay the leader's WAL".to_owned()]
+        } else {
+            busy
+        };
         progress.wait("not all nodes follow yet, and they keep trying", busy).await?;
     }
 }

@@ -45,6 +45,9 @@ fn row(view: &str, title: &str, severity: Option<Severity>, line: &str) -> Marku
 }
 
 fn commits(status: &ClusterStatus) -> String {
+    if status.led_by_other().is_some() {
+        return "none while this cluster does not lead".to_owned();
+    }
     let Some(rule) = status.authority.rule() else { return "no commit rule yet".to_owned() };
     format!("acknowledged when held by {}", rule_words(rule))
 }

@@ -38,7 +38,7 @@ impl Subsystem for Backups {
     }
 
     fn panel<'a>(&'a self, _: &'a Api, status: &'a ClusterStatus) -> BoxFuture<'a, Option<Panel>> {
-        Box::pin(async { Some(page::panel(status)) })
+        Box::pin(async { status.led_by_other().is_none().then(|| page::panel(status)) })
     }
 
     fn check_document<'a>(

@@ -7,8 +7,8 @@ use quorate_e2e::cable::Mode;
 use quorate_e2e::{Cluster, Scenario, check};
 
 use super::{
-    Pair, SEIZE, init, insert, invitation, lead, logged, refused, run, shows, sql, start_follower,
-    status, wait_status,
+    Pair, READABLE, SEIZE, init, insert, invitation, lead, logged, refused, run, shows, sql,
+    start_follower, status, wait_status,
 };
 
 /// Gives a cluster an archive with a backup. Returns its folder.
@@ -40,6 +40,7 @@ fn with_the_link_cut_the_follower_stays_current() -> Result<()> {
         if id == 4 {
             east.command_until_done("n1", &["switchover"])?;
             sql(east, "CREATE TABLE large AS SELECT generate_series(1, 300000) AS n")?;
+            sql(east, READABLE)?;
         }
         insert(east, id)?;
         let began = Instant::now();
@@ -67,7 +68,7 @@ fn with_the_link_cut_the_follower_stays_current() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, 1 min"]
+#[ignore = "long"]
 fn a_cluster_follows_an_archive_and_there_is_a_way_back() -> Result<()> {
     let _scenario = Scenario::new(
         "a follower of an archive leads; the former leader pairs, leads and restores",

@@ -4,9 +4,11 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use quorate_e2e::cable::Mode;
-use quorate_e2e::{Scenario, check, local};
+use quorate_e2e::{Scenario, check, limits, local, postgres};
 
-use super::{Pair, SEIZE, follows, insert, lead, logged, refused, run, shows, sql, wait_status};
+use super::{
+    Pair, READABLE, SEIZE, follows, insert, lead, logged, refused, run, shows, sql, wait_status,
+};
 use crate::common::{flows, patient};
 
 #[test]
@@ -25,15 +27,23 @@ fn the_lost_region_fences_itself_follows_and_leads_again() -> Result<()> {
             .is_some_and(|ms| u128::from(ms) + 1000 < flowing.elapsed().as_millis())
     })?;
     pair.set_line(Mode::CUT);
-    sql(&pair.east, &format!("CREATE TABLE lost AS SELECT '{LOST}' AS words"))?;
+    sql(&pair.east, &format!("CREATE TABLE lost AS SELECT '{LOST}' AS words; {READABLE}"))?;
     flows(&pair.east, &workload)?;
     let ledger = workload.stop();
     let end = sql(&pair.east, "SELECT pg_current_wal_flush_lsn()")?;
     pair.east.power_loss()?;
 
+    pair.west.wait_until(limits::RECOVER, "reads are too old", || {
+        refused(sql(&pair.west, "TABLE workload"), "too far behind").ok()
+    })?;
+    let mut psql = postgres::program("psql")?;
+    psql.arg(format!("postgresql://postgres@{}", pair.west.node("n1")?.gateway()))
+        .env("PGPASSWORD", &pair.west.login().password);
+    psql.args(["-X", "-c", "SET quorate.consistency = eventual", "-c", "TABLE workload"]);
+    ensure!(psql.status()?.success(), "the error's hint does not work");
     refused(run(&pair.west, &["lead", "--wait", "0"]), "cannot take the lead")?;
     refused(run(&pair.west, &SEIZE[..2]), "--allow-loss any")?;
-    refused(insert(&pair.west, 1), "")?;
+    refused(insert(&pair.west, 1), "Send writes to")?;
     let seized = Instant::now();
     let answer = run(&pair.west, &SEIZE).or_else(|e| pair.west.explain(e))?;
     scenario.step(format!("after {:?}: {}", seized.elapsed(), answer["sentences"]));
@@ -58,10 +68,12 @@ fn the_lost_region_fences_itself_follows_and_leads_again() -> Result<()> {
     let (served, copied) = (logged(east, "serving clients"), logged(east, "doing=Cloning"));
     east.revive()?;
     wait_status(east, "it fences itself", |status| status["follow"]["stance"] == "superseded")?;
-    refused(insert(east, 2), "")?;
+    east.wait_until(limits::RECOVER, "gateways name the leader", || {
+        refused(sql(east, "SELECT 1"), "has taken the lead").ok()
+    })?;
     ensure!(logged(east, "serving clients") == served, "the old region served again");
     let socket = east.node("n1")?.socket_dir();
-    east.wait_until(quorate_e2e::limits::REJOIN, "the lost row can be read", || {
+    east.wait_until(limits::REJOIN, "the lost row can be read", || {
         local::one(&socket, "TABLE lost").ok()
     })?;
     refused(run(east, &["lead"]), "quorate follow")?;

@@ -13,6 +13,8 @@ use serde_json::Value;
 
 use crate::common::{ask, patient};
 
+/// Lets the checks on private sockets read all tables.
+const READABLE: &str = "GRANT SELECT ON ALL TABLES IN SCHEMA public TO PUBLIC";
 const SEIZE: [&str; 4] = ["lead", "--without-the-other", "--allow-loss", "any"];
 
 /// Two clusters, and the line between their regions. `east` leads first.

@@ -8,8 +8,8 @@ use quorate_e2e::cable::Mode;
 use quorate_e2e::{Cluster, Scenario, check, limits, postgres};
 
 use super::{
-    Pair, SEIZE, follows, init, insert, invitation, lead, logged, refused, run, shows, sql, status,
-    wait_status, workload,
+    Pair, READABLE, SEIZE, follows, init, insert, invitation, lead, logged, refused, run, shows,
+    sql, status, wait_status, workload,
 };
 use crate::common::{flows, settle};
 
@@ -54,7 +54,7 @@ fn a_follower_reads_rejects_writes_and_leads() -> Result<()> {
     Ok(())
 }
 
-/// `pgbench` with the gateways of both clusters. It ends with its sessions, or after a minute.
+/// `pgbench` with the gateways of both clusters. It ends with its sessions, or after 3 minutes.
 fn pgbench(pair: &Pair, args: &[&str]) -> Result<Child> {
     let [east, west] = [pair.east.node("n2")?, pair.west.node("n2")?].map(|node| node.gateway());
     let mut pgbench = postgres::program("pgbench")?;
@@ -65,7 +65,7 @@ fn pgbench(pair: &Pair, args: &[&str]) -> Result<Child> {
 }
 
 #[test]
-#[ignore = "long, alone, 2 min"]
+#[ignore = "long, alone, 1 min"]
 fn ten_changes_under_pgbench_lose_nothing() -> Result<()> {
     const HISTORY: &str = "SELECT count(*) FROM pgbench_history";
     let scenario = Scenario::new("two clusters of three nodes swap ten times under load");
@@ -76,9 +76,9 @@ fn ten_changes_under_pgbench_lose_nothing() -> Result<()> {
     let (mut leader, mut follower, copied) = (&pair.east, &pair.west, copies());
     for round in 1..=10 {
         let rows = |cluster| anyhow::Ok(sql(cluster, HISTORY)?.parse::<u64>()?);
-        let (before, load) = (rows(leader)?, pgbench(&pair, &["-n", "-c4", "-R200", "-T60"])?);
-        leader.wait_until(limits::RECOVER, "pgbench writes", || {
-            rows(leader).ok().filter(|now| *now > before + 200)
+        let (before, load) = (rows(leader)?, pgbench(&pair, &["-n", "-c4", "-R200", "-T180"])?);
+        leader.wait_until(limits::REJOIN, "pgbench writes", || {
+            rows(leader).ok().filter(|now| *now > before + 100)
         })?;
         let began = Instant::now();
         lead(follower)?;
@@ -102,6 +102,7 @@ fn ten_changes_under_pgbench_lose_nothing() -> Result<()> {
     ));
     let sums = "SELECT (SELECT sum(delta) FROM pgbench_history) = (SELECT sum(abalance) FROM pgbench_accounts)";
     ensure!(sql(leader, sums)? == "t");
+    sql(leader, READABLE)?;
     follower.check_logs()?;
     settle(&scenario, leader, workload)
 }
@@ -117,7 +118,7 @@ const STEPS: [(&str, bool); 6] = [
 ];
 
 #[test]
-#[ignore = "long, alone, 3 min"]
+#[ignore = "long, alone, 2 min"]
 fn a_kill_at_each_step_leaves_one_writer_at_most() -> Result<()> {
     let scenario = Scenario::new(
         "at each step, one cluster loses power; `lead` in either finishes the change",
@@ -154,6 +155,7 @@ fn a_kill_at_each_step_leaves_one_writer_at_most() -> Result<()> {
             let _ = command.join();
             let stances = [&leader.0, &follower.0]
                 .map(|cluster| status(cluster)["follow"]["stance"].to_string());
+            ensure!(stances != [r#""leads""#; 2], "both clusters lead");
             let goes_on = (nth % 2 == 0) == kills_leader;
             if goes_on {
                 std::mem::swap(&mut leader, &mut follower);

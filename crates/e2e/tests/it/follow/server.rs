@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
+use quorate_e2e::workload::sql_through;
 use quorate_e2e::{Cluster, Scenario, limits, postgres};
 
 use super::{
@@ -12,7 +13,7 @@ use crate::common::{flows, settle};
 use crate::take_over::patroni::{NAMES, Patroni};
 
 #[test]
-#[ignore = "long, alone, patroni, 2 min"]
+#[ignore = "long, alone, patroni, 1 min"]
 fn patronis_database_moves_to_new_hosts_under_load() -> Result<()> {
     let Some(program) = std::env::var_os("QUORATE_TEST_PATRONI") else {
         eprintln!("not run: QUORATE_TEST_PATRONI does not name Patroni's program");
@@ -60,9 +61,15 @@ fn patronis_database_moves_to_new_hosts_under_load() -> Result<()> {
         Ok(())
     };
     pg_ctl(&["stop", "-m", "immediate"])?;
-    refused(run(&new, &["lead", "--wait", "2"]), "cannot take the lead")?;
+    refused(run(&new, &["lead", "--wait", "5"]), "does not end with the primary's shutdown")?;
     pg_ctl(&["start", "-l", "/dev/null"])?;
-    follows(&new)?;
+    let (primary, streams) = (
+        old.node("n2")?.gateway(),
+        "SELECT FROM pg_stat_replication WHERE application_name = 'quorate-follower' AND state = 'streaming'",
+    );
+    new.wait_until(limits::REJOIN, "all nodes stream from the primary again", || {
+        sql_through(old.login(), primary, streams).ok().filter(|rows| rows.len() == 3)
+    })?;
     flows(&new, &workload)?;
 
     let began = Instant::now();

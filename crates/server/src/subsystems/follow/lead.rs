@@ -153,7 +153,11 @@ async fn from_server(me: &Arc<Node>, state: &State, source: &Source, dry_run: bo
             }
         });
     }
-    if obstacles.is_empty() && best.is_some_and(|best| !best.ends_with_shutdown) {
+    // The primary may have run again since that shutdown.
+    let seen = copies.values().filter_map(|copy| copy.leader_end).max();
+    if obstacles.is_empty()
+        && best.is_some_and(|best| !best.ends_with_shutdown || seen > Some(best.wal.end))
+    {
         obstacles.push(format!(
             "this cluster's WAL does not end with the primary's shutdown, so commits may be missing. \
              Start the primary, let this cluster catch up, and stop it with `pg_ctl stop -m fast`. {IF_GONE}"

@@ -10,6 +10,7 @@ use quorate_api::follow::{Lead, LeadAnswer, LeadOutcome, Loss};
 use quorate_core::backup::Lineage;
 use quorate_core::follow::Copy;
 use quorate_core::human_readable::{bytes, clock};
+use quorate_core::limits::HEAD_EVERY_MS;
 use quorate_core::state::{LeadChange, Source, Stance, State};
 use quorate_core::{Because, Lsn};
 use tokio::time::{Instant, sleep, timeout};
@@ -69,7 +70,8 @@ pub(super) async fn attempt(me: &Arc<Node>, state: &State, dry_run: bool) -> Rep
             Source::Server { .. } => cannot_fence(source),
             Source::Cluster(_) | Source::Archive(_) => {
                 "if the former leader still runs, it takes writes \
-            until it learns of this, by link or archive: keep applications away from it"
+            until it learns of this by link or archive, and then stops serving. Keep \
+            applications away from it"
                     .to_owned()
             }
         }
@@ -119,7 +121,17 @@ async fn survey_archive(me: &Arc<Node>, state: &State) -> (Option<(Lineage, Lsn)
         Err(why) => (None, Some(format!("the archive {folder} may have more WAL: {why}"))),
         Ok(listing) => {
             let end = listing.wal.end(&listing.lineage);
-            let note = end.map(|end| format!("the archive {folder} ends at {end}"));
+            let head = timeout(ARCHIVE_WAIT, archive::head(me, folder)).await.ok().flatten();
+            let alive = head.map(|head| {
+                format!(
+                    "; its writer reports there every {} s, and last did at {}",
+                    HEAD_EVERY_MS / 1000,
+                    clock(head.at)
+                )
+            });
+            let note = end.map(|end| {
+                format!("the archive {folder} ends at {end}{}", alive.unwrap_or_default())
+            });
             (end.map(|end| (listing.lineage, end)), note)
         }
     }

@@ -20,6 +20,7 @@ pub mod follow;
 pub mod health;
 pub mod lag;
 pub mod limits;
+mod new_data;
 pub mod node;
 pub mod perform;
 pub mod promise;

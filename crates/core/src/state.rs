@@ -2,6 +2,7 @@
 
 mod archive;
 mod drills;
+mod epoch;
 mod lead;
 mod members;
 mod slots;
@@ -22,7 +23,7 @@ use crate::authority::{Authority, Phase, Switchover};
 use crate::because::Because;
 use crate::document::Document;
 use crate::drill::{Drill, Record, Running};
-use crate::limits::{DOCUMENTS_MAX, EVENTS_MAX, FORCED_EPOCH_TERMS, FORCED_EPOCH_TIMELINES};
+use crate::limits::{DOCUMENTS_MAX, EVENTS_MAX};
 use crate::report::Report;
 use crate::slots::{SlotChange, SlotRecord};
 use crate::tables::{Tables, TablesChange};
@@ -584,37 +585,6 @@ impl State {
         self.forget_validations();
         let text = format!("the cluster document is at version {version}");
         self.note(at, "config", Because::new("op-config", text));
-        Ok(())
-    }
-
-    fn force_epoch(&mut self, at: WallMillis, survivor: NodeId, because: &Because) -> Applied {
-        match self.nodes.get(&survivor) {
-            None => return Err(format!("{survivor} is not in the cluster")),
-            Some(node) if node.kind == NodeKind::Witness => {
-                return Err(format!("{survivor} is a witness, and has no data to continue with"));
-            }
-            Some(_) => {}
-        }
-        self.nodes.retain(|name, _| *name == survivor);
-        self.leaving.clear();
-        self.forget_table_copies(at);
-        let authority = &mut self.authority;
-        let generation = authority.rule().map_or(1, |r| r.generation + 1);
-        let cohort = [survivor].into();
-        authority.rules = vec![Rule { generation, cohort, policy: Policy::Copies(1) }];
-        authority.term = Term(authority.term.0 + FORCED_EPOCH_TERMS);
-        authority.phase = Phase::Electing;
-        let timeline = authority.timeline_max.0.saturating_add(FORCED_EPOCH_TIMELINES);
-        authority.timeline_max = TimelineId(timeline);
-        authority.switchover = None;
-        authority.preferred = None;
-        // The survivor's data counts, also if a restore in place had given it up.
-        authority.replacement = None;
-        authority.inherited = None;
-        if !self.lead.leads() {
-            authority.rules.clear();
-        }
-        self.note(at, "forced-epoch", because.clone());
         Ok(())
     }
 

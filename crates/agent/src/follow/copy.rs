@@ -102,7 +102,9 @@ pub async fn own_copy(node: &Node) -> Result<Copy, String> {
     let wal =
         Inheritance { term: database.admin.marked_term().await.map_err(words)?, timeline, end };
     let last_commit = database.admin.last_replayed_commit().await.map_err(words)?;
-    let last_commit = last_commit.filter(|(_, at)| *at <= end).map(|(time, _)| time);
+    // A superseded cluster's own commits say nothing about those of the other one.
+    let is_leaders = timeline >= state.authority.timeline_max;
+    let last_commit = last_commit.filter(|(_, at)| is_leaders && *at <= end).map(|(time, _)| time);
     let is_admitted = database.is_admitted(term);
     let lag = node.following.lag(term, end).filter(|_| is_admitted);
     let mut known = node.following.lock();

@@ -170,9 +170,9 @@ async fn read_startup(client: &mut DuplexStream) -> io::Result<Startup> {
 }
 
 /// Greets the client as the server did, and passes all bytes until either side ends.
-async fn bridge(client: DuplexStream, session: Session, gone: impl Fn()) -> io::Result<()> {
+async fn bridge(client: DuplexStream, mut session: Session, gone: impl Fn()) -> io::Result<()> {
     let (mut from_client, mut to_client) = tokio::io::split(client);
-    let (mut from_server, mut to_server) = tokio::io::split(session.io);
+    let (mut from_server, mut to_server) = tokio::io::split(session.take_io());
     let mut chunk = BytesMut::with_capacity(TUNNEL_BYTES);
     for message in &session.greeting {
         frame::put(&mut chunk, message.tag, |out| out.extend_from_slice(&message.body));

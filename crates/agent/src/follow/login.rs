@@ -42,7 +42,7 @@ pub struct Login {
 
 /// A connection that is ready for a query.
 pub struct Session {
-    pub(super) io: BoxStream,
+    io: BoxStream,
     pub(super) unread: BytesMut,
     /// The server's messages from its acceptance on.
     pub(super) greeting: Vec<Message>,
@@ -175,7 +175,26 @@ impl Login {
     }
 }
 
+impl Drop for Session {
+    /// Logs out. A server logs each connection that just ends.
+    fn drop(&mut self) {
+        if self.greeting.is_empty() {
+            return;
+        }
+        let (mut io, mut out) = (self.take_io(), BytesMut::new());
+        frontend::terminate(&mut out);
+        tokio::spawn(async move {
+            timeout(ANSWER_WAIT, async { io.write_all(&out).await.and(io.shutdown().await) }).await
+        });
+    }
+}
+
 impl Session {
+    /// Takes the connection away, for a tunnel.
+    pub(super) fn take_io(&mut self) -> BoxStream {
+        std::mem::replace(&mut self.io, Box::new(tokio::io::empty()))
+    }
+
     /// Runs a short query. A null is an empty text.
     ///
     /// # Errors

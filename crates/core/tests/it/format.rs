@@ -24,7 +24,7 @@ const FORMAT_1: &str = include_str!("format/1.json");
 ///   it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
-const NEWER: [(&str, &str); 55] = [
+const NEWER: [(&str, &str); 60] = [
     ("alert::Rule", "archive-conflict"),
     ("alert::Rule", "attention"),
     ("alert::Rule", "backup-missing"),
@@ -35,7 +35,9 @@ const NEWER: [(&str, &str); 55] = [
     ("alert::Rule", "region-lag"),
     ("alert::Rule", "restore-failed"),
     ("alert::Rule", "wraparound"),
+    ("authority::Authority", "inherited"),
     ("authority::Authority", "replacement"),
+    ("authority::Switchover", "to_follower"),
     ("backup::ArchiveSpec", "encrypt_to"),
     ("backup::ArchiveSpec", "every_ms"),
     ("backup::ArchiveSpec", "to"),
@@ -62,13 +64,16 @@ const NEWER: [(&str, &str); 55] = [
     ("drill::Targets", "restore_ms"),
     ("gateway::Consistency", "fresh"),
     ("state::Change", "archive"),
+    ("state::Change", "lead"),
     ("state::Change", "replace"),
     ("state::Change", "tables"),
     ("state::State", "archive"),
+    ("state::State", "lead"),
     ("state::State", "tables"),
     ("status::NodeStatus", "backups"),
     ("status::NodeStatus", "copying"),
     ("status::NodeStatus", "format"),
+    ("status::Surrender", "end"),
     ("status::Vitals", "altered"),
     ("status::Vitals", "failing_statements"),
     ("status::Vitals", "findings"),

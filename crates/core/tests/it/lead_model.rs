@@ -58,6 +58,10 @@ enum Act {
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Pair {
+    /// How often the lead may change.
+    changes: u64,
+    /// How often a writer fails.
+    crashes: u8,
     /// How often an operator leads without the other.
     seizures: u8,
     /// The command takes a handover without waiting for its WAL.
@@ -227,7 +231,7 @@ impl Model for Pair {
             sides: [east, west],
             acknowledged: Vec::new(),
             writes: rest,
-            crashes: rest,
+            crashes: rest * self.crashes,
             seizures: self.seizures,
         }]
     }
@@ -250,10 +254,9 @@ impl Model for Pair {
     }
 
     fn within_boundary(&self, world: &World) -> bool {
-        world
-            .sides
-            .iter()
-            .all(|side| side.lead.number.max(side.lead.given.map_or(0, |it| it.number)) <= 3)
+        world.sides.iter().all(|side| {
+            side.lead.number.max(side.lead.given.map_or(0, |it| it.number)) <= self.changes
+        })
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
@@ -276,16 +279,28 @@ impl Model for Pair {
                 }
                 !world.sides.iter().all(|side| side.lead.leads())
             }),
-            Property::sometimes("the lead changes three times", |_, world: &World| {
-                world.sides[1].writes() && world.sides[1].lead.number == 3
-            }),
+            Property::sometimes(
+                "the lead changes as often as it may",
+                |pair: &Self, world: &World| {
+                    world.sides.iter().any(|side| side.writes() && side.lead.number == pair.changes)
+                },
+            ),
         ]
     }
 }
 
 #[test]
 fn one_cluster_leads_and_has_every_commit() {
-    let planned = Pair::default();
+    check(Pair { changes: 2, ..Pair::default() });
+}
+
+#[test]
+#[ignore = "long, 2 min"]
+fn the_same_holds_for_three_changes_and_a_failover() {
+    check(Pair { changes: 3, crashes: 1, ..Pair::default() });
+}
+
+fn check(planned: Pair) {
     for pair in [planned, Pair { is_hasty: true, ..planned }, Pair { seizures: 2, ..planned }] {
         let checked = pair.checker().spawn_bfs().join();
         println!("{pair:?}: {} states", checked.unique_state_count());
@@ -295,7 +310,7 @@ fn one_cluster_leads_and_has_every_commit() {
 
 #[test]
 fn the_model_notices_a_missing_rule() {
-    let hasty = Pair { is_hasty: true, ..Pair::default() };
+    let hasty = Pair { changes: 2, is_hasty: true, ..Pair::default() };
     for pair in [Pair { without_r20: true, ..hasty }, Pair { without_r21: true, ..hasty }] {
         let failure = stateright::HasDiscoveries::AnyOf([SAFE].into());
         pair.checker().finish_when(failure).spawn_bfs().join().assert_any_discovery(SAFE);

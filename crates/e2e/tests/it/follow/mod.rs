@@ -76,7 +76,8 @@ fn init(cluster: &mut Cluster, args: &[&str], (key, value): (&str, &str)) -> Res
 }
 
 fn start_follower(cluster: &mut Cluster, source: &str, secret: (&str, &str)) -> Result<()> {
-    init(cluster, &["--follow", source], secret)?;
+    let bin = quorate_e2e::postgres::bin_dir()?;
+    init(cluster, &["--follow", source, "--postgres-bin", &bin.to_string_lossy()], secret)?;
     follows(cluster)?;
     for name in cluster.others("n1") {
         cluster.join(&name)?;

@@ -177,7 +177,7 @@ fn a_kill_at_each_step_leaves_one_writer_at_most() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, alone, 1 min"]
+#[ignore = "long, alone"]
 fn the_follower_survives_each_node_and_the_leaders_failover() -> Result<()> {
     let scenario =
         Scenario::new("WAL crosses the line once, whichever node is lost, and two nodes can lead");

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use quorate_agent::follow::foreign;
 use quorate_agent::follow::login::Login;
 use quorate_core::because::list;
@@ -20,9 +20,17 @@ use crate::cli::api_client::Failure;
 const SETTINGS: &str = "SELECT lower(name), current_setting(name) FROM pg_settings \
     WHERE source IN ('configuration file', 'command line') AND name <> 'max_wal_senders'";
 
+/// Settings that no standby may lower. Even a role without SQL can read them.
+const SIZES: [&str; 4] = [
+    "max_connections",
+    "max_locks_per_transaction",
+    "max_prepared_transactions",
+    "max_worker_processes",
+];
+
 const FACTS: &str = "SELECT \
     EXISTS (SELECT FROM pg_roles WHERE rolname = 'postgres' AND rolsuper AND rolcanlogin), \
-    pg_has_role('pg_read_all_settings', 'USAGE'), current_setting('wal_keep_size') = '0'";
+    pg_has_role('pg_read_all_settings', 'USAGE')";
 
 const STAYS_BEHIND: &str = "pg_hba.conf stays behind: gateways accept every role's password from any \
     address until you add [[gateway.access]]. Replication slots and the rows of unlogged tables stay \
@@ -34,7 +42,15 @@ pub(super) async fn inspect(text: &str, file: &mut ConfigFile) -> Result<Leader>
     let (mut servers, mut obstacles, mut notes) = (Vec::new(), Vec::new(), Vec::new());
     for (host, found) in foreign::survey(&login).await {
         match found {
-            Ok(found) => servers.push(found),
+            Ok(mut found) => {
+                if show(&mut found, "wal_keep_size").await? == "0" {
+                    obstacles.push(format!(
+                        "{host} has wal_keep_size = 0, so it may remove WAL before it has sent it, \
+                         even at its shutdown. Set it to 1GB or more, and reload"
+                    ));
+                }
+                servers.push(found);
+            }
             Err(error) => obstacles.push(format!("cannot replicate from {host}: {error}")),
         }
     }
@@ -48,7 +64,7 @@ pub(super) async fn inspect(text: &str, file: &mut ConfigFile) -> Result<Leader>
     let refusal = |all: &[String]| {
         Failure::Refused(format!("nothing has changed, because:\n- {}", all.join("\n- ")))
     };
-    let Some(primary) = servers.iter().find(|server| !server.is_standby) else {
+    let Some(primary) = servers.iter_mut().find(|server| !server.is_standby) else {
         obstacles.extend(
             servers
                 .first()
@@ -58,14 +74,19 @@ pub(super) async fn inspect(text: &str, file: &mut ConfigFile) -> Result<Leader>
     };
     let options = programs(primary.session.reported("server_version").unwrap_or_default(), file);
     obstacles.extend(options.as_ref().err().map(|error| format!("{error:#}")));
-    let settings =
+    let mut settings =
         read(&login, &primary.host, (&mut obstacles, &mut notes)).await.unwrap_or_else(|error| {
             notes.push(format!(
-            "the server's settings stay behind, because the role cannot use the database postgres \
+                "most settings stay behind, because the role cannot use the database postgres \
              ({error}). Add them to [postgresql]. The database must have the superuser postgres"
-        ));
+            ));
             Vec::new()
         });
+    if settings.is_empty() {
+        for name in SIZES {
+            settings.push(vec![name.to_owned(), show(primary, name).await?]);
+        }
+    }
     let options =
         options.ok().filter(|_| obstacles.is_empty()).ok_or_else(|| refusal(&obstacles))?;
     let pairs = settings.into_iter().filter_map(|row| <[String; 2]>::try_from(row).ok());
@@ -86,6 +107,11 @@ pub(super) async fn inspect(text: &str, file: &mut ConfigFile) -> Result<Leader>
     Ok(Leader { contact: Contact::Ready(source), system_id: primary.system_id, document, notes })
 }
 
+async fn show(server: &mut foreign::Found, name: &str) -> Result<String> {
+    let rows = server.session.rows(&format!("SHOW {name}")).await;
+    Ok(rows.with_context(|| format!("cannot read {name} of {}", server.host))?.concat().concat())
+}
+
 /// Returns the name and value of each setting that the server's operator chose.
 async fn read(
     login: &Login,
@@ -94,8 +120,8 @@ async fn read(
 ) -> std::io::Result<Vec<Vec<String>>> {
     let mut session = login.open(host, false).await?;
     let facts = session.rows(FACTS).await?.concat();
-    let [has_superuser, sees_all, keeps_none] =
-        [0, 1, 2].map(|nth| facts.get(nth).is_some_and(|fact| fact == "t"));
+    let [has_superuser, sees_all] =
+        [0, 1].map(|nth| facts.get(nth).is_some_and(|fact| fact == "t"));
     if !has_superuser {
         obstacles.push(
             "Quorate needs a superuser named postgres: CREATE ROLE postgres SUPERUSER LOGIN"
@@ -108,11 +134,5 @@ async fn read(
                   shared_preload_libraries"
             .to_owned(),
     });
-    if keeps_none {
-        notes.push(
-            "the server's wal_keep_size is 0, so a node that falls behind must copy the data again"
-                .to_owned(),
-        );
-    }
     session.rows(SETTINGS).await
 }

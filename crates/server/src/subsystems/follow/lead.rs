@@ -131,7 +131,11 @@ async fn from_cluster(
 /// The nodes that do not follow yet. A new term would end their rewind, and cost them a new copy.
 fn unsettled(me: &Arc<Node>) -> Vec<String> {
     let status = me.status();
-    let heard = status.nodes.keys().filter_map(|node| status.hears(*node)?.status.as_ref());
+    // A delayed standby streams only once it has replayed its own WAL.
+    let heard = status
+        .nodes
+        .keys()
+        .filter_map(|node| status.hears(*node).filter(|m| m.role.serves())?.status.as_ref());
     let busy = heard
         .filter(|s| s.term != status.term || !matches!(s.doing, Doing::Following | Doing::Witness));
     busy.map(|s| format!("{} does not follow yet: {}", s.node, s.because.sentence)).collect()

@@ -65,6 +65,9 @@ pub(super) async fn attempt(me: &Arc<Node>, state: &State, dry_run: bool) -> Rep
     };
     let mut sentences = vec![loss_words(&loss)];
     sentences.extend(note);
+    sentences.extend(state.lead.superseded_by.as_ref().map(|claim| {
+        format!("ALL commits of cluster {} since it took the lead are missing", claim.cluster)
+    }));
     sentences.extend(state.lead.other.as_ref().map(|source| {
         match source {
             Source::Server { .. } => cannot_fence(source),

@@ -1,0 +1,99 @@
+//! The jobs that replace a node's data: a copy, a rewind, or a restored database.
+
+use quorate_core::{NodeId, Term, TimelineId};
+use quorate_postgres::Mode;
+use tokio::sync::mpsc;
+
+use crate::database::Database;
+use crate::follow;
+use crate::node::Node;
+use crate::perform::{Message, Outcome, as_standby, connect_copies, failed};
+
+pub(crate) async fn clone(
+    node: &Node,
+    database: &Database,
+    source: (NodeId, Term),
+    messages: &mpsc::Sender<Message>,
+) -> Outcome {
+    connect_copies(node, database, source);
+    // Slots are not copied.
+    if let Some(failed) = forget_slots(node) {
+        return failed;
+    }
+    let (state, messages) = (node.parts.consensus.state(), messages.clone());
+    let progress = move |done: u64, total: u64| {
+        let percent = (done * 100).checked_div(total).unwrap_or(0).min(100);
+        let text = format!("{percent} % of {} MB copied", total / 1_048_576);
+        let _ = messages.try_send(Message::Progress(text));
+    };
+    if let Some(source) = state.lead.source() {
+        let settings = as_standby(node, database);
+        let copied = Box::pin(follow::clone(node, database, (source, &settings), progress)).await;
+        database.copy.set_target(None);
+        let failed = |why| Outcome::Failed { what: "copy the data directory", why };
+        return copied.map_or_else(failed, |()| Outcome::Done);
+    }
+    tracing::info!(from = %source.0, "copying the data directory");
+    let result = database.clone_from(&as_standby(node, database), progress).await;
+    database.copy.set_target(None);
+    match result {
+        Ok(()) => Outcome::Done,
+        Err(e) => failed("copy the data directory", &e),
+    }
+}
+
+pub(crate) async fn rewind(
+    node: &Node,
+    database: &Database,
+    source: (NodeId, Term),
+    messages: &mpsc::Sender<Message>,
+) -> Outcome {
+    connect_copies(node, database, source);
+    // Slots are not rewound: they may have decoded WAL that is about to be removed.
+    if let Some(failed) = forget_slots(node) {
+        return failed;
+    }
+    if source.0 != node.parts.me {
+        tracing::info!(to = %source.0, "rewinding");
+    }
+    let line = |text: &str| {
+        let _ = messages.try_send(Message::Progress(text.to_owned()));
+    };
+    // Tried without changes first: if the writer is lost by then, the data stays usable.
+    let result = match try_rewind(database).await {
+        Ok(()) => database.rewind(&as_standby(node, database), line).await,
+        Err(e) => Err(e),
+    };
+    database.copy.set_target(None);
+    match result {
+        Ok(()) => Outcome::Done,
+        Err(e) if matches!(e.retry(), quorate_postgres::Retry::Never) => match database.spoil() {
+            Ok(()) => Outcome::Spoilt { why: e.to_string() },
+            Err(e) => failed("mark the data directory as unusable", &e),
+        },
+        Err(e) => failed("rewind", &e),
+    }
+}
+
+pub(crate) async fn install(node: &Node, database: &Database, timeline: TimelineId) -> Outcome {
+    // Backups have no slots.
+    if let Some(failed) = forget_slots(node) {
+        return failed;
+    }
+    match database.install(timeline).await {
+        Ok(()) => Outcome::Done,
+        Err(e) => failed("install the restored data", &e),
+    }
+}
+
+/// Deletes the saved state of synchronized slots. Returns the job's outcome if that fails.
+fn forget_slots(node: &Node) -> Option<Outcome> {
+    let why = node.carry.forget_all().err()?.to_string();
+    Some(Outcome::Failed { what: "delete the saved state of synchronized slots", why })
+}
+
+async fn try_rewind(database: &Database) -> Result<(), quorate_postgres::Error> {
+    database.stop(Mode::Fast).await?;
+    let writer = quorate_postgres::copy_dir(&database.options);
+    quorate_postgres::try_rewind(&database.options, &writer).await
+}

@@ -1,0 +1,54 @@
+//! Looks up the outcome of a transaction whose COMMIT had no answer.
+
+use quorate_gateway::nodes::remote;
+use quorate_gateway::{Fate, Transaction};
+use quorate_link::Kind;
+use quorate_replication::Level;
+
+use super::Cluster;
+
+impl Cluster {
+    pub(super) async fn fate_on_writer(&self, transaction: Transaction) -> Option<Fate> {
+        let state = self.node.parts.consensus.state();
+        let authority = &state.authority;
+        // Only the writer of the current term can answer. A node that is no longer or not yet the
+        // writer may lack commits that exist elsewhere.
+        let serves = || self.node.parts.gate.term() == Some(authority.term);
+        if !serves() {
+            return None;
+        }
+        let first = authority.first_reused(transaction.term);
+        #[cfg(feature = "sabotage")]
+        let first = if quorate_gateway::sabotage::is("xid") { Some(u64::MAX) } else { first };
+        match first {
+            // The term is too old, or its transaction IDs were never reported.
+            None => return Some(Fate::Unknown),
+            // No WAL of the transaction survived. If the ID exists now, a later writer has reused
+            // it for another transaction.
+            Some(first) if transaction.xid >= first => return Some(Fate::Aborted),
+            Some(_) => {}
+        }
+        let database = self.node.parts.database.as_ref()?;
+        let status = database.admin.transaction_status(transaction.xid).await.ok()?;
+        match status.as_deref() {
+            Some("committed") => {
+                let end = database.admin.current_flush_lsn().await.ok()?;
+                let held = self.node.parts.aggregator.wait_for(end, Level::Flush).await;
+                (held && serves()).then_some(Fate::Committed)
+            }
+            Some("aborted") => serves().then_some(Fate::Aborted),
+            // The server process may be about to end the transaction.
+            Some("in progress") => None,
+            _ => Some(Fate::Unknown),
+        }
+    }
+
+    pub(super) async fn fate_now(&self, transaction: Transaction) -> Option<Fate> {
+        let writer = self.view().writer.filter(|w| w.term >= transaction.term)?;
+        if writer.here {
+            return self.fate_on_writer(transaction).await;
+        }
+        let stream = self.node.parts.links.dial(writer.node, Kind::Sql).await.ok()?;
+        remote::fate(stream, transaction).await.ok().flatten()
+    }
+}

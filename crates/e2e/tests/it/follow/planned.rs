@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use quorate_e2e::cable::Mode;
-use quorate_e2e::{Cluster, Scenario, check, limits, postgres};
+use quorate_e2e::{Cluster, Scenario, Workload, check, limits, postgres};
 
 use super::{
     Pair, READABLE, SEIZE, follows, init, insert, invitation, lead, logged, refused, run, shows,
@@ -107,6 +107,20 @@ fn ten_changes_under_pgbench_lose_nothing() -> Result<()> {
     settle(&scenario, leader, workload)
 }
 
+/// Fails if the former leader acknowledged a row after the position that it handed over. Such a row
+/// mostly survives, but only because its WAL was on the way.
+fn check_handover(leader: &Cluster, former: &Workload) -> Result<()> {
+    let end = status(leader)["authority"]["inherited"]["end"].take();
+    let Some(end) = end.as_str() else { return Ok(()) };
+    let later = sql(leader, &format!("SELECT id || ' ' FROM workload WHERE at >= '{end}'"))?;
+    let later: Vec<i64> = later.split_whitespace().map(str::parse).collect::<Result<_, _>>()?;
+    ensure!(
+        !former.snapshot().acked().any(|write| later.contains(&write.id)),
+        "a row was acknowledged after {end}"
+    );
+    Ok(())
+}
+
 /// The steps of a change: a line of the log, and whether the leader logs it.
 const STEPS: [(&str, bool); 6] = [
     ("preparing the switchover", true),
@@ -124,6 +138,7 @@ fn a_kill_at_each_step_leaves_one_writer_at_most() -> Result<()> {
         "at each step, one cluster loses power; `lead` in either finishes the change",
     );
     let mut pair = Pair::apart(3)?.connect()?;
+    sql(&pair.east, "ALTER TABLE workload ADD at pg_lsn DEFAULT pg_current_wal_insert_lsn()")?;
     // A slow line makes the steps long enough to be hit.
     pair.set_line(Mode::slow(Duration::from_millis(40)));
     // Each cluster has its own client, so two writers would both acknowledge rows.
@@ -132,7 +147,7 @@ fn a_kill_at_each_step_leaves_one_writer_at_most() -> Result<()> {
             interval: Duration::from_millis(50),
             ..crate::common::patient()
         };
-        quorate_e2e::Workload::start(options, cluster.login().clone(), cluster.gateways(&[]), first)
+        Workload::start(options, cluster.login().clone(), cluster.gateways(&[]), first)
     });
     let (mut leader, mut follower) = ((&mut pair.east, &loads[0]), (&mut pair.west, &loads[1]));
     for (nth, (step, by_leader)) in STEPS.into_iter().enumerate() {
@@ -164,13 +179,14 @@ fn a_kill_at_each_step_leaves_one_writer_at_most() -> Result<()> {
             flows(leader.0, leader.1)?;
             follows(follower.0)?;
             leader.0.wait_healthy()?;
+            check_handover(leader.0, follower.1)?;
             scenario.step(format!(
                 "{step:?}, leader killed: {kills_leader}, left {stances:?}, swapped: {goes_on}"
             ));
         }
     }
     let (leader, follower) = (leader.0, follower.0);
-    let [mut ledger, other] = loads.map(quorate_e2e::Workload::stop);
+    let [mut ledger, other] = loads.map(Workload::stop);
     ledger.attempts.extend(other.attempts);
     scenario.step(check::all(leader, &ledger)?.to_string());
     follower.check_logs()

@@ -10,6 +10,8 @@ use super::{
     Pair, READABLE, SEIZE, init, insert, invitation, lead, logged, refused, run, shows, sql,
     start_follower, status, wait_status,
 };
+use crate::backup_stores::emulators::{keygen, write_env};
+use crate::seaweed::{Seaweed, TO};
 
 /// Gives a cluster an archive with a backup. Returns its folder.
 fn archive(cluster: &Cluster) -> Result<String> {
@@ -103,5 +105,32 @@ fn a_cluster_follows_an_archive_and_there_is_a_way_back() -> Result<()> {
     east.command_until_done("n1", &["backup"])?;
     run(&east, &["drill", "restore", "--yes", "--no-html"]).or_else(|e| east.explain(e))?;
     ensure!(sql(&east, "SELECT count(*) FROM workload")? == "3");
+    east.check_logs().and(west.check_logs())
+}
+
+#[test]
+#[ignore = "long, stores"]
+fn an_encrypted_bucket_feeds_a_follower_and_fences_the_leader() -> Result<()> {
+    let _scenario = Scenario::new(
+        "only the follower has the secret key; the leader still reads that it is superseded",
+    );
+    let Some(store) = Seaweed::start()? else { return Ok(()) };
+    let Pair { east, mut west, line: _line } = Pair::apart(1)?;
+    let key = west.dir().join("age.key");
+    write_env(east.node("n1")?.dir(), &store.env());
+    east.apply("n1", &format!("[archive]\nto = {TO:?}\nencrypt_to = [{:?}]", keygen(&key)))?;
+    east.command_until_done("n1", &["backup"])?;
+    let env = format!("{}QUORATE_ARCHIVE_KEY_FILE={}\n", store.env(), key.display());
+    std::fs::create_dir(west.node("n1")?.dir())?;
+    write_env(west.node("n1")?.dir(), &env);
+    start_follower(&mut west, TO, ("QUORATE_TOKEN", ""))?;
+    insert(&east, 1)?;
+    shows(&west, 1)?;
+    run(&west, &SEIZE).or_else(|e| west.explain(e))?;
+    insert(&west, 2)?;
+    wait_status(&east, "it finds the note", |status| status["follow"]["stance"] == "superseded")?;
+    west.command_until_done("n1", &["backup"])?;
+    let document = run(&west, &["config", "show"])?.to_string();
+    ensure!(document.contains("age1"), "the new archive is not encrypted: {document}");
     east.check_logs().and(west.check_logs())
 }

@@ -20,11 +20,12 @@ HARMLESS = {
         "/api/openapi.json", "/api/status", "/api/events", "/api/review", "/api/lag", "/metrics",
         "/api/metrics", "/api/pools", "/api/alerts", "/api/alerts/rules", "/api/slots",
         "/api/slots/lag", "/api/drills", "/api/drill/plan", "/api/drill/progress",
+        "/api/upgrade", "/api/copies",
     ],
     "do not affect the health of the cluster": [
         "/api/token", "/api/alerts/silence", "/api/alerts/unsilence", "/api/slots/drop",
         "/api/slots/ack", "/api/validate", "/api/drill/canary", "/api/tables", "/api/tables/on",
-        "/api/tables/off", "/api/tables/key/create", "/api/tables/key/revoke",
+        "/api/tables/off", "/api/tables/key/create", "/api/tables/key/revoke", "/api/upgrade/host",
     ],
     "do nothing without an archive": [
         "/api/backups", "/api/backups/flush", "/api/backups/point", "/api/backups/expire",
@@ -35,6 +36,11 @@ HARMLESS = {
         "/api/region", "/api/region/token", "/api/region/check", "/api/region/conflicts",
         "/api/region/resolve", "/api/region/compare", "/api/region/remove",
         "/api/region/parked", "/api/region/discard",
+        "/api/region/schemas/check", "/api/region/schemas/add", "/api/region/schemas/rule",
+        "/api/region/schemas/move", "/api/region/migration", "/api/region/resume",
+    ],
+    "do nothing without an upgrade or a copy": [
+        "/api/upgrade/step", "/api/copies/task", "/api/copies/comparison",
     ],
     "do nothing unless a cluster follows": [
         "/api/lead", "/api/lead/return", "/api/follow", "/api/follow/forget", "/api/follow/copy",
@@ -57,8 +63,11 @@ SETTINGS = ["/api/config"]
 DISTURBING = [
     "/api/switchover", "/api/failover", "/api/pause", "/api/resume", "/api/restart", "/api/rebuild",
 ]
-# Not tested: the cluster would connect to random hosts, or become a region.
-SKIPPED = ["/api/address", "/api/backups/probe", "/api/region/create", "/api/region/join"]
+# Not tested: the cluster would connect to random hosts, become a region, or change its version.
+SKIPPED = [
+    "/api/address", "/api/backups/probe", "/api/region/create", "/api/region/join",
+    "/api/copies/start", "/api/upgrade/begin",
+]
 # Last, because removed nodes do not come back.
 LAST = ["/api/remove", "/api/standalone"]
 
@@ -76,6 +85,7 @@ WRONG_TOKENS = 10
 NEVER_SUCCEED = [
     *SKIPPED,
     *HARMLESS["do nothing without an archive"],
+    *HARMLESS["do nothing without an upgrade or a copy"],
     *HARMLESS["do nothing unless the cluster is a region"],
     "/api/lead/return", "/api/follow", "/api/follow/forget", "/api/follow/copy",
     "/api/slots/lag", "/api/slots/drop", "/api/slots/ack", "/api/drill/abort", "/api/drill/fault",

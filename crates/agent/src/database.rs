@@ -31,10 +31,12 @@ mod log;
 mod marks;
 mod origin;
 mod settings;
+mod version;
 pub(crate) mod wake_postmaster;
 pub(crate) mod wraparound;
 use marks::{ASKS, FED, MUTE, REWOUND, SPOILT};
 pub use settings::Part;
+pub use version::FindPrograms;
 
 /// The result of the last probe of the server.
 #[derive(Debug, Clone, Default)]
@@ -86,6 +88,9 @@ pub struct Database {
     cluster: watch::Receiver<Arc<State>>,
     /// Describes the data if it belongs to another cluster.
     foreign: OnceLock<String>,
+    /// Locked while a spare server runs, or its directory changes.
+    pub(crate) spare_turn: tokio::sync::Mutex<()>,
+    find_programs: FindPrograms,
     _claim: Claim,
 }
 
@@ -97,6 +102,7 @@ impl Database {
         claim: Claim,
         disk_probe: Option<PathBuf>,
         cluster: watch::Receiver<Arc<State>>,
+        find_programs: FindPrograms,
     ) -> anyhow::Result<Arc<Self>> {
         let options = Arc::new(options);
         let owner = options.run_as.as_ref().map(|u| (u.uid, u.gid));
@@ -128,6 +134,8 @@ impl Database {
             segment_bytes: OnceLock::new(),
             cluster,
             foreign: OnceLock::new(),
+            spare_turn: tokio::sync::Mutex::default(),
+            find_programs,
             _claim: claim,
             options,
         }))
@@ -283,7 +291,7 @@ impl Database {
         let probe = facts.probe.as_ref()?;
         let received = probe.received.max(probe.replayed);
         Some(ServerStatus {
-            version: self.options.install.version.clone(),
+            version: self.options.install.version(),
             in_recovery: probe.in_recovery,
             timeline: probe.timeline,
             flushed: probe.flushed.or(received).unwrap_or_default(),

@@ -12,6 +12,7 @@
 pub mod alerts;
 pub mod backup;
 pub mod coordinator;
+pub mod copies;
 pub mod database;
 mod delayed_copy;
 pub mod disk_mark;
@@ -23,12 +24,14 @@ pub mod limits;
 mod new_data;
 pub mod node;
 pub mod perform;
+pub mod progress;
 pub mod promise;
 pub mod regions;
 pub mod run;
 #[cfg(feature = "sabotage")]
 pub mod sabotage;
 pub mod slots;
+pub mod upgrade;
 pub mod validation;
 pub mod wal_feed;
 pub mod wal_tunnel;

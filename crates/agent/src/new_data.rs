@@ -87,7 +87,7 @@ pub(crate) async fn install(node: &Node, database: &Database, timeline: Timeline
 }
 
 /// Deletes the saved state of synchronized slots. Returns the job's outcome if that fails.
-fn forget_slots(node: &Node) -> Option<Outcome> {
+pub(crate) fn forget_slots(node: &Node) -> Option<Outcome> {
     let why = node.carry.forget_all().err()?.to_string();
     Some(Outcome::Failed { what: "delete the saved state of synchronized slots", why })
 }

@@ -66,6 +66,8 @@ pub struct Parts {
 /// An operator's command for this node.
 #[derive(Debug)]
 pub enum Order {
+    /// Serve the clients again that were held for a switch of versions, if this term lasts.
+    Resume(Term, oneshot::Sender<()>),
     /// Restart the server. The answer follows once it accepts connections again.
     Restart(oneshot::Sender<Result<(), String>>),
     /// Discard the data and copy it from the writer.
@@ -140,6 +142,42 @@ impl Node {
             return Ok(Answer::Refused { because });
         }
         self.parts.consensus.propose(Command { at: wall_millis(), change }).await
+    }
+
+    /// Proposes a change, and waits until this node's state has it.
+    ///
+    /// # Errors
+    /// Why the change was rejected, or why its outcome is unknown.
+    pub(crate) async fn commit(&self, change: Change) -> Result<(), String> {
+        let unknown = |e: quorate_consensus::Error| format!("{e}. {}", e.hint());
+        match Box::pin(self.propose(change)).await.map_err(unknown)? {
+            Answer::Done => Box::pin(self.parts.consensus.read()).await.map(drop).map_err(unknown),
+            Answer::Refused { because } => Err(because),
+        }
+    }
+
+    /// Changes the cluster document, unless the change leaves it as it is.
+    pub(crate) async fn change_document(
+        &self,
+        change: impl FnOnce(&mut quorate_core::document::Document),
+    ) -> Result<(), String> {
+        let state = self.parts.consensus.state();
+        let mut document = state.document();
+        change(&mut document);
+        if document == state.document() {
+            return Ok(());
+        }
+        self.commit(Change::SetDocument { expect_version: state.document_version(), document })
+            .await
+    }
+
+    /// Waits until the replicated state meets a condition.
+    pub(crate) async fn state_is(&self, condition: impl Fn(&State) -> bool) {
+        let has_stopped =
+            self.parts.consensus.watch().wait_for(|state| condition(state)).await.is_err();
+        if has_stopped {
+            std::future::pending().await
+        }
     }
 
     /// Checks that every member can read a change.

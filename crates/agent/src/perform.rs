@@ -127,6 +127,10 @@ async fn perform_one(
         Action::Rewind { from, term } => {
             spawn_job(node, memory, messages, Job::Rewind, Plan::Rewind(*from, *term));
         }
+        Action::ExchangeVersion { major } => {
+            release_former_term(node, memory);
+            spawn_job(node, memory, messages, Job::Install, Plan::ExchangeVersion(*major));
+        }
         Action::Install { timeline } => {
             spawn_job(node, memory, messages, Job::Install, Plan::Install(*timeline));
         }
@@ -182,6 +186,7 @@ fn ends_reads(action: &Action) -> bool {
         | Action::Clone { .. }
         | Action::Rewind { .. }
         | Action::Install { .. }
+        | Action::ExchangeVersion { .. }
         | Action::BeginReign { .. } => true,
         Action::Promise { .. }
         | Action::Fence
@@ -281,6 +286,19 @@ pub fn surrender(node: &Arc<Node>, memory: &mut Memory, term: Term, reason: Surr
     memory.stepped_down = Some(quorate_link::clock::now());
 }
 
+/// Reports that this fenced node has released its lease, if its switch of versions has ended the term.
+fn release_former_term(node: &Node, memory: &mut Memory) {
+    let state = node.parts.consensus.state();
+    if let Some(own) = state.authority.reigns.last().filter(|reign| reign.node == node.parts.me) {
+        memory.surrender = Some(Surrender {
+            term: own.term,
+            reason: SurrenderReason::Switchover,
+            released: true,
+            end: None,
+        });
+    }
+}
+
 fn propose_opened(
     node: &Arc<Node>,
     memory: &mut Memory,
@@ -337,6 +355,7 @@ enum Plan {
     Clone(NodeId, Term),
     Rewind(NodeId, Term),
     Install(TimelineId),
+    ExchangeVersion(u32),
 }
 
 fn spawn_job(
@@ -377,6 +396,10 @@ fn spawn_job(
             }
             Plan::Clone(from, term) => clone(&node, &database, (from, term), &messages).await,
             Plan::Rewind(from, term) => rewind(&node, &database, (from, term), &messages).await,
+            Plan::ExchangeVersion(major) => match database.exchange_version(major).await {
+                Ok(()) => crate::new_data::forget_slots(&node).unwrap_or(Outcome::Done),
+                Err(e) => failed("change the major version", &e),
+            },
             Plan::Install(timeline) => install(&node, &database, timeline).await,
         };
         if let Outcome::Failed { what, why } = &outcome {

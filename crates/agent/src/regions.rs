@@ -11,7 +11,7 @@ use quorate_core::region::{RegionReport, RegionSummary, RegionsSpec, slot_of};
 use quorate_core::slots::{DiskLevel, DropPolicy, SlotChange, SlotSpec};
 use quorate_core::state::Change;
 use quorate_core::status::WriterStatus;
-use quorate_core::{Answer, Lsn, NodeId, Term};
+use quorate_core::{Lsn, NodeId, Term};
 use quorate_regions::{Admin, Cluster, Error, Home, Region};
 use tokio::time::sleep;
 
@@ -240,21 +240,10 @@ fn set_peers(document: &mut Document, peers: &BTreeSet<String>) {
     }
 }
 
-/// Changes the cluster document, unless the change leaves it as it is.
 async fn change_document(node: &Node, change: impl FnOnce(&mut Document)) -> Result<(), Error> {
-    let state = node.parts.consensus.state();
-    let mut document = state.document();
-    change(&mut document);
-    if document == state.document() {
-        return Ok(());
-    }
-    propose(node, Change::SetDocument { expect_version: state.document_version(), document }).await
+    node.change_document(change).await.map_err(Error::Refused)
 }
 
 async fn propose(node: &Node, change: Change) -> Result<(), Error> {
-    match node.propose(change).await {
-        Ok(Answer::Done) => Ok(()),
-        Ok(Answer::Refused { because }) => Err(Error::Refused(because)),
-        Err(e) => Err(Error::Refused(format!("{e}. {}", e.hint()))),
-    }
+    node.commit(change).await.map_err(Error::Refused)
 }

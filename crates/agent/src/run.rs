@@ -66,8 +66,8 @@ pub struct Memory {
     pub proposing: BTreeSet<&'static str>,
     /// The state of the data directory.
     pub data: Data,
-    /// The last restore in place that `data` was compared with.
-    replacement: Option<Replacement>,
+    /// The last restore in place, and the last switch of versions, that `data` was compared with.
+    replacement: (Option<Replacement>, Option<quorate_core::upgrade::Version>),
     /// Since when the present writer is promoted without serving clients: it lacks copies.
     writer_waits: Option<Moment>,
     /// Since when a starting server waits for WAL that no node sends.
@@ -190,7 +190,10 @@ fn take_in(node: &Arc<Node>, memory: &mut Memory, messages: &mpsc::Sender<Messag
     parts.health.check_invariants(&state.authority);
     let document = state.document();
     parts.health.set_strict(document.strict_reads);
-    if memory.surrender.as_ref().is_some_and(|s| s.term < term) {
+    // After a switch of versions, the other nodes learn only now that the lease is free.
+    let is_switching =
+        state.authority.is_switching_version() && state.authority.phase == Phase::Electing;
+    if memory.surrender.as_ref().is_some_and(|s| s.term < term && !is_switching) {
         memory.surrender = None;
     }
     if memory.report.as_ref().is_some_and(|r| r.term != term) {
@@ -209,7 +212,7 @@ fn take_in(node: &Arc<Node>, memory: &mut Memory, messages: &mpsc::Sender<Messag
         memory.data = perform::data_of(node);
     }
     // The server may have ended while no job ran, or a restore may have replaced its data.
-    let replacement = state.authority.replacement;
+    let replacement = (state.authority.replacement, state.authority.version);
     if memory.job.is_none() && (memory.data.needs_log() || memory.replacement != replacement) {
         memory.replacement = replacement;
         memory.data = perform::data_of(node);
@@ -265,7 +268,7 @@ fn identify(
     let facts = database.facts();
     let Some(ours) = facts.borrow().probe.as_ref().map(|p| p.system_id) else { return };
     match state.system_id {
-        Some(theirs) if theirs != ours => {
+        Some(theirs) if theirs != ours && memory.job.is_none() && !database.is_other_version() => {
             memory.data = Data::Refused(format!(
                 "the data directory holds data of another cluster (system identifier {ours}), not \
                  the cluster's ({theirs}). If another node is the writer, rename the directory, \
@@ -306,7 +309,7 @@ impl Memory {
             reign: None,
             proposing: BTreeSet::new(),
             data,
-            replacement: None,
+            replacement: (None, None),
             writer_waits: None,
             start_asks: None,
             restart: None,
@@ -466,6 +469,15 @@ impl Memory {
 
     async fn take_order(&mut self, node: &Arc<Node>, order: Order) {
         match order {
+            Order::Resume(term, done) => {
+                let lasts = node.parts.consensus.state().authority.term == term;
+                if let Some(reign) =
+                    self.reign.as_mut().filter(|it| lasts && it.own.term == term && !it.drains())
+                {
+                    reign.resume(node);
+                }
+                let _ = done.send(());
+            }
             Order::Restart(answer) => self.restart = Some(answer),
             Order::Rebuild(answer) => {
                 let result = self.rebuild(node).await;

@@ -268,7 +268,7 @@ impl Looker {
         let disk = self.node.slots.disk();
         let (standings, drops) = judge.see(&SlotView {
             slots: &seen.slots,
-            specs: &document.slots,
+            specs: &crate::upgrade::with_own_slots(document.slots.clone(), &seen.slots),
             end: seen.end,
             disk: disk.as_ref(),
             writes: reign.is_some(),

@@ -10,6 +10,7 @@
 pub mod alerts;
 pub mod backups;
 pub mod cluster;
+pub mod copies;
 pub mod documents;
 pub mod drills;
 mod endpoint;
@@ -24,6 +25,7 @@ pub mod status;
 pub mod tables;
 pub mod tier;
 pub mod traffic;
+pub mod upgrade;
 pub mod validation;
 
 pub use endpoint::{Empty, Endpoint, ErrorBody, Method, Tag};

@@ -101,6 +101,9 @@ pub struct Authority {
     pub last_seen: Option<Lsn>,
     /// Bytes of WAL that the current election may lose. Set only by an operator.
     pub allow_loss: Option<u64>,
+    /// The last switch of major versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<crate::upgrade::Version>,
     /// The last restore in place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replacement: Option<Replacement>,

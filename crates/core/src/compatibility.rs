@@ -27,13 +27,16 @@ use crate::status::NodeStatus;
 use crate::tables::TablesChange;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 8;
+pub const FORMAT: u32 = 9;
 
 /// The first format whose clusters can follow each other.
 const FOLLOW_FORMAT: u32 = 8;
 
 /// The first format whose writers follow the schema changes of other regions.
 pub const WHOLE_SCHEMAS_FORMAT: u32 = 7;
+
+/// The first format that has major upgrades and copies of tables.
+const UPGRADE_FORMAT: u32 = 9;
 
 /// The first format that has quorum tables.
 const TABLES_FORMAT: u32 = 4;
@@ -163,6 +166,17 @@ pub const FEATURES: &[Feature] = &[
         },
     },
     Feature {
+        format: UPGRADE_FORMAT,
+        name: "`quorate upgrade` and `quorate copy`",
+        is_used: |change| match change {
+            Change::Adopt { state } => upgrades_or_copies(state),
+            change => matches!(
+                change,
+                Change::PutCopy { .. } | Change::PutUpgrade { .. } | Change::SwitchVersion { .. }
+            ),
+        },
+    },
+    Feature {
         format: 6,
         name: "the consistency level `fresh`",
         is_used: |change| documents(change).iter().any(|d| d.gateway.uses_fresh()),
@@ -187,6 +201,10 @@ fn rules(change: &Change) -> Vec<Rule> {
         Change::Adopt { state } => state.alerts.rules().collect(),
         _ => Vec::new(),
     }
+}
+
+fn upgrades_or_copies(state: &State) -> bool {
+    state.upgrade.is_some() || state.authority.version.is_some() || !state.copies.is_empty()
 }
 
 /// The drills that a change names.
@@ -248,6 +266,7 @@ pub fn in_use(state: &State) -> u32 {
     let least = if state.tables.packs_sets { PACKED_SETS_FORMAT } else { least };
     let least = if state.archive.is_unused() { least } else { FOLDER_FORMAT };
     let least = if state.lead.is_unused() { least } else { FOLLOW_FORMAT };
+    let least = if upgrades_or_copies(state) { UPGRADE_FORMAT } else { least };
     needed(&change, FEATURES).map_or(1, |feature| feature.format).max(least)
 }
 

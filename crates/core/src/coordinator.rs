@@ -324,7 +324,12 @@ fn electing(view: &ClusterView<'_>, since: Duration) -> Verdict {
         late.iter().any(|n| view.status(*n).is_some_and(|s| s.term < term || comes(s.doing)));
     let patience = if alone || lossy(authority) { LOSSY_WAIT } else { BETTER_CANDIDATE_WAIT };
     let preferred = authority.preferred.is_some_and(|n| late.contains(&n));
-    if freezing && since < patience || preferred && since < PREFERRED_WAIT {
+    let for_preferred = if authority.is_switching_version() {
+        crate::limits::VERSION_HEAD_WAIT
+    } else {
+        PREFERRED_WAIT
+    };
+    if freezing && since < patience || preferred && since < for_preferred {
         return wait("R5", format!("term {term}: waiting for reports from {}", list(&late)));
     }
     if lossy(authority) && since < ASYNC_WRITER_WAIT && writer_may_report(view, &late) {

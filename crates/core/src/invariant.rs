@@ -126,7 +126,15 @@ impl Watch {
             "{} began term {} with WAL up to {begun} of term {with}",
             reign.node, reign.term
         );
-        let held = self.held.range(..reign.term).next_back().map(|(t, l)| (*t, *l));
+        // After a switch of versions, one position of the new WAL stands for all earlier terms (R23).
+        let version = authority.version.filter(|version| version.term <= reign.term);
+        if let Some(version) = version.filter(|version| begun < version.lsn) {
+            let seen =
+                format!("{begins}, but PostgreSQL {} took over at {}", version.major, version.lsn);
+            return self.count(Invariant::AcknowledgedKept, seen);
+        }
+        let earlier = version.map_or(Term(0), |version| version.term)..reign.term;
+        let held = self.held.range(earlier.clone()).next_back().map(|(t, l)| (*t, *l));
         if let Some((term, lsn)) = held
             && reign.elected_at < (Position { wal_term: term, lsn })
             && kept(term)
@@ -135,7 +143,7 @@ impl Watch {
             return self.count(Invariant::AcknowledgedKept, seen);
         }
         // A writer that serves has shown at least its marker, which a commit set holds (R10).
-        let (term, node) = self.writers.range(..reign.term).next_back().map(|(t, n)| (*t, *n))?;
+        let (term, node) = self.writers.range(earlier).next_back().map(|(t, n)| (*t, *n))?;
         if with >= term || !kept(term) {
             return None;
         }

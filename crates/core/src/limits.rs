@@ -34,6 +34,12 @@ pub const FORCED_EPOCH_TIMELINES: u32 = 100;
 pub const BETTER_CANDIDATE_WAIT: Duration = Duration::from_millis(100);
 /// How long an election waits for the switchover's target, while its heartbeats arrive.
 pub const PREFERRED_WAIT: Duration = Duration::from_secs(1);
+/// The same after a switch of versions. Only that node has the slots for the way back.
+pub const VERSION_HEAD_WAIT: Duration = Duration::from_secs(8);
+/// Most copies of tables at one time. Each needs a slot or a worker.
+pub const COPIES_MAX: usize = 8;
+/// Bytes of WAL that the slot of a copy or an upgrade may keep before an alert fires.
+pub const COPY_SLOT_BYTES: u64 = 20 << 30;
 /// Bytes of WAL that a server replays within about a second. Nodes with more left to replay are
 /// chosen only if no other has equal WAL.
 pub const REPLAY_SOON: u64 = 64 * 1024 * 1024;

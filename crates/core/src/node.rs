@@ -57,6 +57,8 @@ pub enum Data {
     Spoilt,
     /// A restore in place has given it up (R17), or there is none since then.
     Replaced,
+    /// The cluster has switched to another major version (R23).
+    OtherVersion,
     /// Quorate must not change it. The text says why, and what to do.
     Refused(String),
 }
@@ -202,6 +204,8 @@ pub enum Action {
     Rewind { from: NodeId, term: Term },
     /// Stop the server, and put the database that was restored to this timeline in its place (R17).
     Install { timeline: TimelineId },
+    /// Stop the server, and put the spare of this major version in its place (R23).
+    ExchangeVersion { major: u32 },
     /// Begin to act as the writer: confirm commits by this rule, and accept standbys.
     BeginReign { term: Term, rule: Rule },
     /// Confirm commits by another rule (R6).
@@ -295,6 +299,9 @@ fn data_node(view: &NodeView<'_>) -> Decision {
     if let Data::Refused(why) = &view.data {
         return act(vec![Action::Fence], Doing::Broken, "op-data", why.clone());
     }
+    if view.data == Data::OtherVersion {
+        return other_version(view);
+    }
     if let Some(decision) = follower::decide(view) {
         return decision;
     }
@@ -312,6 +319,14 @@ fn data_node(view: &NodeView<'_>) -> Decision {
         },
         Phase::Granted | Phase::Serving => following(view),
     }
+}
+
+/// No WAL of the former version may be reported, because it would compare with the present one's.
+fn other_version(view: &NodeView<'_>) -> Decision {
+    let mut actions = vec![Action::Fence, Action::CloseFeed];
+    let version = view.state.authority.version.filter(|_| view.job.is_none());
+    actions.extend(version.map(|version| Action::ExchangeVersion { major: version.major }));
+    act(actions, Doing::Recovering, "R23", "changing to the cluster's major version")
 }
 
 fn electing(view: &NodeView<'_>) -> Decision {
@@ -360,7 +375,7 @@ fn electing(view: &NodeView<'_>) -> Decision {
             "R3",
             "stopping PostgreSQL, which cannot run statements before it gets more WAL",
         ),
-        (Data::Missing | Data::Spoilt | Data::Refused(_), _) => idle(
+        (Data::Missing | Data::Spoilt | Data::OtherVersion | Data::Refused(_), _) => idle(
             Doing::Frozen,
             "R3",
             "this node has no usable data directory: waiting for a writer",
@@ -481,6 +496,7 @@ fn following(view: &NodeView<'_>) -> Decision {
             | Data::Replaced
             | Data::Incomplete
             | Data::Mute
+            | Data::OtherVersion
             | Data::Refused(_),
             _,
         ) => idle(

@@ -1,6 +1,7 @@
 //! The replicated state, and the changes that consensus applies to it.
 
 mod archive;
+mod copies;
 mod drills;
 mod epoch;
 mod lead;
@@ -8,6 +9,7 @@ mod members;
 mod slots;
 mod source;
 mod tables;
+mod upgrade;
 mod validations;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -21,12 +23,14 @@ pub use source::{Folder, Partner, Places, Secret, Source};
 use crate::alert::{self, Alert, Alerts, Silence};
 use crate::authority::{Authority, Phase, Switchover};
 use crate::because::Because;
+use crate::copies::TableCopy;
 use crate::document::Document;
 use crate::drill::{Drill, Record, Running};
 use crate::limits::{DOCUMENTS_MAX, EVENTS_MAX};
 use crate::report::Report;
 use crate::slots::{SlotChange, SlotRecord};
 use crate::tables::{Tables, TablesChange};
+use crate::upgrade::{Switch, Upgrade};
 use crate::validation::Validated;
 use crate::{Lsn, NodeId, Policy, Rule, Term, TimelineId};
 
@@ -154,6 +158,12 @@ pub struct State {
     /// Latest result of each validation query. A changed or removed query loses its result.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub validations: BTreeMap<String, Validated>,
+    /// Copies of tables, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub copies: BTreeMap<String, TableCopy>,
+    /// The major upgrade that is under way.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<Upgrade>,
     /// Quorum tables.
     #[serde(default, skip_serializing_if = "Tables::is_unused")]
     pub tables: Tables,
@@ -253,6 +263,18 @@ pub enum Change {
     /// Records the result of a validation query, as version `document` of the cluster document had
     /// it.
     Validate { name: String, document: u64, ran: Validated },
+    /// Replaces or removes the record of a copy, if it still has the revision `expect`.
+    PutCopy {
+        name: String,
+        term: Term,
+        expect: Option<u64>,
+        copy: Option<Box<TableCopy>>,
+        because: Because,
+    },
+    /// The same for the record of the major upgrade.
+    PutUpgrade { expect: Option<u64>, upgrade: Option<Box<Upgrade>>, because: Because },
+    /// Ends the term, so that the other major version serves (R23).
+    SwitchVersion { switch: Switch },
     /// Changes the record of quorum tables.
     Tables { change: TablesChange },
     /// Changes the cluster's relation to its archive.
@@ -378,6 +400,13 @@ impl State {
             Change::EndDrill { record } => self.end_drill(at, record),
             Change::Slot { change } => self.change_slot(at, change),
             Change::Validate { name, document, ran } => self.validate(at, name, *document, ran),
+            Change::PutCopy { name, term, expect, copy, because } => {
+                self.put_copy(at, name, (*term, *expect), copy.as_deref(), because)
+            }
+            Change::PutUpgrade { expect, upgrade, because } => {
+                self.put_upgrade(at, *expect, upgrade.as_deref(), because)
+            }
+            Change::SwitchVersion { switch } => self.switch_version(at, switch),
             Change::Tables { change } => self.change_tables(at, change),
             Change::Archive { change } => self.change_archive(at, change),
             Change::Lead { change } => self.change_lead(at, change),
@@ -411,6 +440,12 @@ impl State {
         if !self.document().regions.peers.is_empty() {
             return Err(
                 "the other regions would keep the commits that this restore discards: use --into"
+                    .to_owned(),
+            );
+        }
+        if self.upgrade.is_some() || !self.copies.is_empty() {
+            return Err(
+                "an upgrade or a copy of tables is not finished: end it first, or use --into"
                     .to_owned(),
             );
         }
@@ -536,6 +571,9 @@ impl State {
     }
 
     fn plan_switchover(&mut self, term: Term, target: Option<NodeId>) -> Applied {
+        if self.holds_for_upgrade() {
+            return Err("the cluster is switching its version: try again afterwards".to_owned());
+        }
         let authority = &mut self.authority;
         if authority.term != term || authority.phase != Phase::Serving {
             return Err("the cluster has no writer now: try again after the election".to_owned());

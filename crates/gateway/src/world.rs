@@ -49,6 +49,9 @@ pub struct View {
     pub ends: Vec<(Term, Lsn)>,
     /// The last term that may lack commits which an earlier one acknowledged.
     pub last_loss: Option<Term>,
+    /// The position that has all commits of earlier terms, if a switch of major versions has begun
+    /// another WAL, with other transaction IDs.
+    pub wal_began: Option<Token>,
     /// The database that exchanges rows with other regions. Their changes commit without waiting for
     /// standbys.
     pub region_database: Option<Arc<str>>,

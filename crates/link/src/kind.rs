@@ -19,11 +19,13 @@ pub enum Kind {
     Join,
     /// Requests between the copies of quorum tables.
     Tables,
+    /// WAL between the spare servers of a major upgrade.
+    Spare,
 }
 
 impl Kind {
     /// All of them.
-    pub const ALL: [Kind; 7] = [
+    pub const ALL: [Kind; 8] = [
         Kind::Consensus,
         Kind::Heartbeat,
         Kind::Wal,
@@ -31,6 +33,7 @@ impl Kind {
         Kind::Control,
         Kind::Join,
         Kind::Tables,
+        Kind::Spare,
     ];
 
     /// Its ALPN identifier. The number is the version of what is spoken on the stream.
@@ -43,6 +46,7 @@ impl Kind {
             Kind::Control => b"quorate/control/1",
             Kind::Join => b"quorate/join/1",
             Kind::Tables => b"quorate/tables/1",
+            Kind::Spare => b"quorate/spare/1",
         }
     }
 
@@ -62,6 +66,7 @@ impl fmt::Display for Kind {
             Kind::Control => "control",
             Kind::Join => "join",
             Kind::Tables => "tables",
+            Kind::Spare => "spare",
         })
     }
 }

@@ -94,7 +94,9 @@ fn bit(kind: Kind) -> u8 {
 
 fn can_be_out(kind: Kind) -> bool {
     match kind {
-        Kind::Consensus | Kind::Heartbeat | Kind::Wal | Kind::Sql | Kind::Tables => true,
+        Kind::Consensus | Kind::Heartbeat | Kind::Wal | Kind::Sql | Kind::Tables | Kind::Spare => {
+            true
+        }
         Kind::Control | Kind::Join => false,
     }
 }

@@ -92,7 +92,7 @@ pub fn examine(options: &ServerOptions) -> Result<Directory, Error> {
             let what = format!("data of PostgreSQL {} that Quorate did not create", version.trim());
             Err(Error::Foreign { path: dir.clone(), what })
         }
-        Ok(version) if version.trim() == options.install.major.to_string() => {
+        Ok(version) if version.trim() == options.install.major().to_string() => {
             Ok(Directory::Present)
         }
         Ok(version) => Err(Error::other_major(dir, &version, &options.install)),
@@ -169,7 +169,7 @@ async fn initdb(
     command.arg(format!("--wal-segsize={}", chosen.wal_segment_megabytes));
     if chosen.data_checksums {
         command.arg("--data-checksums");
-    } else if options.install.major >= 18 {
+    } else if options.install.major() >= 18 {
         command.arg("--no-data-checksums");
     }
     command.current_dir(dir);
@@ -178,9 +178,12 @@ async fn initdb(
 }
 
 /// Grants on functions apply to one database: Quorate connects to `postgres`.
-async fn set_up(options: &ServerOptions, dir: &Path) -> Result<(), Error> {
+pub(crate) async fn set_up(options: &ServerOptions, dir: &Path) -> Result<(), Error> {
     let mut command = tool::command(options, "postgres");
     command.arg("--single").arg("-D").arg(dir);
+    // An upgraded directory has the cluster's settings.
+    command.args(crate::SPARE_MEMORY.map(|(name, value)| format!("--{name}={value}")));
+    command.args(["--synchronous_commit=local", "--default_transaction_read_only=off"]);
     command.args(["-c", "exit_on_error=on", "-c", "search_path=pg_catalog", "postgres"]);
     command.current_dir(dir);
     let outcome =

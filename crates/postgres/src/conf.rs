@@ -237,7 +237,7 @@ fn constant(options: &ServerOptions) -> Result<Vec<(&'static str, String)>, Erro
         ("log_destination", "stderr"),
     ];
     let mut pairs = Vec::from(pairs.map(|(name, value)| (name, value.to_owned())));
-    if options.install.major >= 16 {
+    if options.install.major() >= 16 {
         // Quorate needs these when applications use all other connections.
         pairs.push(("reserved_connections", "5".to_owned()));
     }
@@ -449,7 +449,7 @@ mod tests {
 
     fn options(dir: &Path) -> ServerOptions {
         ServerOptions {
-            install: Install { bin_dir: "/x".into(), major: 15, version: "15.1".into() },
+            install: Install::imagined(),
             data_dir: dir.to_owned(),
             run_dir: dir.join("run"),
             relay_dir: dir.join("relay"),

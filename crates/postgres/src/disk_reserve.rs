@@ -123,7 +123,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
         let options = ServerOptions {
-            install: Install { bin_dir: "/x".into(), major: 15, version: "15.1".into() },
+            install: Install::imagined(),
             data_dir: data.clone(),
             run_dir: dir.path().join("run"),
             relay_dir: dir.path().join("relay"),

@@ -230,7 +230,7 @@ impl Error {
         major: &str,
         install: &crate::Install,
     ) -> Self {
-        let (major, programs) = (major.trim().to_owned(), install.version.clone());
+        let (major, programs) = (major.trim().to_owned(), install.version());
         Self::OtherMajor { path: dir.to_owned(), major, programs }
     }
 

@@ -2,19 +2,26 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::Error;
 use crate::limits::{VERSION_MAX, VERSION_MIN};
 
-/// One installed PostgreSQL.
+/// One installed PostgreSQL. A major upgrade changes it for all who share it, but not for its clones.
+#[derive(Debug)]
+pub struct Install(Mutex<Programs>);
+
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Install {
-    /// The directory of its programs, symbolic links resolved.
-    pub bin_dir: PathBuf,
-    /// Major version.
-    pub major: u32,
-    /// Full version, as in `15.18`.
-    pub version: String,
+struct Programs {
+    bin_dir: PathBuf,
+    major: u32,
+    version: String,
+}
+
+impl Clone for Install {
+    fn clone(&self) -> Self {
+        Self(Mutex::new(self.programs().clone()))
+    }
 }
 
 /// The programs that Quorate runs.
@@ -31,16 +38,58 @@ impl Install {
     }
 
     /// Like [`Self::find`], but prefers the major version of this data directory: a package update
-    /// may have installed a newer one beside it.
+    /// may have installed a newer one beside it, or an upgrade may have changed the data. `more` is a
+    /// further directory to look in.
     ///
     /// # Errors
     /// As [`Self::find`].
-    pub fn for_data(explicit: Option<&Path>, data_dir: &Path) -> Result<Self, Error> {
-        explicit.map_or_else(|| Self::best(candidates(), major_of(data_dir)), Self::inspect)
+    pub fn for_data(
+        explicit: Option<&Path>,
+        more: Option<&Path>,
+        data_dir: &Path,
+    ) -> Result<Self, Error> {
+        let fitting = major_of(data_dir).and_then(|major| Self::of_major(major, explicit, more));
+        fitting.map_or_else(|| Self::find(explicit), Ok)
+    }
+
+    /// The programs of a major version, from the named directories or else from the usual ones.
+    pub fn of_major(major: u32, explicit: Option<&Path>, more: Option<&Path>) -> Option<Self> {
+        let fitting = |dirs| Self::best(dirs, Some(major)).ok().filter(|it| it.major() == major);
+        fitting(explicit.into_iter().chain(more).map(Path::to_owned).collect())
+            .or_else(|| fitting(candidates()))
+    }
+
+    /// The directory of its programs, symbolic links resolved.
+    pub fn bin_dir(&self) -> PathBuf {
+        self.programs().bin_dir.clone()
+    }
+
+    /// Major version.
+    pub fn major(&self) -> u32 {
+        self.programs().major
+    }
+
+    /// Full version, as in `15.18`.
+    pub fn version(&self) -> String {
+        self.programs().version.clone()
+    }
+
+    pub(crate) fn switch_to(&self, other: &Self) {
+        let programs = other.programs().clone();
+        *self.programs() = programs;
+    }
+
+    fn programs(&self) -> MutexGuard<'_, Programs> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn imagined() -> Self {
+        Self(Mutex::new(Programs { bin_dir: "/x".into(), major: 15, version: "15.1".into() }))
     }
 
     fn best(dirs: Vec<PathBuf>, wanted: Option<u32>) -> Result<Self, Error> {
-        let rank = |install: &Self| (Some(install.major) == wanted, install.major);
+        let rank = |install: &Self| (Some(install.major()) == wanted, install.major());
         let mut best: Option<Self> = None;
         let mut refused = None;
         for dir in dirs {
@@ -59,7 +108,7 @@ impl Install {
 
     /// The path of one program.
     pub fn tool(&self, name: &str) -> PathBuf {
-        self.bin_dir.join(name)
+        self.bin_dir().join(name)
     }
 
     fn inspect(dir: &Path) -> Result<Self, Error> {
@@ -85,11 +134,11 @@ impl Install {
         if !(VERSION_MIN..=VERSION_MAX).contains(&major) {
             return Err(Error::Unsupported { bin_dir, version });
         }
-        Ok(Self { bin_dir, major, version })
+        Ok(Self(Mutex::new(Programs { bin_dir, major, version })))
     }
 }
 
-fn major_of(data_dir: &Path) -> Option<u32> {
+pub(crate) fn major_of(data_dir: &Path) -> Option<u32> {
     let text = crate::files::read(&data_dir.join("PG_VERSION")).ok()?;
     String::from_utf8_lossy(&text).trim().parse().ok()
 }
@@ -164,7 +213,7 @@ mod tests {
         fake(old.path(), "15.9", &TOOLS);
         fake(new.path(), "18.1", &TOOLS);
         let dirs = || vec![old.path().to_owned(), new.path().to_owned()];
-        let major = || Install::best(dirs(), major_of(data.path())).unwrap().major;
+        let major = || Install::best(dirs(), major_of(data.path())).unwrap().major();
         assert_eq!(major(), 18);
         std::fs::write(data.path().join("PG_VERSION"), "15\n").unwrap();
         assert_eq!(major(), 15);
@@ -176,6 +225,6 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let link = dir.path().join("postgres");
         std::os::unix::fs::symlink(found.tool("postgres"), link).unwrap();
-        assert_eq!(Install::find(Some(dir.path())).unwrap(), found);
+        assert_eq!(Install::find(Some(dir.path())).unwrap().bin_dir(), found.bin_dir());
     }
 }

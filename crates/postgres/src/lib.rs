@@ -10,6 +10,8 @@
 
 pub mod limits;
 pub mod replacement;
+pub mod spare;
+pub mod version_check;
 
 mod error;
 mod install;
@@ -87,8 +89,8 @@ pub use redo::asks_from;
 pub use settings_trial::Trial;
 pub use skipped_timelines::archive_skipped;
 pub use sql::{
-    Admin, Cancelled, DRILL, Decoder, Ended as SlotEnded, KeptLog, Login, Marker, Probe, Promoted,
-    Setting, Slot, Slots, StandbyPosition, WalReceiver, checkpoint_behind,
+    Admin, Cancelled, DRILL, Decoder, Dump, Ended as SlotEnded, KeptLog, Login, Marker, Probe,
+    Promoted, Setting, Slot, Slots, StandbyPosition, WalReceiver, checkpoint_behind,
 };
 pub use staged_wal::StagedWal;
 pub use tablespaces::base as tablespace_location;

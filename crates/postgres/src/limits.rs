@@ -168,3 +168,8 @@ pub const FORMER_STOP_TELL: Duration = Duration::from_secs(5);
 
 /// Lowest `max_wal_senders` that users may choose: PostgreSQL's default, which servers bring along.
 pub const WAL_SENDERS_MIN: u32 = 10;
+
+/// Free space that a major upgrade needs beyond the size of the databases: the spare's WAL.
+pub const SPARE_ROOM_BYTES: u64 = 2 << 30;
+/// Most lines of `pg_upgrade`'s files that an error quotes.
+pub const UPGRADE_REPORT_LINES: usize = 20;

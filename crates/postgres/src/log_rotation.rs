@@ -56,7 +56,7 @@ mod tests {
     #[test]
     fn a_server_keeps_writing_to_a_rotated_log_and_old_files_go() {
         let dir = tempfile::tempdir().unwrap();
-        let install = Install { bin_dir: "/x".into(), major: 15, version: "15.1".into() };
+        let install = Install::imagined();
         let options = crate::recovery::home(install, None, dir.path());
         let read = |suffix| fs::read_to_string(with_suffix(&options.log_file, suffix)).unwrap();
         let mut server =

@@ -159,7 +159,7 @@ mod tests {
     fn long_socket_paths_are_refused_with_advice() {
         let deep = PathBuf::from("/tmp").join("d".repeat(100));
         let options = ServerOptions {
-            install: Install { bin_dir: "/x".into(), major: 15, version: "15.1".into() },
+            install: Install::imagined(),
             data_dir: "/tmp/d".into(),
             run_dir: deep,
             relay_dir: "/tmp/r".into(),

@@ -61,12 +61,14 @@ pub enum Mode {
 }
 
 /// How to start.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 enum Start {
     /// As a standby.
     Standby,
     /// Recovers to the end of its WAL on timeline `from`, then writes on timeline `to`.
     Promoting { from: TimelineId, to: TimelineId },
+    /// As a [spare](crate::spare): a standby with this `primary_conninfo`, or else a primary.
+    Spare(Option<String>),
 }
 
 /// One local server. Dropping it stops the server at once.
@@ -155,6 +157,15 @@ impl Server {
     /// As [`Server::start`]; [`Error::Promote`] when `to` cannot be reserved.
     pub async fn start_promoting(&self, from: TimelineId, to: TimelineId) -> Result<i32, Error> {
         self.start_as(Start::Promoting { from, to }).await
+    }
+
+    /// Starts a [spare](crate::spare), which no client reaches: as a standby of the server behind a
+    /// socket directory, under a name, or else as a primary.
+    ///
+    /// # Errors
+    /// As [`Server::start`].
+    pub async fn start_spare(&self, upstream: Option<(&Path, &str)>) -> Result<i32, Error> {
+        self.start_as(Start::Spare(upstream.map(|(dir, name)| conf::conninfo(dir, name)))).await
     }
 
     async fn start_as(&self, how: Start) -> Result<i32, Error> {
@@ -310,7 +321,7 @@ impl Supervisor {
         if let Some(pid) = procfs::living_in(dir).into_iter().find(|pid| !procfs::is_past(*pid)) {
             return Err(Error::Running(pid));
         }
-        prepare(options, how)?;
+        prepare(options, &how)?;
         let log_from = fs::metadata(&options.log_file).map_or(0, |m| m.len());
         let mut child = spawn(options, how)?;
         // A child keeps its pid until it is reaped, so this cannot open another process.
@@ -461,11 +472,11 @@ fn remove_locks(options: &ServerOptions) {
 
 /// Prepares the directories and the signal file, and removes reserved timelines that would block
 /// the start.
-fn prepare(options: &ServerOptions, how: Start) -> Result<(), Error> {
+fn prepare(options: &ServerOptions, how: &Start) -> Result<(), Error> {
     let owner = options.run_as.as_ref();
     let version = options.data_dir.join("PG_VERSION");
     let found = fs::read_to_string(&version).map_err(Error::io("read", &version))?;
-    if found.trim() != options.install.major.to_string() {
+    if found.trim() != options.install.major().to_string() {
         return Err(Error::other_major(&options.data_dir, &found, &options.install));
     }
     make_private(&options.data_dir)?;
@@ -482,12 +493,16 @@ fn prepare(options: &ServerOptions, how: Start) -> Result<(), Error> {
         );
     }
     match how {
-        Start::Standby => {
+        Start::Spare(None) => {
+            remove(&standby)?;
+            remove(&recovery)?;
+        }
+        Start::Standby | Start::Spare(Some(_)) => {
             replace(&standby, b"", owner)?;
             remove(&recovery)?;
         }
         Start::Promoting { to, .. } => {
-            timelines::reserve(options, to)?;
+            timelines::reserve(options, *to)?;
             replace(&recovery, b"", owner)?;
             remove(&standby)?;
         }
@@ -502,8 +517,14 @@ fn spawn(options: &ServerOptions, how: Start) -> Result<Child, Error> {
     command.env_clear().env("PATH", "/usr/local/bin:/usr/bin:/bin");
     command.arg("-D").arg(&options.data_dir);
     let mut fixed = conf::fixed(options)?;
-    if let Start::Promoting { from, .. } = how {
-        fixed.extend(conf::promoting(from));
+    match how {
+        Start::Standby => {}
+        Start::Promoting { from, .. } => fixed.extend(conf::promoting(from)),
+        Start::Spare(upstream) => {
+            let apart = crate::spare::APART.into_iter().chain(crate::SPARE_MEMORY);
+            fixed.extend(apart.map(|(name, value)| (name, value.to_owned())));
+            fixed.push(("primary_conninfo", upstream.unwrap_or_default()));
+        }
     }
     for (name, value) in fixed {
         command.arg("-c").arg(format!("{name}={value}"));

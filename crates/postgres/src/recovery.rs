@@ -503,7 +503,7 @@ mod tests {
     }
 
     fn options(dir: &Path) -> ServerOptions {
-        let install = Install { bin_dir: "/x".into(), major: 15, version: "15.1".into() };
+        let install = Install::imagined();
         let root = rustix::process::geteuid().is_root();
         let run_as = root.then(|| User { uid: 1, gid: 1, name: "x".into() });
         home(install, run_as, dir)

@@ -136,7 +136,7 @@ mod tests {
     #[test]
     fn an_installation_keeps_the_former_data_and_survives_a_crash_between_its_renames() {
         let dir = tempfile::tempdir().unwrap();
-        let programs = Install { bin_dir: "/x".into(), major: 15, version: "15.1".into() };
+        let programs = Install::imagined();
         let node = recovery::home(programs, None, dir.path());
         let (restored, timeline) = (server(&node), TimelineId(12));
         for (options, history) in [(&node, "00000002.history"), (&restored, "0000000C.history")] {

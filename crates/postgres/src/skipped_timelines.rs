@@ -112,7 +112,7 @@ mod tests {
         // A base backup brings the history of its own timeline alone.
         fs::write(wal.join("00000004.history"), "3\t0/3000100\tx\n").unwrap();
         let options = ServerOptions {
-            install: Install { bin_dir: "/x".into(), major: 15, version: "15.1".into() },
+            install: Install::imagined(),
             data_dir: dir.path().to_owned(),
             run_dir: "/x/run".into(),
             relay_dir: "/x/relay".into(),

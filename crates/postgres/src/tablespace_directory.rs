@@ -164,7 +164,7 @@ mod tests {
 
     fn options(run_as: Option<User>) -> ServerOptions {
         ServerOptions {
-            install: Install { bin_dir: "/x".into(), major: 15, version: "15.1".into() },
+            install: Install::imagined(),
             data_dir: "/x/data".into(),
             run_dir: "/x/run".into(),
             relay_dir: "/x/relay".into(),

@@ -259,7 +259,7 @@ mod tests {
     fn options(home: &Path) -> ServerOptions {
         fs::create_dir_all(home.join("data/pg_tblspc")).unwrap();
         ServerOptions {
-            install: Install { bin_dir: "/x".into(), major: 15, version: "15.1".into() },
+            install: Install::imagined(),
             data_dir: home.join("data"),
             run_dir: home.join("run"),
             relay_dir: home.join("relay"),

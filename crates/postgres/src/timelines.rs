@@ -695,7 +695,7 @@ mod tests {
         dir.segment(1, 3, 3 * SEG);
         let home = tempfile::tempdir().unwrap();
         let options = ServerOptions {
-            install: crate::Install { bin_dir: "/x".into(), major: 15, version: "15.1".into() },
+            install: crate::Install::imagined(),
             data_dir: dir.data().to_owned(),
             run_dir: "/tmp/r".into(),
             relay_dir: "/tmp/r".into(),

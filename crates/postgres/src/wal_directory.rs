@@ -72,7 +72,7 @@ pub(crate) fn remove_of(node: &ServerOptions, data: &Path) {
 }
 
 /// The directory that holds this node's WAL directories. `None`: WAL is in the data directory.
-fn home(node: &ServerOptions) -> Result<Option<PathBuf>, Error> {
+pub(crate) fn home(node: &ServerOptions) -> Result<Option<PathBuf>, Error> {
     if let Some(dir) = &node.wal_dir {
         let reason =
             "is set as postgres.wal_dir, but is no directory: mount or create it".to_owned();
@@ -178,7 +178,7 @@ mod tests {
     const SEGMENT: &str = "000000010000000000000007";
 
     fn node(dir: &Path, wal_dir: Option<PathBuf>) -> ServerOptions {
-        let install = Install { bin_dir: "/x".into(), major: 15, version: "15.1".into() };
+        let install = Install::imagined();
         ServerOptions { wal_dir, ..crate::recovery::home(install, None, dir) }
     }
 

@@ -139,6 +139,9 @@ pub struct PostgresFile {
     /// directory, or the newest supported one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bin: Option<PathBuf>,
+    /// Directory of another major version's programs, for `quorate upgrade`. Unset: the usual places.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub upgrade_bin: Option<PathBuf>,
     /// The data directory, if Quorate has taken one over. Unset: `pg/data` in the node's directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_dir: Option<PathBuf>,

@@ -24,7 +24,9 @@ pub(crate) fn options_of_any(config: &Config) -> Result<ServerOptions> {
     let file = &config.file.postgres;
     let hint = |e: quorate_postgres::Error| with_hint(&e, e.hint());
     let home = config.postgres_dir();
-    let install = Install::for_data(file.bin.as_deref(), &config.data_dir()).map_err(hint)?;
+    let install =
+        Install::for_data(file.bin.as_deref(), file.upgrade_bin.as_deref(), &config.data_dir())
+            .map_err(hint)?;
     let run_as = User::for_server(file.user.as_deref()).map_err(hint)?;
     let sockets = file.socket_dir.as_ref().unwrap_or(&home);
     let options = ServerOptions {
@@ -38,6 +40,15 @@ pub(crate) fn options_of_any(config: &Config) -> Result<ServerOptions> {
     };
     options.check().map_err(hint)?;
     Ok(options)
+}
+
+/// Finds other versions' programs by the present `quorate.toml`, so that a change needs no restart.
+pub(crate) fn find_programs(config: &Config) -> quorate_agent::database::FindPrograms {
+    let (dir, at_start) = (config.dir.clone(), config.file.postgres.clone());
+    std::sync::Arc::new(move |major| {
+        let file = Config::load(&dir).map_or_else(|_| at_start.clone(), |now| now.file.postgres);
+        Install::of_major(major, file.bin.as_deref(), file.upgrade_bin.as_deref())
+    })
 }
 
 /// Claims the node's PostgreSQL: creates its directories, and ends a server that an earlier

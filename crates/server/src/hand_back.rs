@@ -46,7 +46,7 @@ pub(crate) async fn of_running(node: &Node, dir: &Path, is_last: bool) -> Result
 pub async fn of_stopped(config: &Config) -> Result<Released> {
     let _lock = lock::take(&config.dir)?;
     let (options, me) = (options_of_any(config)?, config.file.name);
-    let record = Record::read(config)?;
+    let record = Record::of_present_data(config)?;
     if !config.released_file().exists() {
         let is_primary = match record.filter(|record| record.stage != Stage::Done) {
             Some(record) => !record.is_standby,
@@ -62,7 +62,8 @@ pub async fn of_stopped(config: &Config) -> Result<Released> {
         };
         mark(config, if is_primary { PRIMARY } else { STANDBY })?;
     }
-    let is_untouched = Record::read(config)?.is_some_and(|record| record.stage == Stage::Prepared);
+    let is_untouched =
+        Record::of_present_data(config)?.is_some_and(|record| record.stage == Stage::Prepared);
     if is_untouched {
         mark(config, DONE)?;
     } else if std::fs::read(config.released_file())? != DONE {
@@ -75,7 +76,7 @@ pub async fn of_stopped(config: &Config) -> Result<Released> {
 
 /// Lets the former service start a released directory again.
 pub fn restore_service(config: &Config) -> Result<()> {
-    let record = Record::read(config)?.filter(|_| config.released_file().exists());
+    let record = Record::of_present_data(config)?.filter(|_| config.released_file().exists());
     record.map_or(Ok(()), |record| record.service.restore(&options_of_any(config)?))
 }
 
@@ -86,7 +87,7 @@ fn mark(config: &Config, content: &[u8]) -> Result<()> {
 
 fn restore_files(config: &Config, options: &ServerOptions) -> Result<()> {
     let as_standby = std::fs::read(config.released_file())? == STANDBY;
-    match Record::read(config)? {
+    match Record::of_present_data(config)? {
         Some(_) => {
             quorate_postgres::restore_former_files(options, &Record::files(config), as_standby)?
         }
@@ -98,7 +99,7 @@ fn restore_files(config: &Config, options: &ServerOptions) -> Result<()> {
 fn released(config: &Config, options: &ServerOptions, is_running: bool) -> Result<Released> {
     let dir = options.data_dir.display();
     let stop = if is_running { "stop Quorate here, then " } else { "" };
-    let text = match Record::read(config)? {
+    let text = match Record::of_present_data(config)? {
         None => format!(
             "this node left the cluster. {dir} holds an ordinary PostgreSQL server now: {stop}start \
              the server with `pg_ctl -D {dir} start`. The file {dir}/postgresql.conf sets the \

@@ -202,8 +202,15 @@ async fn build_node(config: &Config) -> Result<(Arc<Node>, mpsc::Receiver<Order>
             .await
             .map_err(|e| with_hint(&e, e.hint()))?;
     let probe = config.file.postgres.disk_probe.clone();
-    let database =
-        server.map(|(options, claim)| Database::new(options, claim, probe, consensus.watch()));
+    let database = server.map(|(options, claim)| {
+        Database::new(
+            options,
+            claim,
+            probe,
+            consensus.watch(),
+            crate::database::find_programs(config),
+        )
+    });
     let database = database.transpose()?;
     let gate = Arc::new(Gate::new());
     let reads = Arc::new(Gate::new());

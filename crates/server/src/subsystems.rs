@@ -1,10 +1,13 @@
 //! The parts of Quorate that a cluster may use or not. ARCHITECTURE.md says how to add one.
 
 pub(crate) mod backups;
+mod copies;
 pub(crate) mod follow;
+mod on_writer;
 pub(crate) mod regions;
 pub(crate) mod slots;
 pub(crate) mod tables;
+mod upgrade;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +21,11 @@ use crate::context::{Routes, Subsystem, Subsystems};
 /// Pause between two collections of the subsystems' findings.
 const FINDINGS_EVERY: Duration = Duration::from_millis(500);
 
+/// Interval between two of the page's requests to the writer's node for a report.
+const REPORT_EVERY: Duration = Duration::from_secs(2);
+/// How long its answer may take.
+const REPORT_WAIT: Duration = Duration::from_millis(150);
+
 /// The only list of subsystems, in the order of the web page.
 fn all() -> Vec<Entry> {
     vec![
@@ -26,6 +34,8 @@ fn all() -> Vec<Entry> {
         entry(|node, _, _| slots::Slots::new(node)),
         entry(|node, _, _| regions::Regions(Arc::clone(node))),
         entry(tables::Tables::new),
+        entry(|node, _, _| copies::TableCopies::new(node)),
+        entry(|node, _, _| upgrade::Upgrades::new(node)),
     ]
 }
 

@@ -66,6 +66,16 @@ struct Checked {
 }
 
 impl Record {
+    /// `None` also after a major upgrade, because the former service cannot run the new data. A control
+    /// file begins with the system identifier.
+    pub(crate) fn of_present_data(config: &Config) -> Result<Option<Self>> {
+        let control =
+            std::fs::read(config.data_dir().join("global/pg_control")).unwrap_or_default();
+        let present = control.first_chunk().map(|id| u64::from_ne_bytes(*id));
+        Ok(Self::read(config)?
+            .filter(|it| it.stage != Stage::Done || present.is_none_or(|id| id == it.system_id)))
+    }
+
     /// `None` if the node has taken nothing over.
     pub(crate) fn read(config: &Config) -> Result<Option<Self>> {
         let path = Self::path(config);

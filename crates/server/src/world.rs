@@ -150,6 +150,9 @@ impl Cluster {
             lost: self.lost(),
             ends: authority.ends(),
             last_loss: authority.last_loss(),
+            wal_began: authority
+                .version
+                .map(|it| quorate_gateway::Token { term: it.term, lsn: it.lsn }),
             full: writer.and_then(|writer| self.full(writer)),
             broken_slots: broken_slots(&state),
             unjudged_slots: Arc::new(quorate_agent::slots::unjudged(&state)),

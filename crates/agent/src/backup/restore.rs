@@ -100,7 +100,7 @@ impl Restore {
         let (began, backup) = (clock::now(), &plan.backup);
         let owner = options.run_as.as_ref().map(|user| (user.uid, user.gid));
         let tablespaces = options.data_dir.with_file_name("tablespaces");
-        let (data, bin_dir) = (options.data_dir.clone(), options.install.bin_dir.clone());
+        let (data, bin_dir) = (options.data_dir.clone(), options.install.bin_dir());
         let into = Unpack { data, tablespaces, mapped, owner, bin_dir };
         let copying = |done, total| report(Stage::Copying(done, total));
         quorate_backup::unpack(&*store, &listing, backup, &into, copying)
@@ -149,7 +149,7 @@ pub(super) fn explain(error: quorate_postgres::Error) -> String {
     format!("{}. {}", causes(&error), error.hint())
 }
 
-fn causes(error: &dyn std::error::Error) -> String {
+pub(crate) fn causes(error: &dyn std::error::Error) -> String {
     let all = std::iter::successors(Some(error), |error| error.source());
     all.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }

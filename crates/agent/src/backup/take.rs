@@ -129,7 +129,9 @@ async fn take(
     let keys = place.keys().to_vec();
     let store = apart(move || place.open()).await?;
     let (parent, why_full) = match wanted {
-        Kind::Incremental => parent(node, &store, &spec, database.options.install.major, id).await,
+        Kind::Incremental => {
+            parent(node, &store, &spec, database.options.install.major(), id).await
+        }
         Kind::Full => (None, None),
     };
     checkpoint(node, database, &state).await?;

@@ -31,6 +31,9 @@ impl Database {
         if let Err(e) = self.may_be_replaced() {
             return Data::Refused(format!("{e}. {}", e.hint()));
         }
+        if self.is_other_version() {
+            return Data::OtherVersion;
+        }
         let restored = self.cluster.borrow().authority.replacement;
         if restored.is_some_and(|r| replacement::is_replaced(&self.options, r.timeline)) {
             return Data::Replaced;

@@ -11,6 +11,11 @@ impl Database {
     /// each start checks again.
     pub(super) fn refuse_foreign(&self, control: &ControlData) -> Result<(), Error> {
         let state = self.cluster.borrow().clone();
+        if self.is_other_version() {
+            return Err(Error::NotRunning(
+                "the cluster has switched to another version".to_owned(),
+            ));
+        }
         if let Some(TimelineId(timeline)) = ahead(&state, control) {
             return Err(Error::Ahead { path: self.options.data_dir.clone(), timeline });
         }

@@ -53,7 +53,7 @@ fn is_timeout(name: &str) -> bool {
 impl Database {
     /// Whether carried slots need `hot_standby_feedback`, so that the writer keeps rows for them.
     pub fn is_asked_for_feedback(&self, state: &State, me: NodeId) -> bool {
-        let major = self.options.install.major;
+        let major = self.options.install.major();
         quorate_core::slots::needs_feedback(&state.document(), &state.slots, me, major)
     }
 
@@ -63,10 +63,23 @@ impl Database {
         settings.hot_standby_feedback |= self.is_asked_for_feedback(state, me);
         settings.wal_keep_megabytes = self.kept_log();
         // Incremental backups need WAL summaries. Users may switch both off in `[postgresql]`.
-        let has_summaries = self.options.install.major >= quorate_core::backup::INCREMENTAL_SINCE;
+        let has_summaries = self.options.install.major() >= quorate_core::backup::INCREMENTAL_SINCE;
         let is_chosen = settings.parameters.keys().any(|name| name.eq_ignore_ascii_case(SUMMARIES));
         if has_summaries && !is_chosen && state.document().archive.to.is_some() {
             settings.parameters.insert(SUMMARIES.to_owned(), "on".to_owned());
+        }
+        settings
+    }
+
+    /// The settings of a spare, at least as high as its control file demands.
+    pub(crate) fn spare_settings(&self, control: Option<&ControlData>) -> Settings {
+        let mut settings = Settings {
+            parameters: self.cluster.borrow().document().postgresql,
+            ..Settings::default()
+        };
+        for (name, least) in control.map(|control| lowered(&settings, control)).unwrap_or_default()
+        {
+            settings.parameters.insert(name.to_owned(), least.to_string());
         }
         settings
     }

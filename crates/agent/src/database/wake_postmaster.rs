@@ -20,13 +20,13 @@ const FIXED_SINCE: u32 = 16;
 
 /// Runs until the process ends.
 pub(crate) async fn run(database: Arc<Database>) {
-    if database.options.install.major >= FIXED_SINCE {
-        return;
-    }
     let mut pause = KNOCK_EVERY;
     loop {
         sleep(pause).await;
-        if database.fact() != ServerFact::Standby || !database.feed.is_unused() {
+        if database.options.install.major() >= FIXED_SINCE
+            || database.fact() != ServerFact::Standby
+            || !database.feed.is_unused()
+        {
             pause = KNOCK_EVERY;
             continue;
         }

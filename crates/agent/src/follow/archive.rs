@@ -210,7 +210,7 @@ pub(super) async fn unpack(
         tablespaces: options.data_dir.with_file_name(format!("tablespaces-{}", wall_millis())),
         mapped: Default::default(),
         owner: owner(options),
-        bin_dir: options.install.bin_dir.clone(),
+        bin_dir: options.install.bin_dir(),
     };
     let unpacked = ServerOptions { data_dir: data, ..options.clone() };
     with_store(node, folder, move |store| {

@@ -47,8 +47,17 @@ pub async fn token(node: &Node, minutes: u32) -> Result<String, Error> {
     }
     if let Some(offer) = admin.offer(&home).await? {
         let server = node.parts.database.as_ref().ok_or(Error::NoWriter)?;
-        let script =
-            server.admin.dump_schemas(&home.database, &offer.outside, Offer::includes).await;
+        let script = server
+            .admin
+            .dump_schemas(
+                quorate_postgres::Dump {
+                    database: &home.database,
+                    without: &offer.outside,
+                    ..Default::default()
+                },
+                Offer::includes,
+            )
+            .await;
         let failed =
             |error| Error::Refused(format!("cannot read the schema for the new region: {error}"));
         admin.store_offer(&offer, &script.map_err(failed)?).await?;

@@ -249,7 +249,7 @@ impl Carrier {
             notes: &self.node.carry.notes(),
             making: self.making.as_ref().map(|m| m.name.as_str()),
             failed: &failed.collect(),
-            refusal: carries_nothing(&document, me, self.database.options.install.major),
+            refusal: carries_nothing(&document, me, self.database.options.install.major()),
             full: disk == DiskLevel::Full,
             replayed: seen.end,
         })

@@ -88,7 +88,7 @@ impl Archived {
         let root = directory();
         let writer = node(root.path(), "a").await;
         let mut settings = settings();
-        if writer.options.install.major >= INCREMENTAL_SINCE {
+        if writer.options.install.major() >= INCREMENTAL_SINCE {
             settings.parameters.insert("summarize_wal".to_owned(), "on".to_owned());
         }
         let writer = writer.with_settings(&settings);
@@ -133,7 +133,7 @@ impl Archived {
         let socket = from.join(".s.PGSQL.5432");
         let after = self.last.map_or(0, |last| last.unix_seconds() + 1);
         let (id, node) = (BackupId::at(after.max(now_ms() / 1000)), NodeId::new("a").unwrap());
-        let parent = self.last.filter(|_| self.writer.options.install.major >= INCREMENTAL_SINCE);
+        let parent = self.last.filter(|_| self.writer.options.install.major() >= INCREMENTAL_SINCE);
         self.last = Some(id);
         let (store, options) = (Arc::clone(&self.store), CopyOptions { max_rate_mb: None, parent });
         let copying = copy(&socket, "quorate", store, id, node, options, |done, total| {
@@ -255,7 +255,7 @@ async fn a_standby_is_copied_and_restored_while_clients_write() {
 
     let home = owned(&it.writer, it.root.path().join("restored"));
     let (data, owner) = (home.join("data"), owner(&it.writer));
-    let bin_dir = it.writer.options.install.bin_dir.clone();
+    let bin_dir = it.writer.options.install.bin_dir();
     let (tablespaces, mapped) = (home.join("tablespaces"), Default::default());
     let into = Unpack { data: data.clone(), tablespaces, mapped, owner, bin_dir };
     let began = Instant::now();
@@ -330,7 +330,7 @@ async fn restore_by_the_text(access: &Access, (tablespace, format): (&str, u32))
     it.writer.sql("INSERT INTO t VALUES (1, 'before the backup')").await;
     let socket = it.writer.options.run_dir.clone();
     assert_eq!(it.backup(&socket).await.format, format);
-    if it.writer.options.install.major >= INCREMENTAL_SINCE {
+    if it.writer.options.install.major() >= INCREMENTAL_SINCE {
         for _ in 0..2 {
             it.writer.sql("INSERT INTO f VALUES (4); UPDATE t SET x = x || '!'").await;
             assert!(it.backup(&socket).await.parent.is_some());
@@ -354,7 +354,7 @@ async fn restore_by_the_text(access: &Access, (tablespace, format): (&str, u32))
     let data = owned(&it.writer, it.root.path().join("restored")).join("data");
     let mut restore = command(&it.writer, "sh");
     restore.arg(it.root.path().join("archive/c1/README.txt")).stdout(Stdio::piped());
-    restore.env("PATH", format!("{}:/usr/bin:/bin", it.writer.options.install.bin_dir.display()));
+    restore.env("PATH", format!("{}:/usr/bin:/bin", it.writer.options.install.bin_dir().display()));
     if let Some(key) = &access.key_file {
         let refused = restore.env("DATA", data.with_file_name("no-key")).output().unwrap();
         let said = String::from_utf8_lossy(&refused.stderr);
@@ -380,7 +380,7 @@ async fn restore_by_the_text(access: &Access, (tablespace, format): (&str, u32))
         tablespaces: home.join("tablespaces"),
         mapped: Default::default(),
         owner: owner(&it.writer),
-        bin_dir: it.writer.options.install.bin_dir.clone(),
+        bin_dir: it.writer.options.install.bin_dir(),
     };
     let list = listing(&*it.store).unwrap();
     let last = list.backups.last().unwrap();

@@ -25,6 +25,9 @@ impl Authority {
     /// The least transaction ID of this term that a later writer could assign again, so that it may
     /// now belong to another transaction. `u64::MAX` if no writer followed, and `None` if unknown.
     pub fn first_reused(&self, term: Term) -> Option<u64> {
+        if self.version.is_some_and(|version| term < version.term) {
+            return None;
+        }
         let own = self.reigns.iter().find(|r| r.term == term)?;
         let line = self.line();
         let later = line.iter().take_while(|r| r.term > term);

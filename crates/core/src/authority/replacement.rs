@@ -51,6 +51,9 @@ impl Authority {
             term,
             phase: Phase::Electing,
             writer: self.writer,
+            version: self
+                .version
+                .map(|version| crate::upgrade::Version { lsn: crate::Lsn(0), ..version }),
             rules: vec![Rule { generation, cohort: [node].into(), policy: Policy::Copies(1) }],
             rule_term: term,
             reigns: std::mem::take(&mut self.reigns),

@@ -22,6 +22,9 @@ impl State {
         self.nodes.retain(|name, _| *name == survivor);
         self.leaving.clear();
         self.forget_table_copies(at);
+        if let Some(upgrade) = &mut self.upgrade {
+            upgrade.failure = Some("the cluster has started over from one node".to_owned());
+        }
         let authority = &mut self.authority;
         let generation = authority.rule().map_or(1, |r| r.generation + 1);
         let cohort = [survivor].into();

@@ -204,6 +204,11 @@ impl State {
                 "cluster {me} exchanges rows with other regions, and a follower could not continue that"
             ));
         }
+        if self.upgrade.is_some() {
+            return Err(format!(
+                "cluster {me} is in a major upgrade: finish or abandon that first"
+            ));
+        }
         match self.lead.partner().filter(|partner| Some(partner.id.as_str()) != id) {
             None => Ok(()),
             Some(Partner { id, .. }) => Err(format!(
@@ -307,6 +312,11 @@ impl State {
 
     fn plan_lead(&mut self, term: Term, number: u64) -> Result<String, String> {
         let partner = self.lead.partner().ok_or("no cluster follows this one")?;
+        if let Some(name) = self.copies.keys().next() {
+            return Err(format!(
+                "the other cluster could not continue copy {name}: finish it first"
+            ));
+        }
         let authority = &mut self.authority;
         if authority.term != term || authority.phase != Phase::Serving || number != self.lead.number
         {

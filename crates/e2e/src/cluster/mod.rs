@@ -134,6 +134,20 @@ impl Cluster {
         self.binary.json(&self.node(node)?.dir, args)
     }
 
+    /// Runs a command that must fail, with all these words in its output.
+    pub fn refuses(&self, node: &str, args: &[&str], words: &[&str]) -> Result<()> {
+        let mut command = std::process::Command::new(self.binary.path());
+        let output = command.args(args).arg("--dir").arg(self.node(node)?.dir()).output()?;
+        let said = String::from_utf8([output.stdout, output.stderr].concat())?;
+        let is_right = !output.status.success() && words.iter().all(|it| said.contains(it));
+        anyhow::ensure!(
+            is_right,
+            "{args:?} ended with {}, and should refuse with {words:?}:\n{said}",
+            output.status
+        );
+        Ok(())
+    }
+
     /// Repeats a command until it succeeds. The cluster may refuse it for a moment, such as a
     /// switchover to a standby that lags.
     pub fn command_until_done(&self, node: &str, args: &[&str]) -> Result<serde_json::Value> {

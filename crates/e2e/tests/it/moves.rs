@@ -23,10 +23,10 @@ const COMMITS_OF_SOAK: u64 = 60;
 const CLIENTS: usize = 32;
 
 /// pgbench through one gateway.
-struct Bench(Child);
+pub(crate) struct Bench(Child);
 
 impl Bench {
-    fn start(cluster: &Cluster, gateway: &Gateway, args: &[&str]) -> Result<Self> {
+    pub(crate) fn start(cluster: &Cluster, gateway: &Gateway, args: &[&str]) -> Result<Self> {
         let login = cluster.login();
         let mut command = Command::new(postgres::bin_dir()?.join("pgbench"));
         command.env("PGPASSWORD", &login.password).args(["-h", &gateway.addr.ip().to_string()]);
@@ -36,7 +36,13 @@ impl Bench {
         Ok(Self(child.context("cannot run pgbench")?))
     }
 
-    fn end(self) -> Result<String> {
+    /// Ends it before its time. No client may have failed.
+    pub(crate) fn stop(self) -> Result<String> {
+        rustix::process::kill_process(rustix::process::Pid::from_child(&self.0), Signal::ALARM)?;
+        self.end()
+    }
+
+    pub(crate) fn end(self) -> Result<String> {
         let (said, result, success) = self.told()?;
         ensure!(success && !said.contains("error"), "{said}\n{result}");
         Ok(result)

@@ -95,6 +95,7 @@ pub(crate) const HINT_CONTINUES: &str =
 
 /// Converts a token to the present term. Fails if the present history lacks its position.
 pub(crate) fn present(token: Token, view: &View) -> Result<Token, Report> {
+    let token = in_present_wal(token, view);
     let Some(writer) = view.writer else { return Ok(token) };
     if token.term >= writer.term {
         return Ok(token);
@@ -112,6 +113,20 @@ pub(crate) fn present(token: Token, view: &View) -> Result<Token, Report> {
         }
         end => Ok(Token { term: writer.term, lsn: token.lsn.min(end.unwrap_or(token.lsn)) }),
     }
+}
+
+/// A token of a former major version needs only what the present one began with.
+fn in_present_wal(token: Token, view: &View) -> Token {
+    view.wal_began.filter(|began| token.term < began.term).unwrap_or(token)
+}
+
+/// [`Client::ahead`], unless it is a transaction ID of a former major version. Call this before the
+/// session's token changes.
+pub(crate) fn ahead(client: &Client, view: &View) -> Option<Xid> {
+    if client.token.is_some_and(|token| in_present_wal(token, view) != token) {
+        client.ahead.set(None);
+    }
+    client.ahead.get()
 }
 
 /// The position at which a server has everything that the session wrote and saw.
@@ -229,7 +244,7 @@ pub(crate) async fn find_position(
             if history < term && !(last && writer == replica) {
                 return Err(Box::new(replica_and_writer_lost()));
             }
-            client.ahead.set(client.ahead.get().max(Some(shown.below)));
+            client.ahead.set(ahead(client, &view).max(Some(shown.below)));
         }
         match unsure {
             _ if is_lost => {}
@@ -251,8 +266,10 @@ pub(crate) async fn find_position(
 pub(crate) fn accept_loss(worker: &Worker, client: &mut Client, told: &Report) {
     let view = worker.view();
     let Some(writer) = view.writer.filter(|_| told.code == HISTORY_LOST) else { return };
-    let left =
-        |token: Token| end_of(&view.ends, token.term).filter(|end| is_beyond(token.lsn, *end));
+    let left = |token: Token| {
+        let token = in_present_wal(token, &view);
+        end_of(&view.ends, token.term).filter(|end| is_beyond(token.lsn, *end))
+    };
     if let Some(end) = client.token.and_then(left).or_else(|| client.reach.and_then(left)) {
         client.token = Some(Token { term: writer.term, lsn: end });
         (client.reach, client.sighting) = (None, None);
@@ -281,7 +298,7 @@ pub(crate) async fn writer(worker: &Rc<Worker>, client: &Client, group: &Group) 
     let mut tries = 0;
     // A group that only makes a `quorate.` setting reads nothing.
     let held = (!group.ours || group.many) && !takes_any(client);
-    while let Some(below) = client.ahead.get().filter(|_| held) {
+    while let Some(below) = ahead(client, &worker.view()).filter(|_| held) {
         let view = worker.view();
         let Some(token) = client.token.map(|token| present(token, &view)).transpose()? else {
             break;
@@ -423,7 +440,7 @@ pub(crate) fn token_text(client: &Client, view: &View) -> String {
     let token = here.unwrap_or_else(|_| farther(client.token, client.reach, view));
     let Some(token) = token else { return String::new() };
     let text = token.text(&view.cluster);
-    match client.ahead.get() {
+    match ahead(client, view) {
         Some(below) => format!("{text}.{below:X}"),
         None => text,
     }
@@ -441,8 +458,10 @@ pub(crate) fn token_from(text: &str, cluster: &str) -> Option<(Token, Option<Xid
 
 /// Adds a token to what the session knows itself.
 pub(crate) fn takes(client: &mut Client, view: &View, taken: Option<(Token, Option<Xid>)>) {
-    let Some((taken, ahead)) = taken else { return };
-    client.ahead.set(client.ahead.get().max(ahead));
+    let Some((taken, below)) = taken else { return };
+    client
+        .ahead
+        .set(ahead(client, view).max(below.filter(|_| in_present_wal(taken, view) == taken)));
     client.sighting = None;
     client.token = farther(client.token, Some(taken), view);
 }
@@ -452,7 +471,10 @@ pub(crate) fn takes(client: &mut Client, view: &View, taken: Option<(Token, Opti
 pub(crate) fn farther(a: Option<Token>, b: Option<Token>, view: &View) -> Option<Token> {
     let is_lost =
         |token: &Token| end_of(&view.ends, token.term).is_some_and(|end| is_beyond(token.lsn, end));
-    a.into_iter().chain(b).max_by_key(|token| (is_lost(token), token.lsn, token.term))
+    a.into_iter()
+        .chain(b)
+        .map(|token| in_present_wal(token, view))
+        .max_by_key(|token| (is_lost(token), token.lsn, token.term))
 }
 
 #[cfg(test)]

@@ -99,7 +99,7 @@ pub(crate) async fn learn_functions(
     let asked = account.next_functions_query();
     let (known, bookmark) = (account.functions(), account.bookmark());
     let mut reader = Reader { server, bookmark, failed: None };
-    let last_loss = worker.view().last_loss;
+    let last_loss = worker.view().last_loss.max(worker.view().wal_began.map(|began| began.term));
     let catalog = if account.lacks_tables(shown) || reader.bookmark.last_loss != last_loss {
         account.tables_read.set(Some(shown));
         reader.bookmark = Bookmark::first(&reader.ask(CALLS).await?, last_loss);

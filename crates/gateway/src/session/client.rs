@@ -400,10 +400,10 @@ impl Client {
         let reached = had.map_or(shown.replayed, |had| had.lsn.max(shown.replayed));
         let showed_all = self.token.is_none_or(|before| before.lsn <= reached);
         self.sighting = showed_all.then(|| Sighting::new(server, shown));
-        self.token = farther(self.token, Some(token), view);
         // Needed even if the token did not move: the writer may not yet show all that is
         // acknowledged.
-        self.ahead.set(self.ahead.get().max(Some(shown.below)));
+        self.ahead.set(crate::routing::monotonic_reads::ahead(self, view).max(Some(shown.below)));
+        self.token = farther(self.token, Some(token), view);
     }
 
     /// Records which term's history a replica shows, if the replica is known to follow a writer.

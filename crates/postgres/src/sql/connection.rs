@@ -47,6 +47,7 @@ const SETTINGS: [(&str, &str); 16] = [
 /// Keeps at most one idle connection. Concurrent callers get connections of their own.
 #[derive(Debug)]
 pub(super) struct Pool {
+    options: Arc<ServerOptions>,
     config: Config,
     rights: Rights,
     superuser: Superuser,
@@ -115,12 +116,9 @@ impl Superuser {
 }
 
 impl Pool {
-    pub(super) fn new(options: &ServerOptions, superuser: &Superuser, bounded: bool) -> Self {
+    pub(super) fn new(options: &Arc<ServerOptions>, superuser: &Superuser, bounded: bool) -> Self {
         let timeout = if bounded { PROBE_TIMEOUT.as_millis() } else { 0 };
         let mut settings = vec![("statement_timeout", timeout.to_string())];
-        if options.install.major >= 17 {
-            settings.push(("transaction_timeout", "0".to_owned()));
-        }
         settings.extend(SETTINGS.map(|(name, value)| (name, value.to_owned())));
         let mut config = Config::new();
         config
@@ -130,6 +128,7 @@ impl Pool {
             .connect_timeout(CONNECT_TIMEOUT)
             .options(switches(&settings));
         Self {
+            options: Arc::clone(options),
             config,
             rights: Rights::Quorate,
             superuser: superuser.clone(),
@@ -145,13 +144,13 @@ impl Pool {
     }
 
     /// For statements that role `quorate` may not run.
-    pub(super) fn superuser(options: &ServerOptions, superuser: &Superuser) -> Self {
+    pub(super) fn superuser(options: &Arc<ServerOptions>, superuser: &Superuser) -> Self {
         Self { rights: Rights::Superuser, ..Self::new(options, superuser, false) }
     }
 
     /// For statements in one database. PostgreSQL soon ends a statement whose caller has gone.
     pub(super) fn of_database(
-        options: &ServerOptions,
+        options: &Arc<ServerOptions>,
         superuser: &Superuser,
         database: &str,
     ) -> Self {
@@ -165,9 +164,21 @@ impl Pool {
 
     /// The best login, for callers that keep a connection of their own.
     pub(super) fn login(&self) -> Config {
-        let mut config = self.config.clone();
+        let mut config = self.config();
         if let Some(login) = self.login_attempts().first() {
             config.user(&login.role).dbname(&login.database);
+        }
+        config
+    }
+
+    /// The settings for the server's present version, which an upgrade changes.
+    fn config(&self) -> Config {
+        let mut config = self.config.clone();
+        if self.options.install.major() >= 17 {
+            config.options(format!(
+                "{} -c transaction_timeout=0",
+                self.config.get_options().unwrap_or_default()
+            ));
         }
         config
     }
@@ -262,7 +273,7 @@ impl Pool {
     }
 
     async fn open_as(&self, login: &LoginAttempt) -> Result<Connection, Error> {
-        let mut config = self.config.clone();
+        let mut config = self.config();
         config.user(&login.role).dbname(&login.database);
         let Some(runtime) = &self.runtime else { return Connection::open(&config).await };
         // If the caller is dropped, this attempt ends, too.

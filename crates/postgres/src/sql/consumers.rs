@@ -90,7 +90,7 @@ impl Admin {
     /// # Errors
     /// [`Error::Connect`], [`Error::Sql`], [`Error::Unreadable`].
     pub async fn all_slots(&self) -> Result<Slots, Error> {
-        let sql = query(self.options.install.major);
+        let sql = query(self.options.install.major());
         let rows = self.questions.ask("list its slots", &sql).await?.rows;
         let mut found = Slots { end: Lsn::default(), slots: Vec::new() };
         for row in &rows {

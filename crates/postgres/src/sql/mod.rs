@@ -40,6 +40,7 @@ pub use probe::{Probe, WalReceiver};
 pub use promote::Promoted;
 use quorate_core::fresh::Snapshot;
 use quorate_core::{Lsn, NodeId, Term, TimelineId};
+pub use schema_dump::Dump;
 pub use slot_sync::Decoder;
 pub use slots::{Setting, Slot};
 use tokio::sync::{Semaphore, watch};
@@ -124,6 +125,14 @@ impl Admin {
             login_permits: Semaphore::new(LOGIN_QUESTIONS_MAX),
             options,
         }
+    }
+
+    /// Connections to a copy of this server, which has the same superuser.
+    pub async fn beside(&self, options: Arc<ServerOptions>) -> Self {
+        self.superuser().await;
+        let copy = Self::new(options);
+        copy.superuser.set_name(&self.superuser.name());
+        copy
     }
 
     /// One sentence for each of Quorate's statements that PostgreSQL keeps rejecting.

@@ -18,16 +18,28 @@ const DUMP: [&str; 8] = [
     "--lock-wait-timeout=10000",
 ];
 
+/// What a dump reads.
+#[derive(Default)]
+pub struct Dump<'a> {
+    /// The database of the local server.
+    pub database: &'a str,
+    /// libpq's environment for another server and its database.
+    pub elsewhere: Option<Vec<(&'static str, String)>>,
+    /// The schemas to leave out.
+    pub without: &'a [String],
+    /// If any: only these relations, quoted for SQL, and without their owners and grants.
+    pub only: &'a [String],
+}
+
 impl Admin {
-    /// The SQL that creates the objects of a database, without these schemas. `is_wanted` gets each
+    /// The SQL that creates the objects of a database. `is_wanted` gets each
     /// object as `pg_restore --list` describes it, such as `TABLE public orders shop`.
     ///
     /// # Errors
     /// [`Error::Tool`], [`Error::Io`].
     pub async fn dump_schemas(
         &self,
-        database: &str,
-        without: &[String],
+        Dump { database, elsewhere, without, only }: Dump<'_>,
         is_wanted: impl Fn(&str) -> bool,
     ) -> Result<String, Error> {
         let (options, run_dir) = (&self.options, &self.options.run_dir);
@@ -44,8 +56,14 @@ impl Admin {
         let read = |path: &Path| std::fs::read_to_string(path).map_err(Error::io("read", path));
 
         let mut command = tool::command(options, "pg_dump");
-        command.args(DUMP).arg("--host").arg(run_dir).arg(format!("--port={PORT}"));
-        command.env("PGUSER", self.superuser.name()).env("PGDATABASE", database);
+        match elsewhere {
+            Some(environment) => command.envs(environment),
+            None => {
+                command.arg("--host").arg(run_dir).arg(format!("--port={PORT}"));
+                command.env("PGUSER", self.superuser.name()).env("PGDATABASE", database)
+            }
+        };
+        command.args(DUMP).args(only.iter().map(|name| format!("--table={name}")));
         // Quotes turn the pattern into a plain name.
         let quoted = |name: &String| format!("--exclude-schema=\"{}\"", name.replace('"', "\"\""));
         command.args(without.iter().map(quoted)).arg("--file").arg(&dump).current_dir(dir.path());
@@ -61,7 +79,8 @@ impl Admin {
         let keeps = |line: &&str| line.splitn(4, ' ').nth(3).is_some_and(&is_wanted);
         let kept = read(&list)?.lines().filter(keeps).collect::<Vec<_>>().join("\n");
         std::fs::write(&list, kept).map_err(Error::io("write", &list))?;
-        restore(&["--use-list=list", "--no-tablespaces"], &script).await?;
+        let bare: &[&str] = if only.is_empty() { &[] } else { &["--no-owner", "--no-acl"] };
+        restore(&[&["--use-list=list", "--no-tablespaces"], bare].concat(), &script).await?;
         read(&script)
     }
 }

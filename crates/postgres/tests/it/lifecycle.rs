@@ -319,7 +319,7 @@ async fn slots_of_other_clients_are_listed_and_dropped() {
     assert!(cdc.reached() <= Some(seen.end) && stray.restart <= Some(seen.end), "{seen:?}");
     // A superuser reads this slot. Role `quorate` could not end that backend.
     let mut receive =
-        std::process::Command::new(node.options.install.bin_dir.join("pg_receivewal"));
+        std::process::Command::new(node.options.install.bin_dir().join("pg_receivewal"));
     receive.args(["-U", "postgres", "-p", "5432", "-S", "stray", "-n", "-h"]);
     receive.arg(&node.options.run_dir).arg("-D").arg(&node.options.run_dir).current_dir("/");
     receive.stderr(std::process::Stdio::null());

@@ -119,7 +119,7 @@ fn check_postgres(file: &ConfigFile) -> Result<()> {
     let install = install.map_err(|e| with_hint(&e, e.hint()))?;
     quorate_postgres::User::for_server(file.postgres.user.as_deref())
         .map_err(|e| with_hint(&e, e.hint()))?;
-    tracing::debug!(version = install.version, "found PostgreSQL");
+    tracing::debug!(version = install.version(), "found PostgreSQL");
     Ok(())
 }
 

@@ -134,7 +134,7 @@ fn report(global: &Global, RolledForward { past, all }: &RolledForward) -> Resul
         );
     }
     let (data, socket) = (data.display(), socket.display());
-    let bin = past.options.install.bin_dir.display();
+    let bin = past.options.install.bin_dir().display().to_string();
     println!("Look:   psql -h {socket} -U postgres");
     println!("Copy:   pg_dump -h {socket} -U postgres -t <table> <database> | psql <the cluster>");
     println!("Write:  SET default_transaction_read_only = off (no change reaches the cluster)");

@@ -150,16 +150,16 @@ fn programs(version: &str, file: &mut ConfigFile) -> Result<ServerOptions> {
         Some(PathBuf::from(format!("/usr/lib/postgresql/{major}/bin"))).filter(|dir| dir.exists());
     let install =
         Install::find(file.postgres.bin.as_deref().or(usual.as_deref())).map_err(hinted)?;
-    if install.major.to_string() != major {
+    if install.major().to_string() != major {
         return Err(anyhow!(Failure::Refused(format!(
             "the source runs PostgreSQL {major}, and the programs in {} are version {}. A follower needs \
              the same major version: name its programs with --postgres-bin",
-            install.bin_dir.display(),
-            install.version
+            install.bin_dir().display(),
+            install.version()
         ))));
     }
-    if Install::find(None).ok().as_ref() != Some(&install) {
-        file.postgres.bin = Some(install.bin_dir.clone());
+    if Install::find(None).ok().map(|usual| usual.bin_dir()) != Some(install.bin_dir()) {
+        file.postgres.bin = Some(install.bin_dir());
     }
     Ok(quorate_postgres::home(install, User::for_server(None).map_err(hinted)?, Path::new("/")))
 }

@@ -77,8 +77,11 @@ pub(super) async fn init(
     }
     let bin = file.postgres.bin.as_deref();
     let programs = server::server(None, bin, &source.plan.backup, &dir)?.install;
-    if bin.is_some() || quorate_postgres::Install::find(None).ok().as_ref() != Some(&programs) {
-        file.postgres.bin = Some(programs.bin_dir);
+    if bin.is_some()
+        || quorate_postgres::Install::find(None).ok().map(|it| it.bin_dir())
+            != Some(programs.bin_dir())
+    {
+        file.postgres.bin = Some(programs.bin_dir());
     }
     passable_dir(&dir)?;
     let _lock = quorate_server::lock::take(&dir)?;

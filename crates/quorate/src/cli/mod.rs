@@ -9,6 +9,7 @@ pub mod backup;
 pub mod cluster;
 pub mod config;
 mod config_keys;
+mod copy;
 pub mod ddl;
 pub mod delayed;
 pub mod demo;
@@ -18,6 +19,7 @@ mod from_archive;
 mod generated;
 mod help;
 mod lead;
+mod long_work;
 mod moment;
 mod new_node;
 pub mod operate;
@@ -36,6 +38,7 @@ mod terminal;
 #[cfg(test)]
 mod tests;
 pub mod top;
+mod upgrade;
 pub mod validate;
 
 use std::path::{Path, PathBuf};
@@ -60,6 +63,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Operate", &["switchover", "restart", "pause", "resume", "slots", "remove", "standalone"]),
     ("Repair", &["failover", "rebuild", "address", "recover"]),
     ("Change schema and data", &["ddl", "backfill"]),
+    ("Upgrade and move", &["upgrade", "copy"]),
     ("Back up and restore", &["backup", "restore", "delayed"]),
     ("Survive a region, or move", &["lead", "follow"]),
     ("Write in more than one place", &["region", "tables"]),
@@ -260,6 +264,16 @@ pub enum Command {
     /// Repeat a statement in small portions until it changes no row. The command waits while
     /// standbys lag. You can interrupt and repeat the command.
     Backfill(backfill::BackfillArgs),
+    /// Change PostgreSQL's major version, with a pause of seconds.
+    Upgrade {
+        #[command(subcommand)]
+        command: upgrade::UpgradeCommand,
+    },
+    /// Move a database in from another PostgreSQL, or tables out to one.
+    Copy {
+        #[command(subcommand)]
+        command: copy::CopyCommand,
+    },
     /// Take a backup now. The cluster needs an archive: archive.to in the cluster document.
     Backup {
         #[command(subcommand)]
@@ -369,6 +383,8 @@ pub(crate) async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Recover(args) => recover::recover(global, args).await,
         Command::Config { command } => config::config(global, command).await,
         Command::Backfill(args) => backfill::backfill(global, args).await,
+        Command::Upgrade { command } => Box::pin(upgrade::upgrade(global, command)).await,
+        Command::Copy { command } => Box::pin(copy::copy(global, command)).await,
         Command::Backup { command, full } => backup::backup(global, command, full).await,
         Command::Restore(args) => restore::restore(global, args).await,
         Command::Delayed { command } => Box::pin(delayed::delayed(global, command)).await,

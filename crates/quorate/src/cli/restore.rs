@@ -117,7 +117,7 @@ pub(crate) async fn restore(global: &Global, args: RestoreArgs) -> Result<()> {
     println!("Write:  SET default_transaction_read_only = off (no change reaches the cluster)");
     let dirs = [&into].into_iter().chain(shown.tablespaces.values());
     let dirs = dirs.map(|dir| dir.display().to_string()).collect::<Vec<_>>().join(" and ");
-    let bin = options.install.bin_dir.display();
+    let bin = options.install.bin_dir().display().to_string();
     println!("Remove: {sudo}{bin}/pg_ctl stop -m fast -D {data}, then remove {dirs}");
     Ok(())
 }

@@ -6,7 +6,6 @@ pub(crate) mod routes;
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quorate_agent::Node;
@@ -14,14 +13,10 @@ use quorate_api::slots::SlotsReport;
 use quorate_api::status::ClusterStatus;
 use quorate_core::finding::Finding;
 
+use super::{REPORT_EVERY, REPORT_WAIT};
 use crate::context::{Api, Panel, Routes, Subsystem};
 use crate::exposition::Out;
 use crate::memo::Memo;
-
-/// Interval between two of the page's requests to the writer's node for its slots.
-const REPORT_EVERY: Duration = Duration::from_secs(2);
-/// How long its answer may take.
-const REPORT_WAIT: Duration = Duration::from_millis(150);
 
 pub(super) struct Slots {
     node: Arc<Node>,

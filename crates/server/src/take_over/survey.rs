@@ -73,7 +73,7 @@ async fn plan(request: Request<'_>, report: &mut Report) -> Result<Plan, String>
         )
     })?;
     let postgres = &mut config.file.postgres;
-    let usual = Install::for_data(None, &dir).ok().map(|install| install.bin_dir);
+    let usual = Install::for_data(None, None, &dir).ok().map(|install| install.bin_dir());
     postgres.bin =
         postgres.bin.take().or_else(|| server.programs().filter(|bin| Some(bin) != usual.as_ref()));
     postgres.user = Some(owner.name).filter(|name| name != "postgres");
@@ -94,10 +94,10 @@ async fn plan(request: Request<'_>, report: &mut Report) -> Result<Plan, String>
             control.timeline, server.port
         ),
     );
-    if !version.starts_with(&options.install.major.to_string()) {
+    if !version.starts_with(&options.install.major().to_string()) {
         report.obstacle(format!(
             "the programs have version {}. Name the server's with --postgres-bin",
-            options.install.version
+            options.install.version()
         ));
     }
     check_part(&facts, joins, report);

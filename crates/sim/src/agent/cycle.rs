@@ -203,7 +203,7 @@ impl World {
             Action::Fence => self.fence(node),
             Action::CloseFeed if self.keeps_feed(node) => {}
             Action::CloseFeed => self.close_feed(node),
-            Action::Bootstrap | Action::Install { .. } => {}
+            Action::Bootstrap | Action::Install { .. } | Action::ExchangeVersion { .. } => {}
             Action::StartServer => self.job(node, Job::Start, JobEnd::Start, (60, 600)),
             Action::StopServer => self.job(node, Job::Stop, JobEnd::Stop, (20, 120)),
             Action::ShutServer => self.job(node, Job::Stop, JobEnd::Stop, (50, 300)),

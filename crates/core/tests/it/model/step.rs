@@ -25,6 +25,7 @@ fn is_quiet(action: &Action) -> bool {
         Action::Promise { .. }
         | Action::Bootstrap
         | Action::Install { .. }
+        | Action::ExchangeVersion { .. }
         | Action::ShutServer
         | Action::Freeze { .. }
         | Action::Follow { .. }
@@ -166,6 +167,7 @@ fn perform(world: &mut World, flaw: Flaw, i: usize, action: &Action) {
         Action::Surrender { term, .. } => node.surrendered = small(term),
         Action::Bootstrap
         | Action::Install { .. }
+        | Action::ExchangeVersion { .. }
         | Action::Clone { .. }
         | Action::Drain { .. } => {
             unreachable!("the model has no such action: {action:?}")

@@ -34,7 +34,7 @@ pub(in crate::cli) fn server(
 ) -> Result<ServerOptions> {
     let major = backup.postgresql.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default();
     let (install, run_as) = match node {
-        Some(node) if postgres_bin.is_none() && node.install.major.to_string() == major => {
+        Some(node) if postgres_bin.is_none() && node.install.major().to_string() == major => {
             (node.install, node.run_as)
         }
         node => {
@@ -48,14 +48,14 @@ pub(in crate::cli) fn server(
             (install.map_err(hinted)?, run_as)
         }
     };
-    if install.major.to_string() != major {
+    if install.major().to_string() != major {
         bail!(
             "backup {} comes from PostgreSQL {}, and the programs in {} are version {}. Name the \
              programs of version {major} with --postgres-bin",
             backup.id,
             backup.postgresql,
-            install.bin_dir.display(),
-            install.version
+            install.bin_dir().display(),
+            install.version()
         );
     }
     Ok(home(install, run_as, into))

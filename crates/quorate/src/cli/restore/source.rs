@@ -81,6 +81,18 @@ pub(in crate::cli) async fn plan(
     })
 }
 
+/// Adds to a refusal that the cluster has archived elsewhere before, such as before a major upgrade.
+fn with_earlier_folders(error: anyhow::Error, archive: &Opened) -> anyhow::Error {
+    let folder = &archive.catalog.listing.record.cluster;
+    match error.downcast_ref() {
+        Some(Failure::Refused(why)) if quorate_core::state::cluster_of(folder) != folder => Failure::Refused(format!(
+            "{why}\nMoments from before a major upgrade or `quorate recover` are in an earlier folder: \
+             `--archive {}` lists the folders", archive.to
+        )).into(),
+        _ => error,
+    }
+}
+
 impl Source {
     /// Reads the archive, and finds the moment in its WAL.
     pub(in crate::cli) async fn find(
@@ -103,7 +115,9 @@ impl Source {
             tokio::time::sleep(Duration::from_millis(ahead + 1)).await;
         }
         let archive = archive::open(global, archive, recovery.timeline.map(TimelineId)).await?;
-        let plan = plan(global, &archive, request).await?;
+        let plan = plan(global, &archive, request)
+            .await
+            .map_err(|error| with_earlier_folders(error, &archive))?;
         Ok(Self { archive, plan, recovery: recovery.clone(), target })
     }
 

@@ -1,0 +1,174 @@
+//! Compares both sides, and moves the writes from one to the other.
+
+use std::convert::Infallible;
+
+use quorate_api::copies::ComparedTable;
+use quorate_copy::limits::CATCH_UP_WAIT;
+use quorate_copy::stream::{Has, Stream, Watch, create_slot, mark};
+use quorate_copy::{
+    Error, Table, catalogs, compare, definitions, fence, obstacles, publication, sequences,
+};
+use quorate_core::because::list;
+use quorate_core::copies::{Fingerprints, SwitchOptions, TableCopy, changed};
+use quorate_link::clock;
+use tokio::time::{sleep, timeout};
+
+use super::context::{Context, Sides, refuse_all, tables};
+use super::upkeep;
+use crate::limits::{COPY_LOOK, COPY_PAUSE_MAX};
+
+pub(super) async fn verify(context: &Context<'_>, repairs: bool) -> Result<Infallible, Error> {
+    let (sides, tables) = level(context).await?;
+    let results =
+        compare::compare(sides.stream(), &tables, repairs, |step| context.board.step(step)).await?;
+    let sum = |of: fn(&ComparedTable) -> u64| results.iter().map(of).sum::<u64>();
+    let (rows, differing, repaired) =
+        (sum(|it| it.rows), sum(|it| it.differing), sum(|it| it.repaired));
+    context.shown.memory().compared = Some((context.copy.revision, results));
+    let text = format!("of {rows} compared rows, {repaired} were repaired and {differing} differ");
+    Ok(context.put(Some(TableCopy { task: None, ..context.copy.clone() }), text).await)
+}
+
+pub(super) async fn switch(
+    context: &Context<'_>,
+    options: SwitchOptions,
+) -> Result<Infallible, Error> {
+    let Context { copy, board, .. } = *context;
+    let ((sides, tables), prefix) = (level(context).await?, copy.prefix());
+    let Sides { source, target, .. } = &sides;
+    let back = Stream { source: target, target: source, name: &copy.stream(copy.round + 1) };
+    // All that can fail or take time runs once while applications still write.
+    check_source(context, &sides, options).await?;
+    if !options.no_way_back {
+        board.step("preparing the way back");
+        let hint = |why| {
+            Error::Refused(format!("there would be no way back: {why}. Or use --no-way-back"))
+        };
+        prepare_way_back(context, back, &tables).await.map_err(hint)?;
+    }
+    if !options.no_verify {
+        let results =
+            compare::compare(sides.stream(), &tables, false, |step| board.step(step)).await?;
+        let names: Vec<_> =
+            results.iter().filter(|it| it.differing > 0).map(|it| &it.name).collect();
+        if !names.is_empty() {
+            return Err(Error::Refused(format!(
+                "the rows of {} differ: run `quorate copy verify --repair`",
+                list(names)
+            )));
+        }
+    }
+    board.step("preparing the switch");
+    let mut catalogs = Fingerprints::new();
+    if copy.is_whole() {
+        definitions::refresh_views(source, target).await?;
+        catalogs = catalogs::of_database(target).await?;
+    }
+    fence::build(source, &prefix, &tables).await?;
+    sequences::carry(source, target, &copy.tables).await?;
+    sides.stream().catch_up(CATCH_UP_WAIT).await?;
+
+    board.step("switching");
+    context.shown.memory().closed = Some(clock::now());
+    let last_steps = async {
+        fence::close(source, &prefix, &context.login(target)?.address()).await?;
+        sides.stream().catch_up(COPY_PAUSE_MAX).await?;
+        check_source(context, &sides, options).await?;
+        sequences::carry(source, target, &copy.tables).await?;
+        if !options.no_way_back {
+            create_slot(target, back.name).await?;
+        }
+        // The subscription's commits may not be on the target's disk yet.
+        mark(target).await
+    };
+    let too_long = format!(
+        "the last steps took over {} s: end long transactions on both sides",
+        COPY_PAUSE_MAX.as_secs()
+    );
+    timeout(COPY_PAUSE_MAX, Box::pin(last_steps)).await.map_err(|_| Error::Refused(too_long))??;
+    let next = TableCopy {
+        round: copy.round + 1,
+        has_stream: !options.no_way_back,
+        catalogs,
+        task: None,
+        ..copy.clone()
+    };
+    Ok(context
+        .put(Some(next), format!("{} has all changes, and takes the writes", target.place.name))
+        .await)
+}
+
+/// Adds the source's new tables to the stream, and waits until all tables follow.
+async fn level(context: &Context<'_>) -> Result<(Sides, Vec<Table>), Error> {
+    let (sides, prefix) = (upkeep::settle(context).await?, context.copy.prefix());
+    let tables = tables(&sides.source, &context.copy.tables).await?;
+    refuse_all(&obstacles::of_shapes(&sides.target, &tables).await?)?;
+    fence::build(&sides.target, &prefix, &tables).await?;
+    if !publication::unpublished(&sides.source, &prefix, &tables).await?.is_empty() {
+        refuse_all(&obstacles::of_tables(&sides.source, &tables).await?)?;
+        context.publish(&sides.source, &tables).await?;
+    }
+    context.board.step("catching up");
+    let (mut watch, mut is_refreshed) = (Watch::default(), false);
+    loop {
+        match upkeep::look(context, &sides, &mut watch).await? {
+            (_, Some(problem)) => return Err(Error::Refused(problem)),
+            (look, None) if !look.has_worker || look.copying > 0 => sleep(COPY_LOOK).await,
+            _ if is_refreshed => return Ok((sides, tables)),
+            _ => {
+                sides
+                    .target
+                    .batch(&format!(
+                        "ALTER SUBSCRIPTION {} REFRESH PUBLICATION",
+                        sides.stream().name
+                    ))
+                    .await?;
+                is_refreshed = true;
+            }
+        }
+    }
+}
+
+/// Fails if the source has something that the stream has not carried.
+async fn check_source(
+    context: &Context<'_>,
+    sides: &Sides,
+    options: SwitchOptions,
+) -> Result<(), Error> {
+    let (copy, source) = (context.copy, &sides.source);
+    let (mut found, tables) =
+        (obstacles::left_behind(source, &copy.tables).await?, tables(source, &copy.tables).await?);
+    for table in publication::unpublished(source, &copy.prefix(), &tables).await? {
+        found.push(format!("table {} is new: try again", table.name));
+    }
+    if copy.is_whole()
+        && !options.schemas_are_equal
+        && !changed(&copy.catalogs, &catalogs::of_database(source).await?).is_empty()
+    {
+        found.push(format!(
+            "the schema has changed on {}, and no stream carries that: make the same changes on {}, then add --schemas-are-equal",
+            source.place.name, sides.target.place.name
+        ));
+    }
+    refuse_all(&found)
+}
+
+/// Creates the subscription that will read the target's slot. That proves the connection.
+async fn prepare_way_back(
+    context: &Context<'_>,
+    back: Stream<'_>,
+    copied: &[Table],
+) -> Result<(), Error> {
+    let mut tables = tables(back.source, &context.copy.tables).await?;
+    tables.retain(|table| copied.iter().any(|it| it.name == table.name));
+    let found = [
+        obstacles::as_source(back.source).await?,
+        obstacles::as_target(back.target).await?,
+        obstacles::of_shapes(back.target, &tables).await?,
+    ];
+    refuse_all(&found.concat())?;
+    context.publish(back.source, &tables).await?;
+    let subscribed =
+        back.subscribe(&context.copy.prefix(), &context.login(back.source)?, Has::All).await;
+    subscribed.map_err(|error| upkeep::unreachable(back.source, error))
+}

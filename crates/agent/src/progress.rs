@@ -1,0 +1,39 @@
+//! What this node is doing for a copy or an upgrade, for commands that wait and for findings.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use quorate_api::copies::Progress;
+
+/// The progress of one piece of work.
+#[derive(Debug, Default)]
+pub struct Board(Mutex<Progress>);
+
+impl Board {
+    /// The progress now.
+    pub fn read(&self) -> Progress {
+        self.lock().clone()
+    }
+
+    /// Begins a step. A problem stays until the work is past the steps that a new attempt repeats.
+    pub(crate) fn step(&self, text: impl Into<String>) {
+        self.lock().step = Some(text.into());
+    }
+
+    /// Sets or clears the problem, and logs a new one.
+    pub(crate) fn problem(&self, problem: Option<String>) {
+        let mut progress = self.lock();
+        if let Some(new) = problem.as_ref().filter(|_| progress.problem != problem) {
+            tracing::warn!(problem = new, "a copy or an upgrade is stuck: trying again");
+        }
+        progress.problem = problem;
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Progress> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// An error of the local server's programs, as one of a copy.
+pub(crate) fn failed(error: quorate_postgres::Error) -> quorate_copy::Error {
+    quorate_copy::Error::Refused(crate::backup::restore::causes(&error))
+}

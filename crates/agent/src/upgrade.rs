@@ -1,0 +1,159 @@
+//! Keeps this node's spare server during a major upgrade. [`quorate_core::upgrade`] has the picture.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_copy::{Error, Place, catalogs, publication, stream};
+use quorate_core::limits::COPY_SLOT_BYTES;
+use quorate_core::node::Data;
+use quorate_core::slots::{Slot, SlotSpec};
+use quorate_core::state::State;
+use quorate_core::upgrade::{PREFIX, Upgrade};
+use quorate_postgres::Mode;
+use tokio::time::{sleep, timeout};
+
+pub use self::context::Watched;
+use self::context::{Context, put};
+use crate::database::Database;
+use crate::limits::UPGRADE_LOOK;
+use crate::node::Node;
+use crate::progress::failed;
+
+mod build;
+pub mod check;
+pub mod commands;
+mod context;
+mod head;
+mod hold;
+mod pairs;
+mod spare;
+mod standby;
+mod switch;
+
+/// Runs until the process ends.
+pub async fn run(node: Arc<Node>, watched: Arc<Watched>) {
+    let Some(database) = node.parts.database.clone() else { return };
+    let mut cleaned = None;
+    loop {
+        let mut changes = node.parts.consensus.watch();
+        let state = Arc::clone(&changes.borrow_and_update());
+        let has_work = state.upgrade.is_some()
+            || !quorate_postgres::spare::leftovers(&database.options).is_empty();
+        // An old state could take the only current data for a leftover.
+        if has_work && let Ok(state) = node.parts.consensus.read().await {
+            let done = match followed(&state) {
+                Some(upgrade) => Box::pin(keep_spare(&node, &database, &watched, upgrade)).await,
+                None => Box::pin(clean_up(&node, &database, &state, &mut cleaned)).await,
+            };
+            watched.board.problem(done.err().map(|error| error.to_string()));
+        }
+        let _ = timeout(UPGRADE_LOOK, changes.changed()).await;
+    }
+}
+
+/// The upgrade, while its spares have to follow.
+fn followed(state: &State) -> Option<&Upgrade> {
+    state.upgrade.as_ref().filter(|it| !it.is_ending && it.broken(&state.authority).is_none())
+}
+
+/// Runs the spare until the next switch, or until the upgrade ends.
+async fn keep_spare(
+    node: &Node,
+    database: &Database,
+    watched: &Watched,
+    upgrade: &Upgrade,
+) -> Result<(), Error> {
+    let turn = database.spare_turn.lock().await;
+    if database.is_other_version() {
+        return Ok(());
+    }
+    let context = Context::new(node, database, watched, upgrade).await?;
+    let is_over = |state: &State| {
+        followed(state).is_none_or(|it| (it.id, it.round) != (upgrade.id, upgrade.round))
+    };
+    let work = async {
+        loop {
+            match upgrade.head == node.parts.me {
+                true => Box::pin(head::attempt(&context)).await,
+                false => {
+                    let Err(error) = Box::pin(standby::follow(&context)).await;
+                    watched.board.problem(Some(error.to_string()));
+                }
+            }
+            sleep(UPGRADE_LOOK).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = node.state_is(is_over) => {}
+        () = work => {}
+    }
+    watched.set_ready(None);
+    context.spare.server.stop(Mode::Fast).await;
+    drop(turn);
+    hold::end(&context).await;
+    Ok(())
+}
+
+/// Removes what an upgrade without a stream no longer needs. Its spares stay until an operator ends it.
+async fn clean_up(
+    node: &Node,
+    database: &Database,
+    state: &State,
+    cleaned: &mut Option<u64>,
+) -> Result<(), Error> {
+    let is_done =
+        state.upgrade.as_ref().is_some_and(|it| Some(it.revision) == *cleaned && !it.is_ending);
+    if is_done || database.data() != Data::Ready || database.status().is_none() {
+        return Ok(());
+    }
+    let place = Place::local("PostgreSQL", database.admin.superuser_login("postgres"));
+    let server = place.open().await?;
+    stream::drop_slots(&server, PREFIX, &[]).await?;
+    let Some(upgrade) = &state.upgrade else {
+        // An upgrade may have begun since the state was read.
+        let _turn = database.spare_turn.lock().await;
+        if node.parts.consensus.state().upgrade.is_none() {
+            for leftover in quorate_postgres::spare::leftovers(&database.options) {
+                quorate_postgres::spare::discard(&leftover).await.map_err(failed)?;
+            }
+        }
+        return Ok(());
+    };
+    if node.serves(state).is_none() {
+        return Ok(());
+    }
+    for (name, _) in pairs::databases(&server).await? {
+        let db = place.database(&name).open().await?;
+        catalogs::guard(&db, false).await?;
+        stream::drop_subscriptions(&db, PREFIX, &[]).await?;
+        publication::withdraw(&db, PREFIX).await?;
+    }
+    *cleaned = Some(upgrade.revision);
+    if upgrade.is_ending {
+        let (serves, other) = upgrade.majors();
+        let text = format!(
+            "the cluster stays with PostgreSQL {serves}, and removes its data of version {other}"
+        );
+        put(node, Some(upgrade.revision), None, text).await?;
+    }
+    Ok(())
+}
+
+/// Gives the slots of an upgrade an owner and a budget. They are in no cluster document, because no
+/// other writer could use them.
+pub(crate) fn with_own_slots(
+    mut specs: BTreeMap<String, SlotSpec>,
+    slots: &[Slot],
+) -> BTreeMap<String, SlotSpec> {
+    for slot in slots.iter().filter(|slot| slot.name.starts_with(PREFIX)) {
+        specs.entry(slot.name.clone()).or_insert_with(|| SlotSpec {
+            owner: "Quorate".to_owned(),
+            consumer: "the major upgrade".to_owned(),
+            max_bytes: COPY_SLOT_BYTES,
+            carry: Some(false),
+            ..SlotSpec::default()
+        });
+    }
+    specs
+}

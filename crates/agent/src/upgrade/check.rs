@@ -1,0 +1,149 @@
+//! Finds every obstacle to a major upgrade. Changes nothing.
+
+use quorate_api::copies::Checked;
+use quorate_api::upgrade::{BeginUpgradeRequest, HostNeeds};
+use quorate_copy::{Error, Place, Session, Table, catalogs, obstacles};
+use quorate_postgres::version_check::{Needs, lacks};
+
+use super::pairs::databases;
+use crate::database::Database;
+use crate::limits::UPGRADE_STREAMS_MAX;
+use crate::node::Node;
+use crate::progress::failed;
+
+/// These can also arise between the preparation and the switch.
+const AT_SWITCH: &str = "
+    SELECT format('slot %1$s cannot continue on another version: let its consumer catch up, then run `quorate slots drop %1$s`', slot_name)
+    FROM pg_replication_slots WHERE NOT temporary AND slot_name !~ '^quorate_upgrade'
+    UNION ALL SELECT format('subscription %I would lose its position: drop it, and create it again afterwards', subname)
+    FROM pg_subscription WHERE subname !~ '^quorate_upgrade'
+    UNION ALL SELECT format('tablespace %I cannot be upgraded: move its objects to pg_default and drop it, or use `quorate copy`', spcname)
+    FROM pg_tablespace WHERE oid >= 16384";
+
+const JOBS: &str = "
+    SELECT 'pg_cron could commit while clients are held: set cron.launch_active_jobs = off for the switch'
+    WHERE current_setting('cron.launch_active_jobs', true) = 'on'";
+
+const OF_SERVER: &str = "
+    SELECT format('pg_upgrade must connect to database %1$I: run ALTER DATABASE %1$I ALLOW_CONNECTIONS true', datname)
+    FROM pg_database WHERE NOT datallowconn AND datname <> 'template0'
+    UNION ALL SELECT format('pg_upgrade must log in as role %1$I: run ALTER ROLE %1$I LOGIN', rolname)
+    FROM pg_roles WHERE oid = 10 AND NOT rolcanlogin";
+
+/// The columns whose types match `$1`.
+const COLUMNS: &str = "
+    SELECT format('column %s.%I has the type %s', attrelid::regclass, attname, atttypid::regtype)
+    FROM pg_attribute JOIN pg_class c ON c.oid = attrelid JOIN pg_type t ON t.oid = atttypid
+    WHERE attrelid >= 16384 AND relkind IN ('r', 'm') AND relpersistence <> 't' AND attnum > 0 AND t.oid < 16384
+        AND typname ~ ('^_?(' || $1 || ')$')";
+
+const RELATIONS: &str = "
+    SELECT string_agg(oid::regclass::text, ', ') FROM pg_class WHERE concat(relkind, relpersistence) = $1";
+
+const LIBRARIES: &str = "
+    SELECT probin FROM pg_proc WHERE oid >= 16384 AND probin <> ''
+    UNION SELECT trim(name, ' \"') FROM string_to_table(current_setting('shared_preload_libraries'), ',') name";
+
+/// Checks the writer's databases. Returns what each host must be asked for, too.
+///
+/// # Errors
+/// If PostgreSQL does not answer.
+pub async fn on_writer(
+    node: &Node,
+    database: &Database,
+    ask: &BeginUpgradeRequest,
+) -> Result<(Checked, HostNeeds), Error> {
+    let place = Place::local("the writer", database.admin.superuser_login("postgres"));
+    let server = place.open().await?;
+    let bytes = server.value("SELECT sum(pg_database_size(oid)) FROM pg_database", &[]).await?;
+    let mut needs = HostNeeds { major: ask.major, bytes, ..HostNeeds::default() };
+    let mut found = Checked {
+        obstacles: quorate_core::upgrade::obstacles(&node.parts.consensus.state()),
+        notes: Vec::new(),
+    };
+    found
+        .obstacles
+        .extend(server.list::<String>(&format!("{AT_SWITCH} UNION ALL {OF_SERVER}"), &[]).await?);
+    let jobs: Vec<String> = server.list(JOBS, &[]).await?;
+    if ask.simple {
+        found.obstacles.extend(jobs)
+    } else {
+        found.notes.extend(jobs)
+    }
+    let mut streams = 0;
+    for (name, _) in databases(&server).await? {
+        let db = place.database(&name).open().await?;
+        needs.libraries.extend(db.list::<String>(LIBRARIES, &[]).await?);
+        needs.extensions.extend(db.list::<String>("SELECT extname FROM pg_extension", &[]).await?);
+        let tables = Table::list(&db, &[]).await?;
+        streams += usize::from(!tables.is_empty());
+        let Checked { obstacles, notes } = of_database(&db, &tables, ask.simple).await?;
+        found.obstacles.extend(obstacles.iter().map(|why| format!("database {name}: {why}")));
+        found.notes.extend(notes.iter().map(|note| format!("database {name}: {note}")));
+    }
+    // One worker launches the others, and one is left for an extension.
+    let workers: usize = server.value("current_setting('max_worker_processes')::int", &[]).await?;
+    if !ask.simple && streams > UPGRADE_STREAMS_MAX {
+        found.obstacles.push(format!("{streams} databases have tables, and at most {UPGRADE_STREAMS_MAX} can have a stream: use --simple"));
+    } else if !ask.simple && streams + 2 > workers {
+        found.obstacles.push(format!(
+            "each database's stream needs a worker: raise max_worker_processes to {}",
+            streams + 2
+        ));
+    }
+    Ok((found, needs))
+}
+
+async fn of_database(db: &Session, tables: &[Table], is_simple: bool) -> Result<Checked, Error> {
+    let (mut obstacles, mut notes) = (Vec::new(), Vec::new());
+    // Version 16 has changed the format of aclitem.
+    let unstable = format!(
+        "reg(collation|config|dictionary|namespace|oper|operator|proc|procedure){}",
+        if db.major < 16 { "|aclitem" } else { "" }
+    );
+    for column in db.list::<String>(COLUMNS, &[&unstable]).await? {
+        obstacles.push(format!("{column}, which pg_upgrade rejects: change it to text"));
+    }
+    if let Some(names) = db.value::<Option<String>>(RELATIONS, &["ru"]).await? {
+        notes.push(format!(
+            "like any change of writer, the switch empties the unlogged tables {names}"
+        ));
+    }
+    if is_simple {
+        return Ok(Checked { obstacles, notes });
+    }
+    obstacles.extend(
+        obstacles::of_tables(db, tables).await?.iter().map(|why| format!("{why}. Or use --simple")),
+    );
+    for column in db.list::<String>(COLUMNS, &["xid8?|pg_snapshot|txid_snapshot"]).await? {
+        obstacles
+            .push(format!("{column}, and a stream gives transactions other IDs: use --simple"));
+    }
+    if catalogs::has_large_objects(db).await? {
+        obstacles.push("no stream carries large objects: use --simple".to_owned());
+    }
+    if let Some(names) = db.value::<Option<String>>(RELATIONS, &["mp"]).await? {
+        notes.push(format!(
+            "until the upgrade ends, you cannot refresh the materialized views {names}"
+        ));
+    }
+    Ok(Checked { obstacles, notes })
+}
+
+/// What this host lacks.
+pub async fn on_host(database: &Database, needs: &HostNeeds) -> Vec<String> {
+    let HostNeeds { major, bytes, libraries, extensions } = needs;
+    let found = async {
+        let spare =
+            quorate_postgres::spare::server(&database.options, database.programs(*major).await?)?;
+        let parameters = &database.spare_settings(None).parameters;
+        lacks(&spare, &Needs { bytes: *bytes, libraries, extensions, parameters }).await
+    };
+    found.await.unwrap_or_else(|error| vec![failed(error).to_string()])
+}
+
+/// Fails if the writer has something that a switch would break.
+pub(super) async fn at_switch(writer: &Session) -> Result<(), Error> {
+    let found: Vec<String> = writer.list(&format!("{AT_SWITCH} UNION ALL {JOBS}"), &[]).await?;
+    if found.is_empty() { Ok(()) } else { Err(Error::Refused(found.join("; "))) }
+}

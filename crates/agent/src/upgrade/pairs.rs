@@ -1,0 +1,85 @@
+//! Each database on the writer and on the head's spare, with the stream between them.
+
+use quorate_copy::stream::{Has, Stream, drop_slots, drop_subscriptions};
+use quorate_copy::{Conninfo, Error, Session, Table, catalogs};
+use quorate_core::copies::Fingerprints;
+use quorate_core::upgrade::PREFIX;
+
+use super::context::Context;
+
+/// One database on both servers.
+pub(super) struct Pair {
+    pub(super) name: String,
+    pub(super) oid: u32,
+    pub(super) source: Session,
+    pub(super) target: Session,
+    pub(super) tables: Vec<Table>,
+    stream: String,
+}
+
+impl Pair {
+    /// `None` for a database without tables.
+    pub(super) fn stream(&self) -> Option<Stream<'_>> {
+        (!self.tables.is_empty()).then_some(Stream {
+            source: &self.source,
+            target: &self.target,
+            name: &self.stream,
+        })
+    }
+}
+
+/// The name of a database's slot and subscription in a round.
+pub(super) fn stream_name(round: u32, oid: u32) -> String {
+    format!("{PREFIX}_{round}_{oid}")
+}
+
+/// The names and OIDs of the databases that accept connections.
+pub(super) async fn databases(server: &Session) -> Result<Vec<(String, u32)>, Error> {
+    server.list("SELECT json_build_array(datname, oid::bigint) FROM pg_database WHERE datallowconn ORDER BY oid", &[]).await
+}
+
+/// Whether a database needs no look. A session in the usual template would block `CREATE DATABASE`.
+pub(super) fn is_plain_template(name: &str, tables: &[Table]) -> bool {
+    name == "template1" && tables.is_empty()
+}
+
+/// Connects to the spare's databases on both servers, gives each its subscription of this round, and
+/// removes the streams of other rounds. A database that the spare lacks shows in the catalogs' hashes.
+pub(super) async fn connect(context: &Context<'_>, has: Has) -> Result<Vec<Pair>, Error> {
+    let spare = context.spare.place.open().await?;
+    drop_slots(&spare, PREFIX, &[]).await?;
+    let login = Conninfo::default()
+        .with("host", &context.database.options.run_dir.to_string_lossy())
+        .with("port", &quorate_postgres::PORT.to_string())
+        .with("user", &spare.value::<String>("current_user", &[]).await?)
+        // A busy spare must not lose its connection.
+        .with("options", "-c wal_sender_timeout=0");
+    let mut pairs = Vec::new();
+    for (name, oid) in databases(&spare).await? {
+        let (source, target) =
+            (context.own.database(&name).open().await?, spare.place.database(&name).open().await?);
+        let (tables, stream) =
+            (Table::list(&target, &[]).await?, stream_name(context.upgrade.round, oid));
+        drop_subscriptions(&source, PREFIX, &[]).await?;
+        drop_subscriptions(&target, PREFIX, &[&stream]).await?;
+        let pair = Pair { name, oid, source, target, tables, stream };
+        if let Some(stream) = pair.stream() {
+            stream.subscribe(PREFIX, &login.clone().with("dbname", &pair.name), has).await?;
+            stream.enable().await?;
+        }
+        pairs.extend((!is_plain_template(&pair.name, &pair.tables)).then_some(pair));
+    }
+    Ok(pairs)
+}
+
+/// The hashes of one server's catalogs, from a session in each database.
+pub(super) async fn fingerprints(sessions: Vec<&Session>) -> Result<Fingerprints, Error> {
+    let mut all = Fingerprints::new();
+    for session in sessions {
+        if all.is_empty() {
+            all = catalogs::of_server(session).await?;
+        }
+        all.extend(catalogs::of_database(session).await?);
+    }
+    Ok(all)
+}

@@ -1,0 +1,79 @@
+//! The process of a spare server.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use quorate_copy::{Error, Place};
+use quorate_core::human_readable::bytes;
+use quorate_postgres::{Admin, Install, Mode, Server, ServerOptions, Settings, Status};
+
+use crate::database::Database;
+use crate::limits::START_WAIT;
+use crate::progress::{Board, failed};
+
+/// A spare. Dropping it stops its server at once.
+pub(super) struct Spare {
+    pub(super) options: Arc<ServerOptions>,
+    pub(super) server: Server,
+    pub(super) admin: Admin,
+    pub(super) place: Place,
+}
+
+impl Spare {
+    pub(super) async fn new(database: &Database, install: Install) -> Result<Self, Error> {
+        let name = format!("PostgreSQL {}", install.major());
+        let options =
+            Arc::new(quorate_postgres::spare::server(&database.options, install).map_err(failed)?);
+        let admin = database.admin.beside(Arc::clone(&options)).await;
+        let place = Place::local(name, admin.superuser_login("postgres"));
+        Ok(Self {
+            server: Server::new(Arc::clone(&options)).map_err(failed)?,
+            options,
+            admin,
+            place,
+        })
+    }
+
+    /// Its system identifier, if it has data.
+    pub(super) async fn system_id(&self) -> Option<u64> {
+        quorate_postgres::read_control_data(&self.options)
+            .await
+            .ok()
+            .map(|control| control.system_id)
+    }
+
+    /// Replaces its data by a copy of the server behind a socket directory.
+    pub(super) async fn copy(&self, from: &Path, board: &Board) -> Result<(), Error> {
+        self.server.stop(Mode::Immediate).await;
+        let progress = |done, total| {
+            board.step(format!("copying the data directory: {} of {}", bytes(done), bytes(total)))
+        };
+        let copied =
+            quorate_postgres::clone_from(&self.options, &Settings::default(), from, None, progress)
+                .await;
+        copied.map(drop).map_err(failed)
+    }
+
+    /// Starts it unless it runs: as a standby under a name, or else as a primary.
+    pub(super) async fn start(
+        &self,
+        database: &Database,
+        upstream: Option<(&Path, &str)>,
+    ) -> Result<(), Error> {
+        let started = async {
+            if matches!(*self.server.status().borrow(), Status::NotRunning { .. }) {
+                let control = quorate_postgres::read_control_data(&self.options).await?;
+                quorate_postgres::kill_leftovers(&self.options)?;
+                quorate_postgres::write_settings(
+                    &self.options,
+                    &database.spare_settings(Some(&control)),
+                )?;
+                self.server.start_spare(upstream).await?;
+            }
+            self.admin.wait_ready(&self.server.status(), START_WAIT).await
+        };
+        started.await.map_err(|error| {
+            Error::Refused(format!("{} does not start: {}", self.place.name, failed(error)))
+        })
+    }
+}

@@ -1,0 +1,79 @@
+//! On every data node but the head: keeps the spare as a standby of the head's spare.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+
+use quorate_copy::Error;
+use quorate_core::NodeId;
+use quorate_link::{Kind, Links, clock};
+use quorate_postgres::Mode;
+use quorate_replication::{BoxFuture, BoxStream, RelayOptions, RelaySocket, Target};
+use tokio::time::sleep;
+
+use super::context::Context;
+use crate::limits::{SPARE_STALLED_MAX, UPGRADE_LOOK};
+use crate::progress::failed;
+
+/// The time of a message counts only while replay is not behind.
+const ADVANCE: &str = "
+    concat(pg_last_wal_replay_lsn(), (SELECT last_msg_receipt_time FROM pg_stat_wal_receiver
+        WHERE status = 'streaming' AND flushed_lsn = pg_last_wal_replay_lsn()))";
+
+struct Head(Links, NodeId);
+
+impl Target for Head {
+    fn open(&self) -> BoxFuture<'_, io::Result<BoxStream>> {
+        Box::pin(async {
+            Ok(Box::new(self.0.dial(self.1, Kind::Spare).await.map_err(io::Error::other)?)
+                as BoxStream)
+        })
+    }
+}
+
+/// Follows until something fails.
+pub(super) async fn follow(context: &Context<'_>) -> Result<Infallible, Error> {
+    let Context { node, spare, board, .. } = context;
+    // Until a writer serves, the disk belongs to the node's own server.
+    while context.record()?.spare.is_none()
+        || node.parts.consensus.state().authority.reign().is_none()
+    {
+        sleep(UPGRADE_LOOK).await;
+    }
+    let (dir, owner) =
+        (&spare.options.relay_dir, spare.options.run_as.as_ref().map(|user| (user.uid, user.gid)));
+    let relay = RelaySocket::bind(&RelayOptions { dir: dir.clone(), owner })
+        .map_err(|e| Error::Refused(e.to_string()))?;
+    relay.set_target(Some(Arc::new(Head(node.parts.links.clone(), context.upgrade.head))));
+    if spare.system_id().await != context.record()?.spare {
+        spare.server.stop(Mode::Immediate).await;
+        quorate_postgres::spare::discard(&spare.options).await.map_err(failed)?;
+        spare.copy(dir, board).await?;
+    }
+    loop {
+        // Its WAL has diverged, or the head no longer has the WAL that it needs.
+        let Err(error) = stream(context).await;
+        board.problem(Some(error.to_string()));
+        sleep(UPGRADE_LOOK).await;
+        spare.copy(dir, board).await?;
+    }
+}
+
+async fn stream(context: &Context<'_>) -> Result<Infallible, Error> {
+    let Context { node, spare, .. } = context;
+    spare.start(context.database, Some((&spare.options.relay_dir, node.parts.me.as_str()))).await?;
+    let (session, mut seen) = (spare.place.open().await?, (String::new(), clock::now()));
+    context.board.problem(None);
+    while clock::now().since(seen.1) < SPARE_STALLED_MAX {
+        let advance: String = session.value(ADVANCE, &[]).await?;
+        if advance != seen.0 {
+            seen = (advance, clock::now());
+        }
+        // The next start replays from the last restart point, while clients wait.
+        if node.parts.consensus.state().holds_for_upgrade() {
+            session.batch("CHECKPOINT").await?;
+        }
+        sleep(UPGRADE_LOOK / 2).await;
+    }
+    Err(Error::Refused(format!("{} gets no WAL from {}", spare.place.name, context.upgrade.head)))
+}

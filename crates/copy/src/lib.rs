@@ -1,0 +1,31 @@
+//! Tables that follow those of another server, for `quorate copy` and `quorate upgrade`.
+//!
+//! PostgreSQL's own subscription moves the rows. This crate adds what it lacks:
+//!
+//! ```text
+//!   source ── publication, slot ──▶ subscription ── target      stream
+//!          ◀──── equal snapshots, hashes of rows ───▶           compare
+//!          ──── sequences, at the switch ───────────▶           sequences
+//! ```
+//!
+//! Every step can be repeated after a crash. The crate decides nothing: which side takes writes is
+//! in the cluster's replicated state.
+
+pub mod catalogs;
+pub mod compare;
+mod conninfo;
+pub mod definitions;
+mod error;
+pub mod fence;
+pub mod limits;
+pub mod obstacles;
+pub mod publication;
+pub mod sequences;
+mod session;
+pub mod stream;
+mod table;
+
+pub use conninfo::Conninfo;
+pub use error::Error;
+pub use session::{Place, Session};
+pub use table::Table;

@@ -1,0 +1,324 @@
+//! Finds everything that keeps tables from being copied, before anything changes.
+
+use std::collections::BTreeMap;
+
+use quorate_api::copies::Checked;
+use quorate_core::because::list;
+use quorate_core::copies::ChosenTable;
+
+use crate::definitions::{READS_PASSWORDS, has_database};
+use crate::limits::OTHER_VERSION_MIN;
+use crate::table::{CHOSEN, USERS, json};
+use crate::{Error, Session, Table, catalogs, publication, sequences};
+
+/// Hosting providers give the right to replicate through a role, such as `rds_replication`.
+const AS_SOURCE: &str = "
+    SELECT text FROM (VALUES
+        (pg_is_in_recovery(), 'is a standby: name its primary'),
+        (current_setting('wal_level') <> 'logical', 'needs wal_level = logical (on RDS: rds.logical_replication = 1), and a restart'),
+        (current_setting('max_replication_slots')::int < (SELECT count(*) + 3 FROM pg_replication_slots),
+            'has fewer than 3 free replication slots: raise max_replication_slots'),
+        (NOT EXISTS (SELECT FROM pg_roles WHERE rolname = current_user AND (rolsuper OR rolreplication)
+                OR rolname ~ '_replication$' AND pg_has_role(oid, 'MEMBER')),
+            format('does not let %1$I replicate: run ALTER ROLE %1$I REPLICATION, or on RDS GRANT rds_replication TO %1$I', current_user))
+    ) checks (fails, text) WHERE fails";
+
+const AS_TARGET: &str = "
+    SELECT text FROM (VALUES
+        (pg_is_in_recovery(), 'is a standby: name its primary'),
+        (current_setting('max_logical_replication_workers')::int < (SELECT count(*) + 2 FROM pg_subscription WHERE subenabled),
+            'has fewer than 2 free workers: raise max_logical_replication_workers'),
+        (NOT current_setting('is_superuser')::boolean AND NOT EXISTS (
+                SELECT FROM pg_roles WHERE rolname ~ '^pg_create_subscription$|superuser$|_pg_admin$' AND pg_has_role(oid, 'MEMBER')),
+            format('does not let %1$I subscribe: use a superuser, or from version 16 on GRANT pg_create_subscription TO %1$I', current_user))
+    ) checks (fails, text) WHERE fails";
+
+/// Each side gets a publication and triggers, which only an owner may create.
+const RIGHTS: &str = "
+    WITH used AS (SELECT c.* FROM json_array_elements_text($1::json) name JOIN pg_class c ON c.oid::regclass::text = name)
+    SELECT format('does not let %1$I create objects: run GRANT CREATE ON DATABASE %2$I TO %1$I', current_user, current_database())
+    WHERE NOT has_database_privilege(current_database(), 'CREATE')
+    UNION ALL SELECT format('has objects of role %1$s, such as %2$s: run GRANT %1$s TO %3$I', relowner::regrole,
+        min(oid::regclass::text), current_user) FROM used WHERE NOT pg_has_role(relowner, 'USAGE') GROUP BY relowner
+    UNION ALL SELECT format('hides rows of %s by a policy: run ALTER ROLE %I BYPASSRLS', oid::regclass, current_user)
+    FROM used WHERE pg_has_role(relowner, 'USAGE') AND row_security_active(oid)";
+
+const TRIGGERS: &str = "
+    SELECT format('trigger %I of table %s would also fire for each copied change: make it an ordinary one with ENABLE TRIGGER',
+        tgname, tgrelid::regclass) FROM pg_trigger WHERE tgenabled IN ('A', 'R') AND $1::jsonb ? tgrelid::regclass::text";
+
+const ENCODING: &str = "current_setting('server_encoding')";
+
+/// What keeps a subscription from carrying these tables of a database.
+///
+/// # Errors
+/// Any [`Error`].
+pub async fn of_tables(db: &Session, tables: &[Table]) -> Result<Vec<String>, Error> {
+    let mut found: Vec<String> = db.list(TRIGGERS, &[&json(&names(tables))]).await?;
+    for table in tables {
+        let is_whole_row = !table.has_identity || table.identity == "FULL";
+        let mut identity = table.columns.iter().filter(|column| is_whole_row || column.is_key);
+        if let Some(column) = identity.find(|column| column.is_generated) {
+            found.push(format!(
+                "the generated column {} would identify the rows of table {}, which a subscription cannot \
+                 do: use a primary key without it, the default replica identity, and no row filter",
+                column.name, table.name
+            ));
+        }
+    }
+    Ok(found)
+}
+
+/// What keeps a server from publishing.
+///
+/// # Errors
+/// Any [`Error`].
+pub async fn as_source(db: &Session) -> Result<Vec<String>, Error> {
+    about(db, AS_SOURCE, &[]).await
+}
+
+/// What keeps a server from subscribing.
+///
+/// # Errors
+/// Any [`Error`].
+pub async fn as_target(db: &Session) -> Result<Vec<String>, Error> {
+    about(db, AS_TARGET, &[]).await
+}
+
+/// Fails for a server whose catalogs the other checks cannot read.
+///
+/// # Errors
+/// [`Error::Refused`].
+pub fn check_version(db: &Session) -> Result<(), Error> {
+    if db.major >= OTHER_VERSION_MIN {
+        return Ok(());
+    }
+    Err(Error::Refused(format!(
+        "{} runs PostgreSQL {}, and a copy needs {OTHER_VERSION_MIN} or newer: use pg_dump",
+        db.place.name, db.major
+    )))
+}
+
+/// Checks the move of a whole database into a database of this cluster.
+///
+/// # Errors
+/// Any [`Error`].
+pub async fn of_move_in(
+    source: &Session,
+    here: &Session,
+    name: &str,
+    tables: &[Table],
+) -> Result<Checked, Error> {
+    let mut found =
+        [as_source(source).await?, as_target(here).await?, of_tables(source, tables).await?]
+            .concat();
+    found.extend(
+        rights(source, [names(tables), sequences::list(source, &[]).await?].concat()).await?,
+    );
+    found.extend(left_behind(source, &[]).await?);
+    if source.major > here.major {
+        found.push(format!(
+            "the other server runs PostgreSQL {}, whose schema version {} cannot read: upgrade this cluster first",
+            source.major, here.major
+        ));
+    }
+    let extensions: Vec<String> = source.list("SELECT extname FROM pg_extension", &[]).await?;
+    let absent = "SELECT format('this cluster lacks the extension %s: install it on all data nodes, or drop it there', it)
+                  FROM json_array_elements_text($1::json) it WHERE it NOT IN (SELECT name FROM pg_available_extensions)";
+    found.extend(here.list::<String>(absent, &[&json(&extensions)]).await?);
+    found.extend(of_database(source, here, name).await?);
+    Ok(Checked { obstacles: found, notes: notes_of_move_in(source, here).await? })
+}
+
+async fn of_database(
+    source: &Session,
+    here: &Session,
+    name: &str,
+) -> Result<Option<String>, Error> {
+    if name == "postgres" || name.starts_with("template") {
+        return Ok(Some(format!(
+            "this cluster needs its own database {name}: choose another name with --database"
+        )));
+    }
+    if has_database(here, name).await? {
+        let target = here.place.database(name).open().await?;
+        let is_used = format!(
+            "EXISTS (SELECT FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace WHERE {USERS})"
+        );
+        return match target.value(&is_used, &[]).await? {
+            true => Ok(Some(format!(
+                "database {name} of this cluster is not empty: choose another name with --database"
+            ))),
+            false => other_encoding(source, &target).await,
+        };
+    }
+    let locale: String = source
+        .value("SELECT datcollate FROM pg_database WHERE datname = current_database()", &[])
+        .await?;
+    let is_missing = here.run("SELECT set_config('lc_time', $1, true)", &[&locale]).await.is_err();
+    Ok(is_missing.then(|| {
+        format!("this cluster lacks the locale {locale}: install it on all data nodes, or create database {name} yourself")
+    }))
+}
+
+async fn notes_of_move_in(source: &Session, here: &Session) -> Result<Vec<String>, Error> {
+    let known = json(&here.list::<String>("SELECT rolname FROM pg_roles", &[]).await?);
+    let notes = format!(
+        "SELECT text || string_agg(rolname, ', ' ORDER BY rolname) FROM pg_roles, LATERAL (VALUES
+            (rolcanlogin AND NOT $1::jsonb ? rolname AND rolname <> current_user AND NOT {READS_PASSWORDS},
+                'only a superuser can read passwords. Set those of these roles here, before the switch: '),
+            (rolsuper AND NOT $1::jsonb ? rolname, 'these roles arrive without SUPERUSER: '),
+            (rolcanlogin AND $1::jsonb ? rolname, 'these roles exist here, and keep their passwords and rights: ')
+         ) notes (applies, text) WHERE applies GROUP BY text
+         UNION ALL SELECT format('the rows that you added to table %s of extension %s stay behind: copy them yourself',
+            unnest(extconfig)::regclass, extname) FROM pg_extension"
+    );
+    let mut notes: Vec<String> = source.list(&notes, &[&known]).await?;
+    let no_way_back = as_target(source).await?.into_iter();
+    notes.extend(
+        no_way_back.map(|why| format!("the switch will need --no-way-back, because {why}")),
+    );
+    Ok(notes)
+}
+
+/// Checks the copy of chosen tables to another server.
+///
+/// # Errors
+/// Any [`Error`].
+pub async fn of_copy_out(
+    (here, target): (&Session, &Session),
+    chosen: &[ChosenTable],
+    tables: &[Table],
+) -> Result<Checked, Error> {
+    let mut found =
+        [as_source(here).await?, as_target(target).await?, of_tables(here, tables).await?].concat();
+    found.extend(rights(target, names(tables)).await?);
+    found.extend(left_behind(here, chosen).await?);
+    found.extend(other_encoding(here, target).await?);
+    let (mut created, present) = (Vec::new(), by_name(target).await?);
+    for table in tables {
+        let name = &table.name;
+        if let Some(why) = bad_filter(here, target.major, table).await? {
+            found.push(format!("the filter of table {name} is not usable: {why}"));
+        } else if let Some(theirs) = present.get(name) {
+            let has_rows = format!("EXISTS (SELECT FROM {})", table.rows());
+            match other_columns(table, theirs, target) {
+                Some(why) => found.push(why),
+                None if target.value(&has_rows, &[]).await.unwrap_or(false) => {
+                    found.push(format!(
+                        "table {name} of the other server has rows already: delete them"
+                    ));
+                }
+                None => {}
+            }
+        } else {
+            let types: Vec<_> = table.columns.iter().map(|column| &column.type_name).collect();
+            let absent =
+                "SELECT DISTINCT format('lacks the type %s of table %s: create it there', it, $2)
+                          FROM json_array_elements_text($1::json) it WHERE to_regtype(it) IS NULL";
+            found.extend(about(target, absent, &[&json(&types), name]).await?);
+            created.push(name);
+        }
+    }
+    let note = format!(
+        "Quorate creates {} on the other server, without foreign keys, triggers, policies and grants",
+        list(&created)
+    );
+    Ok(Checked { obstacles: found, notes: Vec::from_iter((!created.is_empty()).then_some(note)) })
+}
+
+/// The tables that the target lacks, or has with other columns.
+///
+/// # Errors
+/// Any [`Error`].
+pub async fn of_shapes(target: &Session, tables: &[Table]) -> Result<Vec<String>, Error> {
+    let present = by_name(target).await?;
+    let check = |table: &Table| match present.get(&table.name) {
+        Some(theirs) => other_columns(table, theirs, target),
+        None => Some(format!(
+            "{} lacks table {}: create it there, without rows",
+            target.place.name, table.name
+        )),
+    };
+    Ok(tables.iter().filter_map(check).collect())
+}
+
+/// The data that no subscription carries.
+///
+/// # Errors
+/// Any [`Error`].
+pub async fn left_behind(source: &Session, chosen: &[ChosenTable]) -> Result<Vec<String>, Error> {
+    let unlogged = format!(
+        "{CHOSEN} SELECT format('the rows of the unlogged table %s cannot travel: run TRUNCATE, or ALTER TABLE … SET LOGGED', c.oid::regclass)
+         FROM chosen JOIN pg_class c USING (oid) WHERE relkind = 'r' AND relpersistence = 'u' AND ($1 <> '[]' OR pg_relation_size(c.oid) > 0)"
+    );
+    let mut found: Vec<String> = source.list(&unlogged, &[&json(chosen)]).await?;
+    if chosen.is_empty() && catalogs::has_large_objects(source).await? {
+        found.push(
+            "large objects cannot travel: store them as bytea, or move the database with pg_dump"
+                .to_owned(),
+        );
+    }
+    Ok(found)
+}
+
+fn other_columns(ours: &Table, theirs: &Table, target: &Session) -> Option<String> {
+    let lacks = |it: &&crate::table::Column| {
+        !theirs.stored().any(|other| (&other.name, &other.type_name) == (&it.name, &it.type_name))
+    };
+    let column = ours.stored().find(lacks)?;
+    Some(format!(
+        "table {} of {} lacks the column {} {}: make the same change there",
+        ours.name, target.place.name, column.name, column.type_name
+    ))
+}
+
+/// PostgreSQL judges the filter, as a single statement in a transaction that is rolled back.
+async fn bad_filter(
+    here: &Session,
+    target_major: u32,
+    table: &Table,
+) -> Result<Option<String>, Error> {
+    if table.filter.is_none() {
+        return Ok(None);
+    } else if target_major < 15 {
+        return Ok(Some("a subscriber before version 15 would copy all rows".to_owned()));
+    }
+    here.batch("BEGIN").await?;
+    let tried = here
+        .run(
+            &format!("CREATE PUBLICATION quorate_copy_trial FOR {}", publication::clause(table)),
+            &[],
+        )
+        .await;
+    let tried = tried
+        .and(here.run(&format!("SELECT EXISTS (SELECT FROM {} LIMIT 0)", table.rows()), &[]).await);
+    here.batch("ROLLBACK").await?;
+    Ok(tried.err().map(|error| error.to_string()))
+}
+
+async fn other_encoding(source: &Session, target: &Session) -> Result<Option<String>, Error> {
+    let (ours, theirs): (String, String) =
+        (source.value(ENCODING, &[]).await?, target.value(ENCODING, &[]).await?);
+    Ok((ours != theirs).then(|| {
+        format!("the database of {} has the encoding {theirs}: use {ours}", target.place.name)
+    }))
+}
+
+async fn rights(db: &Session, relations: Vec<String>) -> Result<Vec<String>, Error> {
+    about(db, RIGHTS, &[&json(&relations)]).await
+}
+
+/// A query's clauses, each with the server as its subject.
+async fn about(db: &Session, sql: &str, values: &[&str]) -> Result<Vec<String>, Error> {
+    let found: Vec<String> = db.list(sql, values).await?;
+    Ok(found.iter().map(|clause| format!("{} {clause}", db.place.name)).collect())
+}
+
+async fn by_name(db: &Session) -> Result<BTreeMap<String, Table>, Error> {
+    Ok(Table::list(db, &[]).await?.into_iter().map(|table| (table.name.clone(), table)).collect())
+}
+
+fn names(tables: &[Table]) -> Vec<String> {
+    tables.iter().map(|table| table.name.clone()).collect()
+}

@@ -1,0 +1,91 @@
+//! Publishes tables without breaking their updates, and leaves them as they were afterwards.
+//!
+//! PostgreSQL rejects each update of a published table that lacks a replica identity, or whose row
+//! filter names other columns. Such a table gets the identity `FULL` in the transaction that publishes
+//! it. The publication's comment records the former identities.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use postgres_protocol::escape::escape_literal;
+
+use crate::table::json;
+use crate::{Error, Session, Table};
+
+const PUBLISHED: &str = "
+    SELECT prrelid::regclass::text FROM pg_publication p JOIN pg_publication_rel ON prpubid = p.oid WHERE pubname = $1";
+
+const FORMER_IDENTITIES: &str = "
+    SELECT coalesce(obj_description(oid, 'pg_publication'), '{}')::json FROM pg_publication WHERE pubname = $1";
+
+type Identities = BTreeMap<String, String>;
+
+/// Those of the tables that a publication lacks.
+///
+/// # Errors
+/// Any [`Error`].
+pub async fn unpublished<'a>(
+    db: &Session,
+    name: &str,
+    tables: &'a [Table],
+) -> Result<Vec<&'a Table>, Error> {
+    let published = BTreeSet::<String>::from_iter(db.list(PUBLISHED, &[name]).await?);
+    Ok(tables.iter().filter(|table| !published.contains(&table.name)).collect())
+}
+
+/// Creates a publication unless it exists, and adds the tables that it lacks. Its name needs no quotes.
+///
+/// # Errors
+/// Any [`Error`].
+pub async fn publish(db: &Session, name: &str, tables: &[Table]) -> Result<(), Error> {
+    let known: Option<Identities> = db.value(FORMER_IDENTITIES, &[name]).await?;
+    if known.is_none() {
+        db.batch(&format!("CREATE PUBLICATION {name}")).await?;
+    }
+    let mut former = known.unwrap_or_default();
+    for table in unpublished(db, name, tables).await? {
+        let mut sql = String::new();
+        if !table.has_identity {
+            former.insert(table.name.clone(), table.identity.clone());
+            sql = format!(
+                "ALTER TABLE ONLY {} REPLICA IDENTITY FULL; COMMENT ON PUBLICATION {name} IS {};",
+                table.name,
+                escape_literal(&json(&former))
+            );
+        }
+        db.lock_briefly(
+            &table.name,
+            &format!("{sql} ALTER PUBLICATION {name} ADD {}", clause(table)),
+        )
+        .await?;
+    }
+    Ok(())
+}
+
+/// A table as `CREATE PUBLICATION` names it.
+pub(crate) fn clause(table: &Table) -> String {
+    match table.filter {
+        Some(_) => format!("TABLE {}", table.rows()),
+        None => format!("TABLE ONLY {}", table.name),
+    }
+}
+
+/// Drops a publication if it exists. A table gets its former identity back, unless another
+/// publication may rely on the present one.
+///
+/// # Errors
+/// Any [`Error`].
+pub async fn withdraw(db: &Session, name: &str) -> Result<(), Error> {
+    let former: Option<Identities> = db.value(FORMER_IDENTITIES, &[name]).await?;
+    let is_only_ours = "
+        SELECT coalesce(bool_and(pubname = $1), false) FROM pg_publication_tables
+        WHERE format('%I.%I', schemaname, tablename) = $2";
+    for (table, identity) in former.unwrap_or_default() {
+        if db.value(is_only_ours, &[name, &table]).await? {
+            let restore = format!(
+                "ALTER TABLE ONLY {table} REPLICA IDENTITY {identity}; ALTER PUBLICATION {name} DROP TABLE ONLY {table}"
+            );
+            db.lock_briefly(&table, &restore).await?;
+        }
+    }
+    db.batch(&format!("DROP PUBLICATION IF EXISTS {name}")).await
+}

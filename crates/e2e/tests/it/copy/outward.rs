@@ -1,0 +1,111 @@
+//! Chosen tables and rows go to another server.
+
+use anyhow::{Result, ensure};
+use quorate_e2e::wire::Session;
+use quorate_e2e::{Cluster, Scenario};
+
+use super::{conninfo, copy, plain, under_load};
+use crate::backups::write;
+
+#[test]
+#[ignore = "long, 1 min"]
+fn one_changed_row_among_a_million_is_found_and_repaired() -> Result<()> {
+    let scenario = Scenario::new(
+        "while one row changes all the time, a comparison names only the row that is wrong",
+    );
+    let cluster = Cluster::of(1).start()?;
+    let other = plain(&cluster)?;
+    write(
+        &cluster,
+        "CREATE TABLE big (id int PRIMARY KEY, n int); CREATE TABLE log AS SELECT 'a' line FROM generate_series(1, 3)",
+    )?;
+    for tenth in 0..10 {
+        write(
+            &cluster,
+            &format!(
+                "INSERT INTO big SELECT {tenth} * 100000 + id, 0 FROM generate_series(1, 100000) id"
+            ),
+        )?;
+    }
+    copy(
+        &cluster,
+        &["start", "big", "log", "--database", "postgres", "--to", &conninfo(&other, "postgres")],
+    )?;
+    let damage = "SET session_replication_role = replica; UPDATE big SET n = NULL WHERE id = 777777; INSERT INTO log VALUES ('a')";
+    other.sql(&["\\connect shop", damage])?;
+    let mut session = Session::open(cluster.node("n1")?.gateway(), cluster.login())?;
+    let update = "UPDATE big SET n = n + 1 WHERE id IN (1, (SELECT random() * 700000)::int)";
+    let written = under_load(
+        || session.simple(update).and_then(|answer| answer.ok()).is_ok(),
+        || {
+            let words = [
+                "public.big: 1000000 rows, at least 1 DIFFERENT\n  (id)=(777777)\n",
+                "public.log: 3 rows, at least 1",
+            ];
+            cluster.refuses("n1", &["copy", "verify"], &words)?;
+            cluster.refuses("n1", &["copy", "switch"], &["still takes the writes", "differ"])?;
+            scenario.step(copy(&cluster, &["verify", "--repair"])?);
+            Ok(())
+        },
+    )?;
+    let found = other.sql(&[
+        "\\connect shop",
+        "SELECT n, (SELECT count(*) FROM log) FROM big WHERE id = 777777",
+    ])?;
+    ensure!(written > 10 && found == "0|3", "{found} after {written} writes");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn only_the_chosen_rows_move_and_come_back() -> Result<()> {
+    let _scenario = Scenario::new(
+        "the rows of one region move to another server and back; all other rows stay writable",
+    );
+    let cluster = Cluster::of(1).start()?;
+    let other = plain(&cluster)?;
+    let (mut here, to) = (
+        Session::open(cluster.node("n1")?.gateway(), cluster.login())?,
+        conninfo(&other, "postgres"),
+    );
+    here.simple(
+        "CREATE SCHEMA s; CREATE TYPE mood AS ENUM (); CREATE TABLE users (id int PRIMARY KEY, m mood);
+         CREATE TABLE s.orders (id serial PRIMARY KEY, region text, n int, owner int REFERENCES users) PARTITION BY HASH (id);
+         CREATE TABLE s.part PARTITION OF s.orders FOR VALUES WITH (MODULUS 1, REMAINDER 0);
+         INSERT INTO s.orders (region, n) VALUES ('eu', 1), ('us', 10)",
+    )?
+    .ok()?;
+    let start = ["copy", "start", "--database", "postgres", "--to", &to, "s.orders", "--where"];
+    let bad = [&start[..], &["s.orders: true); DROP TABLE users; --", "users", "absent"]].concat();
+    cluster.refuses(
+        "n1",
+        &bad,
+        &["no table absent", "filter of table s.part", "lacks the type public.mood"],
+    )?;
+    copy(&cluster, &[&start[1..], &["s.orders: region = 'eu'"]].concat())?;
+    here.simple("UPDATE s.orders SET n = n * 2")?.ok()?;
+    copy(&cluster, &["switch"])?;
+    for sql in [
+        "DELETE FROM s.orders",
+        "UPDATE s.orders SET region = 'eu' WHERE id = 2",
+        "TRUNCATE s.orders",
+    ] {
+        ensure!(here.simple(sql)?.code() == "25006", "{sql} was allowed");
+    }
+    here.simple("UPDATE s.orders SET n = 30 WHERE region = 'us'")?.ok()?;
+    let there = |sql| other.sql(&["\\connect shop", sql]);
+    ensure!(
+        there(
+            "INSERT INTO s.orders (region, n) VALUES ('eu', 100); SELECT sum(n), max(id) FROM s.orders"
+        )? == "102|3"
+    );
+    copy(&cluster, &["back"])?;
+    ensure!(there("DELETE FROM s.orders").is_err());
+    here.simple("INSERT INTO s.orders (region, n) VALUES ('eu', 1000)")?.ok()?;
+    ensure!(here.value("SELECT sum(n) FROM s.orders")? == "1132");
+    drop(other);
+    copy(&cluster, &["finish", "--without-the-other"])?;
+    let left = "SELECT count(*) + (SELECT count(*) FROM pg_roles WHERE rolname ~ '^copy_') FROM pg_replication_slots";
+    ensure!(here.value(left)? == "0");
+    Ok(())
+}

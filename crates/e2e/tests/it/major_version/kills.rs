@@ -1,0 +1,104 @@
+//! The writer's node dies at each step of an upgrade.
+
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use quorate_e2e::workload::Workload;
+use quorate_e2e::{Cluster, Scenario, limits, local};
+
+use super::{MAJOR, check_ended, session, upgradable, upgrade};
+use crate::common::{ask, flows, patient, settle};
+
+/// Stands for the moment at which the switch has begun a term.
+const SWITCHED: &str = "the next term";
+
+/// Runs a command, and kills the writer's node at a step, or at the command's end if the step was too
+/// short to see. Returns the version of all nodes afterwards.
+fn kill_at(
+    scenario: &Scenario,
+    cluster: &mut Cluster,
+    workload: &Workload,
+    args: &[&str],
+    step: &str,
+) -> Result<String> {
+    let writer = cluster.wait_healthy()?.writer.context("no writer")?;
+    let (term, mut slow) = (cluster.term(), session(cluster, &writer, "postgres")?);
+    if step == "holding clients" {
+        slow.simple("BEGIN; SELECT 1")?.ok()?;
+    }
+    let mut command = Command::new(cluster.binary().path());
+    command.arg("upgrade").args(args).arg("--dir").arg(cluster.node(&writer)?.dir());
+    let (mut child, deadline) =
+        (command.stderr(Stdio::null()).spawn()?, Instant::now() + limits::COMMAND);
+    let is_reached = || match step {
+        SWITCHED => Some(ask(cluster, &writer, "/api/status")?["term"].as_u64()? > term),
+        _ => Some(
+            ask(cluster, &writer, "/api/upgrade")?["upgrade"]["progress"]["step"]
+                .as_str()?
+                .starts_with(step),
+        ),
+    };
+    while is_reached() != Some(true) && child.try_wait()?.is_none() && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    let ended = child.try_wait()?;
+    ensure!(ended.is_none_or(|status| status.success()), "{args:?} has failed before {step}");
+    cluster.kill_quorate(&writer)?;
+    child.kill().and_then(|()| child.wait())?;
+    let next = cluster.wait_other_writer(&writer)?;
+    flows(cluster, workload)?;
+    let major = local::one(&cluster.node(&next)?.socket_dir(), MAJOR)?;
+    cluster.restart(&writer)?;
+    cluster.wait_healthy_within(limits::REJOIN)?;
+    for node in cluster.nodes() {
+        ensure!(
+            local::one(&node.socket_dir(), MAJOR)? == major,
+            "{} runs another version",
+            node.name()
+        );
+    }
+    scenario.step(format!(
+        "{args:?}, killed {} {step}: {next} writes with {major}",
+        if ended.is_some() { "after" } else { "at" }
+    ));
+    Ok(major)
+}
+
+#[test]
+#[ignore = "long, alone, 2 min"]
+fn a_kill_at_each_step_leaves_one_version_writing() -> Result<()> {
+    let scenario = Scenario::new(
+        "the writer's node dies at each step: one version writes, no row is lost, and the commands go on",
+    );
+    let Some((mut cluster, old)) = upgradable(3)? else { return Ok(()) };
+    let workload = cluster.workload(patient(), &[]);
+    for step in ["publishing", "copying", "running pg_upgrade:", "collecting", "comparing"] {
+        ensure!(kill_at(&scenario, &mut cluster, &workload, &["prepare", "18"], step)? == old);
+        cluster.refuses("n1", &["upgrade", "switch"], &["cannot take over"])?;
+    }
+    ensure!(
+        kill_at(
+            &scenario,
+            &mut cluster,
+            &workload,
+            &["switch", "--simple", "18"],
+            "running pg_upgrade"
+        )? == old
+    );
+    upgrade(&cluster, &["abandon"])?;
+    check_ended(&cluster, &old)?;
+
+    upgrade(&cluster, &["prepare", "18"])?;
+    ensure!(kill_at(&scenario, &mut cluster, &workload, &["switch"], "holding clients")? == old);
+    upgrade(&cluster, &["prepare", "18"])?;
+    upgrade(&cluster, &["switch"])?;
+    ensure!(kill_at(&scenario, &mut cluster, &workload, &["back"], SWITCHED)? == old);
+    upgrade(&cluster, &["prepare", "18"])?;
+    ensure!(kill_at(&scenario, &mut cluster, &workload, &["switch"], SWITCHED)? == "18");
+    upgrade(&cluster, &["switch"])?;
+    cluster.refuses("n1", &["upgrade", "back"], &["the writer has changed"])?;
+    upgrade(&cluster, &["finish", "--yes"])?;
+    check_ended(&cluster, "18")?;
+    settle(&scenario, &cluster, workload)
+}

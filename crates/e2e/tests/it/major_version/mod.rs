@@ -1,0 +1,211 @@
+//! `quorate upgrade`: from the installed PostgreSQL to version 18. `QUORATE_E2E_SCALE` sets pgbench's
+//! scale (default 2).
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+use quorate_e2e::wire::Session;
+use quorate_e2e::workload::Login;
+use quorate_e2e::{Cluster, Scenario, limits, local};
+use serde_json::Value;
+
+use crate::backups::{archive, forget, now, restore, write};
+use crate::common::{flows, patient, settle};
+use crate::moves::Bench;
+
+mod kills;
+mod refusals;
+
+const MAJOR: &str = "SELECT current_setting('server_version_num')::int / 10000";
+const BALANCED: &str = "
+    SELECT count(DISTINCT total) FROM (SELECT sum(abalance) FROM pgbench_accounts UNION ALL SELECT sum(bbalance) FROM pgbench_branches
+        UNION ALL SELECT sum(delta) FROM pgbench_history) totals (total)";
+const LEFT: &str = "
+    SELECT (SELECT count(*) FROM pg_replication_slots) + (SELECT count(*) FROM pg_subscription) + (SELECT count(*) FROM pg_publication)
+        + (SELECT count(*) FROM pg_event_trigger) + (SELECT count(*) FROM pg_class WHERE relreplident = 'f')";
+
+/// A cluster whose nodes find PostgreSQL 18, and its present version. `None` without two versions.
+fn upgradable(nodes: usize) -> Result<Option<(Cluster, String)>> {
+    let Some(bin) = std::env::var_os("QUORATE_E2E_POSTGRES_NEW").map(PathBuf::from) else {
+        println!("NOT RUN: this test needs a newer PostgreSQL");
+        return Ok(None);
+    };
+    let mut builder = Cluster::of(nodes);
+    if std::env::var_os("QUORATE_E2E_SCALE").is_some() {
+        builder = builder.below(&std::env::temp_dir());
+    }
+    let cluster = builder.start()?;
+    for node in cluster.nodes() {
+        let file = node.dir().join("quorate.toml");
+        let text = std::fs::read_to_string(&file)?;
+        std::fs::write(
+            file,
+            text.replace("[postgres]\n", &format!("[postgres]\nupgrade_bin = {bin:?}\n")),
+        )?;
+    }
+    let old = session(&cluster, "n1", "postgres")?.value(MAJOR)?;
+    Ok((old != "18").then_some((cluster, old)))
+}
+
+fn upgrade(cluster: &Cluster, args: &[&str]) -> Result<Value> {
+    cluster.command("n1", &[&["upgrade"], args].concat()).or_else(|e| cluster.explain(e))
+}
+
+fn session(cluster: &Cluster, node: &str, database: &str) -> Result<Session> {
+    Session::open(
+        cluster.node(node)?.gateway(),
+        &Login { database: database.to_owned(), ..cluster.login().clone() },
+    )
+}
+
+/// Checks that every node runs this version, and has nothing left of the upgrade.
+fn check_ended(cluster: &Cluster, major: &str) -> Result<()> {
+    cluster.wait_healthy()?;
+    for node in cluster.nodes() {
+        ensure!(
+            local::one(&node.socket_dir(), MAJOR)? == major,
+            "{} has another version",
+            node.name()
+        );
+        cluster.wait_until(limits::RECOVER, "the upgrade has left nothing", || {
+            let mut names = std::fs::read_dir(node.data_dir().parent()?)
+                .ok()?
+                .flatten()
+                .map(|it| it.file_name());
+            let has_spare = names.any(|name| name.to_string_lossy().contains(".quorate-pg"));
+            (!has_spare && local::one(&node.socket_dir(), LEFT).ok()? == "0").then_some(())
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long, 1 min"]
+fn a_simple_upgrade_keeps_all_data_and_the_archive() -> Result<()> {
+    let scenario = Scenario::new(
+        "three nodes change to PostgreSQL 18 with pg_upgrade: rows and large objects stay, the cluster survives \
+         a failover, and moments before and after the upgrade can be restored",
+    );
+    let Some((mut cluster, old)) = upgradable(3)? else { return Ok(()) };
+    let archive = archive(&cluster, "")?;
+    cluster.command("n1", &["backup"])?;
+    let folder = std::fs::read_dir(&archive)?.next().context("no folder")??.path();
+    write(
+        &cluster,
+        "SELECT lo_from_bytea(7, 'large'); CREATE TABLE t AS SELECT generate_series(1, 9) n; GRANT SELECT ON t TO PUBLIC",
+    )?;
+    let (before, workload) = (now(&cluster)?, cluster.workload(patient(), &[]));
+    flows(&cluster, &workload)?;
+    cluster.refuses("n1", &["upgrade", "prepare", "18"], &["large objects: use --simple"])?;
+    scenario.step(upgrade(&cluster, &["switch", "--simple", "18"])?);
+    let mut after = session(&cluster, "n2", "postgres")?;
+    ensure!(
+        after.value(
+            "SELECT encode(lo_get(7), 'escape') || count(*) FROM pg_stats WHERE tablename = 't'"
+        )? == "large1"
+    );
+    cluster.refuses("n1", &["upgrade", "back"], &["has no stream"])?;
+
+    let writer = cluster.wait_writer()?;
+    cluster.kill_quorate(&writer)?;
+    cluster.wait_other_writer(&writer)?;
+    cluster.restart(&writer)?;
+    cluster.wait_healthy()?;
+    upgrade(&cluster, &["finish", "--yes"])?;
+    check_ended(&cluster, "18")?;
+    write(&cluster, "DELETE FROM t WHERE n > 4")?;
+    cluster.command_until_done("n1", &["backup"])?;
+    let into = cluster.dir().join("never").display().to_string();
+    cluster.refuses("n1", &["restore", "--into", &into, "--to", &before], &["earlier folder"])?;
+    let earlier = ["--archive", folder.to_str().context("no text")?, "--to", &before];
+    for (name, args, wanted) in
+        [("old", &earlier[..], format!("{old} 9")), ("new", &[], "18 4".to_owned())]
+    {
+        let (told, socket) = restore(&cluster, "n1", name, args)?;
+        ensure!(
+            local::one(&socket, &format!("{MAJOR} || ' ' || count(*) FROM t"))? == wanted,
+            "{told}"
+        );
+        forget(&cluster, name)?;
+    }
+    settle(&scenario, &cluster, workload)
+}
+
+#[test]
+#[ignore = "long, alone, 1 min"]
+fn the_version_changes_there_and_back_under_load() -> Result<()> {
+    let scenario = Scenario::new(
+        "three nodes switch to PostgreSQL 18, back, and to 18 again under pgbench: idle clients stay \
+         connected, no row is lost, and no sequence repeats",
+    );
+    let Some((cluster, old)) = upgradable(3)? else { return Ok(()) };
+    let (gateways, scale) =
+        (cluster.gateways(&["n1", "n2"]), std::env::var("QUORATE_E2E_SCALE").unwrap_or("2".into()));
+    Bench::start(&cluster, &gateways[0], &["-i", "-IdtGp", "-s", &scale])?.end()?;
+    write(&cluster, "CREATE DATABASE shop")?;
+    let mut idle = session(&cluster, "n3", "shop")?;
+    idle.simple(
+        "CREATE TABLE orders (id serial PRIMARY KEY); CREATE ROLE clerk LOGIN PASSWORD 'first'",
+    )?
+    .ok()?;
+    idle.simple("SET quorate.consistency = monotonic")?.ok()?;
+    idle.prepare("order", "INSERT INTO orders DEFAULT VALUES RETURNING id")?.ok()?;
+    cluster.wait_healthy_within(10 * limits::REJOIN)?;
+    let workload = cluster.workload(patient(), &[]);
+    let bench = Bench::start(
+        &cluster,
+        &gateways[1],
+        &["-c4", "-R100", "-Mprepared", "-T1800", "--max-tries=5"],
+    )?;
+    // With much data, one command waits longer than the harness does.
+    while cluster.command("n1", &["upgrade", "prepare", "18"]).is_err() {
+        let status = upgrade(&cluster, &["status"])?;
+        ensure!(
+            status["upgrade"]["stage"] == "preparing"
+                && status["upgrade"]["progress"]["problem"].is_null(),
+            "{status}"
+        );
+    }
+    scenario.step("prepared");
+    let (mut ids, mut switches) = (BTreeSet::new(), Vec::new());
+    for (step, major) in [("switch", "18"), ("back", old.as_str()), ("switch", "18")] {
+        let password = format!("round{}", switches.len());
+        idle.simple(&format!("ALTER ROLE clerk PASSWORD '{password}'"))?.ok()?;
+        ensure!(idle.simple("CREATE TABLE late ()")?.code() == "55000");
+        ensure!(
+            ids.insert(idle.execute("order", &[])?.ok()?.value()),
+            "a sequence has repeated a value"
+        );
+        ensure!(idle.value("SELECT count(*) FROM orders")? == ids.len().to_string());
+        let begun = Instant::now();
+        scenario.step(upgrade(&cluster, &[step])?);
+        flows(&cluster, &workload)?;
+        switches.push((step, begun, Instant::now()));
+        ensure!(idle.value("SELECT count(*) FROM orders")? == ids.len().to_string());
+        ensure!(idle.value(MAJOR)? == major);
+        Session::open(
+            gateways[0].addr,
+            &Login { user: "clerk".into(), password, database: "shop".into() },
+        )?;
+    }
+    let (result, ledger) = (bench.stop()?, workload.snapshot());
+    for (step, from, to) in switches {
+        scenario.step(format!("{step}: clients waited for {:.2?}", ledger.longest_gap(from, to)));
+    }
+    let mut check = session(&cluster, "n1", "postgres")?;
+    let rows = check.value("SELECT count(*) FROM pgbench_history")?;
+    ensure!(
+        result.contains(&format!("actually processed: {rows}\n")),
+        "{rows} rows, but:\n{result}"
+    );
+    ensure!(check.value(BALANCED)? == "1", "pgbench's tables disagree");
+    upgrade(&cluster, &["finish", "--yes"])?;
+    check_ended(&cluster, "18")?;
+    write(
+        &cluster,
+        "DROP TABLE pgbench_accounts; GRANT SELECT ON ALL TABLES IN SCHEMA public TO PUBLIC",
+    )?;
+    settle(&scenario, &cluster, workload)
+}

@@ -1,0 +1,78 @@
+//! What keeps an upgrade from beginning, or from switching.
+
+use anyhow::{Result, ensure};
+use quorate_e2e::{Scenario, limits};
+
+use super::{LEFT, MAJOR, check_ended, session, upgradable, upgrade};
+
+#[test]
+fn nothing_that_a_stream_lacks_is_lost_in_a_switch() -> Result<()> {
+    let scenario = Scenario::new(
+        "one node lists all obstacles at once, refuses the switch while the new version lacks something, and \
+         continues after a restart",
+    );
+    let Some((mut cluster, old)) = upgradable(1)? else { return Ok(()) };
+    cluster.apply(
+        "n1",
+        "[postgresql]\nmax_prepared_transactions = \"2\"\ndb_user_namespace = \"off\"",
+    )?;
+    let mut db = session(&cluster, "n1", "postgres")?;
+    let mut run = |sql: &str| db.simple(sql)?.ok().map(drop);
+    run("SELECT pg_create_physical_replication_slot('other')")?;
+    run(
+        "CREATE TABLE t (n int, f regproc, x xid8); INSERT INTO t VALUES (1); SELECT lo_create(7)",
+    )?;
+    let all = [
+        "slot other",
+        "t.f has the type regproc",
+        "t.x has the type xid8",
+        "large objects",
+        "setting db_user_namespace",
+    ];
+    cluster.refuses("n1", &["upgrade", "prepare", "18"], &all)?;
+    cluster.refuses("n1", &["upgrade", "prepare", &old], &["name a newer version"])?;
+    run("SELECT pg_drop_replication_slot('other'), lo_unlink(7); ALTER TABLE t DROP f, DROP x")?;
+    ensure!(db.value(LEFT)? == "0", "the check has changed something");
+    cluster.apply("n1", "[postgresql]\nmax_prepared_transactions = \"2\"")?;
+    upgrade(&cluster, &["prepare", "18"])?;
+
+    scenario.step("prepared; the node restarts");
+    cluster.kill_quorate("n1")?;
+    cluster.restart("n1")?;
+    cluster.wait_healthy()?;
+    let mut db = session(&cluster, "n1", "postgres")?;
+    db.simple(
+        "CREATE TEMP TABLE own (id serial PRIMARY KEY); CREATE INDEX ON own (id); DROP TABLE own",
+    )?
+    .ok()?;
+    for sql in ["DROP TABLE t", "CREATE INDEX CONCURRENTLY ON t (n)", "GRANT ALL ON t TO PUBLIC"] {
+        ensure!(db.simple(sql)?.code() == "55000", "{sql} was allowed");
+    }
+    for (change, words, undo) in [
+        ("CREATE ROLE late", "a role", "DROP ROLE late"),
+        ("SELECT lo_create(7)", "large objects", "SELECT lo_unlink(7)"),
+        // This one shows only while clients are held.
+        (
+            "BEGIN; UPDATE t SET n = 2; PREPARE TRANSACTION 'a'",
+            "is prepared",
+            "COMMIT PREPARED 'a'",
+        ),
+    ] {
+        db.simple(change)?.ok()?;
+        cluster.refuses("n1", &["upgrade", "switch"], &["still serves", words])?;
+        db.simple(undo)?.ok()?;
+    }
+    upgrade(&cluster, &["switch"])?;
+    ensure!(db.value(&format!("{MAJOR} + n FROM t"))? == "20");
+
+    scenario.step("switched; the node restarts, and goes back");
+    db.simple("UPDATE t SET n = 3")?.ok()?;
+    cluster.kill_quorate("n1")?;
+    cluster.restart("n1")?;
+    cluster.wait_healthy_within(limits::REJOIN)?;
+    cluster.refuses("n1", &["upgrade", "abandon"], &["go back first"])?;
+    upgrade(&cluster, &["back"])?;
+    upgrade(&cluster, &["abandon"])?;
+    ensure!(session(&cluster, "n1", "postgres")?.value("SELECT sum(n) FROM t")? == "3");
+    check_ended(&cluster, &old)
+}

@@ -1,0 +1,220 @@
+//! A node's second data directory, of another major version, during an upgrade.
+//!
+//! ```text
+//!   data                  the version that serves
+//!   data.quorate-pg18     the spare; its name has its version
+//! ```
+//!
+//! `pg_upgrade` runs on a copy, so the files of a server that serves are never linked or changed.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::bootstrap::{is_ours, set_up};
+use crate::files::{private_dir, read, remove_tree, replace, sync_dir, with_suffix};
+use crate::install::major_of;
+use crate::limits::{UPGRADE_REPORT_LINES, VERSION_MAX, VERSION_MIN};
+use crate::staging::{Staging, is_empty};
+use crate::{
+    Error, Install, ServerOptions, Settings, conf, controldata, kill_leftovers, tool, wal_directory,
+};
+
+/// Settings that keep a spare from acting as the cluster's server, beside [`crate::SPARE_MEMORY`].
+pub(crate) const APART: [(&str, &str); 11] = [
+    ("synchronous_standby_names", ""),
+    ("archive_mode", "off"),
+    ("default_transaction_read_only", "on"),
+    ("recovery_min_apply_delay", "0"),
+    ("hot_standby_feedback", "off"),
+    ("wal_retrieve_retry_interval", "500ms"),
+    ("wal_keep_size", "1GB"),
+    // Each database's subscription needs one of the `max_worker_processes`.
+    ("max_logical_replication_workers", "16"),
+    ("max_parallel_workers", "0"),
+    // Jobs must not run twice.
+    ("cron.launch_active_jobs", "off"),
+    ("timescaledb.max_background_workers", "0"),
+];
+
+/// The spare server with these programs.
+///
+/// # Errors
+/// [`Error::Directory`] if the WAL disk is missing, [`Error::SocketPath`].
+pub fn server(node: &ServerOptions, install: Install) -> Result<ServerOptions, Error> {
+    let spare = ServerOptions {
+        data_dir: directory(node, install.major()),
+        run_dir: with_suffix(&node.run_dir, "-next"),
+        relay_dir: with_suffix(&node.relay_dir, "-next"),
+        log_file: node.log_file.with_file_name("upgrade.log"),
+        wal_dir: wal_directory::home(node)?,
+        run_as: node.run_as.clone(),
+        install,
+    };
+    spare.check().map(|()| spare)
+}
+
+/// The socket of a node's spare.
+pub fn socket(node: &ServerOptions) -> PathBuf {
+    crate::options::socket_in(&with_suffix(&node.run_dir, "-next"))
+}
+
+fn directory(node: &ServerOptions, major: u32) -> PathBuf {
+    with_suffix(&node.data_dir, &format!(".quorate-pg{major}"))
+}
+
+/// Whether the node's programs or its data are not of this version.
+pub fn is_other_version(node: &ServerOptions, major: u32) -> bool {
+    node.install.major() != major
+        || major_of(&node.data_dir)
+            .map_or_else(|| directory(node, major).exists(), |own| own != major)
+}
+
+/// Makes the stopped spare the stopped node's data directory, and the other way round. A spare of
+/// another system identifier is left over from an earlier attempt, so the node gets no data instead.
+/// Can be repeated after a crash.
+///
+/// # Errors
+/// [`Error::Tool`], [`Error::Io`].
+pub async fn exchange(
+    node: &ServerOptions,
+    install: Install,
+    system_id: Option<u64>,
+) -> Result<(), Error> {
+    let (spare, data) = (server(node, install)?, &node.data_dir);
+    kill_leftovers(&spare)?;
+    if spare.data_dir.exists()
+        && (!is_ours(&spare.data_dir)
+            || Some(controldata::read(&spare).await?.system_id) != system_id)
+    {
+        discard(&spare).await?;
+    }
+    if let Some(own) = major_of(data).filter(|own| *own != spare.install.major()) {
+        let aside = ServerOptions { data_dir: directory(node, own), ..spare.clone() };
+        discard(&aside).await?;
+        fs::rename(data, aside.data_dir).map_err(Error::io("move away", data))?;
+    }
+    if is_empty(data)? && spare.data_dir.exists() {
+        fs::rename(&spare.data_dir, data).map_err(Error::io("rename into", data))?;
+    }
+    data.parent().map_or(Ok(()), sync_dir)?;
+    node.install.switch_to(&spare.install);
+    Ok(())
+}
+
+/// The spares that exist beside a node's data, also incomplete ones.
+pub fn leftovers(node: &ServerOptions) -> Vec<ServerOptions> {
+    let exists = |dir: &PathBuf| {
+        ["", ".cloning", ".removing"].iter().any(|end| with_suffix(dir, end).exists())
+    };
+    let found = (VERSION_MIN..=VERSION_MAX).map(|major| directory(node, major)).filter(exists);
+    found
+        .filter_map(|data_dir| {
+            Some(ServerOptions { data_dir, ..server(node, node.install.clone()).ok()? })
+        })
+        .collect()
+}
+
+/// Ends a spare's processes, and removes its files. The rename keeps half a directory from passing for
+/// a spare.
+///
+/// # Errors
+/// [`Error::Leftover`], [`Error::Io`].
+pub async fn discard(spare: &ServerOptions) -> Result<(), Error> {
+    let (spare, lost) = (spare.clone(), Error::io("remove", &spare.data_dir));
+    let remove = move || {
+        let (data, doomed) = (&spare.data_dir, with_suffix(&spare.data_dir, ".removing"));
+        kill_leftovers(&spare)?;
+        Staging::clear(data, "cloning")?;
+        remove_tree(&doomed)?;
+        if data.exists() {
+            fs::rename(data, &doomed).map_err(Error::io("move away", data))?;
+        }
+        wal_directory::remove_of(&spare, &doomed);
+        remove_tree(&doomed)
+    };
+    tokio::task::spawn_blocking(remove).await.map_err(|e| lost(e.into()))?
+}
+
+/// Turns a copy that was shut down as a primary into a data directory of a newer version, by links.
+/// `superuser` is the one that `initdb` once created. `pg_upgrade` itself copies the locale.
+///
+/// # Errors
+/// [`Error::Past`] with `pg_upgrade`'s report, [`Error::Tool`], [`Error::Io`].
+pub async fn upgrade(
+    (old, new): (&ServerOptions, &ServerOptions),
+    superuser: &str,
+    settings: &Settings,
+    progress: impl FnMut(&str),
+) -> Result<(), Error> {
+    let (control, owner) = (controldata::read(old).await?, new.run_as.as_ref());
+    private_dir(&new.data_dir, owner)?;
+    let mut create = tool::command(new, "initdb");
+    create
+        .arg("-D")
+        .arg(&new.data_dir)
+        .args(["-U", superuser, "-E", "UTF8", "--no-sync", "--auth=trust"])
+        .current_dir(&new.data_dir);
+    create.arg(format!("--wal-segsize={}", control.segment_bytes >> 20));
+    match control.checksum_version {
+        0 => create.args((new.install.major() >= 18).then_some("--no-data-checksums")),
+        _ => create.arg("--data-checksums"),
+    };
+    tool::run(create, None, |_| {}).await?.success("initdb")?;
+    for name in ["postgresql.conf", crate::recovery::SETTINGS] {
+        replace(
+            &new.data_dir.join(name),
+            &read(&old.data_dir.join(name)).unwrap_or_default(),
+            owner,
+        )?;
+    }
+    conf::write(new, settings)?;
+
+    let apart = "-c synchronous_standby_names= -c archive_mode=off -c shared_buffers=128MB -c huge_pages=off \
+                 -c default_transaction_read_only=off -c statement_timeout=0";
+    let mut command = tool::command(new, "pg_upgrade");
+    command.arg("-b").arg(old.install.bin_dir()).arg("-B").arg(new.install.bin_dir());
+    command.arg("-d").arg(&old.data_dir).arg("-D").arg(&new.data_dir).arg("-s").arg(&new.run_dir);
+    command.args(["-U", superuser]);
+    command.args(["--link", "-o", apart, "-O", apart]).current_dir(&old.data_dir);
+    let outcome = tool::run(command, None, progress).await?;
+    if !outcome.status.success() {
+        let reason = format!("pg_upgrade has failed: {}{}", outcome.output, report(&new.data_dir));
+        return Err(Error::Past { reason, hint: "The cluster's data is unchanged" });
+    }
+    discard(old).await?;
+    set_up(new, &new.data_dir).await?;
+    wal_directory::place(new, &new.data_dir)
+}
+
+/// The objects that `pg_upgrade` has listed, and the errors of its tools.
+fn report(data: &Path) -> String {
+    let within =
+        |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let runs = within(data.join("pg_upgrade_output.d"));
+    let lines = runs.flat_map(|run| within(run.join("log")).chain(within(run))).flat_map(|file| {
+        let is_list = file.extension().is_some_and(|end| end == "txt");
+        let text = String::from_utf8_lossy(&read(&file).unwrap_or_default()).into_owned();
+        let wanted = text
+            .lines()
+            .filter(|line| is_list || line.contains(": error:") || line.contains("FATAL:"));
+        wanted.map(|line| format!("; {}", line.trim())).collect::<Vec<_>>()
+    });
+    lines.take(UPGRADE_REPORT_LINES).collect()
+}
+
+/// Gives the planner of a running spare its statistics. From version 18 on, `pg_upgrade` keeps most.
+///
+/// # Errors
+/// [`Error::Tool`], [`Error::Io`].
+pub async fn analyze(spare: &ServerOptions, superuser: &str) -> Result<(), Error> {
+    let mut command = tool::command(spare, "vacuumdb");
+    command
+        .args(["--all", "--analyze-only"])
+        .args((spare.install.major() >= 18).then_some("--missing-stats-only"));
+    command
+        .env("PGHOST", &spare.run_dir)
+        .env("PGPORT", crate::PORT.to_string())
+        .env("PGUSER", superuser);
+    command.env("PGOPTIONS", "-c statement_timeout=0").current_dir(&spare.data_dir);
+    tool::run(command, None, |_| {}).await?.success("vacuumdb").map(drop)
+}

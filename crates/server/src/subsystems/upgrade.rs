@@ -1,0 +1,174 @@
+//! Major upgrades of PostgreSQL.
+
+use std::fmt;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use maud::html;
+use quorate_agent::upgrade::{Watched, check, commands};
+use quorate_agent::{Database, Node};
+use quorate_api::copies::{Checked, Revision};
+use quorate_api::status::ClusterStatus;
+use quorate_api::upgrade::{
+    AdvanceUpgrade, BeginUpgrade, BeginUpgradeRequest, CheckUpgradeHost, HostNeeds, UpgradeReport,
+    UpgradeStage, UpgradeState, UpgradeStatus, UpgradeStepRequest,
+};
+use quorate_copy::Error;
+use quorate_core::finding::Finding;
+use quorate_link::{Incoming, Kind};
+use tokio::net::UnixStream;
+
+use super::on_writer::on_writer;
+use super::{REPORT_EVERY, REPORT_WAIT};
+use crate::context::{Api, Panel, Reply, Routes, Subsystem, forward};
+use crate::exposition::{Out, gauge};
+use crate::markup::prose;
+use crate::memo::Memo;
+use crate::web::problem::refused;
+
+const AREA: &str = "upgrade";
+
+pub(super) struct Upgrades {
+    node: Arc<Node>,
+    watched: Arc<Watched>,
+    /// The writer's last report.
+    shown: Memo<UpgradeReport>,
+}
+
+impl Upgrades {
+    pub(super) fn new(node: &Arc<Node>) -> Self {
+        Self { node: Arc::clone(node), watched: Arc::default(), shown: Memo::default() }
+    }
+
+    fn report(&self) -> Option<UpgradeReport> {
+        commands::report(&self.node.parts.consensus.state(), &self.watched)
+    }
+}
+
+impl Subsystem for Upgrades {
+    fn start(self: Arc<Self>) {
+        quorate_tasks::spawn(
+            "upgrade",
+            quorate_agent::upgrade::run(Arc::clone(&self.node), Arc::clone(&self.watched)),
+        );
+    }
+
+    fn routes() -> Routes {
+        Routes::default()
+            .on::<UpgradeStatus>(status)
+            .on::<BeginUpgrade>(begin)
+            .on::<AdvanceUpgrade>(advance)
+            .on::<CheckUpgradeHost>(check_host)
+    }
+
+    fn findings(&self) -> Vec<Finding> {
+        let (Some(report), me) = (self.report(), self.node.parts.me) else { return Vec::new() };
+        let stuck = report.progress.problem.as_ref().map(|problem| {
+            Finding::new(
+                AREA,
+                "upgrade-stuck",
+                format!("the major upgrade is stuck on {me}: {problem}"),
+            )
+            .about(me)
+            .remedy("Remove the cause: Quorate tries again")
+        });
+        let is_detached =
+            report.stage == UpgradeStage::Detached && !(report.simple && report.switched);
+        let detached = (is_detached && self.node.reigning.borrow().is_some())
+            .then(|| Finding::new(AREA, "upgrade-detached", report.line()));
+        stuck.into_iter().chain(detached).collect()
+    }
+
+    fn metrics(&self, _: &ClusterStatus, out: &mut Out<'_>) -> fmt::Result {
+        let follows = self.report().filter(|report| report.stage != UpgradeStage::Detached);
+        let Some(lag) = follows.and_then(|report| report.progress.lag_bytes) else { return Ok(()) };
+        out.one(
+            &gauge(
+                "quorate_upgrade_lag_bytes",
+                "WAL that the other major version has not confirmed.",
+            ),
+            lag as f64,
+        )
+    }
+
+    fn panel<'a>(&'a self, api: &'a Api, _: &'a ClusterStatus) -> BoxFuture<'a, Option<Panel>> {
+        Box::pin(async {
+            self.report()?;
+            let ask = async { status(api.clone(), ()).await.ok()?.upgrade };
+            let report = self.shown.get(REPORT_EVERY, REPORT_WAIT, ask).await;
+            let line =
+                report.map_or("The writer's node does not answer".to_owned(), |it| it.line());
+            let details = html! { section { h2 { "Major upgrade" } p { (prose(&line)) } } };
+            Some(Panel { area: AREA, title: "Upgrade", line, details })
+        })
+    }
+
+    /// Connects another node's spare to this node's.
+    fn serve_stream(&self, mut incoming: Incoming) -> Option<Incoming> {
+        if incoming.kind != Kind::Spare {
+            return Some(incoming);
+        }
+        let parts = &self.node.parts;
+        parts
+            .consensus
+            .state()
+            .upgrade
+            .as_ref()
+            .filter(|it| it.head == parts.me && it.spare.is_some())?;
+        let socket = quorate_postgres::spare::socket(&parts.database.as_ref()?.options);
+        tokio::spawn(async move {
+            let mut spare = UnixStream::connect(socket).await?;
+            tokio::io::copy_bidirectional(&mut incoming.stream, &mut spare).await
+        });
+        None
+    }
+}
+
+async fn status(api: Api, (): ()) -> Reply<UpgradeStatus> {
+    let upgrade = api.subsystem::<Upgrades>()?.report();
+    let work = |database: &Database| {
+        std::future::ready(Ok(UpgradeState { major: database.options.install.major(), upgrade }))
+    };
+    on_writer::<UpgradeStatus, _>(&api, &(), work).await
+}
+
+async fn begin(api: Api, ask: BeginUpgradeRequest) -> Reply<BeginUpgrade> {
+    on_writer::<BeginUpgrade, _>(&api, &ask, |database| check_and_begin(&api, database, &ask)).await
+}
+
+async fn check_and_begin(
+    api: &Api,
+    database: &Database,
+    ask: &BeginUpgradeRequest,
+) -> Result<Checked, Error> {
+    let (state, from) = (api.node.parts.consensus.state(), database.options.install.major());
+    if commands::is_under_way(&state, from, ask)? && !ask.check {
+        return Ok(Checked::default());
+    }
+    let (mut checked, needs) = Box::pin(check::on_writer(&api.node, database, ask)).await?;
+    for name in state.data_nodes() {
+        let lacks = match forward::<CheckUpgradeHost>(api, Some(name), &needs).await {
+            None => check::on_host(database, &needs).await,
+            Some(Ok(lacks)) => lacks,
+            Some(Err(problem)) => {
+                vec![format!("{}. Start, upgrade or remove this node", problem.sentence())]
+            }
+        };
+        checked.obstacles.extend(lacks.iter().map(|why| format!("{name}: {why}")));
+    }
+    if checked.obstacles.is_empty() && !ask.check {
+        commands::begin(&api.node, &state, from, ask).await?;
+    }
+    Ok(checked)
+}
+
+async fn advance(api: Api, ask: UpgradeStepRequest) -> Reply<AdvanceUpgrade> {
+    let work = |_| async { Ok(Revision { revision: commands::advance(&api.node, &ask).await? }) };
+    on_writer::<AdvanceUpgrade, _>(&api, &ask, work).await
+}
+
+async fn check_host(api: Api, needs: HostNeeds) -> Reply<CheckUpgradeHost> {
+    let database =
+        api.node.parts.database.as_ref().ok_or_else(|| refused("a witness has no PostgreSQL"))?;
+    Ok(check::on_host(database, &needs).await)
+}

@@ -53,7 +53,7 @@ pub struct Test {
     #[arg(long)]
     only: Option<String>,
     /// Run only the end-to-end tests, on this PostgreSQL version (16 or 18) instead of the
-    /// installed one. Downloads it as a Python wheel.
+    /// installed one. Downloads it with micromamba.
     #[arg(long)]
     postgres: Option<u32>,
     /// Use a release instead of a debug build for end-to-end tests and drivers.

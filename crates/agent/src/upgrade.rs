@@ -43,7 +43,10 @@ pub async fn run(node: Arc<Node>, watched: Arc<Watched>) {
         if has_work && let Ok(state) = node.parts.consensus.read().await {
             let done = match followed(&state) {
                 Some(upgrade) => Box::pin(keep_spare(&node, &database, &watched, upgrade)).await,
-                None => Box::pin(clean_up(&node, &database, &state, &mut cleaned)).await,
+                None => {
+                    watched.board.step("removing unused slots and files");
+                    Box::pin(clean_up(&node, &database, &state, &mut cleaned)).await
+                }
             };
             watched.board.problem(done.err().map(|error| error.to_string()));
         }
@@ -89,6 +92,7 @@ async fn keep_spare(
         () = work => {}
     }
     watched.set_ready(None);
+    watched.board.step(format!("stopping the spare of {}", context.spare.place.name));
     context.spare.server.stop(Mode::Fast).await;
     drop(turn);
     hold::end(&context).await;

@@ -176,7 +176,11 @@ pub async fn refresh_views(source: &Session, target: &Session) -> Result<(), Err
         SELECT oid::regclass::text FROM read JOIN pg_class USING (oid) WHERE relkind = 'm' AND relispopulated
         GROUP BY oid ORDER BY max(depth) DESC";
     for view in source.list::<String>(in_order, &[]).await? {
-        target.batch(&format!("REFRESH MATERIALIZED VIEW {view}; ANALYZE {view}")).await?;
+        let refreshed =
+            target.batch(&format!("REFRESH MATERIALIZED VIEW {view}; ANALYZE {view}")).await;
+        refreshed.map_err(|why| {
+            Error::Refused(format!("cannot refresh the materialized view {view}, whose functions get an empty search_path: {why}"))
+        })?;
     }
     Ok(())
 }

@@ -10,7 +10,8 @@ use postgres_protocol::escape::escape_literal;
 
 use crate::{Error, Session, Table};
 
-const FENCED: &str = "SELECT tgrelid::regclass::text FROM pg_trigger WHERE tgname = $1";
+const FENCED: &str =
+    "SELECT tgrelid::regclass::text FROM pg_trigger WHERE tgname = $1 || '_truncate'";
 
 /// The trigger's argument is the table's row filter. Other rows stay free.
 const CLOSED: &str = "
@@ -36,7 +37,7 @@ pub async fn build(db: &Session, name: &str, tables: &[Table]) -> Result<(), Err
     if !exists(db, name).await? {
         db.batch(&creation(name)).await?;
     }
-    let fenced = BTreeSet::<String>::from_iter(db.list(FENCED, &[name]).await?);
+    let fenced = BTreeSet::from_iter(self::tables(db, name).await?);
     for Table { name: table, filter, .. } in tables.iter().filter(|it| !fenced.contains(&it.name)) {
         let filter = filter.as_deref().map(escape_literal).unwrap_or_default();
         let triggers = format!(
@@ -82,9 +83,9 @@ pub async fn open(db: &Session, name: &str) -> Result<(), Error> {
 /// Any [`Error`].
 pub async fn remove(db: &Session, name: &str) -> Result<(), Error> {
     open(db, name).await?;
-    for table in db.list::<String>(FENCED, &[name]).await? {
+    for table in tables(db, name).await? {
         let drop = format!(
-            "DROP TRIGGER {name} ON {table}; DROP TRIGGER IF EXISTS {name}_truncate ON {table}"
+            "DROP TRIGGER IF EXISTS {name} ON {table}; DROP TRIGGER {name}_truncate ON {table}"
         );
         db.lock_briefly(&table, &drop).await?;
     }
@@ -104,7 +105,13 @@ pub(crate) fn creation(name: &str) -> String {
     format!("CREATE SCHEMA {name}; {}", function(name, OPEN))
 }
 
-fn function(name: &str, body: &str) -> String {
+/// The tables that have a fence's triggers.
+pub(crate) async fn tables(db: &Session, name: &str) -> Result<Vec<String>, Error> {
+    db.list(FENCED, &[name]).await
+}
+
+/// The statement that gives a fence's function this body.
+pub(crate) fn function(name: &str, body: &str) -> String {
     format!(
         "CREATE OR REPLACE FUNCTION {name}.fence() RETURNS trigger LANGUAGE plpgsql
          SET search_path = pg_catalog, pg_temp SET TimeZone = UTC SET DateStyle = ISO AS {}",

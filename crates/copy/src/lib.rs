@@ -11,6 +11,8 @@
 //! Every step can be repeated after a crash. The crate decides nothing: which side takes writes is
 //! in the cluster's replicated state.
 
+pub mod applicable;
+pub mod boundary;
 pub mod catalogs;
 pub mod compare;
 mod conninfo;

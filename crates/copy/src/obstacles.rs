@@ -9,7 +9,7 @@ use quorate_core::copies::ChosenTable;
 use crate::definitions::{READS_PASSWORDS, has_database};
 use crate::limits::OTHER_VERSION_MIN;
 use crate::table::{CHOSEN, USERS, json};
-use crate::{Error, Session, Table, catalogs, publication, sequences};
+use crate::{Error, Session, Table, applicable, boundary, catalogs, publication, sequences};
 
 /// Hosting providers give the right to replicate through a role, such as `rds_replication`.
 const AS_SOURCE: &str = "
@@ -43,31 +43,14 @@ const RIGHTS: &str = "
     UNION ALL SELECT format('hides rows of %s by a policy: run ALTER ROLE %I BYPASSRLS', oid::regclass, current_user)
     FROM used WHERE pg_has_role(relowner, 'USAGE') AND row_security_active(oid)";
 
-const TRIGGERS: &str = "
-    SELECT format('trigger %I of table %s would also fire for each copied change: make it an ordinary one with ENABLE TRIGGER',
-        tgname, tgrelid::regclass) FROM pg_trigger WHERE tgenabled IN ('A', 'R') AND $1::jsonb ? tgrelid::regclass::text";
+/// A subscription's worker checks no foreign key.
+const CROSSING: &str = "
+    SELECT format('after a switch, foreign key %I of table %s neither checks nor cascades the changes of the other server',
+        conname, conrelid::regclass) FROM pg_constraint, LATERAL (SELECT count(*), bool_or(filter IS NOT NULL) AS is_part
+            FROM unnest(ARRAY[conrelid, confrelid]) ends JOIN chosen ON chosen.oid = ends) copied
+    WHERE contype = 'f' AND conparentid = 0 AND (count = 1 OR is_part)";
 
 const ENCODING: &str = "current_setting('server_encoding')";
-
-/// What keeps a subscription from carrying these tables of a database.
-///
-/// # Errors
-/// Any [`Error`].
-pub async fn of_tables(db: &Session, tables: &[Table]) -> Result<Vec<String>, Error> {
-    let mut found: Vec<String> = db.list(TRIGGERS, &[&json(&names(tables))]).await?;
-    for table in tables {
-        let is_whole_row = !table.has_identity || table.identity == "FULL";
-        let mut identity = table.columns.iter().filter(|column| is_whole_row || column.is_key);
-        if let Some(column) = identity.find(|column| column.is_generated) {
-            found.push(format!(
-                "the generated column {} would identify the rows of table {}, which a subscription cannot \
-                 do: use a primary key without it, the default replica identity, and no row filter",
-                column.name, table.name
-            ));
-        }
-    }
-    Ok(found)
-}
 
 /// What keeps a server from publishing.
 ///
@@ -109,13 +92,26 @@ pub async fn of_move_in(
     name: &str,
     tables: &[Table],
 ) -> Result<Checked, Error> {
-    let mut found =
-        [as_source(source).await?, as_target(here).await?, of_tables(source, tables).await?]
-            .concat();
+    let mut found = [
+        as_source(source).await?,
+        as_target(here).await?,
+        applicable::rows_and_changes(source, tables).await?,
+    ]
+    .concat();
     found.extend(
-        rights(source, [names(tables), sequences::list(source, &[]).await?].concat()).await?,
+        rights(
+            source,
+            [
+                Table::names(tables),
+                Table::names(&Table::unlogged(source, &[]).await?),
+                sequences::list(source, &[]).await?,
+            ]
+            .concat(),
+        )
+        .await?,
     );
     found.extend(left_behind(source, &[]).await?);
+    found.extend(applicable::views(source).await?);
     if source.major > here.major {
         found.push(format!(
             "the other server runs PostgreSQL {}, whose schema version {} cannot read: upgrade this cluster first",
@@ -190,11 +186,17 @@ pub async fn of_copy_out(
     chosen: &[ChosenTable],
     tables: &[Table],
 ) -> Result<Checked, Error> {
-    let mut found =
-        [as_source(here).await?, as_target(target).await?, of_tables(here, tables).await?].concat();
-    found.extend(rights(target, names(tables)).await?);
+    let mut found = [
+        as_source(here).await?,
+        as_target(target).await?,
+        applicable::rows_and_changes(here, tables).await?,
+    ]
+    .concat();
+    found.extend(rights(target, Table::names(tables)).await?);
     found.extend(left_behind(here, chosen).await?);
     found.extend(other_encoding(here, target).await?);
+    let mut notes: Vec<String> =
+        here.list(&format!("{CHOSEN} {CROSSING}"), &[&json(chosen)]).await?;
     let (mut created, present) = (Vec::new(), by_name(target).await?);
     for table in tables {
         let name = &table.name;
@@ -209,6 +211,10 @@ pub async fn of_copy_out(
                         "table {name} of the other server has rows already: delete them"
                     ));
                 }
+                None if boundary::has_other_rows(target, table).await.unwrap_or(false) => notes.push(format!(
+                    "table {name} of the other server has rows outside the condition. Such rows, also new ones, \
+                     are that server's own, and never come here"
+                )),
                 None => {}
             }
         } else {
@@ -224,7 +230,8 @@ pub async fn of_copy_out(
         "Quorate creates {} on the other server, without foreign keys, triggers, policies and grants",
         list(&created)
     );
-    Ok(Checked { obstacles: found, notes: Vec::from_iter((!created.is_empty()).then_some(note)) })
+    notes.extend((!created.is_empty()).then_some(note));
+    Ok(Checked { obstacles: found, notes })
 }
 
 /// The tables that the target lacks, or has with other columns.
@@ -317,8 +324,4 @@ async fn about(db: &Session, sql: &str, values: &[&str]) -> Result<Vec<String>, 
 
 async fn by_name(db: &Session) -> Result<BTreeMap<String, Table>, Error> {
     Ok(Table::list(db, &[]).await?.into_iter().map(|table| (table.name.clone(), table)).collect())
-}
-
-fn names(tables: &[Table]) -> Vec<String> {
-    tables.iter().map(|table| table.name.clone()).collect()
 }

@@ -20,6 +20,10 @@ const LAG: &str = "
     SELECT greatest(pg_current_wal_lsn() - confirmed_flush_lsn, 0) FROM pg_replication_slots s
     WHERE slot_name = $1 AND to_jsonb(s) ->> 'wal_status' IS DISTINCT FROM 'lost'";
 
+const FORCES_POLICIES: &str = "
+    EXISTS (SELECT FROM pg_class JOIN pg_roles r ON r.oid = relowner
+        WHERE relrowsecurity AND relforcerowsecurity AND NOT rolsuper AND NOT rolbypassrls)";
+
 /// The changes of one database on their way to another.
 #[derive(Clone, Copy)]
 pub struct Stream<'a> {
@@ -100,6 +104,10 @@ impl Stream<'_> {
         if target.major >= 14 {
             // `catch_up` relies on one worker that applies whole transactions in their order.
             options += ", streaming = off";
+        }
+        if target.major >= 16 && target.value(FORCES_POLICIES, &[]).await? {
+            // As a table's owner, the worker would refuse every change of such a table.
+            options += ", run_as_owner = true";
         }
         if target.place.is_local() {
             // Quorate's servers would start a failing worker again every few milliseconds.
@@ -187,8 +195,14 @@ impl Stream<'_> {
         let has_passed = "
             EXISTS (SELECT FROM pg_stat_subscription WHERE subname = $1 AND relid IS NULL AND received_lsn >= $2::pg_lsn
                 AND NOT EXISTS (SELECT FROM pg_subscription_rel WHERE srsubid = subid AND srsubstate NOT IN ('s', 'r')))";
+        let has_stopped = format!("SELECT NOT subenabled FROM {SUBSCRIPTIONS} WHERE subname = $1");
         while !self.target.value::<bool>(has_passed, &[self.name, &mark]).await? {
-            if Instant::now() > deadline {
+            if self.target.value(&has_stopped, &[self.name]).await? {
+                return Err(Error::Refused(format!(
+                    "{} cannot apply a change: `quorate status` names the log file with the reason",
+                    self.target.place.name
+                )));
+            } else if Instant::now() > deadline {
                 return Err(Error::Refused(format!(
                     "{} did not catch up within {} s: try again when its lag is small",
                     self.target.place.name,
@@ -300,8 +314,11 @@ pub fn failure(target: &Session, log_file: &Path) -> String {
 }
 
 fn failing_table(log: &str) -> Option<&str> {
-    let of_workers = log.lines().rev().filter(|line| line.contains("] logical replication"));
-    for line in of_workers {
+    // An error within a function has a context of several lines.
+    let is_of_worker = |line: &&str| {
+        line.contains("] logical replication") || line.starts_with("\tprocessing remote data")
+    };
+    for line in log.lines().rev().filter(is_of_worker) {
         let named = line
             .split_once("replication target relation \"")
             .or(line.split_once("CONTEXT:  COPY "));
@@ -322,6 +339,10 @@ mod tests {
         let log =
             line("ERROR:  duplicate key") + &line("CONTEXT:  COPY orders, line 1: \"secret\"");
         assert_eq!(failing_table(&log), Some("orders"));
+        let nested = line(
+            "CONTEXT:  SQL function\n\tprocessing remote data for replication target relation \"s.t\"",
+        );
+        assert_eq!(failing_table(&nested), Some("s.t"));
         assert_eq!(failing_table(&(log + &line("ERROR:  could not connect"))), None);
     }
 

@@ -28,7 +28,7 @@ const DESCRIBE: &str = "
     FROM chosen JOIN pg_class c USING (oid) JOIN pg_namespace n ON n.oid = relnamespace
         LEFT JOIN pg_index i ON indrelid = c.oid AND indimmediate AND indisvalid
             AND CASE relreplident WHEN 'i' THEN indisreplident ELSE indisprimary END
-    WHERE relkind = 'r' AND relpersistence = 'p'";
+    WHERE relkind = 'r' AND relpersistence::text = $2";
 
 /// A table with rows of its own.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -61,8 +61,28 @@ impl Table {
     /// # Errors
     /// [`Error::Sql`] if a chosen one does not exist.
     pub async fn list(db: &Session, chosen: &[ChosenTable]) -> Result<Vec<Self>, Error> {
+        Self::with_persistence(db, chosen, "p").await
+    }
+
+    /// The same for unlogged tables, whose rows do not travel.
+    ///
+    /// # Errors
+    /// As [`Self::list`].
+    pub async fn unlogged(db: &Session, chosen: &[ChosenTable]) -> Result<Vec<Self>, Error> {
+        Self::with_persistence(db, chosen, "u").await
+    }
+
+    async fn with_persistence(
+        db: &Session,
+        chosen: &[ChosenTable],
+        letter: &str,
+    ) -> Result<Vec<Self>, Error> {
         let sql = format!("{CHOSEN} {DESCRIBE} AND {USERS} ORDER BY nspname, relname");
-        db.list(&sql, &[&json(chosen)]).await
+        db.list(&sql, &[&json(chosen), letter]).await
+    }
+
+    pub(crate) fn names(tables: &[Self]) -> Vec<String> {
+        tables.iter().map(|table| table.name.clone()).collect()
     }
 
     /// The columns whose values travel.

@@ -178,7 +178,14 @@ pub async fn upgrade(
     command.args(["--link", "-o", apart, "-O", apart]).current_dir(&old.data_dir);
     let outcome = tool::run(command, None, progress).await?;
     if !outcome.status.success() {
-        let reason = format!("pg_upgrade has failed: {}{}", outcome.output, report(&new.data_dir));
+        // The steps that went well would bury the cause.
+        let failed: Vec<_> = outcome
+            .output
+            .split("; ")
+            .filter(|line| !line.ends_with(" ok") && !line.starts_with("--"))
+            .collect();
+        let reason =
+            format!("pg_upgrade has failed:{}\n  {}", report(&new.data_dir), failed.join("\n  "));
         return Err(Error::Past { reason, hint: "The cluster's data is unchanged" });
     }
     discard(old).await?;
@@ -197,7 +204,7 @@ fn report(data: &Path) -> String {
         let wanted = text
             .lines()
             .filter(|line| is_list || line.contains(": error:") || line.contains("FATAL:"));
-        wanted.map(|line| format!("; {}", line.trim())).collect::<Vec<_>>()
+        wanted.map(|line| format!("\n  {}", line.trim())).collect::<Vec<_>>()
     });
     lines.take(UPGRADE_REPORT_LINES).collect()
 }

@@ -40,13 +40,9 @@ pub async fn lacks(spare: &ServerOptions, needs: &Needs<'_>) -> Result<Vec<Strin
         let (lib, share) =
             (directory(spare, "--pkglibdir").await?, directory(spare, "--sharedir").await?);
         let has_extension = |name: &str| share.join(format!("extension/{name}.control")).exists();
-        found.extend(
-            needs
-                .extensions
-                .iter()
-                .filter(|it| !has_extension(it))
-                .map(|it| absent("extension", it)),
-        );
+        found.extend(needs.extensions.iter().filter(|it| !has_extension(it)).map(|it| {
+            absent("extension", it) + ", or drop the extension if that version has removed it"
+        }));
         for name in needs.libraries.iter().map(|it| it.trim_start_matches("$libdir/")) {
             let is_reported = needs.extensions.contains(name) && !has_extension(name);
             if !is_reported

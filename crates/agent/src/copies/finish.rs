@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 
 use quorate_copy::stream::{drop_slots, drop_subscriptions};
-use quorate_copy::{Error, definitions, fence, publication};
+use quorate_copy::{Error, boundary, definitions, fence, publication};
 
 use super::context::Context;
 
@@ -30,6 +30,7 @@ pub(super) async fn finish(
     for side in &sides {
         drop_slots(side, &prefix, &[]).await?;
         publication::withdraw(side, &prefix).await?;
+        boundary::remove(side, &prefix).await?;
         if copy.round == 0 || side.place.is_local() == copy.writes_here() {
             fence::remove(side, &prefix).await?;
         }

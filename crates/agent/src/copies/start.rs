@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 
 use quorate_copy::stream::{Has, Watch, create_slot, drop_slots};
-use quorate_copy::{Error, definitions, fence};
+use quorate_copy::{Error, boundary, definitions, fence};
 use quorate_core::copies::TableCopy;
 use quorate_postgres::Dump;
 use tokio::time::sleep;
@@ -34,6 +34,9 @@ pub(super) async fn start(context: &Context<'_>) -> Result<Infallible, Error> {
         board.step("publishing the tables");
         fence::build(target, &prefix, &tables).await?;
         fence::close(target, &prefix, &context.login(source)?.address()).await?;
+        for side in [source, target] {
+            boundary::guard(side, &prefix, &tables).await?;
+        }
         context.publish(source, &tables).await?;
         drop_slots(source, &prefix, &[]).await?;
         create_slot(source, stream.name).await?;

@@ -6,7 +6,8 @@ use quorate_api::copies::ComparedTable;
 use quorate_copy::limits::CATCH_UP_WAIT;
 use quorate_copy::stream::{Has, Stream, Watch, create_slot, mark};
 use quorate_copy::{
-    Error, Table, catalogs, compare, definitions, fence, obstacles, publication, sequences,
+    Error, Table, applicable, boundary, catalogs, compare, definitions, fence, obstacles,
+    publication, sequences,
 };
 use quorate_core::because::list;
 use quorate_core::copies::{Fingerprints, SwitchOptions, TableCopy, changed};
@@ -65,6 +66,7 @@ pub(super) async fn switch(
         catalogs = catalogs::of_database(target).await?;
     }
     fence::build(source, &prefix, &tables).await?;
+    fence::build(source, &prefix, &Table::unlogged(source, &copy.tables).await?).await?;
     sequences::carry(source, target, &copy.tables).await?;
     sides.stream().catch_up(CATCH_UP_WAIT).await?;
 
@@ -104,8 +106,13 @@ async fn level(context: &Context<'_>) -> Result<(Sides, Vec<Table>), Error> {
     let tables = tables(&sides.source, &context.copy.tables).await?;
     refuse_all(&obstacles::of_shapes(&sides.target, &tables).await?)?;
     fence::build(&sides.target, &prefix, &tables).await?;
-    if !publication::unpublished(&sides.source, &prefix, &tables).await?.is_empty() {
-        refuse_all(&obstacles::of_tables(&sides.source, &tables).await?)?;
+    let new = publication::unpublished(&sides.source, &prefix, &tables).await?;
+    if !new.is_empty() {
+        let new: Vec<_> = new.into_iter().cloned().collect();
+        refuse_all(&applicable::rows_and_changes(&sides.source, &new).await?)?;
+        for side in [&sides.source, &sides.target] {
+            boundary::guard(side, &prefix, &new).await?;
+        }
         context.publish(&sides.source, &tables).await?;
     }
     context.board.step("catching up");

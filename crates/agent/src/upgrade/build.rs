@@ -104,6 +104,9 @@ async fn copy(
     }
     let timeline = TimelineId(context.node.parts.consensus.state().authority.timeline_max.0 + 1);
     let promoted = old.admin.promote(timeline, SPARE_REPLAY_WAIT).await.map_err(failed)?;
+    // Single-user mode has given it OIDs below 16384, which the new version may use for its own
+    // catalogs. The upgraded directory gets a new table.
+    old.place.open().await?.batch("DROP TABLE IF EXISTS quorate.term").await?;
     old.admin.checkpoint().await.map_err(failed)?;
     old.server.stop(Mode::Fast).await;
     Ok(promoted.fork_lsn)

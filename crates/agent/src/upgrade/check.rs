@@ -2,7 +2,8 @@
 
 use quorate_api::copies::Checked;
 use quorate_api::upgrade::{BeginUpgradeRequest, HostNeeds};
-use quorate_copy::{Error, Place, Session, Table, catalogs, obstacles};
+use quorate_copy::{Error, Place, Session, Table, applicable, catalogs};
+use quorate_core::observed;
 use quorate_postgres::version_check::{Needs, lacks};
 
 use super::pairs::databases;
@@ -59,7 +60,7 @@ pub async fn on_writer(
     let mut needs = HostNeeds { major: ask.major, bytes, ..HostNeeds::default() };
     let mut found = Checked {
         obstacles: quorate_core::upgrade::obstacles(&node.parts.consensus.state()),
-        notes: Vec::new(),
+        notes: Vec::from_iter(without_backup(node)),
     };
     found
         .obstacles
@@ -94,6 +95,12 @@ pub async fn on_writer(
     Ok((found, needs))
 }
 
+fn without_backup(node: &Node) -> Option<String> {
+    let newest = node.with_view(|view| observed::writer_word(view)?.coverage?.newest);
+    let note = "the writer knows of no backup. Without one, no moment before the switch can be restored: see `quorate backup`";
+    newest.is_none().then(|| note.to_owned())
+}
+
 async fn of_database(db: &Session, tables: &[Table], is_simple: bool) -> Result<Checked, Error> {
     let (mut obstacles, mut notes) = (Vec::new(), Vec::new());
     // Version 16 has changed the format of aclitem.
@@ -113,7 +120,7 @@ async fn of_database(db: &Session, tables: &[Table], is_simple: bool) -> Result<
         return Ok(Checked { obstacles, notes });
     }
     obstacles.extend(
-        obstacles::of_tables(db, tables).await?.iter().map(|why| format!("{why}. Or use --simple")),
+        applicable::changes(db, tables).await?.iter().map(|why| format!("{why}. Or use --simple")),
     );
     for column in db.list::<String>(COLUMNS, &["xid8?|pg_snapshot|txid_snapshot"]).await? {
         obstacles

@@ -101,6 +101,11 @@ pub async fn advance(node: &Node, ask: &UpgradeStepRequest) -> Result<u64, Error
                 "the old version serves: switch first, or run `quorate upgrade abandon`",
             );
         }
+        (UpgradeStep::Abandon, true) if next.broken(&state.authority).is_some() => {
+            return refuse(
+                "the new version serves, and there is no way back: run `quorate upgrade finish`",
+            );
+        }
         (UpgradeStep::Abandon, true) => {
             return refuse(
                 "the new version serves: go back first, or run `quorate upgrade finish`",

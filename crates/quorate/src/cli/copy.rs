@@ -196,7 +196,9 @@ async fn switch(global: &Global, args: SwitchArgs, parity: u32) -> Result<()> {
     print(
         global,
         &after,
-        &format!("Send writes to {writes} now.{pause}\n{other} rejects writes, and {follows}."),
+        &format!(
+            "Send writes of the copied rows to {writes} now.{pause}\n{other} rejects them, and {follows}."
+        ),
     );
     Ok(())
 }
@@ -220,12 +222,12 @@ async fn finish(
     let mut text = format!("Copy {} is finished, and {writes} takes the writes.", copy.name);
     if copy.round > 0 {
         text += &format!(
-            "\n{other} keeps its rows, and rejects writes until you run DROP SCHEMA {objects} CASCADE there."
+            "\n{other} keeps its rows, and rejects writes of the copied ones until you run DROP SCHEMA {objects} CASCADE there."
         );
     }
     if without_the_other {
         text += &format!(
-            "\nIf the other server returns, drop its slots, subscriptions and publications whose names begin with {objects}."
+            "\nIf the other server returns, drop its slots, subscriptions, publications and schemas whose names begin with {objects}."
         );
     }
     print(global, copy, &text);
@@ -266,8 +268,11 @@ async fn find(global: &Global, name: Option<String>) -> Result<CopyReport> {
 
 fn text(copy: &CopyReport) -> String {
     let (writes, other) = copy.sides();
-    let what =
-        if copy.tables.is_empty() { "the whole database".to_owned() } else { list(&copy.tables) };
+    let what = if copy.tables.is_empty() {
+        "the whole database".to_owned()
+    } else {
+        format!("the copied rows of {}", list(&copy.tables))
+    };
     format!(
         "copy {}: {what}\n  takes writes    {writes}\n  rejects writes  {other}\n  state           {}",
         copy.name,

@@ -93,6 +93,7 @@ pub(super) async fn upgrade(global: &Global, command: UpgradeCommand) -> Result<
     };
     let to_new = step == UpgradeStep::Switch;
     if state.upgrade.as_ref().is_some_and(|it| it.switched == to_new) {
+        eprintln!("note: PostgreSQL {} serves already, so nothing was changed", state.major);
         return show(global, &state);
     }
     let revision =

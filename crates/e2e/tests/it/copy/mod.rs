@@ -22,6 +22,17 @@ const SHOP: &str = "
     INSERT INTO orders (day, \"user\") SELECT '2025-05-05', id FROM users; INSERT INTO \"Odd Name\".log VALUES ('a'), ('a');
     CREATE MATERIALIZED VIEW counted AS SELECT count(*) FROM orders; GRANT SELECT ON counted TO readers";
 
+/// Each line would lose data or stop the stream.
+const OBSTACLES: &str = "
+    SELECT lo_create(7); CREATE UNLOGGED TABLE cache AS SELECT 1;
+    CREATE FUNCTION known(int) RETURNS boolean LANGUAGE sql AS 'SELECT count(*) > $1 FROM users';
+    CREATE FUNCTION moody() RETURNS text LANGUAGE sql AS 'SELECT NULL::mood::text'; CREATE MATERIALIZED VIEW moods AS SELECT moody();
+    CREATE TABLE odd (n int CHECK (known(n)), body json); ALTER TABLE odd ADD CONSTRAINT late CHECK (n > 0) NOT VALID";
+
+const REMEDIES: &str = "
+    SELECT lo_unlink(7); TRUNCATE cache; ALTER FUNCTION known SET search_path = public; ALTER FUNCTION moody SET search_path = public;
+    ALTER TABLE odd ADD PRIMARY KEY (n), VALIDATE CONSTRAINT late";
+
 /// A server with the database `shop`, which belongs to `shop`, who is no superuser.
 fn plain(cluster: &Cluster) -> Result<PlainServer> {
     let initdb = ["--encoding=UTF8".to_owned(), "--locale=C".to_owned()];
@@ -91,15 +102,23 @@ fn a_database_moves_in_by_three_commands() -> Result<()> {
             SHOP.replace("EXTENSION citext", "DOMAIN citext text")
         },
     )?;
-    in_shop(&old, "SELECT lo_create(7); CREATE UNLOGGED TABLE cache AS SELECT 1")?;
+    in_shop(&old, OBSTACLES)?;
     let start = ["copy", "start", "--from", &conninfo(&old, "shop")];
     cluster.refuses(
         "n1",
         &start,
-        &["ALTER ROLE shop REPLICATION", "large objects", "unlogged table public.cache"],
+        &[
+            "ALTER ROLE shop REPLICATION",
+            "large objects",
+            "unlogged table public.cache",
+            "public.known(integer) names users",
+            "public.moody() names mood",
+            "VALIDATE CONSTRAINT late",
+            "for type json",
+        ],
     )?;
     old.sql(&["ALTER ROLE shop REPLICATION"])?;
-    in_shop(&old, "SELECT lo_unlink(7); TRUNCATE cache")?;
+    in_shop(&old, REMEDIES)?;
 
     let write = "INSERT INTO orders (day) VALUES ('2025-06-06'); UPDATE log SET line = line || 'b'";
     let written = under_load(
@@ -124,6 +143,7 @@ fn a_database_moves_in_by_three_commands() -> Result<()> {
     )?;
     let refused = in_shop(&old, write).err().map(|error| error.to_string()).unwrap_or_default();
     ensure!(refused.contains("Send writes to host=127.0.0.1"), "{refused}");
+    ensure!(in_shop(&old, "INSERT INTO cache VALUES (1)").is_err());
     let left = "SELECT (SELECT count(*) FROM pg_replication_slots) + (SELECT count(*) FROM pg_publication) + count(*) FROM pg_class WHERE relreplident = 'f'";
     ensure!(in_shop(&old, left)? == "0");
 

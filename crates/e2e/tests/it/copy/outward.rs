@@ -80,7 +80,12 @@ fn only_the_chosen_rows_move_and_come_back() -> Result<()> {
     cluster.refuses(
         "n1",
         &bad,
-        &["no table absent", "filter of table s.part", "lacks the type public.mood"],
+        &[
+            "no table absent",
+            "filter of table s.part",
+            "lacks the type public.mood",
+            "foreign key orders_owner_fkey",
+        ],
     )?;
     copy(&cluster, &[&start[1..], &["s.orders: region = 'eu'"]].concat())?;
     here.simple("UPDATE s.orders SET n = n * 2")?.ok()?;
@@ -90,7 +95,8 @@ fn only_the_chosen_rows_move_and_come_back() -> Result<()> {
         "UPDATE s.orders SET region = 'eu' WHERE id = 2",
         "TRUNCATE s.orders",
     ] {
-        ensure!(here.simple(sql)?.code() == "25006", "{sql} was allowed");
+        let code = if sql.starts_with("TRUNCATE") { "55000" } else { "25006" };
+        ensure!(here.simple(sql)?.code() == code, "{sql} was allowed");
     }
     here.simple("UPDATE s.orders SET n = 30 WHERE region = 'us'")?.ok()?;
     let there = |sql| other.sql(&["\\connect shop", sql]);
@@ -99,7 +105,18 @@ fn only_the_chosen_rows_move_and_come_back() -> Result<()> {
             "INSERT INTO s.orders (region, n) VALUES ('eu', 100); SELECT sum(n), max(id) FROM s.orders"
         )? == "102|3"
     );
+    for (sql, words) in [
+        ("TRUNCATE s.orders", "Use DELETE"),
+        ("INSERT INTO s.orders VALUES (-1, NULL)", "only the rows with region = 'eu'"),
+        ("UPDATE s.orders SET region = 'us'", "only the rows with region = 'eu'"),
+    ] {
+        ensure!(
+            there(sql).is_err_and(|error| error.to_string().contains(words)),
+            "{sql} was allowed"
+        );
+    }
     copy(&cluster, &["back"])?;
+    ensure!(here.simple("TRUNCATE s.orders")?.code() == "55000");
     ensure!(there("DELETE FROM s.orders").is_err());
     here.simple("INSERT INTO s.orders (region, n) VALUES ('eu', 1000)")?.ok()?;
     ensure!(here.value("SELECT sum(n) FROM s.orders")? == "1132");
@@ -107,5 +124,6 @@ fn only_the_chosen_rows_move_and_come_back() -> Result<()> {
     copy(&cluster, &["finish", "--without-the-other"])?;
     let left = "SELECT count(*) + (SELECT count(*) FROM pg_roles WHERE rolname ~ '^copy_') FROM pg_replication_slots";
     ensure!(here.value(left)? == "0");
+    here.simple("TRUNCATE s.orders")?.ok()?;
     Ok(())
 }

@@ -32,6 +32,9 @@ fn nothing_that_a_stream_lacks_is_lost_in_a_switch() -> Result<()> {
     cluster.refuses("n1", &["upgrade", "prepare", "18"], &all)?;
     cluster.refuses("n1", &["upgrade", "prepare", &old], &["name a newer version"])?;
     run("SELECT pg_drop_replication_slot('other'), lo_unlink(7); ALTER TABLE t DROP f, DROP x")?;
+    run(
+        "CREATE ROLE app; ALTER TABLE t OWNER TO app, ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY",
+    )?;
     ensure!(db.value(LEFT)? == "0", "the check has changed something");
     cluster.apply("n1", "[postgresql]\nmax_prepared_transactions = \"2\"")?;
     upgrade(&cluster, &["prepare", "18"])?;
@@ -64,6 +67,11 @@ fn nothing_that_a_stream_lacks_is_lost_in_a_switch() -> Result<()> {
     }
     upgrade(&cluster, &["switch"])?;
     ensure!(db.value(&format!("{MAJOR} + n FROM t"))? == "20");
+    let is_renumbered = db.value("SELECT 'quorate.term'::regclass::oid >= 16384")?;
+    ensure!(
+        is_renumbered == "t",
+        "pg_upgrade has kept an OID that a catalog of another build may have"
+    );
 
     scenario.step("switched; the node restarts, and goes back");
     db.simple("UPDATE t SET n = 3")?.ok()?;

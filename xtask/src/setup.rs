@@ -151,7 +151,21 @@ pub fn other_version(major: u32) -> Result<String> {
             bail!("install the package postgresql-{major}, or micromamba, which downloads it");
         }
         let package = format!("postgresql={major}");
-        run(&["micromamba", "create", "-q", "-y", "--always-copy", "-p", &dir, "-c", "conda-forge", &package], &[])?;
+        run(
+            &[
+                "micromamba",
+                "create",
+                "-q",
+                "-y",
+                "--always-copy",
+                "-p",
+                &dir,
+                "-c",
+                "conda-forge",
+                &package,
+            ],
+            &[],
+        )?;
         run(&["chmod", "-R", "a+rX", &dir], &[])?;
     }
     Ok(format!("{dir}/bin"))

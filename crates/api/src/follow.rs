@@ -80,6 +80,8 @@ pub struct Loss {
 pub struct FollowRequest {
     /// The link port of one of its nodes.
     pub address: Option<String>,
-    /// Its token for a follower.
+    /// Instead: a new connection string for the foreign server that this cluster follows.
+    pub server: Option<String>,
+    /// The cluster's token for a follower, or the server's password.
     pub token: Option<String>,
 }

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use quorate_backup::{Access, Error, Feeder, FullFolders, Store, Unpack, newest_listing};
 use quorate_core::backup::{BackupRecord, Head, Listing, usable};
-use quorate_core::state::Folder;
-use quorate_core::{Lsn, Moment, Report, report};
+use quorate_core::state::{Claim, Folder, State};
+use quorate_core::{Lsn, Moment, Report, TimelineId, report};
 use quorate_link::clock;
 use quorate_postgres::{ServerOptions, StagedWal};
 use tokio::time::timeout;
 
-use super::limits::{ARCHIVE_EVERY, ARCHIVE_WAIT};
+use super::limits::{ANSWER_WAIT, ARCHIVE_EVERY, ARCHIVE_WAIT};
 use crate::backup::{Failure, apart};
 use crate::database::Database;
 use crate::node::{Node, wall_millis};
@@ -66,6 +66,22 @@ pub async fn head(node: &Node, folder: &Folder) -> Option<Head> {
     with_store(node, folder, |store| quorate_backup::head(&*store)).await.ok()?
 }
 
+/// The claim in a folder's `superseded.json`, if it can be read.
+pub async fn notice(node: &Node, folder: &Folder) -> Option<Claim> {
+    timeout(ANSWER_WAIT, with_store(node, folder, |store| quorate_backup::superseded(&*store)))
+        .await
+        .ok()?
+        .ok()?
+}
+
+/// Why a folder that ends on this timeline is no source for cluster `me`: a third cluster leads.
+pub fn outdated(notice: Option<Claim>, me: &str, ends_on: TimelineId) -> Option<String> {
+    let id = notice.filter(|claim| claim.cluster != me && claim.timeline >= ends_on)?.cluster;
+    Some(format!(
+        "cluster {id} has taken the lead from this cluster's source: follow {id} with `quorate follow HOST:6433`"
+    ))
+}
+
 /// Places the WAL that follows `end`. Returns whether there was any.
 pub(super) async fn place(
     node: &Node,
@@ -81,7 +97,7 @@ pub(super) async fn place(
     let has = node.following.lock().placed.max(received).unwrap_or_default().max(end.lsn);
     let (options, own, at, access) =
         (Arc::clone(&database.options), end.clone(), folder.clone(), access(node));
-    let system_id = node.parts.consensus.state().system_id;
+    let state = node.parts.consensus.state();
     let fetching = apart(move || {
         let mut open = match reader.take().filter(|open| open.folder == at) {
             Some(open) => open,
@@ -90,7 +106,7 @@ pub(super) async fn place(
                 Reader { folder: at, store, full: FullFolders::default(), due: Moment::default() }
             }
         };
-        let fetched = open.fetch(&options, system_id, &own, has);
+        let fetched = open.fetch(&options, &state, &own, has);
         *reader = fetched.is_ok().then_some(open);
         Ok(fetched)
     });
@@ -101,6 +117,7 @@ pub(super) async fn place(
     let is_more = staged.map(StagedWal::install).transpose().map_err(|e| e.to_string())?.is_some();
     let mut known = node.following.lock();
     (known.placed, known.refusal) = (Some(until), None);
+    known.see_timeline(head.as_ref().map(|head| head.timeline));
     for (at, lsn) in commit.into_iter().chain(head.map(|head| (head.complete_until, head.end))) {
         let age = Duration::from_millis(wall_millis().saturating_sub(at));
         // A moment before this host's boot has no value on its clock.
@@ -117,13 +134,13 @@ impl Reader {
     fn fetch(
         &mut self,
         options: &ServerOptions,
-        system_id: Option<u64>,
+        state: &State,
         end: &Report,
         has: Lsn,
     ) -> Result<Fetched, String> {
         let listing = newest_listing(&*self.store, &mut self.full).map_err(words)?;
         let (lineage, folder) = (&listing.lineage, &self.folder);
-        if Some(listing.record.system_id) != system_id {
+        if Some(listing.record.system_id) != state.system_id {
             return Err(format!("the archive {folder} holds another database"));
         }
         match report::on_history(end, lineage.timeline, &lineage.forks) {
@@ -143,6 +160,8 @@ impl Reader {
         let head = quorate_backup::head(&*self.store).ok().flatten();
         let head = head.filter(|head| lineage.holds(head.timeline, head.end));
         if listing.wal.whole_until(lineage, from) <= from {
+            let notice = quorate_backup::superseded(&*self.store).ok().flatten();
+            outdated(notice, &state.cluster_id, lineage.timeline).map_or(Ok(()), Err)?;
             return match listing.wal.end(lineage) > Some(from) {
                 true => Err(format!("the archive {folder} lacks the WAL after {from}: {REBUILD}")),
                 false => Ok(Fetched { staged: None, until: from, head }),

@@ -116,6 +116,10 @@ pub struct WriterEnd {
 /// The error for a [`Reply`] of another kind than was asked for.
 pub const UNEXPECTED: &str = "it answered another question: run the same version in both clusters";
 
+/// The refusal of a cluster that has removed the caller as its follower.
+pub const FORGOTTEN: &str =
+    "it no longer knows this cluster: pair both again with `quorate follow ADDRESS`";
+
 /// Calls a node of the other cluster.
 ///
 /// # Errors

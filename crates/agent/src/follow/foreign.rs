@@ -62,7 +62,10 @@ async fn identify(login: &Login, host: String) -> io::Result<Found> {
 }
 
 /// The first primary of this database that answers, or else its most advanced standby.
-pub(super) async fn best(login: &Login, system_id: Option<u64>) -> Result<Found, String> {
+///
+/// # Errors
+/// What each host has answered instead.
+pub async fn best(login: &Login, system_id: Option<u64>) -> Result<Found, String> {
     let (mut asked, mut standbys, mut failures) = (ask_all(login), Vec::new(), Vec::new());
     while let Some(Ok((host, found))) = asked.join_next().await {
         match found {

@@ -10,7 +10,7 @@ use quorate_core::state::{Handover, State};
 use quorate_core::{Answer, Lsn};
 use tokio::time::{sleep, timeout};
 
-use super::limits::{CATCH_UP_POLL, CATCH_UP_WAIT, GIVE_WAIT};
+use super::limits::{CATCH_UP_POLL, CATCH_UP_WAIT, GIVE_WAIT, LAST_UPLOAD_WAIT};
 use crate::node::Node;
 
 /// Hands the lead over, or repeats the handover that is open.
@@ -111,5 +111,8 @@ pub(crate) async fn last_wal(
         Ok(end)
     };
     let late = |_| format!("the follower did not catch up in {} s", CATCH_UP_WAIT.as_secs());
-    timeout(CATCH_UP_WAIT, caught_up).await.map_err(late)?
+    let end = timeout(CATCH_UP_WAIT, caught_up).await.map_err(late)??;
+    // A cluster that follows archives nothing. An archive that is down must not prevent the change.
+    let _may_lack_the_end = timeout(LAST_UPLOAD_WAIT, crate::backup::flush(node)).await;
+    Ok(end)
 }

@@ -36,8 +36,8 @@ pub(super) struct Known {
     pub(super) outlook: Option<(Outlook, String, Moment)>,
     /// When the source last had a writer.
     pub(super) served: Option<Moment>,
-    /// The timeline of a foreign primary.
-    pub(super) server_timeline: Option<TimelineId>,
+    /// The leader's newest timeline.
+    timeline: Option<TimelineId>,
     /// When this cluster last led.
     pub(super) led: Option<Moment>,
     /// Why the other side does not answer, and since when.
@@ -64,6 +64,13 @@ impl Known {
             self.ends = (term, LeaderEnds::default());
         }
         &mut self.ends.1
+    }
+
+    /// Forgets the positions of earlier timelines. A failover or a restore may have given them up.
+    pub(super) fn see_timeline(&mut self, timeline: Option<TimelineId>) {
+        if timeline > self.timeline {
+            (self.timeline, self.ends.1) = (timeline, LeaderEnds::default());
+        }
     }
 
     /// Records the result of an attempt to reach the other side.

@@ -16,6 +16,8 @@ pub(super) const GIVE_WAIT: Duration = Duration::from_secs(80);
 pub(super) const CATCH_UP_WAIT: Duration = Duration::from_secs(5);
 /// Pause between two checks of that.
 pub(super) const CATCH_UP_POLL: Duration = Duration::from_millis(2);
+/// Longest further pause of writes until the archive has that WAL too.
+pub(super) const LAST_UPLOAD_WAIT: Duration = Duration::from_secs(1);
 /// Age up to which the other side's last answer counts as the present.
 pub(super) const ANSWER_FRESH: Duration = Duration::from_secs(5);
 /// Time without a writer on the link after which WAL comes from the archive. A failover is shorter.

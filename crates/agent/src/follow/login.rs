@@ -269,9 +269,14 @@ impl Session {
         loop {
             match frame::take(&mut self.unread, MESSAGE_BYTES_MAX).map_err(io::Error::other)? {
                 Some(Message { tag: ERROR, body }) => {
-                    return Err(io::Error::other(
-                        Fields::parse(&body).map_err(io::Error::other)?.message(),
-                    ));
+                    let error = Fields::parse(&body).map_err(io::Error::other)?;
+                    let is_denied = error.code().starts_with("28") || error.code() == "42501";
+                    let kind = if is_denied {
+                        io::ErrorKind::PermissionDenied
+                    } else {
+                        io::ErrorKind::Other
+                    };
+                    return Err(io::Error::new(kind, error.message()));
                 }
                 Some(message) => return Ok(message),
                 None if self.io.read_buf(&mut self.unread).await? == 0 => {

@@ -28,9 +28,9 @@ pub(super) async fn run(node: Arc<Node>) {
         }
         node.following.lock().has_read_notice = !state.cluster_id.is_empty();
         post(&node, &state, &mut posted).await;
-        let is_news = |now: &Arc<State>| {
-            (&now.cluster_id, &now.lead.untold) != (&state.cluster_id, &state.lead.untold)
-        };
+        point_to_leader(&node, &state, &mut posted).await;
+        let is_news =
+            |now: &Arc<State>| (&now.cluster_id, &now.lead) != (&state.cluster_id, &state.lead);
         if timeout(NOTICE_EVERY, states.wait_for(is_news)).await.is_ok_and(|news| news.is_err()) {
             sleep(NOTICE_EVERY).await;
         }
@@ -52,4 +52,21 @@ async fn post(node: &Node, state: &State, posted: &mut Option<Claim>) {
     if posted.is_some() && state.lead.partner().is_none() {
         let _ = node.propose(LeadChange::Told { number: claim.number }.into()).await;
     }
+}
+
+/// After a planned change, leaves the leader's claim in this cluster's own archive, once. A cluster
+/// that follows only that archive would otherwise take it for current.
+async fn point_to_leader(node: &Node, state: &State, posted: &mut Option<Claim>) {
+    let has_led = state.lead.source().is_some() && state.lead.rehearsed.is_some();
+    let folder = state.places().archive.filter(|_| has_led && node.parts.database.is_some());
+    let theirs = node.following.outlook().and_then(|(outlook, _)| outlook.claim);
+    let is_new = |claim: &Claim| posted.as_ref().is_none_or(|old| old.number != claim.number);
+    let Some((folder, claim)) = folder.zip(theirs.filter(is_new)) else { return };
+    let written = with_store(node, &folder, move |store| {
+        if quorate_backup::superseded(&*store)?.is_none_or(|old| old.timeline < claim.timeline) {
+            quorate_backup::supersede(&*store, &claim)?;
+        }
+        Ok(claim)
+    });
+    *posted = written.await.ok();
 }

@@ -10,7 +10,7 @@ use subtle::ConstantTimeEq;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
-use super::call::{Ask, Call, Offer, Reply};
+use super::call::{Ask, Call, FORGOTTEN, Offer, Reply};
 use super::give;
 use super::limits::{ANSWER_WAIT, MESSAGE_BYTES_MAX, STREAMS_MAX};
 use super::watch::{learn, outlook};
@@ -25,10 +25,7 @@ pub async fn serve(node: Arc<Node>, Call { key, follow: ask }: Call, mut stream:
     let reply = match ask {
         Ask::Inspect { cluster } => offer(&node, &key, &cluster, None).await,
         Ask::Pair(partner) => offer(&node, &key, &partner.id, Some(&partner)).await,
-        _ if partner(&node.parts.consensus.state(), &key).is_none() => {
-            Err("it no longer knows this cluster: pair both again with `quorate follow ADDRESS`"
-                .to_owned())
-        }
+        _ if partner(&node.parts.consensus.state(), &key).is_none() => Err(FORGOTTEN.to_owned()),
         ask => {
             let Ok(place) = STREAMS.try_acquire() else { return };
             tokio::spawn(async move {

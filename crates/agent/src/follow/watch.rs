@@ -9,7 +9,7 @@ use quorate_link::{LinkStream, clock};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::call::{Ask, Outlook, Reply, UNEXPECTED, WriterEnd, again, call};
+use super::call::{Ask, FORGOTTEN, Outlook, Reply, UNEXPECTED, WriterEnd, again, call};
 use super::foreign;
 use super::knowledge::heard;
 use super::limits::{ANSWER_FRESH, ANSWER_WAIT, LOOK_EVERY, SERVER_LOOK_EVERY};
@@ -71,6 +71,7 @@ async fn look(
         let mut known = node.following.lock();
         if let Some(writer) = theirs.writer.as_ref().filter(|_| theirs.number >= state.lead.number)
         {
+            known.see_timeline(theirs.claim.as_ref().map(|claim| claim.timeline));
             known
                 .ends(state.authority.term)
                 .note(writer.end, asked - Duration::from_millis(writer.age_ms));
@@ -88,11 +89,14 @@ async fn look(
     Ok(stays.then_some(line))
 }
 
-/// Asks the other cluster for its outlook. `None`: no node answers.
-pub async fn look_now(node: &Node, partner: &Partner) -> Option<Outlook> {
-    match ask_all(node, partner, Ask::Look(Box::new(outlook(node)))).await.ok()?.0 {
-        Reply::Outlook(theirs) => Some(*theirs),
-        _ => None,
+/// Asks the other cluster for its outlook.
+///
+/// # Errors
+/// [`FORGOTTEN`], or why no node answers.
+pub async fn look_now(node: &Node, partner: &Partner) -> Result<Outlook, String> {
+    match ask_all(node, partner, Ask::Look(Box::new(outlook(node)))).await?.0 {
+        Reply::Outlook(theirs) => Ok(*theirs),
+        _ => Err(UNEXPECTED.to_owned()),
     }
 }
 
@@ -120,7 +124,9 @@ async fn ask_all(node: &Node, partner: &Partner, ask: Ask) -> Result<(Reply, Lin
             Err(why) => failures.push(why),
         }
     }
-    last.ok_or_else(|| failures.into_iter().min().unwrap_or_default())
+    last.ok_or_else(|| {
+        failures.into_iter().min_by_key(|why| (why != FORGOTTEN, why.clone())).unwrap_or_default()
+    })
 }
 
 /// This cluster as this node sees it.
@@ -177,10 +183,7 @@ async fn look_at_server(node: &Node, state: &State, source: &Source) -> Result<(
     let mut known = node.following.lock();
     known.served = Some(clock::now());
     if !found.is_standby {
-        // A failover there may have lost the WAL of earlier positions.
-        if known.server_timeline.replace(found.timeline) != Some(found.timeline) {
-            *known.ends(state.authority.term) = Default::default();
-        }
+        known.see_timeline(Some(found.timeline));
         known.ends(state.authority.term).note(found.end, asked);
     }
     Ok(())

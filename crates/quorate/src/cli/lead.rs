@@ -43,7 +43,8 @@ pub struct LeadArgs {
 #[derive(Debug, Clone, clap::Args)]
 pub struct FollowArgs {
     /// The link port of a node of the leader, if both clusters are no pair yet: host:6433. Asks for
-    /// the token of `quorate token --follower`, or reads QUORATE_TOKEN.
+    /// the token of `quorate token --follower`, or reads QUORATE_TOKEN. Or a new connection string for
+    /// a foreign source, whose password may be in PGPASSWORD.
     address: Option<String>,
     /// In the cluster that leads: remove a follower that is gone for good.
     #[arg(long, conflicts_with = "address")]
@@ -71,7 +72,12 @@ pub(super) async fn lead(global: &Global, args: &LeadArgs) -> Result<()> {
         }
     );
     let LeadAnswer { outcome, sentences, loss } = loop {
-        let answer = api_client::call::<Lead>(global, request).await?;
+        let answer = api_client::call::<Lead>(global, request).await.map_err(|error| {
+            match error.is::<Failure>() || request.dry_run {
+                true => error,
+                false => error.context("the outcome is unknown, and perhaps no cluster writes: run `quorate lead` again"),
+            }
+        })?;
         if answer.outcome != LeadOutcome::Waiting {
             break answer;
         }
@@ -99,7 +105,7 @@ pub(super) async fn lead(global: &Global, args: &LeadArgs) -> Result<()> {
         if let Some(writer) = writes(&status) {
             if status.backups.is_some() {
                 eprintln!(
-                    "note: a cluster takes no backups while it follows: run `quorate backup`"
+                    "note: no backup covers this cluster's commits yet: run `quorate backup`"
                 );
             }
             break (writer, status.term);
@@ -121,6 +127,11 @@ pub(super) async fn follow(global: &Global, args: FollowArgs) -> Result<()> {
         let text = |_| "no cluster follows this one now".to_owned();
         return api_client::print::<ForgetFollower>(global, (), text).await;
     }
+    if args.address.as_ref().is_some_and(|text| text.contains(['=', '/'])) {
+        let (server, token) = (args.address, std::env::var("PGPASSWORD").ok());
+        api_client::call::<Follow>(global, FollowRequest { address: None, server, token }).await?;
+        return until_following(global, args.wait, "this cluster").await;
+    }
     let stance = fetch_status(global).await?.follow.map(|follow| follow.stance).unwrap_or_default();
     if stance == Stance::Superseded || stance == Stance::Follows && args.address.is_some() {
         let question = "This cluster will discard the commits that the leader lacks. Each node keeps up to \
@@ -130,7 +141,11 @@ pub(super) async fn follow(global: &Global, args: FollowArgs) -> Result<()> {
     let needs_token = args.address.is_some() && stance != Stance::Leads;
     let token =
         needs_token.then(super::follower::token).transpose()?.map(|token| token.to_string());
-    api_client::call::<Follow>(global, FollowRequest { address: args.address, token }).await?;
+    api_client::call::<Follow>(
+        global,
+        FollowRequest { address: args.address, server: None, token },
+    )
+    .await?;
     until_following(global, args.wait, "this cluster").await
 }
 
@@ -151,7 +166,8 @@ async fn until_following(global: &Global, wait: u64, subject: &str) -> Result<()
         } else {
             busy
         };
-        progress.wait("not all nodes follow yet, and they keep trying", busy).await?;
+        let waited = progress.wait("not all nodes follow yet, and they keep trying", busy).await;
+        waited.map_err(|late| Failure::Unreachable(late.to_string()))?;
     }
 }
 
@@ -168,8 +184,8 @@ pub(super) async fn drill(global: &Global, args: &DrillArgs) -> Result<()> {
     let before = fetch_status(global).await?.follow.filter(is_pair).ok_or_else(refusal)?;
     eprintln!("this cluster {}; {}", before.line(), before.rehearsal());
     let (dry_run, wait, other) = (args.dry_run, args.wait, before.other);
-    let question = "This cluster will take the lead and return it. Both times, writes pause and all \
-                    sessions end. In between, only this cluster's gateways take writes.";
+    let question = "This cluster will take the lead and return it. Both times, writes pause, all \
+                    sessions end, and unlogged tables lose their rows. In between, only this cluster's gateways take writes.";
     confirm(question, args.yes || dry_run)?;
     lead(global, &LeadArgs { without_the_other: false, allow_loss: None, dry_run, wait }).await?;
     if dry_run {

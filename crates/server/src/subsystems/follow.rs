@@ -8,7 +8,8 @@ mod routes;
 mod seize;
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use quorate_agent::Node;
@@ -19,12 +20,16 @@ use crate::config::Config;
 use crate::context::{Api, Panel, Routes, Subsystem};
 use crate::exposition::Out;
 
-pub(super) struct Follow(Arc<Node>);
+/// Time for which each planned change leaves the lead open, and the lag unknown.
+const SETTLING: Duration = Duration::from_secs(3);
+
+/// The node, and when it last had no finding.
+pub(super) struct Follow(Arc<Node>, Mutex<Instant>);
 
 impl Follow {
     pub(super) fn new(node: &Arc<Node>, config: &Config) -> Self {
         node.following.set_routes(config.file.follow_routes.clone());
-        Self(Arc::clone(node))
+        Self(Arc::clone(node), Mutex::new(Instant::now()))
     }
 }
 
@@ -45,7 +50,17 @@ impl Subsystem for Follow {
     fn findings(&self) -> Vec<Finding> {
         let node = &self.0;
         let status = node.following.status(node, &node.parts.consensus.state());
-        status.filter(|_| node.parts.database.is_some()).map(|s| s.findings()).unwrap_or_default()
+        let mut all = status
+            .filter(|_| node.parts.database.is_some())
+            .map(|s| s.findings())
+            .unwrap_or_default();
+        let mut fine = self.1.lock().unwrap_or_else(PoisonError::into_inner);
+        if all.is_empty() {
+            *fine = Instant::now();
+        } else if fine.elapsed() < SETTLING {
+            all.retain(|finding| finding.id != "lead-open" && finding.id != "follower-late");
+        }
+        all
     }
 
     fn metrics(&self, status: &ClusterStatus, out: &mut Out<'_>) -> fmt::Result {

@@ -14,7 +14,7 @@ use crate::backup_stores::emulators::{keygen, write_env};
 use crate::seaweed::{Seaweed, TO};
 
 /// Gives a cluster an archive with a backup. Returns its folder.
-fn archive(cluster: &Cluster) -> Result<String> {
+pub(super) fn archive(cluster: &Cluster) -> Result<String> {
     let to = cluster.dir().join("archive");
     std::fs::create_dir(&to)?;
     cluster.apply("n1", &format!("[archive]\nto = {to:?}\nevery_ms = 1000"))?;

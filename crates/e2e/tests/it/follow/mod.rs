@@ -3,6 +3,7 @@
 mod archive;
 mod lost;
 mod planned;
+mod refusals;
 mod server;
 
 use anyhow::{Context, Result, bail, ensure};

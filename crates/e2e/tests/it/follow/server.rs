@@ -38,6 +38,20 @@ fn patronis_database_moves_to_new_hosts_under_load() -> Result<()> {
     start_follower(&mut new, &source, ("PGPASSWORD", "repl"))?;
     refused(run(&new, &["lead", "--wait", "0"]), "still takes writes")?;
     refused(run(&new, &SEIZE), "still takes writes")?;
+    let set_password = |to| {
+        sql_through(
+            old.login(),
+            old.node("n1")?.gateway(),
+            &format!("ALTER ROLE repl PASSWORD '{to}'"),
+        )
+    };
+    for password in ["next", "repl"] {
+        set_password(password)?;
+        refused(run(&new, &SEIZE), "runs, but rejects this cluster")?;
+        new.binary()
+            .with_env("PGPASSWORD", password)
+            .json(new.node("n1")?.dir(), &["follow", &source, "--wait", "60"])?;
+    }
 
     let stranger = Cluster::of(1).start()?;
     let (token, link) = invitation(&stranger)?;

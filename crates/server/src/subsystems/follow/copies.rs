@@ -8,7 +8,7 @@ use quorate_agent::Node;
 use quorate_api::follow::FollowerCopy;
 use quorate_core::authority::Inheritance;
 use quorate_core::follow::{Copy, first_rule, holds};
-use quorate_core::{NodeId, Rule, State};
+use quorate_core::{Lsn, NodeId, Rule, State};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -18,6 +18,8 @@ use crate::web::client::ask_node;
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
 /// Longest time in one attempt until enough nodes have replayed the leader's last WAL.
 const REPLAY_WAIT: Duration = Duration::from_secs(10);
+/// Longest replication lag with which a node lets the leader stop.
+const LAG_MAX: Duration = Duration::from_secs(3);
 /// Pause between two checks of that.
 const REPLAY_POLL: Duration = Duration::from_millis(20);
 
@@ -53,6 +55,22 @@ pub(super) fn best(copies: &Copies) -> Option<&Copy> {
 /// The first commit rule of these nodes.
 pub(super) fn rule(state: &State, copies: &Copies) -> Result<Rule, String> {
     first_rule(state, copies.keys().copied().collect())
+}
+
+/// The nodes whose replay does not reach a position of the leader soon.
+pub(super) async fn stalled(me: &Arc<Node>, state: &State, end: Lsn) -> Vec<NodeId> {
+    let deadline = Instant::now() + LAG_MAX;
+    loop {
+        let mut late = gather(me, state).await;
+        // The position may lie within a record.
+        late.retain(|_, copy| {
+            copy.wal.end < end && !(copy.has_replayed_all && copy.received >= end)
+        });
+        if late.is_empty() || Instant::now() > deadline {
+            return late.into_keys().collect();
+        }
+        sleep(REPLAY_POLL).await;
+    }
 }
 
 /// Waits until a commit set has this WAL, so that the loss of a node cannot take it away.

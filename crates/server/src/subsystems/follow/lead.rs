@@ -5,12 +5,11 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 use quorate_agent::Node;
-use quorate_agent::follow::call::{self, Ask, UNEXPECTED, call};
-use quorate_agent::follow::foreign;
+use quorate_agent::follow::call::{self, Ask, FORGOTTEN, UNEXPECTED, call};
 use quorate_agent::follow::login::Login;
+use quorate_agent::follow::{archive, foreign};
 use quorate_api::follow::{Lead, LeadAnswer, LeadOutcome, LeadRequest};
 use quorate_core::Because;
-use quorate_core::limits::HANDOVER_LAG;
 use quorate_core::state::{LeadChange, Partner, Source, Stance, State};
 use quorate_core::status::Doing;
 
@@ -72,7 +71,10 @@ async fn from_cluster(
     let mut obstacles: Vec<String> = copies::rule(state, &copies).err().into_iter().collect();
     let Some((outlook, address)) = following.outlook() else {
         let why = following.failure().unwrap_or_else(|| "no answer yet".to_owned());
-        obstacles.push(format!("cannot reach {other}: {why}. {IF_GONE}"));
+        obstacles.push(match why.as_str() {
+            FORGOTTEN => format!("{other} runs, but {why}"),
+            _ => format!("cannot reach {other}: {why}. {IF_GONE}"),
+        });
         return waiting(obstacles);
     };
     match (outlook.stance, outlook.writer) {
@@ -81,11 +83,10 @@ async fn from_cluster(
         (_, None) => obstacles.push(format!("{other} has no writer now. {IF_GONE}")),
         (_, Some(writer)) => {
             obstacles.extend(unsettled(me));
-            let late = copies
-                .iter()
-                .filter(|(_, copy)| writer.end.bytes_since(copy.wal.end) > HANDOVER_LAG);
-            obstacles
-                .extend(late.map(|(node, _)| format!("{node} has too much WAL left to replay")));
+            obstacles.extend(third_claim(me, state, partner).await);
+            obstacles.extend(copies::stalled(me, state, writer.end).await.iter().map(|node| {
+                format!("{node} is behind with its replay: end long queries there, and see `quorate status`")
+            }));
             let theirs = match call(&following.route(&writer.link), partner, Ask::Obstacles).await {
                 Ok((call::Reply::Obstacles(theirs), _)) => theirs,
                 other => vec![other.err().unwrap_or_else(|| UNEXPECTED.to_owned())],
@@ -99,7 +100,9 @@ async fn from_cluster(
     if dry_run {
         return answer(
             LeadOutcome::Ready,
-            [format!("{other} can hand the lead over, without loss")],
+            [format!(
+                "{other} can hand the lead over, without loss. Like any change of writer, that empties unlogged tables"
+            )],
         );
     }
     tracing::info!("asking {other} for the lead");
@@ -119,13 +122,35 @@ async fn from_cluster(
     tracing::info!(%end, "{other} has handed the lead over");
     let rule = match copies::held(me, state, &handover.wal).await {
         Ok(rule) => rule,
-        Err(why) => return waiting([format!("NO CLUSTER WRITES: {other} has stopped, but {why}")]),
+        Err(why) if outlook.stance == Stance::Leads && is_returned(&address, partner).await => {
+            return waiting([format!("{why}, so {other} has the lead again")]);
+        }
+        Err(why) => {
+            return waiting([format!(
+                "NO CLUSTER WRITES: {other} has stopped, but {why}. Run `quorate lead` there"
+            )]);
+        }
     };
     propose_on(me, LeadChange::Take { handover, rule }.into()).await?;
     answer(
         LeadOutcome::Taken,
         [format!("writes stopped at {end}, and this cluster has all of them; {other} follows")],
     )
+}
+
+/// Lets the other cluster take back a lead that this one cannot use.
+async fn is_returned(address: &str, partner: &Partner) -> bool {
+    let answer = Box::pin(call(address, partner, Ask::TakeBack)).await;
+    matches!(answer, Ok((call::Reply::Tried(LeadAnswer { outcome: LeadOutcome::Taken, .. }), _)))
+}
+
+/// A note in this cluster's archive that would fence it as soon as it leads.
+async fn third_claim(me: &Node, state: &State, partner: &Partner) -> Option<String> {
+    let folder = state.places().archive?;
+    let claim = archive::notice(me, &folder).await?;
+    (claim.cluster != partner.id && claim.timeline > state.authority.timeline_max).then(|| {
+        format!("cluster {} has forced the lead, and may take writes too: stop it, then delete {folder}/superseded.json", claim.cluster)
+    })
 }
 
 /// The nodes that do not follow yet. A new term would end their rewind, and cost them a new copy.

@@ -1,11 +1,13 @@
 //! Routes for changes of the lead.
 
 use quorate_agent::follow::call::{self, Ask, UNEXPECTED, call, pair, with_token};
+use quorate_agent::follow::foreign;
+use quorate_agent::follow::login::Login;
 use quorate_api::Empty;
 use quorate_api::follow::{
     Follow, FollowRequest, FollowerCopy, ForgetFollower, Lead, LeadRequest, ReturnLead,
 };
-use quorate_core::state::{LeadChange, Partner, Source, State};
+use quorate_core::state::{LeadChange, Partner, Secret, Source, State};
 use quorate_link::{Authority, Token};
 
 use super::lead::{attempt, current, waiting};
@@ -56,6 +58,12 @@ async fn follow(api: Api, ask: FollowRequest) -> Reply<Follow> {
              `quorate init --follow` makes a new follower",
         ));
     }
+    if let Some(text) = ask.server {
+        let source = other_login(&state, text, ask.token).await?;
+        return propose(&api, LeadChange::Follow { source, number: lead.number }.into())
+            .await
+            .map(|()| Empty {});
+    }
     let (partner, number) = match (ask.address, &lead.superseded_by) {
         (Some(address), _) => pair_anew(&state, &address, &ask.token.unwrap_or_default()).await?,
         (None, None) => return Ok(Empty {}),
@@ -72,6 +80,20 @@ async fn follow(api: Api, ask: FollowRequest) -> Reply<Follow> {
     };
     propose(&api, LeadChange::Follow { source: Source::Cluster(partner), number }.into()).await?;
     Ok(Empty {})
+}
+
+/// The same foreign database, with other hosts or another password.
+async fn other_login(
+    state: &State,
+    text: String,
+    password: Option<String>,
+) -> Result<Source, Problem> {
+    if !matches!(state.lead.source(), Some(Source::Server { .. })) {
+        return Err(refused("this cluster follows no foreign server: name a cluster as HOST:6433"));
+    }
+    let login = Login::parse(&text, password.as_deref()).map_err(refused)?;
+    foreign::best(&login, state.system_id).await.map_err(refused)?;
+    Ok(Source::Server { hosts: login.hosts, login: Secret(text), password: password.map(Secret) })
 }
 
 async fn pair_anew(state: &State, address: &str, token: &str) -> Result<(Partner, u64), Problem> {

@@ -1,9 +1,11 @@
 //! `quorate lead --without-the-other`: gets what can still be had, and states what may be missing.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_agent::Node;
+use quorate_agent::follow::call::FORGOTTEN;
 use quorate_agent::follow::login::Login;
 use quorate_agent::follow::{archive, foreign};
 use quorate_api::follow::{Lead, LeadAnswer, LeadOutcome, Loss};
@@ -42,6 +44,9 @@ pub(super) fn cannot_fence(source: &Source) -> String {
 pub(super) async fn attempt(me: &Arc<Node>, state: &State, dry_run: bool) -> Reply<Lead> {
     check_absent(me, state).await?;
     let (archived, note) = survey_archive(me, state).await;
+    if let Some((lineage, _)) = &archived {
+        check_third(me, state, lineage).await?;
+    }
     // A folder may end with a history that its cluster has given up.
     let archive_end = |copy: &Copy| {
         archived
@@ -58,12 +63,20 @@ pub(super) async fn attempt(me: &Arc<Node>, state: &State, dry_run: bool) -> Rep
         (rule, _) => return waiting(rule.err()),
     };
     let known = copies.values().filter_map(|copy| copy.leader_end).chain(archive_end(best)).max();
-    let loss = Loss {
+    let mut loss = Loss {
         end: best.wal.end,
         bytes_at_least: known.unwrap_or_default().bytes_since(best.received),
         complete_until: best.complete_until,
     };
+    let fork = archived.as_ref().and_then(|archived| abandoned(best, archived)).map(|(at, later)| {
+        (loss.bytes_at_least, loss.complete_until) = (later, None);
+        format!(
+            "the leader GAVE UP this cluster's history at {at}, by a restore or a failover. This cluster lacks ALL \
+             its commits since, and has changes that it discarded. `quorate init --from-archive` gives the leader's data"
+        )
+    });
     let mut sentences = vec![loss_words(&loss)];
+    sentences.extend(fork);
     sentences.extend(note);
     sentences.extend(state.lead.superseded_by.as_ref().map(|claim| {
         format!("ALL commits of cluster {} since it took the lead are missing", claim.cluster)
@@ -94,26 +107,60 @@ pub(super) async fn attempt(me: &Arc<Node>, state: &State, dry_run: bool) -> Rep
 
 /// Refuses if a change without loss is possible.
 async fn check_absent(me: &Arc<Node>, state: &State) -> Result<(), Problem> {
-    if let Some(partner) = state.lead.partner()
-        && let Some(theirs) = quorate_agent::follow::look_now(me, partner).await
-    {
+    if let Some(partner) = state.lead.partner() {
+        let id = &partner.id;
+        let theirs = match quorate_agent::follow::look_now(me, partner).await {
+            Ok(theirs) => theirs,
+            Err(why) if why == FORGOTTEN => {
+                return Err(refused(format!("cluster {id} runs, but {why}")));
+            }
+            Err(_) => return Ok(()),
+        };
         let can_return = (theirs.stance, state.lead.stance) == (Stance::Follows, Stance::Follows)
             && theirs.places.is_some();
         if theirs.writer.is_some() || can_return {
-            let id = &partner.id;
             return Err(refused(format!(
                 "cluster {id} answers and works: use `quorate lead`, which loses nothing"
             )));
         }
     }
     if let Some(Ok(login)) = state.lead.source().map(Login::of) {
-        let mut found = foreign::survey(&login).await.into_iter().flat_map(|(_, found)| found);
-        if let Some(primary) = found.find(|f| !f.is_standby && Some(f.system_id) == state.system_id)
-        {
-            return Err(refused(still_writes(&primary.host)));
+        for (host, found) in foreign::survey(&login).await {
+            match found {
+                Ok(found) if !found.is_standby && Some(found.system_id) == state.system_id => {
+                    return Err(refused(still_writes(&host)));
+                }
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                    return Err(refused(format!(
+                        "{host} runs, but rejects this cluster: {error}. Stop it, or give `quorate follow` a connection string that works"
+                    )));
+                }
+                Ok(_) | Err(_) => {}
+            }
         }
     }
     Ok(())
+}
+
+/// Refuses if a third cluster leads, because nothing would fence that one.
+async fn check_third(me: &Node, state: &State, archived: &Lineage) -> Result<(), Problem> {
+    let Some(folder) = state.lead.source().and_then(Source::archive) else { return Ok(()) };
+    match archive::outdated(archive::notice(me, folder).await, &state.cluster_id, archived.timeline)
+    {
+        Some(why) => Err(refused(format!(
+            "{why}. If that is lost too, its archive has later commits: see `quorate init --from-archive`. \
+             To lead without them, delete {folder}/superseded.json"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Where the archive has left this copy's history for a later one, and its bytes since.
+fn abandoned(copy: &Copy, (archived, end): &(Lineage, Lsn)) -> Option<(Lsn, u64)> {
+    let own = copy.wal;
+    let fork = archived.forks.iter().rfind(|(timeline, _)| *timeline <= own.timeline)?.1;
+    let is_later = archived.timeline > own.timeline && !archived.holds(own.timeline, own.end);
+    is_later.then(|| (fork, end.bytes_since(fork)))
 }
 
 /// The history and the end of the other side's archive, and a sentence about it.

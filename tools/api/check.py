@@ -45,6 +45,10 @@ HARMLESS = {
     "do nothing unless a cluster follows": [
         "/api/lead", "/api/lead/return", "/api/follow", "/api/follow/forget", "/api/follow/copy",
     ],
+    "do nothing without shards": [
+        "/api/shards", "/api/shards/token", "/api/shards/remove", "/api/shards/leave",
+        "/api/shards/point", "/api/shards/resume",
+    ],
     "do nothing unless a drill is running": [
         "/api/drill/abort", "/api/drill/fault", "/api/drill/heal", "/api/drill/stage",
         "/api/drill/clear",
@@ -66,7 +70,7 @@ DISTURBING = [
 # Not tested: the cluster would connect to random hosts, become a region, or change its version.
 SKIPPED = [
     "/api/address", "/api/backups/probe", "/api/region/create", "/api/region/join",
-    "/api/copies/start", "/api/upgrade/begin",
+    "/api/copies/start", "/api/upgrade/begin", "/api/shards/create", "/api/shards/join",
 ]
 # Last, because removed nodes do not come back.
 LAST = ["/api/remove", "/api/standalone"]

@@ -30,6 +30,7 @@ pub mod regions;
 pub mod run;
 #[cfg(feature = "sabotage")]
 pub mod sabotage;
+pub mod shards;
 pub mod slots;
 pub mod upgrade;
 pub mod validation;

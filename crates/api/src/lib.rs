@@ -20,6 +20,7 @@ pub mod node_name;
 pub mod openapi;
 pub mod regions;
 pub mod review;
+pub mod shards;
 pub mod slots;
 pub mod status;
 pub mod tables;

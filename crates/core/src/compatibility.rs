@@ -27,7 +27,7 @@ use crate::status::NodeStatus;
 use crate::tables::TablesChange;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 9;
+pub const FORMAT: u32 = 12;
 
 /// The first format whose clusters can follow each other.
 const FOLLOW_FORMAT: u32 = 8;
@@ -37,6 +37,9 @@ pub const WHOLE_SCHEMAS_FORMAT: u32 = 7;
 
 /// The first format that has major upgrades and copies of tables.
 const UPGRADE_FORMAT: u32 = 9;
+
+/// The first format with sharded databases.
+const SHARDS_FORMAT: u32 = 12;
 
 /// The first format that has quorum tables.
 const TABLES_FORMAT: u32 = 4;
@@ -166,6 +169,14 @@ pub const FEATURES: &[Feature] = &[
         },
     },
     Feature {
+        format: SHARDS_FORMAT,
+        name: "`quorate shards`",
+        is_used: |change| match change {
+            Change::Adopt { state } => state.shards.is_some(),
+            change => matches!(change, Change::PutShards { .. }),
+        },
+    },
+    Feature {
         format: UPGRADE_FORMAT,
         name: "`quorate upgrade` and `quorate copy`",
         is_used: |change| match change {
@@ -267,6 +278,7 @@ pub fn in_use(state: &State) -> u32 {
     let least = if state.archive.is_unused() { least } else { FOLDER_FORMAT };
     let least = if state.lead.is_unused() { least } else { FOLLOW_FORMAT };
     let least = if upgrades_or_copies(state) { UPGRADE_FORMAT } else { least };
+    let least = if state.shards.is_some() { SHARDS_FORMAT } else { least };
     needed(&change, FEATURES).map_or(1, |feature| feature.format).max(least)
 }
 

@@ -34,6 +34,7 @@ pub mod observed;
 pub mod region;
 pub mod report;
 pub mod role;
+pub mod shards;
 pub mod slots;
 pub mod state;
 pub mod status;

@@ -6,6 +6,7 @@ mod drills;
 mod epoch;
 mod lead;
 mod members;
+mod shards;
 mod slots;
 mod source;
 mod tables;
@@ -28,6 +29,7 @@ use crate::document::Document;
 use crate::drill::{Drill, Record, Running};
 use crate::limits::{DOCUMENTS_MAX, EVENTS_MAX};
 use crate::report::Report;
+use crate::shards::Shards;
 use crate::slots::{SlotChange, SlotRecord};
 use crate::tables::{Tables, TablesChange};
 use crate::upgrade::{Switch, Upgrade};
@@ -164,6 +166,9 @@ pub struct State {
     /// The major upgrade that is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Upgrade>,
+    /// This cluster's part in a sharded database.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shards: Option<Shards>,
     /// Quorum tables.
     #[serde(default, skip_serializing_if = "Tables::is_unused")]
     pub tables: Tables,
@@ -211,6 +216,8 @@ pub enum Change {
     Leave { name: NodeId },
     /// Removes a node that is in no commit rule any more.
     RemoveNode { name: NodeId },
+    /// Replaces or removes the record of a sharded database, if it has the revision `expect`.
+    PutShards { expect: Option<u64>, shards: Option<Box<Shards>>, because: Because },
     /// Adds a join token.
     AddToken { hash: String, expires: WallMillis },
     /// Begins a new term with an election.
@@ -355,6 +362,9 @@ impl State {
             Change::Admit { name, node, token_hash } => self.admit(at, *name, node, token_hash),
             Change::Leave { name } => self.leave(*name),
             Change::RemoveNode { name } => self.remove_node(at, *name),
+            Change::PutShards { expect, shards, because } => {
+                self.put_shards(at, *expect, shards.as_deref(), because)
+            }
             Change::AddToken { hash, expires } => self.add_token(at, hash, *expires),
             Change::Pause { paused, because } => {
                 self.paused = *paused;
@@ -465,6 +475,7 @@ impl State {
         }
         if let Change::Replace { node, .. } = change {
             self.may_replace(*node)?;
+            self.hold_shards();
         }
         let max_loss = self.document().max_lag_on_failover;
         let authority = &mut self.authority;

@@ -191,5 +191,6 @@ pub fn obstacles(state: &State) -> Vec<String> {
     let follower = state.lead.other.as_ref().map(|other| {
         format!("{other} shares this cluster's WAL, which another version cannot replay: run `quorate follow --forget` in the cluster that leads, and create a new follower afterwards")
     });
-    region.into_iter().chain(follower).chain(copies).chain(drill).collect()
+    let citus = crate::shards::preloads_citus(&state.document().postgresql).then(|| "pg_upgrade would lose the metadata of Citus: move the data to new clusters with pg_dump".to_owned());
+    region.into_iter().chain(citus).chain(follower).chain(copies).chain(drill).collect()
 }

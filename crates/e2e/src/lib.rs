@@ -28,6 +28,7 @@ pub mod postgres;
 pub mod process;
 pub mod regions;
 pub mod scenario;
+pub mod shards;
 pub mod status;
 pub mod tables;
 pub mod wire;

@@ -29,7 +29,14 @@ impl Rig {
     /// Serves a client from its connection to its end.
     pub async fn visit(&self, client: BoxStream, address: SocketAddr) {
         let (worker, shared) = (Rc::clone(&self.worker), Arc::clone(&self.shared));
-        Box::pin(gateway::client(worker, shared, Io::Far(client), (address, None), None)).await;
+        Box::pin(gateway::client(
+            worker,
+            shared,
+            Io::Far(client),
+            (address, crate::listener::startup::Entrance::Port(None)),
+            None,
+        ))
+        .await;
     }
 }
 

@@ -108,6 +108,9 @@ pub(crate) fn is_of(line: &str, kind: &str) -> bool {
 /// First words of each file that only Quorate writes.
 const WRITTEN: &str = "# Written by Quorate";
 
+/// Where Citus connects to its own server. The default is `localhost`.
+pub(crate) const CITUS_HOST: &str = "citus.local_hostname";
+
 const WAL_SENDERS: &str = "max_wal_senders";
 
 const INCLUDE: &str = "include 'quorate.conf'";
@@ -306,6 +309,9 @@ fn render(options: &ServerOptions, settings: &Settings) -> Result<String, Error>
     let mut text = String::from("# Written by Quorate; Quorate overwrites your changes.\n\n");
     if needs_cron_workers(&settings.parameters) {
         line(&mut text, "cron.use_background_workers", "on");
+    }
+    if quorate_core::shards::preloads_citus(&settings.parameters) {
+        line(&mut text, CITUS_HOST, &options.run_dir.to_string_lossy());
     }
     // A user's own value comes later in the file.
     line(&mut text, WAL_SENDERS, &settings.max_wal_senders.to_string());

@@ -8,6 +8,7 @@
 //!                                      └─walreceiver─▶ <relay_dir>/.s.PGSQL.5432 (made elsewhere)
 //! ```
 
+pub mod group_sockets;
 pub mod limits;
 pub mod replacement;
 pub mod spare;

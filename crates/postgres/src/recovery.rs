@@ -295,6 +295,19 @@ pub(crate) fn configure(
     let timeline = setup.timeline.map_or("latest".to_owned(), |t| t.to_string());
     let last_record = setup.last_record.to_string();
     let mut lines: Vec<(&str, &str)> = APART.to_vec();
+    let (former, own) = (
+        read(&options.data_dir.join(conf::FILE)).unwrap_or_default(),
+        options.run_dir.to_string_lossy(),
+    );
+    if String::from_utf8_lossy(&former).contains(conf::CITUS_HOST) {
+        // Citus must not act on the running cluster, by records from the past.
+        lines.extend([
+            (conf::CITUS_HOST, &*own),
+            ("citus.recover_2pc_interval", "-1"),
+            ("citus.defer_shard_delete_interval", "-1"),
+            ("citus.background_task_queue_interval", "-1"),
+        ]);
+    }
     lines.extend(more.iter().map(|(name, value)| (*name, value.as_str())));
     lines.extend([
         ("unix_socket_directories", sockets.as_str()),

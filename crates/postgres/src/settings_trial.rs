@@ -77,7 +77,10 @@ impl Trial {
     /// [`Error::Setting`], [`Error::Io`].
     pub async fn start(&self, settings: &Settings) -> Result<u64, Error> {
         let dir = &self.options.data_dir;
-        private_dir(&dir.join("global"), self.options.run_as.as_ref())?;
+        // Citus makes a directory in `base` when it is loaded.
+        for name in ["global", "base"] {
+            private_dir(&dir.join(name), self.options.run_as.as_ref())?;
+        }
         for name in [MAIN, "global/pg_control"] {
             self.copy(name)?;
         }

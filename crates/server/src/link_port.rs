@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use quorate_agent::Node;
 use quorate_agent::node::wall_millis;
+use quorate_agent::{Node, shards};
 use quorate_consensus::{Dial, Dialling};
 use quorate_core::compatibility::{self, FEATURES};
 use quorate_core::state::{Change, Node as NodeEntry};
 use quorate_core::{Answer, NodeId};
-use quorate_gateway::Sessions;
+use quorate_gateway::{Door, Sessions};
 use quorate_link::{Arrival, Authority, Incoming, Kind, LinkStream, Links, Token, frame};
 use tokio::io::AsyncRead;
 use tokio::sync::Semaphore;
@@ -58,6 +58,9 @@ impl Dial for LinkDial {
 pub(crate) struct Served {
     pub node: Arc<Node>,
     pub sessions: Arc<Sessions>,
+    pub door: Door,
+    /// `None` on a witness.
+    pub shards: Option<Arc<shards::Context>>,
     pub subsystems: Subsystems,
     pub api: axum::Router,
     /// `None` unless `quorate start` runs the node.
@@ -71,6 +74,7 @@ enum Request {
     Join(Box<JoinRequest>),
     Peer(Question),
     Follow(Box<quorate_agent::follow::call::Call>),
+    Shards(Box<shards::Call>),
 }
 
 /// Serves one incoming connection.
@@ -178,6 +182,14 @@ async fn answer_join(served: &Served, mut stream: LinkStream) -> anyhow::Result<
         Request::Join(ask) => ask,
         Request::Follow(call) => {
             Box::pin(quorate_agent::follow::serve(Arc::clone(node), *call, stream)).await;
+            return Ok(());
+        }
+        Request::Shards(call) => {
+            let (context, door) =
+                (served.shards.clone().context("a witness has no shards")?, served.door.clone());
+            let admit: shards::Admit =
+                Box::new(move |session, address| door.admit(Box::new(session), address));
+            Box::pin(shards::serve(context, *call, stream, admit)).await;
             return Ok(());
         }
         Request::Peer(question) => {

@@ -97,10 +97,20 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
         scraped,
         subsystems: Arc::clone(&subsystems),
     };
+    let shards =
+        api.subsystem::<crate::subsystems::shards::Shards>().ok().and_then(|it| it.context.clone());
     let api = routes::router(api, crate::subsystems::routes(), page);
     let cancel = gateway.cancel_client();
     let sessions = Arc::new(Sessions::new(world, SESSIONS_MAX, cancel));
-    let served = Served { node: Arc::clone(&node), sessions, subsystems, api, admission };
+    let served = Served {
+        node: Arc::clone(&node),
+        sessions,
+        door: gateway.door(),
+        shards,
+        subsystems,
+        api,
+        admission,
+    };
     let mut listening = listen(&config, served, Arc::clone(&probes), web_tls).await?;
     spawn("members", follow_members(Arc::clone(&node), config.clone()));
     spawn("certificate-renewal", renew(Arc::clone(&node), config.clone()));

@@ -5,6 +5,7 @@ mod copies;
 pub(crate) mod follow;
 mod on_writer;
 pub(crate) mod regions;
+pub(crate) mod shards;
 pub(crate) mod slots;
 pub(crate) mod tables;
 mod upgrade;
@@ -33,6 +34,7 @@ fn all() -> Vec<Entry> {
         entry(|node, config, _| follow::Follow::new(node, config)),
         entry(|node, _, _| slots::Slots::new(node)),
         entry(|node, _, _| regions::Regions(Arc::clone(node))),
+        entry(|node, _, _| shards::Shards::new(node)),
         entry(tables::Tables::new),
         entry(|node, _, _| copies::TableCopies::new(node)),
         entry(|node, _, _| upgrade::Upgrades::new(node)),

@@ -132,6 +132,7 @@ impl Cluster {
         };
         let document = state.document();
         let mut wanted = document.gateway.clone();
+        wanted.pools.extend(state.shards.as_ref().and_then(|shards| shards.pool_rule()));
         wanted.synchronous_commit_floor = document.synchronous_commit_floor();
         wanted.max_lag_ms += follower::unmeasured_ms(&self.node, &state);
         let distance = |node| self.distance(&state, node);

@@ -175,8 +175,11 @@ fn check_writes(needs: &Needs) -> Result<(), Contradiction> {
              {capacity}). A cluster has only one writer, so more nodes do not help",
             needs.writes, needs.share_percent,
         ),
-        "Split the data over several clusters, write more rows in one transaction, or use larger \
-         hosts for all `ha` nodes (--write-capacity)",
+        format!(
+            "Write more rows in one transaction, use larger hosts for all `ha` nodes (--write-capacity), \
+             or shard the data over at least {} such clusters: see `quorate shards`",
+            needs.writes.div_ceil(usable.max(1))
+        ),
     ))
 }
 

@@ -186,7 +186,10 @@ fn contradictions_name_the_option_to_change() {
         (region("eu us"), "--witness-in"),
         (Request { commit_max: Some(ms(10)), ..region("eu us ap") }, "--rpo"),
         (Request { recover_within: Some(ms(1000)), ..base() }, "--rto"),
-        (Request { write_capacity: Some(100), writes: Some(71), ..base() }, "Split the data"),
+        (
+            Request { write_capacity: Some(100), writes: Some(71), ..base() },
+            "shard the data over at least 2",
+        ),
         (Request { kind: Some(Reads::Strong), reads: Some(3501), ..base() }, "--kind fresh"),
         (Request { reads: Some(1_000_000), ..base() }, "--capacity"),
         (Request { capacity: Some(1), ..base() }, "--capacity"),

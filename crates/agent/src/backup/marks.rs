@@ -3,7 +3,7 @@
 use quorate_api::drills::Canary;
 use quorate_backup::RestorePoint;
 use quorate_core::state::Change;
-use quorate_core::{Because, Lsn};
+use quorate_core::{Because, Lsn, TimelineId};
 use tokio::time::timeout;
 
 use super::restore::explain;
@@ -33,21 +33,47 @@ pub async fn canary(node: &Node) -> Result<Canary, String> {
 /// # Errors
 /// The failure and a remedy.
 pub async fn restore_point(node: &Node, name: &str) -> Result<Lsn, String> {
-    format!("name:{name}").parse::<quorate_postgres::Target>()?;
-    let place = Place::of(node)?;
-    let reign = || node.parts.consensus.state().authority.reign().map(|reign| reign.timeline);
-    let (timeline, made) = (reign(), wall_millis());
-    let at = writer(node)?.admin.restore_point(name).await.map_err(explain)?;
-    // PostgreSQL flushes a restore point only with the next commit.
-    canary(node).await?;
-    flush(node).await?;
-    let timeline = timeline.filter(|_| reign() == timeline);
-    let timeline = timeline.ok_or("the writer changed meanwhile: try again")?;
-    let point = RestorePoint { name: name.to_owned(), timeline, position: at, at: made };
-    asked(node, move || quorate_backup::record_point(&*place.open()?, &point)).await?;
-    let because = Because::new("backup", format!("the restore point {name:?} is at {at}"));
-    record(node, Change::Note { kind: "restore-point".to_owned(), because }).await;
-    Ok(at)
+    let point = NewPoint::check(node, name)?;
+    let at = point.write().await?;
+    point.archive(at).await.map(|()| at)
+}
+
+/// The steps of [`restore_point`].
+pub(crate) struct NewPoint<'a> {
+    node: &'a Node,
+    name: &'a str,
+    place: Place,
+    timeline: Option<TimelineId>,
+    made: u64,
+}
+
+impl<'a> NewPoint<'a> {
+    pub(crate) fn check(node: &'a Node, name: &'a str) -> Result<Self, String> {
+        format!("name:{name}").parse::<quorate_postgres::Target>()?;
+        Ok(Self { node, name, place: Place::of(node)?, timeline: reign(node), made: wall_millis() })
+    }
+
+    pub(crate) async fn write(&self) -> Result<Lsn, String> {
+        writer(self.node)?.admin.restore_point(self.name).await.map_err(explain)
+    }
+
+    pub(crate) async fn archive(self, at: Lsn) -> Result<(), String> {
+        let Self { node, name, place, timeline, made } = self;
+        // PostgreSQL flushes a restore point only with the next commit.
+        canary(node).await?;
+        flush(node).await?;
+        let timeline = timeline.filter(|_| reign(node) == timeline);
+        let timeline = timeline.ok_or("the writer changed meanwhile: try again")?;
+        let point = RestorePoint { name: name.to_owned(), timeline, position: at, at: made };
+        asked(node, move || quorate_backup::record_point(&*place.open()?, &point)).await?;
+        let because = Because::new("backup", format!("the restore point {name:?} is at {at}"));
+        record(node, Change::Note { kind: "restore-point".to_owned(), because }).await;
+        Ok(())
+    }
+}
+
+fn reign(node: &Node) -> Option<TimelineId> {
+    node.parts.consensus.state().authority.reign().map(|reign| reign.timeline)
 }
 
 fn writer(node: &Node) -> Result<&Database, String> {

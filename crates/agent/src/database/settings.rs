@@ -215,6 +215,7 @@ fn settings(document: &Document, node: NodeId, part: Part) -> Settings {
     let spec = document.node(node);
     let preset = spec.preset();
     let mut parameters = document.postgresql.clone();
+    quorate_core::shards::add_defaults(&mut parameters);
     // A node with an explicit 0 has no limit, whatever the setting for all servers.
     let chosen = preset.statement_timeout_ms > 0 || spec.statement_timeout_ms.is_some();
     if part == Part::Standby && chosen {

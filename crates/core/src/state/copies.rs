@@ -24,6 +24,12 @@ impl State {
         } else if expect.is_none() && self.upgrade.is_some() {
             return Err("a major upgrade is under way: finish or abandon it first".to_owned());
         }
+        if copy
+            .zip(self.shards.as_ref())
+            .is_some_and(|(copy, shards)| copy.database == shards.database)
+        {
+            return Err("a copy would miss the rows that are in shards".to_owned());
+        }
         self.note(at, "copy", because.clone());
         let revision = self.last_event();
         match copy {

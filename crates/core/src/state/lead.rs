@@ -204,6 +204,11 @@ impl State {
                 "cluster {me} exchanges rows with other regions, and a follower could not continue that"
             ));
         }
+        if self.shards.is_some() {
+            return Err(format!(
+                "cluster {me} has shards, and a follower could not take its place among the groups"
+            ));
+        }
         if self.upgrade.is_some() {
             return Err(format!(
                 "cluster {me} is in a major upgrade: finish or abandon that first"

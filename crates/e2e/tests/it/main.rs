@@ -49,6 +49,7 @@ mod restore_targets;
 mod sabotage;
 mod scenarios;
 mod seaweed;
+mod shards;
 mod slots;
 mod standbys;
 mod tables;

@@ -61,7 +61,7 @@ pub(super) async fn run(
                 worker,
                 shared,
                 io,
-                (address, writes_at),
+                (address, startup::Entrance::Port(writes_at)),
                 Some(connection),
             ));
         };

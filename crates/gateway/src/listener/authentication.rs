@@ -31,6 +31,10 @@ pub(crate) async fn authenticate(
     user: &str,
     (database, physical): (&str, bool),
 ) -> Result<Found, Refused> {
+    if hello.of_group {
+        let found = worker.role(user).await.map_err(unknown)?;
+        return exists(user, &found).map(|()| found);
+    }
     let asking = Asking {
         database,
         physical,

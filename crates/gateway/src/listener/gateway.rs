@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::failover::cut_off;
 use crate::listener::proxy::Proxies;
-use crate::listener::startup::{self, Replicating, Visitor};
+use crate::listener::startup::{self, Entrance, Replicating, Visitor};
 use crate::listener::tls::{Tls, TlsSource};
 use crate::listener::worker::Worker;
 use crate::listener::{accept, cancel};
@@ -27,6 +27,7 @@ use crate::pool::retired_accounts::Census;
 use crate::replication::wal_client;
 use crate::session::client_loop::{self, End};
 use crate::session::sequences;
+use crate::stream::BoxStream;
 use crate::world::World;
 use crate::{Error, console, limits};
 
@@ -63,6 +64,8 @@ pub(crate) enum Order {
     /// Close an idle connection, and report whether there was one.
     Evict(Eviction, oneshot::Sender<bool>),
     Metrics(mpsc::UnboundedSender<Vec<AccountMetrics>>),
+    /// Serve a session of another group of shards.
+    Admit(BoxStream, SocketAddr),
     /// Disconnect all clients.
     Clear,
 }
@@ -248,11 +251,23 @@ impl Port {
     }
 }
 
-/// Closes a gateway for a while without notice, for drills. Clones share their state.
+/// Lets sessions of other groups in, and closes a gateway for a while without notice, for drills.
+/// Clones share their state.
 #[derive(Clone)]
 pub struct Door(Arc<Shared>);
 
 impl Door {
+    /// Serves a session of Citus in another group. That group has authenticated its role, so neither
+    /// passwords nor access rules apply.
+    pub fn admit(&self, stream: BoxStream, address: SocketAddr) {
+        let orders = self.0.orders.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(thread) =
+            orders.get(self.0.connections.load(Ordering::Relaxed) % orders.len().max(1))
+        {
+            let _ = thread.send(Order::Admit(stream, address));
+        }
+    }
+
     /// Disconnects all clients, and closes new connections at once.
     pub fn close(&self) {
         self.0.closed.store(true, Ordering::SeqCst);
@@ -451,6 +466,19 @@ async fn run_orders(worker: Rc<Worker>, mut inbox: mpsc::UnboundedReceiver<Order
                     let _ = done.send(cancel::here(&worker, &key).await);
                 });
             }
+            Order::Admit(stream, address) => {
+                if let Some(shared) = worker.shared.upgrade()
+                    && let Some(counted) = shared.connection(&worker)
+                {
+                    tokio::task::spawn_local(client(
+                        Rc::clone(&worker),
+                        shared,
+                        Io::Far(stream),
+                        (address, Entrance::Group),
+                        Some(counted),
+                    ));
+                }
+            }
             Order::Console(ask) => ask.answer(&worker),
             Order::Evict(eviction, done) => drop(done.send(evict::here(&worker, &eviction))),
             Order::Metrics(answers) => drop(answers.send(readings::of(&worker))),
@@ -467,7 +495,7 @@ pub(crate) async fn client(
     worker: Rc<Worker>,
     shared: Arc<Shared>,
     io: Io,
-    from: (SocketAddr, Option<Arc<str>>),
+    from: (SocketAddr, Entrance),
     _counted: Option<Connection>,
 ) {
     let address = from.0;

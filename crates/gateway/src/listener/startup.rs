@@ -44,6 +44,16 @@ pub(crate) struct Hello {
     pub(crate) by_port: Option<Arc<str>>,
     /// Whether the cluster does not lead. Every port is read-only then.
     of_follower: bool,
+    /// See [`Entrance::Group`].
+    pub(crate) of_group: bool,
+}
+
+/// How a connection has reached the gateway.
+pub(crate) enum Entrance {
+    /// By a port. A read-only one has the address for writes.
+    Port(Option<Arc<str>>),
+    /// Over the link from another group of shards, which has authenticated its role.
+    Group,
 }
 
 /// A connection that has logged in, by kind.
@@ -62,7 +72,7 @@ pub(crate) async fn enter(
     worker: &Rc<Worker>,
     shared: &Arc<Shared>,
     io: Io,
-    (address, writes_at): (SocketAddr, Option<Arc<str>>),
+    (address, entrance): (SocketAddr, Entrance),
 ) -> Result<Option<(Visitor, Place)>, Error> {
     if let Io::Tcp(tcp) = &io {
         // Sends small messages at once, and notices clients whose host has died.
@@ -75,10 +85,24 @@ pub(crate) async fn enter(
     let Some(mut hello) = greeting.await.map_err(|_| Error::TimedOut { doing })?? else {
         return Ok(None);
     };
+    let writes_at = match entrance {
+        Entrance::Port(writes_at) => writes_at,
+        Entrance::Group => {
+            (hello.of_group, hello.encrypted) = (true, true);
+            None
+        }
+    };
     let follows = worker.view().follows.clone();
     hello.of_follower = follows.is_some();
     hello.by_port = follows.or_else(|| writes_at.as_deref().map(read_only::of_port));
     let startup = match std::mem::replace(&mut hello.first, FirstPacket::Ssl) {
+        FirstPacket::Startup(mut startup)
+            if hello.of_group && startup.get("replication").is_none() =>
+        {
+            // Citus decides transactions by what it reads, and takes all sessions for those of one server.
+            startup.set("quorate.consistency", "strong");
+            startup
+        }
         FirstPacket::Startup(startup) => startup,
         FirstPacket::Cancel(key) => {
             cancel::request(worker, shared, key).await;
@@ -241,6 +265,7 @@ async fn read_first_packet(
                     address,
                     by_port: None,
                     of_follower: false,
+                    of_group: false,
                 }));
             }
         }

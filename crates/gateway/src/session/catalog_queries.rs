@@ -91,7 +91,7 @@ OR EXISTS (SELECT FROM pg_cast r WHERE oid >= 16384 AND :changed) \
 OR EXISTS (SELECT FROM pg_aggregate r WHERE aggfnoid >= 16384 AND :changed) \
 OR EXISTS (SELECT FROM pg_constraint r WHERE contypid >= 16384 AND :changed), \
 s.newest IS NOT NULL, d.leaves, v.leaves, d.recalls OR v.recalls, s.gives_ahead, \
-EXISTS (SELECT FROM pg_foreign_table) \
+EXISTS (SELECT FROM pg_foreign_table) OR EXISTS (SELECT FROM pg_extension WHERE extname = 'citus') \
 FROM (SELECT max(oid), bool_or(adbin::text ~ :leaving), bool_or(adbin::text ~ :recalling) \
 FROM pg_attrdef WHERE oid > :newest) d (newest, leaves, recalls), \
 (SELECT count(*) > 0, bool_or(ev_type = '1' AND ev_action::text ~ :leaving), \

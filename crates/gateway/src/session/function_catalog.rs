@@ -41,7 +41,7 @@ pub(crate) struct Catalog {
     /// A statement that looks like a read may write: a volatile function is behind a view, an
     /// operator, a cast, a domain's check, a policy, an aggregate or `row.function`.
     pub(crate) hidden_writes: bool,
-    /// Writes may go to another database, whose commits are unknown here.
+    /// Writes may go to another database, by foreign tables or Citus, whose commits are unknown here.
     pub(crate) foreign_tables: bool,
     /// Functions, default values or views use `currval` or `lastval`.
     pub(crate) recalls: bool,

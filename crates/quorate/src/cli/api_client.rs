@@ -58,6 +58,7 @@ pub(crate) async fn print<E: Endpoint>(
 ) -> Result<()> {
     let answer = call_json::<E>(global, request).await?;
     match global.json {
+        _ if global.is_step => eprintln!("{}", text(read::<E>(&answer)?)),
         true => println!("{answer}"),
         false => println!("{}", text(read::<E>(&answer)?)),
     }

@@ -29,6 +29,7 @@ pub mod region;
 mod replace;
 pub mod restore;
 pub mod review;
+mod shards;
 pub mod show;
 pub mod slots;
 pub mod start;
@@ -66,7 +67,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Upgrade and move", &["upgrade", "copy"]),
     ("Back up and restore", &["backup", "restore", "delayed"]),
     ("Survive a region, or move", &["lead", "follow"]),
-    ("Write in more than one place", &["region", "tables"]),
+    ("Write in more than one place", &["region", "tables", "shards"]),
     ("Prove", &["review", "validate", "drill"]),
 ];
 
@@ -104,6 +105,9 @@ pub struct Global {
     /// Print JSON.
     #[arg(long, global = true)]
     pub json: bool,
+    /// Whether a command runs as a step of another one. Its result is then only progress.
+    #[arg(skip)]
+    pub is_step: bool,
 }
 
 impl Global {
@@ -274,6 +278,11 @@ pub enum Command {
         #[command(subcommand)]
         command: copy::CopyCommand,
     },
+    /// Spread a database over several clusters, with Citus.
+    Shards {
+        #[command(subcommand)]
+        command: shards::ShardsCommand,
+    },
     /// Take a backup now. The cluster needs an archive: archive.to in the cluster document.
     Backup {
         #[command(subcommand)]
@@ -385,6 +394,7 @@ pub(crate) async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Backfill(args) => backfill::backfill(global, args).await,
         Command::Upgrade { command } => Box::pin(upgrade::upgrade(global, command)).await,
         Command::Copy { command } => Box::pin(copy::copy(global, command)).await,
+        Command::Shards { command } => Box::pin(shards::shards(global, command)).await,
         Command::Backup { command, full } => backup::backup(global, command, full).await,
         Command::Restore(args) => restore::restore(global, args).await,
         Command::Delayed { command } => Box::pin(delayed::delayed(global, command)).await,

@@ -43,7 +43,9 @@ pub(super) async fn fetch_status(global: &Global) -> Result<ClusterStatus> {
 }
 
 pub(super) fn print_result(global: &Global, text: &str, value: Value) {
-    if global.json {
+    if global.is_step {
+        eprintln!("{text}");
+    } else if global.json {
         println!("{value}");
     } else {
         println!("{text}");

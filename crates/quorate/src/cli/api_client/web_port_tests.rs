@@ -37,6 +37,7 @@ async fn one_port_speaks_http_and_https() {
     let file = std::env::temp_dir().join(format!("quorate-web-ca-{}", std::process::id()));
     std::fs::write(&file, authority.cert_pem()).unwrap();
     let global = |url: String| Global {
+        is_step: false,
         dir: None,
         url: Some(url),
         ca: Some(file.clone()),

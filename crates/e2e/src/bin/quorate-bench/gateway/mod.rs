@@ -25,7 +25,7 @@ use crate::Build;
 pub(crate) mod bare;
 mod cases;
 pub(crate) mod commits;
-mod quota;
+pub(crate) mod quota;
 pub(crate) mod reads;
 mod rig;
 

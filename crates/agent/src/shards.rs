@@ -1,0 +1,37 @@
+//! Connects the clusters over which Citus shards a database. [`quorate_core::shards`] has the record.
+//!
+//! ```text
+//!   Citus ─▶ socket of group w1 ─▶ relay ══ TLS, link port ══▶ serve ─▶ gateway ─▶ w1's writer
+//!                                    ▲                           │
+//!                                  lines ◀─────── pulses ────────┘
+//! ```
+//!
+//! Citus knows neither hosts nor passwords. The relay picks a node that answers, and passes a
+//! writer's statements only within its lease (rule R24).
+
+use std::sync::Arc;
+
+pub use self::call::Call;
+pub use self::context::Context;
+pub use self::serve::{Admit, serve};
+
+mod call;
+mod citus;
+pub mod commands;
+mod context;
+mod findings;
+pub mod join;
+mod limits;
+mod lines;
+mod membership;
+pub mod point;
+mod relay;
+mod serve;
+
+/// Starts the tasks of a data node.
+pub fn start(context: &Arc<Context>) {
+    quorate_tasks::spawn("shard-lines", lines::run(Arc::clone(context)));
+    quorate_tasks::spawn("shard-relays", relay::run(Arc::clone(context)));
+    quorate_tasks::spawn("shard-members", membership::run(Arc::clone(context)));
+    quorate_tasks::spawn("shard-findings", findings::run(Arc::clone(context)));
+}

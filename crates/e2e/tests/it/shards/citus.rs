@@ -1,0 +1,120 @@
+//! With the real Citus: transfers across shards under faults, moves and restores.
+
+use std::time::Instant;
+
+use anyhow::{Result, ensure};
+use quorate_e2e::binary::Binary;
+use quorate_e2e::shards::{admin, citus_bin, cluster, create, join, shards};
+use quorate_e2e::{Cluster, Scenario, limits};
+
+use super::transfers::{Transfers, check};
+use super::{back_up, refused, restore, shows};
+
+/// A coordinator and two workers.
+fn groups(bin: &std::path::Path, nodes: usize) -> Result<Vec<Cluster>> {
+    let mut all = vec![cluster(&Binary::find()?, bin, nodes)?];
+    create(&all[0])?;
+    for name in ["w1", "w2"] {
+        let worker = cluster(all[0].binary(), bin, nodes)?;
+        join(&all[0], &worker, name).or_else(|e| worker.explain(e))?;
+        all.push(worker);
+    }
+    Ok(all)
+}
+
+#[test]
+#[ignore = "long, alone"]
+fn transfers_survive_faults_in_each_group() -> Result<()> {
+    let Some(bin) = citus_bin()? else { return Ok(()) };
+    let scenario = Scenario::new(
+        "each group's writer hands over, dies, is cut off and freezes: the sum and all transfers stay",
+    );
+    let mut all = groups(&bin, 3)?;
+    let transfers = Transfers::start(&all[0])?;
+    transfers.flow(&all[0])?;
+    for fault in ["switchover", "kill PostgreSQL", "kill", "partition", "freeze"] {
+        for at in 0..all.len() {
+            let (group, begun) = (&mut all[at], Instant::now());
+            let (writer, term) = (group.wait_writer()?, group.term());
+            match fault {
+                "switchover" => drop(group.command_until_done(&writer, &["switchover"])?),
+                "kill PostgreSQL" => group.kill_postmaster(&writer)?,
+                "kill" => group.kill_quorate(&writer)?,
+                // It still reaches the other groups.
+                "partition" => group.cut_off(&writer),
+                _ => group.pause_host(&writer)?,
+            }
+            group.wait_writer_after(term)?;
+            transfers.flow(&all[0])?;
+            scenario.step(format!(
+                "{fault} in group {at}: transfers flow after {:.1?}",
+                begun.elapsed()
+            ));
+            match fault {
+                "kill" => all[at].restart(&writer)?,
+                "freeze" => all[at].resume_host(&writer)?,
+                _ => all[at].heal(),
+            }
+            all[at].wait_healthy_within(limits::REJOIN)?;
+        }
+    }
+    scenario.step(transfers.settle(&all[0])?);
+    ensure!(admin(&all[0])?.value("SHOW ssl")? == "off");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long, alone"]
+fn a_worker_joins_all_groups_restore_and_a_worker_leaves() -> Result<()> {
+    let Some(bin) = citus_bin()? else { return Ok(()) };
+    let scenario = Scenario::new(
+        "shards move under load; one group comes back on a new host, and the others in place",
+    );
+    let mut all = groups(&bin, 1)?;
+    let transfers = Transfers::start(&all[0])?;
+    all.push(cluster(all[0].binary(), &bin, 1)?);
+    join(&all[0], &all[3], "w3")?;
+    let mut db = admin(&all[0])?;
+    db.simple("SELECT citus_rebalance_start(rebalance_strategy => 'by_shard_count')")?.ok()?;
+    all[0].wait_until(limits::REJOIN, "the rebalance ends", || {
+        db.value("SELECT state FROM pg_dist_background_job")
+            .ok()
+            .filter(|state| state == "finished")
+    })?;
+    let status = shards(&all[0], &["status"])?;
+    ensure!((1..=3).all(|at| status[at]["facts"]["shards"] == 4), "{status}");
+    scenario.step("rebalanced");
+
+    let archives = all.iter().map(back_up).collect::<Result<Vec<_>>>()?;
+    transfers.flow(&all[0])?;
+    let before = transfers.acknowledged();
+    scenario.step(shards(&all[0], &["point", "noon"])?);
+    transfers.flow(&all[0])?;
+    let after = transfers.acknowledged();
+    scenario.step(transfers.settle(&all[0])?);
+
+    all[..3].iter().try_for_each(|group| restore(group, "noon"))?;
+    shows(&all[0], "shards-held")?;
+    refused(shards(&all[0], &["resume"]), &["w3: it was not restored"])?;
+    all[3].destroy_hosts()?;
+    all[3].init_from(&[
+        "--from-archive",
+        &archives[3],
+        "--to",
+        "noon",
+        "--postgres-bin",
+        &bin.to_string_lossy(),
+    ])?;
+    all[3].wait_writer()?;
+    join(&all[0], &all[3], "w3")?;
+    all[0].command_until_done("n1", &["shards", "resume"])?;
+    let restored = check(&all[0], &before)?;
+    ensure!(restored.len() < after.len(), "transfers from after the point are back");
+    scenario.step(format!("restored with {} transfers", restored.len()));
+
+    let status = shards(&all[0], &["remove", "w1"]).or_else(|e| all[0].explain(e))?;
+    ensure!(status.as_array().map(Vec::len) == Some(3), "{status}");
+    drop(all.remove(1));
+    ensure!(check(&all[0], &before)? == restored);
+    Ok(())
+}

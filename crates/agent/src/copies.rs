@@ -46,7 +46,7 @@ impl WriterWork for Copies {
     async fn work(&mut self, turn: Turn<Self::Plan>) {
         let mut tasks = JoinSet::new();
         self.1.retain(&turn.plan);
-        for name in turn.plan.iter().cloned() {
+        for name in turn.plan.clone() {
             let (node, database, boards) =
                 (Arc::clone(&turn.node), Arc::clone(&self.0), Arc::clone(&self.1));
             let term = turn.term;

@@ -389,7 +389,7 @@ pub(crate) async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Rebuild { node, yes } => operate::rebuild(global, node, yes).await,
         Command::Remove { node, yes, wait } => operate::remove(global, node, yes, wait).await,
         Command::Standalone { yes } => operate::standalone(global, yes).await,
-        Command::Recover(args) => recover::recover(global, args).await,
+        Command::Recover(args) => Box::pin(recover::recover(global, args)).await,
         Command::Config { command } => config::config(global, command).await,
         Command::Backfill(args) => backfill::backfill(global, args).await,
         Command::Upgrade { command } => Box::pin(upgrade::upgrade(global, command)).await,

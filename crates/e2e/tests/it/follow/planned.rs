@@ -166,8 +166,12 @@ fn a_kill_at_each_step_leaves_one_writer_at_most() -> Result<()> {
             let victim = if kills_leader { &mut *leader.0 } else { &mut *follower.0 };
             victim.power_loss()?;
             victim.revive()?;
-            wait_status(victim, "the cluster is back", |status| status["leader"].is_string())?;
             let _ = command.join();
+            // After a start, a node shows an older state until Raft has committed something.
+            for cluster in [&leader.0, &follower.0] {
+                cluster.command_until_done("n1", &["token"])?;
+                cluster.command("n1", &["config", "show"])?;
+            }
             let stances = [&leader.0, &follower.0]
                 .map(|cluster| status(cluster)["follow"]["stance"].to_string());
             ensure!(stances != [r#""leads""#; 2], "both clusters lead");

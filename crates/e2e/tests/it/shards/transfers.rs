@@ -58,7 +58,7 @@ impl Transfers {
     }
 
     pub(super) fn acknowledged(&self) -> BTreeSet<u64> {
-        self.0.acknowledged.lock().unwrap().clone()
+        self.0.acknowledged.lock().expect("no client panics").clone()
     }
 
     /// Waits for a run of new transfers without a failure, long enough to reach every shard.
@@ -73,8 +73,9 @@ impl Transfers {
     /// Stops the clients, and checks all their transfers.
     pub(super) fn settle(mut self, coordinator: &Cluster) -> Result<String> {
         self.0.is_over.store(true, Ordering::Relaxed);
-        self.1.drain(..).for_each(|thread| thread.join().unwrap());
-        let (acknowledged, failed) = (self.acknowledged(), self.0.failed.lock().unwrap().clone());
+        self.1.drain(..).for_each(|thread| thread.join().expect("no client panics"));
+        let (acknowledged, failed) =
+            (self.acknowledged(), self.0.failed.lock().expect("no client panics").clone());
         let present = check(coordinator, &acknowledged)?;
         ensure!(present.is_disjoint(&failed), "failed, but committed: {:?}", &present & &failed);
         let begun = self.0.next.load(Ordering::Relaxed);
@@ -97,7 +98,7 @@ fn transfer(book: &Book, gateway: SocketAddr) -> Result<()> {
     let mut session = Session::open(gateway, &teller())?;
     while !book.is_over.load(Ordering::Relaxed) {
         let id = book.next.fetch_add(1, Ordering::Relaxed);
-        book.failed.lock().unwrap().insert(id);
+        book.failed.lock().expect("no client panics").insert(id);
         // A transaction ID on the coordinator says nothing about a commit on one worker.
         session.simple("BEGIN; SELECT pg_current_xact_id()")?.ok()?;
         for (account, amount) in [(id % 50, -7), (50 + id * 7 % 47, 7)] {
@@ -107,10 +108,10 @@ fn transfer(book: &Book, gateway: SocketAddr) -> Result<()> {
         }
         let answer = session.simple("COMMIT");
         if !answer.as_ref().is_ok_and(|it| it.code() == "40001") {
-            book.failed.lock().unwrap().remove(&id);
+            book.failed.lock().expect("no client panics").remove(&id);
         }
         ensure!(answer?.ok()?.tags() == ["COMMIT"]);
-        book.acknowledged.lock().unwrap().insert(id);
+        book.acknowledged.lock().expect("no client panics").insert(id);
         std::thread::sleep(PAUSE);
     }
     Ok(())

@@ -42,6 +42,10 @@ HARMLESS = {
     "do nothing without an upgrade or a copy": [
         "/api/upgrade/step", "/api/copies/task", "/api/copies/comparison",
     ],
+    "do nothing without a stream": [
+        "/api/streams", "/api/streams/reset", "/api/streams/rotate", "/api/streams/webhook",
+        "/api/streams/parked", "/api/streams/drop",
+    ],
     "do nothing unless a cluster follows": [
         "/api/lead", "/api/lead/return", "/api/follow", "/api/follow/forget", "/api/follow/copy",
     ],
@@ -66,7 +70,7 @@ DISTURBING = [
 # Not tested: the cluster would connect to random hosts, become a region, or change its version.
 SKIPPED = [
     "/api/address", "/api/backups/probe", "/api/region/create", "/api/region/join",
-    "/api/copies/start", "/api/upgrade/begin",
+    "/api/copies/start", "/api/upgrade/begin", "/api/streams/create",
 ]
 # Last, because removed nodes do not come back.
 LAST = ["/api/remove", "/api/standalone"]

@@ -148,7 +148,7 @@ impl Node {
     ///
     /// # Errors
     /// Why the change was rejected, or why its outcome is unknown.
-    pub(crate) async fn commit(&self, change: Change) -> Result<(), String> {
+    pub async fn commit(&self, change: Change) -> Result<(), String> {
         let unknown = |e: quorate_consensus::Error| format!("{e}. {}", e.hint());
         match Box::pin(self.propose(change)).await.map_err(unknown)? {
             Answer::Done => Box::pin(self.parts.consensus.read()).await.map(drop).map_err(unknown),
@@ -172,7 +172,7 @@ impl Node {
     }
 
     /// Waits until the replicated state meets a condition.
-    pub(crate) async fn state_is(&self, condition: impl Fn(&State) -> bool) {
+    pub async fn state_is(&self, condition: impl Fn(&State) -> bool) {
         let has_stopped =
             self.parts.consensus.watch().wait_for(|state| condition(state)).await.is_err();
         if has_stopped {

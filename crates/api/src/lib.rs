@@ -22,6 +22,7 @@ pub mod regions;
 pub mod review;
 pub mod slots;
 pub mod status;
+pub mod streams;
 pub mod tables;
 pub mod tier;
 pub mod traffic;

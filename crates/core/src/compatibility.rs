@@ -27,7 +27,10 @@ use crate::status::NodeStatus;
 use crate::tables::TablesChange;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 9;
+pub const FORMAT: u32 = 10;
+
+/// The first format that has change streams.
+const STREAMS_FORMAT: u32 = 10;
 
 /// The first format whose clusters can follow each other.
 const FOLLOW_FORMAT: u32 = 8;
@@ -177,6 +180,14 @@ pub const FEATURES: &[Feature] = &[
         },
     },
     Feature {
+        format: STREAMS_FORMAT,
+        name: "change streams",
+        is_used: |change| match change {
+            Change::Adopt { state } => !state.streams.is_empty(),
+            change => matches!(change, Change::Stream { .. }),
+        },
+    },
+    Feature {
         format: 6,
         name: "the consistency level `fresh`",
         is_used: |change| documents(change).iter().any(|d| d.gateway.uses_fresh()),
@@ -267,6 +278,7 @@ pub fn in_use(state: &State) -> u32 {
     let least = if state.archive.is_unused() { least } else { FOLDER_FORMAT };
     let least = if state.lead.is_unused() { least } else { FOLLOW_FORMAT };
     let least = if upgrades_or_copies(state) { UPGRADE_FORMAT } else { least };
+    let least = if state.streams.is_empty() { least } else { STREAMS_FORMAT };
     needed(&change, FEATURES).map_or(1, |feature| feature.format).max(least)
 }
 

@@ -37,6 +37,7 @@ pub mod role;
 pub mod slots;
 pub mod state;
 pub mod status;
+pub mod streams;
 pub mod tables;
 pub mod time;
 pub mod upgrade;

@@ -2,12 +2,14 @@
 
 mod archive;
 mod copies;
+mod documents;
 mod drills;
 mod epoch;
 mod lead;
 mod members;
 mod slots;
 mod source;
+mod streams;
 mod tables;
 mod upgrade;
 mod validations;
@@ -26,9 +28,10 @@ use crate::because::Because;
 use crate::copies::TableCopy;
 use crate::document::Document;
 use crate::drill::{Drill, Record, Running};
-use crate::limits::{DOCUMENTS_MAX, EVENTS_MAX};
+use crate::limits::EVENTS_MAX;
 use crate::report::Report;
 use crate::slots::{SlotChange, SlotRecord};
+use crate::streams::{Stream, StreamChange};
 use crate::tables::{Tables, TablesChange};
 use crate::upgrade::{Switch, Upgrade};
 use crate::validation::Validated;
@@ -155,6 +158,9 @@ pub struct State {
     /// Adopted logical slots, and their gaps.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub slots: BTreeMap<String, SlotRecord>,
+    /// Change streams, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub streams: BTreeMap<String, Stream>,
     /// Latest result of each validation query. A changed or removed query loses its result.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub validations: BTreeMap<String, Validated>,
@@ -260,6 +266,8 @@ pub enum Change {
     EndDrill { record: Box<Record> },
     /// Changes the record of an adopted slot.
     Slot { change: SlotChange },
+    /// Changes the record of a change stream.
+    Stream { change: Box<StreamChange> },
     /// Records the result of a validation query, as version `document` of the cluster document had
     /// it.
     Validate { name: String, document: u64, ran: Validated },
@@ -399,6 +407,7 @@ impl State {
             }
             Change::EndDrill { record } => self.end_drill(at, record),
             Change::Slot { change } => self.change_slot(at, change),
+            Change::Stream { change } => self.change_stream(at, change),
             Change::Validate { name, document, ran } => self.validate(at, name, *document, ran),
             Change::PutCopy { name, term, expect, copy, because } => {
                 self.put_copy(at, name, (*term, *expect), copy.as_deref(), because)
@@ -592,37 +601,6 @@ impl State {
             return Err("no other node could take over".to_owned());
         }
         authority.switchover = Some(Switchover { term, target, to_follower: false });
-        Ok(())
-    }
-
-    fn set_document(&mut self, at: WallMillis, expect: u64, document: &Document) -> Applied {
-        if self.document_version() != expect {
-            return Err(format!(
-                "the cluster document is at version {} now, not {expect}: read the current version \
-                 and try again",
-                self.document_version()
-            ));
-        }
-        if let Some(problem) = document.validate().first() {
-            return Err(problem.to_string());
-        }
-        let data: BTreeSet<NodeId> = self.data_nodes().collect();
-        if let Some(stranger) = document.sync_nodes.difference(&data).next() {
-            return Err(format!("sync_nodes: {stranger} is not a data node of the cluster"));
-        }
-        crate::region::check_kept(&self.document().regions, &document.regions)?;
-        if document.regions.name.is_some() && self.lead.other.is_some() {
-            return Err("a cluster that follows, or has a follower, cannot be a region".to_owned());
-        }
-        let version = expect + 1;
-        self.documents.push_back(DocumentVersion { version, at, document: document.clone() });
-        if self.documents.len() > DOCUMENTS_MAX {
-            self.documents.pop_front();
-        }
-        self.forget_slots();
-        self.forget_validations();
-        let text = format!("the cluster document is at version {version}");
-        self.note(at, "config", Because::new("op-config", text));
         Ok(())
     }
 

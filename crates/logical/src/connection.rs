@@ -105,10 +105,43 @@ impl Connection {
     /// # Errors
     /// Any [`Error`].
     pub async fn batch(&mut self, sql: &str) -> Result<(), Error> {
+        self.simple(sql).await.map(drop)
+    }
+
+    /// The same, and returns their rows. Replication connections take no other kind of query.
+    ///
+    /// # Errors
+    /// Any [`Error`].
+    pub async fn simple(&mut self, sql: &str) -> Result<Vec<Row>, Error> {
         self.flush().await?;
         let mut out = BytesMut::new();
         replication::put_query(&mut out, sql);
-        self.ask(out, READY).await.map(drop)
+        self.ask(out, READY).await
+    }
+
+    /// Begins a query whose rows [`Self::next_row`] returns one by one.
+    ///
+    /// # Errors
+    /// Any [`Error`].
+    pub async fn scan(&mut self, sql: &str) -> Result<(), Error> {
+        self.flush().await?;
+        let mut out = BytesMut::new();
+        replication::put_query(&mut out, sql);
+        self.send(out).await
+    }
+
+    /// The next row for [`crate::pgoutput::query_row`], without a time limit. `None` after the last.
+    ///
+    /// # Errors
+    /// Any [`Error`]. The connection is unusable then.
+    pub async fn next_row(&mut self) -> Result<Option<Bytes>, Error> {
+        loop {
+            match self.message().await? {
+                Message { tag: DATA_ROW, body } => return Ok(Some(body)),
+                Message { tag: READY, .. } => return Ok(None),
+                _ => {}
+            }
+        }
     }
 
     /// Prepares a statement, unless this connection has it already.

@@ -1,4 +1,5 @@
-//! Reads PostgreSQL's logical replication stream from another cluster's gateway.
+//! Reads PostgreSQL's logical replication stream from another cluster's gateway, or from the local
+//! server.
 //!
 //! [`Connection`] logs in and runs SQL, [`Stream`] receives a slot's messages, and [`pgoutput`]
 //! decodes them. A [`Pipeline`] applies many changes in one round trip, and [`copy_cursor`] loads
@@ -10,6 +11,7 @@ mod connection;
 mod copy;
 pub mod definitions;
 mod error;
+pub mod json;
 pub mod limits;
 pub mod literal;
 mod login;

@@ -14,24 +14,38 @@ const WHAT: &str = "a pgoutput message";
 /// One message. Rows name their table by the `id` of an earlier [`Message::Relation`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Message<'a> {
-    /// The transaction with this ID begins.
-    Begin(u32),
+    /// A transaction begins.
+    Begin(Begin),
     /// The transaction ends.
     Commit(Commit),
     /// Describes a table, before its first row and after its definition has changed.
     Relation(Relation<'a>),
     /// An inserted row.
     Insert { table: u32, new: Row<'a> },
-    /// An updated row. `old` is the whole old row, which needs `REPLICA IDENTITY FULL`.
-    Update { table: u32, old: Option<Row<'a>>, new: Row<'a> },
-    /// A deleted row. `old` is as for updates.
-    Delete { table: u32, old: Option<Row<'a>> },
+    /// An updated row. `old` is the whole old row, which needs `REPLICA IDENTITY FULL`. Other
+    /// tables have the old `key` if it has changed, with nulls in the other columns.
+    Update { table: u32, key: Option<Row<'a>>, old: Option<Row<'a>>, new: Row<'a> },
+    /// A deleted row. It has either `key` or `old`.
+    Delete { table: u32, key: Option<Row<'a>>, old: Option<Row<'a>> },
     /// Tables were truncated.
-    Truncate,
+    Truncate(Vec<u32>),
     /// The publisher has applied this transaction for another server. Follows [`Message::Begin`].
     Origin,
-    /// A type or an application's message.
+    /// A message of `pg_logical_emit_message`, whose record ends at `end`.
+    Emitted { end: Lsn, prefix: &'a [u8], content: &'a [u8] },
+    /// A type.
     Other,
+}
+
+/// The beginning of a transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Begin {
+    /// The start of its commit record.
+    pub commit: Lsn,
+    /// Its commit timestamp, in microseconds since 1970.
+    pub at: i64,
+    /// Its ID.
+    pub id: u32,
 }
 
 /// The end of a transaction.
@@ -54,6 +68,35 @@ pub struct Relation<'a> {
     pub name: &'a str,
     /// The names of the columns, in the order of a row's values.
     pub columns: Vec<&'a str>,
+    /// The types of the columns, in the same order.
+    pub types: Vec<ColumnType>,
+    /// Whether the table has `REPLICA IDENTITY FULL`.
+    pub is_full: bool,
+}
+
+/// The type of a column.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ColumnType {
+    /// The type's OID.
+    pub id: u32,
+    /// Its modifier, such as a length.
+    pub modifier: i32,
+    /// Whether the column belongs to the replica identity.
+    pub is_identity: bool,
+}
+
+/// Reads a DataRow of a query, whose values have the same text as those of `pgoutput`.
+///
+/// # Errors
+/// When the bytes are cut short, or not UTF-8.
+pub fn query_row(mut data: &[u8]) -> Result<Row<'_>, Error> {
+    let values = (0..data.try_get_u16().map_err(cut)?).map(|_| {
+        match usize::try_from(data.try_get_i32().map_err(cut)?) {
+            Ok(bytes) => text(take(&mut data, bytes)?).map(Value::Text),
+            Err(_null) => Ok(Value::Null),
+        }
+    });
+    values.collect()
 }
 
 /// The values of a row.
@@ -84,13 +127,19 @@ impl<'a> Message<'a> {
             b'I' => Self::Insert { table: data.try_get_u32().map_err(cut)?, new: new_row(data)? },
             b'U' => Self::Update {
                 table: data.try_get_u32().map_err(cut)?,
-                old: old_row(data)?,
+                key: old_row(data, b'K')?,
+                old: old_row(data, b'O')?,
                 new: new_row(data)?,
             },
-            b'D' => Self::Delete { table: data.try_get_u32().map_err(cut)?, old: old_row(data)? },
-            b'T' => Self::Truncate,
+            b'D' => Self::Delete {
+                table: data.try_get_u32().map_err(cut)?,
+                key: old_row(data, b'K')?,
+                old: old_row(data, b'O')?,
+            },
+            b'T' => Self::Truncate(truncated(data)?),
             b'O' => Self::Origin,
-            b'Y' | b'M' => Self::Other,
+            b'M' => emitted(data)?,
+            b'Y' => Self::Other,
             _ => return Err(Error::Invalid { what: "the type of a pgoutput message" }),
         })
     }
@@ -112,10 +161,21 @@ fn name<'a>(data: &mut &'a [u8]) -> Result<&'a str, Error> {
     text(take_cstr(data, WHAT)?)
 }
 
-fn begin(data: &mut &[u8]) -> Result<u32, Error> {
-    // The commit's position and timestamp.
-    take(data, 16)?;
-    data.try_get_u32().map_err(cut)
+fn begin(data: &mut &[u8]) -> Result<Begin, Error> {
+    let commit = Lsn(data.try_get_u64().map_err(cut)?);
+    let at = data.try_get_i64().map_err(cut)?.saturating_add(POSTGRES_EPOCH);
+    Ok(Begin { commit, at, id: data.try_get_u32().map_err(cut)? })
+}
+
+fn truncated(data: &mut &[u8]) -> Result<Vec<u32>, Error> {
+    let (count, _options) = (data.try_get_u32().map_err(cut)?, take(data, 1)?);
+    (0..count).map(|_| data.try_get_u32().map_err(cut)).collect()
+}
+
+fn emitted<'a>(data: &mut &'a [u8]) -> Result<Message<'a>, Error> {
+    let (_flags, end) = (take(data, 1)?, Lsn(data.try_get_u64().map_err(cut)?));
+    let (prefix, bytes) = (take_cstr(data, WHAT)?, data.try_get_u32().map_err(cut)?);
+    Ok(Message::Emitted { end, prefix, content: take(data, bytes as usize)? })
 }
 
 fn commit(data: &mut &[u8]) -> Result<Commit, Error> {
@@ -127,19 +187,23 @@ fn commit(data: &mut &[u8]) -> Result<Commit, Error> {
 
 fn relation<'a>(data: &mut &'a [u8]) -> Result<Relation<'a>, Error> {
     let (id, schema, table) = (data.try_get_u32().map_err(cut)?, name(data)?, name(data)?);
-    let _replica_identity = take(data, 1)?;
+    let is_full = take(data, 1)? == b"f";
     let columns = (0..data.try_get_u16().map_err(cut)?).map(|_| {
-        let (_flags, column, _type) = (take(data, 1)?, name(data)?, take(data, 8)?);
-        Ok(column)
+        let (flags, column) = (data.try_get_u8().map_err(cut)?, name(data)?);
+        let (id, modifier) = (data.try_get_u32().map_err(cut)?, data.try_get_i32().map_err(cut)?);
+        Ok((column, ColumnType { id, modifier, is_identity: flags & 1 == 1 }))
     });
-    Ok(Relation { id, schema, name: table, columns: columns.collect::<Result<_, Error>>()? })
+    let (columns, types) = columns.collect::<Result<_, Error>>()?;
+    Ok(Relation { id, schema, name: table, columns, types, is_full })
 }
 
-/// `None` if the message has only the old key, or no old row.
-fn old_row<'a>(data: &mut &'a [u8]) -> Result<Option<Row<'a>>, Error> {
-    let Some(kind @ (b'O' | b'K')) = data.first().copied() else { return Ok(None) };
+/// `None` if no row of this kind follows.
+fn old_row<'a>(data: &mut &'a [u8], kind: u8) -> Result<Option<Row<'a>>, Error> {
+    if data.first() != Some(&kind) {
+        return Ok(None);
+    }
     data.advance(1);
-    Ok(Some(row(data)?).filter(|_| kind == b'O'))
+    row(data).map(Some)
 }
 
 fn new_row<'a>(data: &mut &'a [u8]) -> Result<Row<'a>, Error> {
@@ -177,12 +241,27 @@ mod tests {
 
     #[test]
     fn messages_are_read() {
-        let table = Relation { id: 16384, schema: "public", name: "t", columns: vec!["id", "x"] };
+        let types = [23, 25].map(|id| ColumnType { id, modifier: -1, is_identity: true }).to_vec();
+        let table = Relation {
+            id: 16384,
+            schema: "public",
+            name: "t",
+            columns: vec!["id", "x"],
+            types,
+            is_full: true,
+        };
         assert_eq!(Message::parse(RELATION), Ok(Message::Relation(table)));
         let old = Some(vec![Value::Text("7"), Value::Text("ä")]);
         let new = vec![Value::Null, Value::Unchanged];
-        assert_eq!(Message::parse(UPDATE), Ok(Message::Update { table: 16384, old, new }));
-        assert_eq!(Message::parse(&[&b"B"[..], &[0; 19], &[7]].concat()), Ok(Message::Begin(7)));
+        assert_eq!(
+            Message::parse(UPDATE),
+            Ok(Message::Update { table: 16384, key: None, old, new })
+        );
+        let begin = Begin { commit: Lsn(0), at: POSTGRES_EPOCH, id: 7 };
+        assert_eq!(
+            Message::parse(&[&b"B"[..], &[0; 19], &[7]].concat()),
+            Ok(Message::Begin(begin))
+        );
         let at = 946_684_800_000_005;
         assert_eq!(Message::parse(COMMIT), Ok(Message::Commit(Commit { end: Lsn(0x40), at })));
     }
@@ -190,7 +269,8 @@ mod tests {
     #[test]
     fn an_old_key_is_not_taken_for_an_old_row() {
         let delete = b"D\0\0\0\x01K\0\x02t\0\0\0\x017n";
-        assert_eq!(Message::parse(delete), Ok(Message::Delete { table: 1, old: None }));
+        let key = Some(vec![Value::Text("7"), Value::Null]);
+        assert_eq!(Message::parse(delete), Ok(Message::Delete { table: 1, key, old: None }));
     }
 
     #[test]

@@ -35,12 +35,24 @@ impl Stream {
         publication: &'static str,
         from: Lsn,
     ) -> Result<Self, Error> {
-        let mut connection =
-            Connection::with(address, login, &[("replication", "database")]).await?;
+        let connection = Connection::with(address, login, &[("replication", "database")]).await?;
         let filter = if connection.major() >= Some(16) { ", origin 'none'" } else { "" };
+        Self::on(connection, slot, from, &format!("publication_names '{publication}'{filter}"))
+            .await
+    }
+
+    /// The same on a replication connection, with these options of `pgoutput`.
+    ///
+    /// # Errors
+    /// Any [`Error`].
+    pub async fn on(
+        mut connection: Connection,
+        slot: &str,
+        from: Lsn,
+        options: &str,
+    ) -> Result<Self, Error> {
         let command = format!(
-            "START_REPLICATION SLOT {} LOGICAL {from} \
-             (proto_version '1', publication_names '{publication}'{filter})",
+            "START_REPLICATION SLOT {} LOGICAL {from} (proto_version '1', {options})",
             escape_identifier(slot)
         );
         let mut out = BytesMut::new();

@@ -26,6 +26,8 @@ use quorate_link::clock;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::web::outbound::Address;
+
 /// Pause between two checks for new messages.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// A new coordinator repeats alerts that began within this time before the former one was lost.
@@ -130,7 +132,7 @@ impl Receiver {
             (Some(_), false) => bail!("{}: give url or command, not both", of()),
             (None, true) => bail!("{}: give url or command", of()),
             (Some(url), true) => {
-                send::Address::parse(url).with_context(of)?;
+                Address::parse(url).with_context(of)?;
             }
             (None, false) => {}
         }
@@ -159,7 +161,7 @@ impl Receiver {
 /// # Errors
 /// When this is no `http://` or `https://` address.
 pub fn page_address(url: &str) -> Result<String> {
-    send::Address::parse(url)?;
+    Address::parse(url)?;
     Ok(url.to_owned())
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod follow;
 mod on_writer;
 pub(crate) mod regions;
 pub(crate) mod slots;
+mod streams;
 pub(crate) mod tables;
 mod upgrade;
 
@@ -32,6 +33,7 @@ fn all() -> Vec<Entry> {
         entry(|node, _, _| backups::Backups(Arc::clone(node))),
         entry(|node, config, _| follow::Follow::new(node, config)),
         entry(|node, _, _| slots::Slots::new(node)),
+        entry(|node, _, _| streams::ChangeStreams::new(node)),
         entry(|node, _, _| regions::Regions(Arc::clone(node))),
         entry(tables::Tables::new),
         entry(|node, _, _| copies::TableCopies::new(node)),

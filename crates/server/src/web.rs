@@ -4,6 +4,7 @@ pub mod client;
 pub mod connection;
 pub mod extract;
 mod limits;
+pub(crate) mod outbound;
 pub mod problem;
 
 use std::net::SocketAddr;

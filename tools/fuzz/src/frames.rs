@@ -146,6 +146,11 @@ fn body(body: &[u8]) {
     let _ = Status::parse(body);
     let _ = FromServer::parse(body);
     let _ = quorate_logical::pgoutput::Message::parse(body);
+    let _ = quorate_logical::pgoutput::query_row(body);
+    let (mut json, list) = (Vec::new(), format!("{{{}}}", String::from_utf8_lossy(body)));
+    let element = Box::new(quorate_logical::json::Kind::Timestamp);
+    quorate_logical::json::Kind::Array(element, b',').put(&list, &mut json);
+    assert!(serde_json::from_slice::<serde_json::Value>(&json).is_ok(), "an array gave no JSON");
     let _ = quorate_logical::literal::parse_record(&format!("({})", String::from_utf8_lossy(body)));
     if let Ok(Some(update)) = StatusUpdate::parse(body) {
         let mut again = BytesMut::new();

@@ -51,6 +51,7 @@ mod scenarios;
 mod seaweed;
 mod slots;
 mod standbys;
+mod streams;
 mod tables;
 mod tablespaces;
 mod take_over;

@@ -13,6 +13,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use serde_json::Value;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -67,19 +68,29 @@ pub(crate) async fn print<E: Endpoint>(
 /// Sends a request, and returns the answer as the node sent it: with the fields of a newer release,
 /// and without defaults for those that an older one lacks.
 pub(crate) async fn call_json<E: Endpoint>(global: &Global, request: E::Request) -> Result<Value> {
-    Box::pin(send(global, Ask::of::<E>(&request)?)).await
+    let request = Ask { token: global.admin_token.clone(), ..Ask::of::<E>(&request)? };
+    Box::pin(send(global, request)).await
 }
 
-async fn send(global: &Global, mut request: Ask) -> Result<Value> {
-    request.token = global.admin_token.clone();
-    let answer = match &global.url {
+/// Sends a request as it is.
+pub(crate) async fn send(global: &Global, request: Ask) -> Result<Value> {
+    Ok(ask(connect(global).await?, request).await?.map_err(failure)?)
+}
+
+/// A connection of any kind.
+pub(crate) trait Io: AsyncRead + AsyncWrite + Unpin + Send {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Io for T {}
+
+/// Connects to the node that the options name.
+pub(crate) async fn connect(global: &Global) -> Result<Box<dyn Io>> {
+    Ok(match &global.url {
         Some(url) => {
             let (host, tls) = host_of(url);
             let failed = |e| Failure::Unreachable(format!("cannot reach {url}: {e}"));
             let stream = TcpStream::connect(host).await.map_err(failed)?;
             match tls {
-                false => ask(stream, request).await?,
-                true => ask(encrypted(global, host, stream).await?, request).await?,
+                false => Box::new(stream),
+                true => Box::new(encrypted(global, host, stream).await?),
             }
         }
         None => {
@@ -94,15 +105,17 @@ async fn send(global: &Global, mut request: Ask) -> Result<Value> {
                     global.dir().display(),
                 ))
             })?;
-            ask(stream, request).await?
+            Box::new(stream)
         }
-    };
-    answer.map_err(|Problem(status, text)| match status {
-        StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => {
-            Failure::Unreachable(text).into()
-        }
-        _ => Failure::Refused(text).into(),
     })
+}
+
+/// A node's rejection as the command's failure.
+pub(crate) fn failure(Problem(status, text): Problem) -> Failure {
+    match status {
+        StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => Failure::Unreachable(text),
+        _ => Failure::Refused(text),
+    }
 }
 
 /// Splits a URL into `host:port` and whether it uses TLS.

@@ -32,6 +32,7 @@ pub mod review;
 pub mod show;
 pub mod slots;
 pub mod start;
+mod stream;
 pub mod tables;
 mod take_over;
 mod terminal;
@@ -64,6 +65,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Repair", &["failover", "rebuild", "address", "recover"]),
     ("Change schema and data", &["ddl", "backfill"]),
     ("Upgrade and move", &["upgrade", "copy"]),
+    ("Feed other systems", &["stream"]),
     ("Back up and restore", &["backup", "restore", "delayed"]),
     ("Survive a region, or move", &["lead", "follow"]),
     ("Write in more than one place", &["region", "tables"]),
@@ -269,6 +271,11 @@ pub enum Command {
         #[command(subcommand)]
         command: upgrade::UpgradeCommand,
     },
+    /// Send the rows of tables, and then each change, to a consumer or a webhook.
+    Stream {
+        #[command(subcommand)]
+        command: stream::StreamCommand,
+    },
     /// Move a database in from another PostgreSQL, or tables out to one.
     Copy {
         #[command(subcommand)]
@@ -384,6 +391,7 @@ pub(crate) async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Config { command } => config::config(global, command).await,
         Command::Backfill(args) => backfill::backfill(global, args).await,
         Command::Upgrade { command } => Box::pin(upgrade::upgrade(global, command)).await,
+        Command::Stream { command } => Box::pin(stream::stream(global, command)).await,
         Command::Copy { command } => Box::pin(copy::copy(global, command)).await,
         Command::Backup { command, full } => backup::backup(global, command, full).await,
         Command::Restore(args) => restore::restore(global, args).await,

@@ -127,8 +127,8 @@ impl Relations {
     ) -> Result<Vec<Step>, Error> {
         let (id, old, new) = match message {
             Message::Insert { table, new } => (table, None, Some(new)),
-            Message::Update { table, old, new } => (table, Some(old), Some(new)),
-            Message::Delete { table, old } => (table, Some(old), None),
+            Message::Update { table, old, new, .. } => (table, Some(old), Some(new)),
+            Message::Delete { table, old, .. } => (table, Some(old), None),
             // The schema change before a TRUNCATE has emptied its tables.
             _ => return Ok(Vec::new()),
         };

@@ -131,7 +131,7 @@ impl Inbox {
             }
         };
         match parse(&data)? {
-            Message::Begin(id) => (self.is_foreign, self.id) = (Some(false), id),
+            Message::Begin(begin) => (self.is_foreign, self.id) = (Some(false), begin.id),
             Message::Origin => self.is_foreign = Some(true),
             Message::Commit(commit) => {
                 self.end = commit.end;

@@ -59,6 +59,12 @@ impl Routes {
         self.with_encoding(content_type, |text| text, handler)
     }
 
+    /// Adds routes that are no endpoints, because their answers never end or they have tokens of
+    /// their own.
+    pub(crate) fn undescribed(self, router: Router<Api>) -> Self {
+        Self { router: self.router.merge(router), ..self }
+    }
+
     /// Adds other routes.
     pub(crate) fn merge(mut self, other: Self) -> Self {
         self.operations.extend(other.operations);

@@ -1,29 +1,22 @@
 //! Sends one message, with an HTTP POST or a command.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
 use hyper::header::HeaderValue;
-use hyper::{Method, Request, Uri};
-use hyper_util::rt::TokioIo;
 use quorate_core::state::WallMillis;
 use rustix::fs::{Access, access};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
 
 use super::payload::payload;
 use super::{Format, Message, Receiver, date};
+use crate::web::outbound::{Address, client_config};
 
 /// Longest time for an HTTP POST.
 const SEND_WAIT: Duration = Duration::from_secs(10);
@@ -31,40 +24,6 @@ const SEND_WAIT: Duration = Duration::from_secs(10);
 const COMMAND_WAIT: Duration = Duration::from_secs(30);
 /// Most bytes of an answer that are read, for the error message.
 const ANSWER_MAX: usize = 4 * 1024;
-/// Files where operating systems keep trusted CAs.
-const SYSTEM_AUTHORITIES: [&str; 4] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
-
-/// The parts of an HTTP address.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Address {
-    tls: bool,
-    host: String,
-    port: u16,
-    path: String,
-}
-
-impl Address {
-    /// # Errors
-    /// When this is no HTTP address. The error does not quote the address, which may contain a
-    /// secret.
-    pub(super) fn parse(url: &str) -> Result<Self> {
-        let uri: Uri = url.parse().context("the receiver's URL is not valid")?;
-        let tls = match uri.scheme_str() {
-            Some("http") => false,
-            Some("https") => true,
-            Some(_) | None => bail!("the URL must begin with http:// or https://"),
-        };
-        let Some(host) = uri.host() else { bail!("the URL names no host") };
-        let port = uri.port_u16().unwrap_or(if tls { 443 } else { 80 });
-        let path = uri.path_and_query().map_or("/", |p| p.as_str()).to_owned();
-        Ok(Self { tls, host: host.trim_matches(['[', ']']).to_owned(), port, path })
-    }
-}
 
 /// Checks the token, files and program that a delivery needs on this host.
 ///
@@ -130,66 +89,15 @@ async fn deliver(receiver: &Receiver, message: &Message) -> Result<Option<WallMi
 }
 
 async fn post(receiver: &Receiver, address: &Address, body: String) -> Result<Option<WallMillis>> {
-    let (host, port) = (address.host.as_str(), address.port);
-    let stream = TcpStream::connect((host, port))
-        .await
-        .with_context(|| format!("cannot reach {host}:{port}"))?;
-    if !address.tls {
-        return exchange(stream, receiver, address, body).await;
-    }
-    let name = ServerName::try_from(address.host.clone())?;
-    let ca = receiver.ca.clone();
-    let config = tokio::task::spawn_blocking(move || client_config(ca.as_deref())).await??;
-    let stream = TlsConnector::from(config).connect(name, stream).await?;
-    exchange(stream, receiver, address, body).await
-}
-
-fn client_config(ca: Option<&Path>) -> Result<Arc<ClientConfig>> {
-    let bundle = match ca {
-        Some(path) => path.to_owned(),
-        None => SYSTEM_AUTHORITIES.iter().map(PathBuf::from).find(|p| p.exists()).context(
-            "this host has no CA certificates: install ca-certificates, or set ca to a CA file",
-        )?,
-    };
-    let mut roots = RootCertStore::empty();
-    let read = || format!("cannot read {}", bundle.display());
-    for certificate in CertificateDer::pem_file_iter(&bundle).with_context(read)? {
-        // A bundle can contain certificates that rustls cannot use.
-        let _ = roots.add(certificate.with_context(read)?);
-    }
-    if roots.is_empty() {
-        bail!("{} holds no CA certificate in PEM format", bundle.display());
-    }
-    let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
-    Ok(Arc::new(config))
-}
-
-async fn exchange<S>(
-    stream: S,
-    receiver: &Receiver,
-    address: &Address,
-    body: String,
-) -> Result<Option<WallMillis>>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let driver = tokio::spawn(connection);
-    let mut request = Request::builder()
-        .method(Method::POST)
-        .uri(address.path.as_str())
-        .header("host", format!("{}:{}", address.host, address.port))
-        .header("content-type", "application/json")
-        .header("user-agent", concat!("quorate/", env!("CARGO_PKG_VERSION")));
+    let mut client = address.connect(receiver.ca.clone()).await?;
+    let mut request = address.post();
     if let Some(token) = &receiver.token {
         request = request.header("authorization", format!("Bearer {token}"));
     }
-    let response = sender.send_request(request.body(Full::new(Bytes::from(body)))?).await?;
+    let response = client.sender.send_request(request.body(Full::new(Bytes::from(body)))?).await?;
     let status = response.status();
     let its_time = response.headers().get("date").and_then(|date| date::parse(date.to_str().ok()?));
     let answer = Limited::new(response.into_body(), ANSWER_MAX).collect().await;
-    driver.abort();
     if status.is_success() {
         return Ok(its_time);
     }

@@ -13,6 +13,7 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, Method, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Redirect, Response};
+use quorate_api::streams::CONSUMER_PATH;
 use quorate_core::NodeId;
 use sha2::{Digest, Sha256};
 
@@ -214,7 +215,8 @@ pub(crate) async fn check(guard: Arc<Guard>, mut request: Request, next: Next) -
     let path = request.uri().path();
     // Logging in needs no login, but no foreign page may log a browser in or out.
     let login = path == LOGIN || path == LOGOUT;
-    if reads || (login && is_from_own_page(headers)) {
+    // The routes of consumers check their stream's access token themselves.
+    if reads || path.starts_with(CONSUMER_PATH) || (login && is_from_own_page(headers)) {
         let viewer = guard.viewer(headers, now);
         request.extensions_mut().insert(viewer);
         return next.run(request).await;

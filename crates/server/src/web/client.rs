@@ -3,7 +3,7 @@
 
 use anyhow::{Context, Result, bail};
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Bytes;
+use hyper::body::{Bytes, Incoming};
 use hyper::{Method, Request};
 use hyper_util::rt::TokioIo;
 use quorate_agent::Node;
@@ -77,9 +77,20 @@ pub async fn ask<S>(stream: S, ask: Ask) -> Result<Result<Value, Problem>>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
+    match open(stream, ask).await? {
+        Ok(body) => json_of(body).await.map(Ok),
+        Err(problem) => Ok(Err(problem)),
+    }
+}
+
+/// The same, but returns the answer's body unread. The connection ends with it.
+pub async fn open<S>(stream: S, ask: Ask) -> Result<Result<Incoming, Problem>>
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let driver = tokio::spawn(connection);
+    tokio::spawn(connection);
     let mut request = Request::builder()
         .method(ask.method)
         .uri(ask.path)
@@ -91,21 +102,20 @@ where
     let body = ask.body.map(|b| b.to_string()).unwrap_or_default();
     let response = sender.send_request(request.body(Full::new(Bytes::from(body)))?).await?;
     let status = response.status();
-    let bytes = match Limited::new(response.into_body(), ANSWER_MAX).collect().await {
+    if status.is_success() {
+        return Ok(Ok(response.into_body()));
+    }
+    let body = ErrorBody::deserialize(json_of(response.into_body()).await?);
+    Ok(Err(Problem(status, body.map_or("no reason given".to_owned(), |body| body.error))))
+}
+
+async fn json_of(body: Incoming) -> Result<Value> {
+    let bytes = match Limited::new(body, ANSWER_MAX).collect().await {
         Ok(body) => body.to_bytes(),
         Err(e) => bail!("cannot read the response: {e}"),
     };
-    driver.abort();
-    let value = if bytes.is_empty() {
-        Value::Null
-    } else {
-        serde_json::from_slice(&bytes)
-            .context("the response is not JSON: is this a Quorate port?")?
-    };
-    if status.is_success() {
-        return Ok(Ok(value));
+    if bytes.is_empty() {
+        return Ok(Value::Null);
     }
-    let text =
-        ErrorBody::deserialize(value).map_or("no reason given".to_owned(), |body| body.error);
-    Ok(Err(Problem(status, text)))
+    serde_json::from_slice(&bytes).context("the response is not JSON: is this a Quorate port?")
 }

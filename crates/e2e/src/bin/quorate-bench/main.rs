@@ -15,6 +15,7 @@ mod gateway;
 mod lag;
 mod load;
 mod regions;
+mod streams;
 mod table;
 mod tables;
 
@@ -48,6 +49,8 @@ pub(crate) enum Bench {
     Regions(regions::Options),
     /// Speed, repair and memory of quorum tables, compared with dynalite.
     Tables(tables::Options),
+    /// Speed, delay and memory of a change stream, compared with `pg_recvlogical`.
+    Streams(streams::Options),
     /// From `quorate demo` to the first row written.
     Demo {
         #[command(flatten)]
@@ -116,6 +119,7 @@ fn main() -> Result<()> {
         Bench::Lag(options) => lag::run(&options),
         Bench::Regions(options) => regions::run(&options),
         Bench::Tables(options) => tables::run(&options),
+        Bench::Streams(options) => streams::run(&options),
         Bench::Demo { build, runs } => demo::run(&build.binary()?, build.bin_dir.as_deref(), runs),
         Bench::Idle { build, seconds } => {
             load::idle(&build, &build.binary()?, Duration::from_secs(seconds))

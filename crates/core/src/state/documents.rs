@@ -1,0 +1,48 @@
+//! Changes of the cluster document.
+
+use std::collections::BTreeSet;
+
+use super::{Applied, DocumentVersion, State, WallMillis};
+use crate::NodeId;
+use crate::because::Because;
+use crate::document::Document;
+use crate::limits::DOCUMENTS_MAX;
+
+impl State {
+    pub(super) fn set_document(
+        &mut self,
+        at: WallMillis,
+        expect: u64,
+        document: &Document,
+    ) -> Applied {
+        if self.document_version() != expect {
+            return Err(format!(
+                "the cluster document is at version {} now, not {expect}: read the current version \
+                 and try again",
+                self.document_version()
+            ));
+        }
+        if let Some(problem) = document.validate().first() {
+            return Err(problem.to_string());
+        }
+        let data: BTreeSet<NodeId> = self.data_nodes().collect();
+        if let Some(stranger) = document.sync_nodes.difference(&data).next() {
+            return Err(format!("sync_nodes: {stranger} is not a data node of the cluster"));
+        }
+        self.check_stream_slots(document)?;
+        crate::region::check_kept(&self.document().regions, &document.regions)?;
+        if document.regions.name.is_some() && self.lead.other.is_some() {
+            return Err("a cluster that follows, or has a follower, cannot be a region".to_owned());
+        }
+        let version = expect + 1;
+        self.documents.push_back(DocumentVersion { version, at, document: document.clone() });
+        if self.documents.len() > DOCUMENTS_MAX {
+            self.documents.pop_front();
+        }
+        self.forget_slots();
+        self.forget_validations();
+        let text = format!("the cluster document is at version {version}");
+        self.note(at, "config", Because::new("op-config", text));
+        Ok(())
+    }
+}

@@ -1,0 +1,91 @@
+//! A receiver that fails now and then, and rejects one row.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use quorate_e2e::{Scenario, limits};
+use ring::hmac;
+use serde_json::Value;
+
+use super::failovers::start;
+use super::replica::Replica;
+use super::{Consumer, sql, wait_finding};
+use crate::carried::programs;
+
+/// Reads a request, and checks its signature.
+fn batch(tcp: &TcpStream, key: &hmac::Key) -> Result<Vec<Value>> {
+    let mut request = BufReader::new(tcp);
+    let head: Vec<_> =
+        (&mut request).lines().map_while(Result::ok).take_while(|it| !it.is_empty()).collect();
+    let header =
+        |name| head.iter().find_map(|it| it.strip_prefix(name)).context("a header is missing");
+    let mut body = String::new();
+    request.take(header("content-length: ")?.parse()?).read_to_string(&mut body)?;
+    let signed = format!("{}.{}.{body}", header("webhook-id: ")?, header("webhook-timestamp: ")?);
+    let signature = BASE64_STANDARD.decode(header("webhook-signature: v1,")?)?;
+    hmac::verify(key, signed.as_bytes(), &signature).map_err(|_| anyhow!("wrong signature"))?;
+    Ok(serde_json::from_str(&body)?)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_webhook_gets_all_but_the_poison_across_a_failover() -> Result<()> {
+    let scenario =
+        Scenario::new("each third request fails, one row is rejected, and the writer is killed");
+    let Some(bin) = programs(&scenario)? else { return Ok(()) };
+    let mut cluster = start(&bin)?;
+    sql(
+        &cluster,
+        "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t SELECT generate_series(1, 3000)",
+    )?;
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let url = format!("http://{}/changes", listener.local_addr()?);
+    let secret = Consumer::create(&cluster, "hook", "t", &["--webhook", &url])?.secret;
+    let key = hmac::Key::new(
+        hmac::HMAC_SHA256,
+        &BASE64_STANDARD.decode(secret.trim_start_matches("whsec_"))?,
+    );
+    let (to, accepted) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        for (number, mut tcp) in listener.incoming().flatten().enumerate() {
+            let status = match batch(&tcp, &key) {
+                Err(_) => 400,
+                Ok(_) if number % 3 == 2 => 503,
+                Ok(events) if events.iter().any(|it| it["key"]["id"] == 3050) => 422,
+                Ok(events) => to.send(events).map_or(500, |()| 200),
+            };
+            let _ = write!(
+                tcp,
+                "HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"
+            );
+        }
+    });
+    let (mut replica, mut rows_read) = (Replica::default(), 0);
+    let mut receive = |until: &dyn Fn(&Value) -> bool| loop {
+        let events: Vec<Value> = accepted.recv_timeout(limits::RECOVER)?;
+        rows_read += events.iter().filter(|it| it["op"] == "read").count();
+        replica.take(&events);
+        if events.iter().any(until) {
+            return anyhow::Ok(());
+        }
+    };
+    receive(&|it| it["op"] == "snapshot_end")?;
+    sql(&cluster, "INSERT INTO t SELECT generate_series(3001, 3100)")?;
+    wait_finding(&cluster, "stream-parked")?;
+    let old = cluster.wait_writer()?;
+    cluster.kill_quorate(&old)?;
+    let new = cluster.wait_other_writer(&old)?;
+    sql(&cluster, "DELETE FROM t WHERE id <= 7")?;
+    receive(&|it| it["changes"] == 7)?;
+    ensure!(rows_read == 3000, "the snapshot was repeated");
+    replica.check(&cluster, "t", "(SELECT * FROM t WHERE id <> 3050)")?;
+    let parked = cluster.command(&new, &["stream", "parked", "hook"])?;
+    ensure!(parked["event"]["after"]["id"] == 3050 && parked["status"] == 422, "{parked}");
+    cluster
+        .command(&new, &["stream", "parked", "hook", "--discard", &parked["number"].to_string()])?;
+    ensure!(cluster.command(&new, &["stream", "parked", "hook"])?.is_null());
+    cluster.check_logs()
+}

@@ -1,0 +1,184 @@
+//! The endpoints with which operators manage streams. The writer's node does the work.
+
+use quorate_api::streams::{
+    CreateStream, CreateStreamRequest, CreatedStream, DropStream, MoveStreamWebhook,
+    MoveWebhookRequest, ParkedEventsRequest, ParkedStreamEvents, ResetStream, RotateStreamSecret,
+    StreamName, Streams,
+};
+use quorate_api::{Empty, Endpoint};
+use quorate_core::Term;
+use quorate_core::copies::Secret;
+use quorate_core::slots::SlotSpec;
+use quorate_core::streams::{Stage, Stream, StreamChange, Table, Webhook};
+use quorate_streams::check::check;
+use quorate_streams::{Error, parked, put};
+
+use super::forward::{Writer, writer};
+use super::{feeds, secrets, webhook};
+use crate::context::{Api, Reply, Routes, send};
+use crate::random::random_hex;
+use crate::web::problem::{refused, unavailable};
+
+pub(super) fn routes() -> Routes {
+    Routes::default()
+        .on::<Streams>(all)
+        .on::<CreateStream>(create)
+        .on::<ResetStream>(reset)
+        .on::<RotateStreamSecret>(rotate)
+        .on::<MoveStreamWebhook>(move_webhook)
+        .on::<ParkedStreamEvents>(parked_events)
+        .on::<DropStream>(remove)
+}
+
+pub(super) async fn all(api: Api, (): ()) -> Reply<Streams> {
+    on_writer::<Streams, _>(&api, &(), |_| async { Ok(feeds(&api)?.reports()) }).await
+}
+
+async fn create(api: Api, ask: CreateStreamRequest) -> Reply<CreateStream> {
+    let (node, ask) = (&api.node, &ask);
+    // Here, because a writer of an older release would not know the request.
+    let stream =
+        new_stream(ask, Term::default(), Vec::new()).map_err(|it| unavailable(it.to_string()))?;
+    let change = Box::new(StreamChange {
+        term: Term::default(),
+        stream,
+        removes: false,
+        because: Default::default(),
+    });
+    node.check_readers(&quorate_core::state::Change::Stream { change }).map_err(refused)?;
+    on_writer::<CreateStream, _>(&api, ask, |term| async move {
+        let database = node.parts.database.as_ref().ok_or_else(Error::no_writer)?;
+        let (mut checked, tables) = check(database, &node.parts.consensus.state(), ask).await?;
+        checked
+            .obstacles
+            .extend(ask.webhook.as_ref().and_then(|url| webhook::check_url(url).err()));
+        if ask.check || !checked.obstacles.is_empty() {
+            return Ok(CreatedStream { checked, secret: None });
+        }
+        let mut stream = new_stream(ask, term, tables).map_err(Error::failed)?;
+        let secret = Some(secrets::renew(&mut stream).map_err(Error::failed)?);
+        put(node, term, stream, false, &format!("is created for {}", ask.owner)).await?;
+        Ok(CreatedStream { checked, secret })
+    })
+    .await
+}
+
+/// The record of a new stream, without its secret.
+fn new_stream(ask: &CreateStreamRequest, term: Term, tables: Vec<Table>) -> anyhow::Result<Stream> {
+    let CreateStreamRequest {
+        name,
+        database,
+        owner,
+        max_bytes,
+        max_lag_ms,
+        drop,
+        messages,
+        format,
+        ..
+    } = ask.clone();
+    let consumer = format!("the consumer of stream {name}");
+    Ok(Stream {
+        name,
+        revision: 0,
+        generation: 0,
+        id: u32::from_str_radix(&random_hex(size_of::<u32>())?, 16)?,
+        database,
+        tables,
+        messages,
+        has_snapshots: !ask.no_snapshot,
+        format,
+        budget: SlotSpec { owner, consumer, max_lag_ms, max_bytes, drop, carry: None },
+        token_hash: Secret(String::new()),
+        webhook: ask.webhook.clone().map(|url| Webhook { url, secret: Secret(String::new()) }),
+        stage: Stage::Preparing(term),
+    })
+}
+
+async fn reset(api: Api, ask: StreamName) -> Reply<ResetStream> {
+    on_writer::<ResetStream, _>(&api, &ask, |term| reset_here(&api, term, &ask.name)).await
+}
+
+pub(super) async fn reset_here(api: &Api, term: Term, name: &str) -> Result<Empty, Error> {
+    let begin = |stream: &mut Stream| {
+        (stream.generation, stream.stage) = (0, Stage::Preparing(term));
+        Ok(Empty {})
+    };
+    change(api, term, name, "is reset: its consumer begins again", begin).await
+}
+
+async fn rotate(api: Api, ask: StreamName) -> Reply<RotateStreamSecret> {
+    let renew = |stream: &mut Stream| secrets::renew(stream).map_err(Error::failed);
+    on_writer::<RotateStreamSecret, _>(&api, &ask, |term| {
+        change(&api, term, &ask.name, "has a new secret", renew)
+    })
+    .await
+}
+
+async fn move_webhook(api: Api, ask: MoveWebhookRequest) -> Reply<MoveStreamWebhook> {
+    webhook::check_url(&ask.url).map_err(refused)?;
+    let set = |stream: &mut Stream| {
+        let none = || {
+            Error::Refused(format!(
+                "stream {} has no webhook: create a stream with --webhook",
+                ask.name
+            ))
+        };
+        stream.webhook.as_mut().ok_or_else(none)?.url = ask.url.clone();
+        Ok(Empty {})
+    };
+    on_writer::<MoveStreamWebhook, _>(&api, &ask, |term| {
+        change(&api, term, &ask.name, "has a new webhook address", set)
+    })
+    .await
+}
+
+async fn parked_events(api: Api, ask: ParkedEventsRequest) -> Reply<ParkedStreamEvents> {
+    let work = |_| async {
+        parked::list(&*feeds(&api)?.get(&ask.name).await?, ask.after, ask.discard).await
+    };
+    on_writer::<ParkedStreamEvents, _>(&api, &ask, work).await
+}
+
+async fn remove(api: Api, ask: StreamName) -> Reply<DropStream> {
+    let end = |stream: &mut Stream| {
+        stream.stage = Stage::Dropping;
+        Ok(Empty {})
+    };
+    on_writer::<DropStream, _>(&api, &ask, |term| {
+        change(&api, term, &ask.name, "is being dropped", end)
+    })
+    .await
+}
+
+async fn change<T>(
+    api: &Api,
+    term: Term,
+    name: &str,
+    event: &str,
+    edit: impl FnOnce(&mut Stream) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let found = api.node.parts.consensus.state().streams.get(name).cloned();
+    let mut stream = found.ok_or_else(|| Error::Unknown(name.to_owned()))?;
+    let was_dropping = stream.stage == Stage::Dropping;
+    let answer = edit(&mut stream)?;
+    if was_dropping && stream.stage != Stage::Dropping {
+        return Err(Error::Unknown(name.to_owned()));
+    }
+    put(&api.node, term, stream, false, event).await?;
+    Ok(answer)
+}
+
+async fn on_writer<E: Endpoint, F: Future<Output = Result<E::Response, Error>>>(
+    api: &Api,
+    ask: &E::Request,
+    work: impl FnOnce(Term) -> F,
+) -> Reply<E> {
+    let problem = |error| match error {
+        Error::Unavailable(text) => unavailable(text),
+        other => refused(other.to_string()),
+    };
+    match writer(&api.node).map_err(problem)? {
+        Writer::Here(term) => Box::pin(work(term)).await.map_err(problem),
+        Writer::There(node, _) => send::<E>(api, node, ask).await,
+    }
+}

@@ -1,0 +1,158 @@
+//! Sends a stream's events to its webhook: in order, one batch at a time, at least once.
+//!
+//! Invariant: a position is confirmed only when each event before it was accepted or is parked.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::StatusCode;
+use hyper::body::Bytes;
+use quorate_agent::node::wall_millis;
+use quorate_api::streams::{CONFIRMED, ReadQuery, op_of, resume_of};
+use quorate_core::copies::Secret;
+use quorate_streams::{Error, Feed, Reading, parked};
+use tokio::time::{sleep, timeout};
+
+use super::secrets::signature;
+use crate::random::random_hex;
+use crate::web::outbound::{Address, Client};
+
+/// Bytes of a batch, unless one event has more. Many web frameworks accept 100 kB by default.
+const BATCH_BYTES: usize = 96 * 1024;
+/// Longest time for one request.
+const POST_WAIT: Duration = Duration::from_secs(30);
+/// The first pause after a failure. It doubles up to the longest.
+const RETRY_MIN: Duration = Duration::from_millis(250);
+const RETRY_MAX: Duration = Duration::from_secs(15);
+/// Rejections of a single change after which it is parked.
+const REJECTIONS_MAX: u32 = 3;
+/// Bytes of an answer that are read to keep the connection.
+const ANSWER_MAX: usize = 64 * 1024;
+const URL_MAX: usize = 2048;
+const ID_BYTES: usize = 16;
+/// The statuses that blame the events. Receivers answer a wrong signature with 400, so that is none.
+const REJECTIONS: [StatusCode; 2] =
+    [StatusCode::PAYLOAD_TOO_LARGE, StatusCode::UNPROCESSABLE_ENTITY];
+/// The events that concern one row or message. Without any other, later ones would be misread.
+const PARKABLE: [&str; 9] = ["read", "insert", "update", "delete", "message", "r", "c", "u", "d"];
+
+struct Sender {
+    feed: Arc<Feed>,
+    /// The open connection, with its URL.
+    client: Option<(Secret, Client)>,
+}
+
+/// Why an address cannot be a webhook's. The text does not quote it.
+pub(super) fn check_url(url: &Secret) -> Result<(), String> {
+    if url.0.len() > URL_MAX {
+        return Err(format!("the webhook's URL exceeds {URL_MAX} bytes"));
+    } else if url.0.split('/').nth(2).is_some_and(|authority| authority.contains('@')) {
+        return Err("the webhook's URL has a login, which Quorate would not send: check the signature instead".to_owned());
+    }
+    Address::parse(&url.0).map(drop).map_err(|error| format!("the webhook: {error}"))
+}
+
+/// Runs until it is dropped, if the stream has a webhook.
+pub(super) async fn deliver(feed: Arc<Feed>) {
+    if feed.stream.webhook.is_none() {
+        return;
+    }
+    let mut sender = Sender { feed, client: None };
+    loop {
+        sender.feed.until_open().await;
+        let problem = Box::pin(sender.read()).await.err();
+        sender.feed.set_delivery_problem(problem.map(|error| error.to_string()));
+        sleep(quorate_streams::limits::LOOK).await;
+    }
+}
+
+impl Sender {
+    async fn read(&mut self) -> Result<(), Error> {
+        let query = ReadQuery { after: Some(CONFIRMED.to_owned()), ..ReadQuery::default() };
+        let mut reading = Reading::begin(Arc::clone(&self.feed), &query).await?;
+        while let Some(chunk) = reading.next().await.transpose()? {
+            let text = String::from_utf8_lossy(&chunk);
+            let lines: Vec<_> = text.lines().filter(|line| op_of(line) != "heartbeat").collect();
+            self.send_all(&lines).await?;
+            if let Some(token) = text.lines().rev().find_map(resume_of) {
+                self.feed.confirm(token).await?;
+            }
+            // A reader that fails each time sends `start` each time.
+            if text.lines().any(|line| op_of(line) != "start") {
+                self.feed.set_delivery_problem(None);
+            }
+        }
+        Ok(())
+    }
+
+    /// Halves a rejected batch until the event to blame is alone.
+    async fn send_all(&mut self, lines: &[&str]) -> Result<(), Error> {
+        let mut batches = vec![lines];
+        while let Some(batch) = batches.pop().filter(|it| !it.is_empty()) {
+            let is_large =
+                batch.len() > 1 && batch.iter().map(|it| it.len() + 1).sum::<usize>() > BATCH_BYTES;
+            if is_large || !self.send(batch).await? {
+                let (first, second) = batch.split_at(batch.len() / 2);
+                batches.extend([second, first]);
+            }
+        }
+        Ok(())
+    }
+
+    /// Tries until the batch is accepted or parked. Returns false if it must be split.
+    async fn send(&mut self, batch: &[&str]) -> Result<bool, Error> {
+        let id = format!("msg_{}", random_hex(ID_BYTES).map_err(Error::failed)?);
+        let body = Bytes::from(format!("[{}]", batch.join(",")));
+        let (mut pause, mut rejections) = (RETRY_MIN, 0);
+        loop {
+            let problem = match timeout(POST_WAIT, Box::pin(self.post(&id, body.clone()))).await {
+                Ok(Ok(status)) if status.is_success() => return Ok(true),
+                Ok(Ok(status)) if REJECTIONS.contains(&status) && batch.len() > 1 => {
+                    return Ok(false);
+                }
+                Ok(Ok(status)) if REJECTIONS.contains(&status) => {
+                    let (event, op) = (batch[0], op_of(batch[0]));
+                    let problem = format!("its webhook answers an event `{op}` with {status}");
+                    rejections += 1;
+                    match rejections >= REJECTIONS_MAX && PARKABLE.contains(&op) {
+                        false => problem,
+                        true => match parked::park(&self.feed, event, status.as_u16()).await {
+                            Ok(()) => return Ok(true),
+                            Err(error) => format!("{problem}, and {error}"),
+                        },
+                    }
+                }
+                Ok(Ok(status)) => format!("its webhook answers {status}"),
+                Ok(Err(error)) => format!("its webhook fails: {error:#}"),
+                Err(_) => format!("its webhook does not answer within {} s", POST_WAIT.as_secs()),
+            };
+            self.feed.set_delivery_problem(Some(problem));
+            sleep(pause).await;
+            pause = (pause * 2).min(RETRY_MAX);
+        }
+    }
+
+    /// The answer's body is never shown, because it may quote rows.
+    async fn post(&mut self, id: &str, body: Bytes) -> Result<StatusCode> {
+        let webhook = self.feed.record()?.webhook.context("the stream has no webhook")?;
+        let address = Address::parse(&webhook.url.0)?;
+        let mut client = match self.client.take() {
+            Some((url, client)) if url == webhook.url && !client.sender.is_closed() => client,
+            _ => address.connect(None).await?,
+        };
+        let seconds = wall_millis() / 1000;
+        let request =
+            (address.post().header("webhook-id", id).header("webhook-timestamp", seconds))
+                .header("webhook-signature", signature(&webhook.secret, id, seconds, &body)?);
+        let response = client.sender.send_request(request.body(Full::new(body))?).await?;
+        let status = response.status();
+        if Limited::new(response.into_body(), ANSWER_MAX).collect().await.is_ok()
+            && client.sender.ready().await.is_ok()
+        {
+            self.client = Some((webhook.url, client));
+        }
+        Ok(status)
+    }
+}

@@ -1,0 +1,160 @@
+//! Finds every obstacle to a new stream, and changes nothing.
+
+use quorate_agent::Database;
+use quorate_api::copies::Checked;
+use quorate_api::streams::{CreateStreamRequest, StreamTable};
+use quorate_copy::{Error, Session};
+use quorate_core::because::list;
+use quorate_core::human_readable::bytes;
+use quorate_core::limits::{CARRY_MAJOR_MIN, SLOT_BUDGET_MIN, SLOT_WORDS_MAX};
+use quorate_core::state::State;
+use quorate_core::streams::{STREAMS_MAX, Table};
+use serde_json::json;
+
+use crate::catalog::{self, STRAYS};
+use crate::feed::place;
+use crate::layout::{self, Layout};
+use crate::limits::{DEFINITION_MAX, NAME_MAX, TABLES_MAX};
+
+/// A publication that is never committed.
+const TRIAL: &str = "quorate_trial_of_stream";
+
+const HAS_FREE_SLOTS: &str = "SELECT count(*) + 2 <= current_setting('max_replication_slots')::int FROM pg_replication_slots";
+
+/// Returns the obstacles and notes, and the tables as the stream would record them.
+///
+/// # Errors
+/// If the server cannot be asked.
+pub async fn check(
+    database: &Database,
+    state: &State,
+    ask: &CreateStreamRequest,
+) -> Result<(Checked, Vec<Table>), crate::Error> {
+    let mut checked = Checked { obstacles: of_request(state, ask), notes: Vec::new() };
+    let mut tables = Vec::<Table>::new();
+    let db = match catalog::open(&place(database, &ask.database)).await {
+        Ok(db) => db,
+        Err(error) => {
+            checked.obstacles.push(error.to_string());
+            return Ok((checked, tables));
+        }
+    };
+    for chosen in ask.tables.iter().take(TABLES_MAX) {
+        match resolve(&db, chosen).await {
+            Ok(table) if tables.iter().any(|it| it.label() == table.label()) => {
+                checked.obstacles.push(format!("table {} is named twice", table.label()));
+            }
+            Ok(table) => tables.push(table),
+            Err(error @ Error::Connection { .. }) => return Err(error.into()),
+            Err(error) => checked.obstacles.push(format!("table {}: {error}", chosen.name)),
+        }
+    }
+    for table in tables.iter_mut().filter(|it| it.filter.is_some()) {
+        match try_filter(&db, table).await {
+            Ok(columns) => table.filter_columns = columns,
+            Err(error) => {
+                checked.obstacles.push(format!("the condition for {}: {error}", table.label()))
+            }
+        }
+        db.batch("ROLLBACK").await?;
+    }
+    let layouts: Option<Vec<Layout>> = db.value(&layout::query(TRIAL, &tables), &[]).await?;
+    for (table, layout) in tables.iter().zip(&layouts.unwrap_or_default()) {
+        of_table(table, layout, &mut checked);
+    }
+    if !db.value::<bool>(HAS_FREE_SLOTS, &[]).await? {
+        checked
+            .obstacles
+            .push("fewer than 2 replication slots are free: see `quorate slots`".to_owned());
+    }
+    if db.major < CARRY_MAJOR_MIN {
+        checked.notes.push(format!(
+            "on PostgreSQL {}, each change of writer ends the stream with a gap. From PostgreSQL \
+             {CARRY_MAJOR_MIN} on, it continues",
+            db.major
+        ));
+    }
+    Ok((checked, tables))
+}
+
+fn of_request(state: &State, ask: &CreateStreamRequest) -> Vec<String> {
+    let CreateStreamRequest { name, owner, .. } = ask;
+    let is_plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-' || b == b'_';
+    let rules = [
+        (
+            (1..=NAME_MAX).contains(&name.len()) && name.bytes().all(is_plain),
+            format!("use a name of 1 to {NAME_MAX} lower-case letters, digits, '-' and '_'"),
+        ),
+        (
+            !state.streams.contains_key(name),
+            format!("stream {name} exists: choose another name, or drop it"),
+        ),
+        (
+            state.streams.len() < STREAMS_MAX,
+            format!("the cluster has {STREAMS_MAX} streams: drop one"),
+        ),
+        (state.upgrade.is_none(), "a major upgrade is under way: finish or abandon it".to_owned()),
+        (!ask.database.is_empty(), "name a database".to_owned()),
+        ((1..=TABLES_MAX).contains(&ask.tables.len()), format!("name 1 to {TABLES_MAX} tables")),
+        (
+            !owner.trim().is_empty()
+                && owner.len() <= SLOT_WORDS_MAX
+                && !owner.contains(char::is_control),
+            format!("name the owner in one line of at most {SLOT_WORDS_MAX} bytes"),
+        ),
+        (
+            ask.max_bytes >= SLOT_BUDGET_MIN,
+            format!("allow {} of WAL or more", bytes(SLOT_BUDGET_MIN)),
+        ),
+        (
+            ask.max_lag_ms.is_none_or(|ms| ms >= 1000),
+            "allow a lag of one second or more".to_owned(),
+        ),
+        (
+            json!(ask).to_string().len() <= DEFINITION_MAX,
+            format!("the definition exceeds {DEFINITION_MAX} bytes: split the stream"),
+        ),
+    ];
+    rules.into_iter().filter(|(holds, _)| !holds).map(|(_, why)| why).collect()
+}
+
+async fn resolve(db: &Session, chosen: &StreamTable) -> Result<Table, Error> {
+    let parts: Vec<String> = db.value("parse_ident($1)::name[]", &[&chosen.name]).await?;
+    let (schema, name) = match &parts[..] {
+        [name] => ("public".to_owned(), name.clone()),
+        [schema, name] => (schema.clone(), name.clone()),
+        _ => return Err(Error::Refused("write TABLE or SCHEMA.TABLE".to_owned())),
+    };
+    let (columns, filter) = (chosen.columns.clone(), chosen.filter.clone());
+    Ok(Table { schema, name, columns, filter, filter_columns: Vec::new() })
+}
+
+/// Lets PostgreSQL judge a condition, and returns its columns. The caller rolls back.
+async fn try_filter(db: &Session, table: &Table) -> Result<Vec<String>, Error> {
+    db.batch(&format!("BEGIN; {}", catalog::create(db, TRIAL))).await?;
+    catalog::add(db, TRIAL, table).await?;
+    let query = layout::query(TRIAL, std::slice::from_ref(table));
+    let [layout]: [Layout; 1] = db.value(&query, &[]).await?;
+    match db.list::<String>(STRAYS, &[TRIAL, &json!([layout.id]).to_string()]).await?.is_empty() {
+        true => Ok(layout.filter_columns),
+        false => Err(Error::Refused("its parentheses do not match".to_owned())),
+    }
+}
+
+fn of_table(table: &Table, layout: &Layout, checked: &mut Checked) {
+    let label = table.label();
+    checked.obstacles.extend(layout.obstacles.iter().map(|why| format!("table {label}: {why}")));
+    for name in table.columns.iter().filter(|_| layout.id.is_some()) {
+        if layout.columns.iter().all(|it| it.name != *name) {
+            checked
+                .obstacles
+                .push(format!("table {label} has no column {name} that PostgreSQL can publish"));
+        }
+    }
+    if table.columns.is_empty() && !layout.unsent.is_empty() {
+        checked.notes.push(format!(
+            "PostgreSQL does not publish these generated columns of {label}: {}",
+            list(&layout.unsent)
+        ));
+    }
+}

@@ -1,0 +1,77 @@
+-- The `Layout` of each table in `given.tables`. Takes no lock on them.
+SELECT json_agg(json_build_object(
+    'id', c.oid::bigint,
+    'member', member.oid::bigint,
+    'is_partitioned', c.relkind IS NOT DISTINCT FROM 'p',
+    'key', key.names,
+    'dropped', (SELECT count(*) FROM pg_attribute WHERE attrelid = c.oid AND attisdropped),
+    'filter_columns', filter.names,
+    'files', ARRAY(
+        SELECT json_build_object('table', p.oid::bigint, 'file', relfilenode::bigint, 'link', coalesce(i.xmin::text, ''))
+        FROM pg_class p LEFT JOIN pg_inherits i ON inhrelid = p.oid AND p.oid <> c.oid
+        WHERE p.oid = ANY (tree.ids) AND relkind = 'r' ORDER BY p.oid),
+    'columns', ARRAY(
+        SELECT json_build_object('number', attnum, 'name', attname, 'type_id', atttypid::bigint, 'modifier', atttypmod,
+            'version', a.xmin::text,
+            'settings', hashtext(concat(a, (SELECT oid FROM pg_attrdef WHERE (adrelid, adnum) = (attrelid, attnum)))),
+            'is_filled', EXISTS (SELECT FROM pg_attribute p WHERE p.attrelid = ANY (tree.ids) AND p.attname = a.attname AND p.atthasmissing),
+            'labels', ARRAY(SELECT hashtext(concat(e.oid, enumlabel)) FROM pg_type t JOIN pg_enum e ON enumtypid IN (t.oid, typelem, typbasetype)
+                WHERE t.oid = atttypid AND atttypid >= 16384 ORDER BY e.oid))
+        FROM pg_attribute a WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attname <> ALL (unsent.names)
+        ORDER BY attnum),
+    'unsent', unsent.names,
+    'obstacles', CASE
+        WHEN c.oid IS NULL THEN ARRAY['it does not exist: check the name and the database']
+        WHEN c.relkind NOT IN ('r', 'p') OR c.oid < 16384 THEN ARRAY['it is a view, a catalog or the like: name an ordinary table']
+        ELSE ARRAY(
+            SELECT why FROM pg_class p LEFT JOIN LATERAL (
+                SELECT array_agg(attname ORDER BY attname) AS names FROM pg_index JOIN pg_attribute ON attrelid = indrelid
+                WHERE indrelid = p.oid AND attnum = ANY (indkey[:indnkeyatts - 1]) AND indimmediate AND indisvalid
+                    AND CASE p.relreplident WHEN 'i' THEN indisreplident WHEN 'd' THEN indisprimary END) own ON true,
+            format('run ALTER TABLE %s REPLICA IDENTITY', p.oid::regclass) AS change,
+            LATERAL (SELECT CASE
+                WHEN p.relpersistence <> 'p' OR p.relkind = 'f' THEN
+                    format('%s writes no WAL, because it is unlogged, temporary or foreign: use a logged table', p.oid::regclass)
+                WHEN p.relreplident = 'n' THEN
+                    format('PostgreSQL would reject its updates, because its replica identity is NOTHING: %s DEFAULT', change)
+                WHEN p.relreplident <> 'f' AND own.names IS NULL THEN
+                    format('PostgreSQL would reject its updates and deletes, because it has no key: add a primary key that is not deferrable, or %s FULL', change)
+                WHEN p.relreplident <> 'f' AND NOT filter.names <@ own.names THEN
+                    format('PostgreSQL would reject its updates and deletes, because the condition names columns outside the key: %s FULL', change)
+                WHEN p.relreplident <> 'f' AND (c.relreplident = 'f' OR own.names <> key.names) THEN
+                    format('a partition has another replica identity: %s FULL', change)
+                WHEN own.names && unsent.names OR p.relreplident = 'f' AND is_18 AND unsent.names <> '{}' THEN
+                    format('its replica identity has a generated column, which PostgreSQL does not publish: %s USING INDEX with a unique index on other columns', change)
+            END) found (why)
+            WHERE p.oid = ANY (tree.ids) AND why IS NOT NULL AND (p.oid = c.oid OR p.relkind <> 'p') ORDER BY p.oid)
+        || ARRAY(
+            SELECT format('its chosen columns lack %I, which belongs to the key: choose it too', name) FROM unnest(key.names) name
+            WHERE it -> 'columns' <> '[]' AND NOT it -> 'columns' ? name)
+        || ARRAY(
+            SELECT format('it is a partition of %s, which the stream has too: name only one of them', relid)
+            FROM pg_partition_ancestors(c.oid) JOIN pg_class p ON p.oid = relid JOIN pg_namespace pn ON pn.oid = p.relnamespace
+            WHERE relid <> c.oid AND tables @> jsonb_build_array(jsonb_build_object('schema', pn.nspname, 'name', p.relname)))
+        END
+) ORDER BY place)
+FROM given, jsonb_array_elements(tables) WITH ORDINALITY AS chosen (it, place)
+    LEFT JOIN pg_namespace n ON nspname = (it ->> 'schema')::name
+    LEFT JOIN pg_class c ON (relname, relnamespace) = ((it ->> 'name')::name, n.oid)
+    LEFT JOIN LATERAL (
+        SELECT r.oid FROM pg_publication_rel r JOIN pg_publication p ON p.oid = prpubid
+        WHERE prrelid = c.oid AND pubname = given.publication) member ON true,
+    LATERAL (SELECT current_setting('server_version_num')::int >= 180000) server (is_18),
+    LATERAL (
+        WITH RECURSIVE below (id) AS (
+            SELECT c.oid UNION SELECT inhrelid FROM below JOIN pg_inherits ON inhparent = id WHERE c.relkind = 'p')
+        SELECT array_agg(id) FROM below) tree (ids),
+    LATERAL (
+        SELECT coalesce(array_agg(attname ORDER BY attnum), '{}') FROM pg_attribute
+        WHERE attrelid = c.oid AND NOT attisdropped AND attgenerated <> '' AND NOT (is_18 AND attgenerated = 's')) unsent (names),
+    LATERAL (
+        SELECT coalesce(array_agg(attname ORDER BY attname), '{}') FROM pg_index JOIN pg_attribute ON attrelid = indrelid
+        WHERE indrelid = c.oid AND attnum = ANY (indkey[:indnkeyatts - 1]) AND indimmediate AND indisvalid
+            AND CASE c.relreplident WHEN 'i' THEN indisreplident ELSE indisprimary END) key (names),
+    LATERAL (
+        SELECT coalesce(array_agg(attname ORDER BY attnum), ARRAY(SELECT jsonb_array_elements_text(it -> 'filter_columns')::name))
+        FROM pg_depend JOIN pg_attribute ON (attrelid, attnum) = (refobjid, refobjsubid)
+        WHERE (classid, objid, refobjid) = ('pg_publication_rel'::regclass, member.oid, c.oid)) filter (names)

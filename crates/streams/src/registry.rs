@@ -1,0 +1,171 @@
+//! The streams of this node: runs them while it is the writer, and reports their state.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_agent::{Database, Node};
+use quorate_api::slots::SlotsReport;
+use quorate_api::streams::{StreamReport, StreamState};
+use quorate_core::streams::{Stage, Stream, Table};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::limits::{LOOK, OPEN_WAIT, PROBLEM_GRACE, SEAT_WAIT};
+use crate::{Error, Feed, keeper};
+
+/// The feeds of this node, by their streams' names.
+pub struct Feeds {
+    node: Arc<Node>,
+    running: watch::Sender<BTreeMap<String, Arc<Feed>>>,
+}
+
+impl Feeds {
+    /// None runs yet.
+    pub fn new(node: Arc<Node>) -> Arc<Self> {
+        Arc::new(Self { node, running: watch::Sender::default() })
+    }
+
+    /// Runs until the process ends. `deliver` runs beside each feed, for its webhook.
+    pub async fn run<F: Future<Output = ()> + Send + 'static>(
+        self: Arc<Self>,
+        deliver: fn(Arc<Feed>) -> F,
+    ) {
+        let parts = &self.node.parts;
+        let Some(database) = &parts.database else { return };
+        quorate_tasks::spawn("stream-slots", sweep(Arc::clone(&self.node), Arc::clone(database)));
+        let (mut states, mut gates, mut ends) =
+            (parts.consensus.watch(), parts.gate.changes(), self.running.subscribe());
+        loop {
+            let state = parts.consensus.state();
+            for (name, stream) in &state.streams {
+                let is_new = !self.running.borrow().contains_key(name);
+                let Some(term) = self.node.serves(&state).filter(|_| is_new) else { continue };
+                let feed = Arc::new(Feed::new(
+                    Arc::clone(&self.node),
+                    Arc::clone(database),
+                    term,
+                    stream.clone(),
+                ));
+                self.running.send_modify(|all| drop(all.insert(name.clone(), Arc::clone(&feed))));
+                let (this, delivery) = (Arc::clone(&self), Box::pin(deliver(Arc::clone(&feed))));
+                quorate_tasks::spawn("stream", async move {
+                    let work = async {
+                        tokio::join!(
+                            keeper::keep(&feed),
+                            keeper::follow_confirmations(&feed),
+                            delivery
+                        )
+                    };
+                    tokio::select! {
+                        () = feed.over() => {}
+                        _ = Box::pin(work) => {}
+                    }
+                    this.running.send_modify(|all| drop(all.remove(&feed.stream.name)));
+                });
+            }
+            tokio::select! {
+                Ok(()) = states.changed() => {}
+                Ok(()) = gates.changed() => {}
+                Ok(()) = ends.changed() => {}
+                () = sleep(LOOK) => {}
+            }
+        }
+    }
+
+    /// The feed of a stream's present generation.
+    ///
+    /// # Errors
+    /// [`Error::Unknown`], or [`Error::Unavailable`] if this node is not the writer.
+    pub async fn get(&self, name: &str) -> Result<Arc<Feed>, Error> {
+        if !self.node.parts.consensus.state().streams.contains_key(name) {
+            return Err(Error::Unknown(name.to_owned()));
+        }
+        let mut running = self.running.subscribe();
+        let found = running.wait_for(|all| all.get(name).is_some_and(|it| it.record().is_ok()));
+        let found = timeout(SEAT_WAIT, found).await.ok().and_then(Result::ok);
+        found.and_then(|all| all.get(name).cloned()).ok_or_else(Error::no_writer)
+    }
+
+    /// The state of each stream. None unless this node is the writer.
+    pub fn reports(&self) -> Vec<StreamReport> {
+        let state = self.node.parts.consensus.state();
+        if state.streams.is_empty() || state.authority.writer != Some(self.node.parts.me) {
+            return Vec::new();
+        }
+        let (slots, running) = (self.node.slots.report(&self.node), self.running.borrow().clone());
+        let each = state.streams.values().map(|stream| {
+            let mut report = of_record(stream, &slots);
+            if let Some(feed) = running.get(&stream.name) {
+                add_work(&mut report, feed);
+            }
+            report
+        });
+        each.collect()
+    }
+}
+
+fn of_record(stream: &Stream, slots: &SlotsReport) -> StreamReport {
+    let slot = stream.slot();
+    let standing = slots.slots.iter().find(|it| it.slot.name == slot && stream.has_slot());
+    let budget = standing.and_then(|it| it.spec.as_ref()).unwrap_or(&stream.budget);
+    let (state, gap) = match &stream.stage {
+        Stage::Preparing(_) => (StreamState::Preparing, None),
+        Stage::Open { .. } => (StreamState::Idle, None),
+        Stage::Gap(gap) => (StreamState::Gap, Some(gap.clone())),
+        Stage::Dropping => (StreamState::Dropping, None),
+    };
+    StreamReport {
+        name: stream.name.clone(),
+        database: stream.database.clone(),
+        tables: stream.tables.iter().map(Table::label).collect(),
+        owner: budget.owner.clone(),
+        has_webhook: stream.webhook.is_some(),
+        state,
+        step: None,
+        problem: None,
+        gap,
+        missing: Vec::new(),
+        lag_bytes: standing.and_then(|it| it.slot.confirmed).map(|at| slots.end.bytes_since(at)),
+        lag_ms: standing.and_then(|it| it.lag_ms),
+        max_bytes: budget.max_bytes,
+        continues_on: slots.carried.get(&slot).into_iter().flat_map(|it| it.ready()).collect(),
+        slot: stream.has_slot().then_some(slot),
+        parked: 0,
+    }
+}
+
+fn add_work(report: &mut StreamReport, feed: &Feed) {
+    let (layouts, board) = (feed.catalog.latest(), feed.board());
+    if report.state == StreamState::Idle && board.is_read {
+        report.state =
+            if board.has_snapshot { StreamState::Snapshot } else { StreamState::Streaming };
+    }
+    let lasting = board
+        .upkeep
+        .iter()
+        .chain(board.delivery.iter().filter(|_| report.slot.is_some()))
+        .find(|(since, _)| since.elapsed() >= PROBLEM_GRACE);
+    report.problem = lasting.map(|(_, text)| text.clone());
+    (report.step, report.parked) = (board.step.clone(), board.parked);
+    let tables = report.tables.iter().zip(layouts.iter());
+    report.missing =
+        tables.filter_map(|(name, it)| Some(format!("{name}: {}", it.missing()?))).collect();
+}
+
+/// Drops the slots of ended generations, which a former writer would keep with all their WAL.
+async fn sweep(node: Arc<Node>, database: Arc<Database>) {
+    loop {
+        sleep(LOOK).await;
+        let (state, carried) = (node.parts.consensus.state(), node.carry.notes());
+        for standing in node.slots.report(&node).slots {
+            let name = &standing.slot.name;
+            if state.is_ended_stream_slot(name) && !carried.contains_key(name) {
+                let is_dropped = matches!(
+                    timeout(OPEN_WAIT, Box::pin(database.admin.end_slot(name))).await,
+                    Ok(Ok(_))
+                );
+                tracing::debug!(slot = name, is_dropped, "a stream no longer needs its slot");
+            }
+        }
+    }
+}

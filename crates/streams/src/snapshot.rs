@@ -1,0 +1,140 @@
+//! The rows of tables at an exact position in the WAL.
+//!
+//! A temporary slot gives the position and its snapshot. The stream's own slot is older, so it has
+//! every later change.
+
+use postgres_protocol::escape::escape_identifier;
+use quorate_core::Lsn;
+use quorate_core::streams::Table;
+use quorate_logical::{Connection, pgoutput};
+use serde_json::json;
+
+use crate::events::{Events, Images, Op};
+use crate::layout::{self, Layout, quoted};
+use crate::limits::{CHUNK_BYTES, SNAPSHOT_ATTEMPTS};
+use crate::outlet::Outlet;
+use crate::rows::Shape;
+use crate::token::Tables;
+use crate::{Error, Feed};
+
+const UNDEFINED_TABLE: &str = "42P01";
+
+pub(crate) struct Snapshot {
+    /// It shows exactly the transactions whose commit records begin before this position.
+    pub(crate) at: Lsn,
+    pub(crate) tables: Tables,
+    layouts: Vec<(usize, Layout)>,
+    db: Connection,
+}
+
+impl Snapshot {
+    pub(crate) async fn take(feed: &Feed, tables: Tables) -> Result<Self, Error> {
+        feed.board().has_snapshot = true;
+        for _ in 0..SNAPSHOT_ATTEMPTS {
+            if let Some(snapshot) = Box::pin(Self::attempt(feed, tables)).await? {
+                return Ok(snapshot);
+            }
+        }
+        Err(Error::failed("the tables were altered during each attempt at a snapshot: try again"))
+    }
+
+    /// `None` if a table was altered before it was locked. A rewritten table looks empty to an older
+    /// snapshot.
+    async fn attempt(feed: &Feed, tables: Tables) -> Result<Option<Self>, Error> {
+        // Notices from before the snapshot cause no second one.
+        feed.catalog.refresh().await?;
+        feed.set_step("waits for open transactions");
+        let mut db = feed.connect().await?;
+        let pid = field(&mut db, "SELECT pg_backend_pid()", 0).await?;
+        db.batch("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY").await?;
+        let create = format!(
+            "CREATE_REPLICATION_SLOT quorate_snapshot_{pid} TEMPORARY LOGICAL pgoutput (SNAPSHOT 'use')"
+        );
+        let at = field(&mut db, &create, 1).await?.parse().map_err(Error::failed)?;
+        let query = layout::query(&feed.stream.publication(), &feed.stream.tables);
+        let all: Vec<Layout> =
+            serde_json::from_str(&field(&mut db, &query, 0).await?).map_err(Error::failed)?;
+        let layouts: Vec<_> =
+            all.into_iter().enumerate().filter(|(at, _)| tables.has(*at)).collect();
+        for (index, layout) in layouts.iter().filter(|(_, it)| it.member.is_some()) {
+            let table = source(&feed.stream.tables[*index], layout);
+            match db.batch(&format!("LOCK {table} IN ACCESS SHARE MODE")).await {
+                Err(quorate_logical::Error::Server { code, .. }) if code == UNDEFINED_TABLE => {
+                    return Ok(None);
+                }
+                locked => locked?,
+            }
+        }
+        let now = feed.catalog.refresh().await?;
+        let is_current = layouts.iter().all(|(index, it)| it.reads_like(&now[*index]));
+        Ok(is_current.then_some(Self { at, tables, layouts, db }))
+    }
+
+    /// Sends the rows, except the last chunk. Returns the tables' shapes by their OIDs.
+    pub(crate) async fn send(
+        mut self,
+        events: &mut Events,
+        outlet: &Outlet,
+    ) -> Result<Vec<(u32, Shape)>, Error> {
+        let (feed, mut shapes) = (&outlet.feed, Vec::new());
+        let published = self.layouts.iter().filter(|(_, it)| it.member.is_some());
+        let labels: Vec<_> =
+            published.map(|(at, _)| (*at, feed.stream.tables[*at].label())).collect();
+        events.begin_snapshot(&labels, self.at);
+        for (index, layout) in &self.layouts {
+            let table = &feed.stream.tables[*index];
+            let (Some(id), Some(member)) = (layout.id, layout.member) else {
+                events.note(
+                    "missing",
+                    &json!({ "table": table.label(), "reason": layout.missing() }),
+                );
+                continue;
+            };
+            let names: Vec<_> = layout.columns.iter().map(|it| it.name.as_str()).collect();
+            let types: Vec<_> = layout.columns.iter().map(|it| (it.type_id, it.modifier)).collect();
+            let shape =
+                Shape::new((*index, table), &names, feed.catalog.types(&types).await?, &layout.key);
+            events.schema(&shape);
+            // PostgreSQL prints the condition, so the user's own text never runs here.
+            let filter = format!(
+                "SELECT coalesce(pg_get_expr(prqual, prrelid), 'true') FROM pg_publication_rel WHERE oid = {member}"
+            );
+            let filter = field(&mut self.db, &filter, 0).await?;
+            let value = |name: &&str| {
+                if table.shows(name) { escape_identifier(name) } else { "NULL".to_owned() }
+            };
+            let values = names.iter().map(value).collect::<Vec<_>>().join(", ");
+            feed.set_step(table.label());
+            self.db
+                .scan(&format!("SELECT {values} FROM {} WHERE {filter}", source(table, layout)))
+                .await?;
+            let mut rows = 0u64;
+            while let Some(data) = self.db.next_row().await? {
+                let row = pgoutput::query_row(&data).map_err(Error::failed)?;
+                events.row(Op::Read, &shape, Images { after: Some(&row), ..Images::default() });
+                rows += 1;
+                if events.out.len() >= CHUNK_BYTES {
+                    feed.set_step(format!("{}: {rows} rows", table.label()));
+                    outlet.send(std::mem::take(&mut events.out), self.at).await?;
+                }
+            }
+            shapes.push((id, shape));
+        }
+        self.db.batch("COMMIT").await?;
+        let mut board = feed.board();
+        (board.has_snapshot, board.step) = (false, None);
+        Ok(shapes)
+    }
+}
+
+/// A table with its partitions, but without tables that inherit from it.
+fn source(table: &Table, layout: &Layout) -> String {
+    format!("{}{}", if layout.is_partitioned { "" } else { "ONLY " }, quoted(table))
+}
+
+/// One value of a query's first row.
+async fn field(db: &mut Connection, sql: &str, column: usize) -> Result<String, Error> {
+    let rows = db.simple(sql).await?;
+    let value = rows.into_iter().next().and_then(|row| row.into_iter().nth(column)?);
+    value.ok_or_else(|| Error::failed("PostgreSQL gave an unexpected answer during a snapshot"))
+}

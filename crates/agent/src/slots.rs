@@ -126,12 +126,16 @@ impl Slots {
         let state = node.parts.consensus.state();
         let Some(writer) = state.authority.writer.filter(|w| *w != node.parts.me) else { return };
         let Some(word) = node.parts.health.status_of(writer).and_then(|s| s.writer) else { return };
+        self.remember_word(word.term, &word.slots);
+    }
+
+    fn remember_word(&self, term: Term, word: &SlotsWord) {
         let mut remembered = lock(&self.remembered);
-        if word.term > remembered.0 {
-            *remembered = (word.term, BTreeMap::new());
+        if term > remembered.0 {
+            *remembered = (term, BTreeMap::new());
         }
-        if word.term == remembered.0 {
-            remembered.1.extend(word.slots.confirmed);
+        if term == remembered.0 {
+            remembered.1.extend(word.confirmed.clone());
         }
     }
 }

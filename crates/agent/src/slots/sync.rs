@@ -238,6 +238,10 @@ impl Carrier {
         let document = state.document();
         let me = self.node.parts.me;
         let writer_slots = writer_slots(&self.node, state).filter(|_| follows);
+        if let Some(word) = &writer_slots {
+            // After a failover, a slot beyond the remembered position would count as a gap.
+            self.node.slots.remember_word(state.authority.term, word);
+        }
         let disk = self.node.slots.disk().map_or(DiskLevel::Fine, |d| d.level);
         plan(&CarryView {
             me,

@@ -52,9 +52,10 @@ pub async fn check(
     for table in tables.iter_mut().filter(|it| it.filter.is_some()) {
         match try_filter(&db, table).await {
             Ok(columns) => table.filter_columns = columns,
-            Err(error) => {
-                checked.obstacles.push(format!("the condition for {}: {error}", table.label()))
-            }
+            Err(error) => checked.obstacles.push(format!(
+                "the condition for {}: {error}. Use its columns, and built-in immutable functions",
+                table.label()
+            )),
         }
         db.batch("ROLLBACK").await?;
     }

@@ -113,6 +113,7 @@ async fn prepare(feed: &Feed) -> Result<(), Error> {
 /// reads yet, so the writer's slot can skip ahead.
 async fn await_standbys(feed: &Feed) -> Result<(), Error> {
     let (node, major) = (&feed.node, feed.database.options.install.major());
+    let home = feed.home().await?;
     loop {
         let state = node.parts.consensus.state();
         let document = state.document();
@@ -125,6 +126,10 @@ async fn await_standbys(feed: &Feed) -> Result<(), Error> {
         };
         if feed.is_judged(&state) && !state.data_nodes().any(is_awaited) {
             return Ok(());
+        }
+        if carried.nodes.values().any(|it| it.stage == CarryStage::Making) {
+            // A standby's slot needs up to three of these records.
+            home.batch("SELECT pg_log_standby_snapshot()").await?;
         }
         let furthest = carried.nodes.values().filter_map(|it| it.at).max().unwrap_or_default();
         advance(feed, furthest.min(feed.released())).await?;

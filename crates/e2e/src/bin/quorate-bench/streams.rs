@@ -61,11 +61,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
 impl Rig {
     fn sql(&self, sql: &str) -> Result<String> {
-        let rows = local::query_within(
-            &self.cluster.node(&self.writer)?.socket_dir(),
-            sql,
-            STATEMENT_WAIT,
-        )?;
+        let mut login = tokio_postgres::Config::new();
+        login.host_path(self.cluster.node(&self.writer)?.socket_dir()).user("postgres");
+        let rows = local::run(&login, sql, STATEMENT_WAIT)?;
         Ok(rows.into_iter().flatten().flatten().next().unwrap_or_default())
     }
 

@@ -47,8 +47,9 @@ fn a_snapshot_and_its_changes_rebuild_the_tables() -> Result<()> {
     replica.take(&snapshot);
     replica.check(&cluster, "kinds", "kinds")?;
     let changes = format!(
-        "TRUNCATE notes; INSERT INTO notes VALUES (1, 1, {LARGE}); ALTER TABLE notes ADD more int;
+        "INSERT INTO notes VALUES (1, 1, {LARGE}); ALTER TABLE notes ADD more int;
          UPDATE notes SET id = 2; UPDATE kinds SET c = 2; UPDATE users SET region = translate(region, 'eus', 'ueu');
+         TRUNCATE users; INSERT INTO users VALUES (3, 'eu', 'x');
          SELECT pg_logical_emit_message(true, 'outbox', 'hello'), pg_logical_emit_message(true, 'other', 'secret')"
     );
     sql(&cluster, &changes)?;
@@ -56,7 +57,7 @@ fn a_snapshot_and_its_changes_rebuild_the_tables() -> Result<()> {
     let events = consumer.read(&cluster, &after)?;
     assert_eq!(
         ops(&events),
-        "start begin schema truncate insert schema update schema update schema delete insert message commit end"
+        "start begin schema insert schema update schema update schema delete insert truncate insert message commit end"
     );
     ensure!(events.iter().any(|it| it["unchanged"] == json!(["body"]) && it["old_key"]["id"] == 1));
     ensure!(!json!([&snapshot, &events]).to_string().contains("password"));
@@ -68,7 +69,7 @@ fn a_snapshot_and_its_changes_rebuild_the_tables() -> Result<()> {
     let envelopes = consumer.read(&cluster, &format!("{after}&format=debezium"))?;
     assert_eq!(
         ops(&envelopes),
-        "start begin schema t c schema d c schema u schema d c message commit end"
+        "start begin schema c schema d c schema u schema d c t c message commit end"
     );
     let moved = envelopes.iter().find(|it| it["after"]["id"] == 2).context("no row")?;
     ensure!(

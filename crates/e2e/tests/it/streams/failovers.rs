@@ -141,7 +141,7 @@ fn changes_of_peer(text: &str) -> Vec<String> {
             ["COMMIT", id] if seen.insert(id) => {
                 all.extend(open.iter().map(|it| format!("{id} {it}")))
             }
-            ["table", table, "", op, ..] => {
+            ["table", table, "", op, ..] if table.starts_with("public.") => {
                 open.push(format!(
                     "{table:?} {:?} {} {}",
                     op.to_lowercase(),

@@ -59,7 +59,7 @@ fn a_commit_that_only_the_writer_has_is_withheld() -> Result<()> {
         "no standby receives WAL: neither a small nor a large commit reaches a consumer",
     );
     let cluster = Cluster::of(3).start()?;
-    sql(&cluster, TABLE)?;
+    sql(&cluster, &format!("{TABLE}; GRANT ALL ON t, t_id_seq TO public"))?;
     let writer = cluster.wait_writer()?;
     let consumer = Consumer::create(&cluster, "search", "t", &["--no-snapshot"])?;
     let (to, inserts) = std::sync::mpsc::channel();

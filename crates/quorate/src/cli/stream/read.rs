@@ -118,7 +118,10 @@ impl Reader<'_> {
                 || since.elapsed() > OUTAGE_MAX
             {
                 return Err(match &self.args.output {
-                    Some(path) => error.context(format!("cannot continue {}", path.display())),
+                    Some(path) => error.context(format!(
+                        "cannot continue {} (a new file would begin without a token)",
+                        path.display()
+                    )),
                     None => error,
                 });
             }

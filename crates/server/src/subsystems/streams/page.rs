@@ -35,9 +35,8 @@ pub(super) fn panel(reports: &[StreamReport]) -> Panel {
             td { @if it.continues_on.is_empty() { "no standby" } @else { (list(&it.continues_on)) } }
         } } }
     } };
-    let details = html! { section {
-        h2 { (TITLE) }
+    let details = html! {
         @if reports.is_empty() { p { (line) } } @else { (wide(TITLE, &table)) }
-    } };
+    };
     Panel { area: AREA, title: "Streams", line, details }
 }

@@ -23,6 +23,7 @@ pub mod review;
 pub mod shards;
 pub mod slots;
 pub mod status;
+pub mod streams;
 pub mod tables;
 pub mod tier;
 pub mod traffic;

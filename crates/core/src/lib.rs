@@ -38,6 +38,7 @@ pub mod shards;
 pub mod slots;
 pub mod state;
 pub mod status;
+pub mod streams;
 pub mod tables;
 pub mod time;
 pub mod upgrade;

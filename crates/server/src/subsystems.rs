@@ -7,6 +7,7 @@ mod on_writer;
 pub(crate) mod regions;
 pub(crate) mod shards;
 pub(crate) mod slots;
+mod streams;
 pub(crate) mod tables;
 mod upgrade;
 
@@ -33,6 +34,7 @@ fn all() -> Vec<Entry> {
         entry(|node, _, _| backups::Backups(Arc::clone(node))),
         entry(|node, config, _| follow::Follow::new(node, config)),
         entry(|node, _, _| slots::Slots::new(node)),
+        entry(|node, _, _| streams::ChangeStreams::new(node)),
         entry(|node, _, _| regions::Regions(Arc::clone(node))),
         entry(|node, _, _| shards::Shards::new(node)),
         entry(tables::Tables::new),

@@ -52,6 +52,7 @@ mod seaweed;
 mod shards;
 mod slots;
 mod standbys;
+mod streams;
 mod tables;
 mod tablespaces;
 mod take_over;

@@ -33,6 +33,7 @@ mod shards;
 pub mod show;
 pub mod slots;
 pub mod start;
+mod stream;
 pub mod tables;
 mod take_over;
 mod terminal;
@@ -65,6 +66,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Repair", &["failover", "rebuild", "address", "recover"]),
     ("Change schema and data", &["ddl", "backfill"]),
     ("Upgrade and move", &["upgrade", "copy"]),
+    ("Feed other systems", &["stream"]),
     ("Back up and restore", &["backup", "restore", "delayed"]),
     ("Survive a region, or move", &["lead", "follow"]),
     ("Write in more than one place", &["region", "tables", "shards"]),
@@ -273,6 +275,11 @@ pub enum Command {
         #[command(subcommand)]
         command: upgrade::UpgradeCommand,
     },
+    /// Send the rows of tables, and then each change, to a consumer or a webhook.
+    Stream {
+        #[command(subcommand)]
+        command: stream::StreamCommand,
+    },
     /// Move a database in from another PostgreSQL, or tables out to one.
     Copy {
         #[command(subcommand)]
@@ -393,6 +400,7 @@ pub(crate) async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Config { command } => config::config(global, command).await,
         Command::Backfill(args) => backfill::backfill(global, args).await,
         Command::Upgrade { command } => Box::pin(upgrade::upgrade(global, command)).await,
+        Command::Stream { command } => Box::pin(stream::stream(global, command)).await,
         Command::Copy { command } => Box::pin(copy::copy(global, command)).await,
         Command::Shards { command } => Box::pin(shards::shards(global, command)).await,
         Command::Backup { command, full } => backup::backup(global, command, full).await,

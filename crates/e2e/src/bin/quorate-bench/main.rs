@@ -16,6 +16,7 @@ mod lag;
 mod load;
 mod regions;
 mod shards;
+mod streams;
 mod table;
 mod tables;
 
@@ -51,6 +52,8 @@ pub(crate) enum Bench {
     Tables(tables::Options),
     /// Writes with one, two and three workers of Citus, each with the same CPU quota.
     Shards(shards::Options),
+    /// Speed, delay and memory of a change stream, compared with `pg_recvlogical`.
+    Streams(streams::Options),
     /// From `quorate demo` to the first row written.
     Demo {
         #[command(flatten)]
@@ -120,6 +123,7 @@ fn main() -> Result<()> {
         Bench::Regions(options) => regions::run(&options),
         Bench::Tables(options) => tables::run(&options),
         Bench::Shards(options) => shards::run(&options),
+        Bench::Streams(options) => streams::run(&options),
         Bench::Demo { build, runs } => demo::run(&build.binary()?, build.bin_dir.as_deref(), runs),
         Bench::Idle { build, seconds } => {
             load::idle(&build, &build.binary()?, Duration::from_secs(seconds))

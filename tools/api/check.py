@@ -26,6 +26,7 @@ HARMLESS = {
         "/api/token", "/api/alerts/silence", "/api/alerts/unsilence", "/api/slots/drop",
         "/api/slots/ack", "/api/validate", "/api/drill/canary", "/api/tables", "/api/tables/on",
         "/api/tables/off", "/api/tables/key/create", "/api/tables/key/revoke", "/api/upgrade/host",
+        "/api/tables/default",
     ],
     "do nothing without an archive": [
         "/api/backups", "/api/backups/flush", "/api/backups/point", "/api/backups/expire",
@@ -66,7 +67,7 @@ DISTURBING = [
 # Not tested: the cluster would connect to random hosts, become a region, or change its version.
 SKIPPED = [
     "/api/address", "/api/backups/probe", "/api/region/create", "/api/region/join",
-    "/api/copies/start", "/api/upgrade/begin",
+    "/api/copies/start", "/api/upgrade/begin", "/api/tables/restore",
 ]
 # Last, because removed nodes do not come back.
 LAST = ["/api/remove", "/api/standalone"]

@@ -81,6 +81,11 @@ def description(table: Json) -> Json:
         "AttributeDefinitions": unordered(table.get("AttributeDefinitions", [])),
         "BillingMode": table.get("BillingModeSummary", {}).get("BillingMode", "PROVISIONED"),
         "units": [units.get("ReadCapacityUnits"), units.get("WriteCapacityUnits")],
+        "indexes": unordered([
+            [kind, index["IndexName"], index["KeySchema"], index["Projection"]]
+            for kind in ("Global", "Local")
+            for index in table.get(f"{kind}SecondaryIndexes", [])
+        ]),
     }
 
 

@@ -14,7 +14,9 @@ from random import Random
 
 import differences
 import fixed
+import indexes
 import invalid
+import legacy
 import valid
 from answers import ask
 from cases import Case, Table
@@ -53,6 +55,8 @@ class Run:
             self.check(valid.batch_write(rng, [table], deletes=0))
         for _ in range(requests):
             self.check_pages(valid.random_case(rng, self.tables, self.plain))
+        for _ in range(requests):
+            self.check(rng.choice([legacy.read, legacy.write])(rng, rng.choice(self.tables)))
         first = self.tables[0]
         for case in fixed.table_cases(self.tables, self.prefix):
             self.check(case)
@@ -61,31 +65,54 @@ class Run:
         self.store(first, invalid.KEY, invalid.ITEM)
         for name, case in fixed.unsupported(first):
             self.check_rejection(case, name)
-        for case in invalid.cases(first):
+        for case in [*invalid.cases(first), *legacy.invalid(first)]:
             self.check(case)
         for table in self.tables:
             self.check(Case("DeleteTable", {"TableName": table.name}))
 
+    def run_indexes(self, rng: Random, requests: int) -> None:
+        table = Table(f"{self.prefix}-indexed", SCHEMAS[0])
+        self.create(table, indexes.DEFINITION)
+        for turn in range(requests):
+            if turn < 20 or rng.random() < 0.4:
+                self.check(indexes.write(rng, table))
+            else:
+                index = rng.choice(indexes.GLOBAL + indexes.LOCAL)
+                self.check_pages(indexes.read(rng, table, index))
+        for case in indexes.invalid(table):
+            self.check(case)
+        self.check(indexes.change(table, Create=indexes.LATE))
+        self.wait_active(table)
+        for _ in range(10):
+            self.check_pages(indexes.read(rng, table, indexes.LATE))
+        self.check(indexes.change(table, Delete={"IndexName": indexes.LATE["IndexName"]}))
+        self.check(Case("DescribeTable", {"TableName": table.name}))
+        for server in self.servers:
+            server.must("DeleteTable", {"TableName": table.name})
+
     def create_tables(self) -> None:
+        units = {"ReadCapacityUnits": 5, "WriteCapacityUnits": 7}
+        provisioned = {"BillingMode": "PROVISIONED", "ProvisionedThroughput": units}
         for table in self.tables:
-            body = table.definition()
-            if "sk" not in table.types:
-                units = {"ReadCapacityUnits": 5, "WriteCapacityUnits": 7}
-                body |= {"BillingMode": "PROVISIONED", "ProvisionedThroughput": units}
-            if not self.plain:
-                body["Tags"] = [{"Key": KIND_TAG, "Value": "conditional"}]
-            self.check(Case("CreateTable", body))
+            self.create(table, {} if "sk" in table.types else provisioned)
+
+    def create(self, table: Table, more: Json) -> None:
+        tags = [{"Key": KIND_TAG, "Value": "plain" if self.plain else "conditional"}]
+        self.check(Case("CreateTable", table.definition() | more | {"Tags": tags}))
+        self.wait_active(table)
+
+    def wait_active(self, table: Table) -> None:
         deadline = time.monotonic() + ACTIVE_SECONDS_MAX
         for server in self.servers:
-            for table in self.tables:
-                while True:
-                    found = server.must("DescribeTable", {"TableName": table.name})["Table"]
-                    if found["TableStatus"] == "ACTIVE":
-                        break
-                    if time.monotonic() > deadline:
-                        raise RuntimeError(f"{server.name}: {table.name} does not become ACTIVE")
-                    time.sleep(0.05)
-                self.arn_prefixes[server.name] = found["TableArn"].removesuffix(table.name)
+            while True:
+                found = server.must("DescribeTable", {"TableName": table.name})["Table"]
+                states = {index["IndexStatus"] for index in found.get("GlobalSecondaryIndexes", [])}
+                if states | {found["TableStatus"]} == {"ACTIVE"}:
+                    break
+                if time.monotonic() > deadline:
+                    raise RuntimeError(f"{server.name}: {table.name} does not become ACTIVE")
+                time.sleep(0.05)
+            self.arn_prefixes[server.name] = found["TableArn"].removesuffix(table.name)
 
     def check_pages(self, case: Case) -> None:
         """Checks the case. For a Query, each further page is a new case."""
@@ -186,6 +213,8 @@ def main() -> int:
     rng = Random(options.seed)
     for run in runs:
         run.run(rng, options.requests)
+    for run in runs:
+        run.run_indexes(rng, options.requests)
     for run in runs:
         run.print_counts()
     return 1 if any(run.verdicts[UNEXPLAINED] for run in runs) else 0

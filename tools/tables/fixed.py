@@ -85,20 +85,6 @@ def table_cases(tables: list[Table], prefix: str) -> Iterator[Case]:
 
 def unsupported(table: Table) -> Iterator[tuple[str, Case]]:
     """Requests that DynamoDB accepts, each with the name that Quorate's error must contain."""
-    name: Json = {"TableName": table.name}
-    create = table.definition() | {"TableName": f"{table.name}-indexed"}
-    keys = create["KeySchema"]
-    index = {"IndexName": "second", "KeySchema": keys, "Projection": {"ProjectionType": "ALL"}}
-    query = name | expression("KeyConditionExpression", "pk = :s")
+    create = table.definition() | {"TableName": f"{table.name}-streamed"}
     stream = {"StreamEnabled": True, "StreamViewType": "KEYS_ONLY"}
-    requests: list[tuple[str, Json, str, object]] = [
-        ("CreateTable", create, "GlobalSecondaryIndexes", [index]),
-        ("CreateTable", create, "LocalSecondaryIndexes", [index]),
-        ("CreateTable", create, "StreamSpecification", stream),
-        ("Query", query, "IndexName", "second"),
-        ("Scan", name, "IndexName", "second"),
-        ("GetItem", name | {"Key": KEY}, "AttributesToGet", ["n1"]),
-        ("PutItem", name | {"Item": ITEM}, "Expected", {"n1": {"Exists": False}}),
-    ]
-    for operation, body, parameter, value in requests:
-        yield parameter, Case(operation, body | {parameter: value})
+    yield "StreamSpecification", Case("CreateTable", create | {"StreamSpecification": stream})

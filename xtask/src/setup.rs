@@ -200,10 +200,20 @@ fn seaweedfs(dir: &str) -> Result<Option<String>> {
 /// Installs clients and other servers for DynamoDB's protocol below `target/`. Returns their
 /// directory.
 pub fn dynamodb_programs() -> Result<String> {
-    let dir = target()?.join("dynamodb").display().to_string();
-    let packages = [&["moto[dynamodb]==5.2.7", "boto3==1.45.8", "awscli==1.46.3"], &FLASK[..]];
+    let dir = target()?.join("dynamodb-clients").display().to_string();
+    let libraries = ["pynamodb==6.1.0", "celery==5.7.0", "python-dynamodb-lock==0.9.1"];
+    let packages =
+        [&["moto[dynamodb]==5.2.7", "boto3==1.45.8", "awscli==1.46.3"], &FLASK[..], &libraries];
     python_program(&format!("{dir}/python"), "moto_server", &packages.concat())?;
-    node_program(&dir, "dynalite", &["dynalite@4.0.0", "@aws-sdk/client-dynamodb@3.1189.0"])?;
+    let libraries = [
+        "dynamoose@4.2.0",
+        "electrodb@3.9.3",
+        "connect-dynamodb@3.0.5",
+        "express@5.3.0",
+        "express-session@1.19.0",
+    ];
+    let packages = [&["dynalite@4.0.0", "@aws-sdk/client-dynamodb@3.1189.0"], &libraries[..]];
+    node_program(&dir, "dynalite", &packages.concat())?;
     Ok(dir)
 }
 

@@ -42,6 +42,7 @@ mod marks;
 mod replace;
 pub mod restore;
 mod store;
+mod tables;
 mod take;
 
 pub use archive::flush;
@@ -53,6 +54,7 @@ pub use head::before_stop;
 pub use marks::{canary, restore_point};
 pub use replace::check_restored;
 pub use store::{end_probe, probe};
+pub use tables::{QuorumTables, TablePage, check_tables};
 pub use take::begin;
 
 /// The state of this node's archiving and backups.
@@ -75,6 +77,8 @@ pub struct Backups {
     left: Mutex<Option<Left>>,
     /// See [`head::host`].
     host: OnceLock<Option<String>>,
+    /// The source of quorum tables, once this node has opened its store.
+    pub tables: OnceLock<Box<dyn QuorumTables>>,
 }
 
 impl Backups {

@@ -221,6 +221,9 @@ pub struct Progress {
     /// The reason of a failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
+    /// The quorum tables that the backup lacks, with the reason. The rest can be restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub omitted: Option<String>,
 }
 
 /// The steps of a backup.

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use quorate_core::backup::BackupId;
 use quorate_core::because::list;
 use quorate_core::finding::Finding;
-use quorate_core::tables::{Layout, Range, Step, TableKind};
+use quorate_core::tables::{DefaultKind, Index, Layout, Range, Scope, Step, TableKind};
 use quorate_core::{NodeId, State};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -21,8 +22,14 @@ endpoints! {
     /// Close the port for DynamoDB's protocol on every node, and keep the items.
     TablesOff: Post "/api/tables/off", () => TablesSwitched;
     /// Create an access key, and return its secret once.
-    CreateTablesKey: Post "/api/tables/key/create", TablesKeyRequest => TablesKey,
+    CreateTablesKey: Post "/api/tables/key/create", NewTablesKey => TablesKey,
         example {"name": "shop"};
+    /// Choose the kind of future tables that have none of Quorate's tags.
+    SetTablesDefault: Post "/api/tables/default", TablesDefault => TablesDefault,
+        example {"kind": "conditional"};
+    /// Begin to restore quorum tables from a backup. `/api/tables` shows the progress.
+    RestoreTables: Post "/api/tables/restore", TablesRestoreRequest => TablesRestoring,
+        example {"archive": "/mnt/backups/01e708636741a49d", "backup": "20261221T023000Z"};
     /// Make an access key invalid.
     RevokeTablesKey: Post "/api/tables/key/revoke", TablesKeyRequest => TablesKeyRevoked,
         example {"name": "shop"};
@@ -51,6 +58,56 @@ pub struct TablesSwitched {
 pub struct TablesKeyRequest {
     /// The key's name: 1 to 64 letters, digits, '-', '_' or '.'.
     pub name: String,
+}
+
+/// A request for a new access key.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewTablesKey {
+    /// The key's name: 1 to 64 letters, digits, '-', '_' or '.'.
+    pub name: String,
+    /// Limits the key to these tables. A name that ends in `*` is a prefix. Empty: all tables.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tables: Vec<String>,
+    /// Limits the key to reading.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub read_only: bool,
+}
+
+/// The cluster's setting for new tables.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TablesDefault {
+    /// The kind of a table that has none of Quorate's tags.
+    pub kind: DefaultKind,
+}
+
+/// A request to restore quorum tables.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TablesRestoreRequest {
+    /// The archive with the cluster's folder, as `/api/backups` shows it.
+    pub archive: String,
+    /// The node's file with the archive's secret key, unless its `archive.env` names one.
+    pub key_file: Option<String>,
+    /// The backup.
+    pub backup: BackupId,
+    /// The tables' names in the backup. Empty: all tables.
+    #[serde(default)]
+    pub tables: Vec<String>,
+    /// Another name for the one restored table.
+    pub rename: Option<String>,
+    /// Another N. W and R then become a majority of it.
+    pub copies: Option<u8>,
+}
+
+/// Restores that have begun.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct TablesRestoring {
+    /// The backup.
+    pub backup: BackupId,
+    /// The number of items of each new table.
+    pub tables: BTreeMap<String, u64>,
 }
 
 /// A new access key.
@@ -87,6 +144,12 @@ pub struct Status {
     pub nodes: BTreeMap<NodeId, NodeStatus>,
     /// The id of each access key, by its name.
     pub keys: BTreeMap<String, String>,
+    /// The limits of the access keys that have any, by name.
+    #[serde(default)]
+    pub scopes: BTreeMap<String, Scope>,
+    /// The kind of new tables that have none of Quorate's tags.
+    #[serde(default)]
+    pub default_kind: DefaultKind,
     /// Sentences about everything that needs attention.
     pub problems: Vec<String>,
     /// The same problems as findings.
@@ -114,6 +177,35 @@ pub struct TableStatus {
     pub items: u64,
     /// Bytes of one copy of all items, before compression.
     pub bytes: u64,
+    /// Secondary indexes by name.
+    #[serde(default)]
+    pub indexes: BTreeMap<String, IndexStatus>,
+    /// The restore that still fills the table.
+    pub restore: Option<RestoreStatus>,
+}
+
+/// One secondary index.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "QuorumTableIndex")]
+pub struct IndexStatus {
+    /// Whether the index is a local one, rather than a global one.
+    pub local: bool,
+    /// The partition key, then any sort key.
+    pub keys: Vec<String>,
+    /// The slowest node's progress in per cent, until the backfill ends.
+    pub backfill: Option<u8>,
+}
+
+/// An unfinished restore of a table.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "QuorumTableRestore")]
+pub struct RestoreStatus {
+    /// The backup.
+    pub backup: BackupId,
+    /// The table's items in the backup.
+    pub items: u64,
+    /// Why the restore makes no progress.
+    pub problem: Option<String>,
 }
 
 /// One node.
@@ -170,7 +262,32 @@ pub struct Progress {
     pub total: u64,
 }
 
+impl IndexStatus {
+    fn new(index: &Index) -> Self {
+        let keys = [&index.hash].into_iter().chain(&index.range).map(|key| key.name.clone());
+        Self { local: index.local, keys: keys.collect(), backfill: index.backfilling.then_some(0) }
+    }
+
+    /// The index's kind, keys and state as displayed.
+    pub fn words(&self) -> [String; 3] {
+        let state =
+            self.backfill.map_or("active".to_owned(), |done| format!("backfilling, {done} %"));
+        [if self.local { "local" } else { "global" }.to_owned(), self.keys.join(", "), state]
+    }
+}
+
 impl TableStatus {
+    /// The progress of the table's restore, unless it has none or it is stuck.
+    pub fn restore_words(&self, name: &str) -> Option<String> {
+        let RestoreStatus { backup, items, problem: None } = self.restore.as_ref()? else {
+            return None;
+        };
+        Some(format!(
+            "restoring {name} from backup {backup}: {} of {items} items",
+            self.items.min(*items)
+        ))
+    }
+
     /// The table's kind as displayed, such as `keep-all, sloppy`.
     pub fn kind_words(&self) -> String {
         format!("{}{}", self.kind.name(), if self.sloppy { ", sloppy" } else { "" })
@@ -178,7 +295,8 @@ impl TableStatus {
 
     /// The copies that a read needs. With R + W > N, read repair must also reach W copies.
     pub fn read_needs(&self) -> u8 {
-        if self.r + self.w > self.n { self.r.max(self.w) } else { self.r }
+        let repairs = self.kind != TableKind::Conditional && self.r + self.w > self.n;
+        if repairs { self.r.max(self.w) } else { self.r }
     }
 }
 
@@ -187,6 +305,7 @@ impl Status {
     pub fn new(state: &State, reports: &BTreeMap<NodeId, Report>) -> Self {
         let record = &state.tables;
         let layout = &record.layout;
+        let keepers = state.table_keepers().len();
         let tables = record.tables.iter().map(|(name, table)| {
             let ranges = || layout.ranges().filter(|range| range.n == table.n);
             let answering = |range| reachable(layout, range, reports);
@@ -198,13 +317,30 @@ impl Status {
             let down = table.n - ranges().map(answering).min().unwrap_or(0) as u8;
             let (kind, n, w, r, sloppy) = (table.kind, table.n, table.w, table.r, table.sloppy);
             let (items, bytes) = (scale(items), scale(bytes));
-            (name.clone(), TableStatus { kind, n, w, r, sloppy, down, items, bytes })
+            let indexes =
+                table.indexes.iter().map(|(name, i)| (name.clone(), IndexStatus::new(i))).collect();
+            let restore = table.restore.as_ref().map(|restore| {
+                let waits = (usize::from(n) > keepers)
+                    .then(|| format!("it needs {n} data nodes, but the cluster has {keepers}"));
+                RestoreStatus {
+                    backup: restore.backup,
+                    items: restore.items,
+                    problem: waits.or(restore.problem.clone()),
+                }
+            });
+            (
+                name.clone(),
+                TableStatus { kind, n, w, r, sloppy, down, items, bytes, indexes, restore },
+            )
         });
         let nodes = state.nodes.keys().map(|node| {
             let partitions = layout.ranges().filter(|r| layout.place(*r, *node).is_some()).count();
             (*node, NodeStatus { partitions, report: reports.get(node).cloned() })
         });
+        let limited = record.keys.values().filter(|key| key.scope.is_limited());
         let status = Self {
+            scopes: limited.map(|key| (key.name.clone(), key.scope.clone())).collect(),
+            default_kind: record.default_kind.unwrap_or_default(),
             serving: record.serving,
             step: layout.step,
             awaited: layout.awaited().into_iter().collect(),
@@ -213,7 +349,7 @@ impl Status {
             keys: record.keys.iter().map(|(id, key)| (key.name.clone(), id.clone())).collect(),
             ..Self::default()
         };
-        status.judged(state.table_keepers().len())
+        status.judged(keepers)
     }
 
     /// The same status with its findings. `keepers` is the number of nodes that may keep copies.
@@ -278,9 +414,28 @@ impl Status {
                 Some(_) | None => {}
             }
         }
+        for (name, table) in &self.tables {
+            let Some(problem) = table.restore.as_ref().and_then(|r| r.problem.as_ref()) else {
+                continue;
+            };
+            let sentence = format!(
+                "the quorum table {name} is not restored yet: {}",
+                problem.trim_end_matches('.')
+            );
+            let remedy = match usize::from(table.n) > keepers {
+                true => "Join data nodes, or run `quorate tables restore` with --copies",
+                false => "Quorate tries again. `quorate tables restore` can use another backup",
+            };
+            problems
+                .push(Finding::new(AREA, "tables-restore", sentence).about(name).remedy(remedy));
+        }
         let names = |is_hit: &dyn Fn(&TableStatus) -> bool| {
-            let hit: Vec<_> =
-                self.tables.iter().filter(|(_, t)| is_hit(t)).map(|(n, _)| n).collect();
+            let hit: Vec<_> = self
+                .tables
+                .iter()
+                .filter(|(_, t)| t.restore.is_none() && is_hit(t))
+                .map(|(n, _)| n)
+                .collect();
             (!hit.is_empty()).then(|| list(hit))
         };
         if let Some(names) =

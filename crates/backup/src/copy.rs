@@ -128,6 +128,14 @@ impl Copied {
         self
     }
 
+    /// Adds further files of the backup to its record, each with its size in the archive.
+    #[must_use]
+    pub fn with_files(mut self, files: BTreeMap<String, u64>) -> Self {
+        self.record.stored += files.values().sum::<u64>();
+        self.record.files.extend(files);
+        self
+    }
+
     /// Writes the backup's record, which makes it count.
     ///
     /// # Errors

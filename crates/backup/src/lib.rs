@@ -14,6 +14,7 @@
 //! The format is a contract: `README.txt` in each archive restores it with a shell, `tar`, `zstd` and `age`.
 
 pub mod limits;
+pub mod tables;
 
 #[cfg_attr(not(any(feature = "cloud", feature = "encryption")), allow(dead_code))]
 mod access;

@@ -27,7 +27,7 @@ use crate::status::NodeStatus;
 use crate::tables::TablesChange;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 9;
+pub const FORMAT: u32 = 11;
 
 /// The first format whose clusters can follow each other.
 const FOLLOW_FORMAT: u32 = 8;
@@ -43,6 +43,9 @@ const TABLES_FORMAT: u32 = 4;
 
 /// The first format whose quorum tables can store a set's name once for all its elements.
 const PACKED_SETS_FORMAT: u32 = 5;
+
+/// The first format whose quorum tables have indexes, limited keys, restores and a default kind.
+const INDEXES_FORMAT: u32 = 11;
 
 /// The first format whose nodes tell their archive's folder from that of another copy. They also
 /// take over a failed backup, and fill the holes that parallel uploads leave.
@@ -123,6 +126,14 @@ pub const FEATURES: &[Feature] = &[
         is_used: |change| match change {
             Change::Adopt { state } => !state.tables.is_unused(),
             change => matches!(change, Change::Tables { .. }),
+        },
+    },
+    Feature {
+        format: INDEXES_FORMAT,
+        name: "indexes, limited keys, restores and newer settings of quorum tables",
+        is_used: |change| match change {
+            Change::Adopt { state } => state.tables.is_extended(),
+            change => matches!(change, Change::Tables { change } if change.is_extended()),
         },
     },
     Feature {
@@ -267,6 +278,7 @@ pub fn in_use(state: &State) -> u32 {
     let least = if state.archive.is_unused() { least } else { FOLDER_FORMAT };
     let least = if state.lead.is_unused() { least } else { FOLLOW_FORMAT };
     let least = if upgrades_or_copies(state) { UPGRADE_FORMAT } else { least };
+    let least = if state.tables.is_extended() { INDEXES_FORMAT } else { least };
     needed(&change, FEATURES).map_or(1, |feature| feature.format).max(least)
 }
 
@@ -369,6 +381,28 @@ mod tests {
             needed(&Change::SetDocument { expect_version: 1, document }, FEATURES).map(|f| f.format)
         };
         assert_eq!((format("max_wal_senders"), format("max_connections")), (Some(5), None));
+    }
+
+    #[test]
+    fn only_tables_and_keys_with_newer_parts_need_format_11() {
+        use crate::tables::{Scope, Table, TableKind};
+        let format = |change| needed(&Change::Tables { change }, FEATURES).map(|f| f.format);
+        let create = |table| {
+            format(TablesChange::Create {
+                name: "t".into(),
+                table: Box::new(table),
+                layout: 0,
+                sets: vec![],
+            })
+        };
+        let old = Table { kind: TableKind::Conditional, n: 3, w: 2, r: 2, ..Table::default() };
+        assert_eq!(create(Table { last_index: 1, ..old.clone() }), Some(11));
+        assert_eq!(create(Table { r: 1, ..old.clone() }), Some(11));
+        assert_eq!(create(old), Some(4));
+        let (mut state, scope) = (State::default(), Scope { read_only: true, tables: vec![] });
+        let key = TablesChange::AddLimitedKey { id: "k".into(), name: "k".into(), scope };
+        state.tables.apply(0, &key).unwrap();
+        assert_eq!((format(key), in_use(&state)), (Some(11), 11));
     }
 
     #[test]

@@ -4,6 +4,8 @@
 
 mod layout;
 mod placement;
+mod restore;
+mod scope;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -12,8 +14,10 @@ use std::collections::BTreeMap;
 
 pub use layout::{Layout, PARTITIONS, Place, Range, Ring, Sets, Step};
 pub use placement::{Keepers, plan};
+pub use restore::Restore;
+pub use scope::Scope;
 use serde::{Deserialize, Serialize};
-pub use table::{KeyAttribute, Table, TableKind, majority};
+pub use table::{DefaultKind, Index, KeyAttribute, Table, TableKind, majority};
 
 use crate::limits::{ACCESS_KEYS_MAX, TABLES_MAX};
 use crate::{Because, NodeId};
@@ -38,6 +42,9 @@ pub struct Tables {
     /// Whether nodes may store items in the packed form, which has each set's name only once.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub packs_sets: bool,
+    /// The kind of tables without tags. `None`: plain, as in releases without this setting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_kind: Option<DefaultKind>,
 }
 
 /// An application's access key.
@@ -47,6 +54,9 @@ pub struct AccessKey {
     pub name: String,
     /// Milliseconds since 1970.
     pub created: u64,
+    /// The key's limits.
+    #[serde(default, skip_serializing_if = "table::is_default")]
+    pub scope: Scope,
 }
 
 /// Identifies a node's current disk.
@@ -84,12 +94,52 @@ pub enum TablesChange {
     Done { node: NodeId, step_since: u64 },
     /// Allows the packed form of items, for good.
     PackSets,
+    /// Sets the kind of future tables without tags.
+    SetDefault { kind: DefaultKind },
+    /// Adds an access key with limits.
+    AddLimitedKey { id: String, name: String, scope: Scope },
+    /// Adds tables that each have a [`Restore`]. Replaces unfinished restores of the same names.
+    Restore { tables: BTreeMap<String, Table> },
+    /// Begins an attempt to restore a table. `layout` and `sets` are as in `Create`.
+    BeginRestore { id: u32, node: NodeId, layout: u64, sets: Sets },
+    /// Ends that attempt. Without a problem, applications can use the table.
+    EndRestore { id: u32, problem: Option<String> },
+}
+
+impl TablesChange {
+    /// Whether releases without secondary indexes would misread this change.
+    pub fn is_extended(&self) -> bool {
+        match self {
+            Self::Create { table, .. } => table.is_extended(),
+            Self::Alter { before, after, .. } => before.is_extended() || after.is_extended(),
+            Self::SetDefault { .. }
+            | Self::AddLimitedKey { .. }
+            | Self::Restore { .. }
+            | Self::BeginRestore { .. }
+            | Self::EndRestore { .. } => true,
+            Self::Serve { .. }
+            | Self::AddKey { .. }
+            | Self::RemoveKey { .. }
+            | Self::Drop { .. }
+            | Self::Register { .. }
+            | Self::Move { .. }
+            | Self::Done { .. }
+            | Self::PackSets => false,
+        }
+    }
 }
 
 impl Tables {
     /// Whether quorum tables were never switched on.
     pub fn is_unused(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Whether releases without secondary indexes would misread this record.
+    pub fn is_extended(&self) -> bool {
+        self.default_kind.is_some()
+            || self.keys.values().any(|key| key.scope.is_limited())
+            || self.tables.values().any(Table::is_extended)
     }
 
     /// Applies a change, and returns the resulting events.
@@ -105,7 +155,7 @@ impl Tables {
                 event("op-tables", format!("an operator switched quorum tables {state}"))
             }
             TablesChange::AddKey { id, name } => {
-                self.add_key(at, id, name)?;
+                self.add_key(at, id, name, &Scope::default())?;
                 event("op-tables", format!("an operator created the access key {name}"))
             }
             TablesChange::RemoveKey { id } => {
@@ -130,6 +180,19 @@ impl Tables {
             }
             TablesChange::Move { layout, next } => self.layout.begin(*layout, next),
             TablesChange::Done { node, step_since } => self.layout.finish(*node, *step_since),
+            TablesChange::SetDefault { kind } => {
+                self.default_kind = Some(*kind);
+                event("op-tables", format!("new quorum tables without tags are {}", kind.name()))
+            }
+            TablesChange::AddLimitedKey { id, name, scope } => {
+                self.add_key(at, id, name, scope)?;
+                event("op-tables", format!("an operator created the limited access key {name}"))
+            }
+            TablesChange::Restore { tables } => self.request_restores(at, tables),
+            TablesChange::BeginRestore { id, node, layout, sets } => {
+                self.begin_restore((*id, *node), *layout, sets).map(|()| Vec::new())
+            }
+            TablesChange::EndRestore { id, problem } => self.end_restore(*id, problem.as_ref()),
             TablesChange::PackSets => {
                 self.packs_sets = true;
                 Ok(Vec::new())
@@ -145,8 +208,8 @@ impl Tables {
         }
     }
 
-    fn add_key(&mut self, at: u64, id: &str, name: &str) -> Result<(), String> {
-        let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    fn add_key(&mut self, at: u64, id: &str, name: &str, scope: &Scope) -> Result<(), String> {
+        scope.check()?;
         if !(1..=64).contains(&name.len()) || !name.chars().all(is_plain) {
             return Err(
                 "name the access key with 1 to 64 letters, digits, '-', '_' or '.'".to_owned()
@@ -158,7 +221,10 @@ impl Tables {
         if self.keys.len() >= ACCESS_KEYS_MAX {
             return Err(format!("a cluster has at most {ACCESS_KEYS_MAX} access keys: revoke one"));
         }
-        self.keys.insert(id.to_owned(), AccessKey { name: name.to_owned(), created: at });
+        self.keys.insert(
+            id.to_owned(),
+            AccessKey { name: name.to_owned(), created: at, scope: scope.clone() },
+        );
         Ok(())
     }
 
@@ -210,4 +276,8 @@ impl Tables {
             format!("{node} has an empty, restored or damaged store of quorum tables. {outcome}");
         Ok([vec![Because::new("tables-disk", sentence)], self.layout.lose(node, true)].concat())
     }
+}
+
+fn is_plain(c: char) -> bool {
+    c.is_ascii_alphanumeric() || "-_.".contains(c)
 }

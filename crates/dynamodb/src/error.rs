@@ -39,6 +39,8 @@ pub enum Kind {
     OutcomeUnknown,
     InternalServerError,
     ServiceUnavailable,
+    /// The access key's limits forbid the request.
+    AccessDenied,
 }
 
 impl Error {
@@ -95,6 +97,7 @@ impl Kind {
             Self::IncompleteSignature => (400, SERVICE, "IncompleteSignatureException"),
             Self::InvalidSignature => (400, SERVICE, "InvalidSignatureException"),
             Self::UnrecognizedClient => (400, SERVICE, "UnrecognizedClientException"),
+            Self::AccessDenied => (400, SERVICE, "AccessDeniedException"),
             Self::RequestTooLarge => (413, SERVICE, "RequestEntityTooLargeException"),
             Self::Throttling => (400, "com.amazon.coral.availability", "ThrottlingException"),
             Self::OutcomeUnknown => (400, DYNAMODB, "OutcomeUnknownException"),

@@ -20,11 +20,16 @@ mod value;
 
 pub use error::{Error, Kind};
 pub use expression::{Condition, Edit, Projection, Update};
-pub use operation::{Action, Page, Query, Reading, ReturnValues, Span, Write};
-pub use request::{BatchGet, CONTEXT_ATTRIBUTE, Request, parse};
+pub use operation::{Action, Page, Query, Reading, ReturnValues, Select, Span, Write};
+pub use request::{
+    BatchGet, CONTEXT_ATTRIBUTE, IndexUpdate, Request, TableUpdate, parse, parse_row,
+};
 pub use signature::{Claim, Secret, Signed, sign};
-pub use table::{Description, Key, KeyAttribute, KeyType, Schema, table_arn};
-pub use value::{Binary, Item, Number, Value, check_item, item_bytes, item_json};
+pub use table::{
+    Description, Index, Key, KeyAttribute, KeyType, Schema, check_indexes, check_table_name,
+    table_arn,
+};
+pub use value::{Binary, Item, Number, Value, check_item, item_bytes, item_json, row_json};
 
 /// The body of a response, or a part of it.
 pub type Json = serde_json::Value;

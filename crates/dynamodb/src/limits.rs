@@ -72,6 +72,15 @@ pub const TABLE_NAME_BYTES_MIN: usize = 3;
 /// Longest name of a table.
 pub const TABLE_NAME_BYTES_MAX: usize = 255;
 
+/// Most global secondary indexes of a table.
+pub const GLOBAL_INDEXES_MAX: usize = 20;
+
+/// Most local secondary indexes of a table.
+pub const LOCAL_INDEXES_MAX: usize = 5;
+
+/// Most `NonKeyAttributes` of all indexes of a table.
+pub const INCLUDED_ATTRIBUTES_MAX: usize = 100;
+
 /// Most names in a response of `ListTables`.
 pub const LIST_TABLES_MAX: usize = 100;
 

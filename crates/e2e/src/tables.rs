@@ -72,6 +72,24 @@ impl Application {
         self.ask(at, "CreateTable", &body).map(drop)
     }
 
+    /// Adds the global index `by-ATTRIBUTE` on a string, and waits until it is active.
+    pub fn add_index(&self, cluster: &Cluster, table: &str, attribute: &str) -> Result<()> {
+        let name = format!("by-{attribute}");
+        let body = json!({
+            "TableName": table,
+            "AttributeDefinitions": [{ "AttributeName": attribute, "AttributeType": "S" }],
+            "GlobalSecondaryIndexUpdates": [{ "Create": {
+                "IndexName": name,
+                "KeySchema": [{ "AttributeName": attribute, "KeyType": "HASH" }],
+                "Projection": { "ProjectionType": "ALL" },
+            } }],
+        });
+        self.ask(cluster.tables_at("n1")?, "UpdateTable", &body)?;
+        cluster.wait_until(limits::REJOIN, "the index is active", || {
+            cluster.tables_status()?["tables"][table]["indexes"][&name].get("backfill")?.as_null()
+        })
+    }
+
     /// Puts an item for each key, through these nodes. `value` returns each item's attribute `v`, a
     /// string that needs no escapes.
     pub fn fill(

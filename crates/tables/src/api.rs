@@ -1,8 +1,10 @@
 //! DynamoDB's protocol: turns an application's requests into operations of the coordinator.
 
+mod access;
 mod batches;
 mod health;
 mod http;
+mod indexes;
 mod items;
 mod keep_all;
 mod packing;
@@ -10,17 +12,17 @@ mod pages;
 mod secrets;
 mod settings;
 mod tables;
+mod transfer;
 mod upload;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 pub(crate) use http::serve;
+use indexes::Part;
 use quorate_core::State;
-use quorate_core::tables::{KeyAttribute, Table};
-use quorate_dynamodb::{
-    self as dynamodb, Error, Item, Json, KeyType, Kind, Projection, Request, Schema,
-};
+use quorate_core::tables::Table;
+use quorate_dynamodb::{self as dynamodb, Error, Item, Json, Kind, Projection, Request, Schema};
 use secrets::Secrets;
 pub use secrets::secret;
 use serde_json::json;
@@ -31,7 +33,7 @@ use upload::Uploads;
 
 use crate::coordinator::Coordinator;
 use crate::limits;
-use crate::model::Key;
+use crate::model::{Key, schema};
 use crate::upkeep::Upkeep;
 
 pub(crate) struct Service {
@@ -78,6 +80,7 @@ impl Service {
         headers: &Headers,
     ) -> Result<Answer, Error> {
         self.upkeep.requests.fetch_add(1, Ordering::Relaxed);
+        access::check(&headers.scope, &request)?;
         let (mut answer, name, capacity) = match request {
             Request::Get { table, key, consistent, projection, capacity } => {
                 let target = self.target(&table, headers, consistent).await?;
@@ -91,6 +94,22 @@ impl Service {
                 let target = self.target(&table, headers, true).await?;
                 let key = target.check(&write)?;
                 (Box::pin(self.write(&target, key, write, headers)).await?, table, capacity)
+            }
+            Request::Query { table, query, reading, capacity } if reading.index.is_some() => {
+                let page =
+                    Box::pin(self.read_index(&table, Part::Query(&query), &reading, headers));
+                (page.await?.into(), table, capacity)
+            }
+            Request::Scan { table, segment, segments, reading, capacity }
+                if reading.index.is_some() =>
+            {
+                let page = Box::pin(self.read_index(
+                    &table,
+                    Part::Segment(segment, segments),
+                    &reading,
+                    headers,
+                ));
+                (page.await?.into(), table, capacity)
             }
             Request::Query { table, query, reading, capacity } => {
                 let target = self.target(&table, headers, reading.consistent).await?;
@@ -107,7 +126,7 @@ impl Service {
             Request::BatchWrite { writes, capacity } => {
                 return Box::pin(self.batch_write(writes, capacity, headers)).await;
             }
-            other => return Ok(Box::pin(self.manage(other)).await?.into()),
+            other => return Ok(Box::pin(self.manage(other, &headers.scope)).await?.into()),
         };
         if capacity {
             answer.body["ConsumedCapacity"] = no_capacity(&name);
@@ -121,8 +140,17 @@ impl Service {
         headers: &Headers,
         consistent: bool,
     ) -> Result<Target, Error> {
-        let found = self.find(|state| state.tables.tables.get(name).cloned()).await;
-        let mut table = found.ok_or_else(|| not_found(name))?;
+        let usable = |state: &Arc<State>| {
+            state.tables.tables.get(name).filter(|t| t.restore.is_none()).cloned()
+        };
+        let Some(mut table) = self.find(usable).await else {
+            let exists = self.node.state().tables.tables.contains_key(name);
+            return Err(if exists {
+                restoring(Kind::ServiceUnavailable, name)
+            } else {
+                not_found(name)
+            });
+        };
         headers.apply(&mut table, consistent)?;
         Ok(Target { schema: schema(&table), table })
     }
@@ -138,7 +166,7 @@ impl Service {
     }
 
     /// Makes this node adopt a state that includes every change committed before the call.
-    async fn refresh(&self) -> Option<()> {
+    pub(crate) async fn refresh(&self) -> Option<()> {
         let asked = Instant::now();
         let mut refreshed = self.refreshed.lock().await;
         if refreshed.is_none_or(|began| began <= asked) {
@@ -164,14 +192,6 @@ impl From<Json> for Answer {
     }
 }
 
-fn schema(table: &Table) -> Schema {
-    let attribute = |key: &KeyAttribute| dynamodb::KeyAttribute {
-        name: key.name.clone(),
-        kind: key.kind.parse().unwrap_or(KeyType::S),
-    };
-    Schema { hash: attribute(&table.hash), range: table.range.as_ref().map(attribute) }
-}
-
 fn project(item: Item, projection: Option<&Projection>) -> Item {
     projection.map(|projection| projection.apply(&item)).unwrap_or(item)
 }
@@ -183,4 +203,12 @@ fn no_capacity(table: &str) -> Json {
 
 fn not_found(name: &str) -> Error {
     Error::new(Kind::ResourceNotFound, format!("the table {name} does not exist"))
+}
+
+fn restoring(kind: Kind, name: &str) -> Error {
+    let message = format!(
+        "the table {name} is being restored. The request changed nothing: try again, and see \
+         `quorate tables status`"
+    );
+    Error::new(kind, message)
 }

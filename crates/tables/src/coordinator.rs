@@ -1,12 +1,14 @@
 //! Performs an operation by sending requests to an item's copies. Any node can coordinate.
 
 mod calls;
+mod index;
 mod paxos;
 mod read;
 mod write;
 
 use std::sync::Arc;
 
+pub(crate) use index::Lookup;
 pub(crate) use paxos::is_expired;
 use quorate_core::{NodeId, State};
 use quorate_dynamodb::{Error, Kind};

@@ -18,6 +18,9 @@ pub(crate) enum Flaw {
     TrustDamagedJournal,
     RetryAfterAccept,
     NoAntiEntropy,
+    IndexFromOne,
+    NoBackfill,
+    BlindWithFastClock,
 }
 
 #[cfg(not(test))]

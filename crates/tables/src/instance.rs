@@ -40,6 +40,7 @@ impl Instance {
     pub(crate) fn handle(&self, envelope: Arc<Envelope>, responder: Responder) {
         match &envelope.request {
             Request::Report => responder.send(Reply::Report(Box::new(self.upkeep.report()))),
+            Request::Backfills => responder.send(Reply::Backfills(self.upkeep.built())),
             Request::Change { key, change } => {
                 let (node, key, change) =
                     (Arc::clone(&self.upkeep.node), key.clone(), change.clone());

@@ -30,6 +30,7 @@ mod upkeep;
 pub use api::secret;
 pub use cluster::{Cluster, Rejection};
 pub use node::Node;
+pub use quorate_dynamodb::check_table_name;
 pub use transport::{Dial, Stream};
 
 #[cfg(test)]

@@ -15,6 +15,10 @@ pub const SPARE_AFTER: Duration = Duration::from_millis(20);
 pub const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Longest random pause between two attempts to agree on a `conditional` item.
 pub const CONTENTION_PAUSE_MAX: Duration = Duration::from_millis(40);
+/// Largest lead over the slowest node's clock with which a write skips the first round of Paxos.
+/// If such a write fails, its answer waits for as long as the lead.
+pub const BLIND_LEAD_MAX: Duration = Duration::from_millis(250);
+
 /// Locks that let one operation on a `conditional` item run at a time. Items share locks by hash.
 pub const ITEM_LOCKS: usize = 1024;
 /// Longest wait of a copy for the layout that a request names. Consensus usually takes
@@ -53,6 +57,15 @@ pub const PAGE_ITEMS_MAX: usize = 1000;
 pub const PAGE_ITEMS_MIN: usize = 16;
 /// Bytes of items after which a message is full.
 pub const PAGE_BYTES_MAX: usize = 1 << 20;
+/// Index entries in one message. The coordinator reads all their items at the same time.
+pub const ENTRIES_MAX: usize = 256;
+
+/// Index entries that a node looks at for one message, including those of former copies.
+pub const ENTRIES_VISITED_MAX: usize = 10_000;
+
+/// Time during which a backup or a restore repeats a page that fails. A restart of a node fits.
+pub const TRANSFER_PAGE_WITHIN: Duration = Duration::from_secs(15);
+
 /// Bytes that a copy reads for one list of hashes.
 pub const LISTING_BYTES_MAX: usize = 8 << 20;
 /// Partitions that a `Scan` reads at the same time while they are nearly empty.

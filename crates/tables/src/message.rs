@@ -3,6 +3,7 @@
 //! Messages may be late, lost, repeated or reordered. Only `Append` and `Change` are never sent
 //! twice. New variants go last: the encoding numbers them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use quorate_core::tables::Range;
 use quorate_dynamodb::{Error, Item, Write};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Context, Key, Record, Segment, Version, Watermark};
+use crate::model::{Context, Entry, IndexId, Key, Record, Segment, Version, Watermark, Window};
 
 /// A request, and the number of the layout under which its sender works.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -45,6 +46,10 @@ pub(crate) enum Request {
     Listing { from: Key, buckets: Vec<u64> },
     /// Asks for the node's report.
     Report,
+    /// Reads an index over all complete copies of the node.
+    Entries { index: IndexId, window: Window, limit: usize },
+    /// Asks how far the node has built its indexes.
+    Backfills,
 }
 
 /// The records to read.
@@ -109,6 +114,13 @@ pub(crate) enum Reply {
         next: Option<Key>,
     },
     Report(Box<Report>),
+    Entries {
+        entries: Vec<Entry>,
+        /// The last entry that the answer covers, if the node truncated the answer.
+        until: Option<Entry>,
+    },
+    /// Each index's progress in per cent.
+    Backfills(BTreeMap<IndexId, u8>),
 }
 
 /// Records in the order that the read asked for.

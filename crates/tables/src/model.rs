@@ -4,10 +4,12 @@
 //! anti-entropy are one operation. The serialized form of these types is the stored format.
 
 mod cells;
+mod entry;
 mod key;
 mod quorum;
 mod record;
 mod register;
+mod schema;
 mod siblings;
 mod version;
 
@@ -15,10 +17,12 @@ use std::io;
 
 use bytes::Bytes;
 pub(crate) use cells::Cells;
+pub(crate) use entry::{Entry, IndexId, Window};
 pub(crate) use key::{BUCKETS, Key, Segment};
-pub(crate) use quorum::{has_quorum, is_reader};
+pub(crate) use quorum::{covers, has_quorum, is_reader};
 pub(crate) use record::Record;
 pub(crate) use register::Register;
+pub(crate) use schema::{index, indexes, schema, stored_keys};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 pub(crate) use siblings::{Context, Siblings};

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use quorate_api::tables::Status;
 use quorate_core::NodeId;
+use quorate_core::tables::Table;
+use quorate_dynamodb::Item;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -74,9 +76,38 @@ impl Node {
         Box::pin(api::serve(stream, move || Arc::clone(&current.borrow().service)))
     }
 
+    /// Makes [`Self::status`] include every change that consensus has committed, if it answers.
+    pub async fn refresh(&self) {
+        let service = Arc::clone(&self.instance().service);
+        service.refresh().await;
+    }
+
     /// The state of all tables and nodes, at most a second old.
     pub fn status(&self) -> Status {
         self.instance().upkeep.status()
+    }
+
+    /// Reads a page of items with all their confirmed writes, each as its concurrent values. Also
+    /// returns the next position, unless the table ends. The first position is empty.
+    ///
+    /// # Errors
+    /// If too few copies answer for [`limits::TRANSFER_PAGE_WITHIN`](crate::limits).
+    pub async fn export(
+        &self,
+        table: &Table,
+        from: Vec<u8>,
+    ) -> Result<(Vec<Vec<Item>>, Option<Vec<u8>>), String> {
+        let service = Arc::clone(&self.instance().service);
+        service.export(table, from).await.map_err(|error| error.message)
+    }
+
+    /// Stores exported items in a table that applications have not used yet.
+    ///
+    /// # Errors
+    /// As for [`Self::export`].
+    pub async fn import(&self, table: &Table, rows: Vec<Vec<Item>>) -> Result<(), String> {
+        let service = Arc::clone(&self.instance().service);
+        service.import(table, rows).await.map_err(|error| error.message)
     }
 
     /// Sets the address for applications in this node's report, or why the node cannot listen.

@@ -4,6 +4,7 @@ mod batch;
 mod clock;
 mod digests;
 mod hints;
+mod indexes;
 mod read;
 mod recent;
 mod store;
@@ -14,6 +15,7 @@ use std::sync::Arc;
 
 pub(crate) use batch::Batch;
 pub(crate) use hints::Hint;
+pub(crate) use indexes::Backfill;
 use quorate_core::{NodeId, State};
 pub(crate) use store::{Stage, Store};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
@@ -109,7 +111,10 @@ impl Replica {
             Request::Read { range, watermark, span: Span::Keys(keys) } => {
                 keys.len() == 1 && self.store.copies().has_heard(*range, *watermark)
             }
-            Request::Read { .. } | Request::Digests { .. } | Request::Listing { .. } => false,
+            Request::Read { .. }
+            | Request::Digests { .. }
+            | Request::Listing { .. }
+            | Request::Entries { .. } => false,
             _ => return self.write(envelope, responder),
         };
         if is_quick {

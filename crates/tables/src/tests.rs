@@ -2,10 +2,13 @@
 
 mod api;
 mod counterexamples;
+mod defaults;
 mod histories;
 mod host;
 mod http;
+mod indexes;
 mod laws;
 mod shapes;
 mod stores;
+mod transfer;
 mod world;

@@ -1,5 +1,6 @@
 //! Background tasks. Each task repeats an idempotent run; the next run is the retry.
 
+mod backfill;
 mod disk;
 mod handoff;
 mod moves;
@@ -19,6 +20,7 @@ use quorate_tasks::supervised;
 use tokio::task::JoinSet;
 
 use crate::coordinator::Coordinator;
+use crate::model::IndexId;
 
 /// The state that the background tasks share.
 pub(crate) struct Upkeep {
@@ -42,6 +44,10 @@ struct Facts {
     joining_bytes: BTreeMap<Range, u64>,
     to_repair: usize,
     repaired: u64,
+    /// This node's progress with each index, in per cent.
+    built: BTreeMap<IndexId, u8>,
+    /// The slowest node's progress with each index that is not active yet.
+    backfills: BTreeMap<IndexId, u8>,
 }
 
 impl Upkeep {
@@ -58,6 +64,8 @@ impl Upkeep {
         tasks.spawn(supervised("tables-deliver-hints", Arc::clone(self).deliver_hints()));
         tasks.spawn(supervised("tables-repair", Arc::clone(self).repair()));
         tasks.spawn(supervised("tables-sweep", Arc::clone(self).sweep()));
+        tasks.spawn(supervised("tables-build-indexes", Arc::clone(self).build_indexes()));
+        tasks.spawn(supervised("tables-activate-indexes", Arc::clone(self).activate_indexes()));
         tasks.spawn(supervised("tables-exchange-reports", Arc::clone(self).exchange_reports()));
         tasks
     }

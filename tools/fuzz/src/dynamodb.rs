@@ -4,7 +4,7 @@ use std::ops::Bound::{Excluded, Included};
 
 use quorate_dynamodb::{
     Action, Edit, Error, Item, Json, KeyAttribute, KeyType, Number, Page, Reading, Request, Schema,
-    Secret, Signed, Span, Value, Write, check_item, item_json, parse, sign,
+    Secret, Signed, Span, Value, Write, check_item, item_json, parse, parse_row, row_json, sign,
 };
 use serde_json::json;
 
@@ -22,10 +22,12 @@ enum Form {
     Numbers,
     /// The headers `x-amz-date` and `authorization`, on one line each.
     Headers,
+    /// A line of a backup.
+    Row,
 }
 
 /// The first byte of an input selects a form. Each form has a seed.
-const FORMS: [(Form, &str); 18] = [
+const FORMS: [(Form, &str); 23] = [
     (
         Form::Expression("UpdateItem", "UpdateExpression"),
         "SET a = :m REMOVE b ADD ss :ss DELETE ns :ns",
@@ -86,6 +88,32 @@ const FORMS: [(Form, &str); 18] = [
         Form::Body("UpdateTimeToLive"),
         r#"{"TableName":"abc","TimeToLiveSpecification":{"AttributeName":"a","Enabled":true}}"#,
     ),
+    (
+        Form::Body("UpdateItem"),
+        r#"{"TableName":"abc","Key":{"pk":{"S":"ab"},"sk":{"B":"/w=="}},"ConditionalOperator":"OR",
+            "AttributeUpdates":{"l":{"Action":"ADD","Value":{"L":[]}},"s":{"Action":"DELETE"}},
+            "Expected":{"a":{"Exists":false},"n":{"ComparisonOperator":"LT","Value":{"N":"2"}}}}"#,
+    ),
+    (
+        Form::Body("Query"),
+        r#"{"TableName":"abc","AttributesToGet":["n"],"IndexName":"abc","KeyConditions":{
+            "pk":{"ComparisonOperator":"EQ","AttributeValueList":[{"S":"ab"}]},
+            "sk":{"ComparisonOperator":"BETWEEN","AttributeValueList":[{"B":"AA=="},{"B":"AQ=="}]}},
+            "QueryFilter":{"s":{"ComparisonOperator":"NOT_NULL"}}}"#,
+    ),
+    (
+        Form::Body("CreateTable"),
+        r#"{"TableName":"abc","KeySchema":[{"AttributeName":"a","KeyType":"HASH"}],
+            "AttributeDefinitions":[{"AttributeName":"a","AttributeType":"S"}],
+            "BillingMode":"PAY_PER_REQUEST","GlobalSecondaryIndexes":[{"IndexName":"abc",
+            "KeySchema":[{"AttributeName":"a","KeyType":"HASH"}],
+            "Projection":{"ProjectionType":"INCLUDE","NonKeyAttributes":["b"]}}]}"#,
+    ),
+    (
+        Form::Body("UpdateTable"),
+        r#"{"TableName":"abc","GlobalSecondaryIndexUpdates":[{"Delete":{"IndexName":"abc"}}]}"#,
+    ),
+    (Form::Row, r#"{"Item":{"a":{"N":"1"}},"Siblings":[{"a":{"BS":["AA=="]}}]}"#),
 ];
 
 /// Longest error message. One quote of 64 escaped characters takes up to 640 bytes.
@@ -117,6 +145,11 @@ fn run(mut data: &[u8]) -> Result<(), Error> {
         }
         Form::Numbers => numbers(&text),
         Form::Headers => headers(data),
+        Form::Row => {
+            let row = parse_row(data)?;
+            assert_eq!(parse_row(row_json(&row).to_string().as_bytes()), Ok(row));
+            Ok(())
+        }
     }
 }
 

@@ -57,8 +57,15 @@ pub fn begin(node: &Arc<Node>, wanted: Kind) -> Result<Progress, String> {
         return Err(format!("{other} is taking backup {}: wait until it ends", copying.backup));
     }
     let backup = BackupId::at(wall_millis() / 1000);
-    let begun =
-        Progress { backup, node: me, step: Step::Checkpoint, done: 0, total: 0, failure: None };
+    let begun = Progress {
+        backup,
+        node: me,
+        step: Step::Checkpoint,
+        done: 0,
+        total: 0,
+        failure: None,
+        omitted: None,
+    };
     {
         let mut taken = lock(&node.backups.taken);
         // The reports that nodes exchange are a moment old.
@@ -91,6 +98,8 @@ async fn run_one(node: Arc<Node>, database: Arc<Database>, backup: BackupId, wan
                 (None, Some(why)) => format!(". The backup is a full one: {why}"),
                 (None, None) => String::new(),
             };
+            let omitted = node.backups.progress().and_then(|progress| progress.omitted);
+            let kind = kind + &omitted.map(|it| format!(". It lacks {it}")).unwrap_or_default();
             let (size, stored) = (bytes(record.bytes), bytes(record.stored));
             format!("{me} took backup {backup} in {took}: {size}, {stored} in the archive{kind}")
         }
@@ -110,7 +119,7 @@ async fn run_one(node: Arc<Node>, database: Arc<Database>, backup: BackupId, wan
 }
 
 impl super::Backups {
-    fn change(&self, change: impl FnOnce(&mut Progress)) {
+    pub(super) fn change(&self, change: impl FnOnce(&mut Progress)) {
         if let Some(progress) = lock(&self.taken).as_mut() {
             change(progress);
         }
@@ -141,8 +150,16 @@ async fn take(
     };
     let options = CopyOptions { max_rate_mb: spec.max_rate_mb, parent };
     let socket = database.options.socket();
-    let copied =
-        quorate_backup::copy(&socket, ROLE, store, id, node.parts.me, options, on_progress).await;
+    let copied = quorate_backup::copy(
+        &socket,
+        ROLE,
+        Arc::clone(&store),
+        id,
+        node.parts.me,
+        options,
+        on_progress,
+    )
+    .await;
     match &copied {
         Err(quorate_backup::Error::BadPages { pages, .. }) => {
             damage::update(node, Some(pages.clone())).await;
@@ -151,7 +168,10 @@ async fn take(
         Ok(_) if parent.is_none() => damage::update(node, Some(Vec::new())).await,
         Ok(_) | Err(_) => {}
     }
-    let copied = Arc::new(copied.map_err(Failure::from)?.encrypted_to(keys));
+    let copied = copied.map_err(Failure::from)?.encrypted_to(keys);
+    let (files, omitted) = Box::pin(super::tables::save(node, &store, id)).await?;
+    node.backups.change(|progress| progress.omitted = omitted);
+    let copied = Arc::new(copied.with_files(files));
     let why_full = why_full.or(copied.why_full().map(str::to_owned));
     node.backups.change(|progress| progress.step = Step::Wal);
     let wait = BACKUP_WAL_WAIT + Duration::from_millis(state.document().archive.every_ms);

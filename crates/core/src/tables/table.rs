@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::Restore;
+
 /// A quorum table.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Table {
@@ -30,8 +32,39 @@ pub struct Table {
     pub time_to_live: Option<String>,
     /// Read and write capacity, which Quorate only reports back.
     pub throughput: Option<(u64, u64)>,
-    /// The application's own tags.
+    /// The application's own tags. With `untagged`, also those of Quorate that it has set.
     pub tags: BTreeMap<String, String>,
+    /// Whether the table is conditional by the cluster's default. It then lists only `tags`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub untagged: bool,
+    /// Secondary indexes by name.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub indexes: BTreeMap<String, Index>,
+    /// The highest index id assigned so far.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub last_index: u32,
+    /// The restore that fills the table. Applications cannot use the table until it ends.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub restore: Option<Box<Restore>>,
+}
+
+/// A secondary index.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Index {
+    /// Never reused within the table.
+    pub id: u32,
+    /// The partition key.
+    pub hash: KeyAttribute,
+    /// The sort key.
+    pub range: Option<KeyAttribute>,
+    /// Whether the index is a local one, rather than a global one.
+    pub local: bool,
+    /// The attributes that the index returns besides the keys. `None`: all.
+    pub included: Option<Vec<String>>,
+    /// Read and write capacity, which Quorate only reports back.
+    pub throughput: Option<(u64, u64)>,
+    /// Whether nodes are still adding the items that are older than the index.
+    pub backfilling: bool,
 }
 
 /// An attribute of a table's key.
@@ -56,6 +89,28 @@ pub enum TableKind {
     Conditional,
 }
 
+/// The kind of a table that is created without any of Quorate's tags.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[schemars(rename = "TablesDefaultKind")]
+pub enum DefaultKind {
+    /// The latest write of each attribute wins, and conditions are rejected.
+    #[default]
+    Plain,
+    /// Conditions and counters work, as in DynamoDB.
+    Conditional,
+}
+
+impl DefaultKind {
+    /// The value of the tag `quorate:kind`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Plain => "plain",
+            Self::Conditional => "conditional",
+        }
+    }
+}
+
 impl TableKind {
     /// The kind's name in tags and in the status.
     pub fn name(self) -> &'static str {
@@ -68,6 +123,13 @@ impl TableKind {
 }
 
 impl Table {
+    /// Whether releases without secondary indexes would misread this definition.
+    pub fn is_extended(&self) -> bool {
+        let has_quorums =
+            self.kind == TableKind::Conditional && [self.w, self.r] != [self.majority(); 2];
+        has_quorums || self.untagged || self.last_index > 0 || self.restore.is_some()
+    }
+
     /// More than half of the copies.
     pub fn majority(&self) -> u8 {
         majority(self.n)
@@ -83,4 +145,9 @@ impl Table {
 /// More than half of `n` copies.
 pub fn majority(n: u8) -> u8 {
     n / 2 + 1
+}
+
+/// Older releases must not meet a new field that has its default.
+pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }

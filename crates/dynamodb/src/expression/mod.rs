@@ -16,6 +16,8 @@ mod update_syntax;
 
 pub use condition::Condition;
 pub(crate) use condition::{Comparator, Logic, Operand, Predicate};
+pub(crate) use path::Path;
 pub(crate) use placeholders::Placeholders;
 pub use projection::Projection;
+pub(crate) use update::{Change, Term};
 pub use update::{Edit, Update};

@@ -21,6 +21,11 @@ pub(crate) enum Step {
 }
 
 impl Path {
+    /// A top-level attribute, whatever characters its name has.
+    pub(crate) fn to(attribute: &str) -> Self {
+        Self { attribute: attribute.to_owned(), steps: Vec::new() }
+    }
+
     pub(super) fn find<'a>(&self, item: &'a Item) -> Option<&'a Value> {
         self.steps.iter().try_fold(item.get(&self.attribute)?, |value, step| match (value, step) {
             (Value::M(map), Step::Name(name)) => map.get(name),

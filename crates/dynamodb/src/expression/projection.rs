@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::parser::Parser;
+use super::path::Path;
 use super::placeholders::Placeholders;
 use super::tree::{self, Tree};
 use crate::error::Error;
@@ -19,8 +20,17 @@ impl Projection {
     }
 
     pub(crate) fn parse(text: &str, placeholders: &mut Placeholders) -> Result<Self, Error> {
+        Self::of(Parser::run(text, placeholders, |parser| parser.list(Parser::path))?)
+    }
+
+    /// The top-level attributes of the paths.
+    pub(crate) fn attributes(&self) -> impl Iterator<Item = &String> {
+        self.0.keys()
+    }
+
+    pub(crate) fn of(list: Vec<Path>) -> Result<Self, Error> {
         let mut paths = Tree::new();
-        for path in Parser::run(text, placeholders, |parser| parser.list(Parser::path))? {
+        for path in list {
             tree::insert(&mut paths, &path, ())?;
         }
         Ok(Self(paths))

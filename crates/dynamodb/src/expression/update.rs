@@ -31,7 +31,7 @@ pub enum Edit {
 
 /// An action without its path.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) enum Change {
+pub(crate) enum Change {
     Set(Term),
     Remove,
     Add(Value),
@@ -40,7 +40,7 @@ pub(super) enum Change {
 
 /// The right side of `SET`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) enum Term {
+pub(crate) enum Term {
     Value(Value),
     Path(Path),
     IfNotExists(Path, Box<Term>),
@@ -67,6 +67,11 @@ impl Update {
     pub fn creates_item(&self) -> bool {
         let stores = |change: &Change| matches!(change, Change::Set(_) | Change::Add(_));
         self.0.is_empty() || self.0.values().any(|node| node.any(stores))
+    }
+
+    /// An update of top-level attributes.
+    pub(crate) fn of(changes: BTreeMap<String, Change>) -> Self {
+        Self(changes.into_iter().map(|(name, change)| (name, Node::Leaf(change))).collect())
     }
 
     /// Names an action that is not blind.

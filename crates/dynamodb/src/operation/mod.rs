@@ -4,6 +4,6 @@ mod page;
 mod query;
 mod write;
 
-pub use page::{Page, Reading};
+pub use page::{Page, Reading, Select};
 pub use query::{Query, Span};
 pub use write::{Action, ReturnValues, Write};

@@ -44,6 +44,15 @@ type Bounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 impl Query {
     /// The keys to read. Runs all checks that need the schema.
     pub fn span(&self, reading: &Reading, schema: &Schema) -> Result<Span, Error> {
+        let span = self.whole_span(reading, schema)?;
+        match &reading.start {
+            Some(start) => span.after(start, schema).map_err(|e| e.within("ExclusiveStartKey")),
+            None => Ok(span),
+        }
+    }
+
+    /// As [`Self::span`], but ignores `ExclusiveStartKey`: items can share the key of an index.
+    pub fn whole_span(&self, reading: &Reading, schema: &Schema) -> Result<Span, Error> {
         let test = |key: &KeyAttribute| self.tests.iter().find(|(name, _)| *name == key.name);
         let Some((_, Test::Equal(hash))) = test(&schema.hash) else {
             let name = quote(&schema.hash.name);
@@ -66,11 +75,7 @@ impl Query {
             None => (Unbounded, Unbounded),
         };
         let hash = schema.hash.encode(hash, HASH_KEY_BYTES_MAX)?;
-        let span = Span { hash, from, to, reverse: self.reverse };
-        match &reading.start {
-            Some(start) => span.after(start, schema).map_err(|e| e.within("ExclusiveStartKey")),
-            None => Ok(span),
-        }
+        Ok(Span { hash, from, to, reverse: self.reverse })
     }
 
     pub(crate) fn new(condition: Condition, reverse: bool) -> Result<Self, Error> {

@@ -21,7 +21,7 @@ pub(super) fn item(node: Node<'_>, name: &str) -> Result<Item, Error> {
     Ok(item)
 }
 
-fn value(node: Node<'_>, depth: usize) -> Result<Value, Error> {
+pub(super) fn value(node: Node<'_>, depth: usize) -> Result<Value, Error> {
     check_depth(depth)?;
     let members = if node.is_null() { Vec::new() } else { node.object("an attribute value")? };
     let mut members = members.into_iter().filter(|(_, node)| !node.is_null());

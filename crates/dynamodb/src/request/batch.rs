@@ -85,8 +85,12 @@ fn keys(
         }
         keys.push(key);
     }
-    let settings =
-        parameters.to_json(&["ConsistentRead", "ProjectionExpression", "ExpressionAttributeNames"]);
+    let settings = parameters.to_json(&[
+        "AttributesToGet",
+        "ConsistentRead",
+        "ProjectionExpression",
+        "ExpressionAttributeNames",
+    ]);
     let consistent = parameters.flag("ConsistentRead")?;
     Ok(BatchGet { table, keys, consistent, projection: item::projection(parameters)?, settings })
 }

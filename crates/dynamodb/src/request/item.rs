@@ -1,7 +1,7 @@
 //! Requests for one item.
 
 use super::parameters::Parameters;
-use super::{CONTEXT_ATTRIBUTE, Request, attribute};
+use super::{CONTEXT_ATTRIBUTE, Request, attribute, legacy};
 use crate::error::{Error, reject};
 use crate::expression::{Condition, Placeholders, Projection, Update};
 use crate::operation::{Action, ReturnValues, Write};
@@ -31,7 +31,7 @@ pub(super) fn update(parameters: &mut Parameters<'_>) -> Result<Request, Error> 
     write(parameters, |parameters, placeholders| {
         let key = parameters.required("Key", attribute::item)?;
         let update = parameters.expression("UpdateExpression", placeholders, Update::parse)?;
-        let update = update.unwrap_or_default();
+        let update = update.map_or_else(|| legacy::update(parameters), Ok)?;
         // Blind updates never reach `Write::apply`, so they need this check of their size.
         check_bytes(item_bytes(&key) + update.stored_bytes_min())?;
         Ok(Action::Update(key, update))
@@ -40,11 +40,12 @@ pub(super) fn update(parameters: &mut Parameters<'_>) -> Result<Request, Error> 
 
 /// The projection of a request that has no other expression.
 pub(super) fn projection(parameters: &mut Parameters<'_>) -> Result<Option<Projection>, Error> {
+    legacy::check_style(parameters)?;
     let mut names = parameters.placeholders()?;
     let projection =
         parameters.expression("ProjectionExpression", &mut names, Projection::parse)?;
     names.finish()?;
-    Ok(projection)
+    Ok(projection.or(legacy::projection(parameters)?))
 }
 
 pub(super) fn whole_item(parameters: &mut Parameters<'_>) -> Result<Item, Error> {
@@ -59,11 +60,13 @@ fn write(
     action: fn(&mut Parameters<'_>, &mut Placeholders) -> Result<Action, Error>,
 ) -> Result<Request, Error> {
     let table = parameters.table()?;
+    legacy::check_style(parameters)?;
     let mut placeholders = parameters.placeholders()?;
     let action = action(parameters, &mut placeholders)?;
     let condition =
         parameters.expression("ConditionExpression", &mut placeholders, Condition::parse)?;
     placeholders.finish()?;
+    let condition = condition.or(legacy::expected(parameters)?);
 
     let choice = parameters.choice("ReturnValues", &ReturnValues::ALL.map(ReturnValues::as_str))?;
     let returns = ReturnValues::ALL.into_iter().find(|returns| Some(returns.as_str()) == choice);

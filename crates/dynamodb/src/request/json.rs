@@ -56,6 +56,16 @@ impl<'a> Node<'a> {
         matches!(self, Self::Null)
     }
 
+    /// The approximate size, without punctuation.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Null | Self::Bool(_) | Self::Integer(_) => 1,
+            Self::Text(text) => text.len(),
+            Self::Array(nodes) => nodes.iter().map(Self::bytes).sum(),
+            Self::Object(all) => all.iter().map(|(name, node)| name.len() + node.bytes()).sum(),
+        }
+    }
+
     pub(super) fn to_json(&self) -> Json {
         match self {
             Self::Null => Json::Null,

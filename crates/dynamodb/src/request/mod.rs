@@ -4,8 +4,10 @@
 
 mod attribute;
 mod batch;
+mod index;
 mod item;
 mod json;
+mod legacy;
 mod parameters;
 mod read;
 mod table;
@@ -13,14 +15,16 @@ mod tags;
 
 use std::collections::BTreeMap;
 
+pub use self::index::IndexUpdate;
 use self::json::Node;
 use self::parameters::Parameters;
+pub use self::table::TableUpdate;
 use crate::Json;
 use crate::error::{Error, Kind, quote};
 use crate::expression::Projection;
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::operation::{Query, Reading, Write};
-use crate::table::Schema;
+use crate::table::{Index, Schema};
 use crate::value::Item;
 
 /// The attribute in which a `keep-all` table returns an item's context. A put may exceed the size
@@ -71,9 +75,14 @@ pub enum Request {
     CreateTable {
         table: String,
         schema: Schema,
+        indexes: Vec<Index>,
         /// Capacity units for reads and writes. `None` means `PAY_PER_REQUEST`.
         throughput: Option<(u64, u64)>,
         tags: BTreeMap<String, String>,
+    },
+    UpdateTable {
+        table: String,
+        update: TableUpdate,
     },
     DeleteTable {
         table: String,
@@ -129,6 +138,7 @@ pub fn parse(operation: &str, body: &[u8]) -> Result<Request, Error> {
         "Query" => read::query,
         "Scan" => read::scan,
         "CreateTable" => table::create,
+        "UpdateTable" => table::update,
         "DeleteTable" => |p| Ok(Request::DeleteTable { table: p.table()? }),
         "DescribeTable" => |p| Ok(Request::DescribeTable { table: p.table()? }),
         "ListTables" => table::list,
@@ -147,4 +157,13 @@ pub fn parse(operation: &str, body: &[u8]) -> Result<Request, Error> {
         return Err(Error::new(Kind::RequestTooLarge, message));
     }
     Parameters::read(Node::parse(body)?, "the request", read)
+}
+
+/// The inverse of [`row_json`](crate::row_json).
+pub fn parse_row(line: &[u8]) -> Result<Vec<Item>, Error> {
+    Parameters::read(Node::parse(line)?, "the line", |parameters| {
+        let newest = parameters.required("Item", attribute::item);
+        let older = parameters.optional("Siblings", Node::array)?.into_iter().flatten();
+        [newest].into_iter().chain(older.map(|node| attribute::item(node, "Siblings"))).collect()
+    })
 }

@@ -13,22 +13,6 @@ use crate::expression::Placeholders;
 use crate::table::table_name;
 use crate::value::{Item, check_name};
 
-/// Parameters of DynamoDB that Quorate lacks, and the advice for each.
-const UNSUPPORTED: [(&str, &str); 10] = [
-    ("IndexName", NO_INDEXES),
-    ("GlobalSecondaryIndexes", NO_INDEXES),
-    ("LocalSecondaryIndexes", NO_INDEXES),
-    ("AttributesToGet", "use ProjectionExpression"),
-    ("AttributeUpdates", "use UpdateExpression"),
-    ("ConditionalOperator", "use AND or OR in ConditionExpression or FilterExpression"),
-    ("Expected", "use ConditionExpression"),
-    ("KeyConditions", "use KeyConditionExpression"),
-    ("QueryFilter", "use FilterExpression"),
-    ("ScanFilter", "use FilterExpression"),
-];
-
-const NO_INDEXES: &str = "quorum tables have no secondary indexes, so use a second table";
-
 /// The members that no reader has taken yet. Members that are `null` count as absent.
 pub(super) struct Parameters<'a>(Members<'a>);
 
@@ -41,18 +25,20 @@ impl<'a> Parameters<'a> {
     ) -> Result<T, Error> {
         let mut members = node.object(name)?;
         members.retain(|(_, node)| !node.is_null());
-        // This check comes first, because an unsupported parameter often causes other errors.
-        for (given, _) in &members {
-            if let Some((_, advice)) = UNSUPPORTED.iter().find(|(name, _)| name == given) {
-                reject!("Quorate does not support {given}: {advice}");
-            }
-        }
         let mut parameters = Self(members);
         let result = reader(&mut parameters)?;
         if let Some((left, _)) = parameters.0.first() {
             reject!("{} in {name} is unknown, unsupported or repeated: remove it", quote(left));
         }
         Ok(result)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.0.iter().any(|(given, _)| given == name)
     }
 
     pub(super) fn optional<T>(
@@ -85,10 +71,10 @@ impl<'a> Parameters<'a> {
     pub(super) fn objects<T>(
         &mut self,
         name: &str,
-        reader: fn(&mut Self) -> Result<T, Error>,
+        reader: impl Fn(&mut Self) -> Result<T, Error>,
     ) -> Result<Vec<T>, Error> {
         let nodes = self.optional(name, Node::array)?.unwrap_or_default();
-        nodes.into_iter().map(|node| Self::read(node, name, reader)).collect()
+        nodes.into_iter().map(|node| Self::read(node, name, &reader)).collect()
     }
 
     /// A Boolean whose default is false.
@@ -131,7 +117,7 @@ impl<'a> Parameters<'a> {
         Ok(choice.is_some_and(|choice| choice != "NONE"))
     }
 
-    /// Accepts `ReturnItemCollectionMetrics`. Only tables with a local index have such metrics.
+    /// Accepts `ReturnItemCollectionMetrics`. Collections have no size limit here, and no metrics.
     pub(super) fn collection_metrics(&mut self) -> Result<(), Error> {
         self.choice("ReturnItemCollectionMetrics", &["NONE", "SIZE"]).map(drop)
     }

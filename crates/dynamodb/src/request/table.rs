@@ -1,21 +1,63 @@
 //! Requests that create, list and configure tables.
 
+use std::collections::BTreeSet;
+
 use super::json::Node;
 use super::parameters::{Parameters, missing};
-use super::{Request, tags};
-use crate::error::{Error, quote, reject};
+use super::{IndexUpdate, Request, index, tags};
+use crate::error::{Error, Kind, quote, reject};
 use crate::limits::{KEY_NAME_BYTES_MAX, LIST_TABLES_MAX};
-use crate::table::{KeyAttribute, Schema, check_table_name};
+use crate::table::{KeyAttribute, Schema, check_indexes, check_table_name};
+
+const MODES: [&str; 2] = ["PROVISIONED", "PAY_PER_REQUEST"];
+
+/// The changes of an `UpdateTable`.
+#[derive(Debug, Clone, PartialEq)]
+pub struct TableUpdate {
+    /// Whether the new `BillingMode` is `PROVISIONED`.
+    pub provisioned: Option<bool>,
+    /// New capacity units for reads and writes.
+    pub throughput: Option<(u64, u64)>,
+    pub indexes: Vec<IndexUpdate>,
+}
 
 pub(super) fn create(parameters: &mut Parameters<'_>) -> Result<Request, Error> {
     let table = parameters.table()?;
     check_features(parameters)?;
+    let definitions = definitions(parameters)?;
+    let schema = schema(parameters, &definitions)?;
+    let indexes = index::all(parameters, &definitions)?;
+    check_indexes(&schema, &indexes)?;
+    let keys =
+        indexes.iter().flat_map(|index| index.schema.attributes()).chain(schema.attributes());
+    if definitions.len() != keys.map(|key| &key.name).collect::<BTreeSet<_>>().len() {
+        reject!("AttributeDefinitions must define each key attribute once, and no other attribute");
+    }
     Ok(Request::CreateTable {
         table,
-        schema: schema(parameters)?,
+        schema,
+        indexes,
         throughput: throughput(parameters)?,
         tags: tags::tags(parameters)?,
     })
+}
+
+pub(super) fn update(parameters: &mut Parameters<'_>) -> Result<Request, Error> {
+    let table = parameters.table()?;
+    let definitions = definitions(parameters)?;
+    if parameters.is_empty() {
+        reject!("UpdateTable has nothing to change: add GlobalSecondaryIndexUpdates, for example");
+    }
+    check_features(parameters)?;
+    let indexes =
+        parameters.objects("GlobalSecondaryIndexUpdates", |p| index::update(p, &definitions))?;
+    if indexes.iter().filter(|update| !matches!(update, IndexUpdate::Throughput(..))).count() > 1 {
+        let message = "one UpdateTable creates or deletes only one index: split the request";
+        return Err(Error::new(Kind::LimitExceeded, message));
+    }
+    let provisioned = parameters.choice("BillingMode", &MODES)?.map(|mode| mode == "PROVISIONED");
+    let update = TableUpdate { provisioned, throughput: units(parameters)?, indexes };
+    Ok(Request::UpdateTable { table, update })
 }
 
 pub(super) fn list(parameters: &mut Parameters<'_>) -> Result<Request, Error> {
@@ -49,11 +91,17 @@ fn check_features(parameters: &mut Parameters<'_>) -> Result<(), Error> {
     parameters.choice("TableClass", &["STANDARD"]).map(drop)
 }
 
-fn schema(parameters: &mut Parameters<'_>) -> Result<Schema, Error> {
-    let definitions = parameters.objects("AttributeDefinitions", |p| {
+fn definitions(parameters: &mut Parameters<'_>) -> Result<Vec<KeyAttribute>, Error> {
+    parameters.objects("AttributeDefinitions", |p| {
         let name = attribute_name(p)?;
         Ok(KeyAttribute { name, kind: p.required("AttributeType", Node::text)?.parse()? })
-    })?;
+    })
+}
+
+pub(super) fn schema(
+    parameters: &mut Parameters<'_>,
+    definitions: &[KeyAttribute],
+) -> Result<Schema, Error> {
     let keys = parameters.objects("KeySchema", |p| {
         Ok((attribute_name(p)?, p.choice("KeyType", &["HASH", "RANGE"])?))
     })?;
@@ -61,27 +109,27 @@ fn schema(parameters: &mut Parameters<'_>) -> Result<Schema, Error> {
         Some(key) => Ok(key.clone()),
         None => reject!("the key attribute {} is missing in AttributeDefinitions", quote(name)),
     };
-    let schema = match &keys[..] {
+    Ok(match &keys[..] {
         [(hash, Some("HASH"))] => Schema { hash: defined(hash)?, range: None },
         [(hash, Some("HASH")), (range, Some("RANGE"))] if hash != range => {
             Schema { hash: defined(hash)?, range: Some(defined(range)?) }
         }
         _ => reject!("KeySchema must list a HASH key, then at most one RANGE key of another name"),
-    };
-    if definitions.len() != keys.len() {
-        reject!("AttributeDefinitions must define each key attribute once, and no other attribute");
-    }
-    Ok(schema)
+    })
 }
 
-fn throughput(parameters: &mut Parameters<'_>) -> Result<Option<(u64, u64)>, Error> {
+/// `ProvisionedThroughput`.
+pub(super) fn units(parameters: &mut Parameters<'_>) -> Result<Option<(u64, u64)>, Error> {
     let units = |parameters: &mut Parameters<'_>, name| {
         parameters.integer(name, 1..=i64::MAX as u64)?.ok_or_else(|| missing(name))
     };
-    let mode = parameters.choice("BillingMode", &["PROVISIONED", "PAY_PER_REQUEST"])?;
-    let throughput = parameters.object("ProvisionedThroughput", |p| {
+    parameters.object("ProvisionedThroughput", |p| {
         Ok((units(p, "ReadCapacityUnits")?, units(p, "WriteCapacityUnits")?))
-    })?;
+    })
+}
+
+fn throughput(parameters: &mut Parameters<'_>) -> Result<Option<(u64, u64)>, Error> {
+    let (mode, throughput) = (parameters.choice("BillingMode", &MODES)?, units(parameters)?);
     if (mode == Some("PAY_PER_REQUEST")) == throughput.is_some() {
         reject!("a table needs either BillingMode=PAY_PER_REQUEST or ProvisionedThroughput");
     }
@@ -89,9 +137,13 @@ fn throughput(parameters: &mut Parameters<'_>) -> Result<Option<(u64, u64)>, Err
 }
 
 fn attribute_name(parameters: &mut Parameters<'_>) -> Result<String, Error> {
-    let name = parameters.required("AttributeName", Node::text)?;
+    parameters.required("AttributeName", key_name)
+}
+
+pub(super) fn key_name(node: Node<'_>, parameter: &str) -> Result<String, Error> {
+    let name = node.text(parameter)?;
     if !(1..=KEY_NAME_BYTES_MAX).contains(&name.len()) {
-        reject!("AttributeName {} must have 1 to {KEY_NAME_BYTES_MAX} bytes", quote(&name));
+        reject!("{parameter} {} must have 1 to {KEY_NAME_BYTES_MAX} bytes", quote(&name));
     }
     Ok(name.into_owned())
 }

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{Schema, table_arn};
+use super::{Index, Schema, table_arn};
 use crate::Json;
 
 /// The facts that `CreateTable`, `DescribeTable` and `DeleteTable` return.
@@ -11,6 +11,7 @@ pub struct Description<'a> {
     pub name: &'a str,
     pub id: String,
     pub schema: &'a Schema,
+    pub indexes: &'a [Index],
     /// Milliseconds since 1970.
     pub created_ms: u64,
     /// Capacity units for reads and writes. `None` means `PAY_PER_REQUEST`.
@@ -24,14 +25,16 @@ pub struct Description<'a> {
 impl Description<'_> {
     /// DynamoDB's `TableDescription`.
     pub fn to_json(&self) -> Json {
-        let (mut definitions, mut roles) = (Vec::new(), Vec::new());
-        for (key, role) in self.schema.attributes().zip(["HASH", "RANGE"]) {
-            let (name, kind) = (&key.name, key.kind.as_str());
-            definitions.push(json!({ "AttributeName": name, "AttributeType": kind }));
-            roles.push(json!({ "AttributeName": name, "KeyType": role }));
+        let mut definitions = Vec::new();
+        let of_indexes = self.indexes.iter().flat_map(|index| index.schema.attributes());
+        for key in self.schema.attributes().chain(of_indexes) {
+            let definition =
+                json!({ "AttributeName": key.name, "AttributeType": key.kind.as_str() });
+            if !definitions.contains(&definition) {
+                definitions.push(definition);
+            }
         }
         let created = self.created_ms as f64 / 1000.0;
-        let (reads, writes) = self.throughput.unwrap_or_default();
         let mut json = json!({
             "TableName": self.name,
             "TableId": self.id,
@@ -39,12 +42,8 @@ impl Description<'_> {
             "TableStatus": self.status,
             "CreationDateTime": created,
             "AttributeDefinitions": definitions,
-            "KeySchema": roles,
-            "ProvisionedThroughput": {
-                "ReadCapacityUnits": reads,
-                "WriteCapacityUnits": writes,
-                "NumberOfDecreasesToday": 0,
-            },
+            "KeySchema": roles(self.schema),
+            "ProvisionedThroughput": capacity(self.throughput),
             "ItemCount": self.items,
             "TableSizeBytes": self.bytes,
             "DeletionProtectionEnabled": false,
@@ -55,6 +54,45 @@ impl Description<'_> {
                 "LastUpdateToPayPerRequestDateTime": created,
             });
         }
+        for (name, local) in [("GlobalSecondaryIndexes", false), ("LocalSecondaryIndexes", true)] {
+            let indexes = self.indexes.iter().filter(|index| index.local == local);
+            let indexes: Vec<Json> = indexes.map(|index| self.index(index)).collect();
+            if !indexes.is_empty() {
+                json[name] = indexes.into();
+            }
+        }
         json
     }
+
+    fn index(&self, index: &Index) -> Json {
+        let projection = match index.included.as_deref() {
+            None => json!({ "ProjectionType": "ALL" }),
+            Some([]) => json!({ "ProjectionType": "KEYS_ONLY" }),
+            Some(names) => json!({ "ProjectionType": "INCLUDE", "NonKeyAttributes": names }),
+        };
+        let mut json = json!({
+            "IndexName": index.name,
+            "IndexArn": format!("{}/index/{}", table_arn(self.name), index.name),
+            "KeySchema": roles(&index.schema),
+            "Projection": projection,
+        });
+        if !index.local {
+            json["IndexStatus"] = if index.backfilling { "CREATING" } else { self.status }.into();
+            json["ProvisionedThroughput"] = capacity(self.throughput.and(index.throughput));
+        }
+        if index.backfilling {
+            json["Backfilling"] = true.into();
+        }
+        json
+    }
+}
+
+fn roles(schema: &Schema) -> Json {
+    let keys = schema.attributes().zip(["HASH", "RANGE"]);
+    keys.map(|(key, role)| json!({ "AttributeName": key.name, "KeyType": role })).collect()
+}
+
+fn capacity(throughput: Option<(u64, u64)>) -> Json {
+    let (reads, writes) = throughput.unwrap_or_default();
+    json!({ "ReadCapacityUnits": reads, "WriteCapacityUnits": writes, "NumberOfDecreasesToday": 0 })
 }

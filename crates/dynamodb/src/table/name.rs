@@ -26,12 +26,18 @@ pub(crate) fn table_of_arn(arn: &str) -> Result<String, Error> {
     reject!("{} is not the ARN of a table: use the TableArn from DescribeTable", quote(arn))
 }
 
-pub(crate) fn check_table_name(name: &str) -> Result<String, Error> {
+/// Returns the name if a table can have it.
+pub fn check_table_name(name: &str) -> Result<String, Error> {
+    checked_name("table", name)
+}
+
+/// Tables and indexes have the same rule for names.
+pub(crate) fn checked_name(of: &str, name: &str) -> Result<String, Error> {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
     let lengths = TABLE_NAME_BYTES_MIN..=TABLE_NAME_BYTES_MAX;
     if !lengths.contains(&name.len()) || !name.bytes().all(allowed) {
         reject!(
-            "the table name {} is invalid: use {TABLE_NAME_BYTES_MIN} to {TABLE_NAME_BYTES_MAX} \
+            "the {of} name {} is invalid: use {TABLE_NAME_BYTES_MIN} to {TABLE_NAME_BYTES_MAX} \
              letters, digits, '_', '-' or '.'",
             quote(name)
         );

@@ -11,6 +11,17 @@ pub fn item_json(item: &Item) -> Json {
     item.iter().map(|(name, value)| (name.as_str(), value_json(value))).collect()
 }
 
+/// A line of a backup: `{"Item": …}` as in DynamoDB's exports, with any older concurrent values as
+/// `Siblings`. `values` has the newest first.
+pub fn row_json(values: &[Item]) -> Json {
+    let mut values = values.iter().map(item_json);
+    let mut row = Json::from_iter([("Item", values.next())]);
+    if values.len() > 0 {
+        row["Siblings"] = values.collect();
+    }
+    row
+}
+
 fn value_json(value: &Value) -> Json {
     let content: Json = match value {
         Value::S(text) => text.as_str().into(),

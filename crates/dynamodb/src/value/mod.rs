@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub use binary::Binary;
-pub use json::item_json;
+pub use json::{item_json, row_json};
 pub use number::Number;
 pub(crate) use size::{check_bytes, check_depth, check_name};
 pub use size::{check_item, item_bytes};

@@ -21,18 +21,8 @@ fn create(more: Json) -> Result<Request, Error> {
 
 #[test]
 fn unsupported_parameters_are_rejected_by_name() {
-    for (operation, name, part) in [
-        ("Query", "IndexName", "support IndexName"),
-        ("Query", "KeyConditions", "KeyConditions: use KeyConditionExpression"),
-        ("Scan", "ScanFilter", "ScanFilter: use FilterExpression"),
-        ("UpdateItem", "AttributeUpdates", "AttributeUpdates: use UpdateExpression"),
-        ("Scan", "Limt", "\"Limt\""),
-    ] {
-        assert_invalid(request(operation, json!({ name: {} })), part);
-    }
+    assert_invalid(request("Scan", json!({ "Limt": 1 })), "\"Limt\"");
     for (name, value) in [
-        ("GlobalSecondaryIndexes", json!([{}])),
-        ("LocalSecondaryIndexes", json!([{}])),
         ("StreamSpecification", json!({ "StreamEnabled": true, "StreamViewType": "KEYS_ONLY" })),
         ("SSESpecification", json!({ "Enabled": true })),
         ("DeletionProtectionEnabled", json!(true)),
@@ -56,7 +46,10 @@ fn disabled_features_and_null_parameters_are_accepted() {
     }));
     let tags = [("quorate:kind".to_owned(), "conditional".to_owned())].into();
     let (table, schema) = ("carts".to_owned(), schema(None));
-    assert_eq!(created, Ok(Request::CreateTable { table, schema, throughput: None, tags }));
+    assert_eq!(
+        created,
+        Ok(Request::CreateTable { table, schema, indexes: Vec::new(), throughput: None, tags })
+    );
 }
 
 #[test]
@@ -140,6 +133,7 @@ fn batches_have_limits_and_no_duplicate_keys() {
 #[test]
 fn the_arn_of_a_description_names_the_table() {
     let description = Description {
+        indexes: &[],
         name: "carts",
         id: "id".to_owned(),
         schema: &schema(Some(KeyType::N)),

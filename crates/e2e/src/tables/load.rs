@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use super::{Connection, Credentials, item};
 use crate::runtime::runtime;
 
-/// The clients' requests: `PutItem` and `GetItem` in turns, with random keys.
+/// The clients' requests, with random keys.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The table.
@@ -25,6 +25,19 @@ pub struct Options {
     pub connections: usize,
     /// Pause after each request.
     pub pause: Duration,
+    /// The operations.
+    pub mix: Mix,
+}
+
+/// The operations of a load.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mix {
+    /// `PutItem` and `GetItem` in turns.
+    Half,
+    /// The same, but each `PutItem` has a condition, which holds.
+    Guarded,
+    /// Only `PutItem`, each with a random attribute `g`.
+    Writes,
 }
 
 /// Running clients. Dropping the `Load` stops the clients.
@@ -95,7 +108,7 @@ async fn client(
     options: Options,
     ends: Arc<AtomicBool>,
 ) -> Measured {
-    let Options { table, keys, value, pause, .. } = options;
+    let Options { table, keys, value, pause, mix, .. } = options;
     let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
     let (mut random, mut measured) = (Random::new(now.as_nanos() as u64), Measured::default());
     let mut connection = match Connection::open(at).await {
@@ -105,6 +118,24 @@ async fn client(
     for turn in (0..).take_while(|_| !ends.load(Ordering::Relaxed)) {
         let key = random.between(keys.start, keys.end - 1);
         let request = match turn % 2u64 {
+            _ if mix == Mix::Writes => {
+                let group = format!(r#"{{"g":{{"S":"{}"}},"#, random.below(10_000));
+                let item = item(key, &value).replacen('{', &group, 1);
+                credentials.request(
+                    "PutItem",
+                    &format!(r#"{{"TableName":"{table}","Item":{item}}}"#),
+                    "",
+                )
+            }
+            0 if mix == Mix::Guarded => {
+                let (item, guard) =
+                    (item(key, &value), r#""ConditionExpression":"attribute_not_exists(x)""#);
+                credentials.request(
+                    "PutItem",
+                    &format!(r#"{{"TableName":"{table}","Item":{item},{guard}}}"#),
+                    "",
+                )
+            }
             0 => credentials.request(
                 "PutItem",
                 &format!(r#"{{"TableName":"{table}","Item":{}}}"#, item(key, &value)),

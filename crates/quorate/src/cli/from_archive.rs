@@ -21,6 +21,7 @@ use super::cluster::{found, new_authority, private_file};
 use super::restore::server::{self, Unmapped};
 use super::restore::source::{Destination, Shown, Source, say};
 use super::restore::{Recovery, hinted};
+use super::tables::restore::for_new_cluster;
 use super::{Global, InitArgs};
 
 pub(super) mod document;
@@ -55,7 +56,8 @@ These do not come back:
   the CA           applications that verify gateways need the new certificate: quorate ca
   nodes' files     quorate.toml (ports, TLS, alert receivers), archive.env, ALTER SYSTEM
   slots            consumers of replication slots must start over
-  other data       quorum tables, and the rows of unlogged tables
+  access keys      applications of quorum tables need new ones: quorate tables key create
+  other data       the rows of unlogged tables
 Subscriptions in the restored databases continue when the node runs.";
 
 /// Runs `quorate init --from-archive`. `password` replaces the superuser's.
@@ -90,6 +92,13 @@ pub(super) async fn init(
         file: file.clone(),
     })?;
     let (document, notes) = document::restore(&source.archive, &node, file.name, from).await?;
+    let (tables, table_notes) = for_new_cluster(
+        &source.archive,
+        from.key_file.as_deref(),
+        source.plan.backup.id,
+        file.name,
+    )
+    .await?;
     let authority = new_authority()?;
     let cluster_id = authority.cluster_id().to_owned();
     let new_archive = (&document, cluster_id.as_str(), file.name);
@@ -118,8 +127,16 @@ pub(super) async fn init(
     if let Some(password) = &password {
         private_file(&config.password_file(), &format!("{password}\n"))?;
     }
-    found(&config, &authority, document.clone(), origin(&source, &shown)).await?;
-    let created = Created { config, cluster_id, document, notes, has_password: password.is_some() };
+    found(&config, &authority, document.clone(), origin(&source, &shown).into_iter().chain(tables))
+        .await?;
+    let created = Created {
+        config,
+        cluster_id,
+        document,
+        notes,
+        table_notes,
+        has_password: password.is_some(),
+    };
     created.report(global, &source, &shown);
     Ok(())
 }
@@ -194,6 +211,8 @@ struct Created {
     document: Document,
     /// How the document differs from the former cluster's.
     notes: Vec<String>,
+    /// Which quorum tables come back.
+    table_notes: Vec<String>,
     has_password: bool,
 }
 
@@ -207,12 +226,13 @@ impl Created {
             let answer = json!({ "cluster_id": cluster_id, "node": name, "from": former,
                 "archive": archive, "backup": shown.backup, "replayed": shown.past.replayed,
                 "last_commit": shown.past.last_commit, "target": restored["target"],
-                "notes": restored["notes"], "document_notes": notes });
+                "notes": restored["notes"], "document_notes": notes,
+                "table_notes": self.table_notes });
             return println!("{answer}");
         }
         let mut lines =
             vec![format!("created cluster {cluster_id} with node {name} in {}", dir.display())];
-        lines.extend(notes.iter().map(|note| format!("note: {note}")));
+        lines.extend(notes.iter().chain(&self.table_notes).map(|note| format!("note: {note}")));
         lines.push(match self.has_password {
             true => format!("the superuser's password is in {}", config.password_file().display()),
             false => "all roles have their former passwords".to_owned(),

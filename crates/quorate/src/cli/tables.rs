@@ -5,16 +5,18 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use clap::Subcommand;
 use quorate_api::tables::{
-    CreateTablesKey, RevokeTablesKey, Status, Tables, TablesKey, TablesKeyRequest, TablesOff,
-    TablesOn,
+    CreateTablesKey, NewTablesKey, RevokeTablesKey, SetTablesDefault, Status, Tables,
+    TablesDefault, TablesKey, TablesKeyRequest, TablesOff, TablesOn,
 };
 use quorate_core::because::list;
 use quorate_core::human_readable::bytes;
-use quorate_core::tables::Step;
+use quorate_core::tables::{DefaultKind, Step};
 use serde_json::json;
 
 use super::operate::print_result;
 use super::{Global, api_client};
+
+pub(super) mod restore;
 
 /// Longest time that `on` waits for all nodes to listen.
 const START_WAIT: Duration = Duration::from_secs(10);
@@ -30,6 +32,14 @@ pub enum TablesCommand {
     Off,
     /// Show the tables, each node's copies and hints, and the progress of repairs and moves.
     Status,
+    /// Choose the kind of future tables that have no quorate: tag. Existing tables keep theirs.
+    Default {
+        /// Conditional tables work as in DynamoDB. Plain tables reject conditions and counters.
+        #[arg(value_parser = ["conditional", "plain"])]
+        kind: String,
+    },
+    /// Restore tables with their indexes from a backup. Overwrites no table.
+    Restore(restore::RestoreArgs),
     /// Create or revoke the access keys of applications.
     Key {
         #[command(subcommand)]
@@ -40,10 +50,16 @@ pub enum TablesCommand {
 /// The commands of `quorate tables key`.
 #[derive(Debug, Subcommand)]
 pub enum KeyCommand {
-    /// Create an access key for all tables, and print its secret once.
+    /// Create an access key, and print its secret once.
     Create {
         /// A name for the access key, such as the application's name.
         name: String,
+        /// Limit the key to this table, or to a prefix such as 'shop-*'. Can be repeated.
+        #[arg(long = "table", value_name = "NAME")]
+        tables: Vec<String>,
+        /// Limit the key to reading.
+        #[arg(long)]
+        read_only: bool,
     },
     /// Make an access key invalid.
     Revoke {
@@ -65,8 +81,19 @@ pub(crate) async fn tables(global: &Global, command: TablesCommand) -> Result<()
             api_client::print::<TablesOff>(global, (), text).await
         }
         TablesCommand::Status => api_client::print::<Tables>(global, (), |it| text(&it)).await,
-        TablesCommand::Key { command: KeyCommand::Create { name } } => {
-            api_client::print::<CreateTablesKey>(global, TablesKeyRequest { name }, exports).await
+        TablesCommand::Default { kind } => {
+            let text = format!("new tables without a quorate: tag are {kind}");
+            let kind = if kind == "plain" { DefaultKind::Plain } else { DefaultKind::Conditional };
+            api_client::print::<SetTablesDefault>(global, TablesDefault { kind }, |_| text).await
+        }
+        TablesCommand::Restore(args) => restore::restore(global, args).await,
+        TablesCommand::Key { command: KeyCommand::Create { name, tables, read_only } } => {
+            api_client::print::<CreateTablesKey>(
+                global,
+                NewTablesKey { name, tables, read_only },
+                exports,
+            )
+            .await
         }
         TablesCommand::Key { command: KeyCommand::Revoke { name } } => {
             let text = format!("revoked the access key {name}");
@@ -109,7 +136,12 @@ fn text(status: &Status) -> String {
         _ => list(status.keys.keys()),
     };
     let state = if status.serving { "on" } else { "off" };
-    let mut parts = vec![format!("quorum tables are {state} · access keys: {keys}")];
+    let mut head = vec![format!("quorum tables are {state} · access keys: {keys}")];
+    head.extend(
+        status.scopes.iter().map(|(name, scope)| format!("the key {name} only {}", scope.words())),
+    );
+    head.push(format!("new tables without a quorate: tag are {}", status.default_kind.name()));
+    let mut parts = vec![head.join("\n")];
     let row =
         |cells: &[&dyn ToString]| cells.iter().map(|cell| cell.to_string()).collect::<Vec<_>>();
     let mut rows =
@@ -117,6 +149,16 @@ fn text(status: &Status) -> String {
     rows.extend(status.tables.iter().map(|(name, t)| {
         row(&[name, &t.kind_words(), &t.n, &t.w, &t.r, &(t.n - t.down), &t.items, &bytes(t.bytes)])
     }));
+    parts.extend((rows.len() > 1).then(|| quorate_core::human_readable::table(&rows)));
+    let mut rows = vec![row(&[&"INDEX", &"TABLE", &"KIND", &"KEYS", &"STATE"])];
+    for (of, table) in &status.tables {
+        rows.extend(
+            table
+                .indexes
+                .iter()
+                .map(|(name, index)| [row(&[name, of]), index.words().into()].concat()),
+        );
+    }
     parts.extend((rows.len() > 1).then(|| quorate_core::human_readable::table(&rows)));
     let mut rows = vec![row(&[&"NODE", &"ADDRESS", &"PARTITIONS", &"HINTS FOR IT", &"STATE"])];
     rows.extend(status.nodes.iter().map(|(name, node)| {
@@ -127,8 +169,11 @@ fn text(status: &Status) -> String {
     parts.push(quorate_core::human_readable::table(&rows));
     let awaited = || format!("copies are moving; the move waits for {}", list(&status.awaited));
     let moving = (status.step != Step::Stable).then(awaited);
-    let notes: Vec<_> =
-        moving.into_iter().chain(status.problems.iter().map(|p| format!("PROBLEM: {p}"))).collect();
+    let restores = status.tables.iter().filter_map(|(name, table)| table.restore_words(name));
+    let notes: Vec<_> = restores
+        .chain(moving)
+        .chain(status.problems.iter().map(|p| format!("PROBLEM: {p}")))
+        .collect();
     parts.extend((!notes.is_empty()).then(|| notes.join("\n")));
     parts.iter().map(|part| part.trim_end()).collect::<Vec<_>>().join("\n\n")
 }
@@ -142,6 +187,7 @@ mod tests {
         let text = text(&quorate_fixture::tables());
         for words in [
             "keep-all, sloppy",
+            "backfilling, 40 %",
             "copying, 25 % of 4",
             "unreachable",
             "the move waits for n2",

@@ -13,7 +13,7 @@ use quorate_agent::node::wall_millis;
 use quorate_api::drills::{Canary, CommitCanary, Plan};
 use quorate_api::status::{ClusterStatus, Member, is_heard, serving};
 use quorate_core::backup::drill::{self as rules, Findings};
-use quorate_core::drill::{self, Drill, Measures, Outcome, Record};
+use quorate_core::drill::{self, Check, Drill, Measures, Outcome, Record};
 use quorate_core::human_readable::bytes;
 use quorate_core::slots::DiskLevel;
 use quorate_core::{NodeId, Term};
@@ -110,7 +110,10 @@ impl RestoreRun {
                 note(format!("cannot remove the restored server: {why}"));
             }
         }
-        let checks = rules::judge(&found, &self.node.parts.consensus.state().document().targets);
+        let (found, tables) = self.with_tables(found, note).await;
+        let mut checks =
+            rules::judge(&found, &self.node.parts.consensus.state().document().targets);
+        checks.extend(tables);
         let restore = found.as_ref().ok().map(|found| found.restored);
         let measures = Measures { restore, ..Measures::default() };
         let (outcome, sentence) = match &found {
@@ -137,6 +140,24 @@ impl RestoreRun {
             checks,
         };
         self.conductor.conclude((&self.plan, self.events), record, None, Vec::new()).await;
+    }
+
+    /// Checks the backup's quorum tables, if PostgreSQL's part has run to its end.
+    async fn with_tables(
+        &self,
+        found: Result<Findings, String>,
+        note: Arc<dyn Fn(String) + Send + Sync>,
+    ) -> (Result<Findings, String>, Option<Check>) {
+        if found.is_err() {
+            return (found, None);
+        }
+        let mut aborted = self.aborted.clone();
+        let why = tokio::select! {
+            check = backup::check_tables(&self.node, note) => return (found, check),
+            Ok(_) = aborted.wait_for(|aborted| *aborted) => "an operator aborted the drill",
+            () = sleep(LONGEST) => "reading the quorum tables did not finish within a day",
+        };
+        (Err(why.to_owned()), None)
     }
 
     /// Returns the findings, and the reason if the drill ended early through no fault of the archive.

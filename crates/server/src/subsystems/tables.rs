@@ -1,7 +1,9 @@
 //! Runs this node's quorum tables, and opens their port while they are switched on.
 
+mod backup;
 pub(crate) mod metrics;
 pub(crate) mod page;
+mod restore;
 pub(crate) mod routes;
 
 use std::fmt;
@@ -86,6 +88,7 @@ impl Subsystem for Tables {
         // A node that is down has a finding of the cluster.
         let is_down = |name: &str| NodeId::new(name).is_ok_and(|node| !self.is_alive(node));
         findings.retain(|finding| finding.id != NODE_SILENT || !is_down(&finding.subject));
+        findings.extend(backup::omission(&self.node));
         findings
     }
 
@@ -149,6 +152,11 @@ impl Tables {
             sleep(RETRY_PAUSE).await;
         };
         drop(self.running.set((Handle::current(), Arc::clone(&tables))));
+        drop(self.node.backups.tables.set(Box::new(backup::Source::new(&tables))));
+        quorate_tasks::spawn(
+            "tables-restore",
+            restore::run(Arc::clone(&self), Arc::clone(&tables)),
+        );
         let (at, mut state) = (config.tables_address(), self.watch());
         while state.wait_for(|state| state.tables.serving).await.is_ok() {
             let advertised = host_and_port(&config.file.advertise, at.port());

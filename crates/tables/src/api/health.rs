@@ -46,6 +46,7 @@ fn serves(state: &State, working: &[NodeId]) -> bool {
     let keepers = state.table_keepers();
     let has_majority =
         2 * working.iter().filter(|n| keepers.contains_key(n)).count() > keepers.len();
-    tables.values().all(|table| copies(table).0 >= needed(table))
-        || has_majority && tables.values().any(|table| copies(table).1 >= needed(table))
+    let tables = || tables.values().filter(|table| table.restore.is_none());
+    tables().all(|table| copies(table).0 >= needed(table))
+        || has_majority && tables().any(|table| copies(table).1 >= needed(table))
 }

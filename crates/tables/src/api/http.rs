@@ -67,8 +67,11 @@ impl Service {
         let signed =
             Signed { method, path, query: query.unwrap_or_default(), headers: &all, body: &[] };
         let claim = signed.claim(self.node.cluster.wall() / 1_000_000)?;
-        let known = self.find(|state| self.secrets.get(state, claim.key_id));
-        let secret = known.await.ok_or_else(|| {
+        let known = self.find(|state| {
+            let scope = state.tables.keys.get(claim.key_id)?.scope.clone();
+            Some((self.secrets.get(state, claim.key_id)?, scope))
+        });
+        let (secret, scope) = known.await.ok_or_else(|| {
             let message = "the access key is unknown or revoked: run `quorate tables key create`";
             Error::new(Kind::UnrecognizedClient, message)
         })?;
@@ -92,7 +95,7 @@ impl Service {
             )));
         }
         let [w, r, context] = known.map(|name| text(name).map(String::from));
-        self.perform(parse(operation, body)?, &Headers { w, r, context }).await
+        self.perform(parse(operation, body)?, &Headers { w, r, context, scope }).await
     }
 }
 

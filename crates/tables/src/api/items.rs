@@ -1,14 +1,14 @@
 //! Reads and writes of one item, for each kind of table.
 
 use quorate_core::tables::{Table, TableKind};
-use quorate_dynamodb::{Action, CONTEXT_ATTRIBUTE, Error, Item, Kind, Write, check_item};
+use quorate_dynamodb::{Action, CONTEXT_ATTRIBUTE, Edit, Error, Item, Kind, Write, check_item};
 use serde_json::json;
 
 use super::packing::{repeated_by_edit, repeated_bytes};
 use super::{Answer, Headers, Service, Target, keep_all};
 use crate::coordinator::damaged;
 use crate::message::Change;
-use crate::model::{Cells, Key, Record};
+use crate::model::{Cells, Key, Record, indexes};
 
 impl Target {
     /// Checks that the table's kind allows a write, and returns the item's key.
@@ -27,6 +27,17 @@ impl Target {
             // Other tables store a context like any attribute, so it counts towards the size.
             Action::Put(item) if item.contains_key(CONTEXT_ATTRIBUTE) => check_item(item)?,
             _ => {}
+        }
+        for index in indexes(&self.table) {
+            let (Action::Put(item) | Action::Update(item, _)) = &write.action else { break };
+            item.iter().try_for_each(|(name, value)| index.check_value(name, value))?;
+            // Other updates are checked when the copies have agreed on the old item.
+            let Action::Update(_, update) = &write.action else { continue };
+            for edit in update.edits().unwrap_or_default() {
+                if let Edit::Set(name, value) | Edit::Add(name, value) = edit {
+                    index.check_value(&name, &value)?;
+                }
+            }
         }
         Ok(key)
     }
@@ -61,6 +72,9 @@ impl Service {
             TableKind::Conditional => {
                 let changed = self.node.change(&key, Change::Write(write.clone())).await;
                 let changed = changed.map_err(|error| let_sdks_retry(error, &write))?;
+                if table.w > table.majority() && !Box::pin(self.node.spread(table, key)).await {
+                    return Err(below_w(table, &write));
+                }
                 return Ok(write.response(changed.old.as_ref(), changed.new.as_ref()).into());
             }
         };
@@ -106,4 +120,16 @@ fn let_sdks_retry(error: Error, write: &Write) -> Error {
     let message = "no majority of the item's copies confirmed the write in time. The write may \
                    still take effect: send it again, and see `quorate tables status`";
     Error::new(Kind::InternalServerError, message)
+}
+
+fn below_w(table: &Table, write: &Write) -> Error {
+    let message = format!(
+        "the write took effect on a majority of the item's copies, but fewer than W ({}) confirmed \
+         it: see `quorate tables status`",
+        table.w
+    );
+    Error::new(
+        if write.is_repeatable() { Kind::InternalServerError } else { Kind::OutcomeUnknown },
+        message,
+    )
 }

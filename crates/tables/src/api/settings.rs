@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::tables::{Table, TableKind};
+use quorate_core::tables::{DefaultKind, Scope, Table, TableKind};
 use quorate_dynamodb::Error;
 use quorate_dynamodb::limits::TAGS_MAX;
 
@@ -15,13 +15,15 @@ const R: &str = "quorate:r";
 const KIND: &str = "quorate:kind";
 const CONFLICT: &str = "quorate:conflict";
 const SLOPPY: &str = "quorate:sloppy";
+/// The tags that cannot change.
+const FIXED: [&str; 4] = [N, KIND, CONFLICT, SLOPPY];
 /// The default N. A cluster with fewer data nodes uses their number instead.
 const COPIES_DEFAULT: usize = 3;
 
 /// A table's tags.
 pub(super) type Tags = BTreeMap<String, String>;
 
-/// Quorate's headers of a request.
+/// Quorate's headers of a request, and the limits of the access key that signed it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Headers {
     /// `x-quorate-w`.
@@ -30,6 +32,7 @@ pub(crate) struct Headers {
     pub(crate) r: Option<String>,
     /// `x-quorate-context`.
     pub(crate) context: Option<String>,
+    pub(crate) scope: Scope,
 }
 
 impl Headers {
@@ -48,16 +51,28 @@ impl Headers {
             )));
         }
         check(table)?;
-        if consistent && table.kind != TableKind::Conditional {
-            table.r = table.r.max(overlap);
+        if consistent {
+            let is_agreed = table.kind == TableKind::Conditional;
+            table.r = table.r.max(if is_agreed { table.majority() } else { overlap });
         }
         Ok(())
     }
 }
 
 /// Gives a new table the settings of its tags. `keepers` is the number of data nodes.
-pub(super) fn create(table: &mut Table, tags: &Tags, keepers: usize) -> Result<(), Error> {
-    let is_conditional = choice(tags, KIND, ["plain", "conditional"])?;
+pub(super) fn create(
+    table: &mut Table,
+    tags: &Tags,
+    keepers: usize,
+    default: DefaultKind,
+) -> Result<(), Error> {
+    table.untagged =
+        default == DefaultKind::Conditional && !tags.keys().any(|k| k.starts_with(PREFIX));
+    set(table, tags, keepers)
+}
+
+fn set(table: &mut Table, tags: &Tags, keepers: usize) -> Result<(), Error> {
+    let is_conditional = choice(tags, KIND, ["plain", "conditional"])? || table.untagged;
     table.kind = match (is_conditional, choice(tags, CONFLICT, ["latest", "keep-all"])?) {
         (false, false) => TableKind::Latest,
         (false, true) => TableKind::KeepAll,
@@ -101,21 +116,30 @@ pub(super) fn create(table: &mut Table, tags: &Tags, keepers: usize) -> Result<(
 
 /// Returns the table with changed tags. Of Quorate's tags, only W and R can change.
 pub(super) fn retag(table: &Table, change: impl FnOnce(&mut Tags)) -> Result<Table, Error> {
-    let before = tags(table);
-    let mut after = before.clone();
-    change(&mut after);
-    if let Some(name) =
-        [N, KIND, CONFLICT, SLOPPY].iter().find(|n| before.get(**n) != after.get(**n))
-    {
+    let (before, mut listed) = (all_tags(table), tags(table));
+    change(&mut listed);
+    let mut after = listed.clone();
+    for name in FIXED.into_iter().filter(|_| table.untagged) {
+        after.entry(name.to_owned()).or_insert_with(|| before[name].clone());
+    }
+    if let Some(name) = FIXED.iter().find(|n| before.get(**n) != after.get(**n)) {
         return Err(Error::validation(format!("{name} cannot change: create a new table")));
     }
     let mut table = table.clone();
-    create(&mut table, &after, COPIES_MAX.into())?;
+    set(&mut table, &after, COPIES_MAX.into())?;
+    if table.untagged {
+        table.tags = listed;
+    }
     Ok(table)
 }
 
-/// The application's tags, and all of Quorate's.
+/// The tags that a table lists. Tools such as Terraform remove tags that they did not set.
 pub(super) fn tags(table: &Table) -> Tags {
+    if table.untagged { table.tags.clone() } else { all_tags(table) }
+}
+
+/// The application's tags, and all of Quorate's.
+fn all_tags(table: &Table) -> Tags {
     let kind = if table.kind == TableKind::Conditional { "conditional" } else { "plain" };
     let conflict = if table.kind == TableKind::KeepAll { "keep-all" } else { "latest" };
     let ours = [
@@ -136,9 +160,9 @@ pub(super) fn tags(table: &Table) -> Tags {
 
 fn check(table: &Table) -> Result<(), Error> {
     let (n, w, majority) = (table.n, table.w, table.majority());
-    if table.kind == TableKind::Conditional && (table.sloppy || [w, table.r] != [majority; 2]) {
+    if table.kind == TableKind::Conditional && table.sloppy {
         return Err(Error::validation(format!(
-            "a conditional table always uses {majority} of its {n} copies: set no W, R or {SLOPPY}"
+            "a conditional table needs {majority} of its {n} copies for each write: remove {SLOPPY}"
         )));
     }
     if w < majority && !table.sloppy {

@@ -1,24 +1,31 @@
 //! Operations on tables. Changes go through consensus, and so need a majority of the cluster.
 
 use quorate_core::limits::TABLES_MAX;
-use quorate_core::tables::{KeyAttribute, Table, TableKind, TablesChange, plan};
-use quorate_dynamodb::{self as dynamodb, Description, Error, Json, Kind, Request, Schema};
+use quorate_core::tables::{Scope, Table, TableKind, TablesChange, plan};
+use quorate_dynamodb::{Description, Error, Index, Json, Kind, Request, Schema};
 use serde_json::json;
 
+use super::indexes::{add_index, updated};
 use super::settings::{self, Tags};
-use super::{Service, not_found, schema};
+use super::{Service, not_found, restoring};
 use crate::cluster::Rejection;
+use crate::model::{indexes, schema, stored_keys};
 
 /// Most attempts to change a table when concurrent changes interfere.
 const ATTEMPTS_MAX: usize = 5;
 
 impl Service {
-    pub(super) async fn manage(&self, request: Request) -> Result<Json, Error> {
+    pub(super) async fn manage(&self, request: Request, scope: &Scope) -> Result<Json, Error> {
         // Without a majority, reads show this node's last state, and changes fail below.
         drop(tokio::time::timeout(crate::limits::REFRESH_WITHIN, self.refresh()).await);
         match request {
-            Request::CreateTable { table, schema, throughput, tags } => {
-                self.change(|| self.creation(&table, &schema, throughput, &tags)).await?;
+            Request::CreateTable { table, schema, indexes, throughput, tags } => {
+                self.change(|| self.creation(&table, (&schema, &indexes), throughput, &tags))
+                    .await?;
+                Ok(json!({ "TableDescription": self.describe(&table, "ACTIVE")? }))
+            }
+            Request::UpdateTable { table, update } => {
+                self.alter(&table, |table| updated(table, &update)).await?;
                 Ok(json!({ "TableDescription": self.describe(&table, "ACTIVE")? }))
             }
             Request::DeleteTable { table: name } => {
@@ -32,7 +39,7 @@ impl Service {
             Request::DescribeTable { table } => {
                 Ok(json!({ "Table": self.describe(&table, "ACTIVE")? }))
             }
-            Request::ListTables { after, limit } => Ok(self.list(after.as_ref(), limit)),
+            Request::ListTables { after, limit } => Ok(self.list(after.as_ref(), limit, scope)),
             Request::UpdateTimeToLive { table, attribute, enabled } => {
                 self.alter(&table, |table| with_time_to_live(table, &attribute, enabled)).await?;
                 Ok(
@@ -71,7 +78,7 @@ impl Service {
     fn creation(
         &self,
         name: &str,
-        schema: &Schema,
+        (schema, indexes): (&Schema, &[Index]),
         throughput: Option<(u64, u64)>,
         tags: &Tags,
     ) -> Result<TablesChange, Error> {
@@ -86,18 +93,16 @@ impl Service {
             let message = format!("a cluster has at most {TABLES_MAX} quorum tables: delete one");
             return Err(Error::new(Kind::LimitExceeded, message));
         }
-        let attribute = |key: &dynamodb::KeyAttribute| KeyAttribute {
-            name: key.name.clone(),
-            kind: key.kind.as_str().to_owned(),
-        };
-        let (hash, range) = (attribute(&schema.hash), schema.range.as_ref().map(attribute));
+        let (hash, range) = stored_keys(schema);
         let mut table = Table { hash, range, throughput, ..Table::default() };
         // The default N must not depend on which nodes have opened their stores by now.
         settings::create(
             &mut table,
             tags,
             state.data_nodes().filter(|n| !state.leaving.contains(n)).count(),
+            state.tables.default_kind.unwrap_or_default(),
         )?;
+        indexes.iter().try_for_each(|index| add_index(&mut table, index))?;
         let (keepers, layout) = (state.table_keepers(), state.tables.layout.number);
         if keepers.len() < table.n.into() {
             let message = format!(
@@ -121,6 +126,9 @@ impl Service {
     ) -> Result<Json, Error> {
         let change = || {
             let before = Box::new(self.table(name)?);
+            if before.restore.is_some() {
+                return Err(restoring(Kind::ResourceInUse, name));
+            }
             Ok(TablesChange::Alter { name: name.to_owned(), after: Box::new(to(&before)?), before })
         };
         self.change(change).await.map(|()| json!({}))
@@ -149,12 +157,17 @@ impl Service {
         let (items, bytes) = size.unwrap_or_default();
         let (id, schema) = (format!("00000000-0000-0000-0000-{:012x}", table.id), &schema(&table));
         let (created_ms, throughput) = (table.created, table.throughput);
-        Ok(Description { name, id, schema, created_ms, throughput, status, items, bytes }.to_json())
+        let status =
+            if table.restore.is_some() && status == "ACTIVE" { "CREATING" } else { status };
+        let indexes = &indexes(&table);
+        Ok(Description { name, id, schema, indexes, created_ms, throughput, status, items, bytes }
+            .to_json())
     }
 
-    fn list(&self, after: Option<&String>, limit: usize) -> Json {
+    fn list(&self, after: Option<&String>, limit: usize, scope: &Scope) -> Json {
         let state = self.node.state();
-        let mut rest = state.tables.tables.keys().filter(|name| Some(*name) > after);
+        let mut rest =
+            state.tables.tables.keys().filter(|name| Some(*name) > after && scope.covers(name));
         let names: Vec<&String> = rest.by_ref().take(limit).collect();
         match rest.next() {
             Some(_) => json!({ "TableNames": names, "LastEvaluatedTableName": names.last() }),

@@ -1,11 +1,16 @@
 //! Operations on `conditional` tables: prepare, change, accept (single-decree Paxos, as in the
 //! paper "CASPaxos").
+//!
+//! A **blind** write, which neither reads nor returns the old item, skips the prepare round. That
+//! round only finds the old value. A majority that accepts the ballot proves that no higher one was
+//! promised, and every later prepare meets one of its copies.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_core::tables::{Layout, majority};
-use quorate_dynamodb::{Error, Item, Kind, Value};
+use quorate_core::State;
+use quorate_core::tables::{Layout, Step, majority};
+use quorate_dynamodb::{Action, Error, Item, Kind, ReturnValues, Value};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::calls::Miss;
@@ -13,7 +18,16 @@ use super::{Coordinator, damaged, unavailable};
 use crate::flaw::{self, Flaw};
 use crate::limits;
 use crate::message::{Change, Changed, Reply, Request};
-use crate::model::{Key, Record, Register, Version, decode, encode, has_quorum, is_reader};
+use crate::model::{
+    Key, Record, Register, Version, decode, encode, has_quorum, indexes, is_reader,
+};
+
+/// An accept round without a majority.
+struct Failure {
+    miss: Miss,
+    /// Whether certainly no copy has accepted the value.
+    is_declined: bool,
+}
 
 impl Coordinator {
     /// Lets the item's preferred copy coordinate, because two coordinators outbid each other.
@@ -48,7 +62,7 @@ impl Coordinator {
         let _turn = timeout_at(deadline, lock.lock()).await.map_err(|_| busy())?;
         for attempt in 0.. {
             let state = self.state();
-            let miss = match self.attempt(&state.tables.layout, key, change, deadline).await {
+            let miss = match self.attempt(&state, key, change, deadline).await {
                 Ok(result) => return result,
                 Err(miss) => miss,
             };
@@ -66,14 +80,28 @@ impl Coordinator {
     /// Runs one ballot. A [`Miss`] means that the ballot has certainly not changed the item.
     async fn attempt(
         &self,
-        layout: &Layout,
+        state: &Arc<State>,
         key: &Key,
         change: &Change,
         deadline: Instant,
     ) -> Result<Result<Changed, Error>, Miss> {
-        let ballot = self.replica.store.clock.stamp();
+        let (layout, clock) = (&state.tables.layout, &self.replica.store.clock);
+        let ballot = clock.stamp();
+        if let Some(new) = blind_result(change)
+            && self.may_skip_prepare(layout, key, ballot)
+        {
+            return match self.accept(state, key, (ballot, new.map(encode)), deadline).await {
+                Ok(()) => Ok(Ok(Changed::default())),
+                Err(Failure { miss, is_declined: true }) => Err(miss),
+                Err(_) => {
+                    sleep(clock.lead(ballot).min(limits::BLIND_LEAD_MAX)).await;
+                    Ok(Err(unknown()))
+                }
+            };
+        }
         let before = self.prepare(layout, key, ballot, deadline).await?;
-        let result = apply(change, before.as_ref());
+        let result =
+            apply(change, before.as_ref()).and_then(|changed| fit_indexes(state, key, changed));
         let value = match &result {
             Ok(changed) => changed.new.as_ref().map(encode),
             Err(_) => before.clone(),
@@ -81,29 +109,63 @@ impl Coordinator {
         // Reads and failed conditions run the accept phase too: their results must not depend on a
         // value that only a minority holds.
         let may_repeat = value == before || flaw::has(Flaw::RetryAfterAccept);
-        let range = key.range();
-        let request = Request::Accept { key: key.clone(), ballot, value };
-        let mut calls = self.send(layout, layout.nodes(range), request, deadline);
-        let (mut accepted, mut declined, mut miss) = (Vec::new(), 0, Miss::TooFew);
-        while let Some((node, reply)) = calls.next().await {
-            match reply {
-                Reply::Done => accepted.push(node),
-                Reply::Outbid(_) => (declined, miss) = (declined + 1, Miss::Again),
-                Reply::Outdated(number) => {
-                    (declined, miss) = (declined + 1, Miss::Outdated(number))
-                }
-                Reply::NotSent | Reply::NotReady => declined += 1,
-                _ => {}
-            }
-            if has_quorum(layout, range, &accepted, majority(range.n)) {
-                return Ok(result);
-            }
+        match self.accept(state, key, (ballot, value), deadline).await {
+            Ok(()) => Ok(result),
+            Err(Failure { miss, is_declined }) if may_repeat || is_declined => Err(miss),
+            // A value that one copy has accepted may win later. A retry could apply the change twice.
+            Err(_) => Ok(Err(unknown())),
         }
-        // A value that one copy has accepted may win later. A retry could apply the change twice.
-        if may_repeat || declined == layout.nodes(range).count() {
-            Err(miss)
-        } else {
-            Ok(Err(unknown()))
+    }
+
+    /// A blind write that fails can stay on one copy, unknown to the majority. If its ballot were
+    /// ahead of their clocks, it could later replace writes that began after it had failed.
+    fn may_skip_prepare(&self, layout: &Layout, key: &Key, ballot: Version) -> bool {
+        let is_timely = self.replica.store.clock.lead(ballot) <= limits::BLIND_LEAD_MAX;
+        (is_timely || flaw::has(Flaw::BlindWithFastClock))
+            && layout.step == Step::Stable
+            && layout.readers(key.range()).iter().all(|p| !p.lost && self.is_alive(p.node))
+    }
+
+    /// Gets a majority to accept a value. Promises move with their copies, so the same ballot
+    /// continues under a new layout.
+    async fn accept(
+        &self,
+        state: &Arc<State>,
+        key: &Key,
+        (ballot, value): (Version, Option<Bytes>),
+        deadline: Instant,
+    ) -> Result<(), Failure> {
+        let (mut state, range, mut is_declined) = (Arc::clone(state), key.range(), true);
+        loop {
+            let layout = &state.tables.layout;
+            let request = Request::Accept { key: key.clone(), ballot, value: value.clone() };
+            let mut calls = self.send(layout, layout.nodes(range), request, deadline);
+            let (mut accepted, mut declined, mut miss) = (Vec::new(), 0, Miss::TooFew);
+            while let Some((node, reply)) = calls.next().await {
+                match reply {
+                    Reply::Done => accepted.push(node),
+                    Reply::Outbid(time) => {
+                        self.replica.store.clock.observe(time);
+                        (declined, miss) = (declined + 1, Miss::Again);
+                    }
+                    Reply::Outdated(number) => {
+                        (declined, miss) = (declined + 1, Miss::Outdated(number))
+                    }
+                    Reply::NotReady if miss == Miss::TooFew => {
+                        (declined, miss) = (declined + 1, Miss::NotReady)
+                    }
+                    Reply::NotSent | Reply::NotReady => declined += 1,
+                    _ => {}
+                }
+                if has_quorum(layout, range, &accepted, majority(range.n)) {
+                    return Ok(());
+                }
+            }
+            is_declined &= declined == layout.nodes(range).count();
+            if miss == Miss::Again || !self.recovers(miss, deadline).await {
+                return Err(Failure { miss, is_declined });
+            }
+            state = self.state();
         }
     }
 
@@ -140,6 +202,29 @@ impl Coordinator {
         prepared.await?;
         if is_outbid { Err(Miss::Again) } else { Ok(newest.value) }
     }
+}
+
+/// The item after a blind write. `None` for other operations.
+fn blind_result(change: &Change) -> Option<Option<&Item>> {
+    let Change::Write(write) = change else { return None };
+    match &write.action {
+        _ if write.condition.is_some() || write.returns != ReturnValues::None => None,
+        Action::Put(item) => Some(Some(item)),
+        Action::Delete(_) => Some(None),
+        Action::Update(..) => None,
+    }
+}
+
+/// Rejects a computed value that an index cannot take. Values from before the index may stay.
+fn fit_indexes(state: &State, key: &Key, changed: Changed) -> Result<Changed, Error> {
+    let table = state.tables.tables.values().find(|table| table.id == key.segment().table);
+    for index in table.map(indexes).unwrap_or_default() {
+        for name in index.schema.attributes().map(|key| &key.name) {
+            let [old, new] = [&changed.old, &changed.new].map(|item| item.as_ref()?.get(name));
+            new.filter(|_| new != old).map_or(Ok(()), |value| index.check_value(name, value))?;
+        }
+    }
+    Ok(changed)
 }
 
 fn apply(change: &Change, stored: Option<&Bytes>) -> Result<Changed, Error> {

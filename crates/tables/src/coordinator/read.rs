@@ -72,6 +72,25 @@ impl Coordinator {
         }
     }
 
+    /// Brings the agreed state of a `conditional` item to the table's W copies. Returns whether
+    /// they hold it.
+    pub(crate) async fn spread(self: &Arc<Self>, table: &Table, key: Key) -> bool {
+        // Registers merge like all records, so the read repair of a plain table does this.
+        let plain = Table { kind: TableKind::Latest, r: table.majority(), ..table.clone() };
+        self.get(&plain, key).await.is_ok()
+    }
+
+    /// Brings records of one range to W copies, for a table that has no deletes to forget.
+    pub(crate) async fn load(&self, table: &Table, records: &[(Key, Record)]) -> Result<(), Error> {
+        let Some(range) = records.first().map(|(key, _)| key.range()) else { return Ok(()) };
+        let watermark = self.ask_clocks(table, range).await?;
+        let mut merged = records.iter().cloned().map(|(key, r)| (key, (r, Vec::new()))).collect();
+        let (state, deadline) = (self.state(), Instant::now() + limits::REQUEST_WITHIN);
+        let stored =
+            self.repair(&state.tables.layout, range, table.w, &mut merged, watermark, deadline);
+        stored.await.map_err(|_| unavailable(table.w, table.n))
+    }
+
     /// Collects R answers of the same watermark round. An answer of a lower round may hold a value
     /// whose delete the other copies have forgotten.
     async fn ask(
@@ -133,7 +152,7 @@ impl Coordinator {
         table: &Table,
         merged: Merged,
     ) -> Result<Vec<(Key, Record)>, Error> {
-        if table.kind != TableKind::Conditional {
+        if table.kind != TableKind::Conditional || table.r < table.majority() {
             return Ok(merged.into_iter().map(|(key, (record, _))| (key, record)).collect());
         }
         let settled = merged.into_iter().map(|(key, (record, holders))| async move {

@@ -31,7 +31,7 @@ impl Coordinator {
 
     /// Raises this node's clock above every confirmed write of a range. For a sloppy table, the
     /// copies that answer are enough, however few.
-    async fn ask_clocks(&self, table: &Table, range: Range) -> Result<Watermark, Error> {
+    pub(super) async fn ask_clocks(&self, table: &Table, range: Range) -> Result<Watermark, Error> {
         let deadline = Instant::now() + limits::REQUEST_WITHIN;
         let mut watermark = Watermark::default();
         loop {

@@ -1,7 +1,7 @@
 //! Decides which nodes' answers count towards a quorum.
 
 use quorate_core::NodeId;
-use quorate_core::tables::{Layout, Place, Range};
+use quorate_core::tables::{Layout, Place, Range, Table};
 
 use crate::flaw::{self, Flaw};
 
@@ -17,4 +17,20 @@ pub(crate) fn has_quorum(layout: &Layout, range: Range, nodes: &[NodeId], needed
 /// Whether a node's answer counts towards R.
 pub(crate) fn is_reader(layout: &Layout, range: Range, node: NodeId) -> bool {
     layout.readers(range).iter().any(|place| place.node == node && !place.lost)
+}
+
+/// Whether these nodes include R copies of one range of a table, or else of all its ranges.
+pub(crate) fn covers(
+    layout: &Layout,
+    table: &Table,
+    only: Option<Range>,
+    nodes: &[NodeId],
+) -> bool {
+    let needed = if flaw::has(Flaw::IndexFromOne) { 1 } else { table.r.into() };
+    let is_covered =
+        |range| nodes.iter().filter(|n| is_reader(layout, range, **n)).count() >= needed;
+    match only {
+        Some(range) => is_covered(range),
+        None => (0..=u8::MAX).all(|partition| is_covered(Range { n: table.n, partition })),
+    }
 }

@@ -11,6 +11,7 @@ use quorate_core::NodeId;
 use quorate_core::tables::Range;
 
 use super::digests::Digest;
+use super::indexes::Definitions;
 use super::store::{CLOCK, Copies, DIGEST, RECORD, Stage, Store, WATERMARK, stored, watermark_key};
 use crate::engine::Changes;
 use crate::model::{Key, Record, Watermark, decode, encode};
@@ -22,6 +23,7 @@ pub(crate) struct Batch<'a> {
     pub(super) store: &'a Store,
     pub(crate) copies: Arc<Copies>,
     pub(super) changes: Changes,
+    pub(super) indexes: Arc<Definitions>,
     pub(super) hints: BTreeMap<NodeId, Hints>,
     /// Whether the disk has room for new values.
     pub(super) has_room: bool,
@@ -41,6 +43,7 @@ impl<'a> Batch<'a> {
             store,
             copies: store.copies(),
             changes: Changes::new(),
+            indexes: store.indexes(),
             hints: BTreeMap::new(),
             has_room: store.engine.has_room(),
             digests: BTreeMap::new(),
@@ -69,6 +72,7 @@ impl<'a> Batch<'a> {
         if held.record.as_ref() == record {
             return;
         }
+        self.reindex(since, key, held.record.as_ref(), record);
         let bytes = record.map(encode);
         let new = record.zip(bytes.as_ref()).map(|(record, bytes)| Digest::of(key, record, bytes));
         let (store, segment, bucket) = (self.store, key.segment(), key.bucket());

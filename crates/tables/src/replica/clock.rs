@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -15,11 +16,19 @@ pub(crate) struct Clock {
     newest: AtomicU64,
     /// The time of the cluster's median wall clock, and when it was taken.
     agreed: Mutex<Option<(u64, Instant)>>,
+    /// The same for the slowest wall clock.
+    slowest: Mutex<Option<(u64, Instant)>>,
 }
 
 impl Clock {
     pub(super) fn new(cluster: Arc<dyn Cluster>, incarnation: u32, newest: u64) -> Self {
-        Self { cluster, incarnation, newest: AtomicU64::new(newest), agreed: Mutex::default() }
+        Self {
+            cluster,
+            incarnation,
+            newest: AtomicU64::new(newest),
+            agreed: Mutex::default(),
+            slowest: Mutex::default(),
+        }
     }
 
     /// The wall clock, unless it is far ahead of the other nodes' clocks. So one wrong clock
@@ -35,8 +44,18 @@ impl Clock {
     pub(crate) fn compare(&self, mut others: Vec<u64>) {
         others.push(self.cluster.wall());
         others.sort_unstable();
+        *self.slowest.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some((others[0], Instant::now()));
         let median = (others[(others.len() - 1) / 2], Instant::now());
         *self.agreed.lock().unwrap_or_else(PoisonError::into_inner) = Some(median);
+    }
+
+    /// How far a version is ahead of the slowest node's clock.
+    pub(crate) fn lead(&self, version: Version) -> Duration {
+        let slowest = *self.slowest.lock().unwrap_or_else(PoisonError::into_inner);
+        slowest.map_or(Duration::MAX, |(time, at)| {
+            Duration::from_micros(version.time.saturating_sub(time)).saturating_sub(at.elapsed())
+        })
     }
 
     /// The newest time that this node has seen or assigned.

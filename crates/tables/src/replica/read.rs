@@ -16,6 +16,7 @@ pub(super) fn answer(store: &Store, envelope: &Envelope) -> Reply {
         Request::Read { range, span, .. } => read(store, layout, *range, span),
         Request::Digests { ranges, summary } => digests(store, &copies, layout, ranges, *summary),
         Request::Listing { from, buckets } => listing(store, layout, from, buckets),
+        Request::Entries { index, window, limit } => store.entries(layout, *index, window, *limit),
         _ => Err(Reply::NotReady),
     };
     reply.unwrap_or_else(|rejection| rejection)

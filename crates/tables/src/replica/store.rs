@@ -9,6 +9,8 @@
 //! | `n`, number | marks the newest commit |
 //! | `token` | the disk's tokens |
 //! | `w`, since, range | the range's watermark |
+//! | `x`, table, index | the progress of the index's backfill |
+//! | `x`, table, index, entry, since | the size class of the entry's record |
 //!
 //! `since` is the layout number at which a place began. So a new place starts empty at once, and
 //! the sweeper removes former places later.
@@ -26,6 +28,7 @@ use quorate_core::{NodeId, State};
 use super::clock::Clock;
 use super::digests::Digests;
 use super::hints;
+use super::indexes::{Definitions, definitions};
 use super::recent::Recent;
 use crate::cluster::Cluster;
 use crate::engine::{Engine, is_damage};
@@ -101,6 +104,7 @@ pub(crate) struct Store {
     /// A commit that changes a watermark holds the write lock until the commit is visible.
     pub(super) copies: RwLock<Arc<Copies>>,
     digests: Mutex<Digests>,
+    indexes: Mutex<Arc<Definitions>>,
     hints: Mutex<BTreeMap<NodeId, Hints>>,
     failure: OnceLock<String>,
     damage: Mutex<Option<String>>,
@@ -127,6 +131,7 @@ impl Store {
             commits: AtomicU64::new(0),
             copies: RwLock::default(),
             digests: Mutex::new(digests),
+            indexes: Mutex::default(),
             hints: Mutex::new(hints::count(&*engine)?),
             failure: OnceLock::new(),
             damage: Mutex::default(),
@@ -137,6 +142,11 @@ impl Store {
 
     pub(crate) fn copies(&self) -> Arc<Copies> {
         Arc::clone(&self.copies.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// The indexes that all further writes maintain.
+    pub(crate) fn indexes(&self) -> Arc<Definitions> {
+        Arc::clone(&self.indexes.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub(crate) fn digests(&self) -> MutexGuard<'_, Digests> {
@@ -193,6 +203,7 @@ impl Store {
 
     /// Adopts the places that a layout assigns to this node. Only the writing thread calls this.
     pub(super) fn adopt(&self, state: &State) -> io::Result<()> {
+        *self.indexes.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(definitions(state));
         let layout = &state.tables.layout;
         if layout.number == self.copies().layout {
             return Ok(());

@@ -20,7 +20,7 @@ fn impossible_settings_are_refused_with_the_reason() {
             (&[("n", "4")], "add data nodes"),
             (&[("r", "0")], "from 1 to 3"),
             (&[("copies", "3")], "\"quorate:copies\" is unknown"),
-            (&[("kind", "conditional"), ("r", "1")], "always uses 2"),
+            (&[("kind", "conditional"), ("sloppy", "true")], "remove quorate:sloppy"),
             (&[("conflict", "first")], "latest or keep-all"),
         ] {
             let error = world.create("table", tags).await.unwrap_err();

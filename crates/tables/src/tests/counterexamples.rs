@@ -242,6 +242,25 @@ fn an_increment_counts_once() {
     });
 }
 
+#[test]
+fn a_failed_blind_write_does_not_replace_a_later_write() {
+    needs(Flaw::BlindWithFastClock, async |world| {
+        world.create("agreed", &[("kind", "conditional")]).await.unwrap();
+        let (key, layout) = (world.key("agreed", K), world.state().tables.layout.clone());
+        let first = number(layout.readers(key.range())[key.bucket() % 3].node);
+        world.with(name(first), |host| host.skew = 5_000_000);
+        world.advance_clocks(0).await;
+        world.lose(|_, _, request| matches!(request, Request::Accept { .. }) || is_repair(request));
+        world.put(first, "agreed", K, 1).await.unwrap_err();
+        world.isolate(first);
+        world.lose(|_, _, _| false);
+        world.put(first % 3 + 1, "agreed", K, 2).await.unwrap();
+        world.isolate(0);
+        world.rest().await;
+        world.get(1, "agreed", K).await == Ok(2)
+    });
+}
+
 /// Lets n4 replace n3 in the range of a key, and stops when n4 has fetched the items. `before` runs
 /// first with each candidate for that key.
 async fn half_moved(world: &World, before: impl AsyncFn(&str)) -> String {

@@ -23,7 +23,7 @@ const CLIENTS: u64 = 8;
 const KEYS: usize = 3;
 /// Time after which the clients take new registers. Each unknown outcome doubles the checker's work.
 const KEYS_FOR: Duration = Duration::from_secs(4);
-const STORM: Duration = Duration::from_secs(25);
+pub(super) const STORM: Duration = Duration::from_secs(25);
 
 #[derive(Default)]
 struct Histories {
@@ -34,7 +34,7 @@ struct Histories {
     counter: Mutex<History<counter::Action>>,
 }
 
-fn below(world: &World, bound: usize) -> usize {
+pub(super) fn below(world: &World, bound: usize) -> usize {
     world.lock().random.below(bound)
 }
 
@@ -46,7 +46,7 @@ fn table_of(key: i64) -> &'static str {
     if key % KEYS as i64 == 0 { "agreed" } else { "plain" }
 }
 
-fn member(world: &World) -> usize {
+pub(super) fn member(world: &World) -> usize {
     let nodes: Vec<_> = world.state().nodes.keys().copied().collect();
     number(nodes[below(world, nodes.len())])
 }
@@ -141,7 +141,7 @@ async fn read_counter(world: &World, all: &Histories, node: usize) {
     record(world, &all.counter, world.get(node, "agreed", "counter"), action).await;
 }
 
-async fn fault(world: &World) {
+pub(super) async fn fault(world: &World) {
     let (node, state) = (member(world), world.state());
     let layout = &state.tables.layout;
     // Losing a second disk before the first is replaced is outside the guarantee.
@@ -179,7 +179,7 @@ async fn fault(world: &World) {
     }
 }
 
-async fn heal(world: &World) {
+pub(super) async fn heal(world: &World) {
     world.isolate(0);
     for node in world.state().nodes.keys() {
         world.with(*node, |host| host.is_deaf = false);
@@ -245,7 +245,7 @@ async fn read_at_the_end(world: &World, all: &Histories) {
     }
 }
 
-fn seeds() -> std::ops::Range<u64> {
+pub(super) fn seeds() -> std::ops::Range<u64> {
     0..std::env::var("QUORATE_TABLES_SEEDS").map_or(SEEDS, |count| count.parse().unwrap())
 }
 
@@ -264,6 +264,19 @@ fn strict_quorums_keep_their_promises() {
     println!("confirmed operations: {confirmed:?}; too complex to judge: {undecided}");
     assert!(undecided <= seeds().end / 20);
     assert!(confirmed.iter().all(|sum| *sum > 50), "{confirmed:?}");
+}
+
+/// Wrong clocks switch blind writes off, so most of the other histories have few of them.
+#[test]
+fn blind_writes_keep_their_order_without_the_check_of_clocks() {
+    for seed in seeds() {
+        let [registers, ..] =
+            history(seed, Some(Flaw::BlindWithFastClock), &[("kind", "conditional")]);
+        assert!(
+            registers.is_good() || registers.names() == ["inconclusive"],
+            "seed {seed}: {registers}"
+        );
+    }
 }
 
 #[test]

@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use super::Upkeep;
 use crate::limits;
 use crate::message::{Reply, Request};
+use crate::model::IndexId;
 
 impl Upkeep {
     pub(super) async fn exchange_reports(self: Arc<Self>) {
@@ -47,7 +48,19 @@ impl Upkeep {
 
     pub(crate) fn status(&self) -> Status {
         let reports = self.facts().reports.clone();
-        Status::new(&self.node.state(), &reports)
+        let state = self.node.state();
+        let mut status = Status::new(&state, &reports);
+        for (table, shown) in state.tables.tables.values().zip(status.tables.values_mut()) {
+            for (index, shown) in table.indexes.values().zip(shown.indexes.values_mut()) {
+                let done = self
+                    .facts()
+                    .backfills
+                    .get(&IndexId { table: table.id, index: index.id })
+                    .copied();
+                shown.backfill = shown.backfill.map(|none| done.unwrap_or(none));
+            }
+        }
+        status
     }
 
     /// The nodes that answer, and whose stores have not failed.

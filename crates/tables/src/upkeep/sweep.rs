@@ -56,8 +56,11 @@ impl Upkeep {
             if readers.find(|p| self.node.is_alive(p.node)).is_none_or(|p| p.node != store.me) {
                 continue;
             }
-            if let Some(table) =
-                state.tables.tables.values().find(|table| table.id == segment.table)
+            if let Some(table) = state
+                .tables
+                .tables
+                .values()
+                .find(|table| table.id == segment.table && table.restore.is_none())
             {
                 self.expire(table, since, segment).await?;
             }
@@ -77,7 +80,12 @@ impl Upkeep {
     }
 
     /// The next page of records before `to`. Advances `from` past the page.
-    fn page(&self, since: u64, from: &mut Key, to: &Key) -> io::Result<Vec<(Key, Record)>> {
+    pub(super) fn page(
+        &self,
+        since: u64,
+        from: &mut Key,
+        to: &Key,
+    ) -> io::Result<Vec<(Key, Record)>> {
         let (mut page, mut bytes) = (Vec::new(), 0);
         blocking(|| {
             self.node.replica.store.scan(since, (from, to), false, |key, value| {

@@ -81,6 +81,22 @@ fn boto3_the_command_line_and_javascript_work_while_a_node_is_killed() -> Result
     cluster.check_logs()
 }
 
+#[test]
+#[ignore = "long, aws"]
+fn six_libraries_work_with_their_own_tables() -> Result<()> {
+    let scenario = Scenario::new("libraries for DynamoDB get only an endpoint and an access key");
+    let cluster = Cluster::of(3).tables().start()?;
+    let app = Application::start(&cluster)?;
+    let url = format!("http://{}", cluster.tables_at("n2")?);
+    scenario.step(run(
+        &app,
+        &installed("python/bin/python")?,
+        &[&script("with_libraries.py"), &url],
+    )?);
+    scenario.step(run(&app, Path::new("node"), &[&script("with_libraries.cjs"), &url])?);
+    cluster.check_logs()
+}
+
 /// `QUORATE_E2E_SEEDS` sets the number of runs.
 #[test]
 #[ignore = "long, aws"]

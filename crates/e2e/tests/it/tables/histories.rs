@@ -234,7 +234,7 @@ fn strict_quorums_keep_their_promises_and_sloppy_ones_do_not() -> Result<()> {
     let app = Application::start(&cluster)?;
     let at: Vec<SocketAddr> =
         NODES.iter().map(|node| cluster.tables_at(node)).collect::<Result<_>>()?;
-    app.create(at[0], "plain", &[])?;
+    app.create(at[0], "plain", &[("kind", "plain")])?;
     app.create(at[0], "agreed", &[("kind", "conditional")])?;
     app.create(at[0], "sloppy", &[("sloppy", "true"), ("r", "2")])?;
     let (registers, sloppy, elements, counter) = Default::default();

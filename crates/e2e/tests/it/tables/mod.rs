@@ -1,5 +1,6 @@
 //! Quorum tables on real nodes.
 
+mod archive;
 mod clients;
 mod histories;
 mod nodes;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use quorate_e2e::status::get_within;
 use quorate_e2e::tables::Application;
-use quorate_e2e::tables::load::{Load, Options};
+use quorate_e2e::tables::load::{Load, Mix, Options};
 use quorate_e2e::{Cluster, Scenario, limits};
 use serde_json::json;
 
@@ -33,7 +33,7 @@ fn a_killed_node_comes_back_whole() -> Result<()> {
     let mut cluster = Cluster::of(3).tables().start()?;
     let app = Application::start(&cluster)?;
     let (n1, n2) = (cluster.tables_at("n1")?, cluster.tables_at("n2")?);
-    app.create(n1, TABLE, &[])?;
+    app.create(n1, TABLE, &[("kind", "plain")])?;
     let keys: Vec<u64> = (0..200).collect();
     app.fill(&[n1, n2], TABLE, &keys, |_| "old".to_owned())?;
 
@@ -116,7 +116,7 @@ fn copies_follow_the_nodes_and_clients_get_no_error() -> Result<()> {
     let mut cluster = Cluster::of(5).later(2).tables().start()?;
     let app = Application::start(&cluster)?;
     let at = [cluster.tables_at("n1")?, cluster.tables_at("n2")?];
-    app.create(at[0], TABLE, &[])?;
+    app.create(at[0], TABLE, &[("kind", "plain")])?;
     let count = setting("QUORATE_E2E_ITEMS", 10_000);
     let keys: Vec<u64> = (0..count).collect();
     app.fill(&at, TABLE, &keys, |_| "old".to_owned())?;
@@ -124,7 +124,7 @@ fn copies_follow_the_nodes_and_clients_get_no_error() -> Result<()> {
     let load = Load::start(
         &app.credentials,
         &at,
-        &Options { table, keys: count..2 * count, value, connections: 4, pause },
+        &Options { table, keys: count..2 * count, value, connections: 4, pause, mix: Mix::Half },
     );
 
     cluster.kill_quorate("n3")?;

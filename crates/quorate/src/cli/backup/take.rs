@@ -41,6 +41,13 @@ pub(super) async fn take(global: &Global, full: bool) -> Result<()> {
         };
         eprint!("{}", visible::lines(&format!("{why}\n{} takes the backup instead\n", begun.node)));
     };
+    if let Some(omitted) = &progress.omitted {
+        bail!(
+            "backup {} lacks {omitted}. You can restore the rest, including PostgreSQL. See `quorate \
+             tables status`, then take another backup",
+            progress.backup
+        );
+    }
     if global.json {
         let mut answer = json!(progress);
         if !failed.is_empty() {

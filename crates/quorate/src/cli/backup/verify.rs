@@ -1,6 +1,7 @@
 //! `quorate backup verify`: proves that a backup and the WAL after it can be restored.
 
 use anyhow::{Context, Result, anyhow};
+use quorate_backup::tables::Contents;
 use quorate_backup::{Error, Follow, Request, Verified};
 use quorate_core::backup::{BackupId, BackupRecord, Listing, usable};
 use quorate_core::human_readable::bytes;
@@ -62,17 +63,38 @@ pub(super) async fn verify(
             ),
         });
     }
-    let answer = json!({ "backup": name, "files": files, "wal_bytes": wal_bytes, "until": until });
+    let items = verify_tables(global, &opened, name).await?;
+    let mut answer =
+        json!({ "backup": name, "files": files, "wal_bytes": wal_bytes, "until": until });
     let wal = bytes(wal_bytes);
     let mut text = format!(
         "backup {name} is intact: {files} files match PostgreSQL's checksums, and {wal} of WAL have \
          no gap"
     );
+    if let Some(items) = items {
+        answer["table_items"] = items.into();
+        text += &format!(". Its quorum tables have {items} intact items");
+    }
     if until < end {
         text += &format!(". The archive keeps this backup with its WAL only up to {until}");
     }
     print_result(global, &text, answer);
     Ok(())
+}
+
+/// The number of items, if the backup has quorum tables.
+async fn verify_tables(global: &Global, opened: &Opened, id: BackupId) -> Result<Option<u64>> {
+    let contents = archive::apart(&opened.store, move |store| Contents::read(&**store, id)).await?;
+    let Some(contents) = contents else { return Ok(None) };
+    let (line, omitted) = (global.clone(), contents.omissions());
+    let progress = move |name: &str| show(&line, &format!("reading the quorum table {name}"));
+    let items =
+        archive::apart(&opened.store, move |store| contents.verify(&**store, id, progress)).await;
+    show(global, "");
+    match (items?, omitted) {
+        (_, Some(omitted)) => Err(anyhow!("backup {id} lacks {omitted}. The rest is intact")),
+        (items, None) => Ok(Some(items)),
+    }
 }
 
 fn choose(listing: &Listing, id: Option<BackupId>) -> Result<BackupRecord> {

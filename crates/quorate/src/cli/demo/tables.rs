@@ -1,7 +1,7 @@
 //! The demo's quorum tables: switches them on, and prints example commands.
 
 use anyhow::{Context, Result};
-use quorate_api::tables::{CreateTablesKey, RevokeTablesKey, TablesKeyRequest};
+use quorate_api::tables::{CreateTablesKey, NewTablesKey, RevokeTablesKey, TablesKeyRequest};
 
 use super::super::{Global, api_client, tables};
 
@@ -18,6 +18,7 @@ pub(super) async fn guide(global: &Global) -> Result<String> {
     if status.keys.contains_key(KEY) {
         api_client::call::<RevokeTablesKey>(global, key.clone()).await?;
     }
+    let key = NewTablesKey { name: key.name, ..NewTablesKey::default() };
     let exports = tables::exports(api_client::call::<CreateTablesKey>(global, key).await?);
     Ok(format!(
         "use quorum tables, with DynamoDB's clients:\n  {exports}\n  \

@@ -64,8 +64,7 @@ fn without(table: &TableStatus, down: u8) -> String {
     let reads = match left {
         0 => "Reads FAIL",
         _ if left >= table.read_needs() => "Reads work",
-        _ if table.kind == TableKind::Conditional => "Reads FAIL",
-        _ if table.w == n => {
+        _ if table.w == n && table.kind != TableKind::Conditional => {
             "Reads FAIL unless they accept old values (x-quorate-r: 1 and a lower x-quorate-w)"
         }
         _ => "Reads FAIL unless they accept old values (x-quorate-r: 1)",
@@ -91,7 +90,18 @@ mod tests {
     #[test]
     fn the_second_lost_copy_stops_a_strict_table_but_not_a_sloppy_one() {
         let (kind, items, bytes) = (TableKind::Latest, 0, 0);
-        let strict = TableStatus { kind, n: 3, w: 2, r: 2, sloppy: false, down: 0, items, bytes };
+        let strict = TableStatus {
+            kind,
+            n: 3,
+            w: 2,
+            r: 2,
+            sloppy: false,
+            down: 0,
+            items,
+            bytes,
+            indexes: [].into(),
+            restore: None,
+        };
         assert!(
             without(&strict, 1).ends_with("Reads work. Writes work. No confirmed write is lost.")
         );

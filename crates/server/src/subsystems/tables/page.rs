@@ -66,13 +66,34 @@ fn tables(status: &Status) -> Markup {
         @for finding in &status.findings {
             p { (tag(finding.severity.into(), finding.severity.as_str())) " " (prose(&finding.text())) }
         }
+        @for words in status.tables.iter().filter_map(|(name, table)| table.restore_words(name)) {
+            p { "Quorate is " (words) "." }
+        }
         @if status.step != Step::Stable {
             p { "Copies are moving. Quorate waits for " (list(&status.awaited)) "." }
         }
         @if status.tables.is_empty() { p { "There are no tables yet." } }
         @else { (wide("Quorum tables", &tables)) }
+        @if status.tables.values().any(|table| !table.indexes.is_empty()) {
+            (wide("Indexes of quorum tables", &indexes(status)))
+        }
         (wide("Nodes of quorum tables", &nodes))
     }
+}
+
+fn indexes(status: &Status) -> Markup {
+    html! { table {
+        (head(&[Text("Index"), Text("Table"), Text("Kind"), Text("Keys"), Text("State")]))
+        tbody { @for (of, table) in &status.tables { @for (name, index) in &table.indexes { tr {
+            @let [kind, keys, state] = index.words();
+            @let level = if index.backfill.is_some() { Level::Notice } else { Level::Good };
+            th scope="row" data-label="Index" { (name) }
+            td data-label="Table" { (of) }
+            td data-label="Kind" { (kind) }
+            td data-label="Keys" { (keys) }
+            td data-label="State" { (tag(level, &state)) }
+        } } } }
+    } }
 }
 
 #[cfg(test)]
@@ -80,7 +101,14 @@ mod tests {
     #[test]
     fn the_section_shows_progress_and_problems() {
         let html = super::tables(&quorate_fixture::tables()).into_string();
-        for words in ["carts", "copying, 25 % of 4", "unreachable", "waits for n2", "n3 does not"] {
+        for words in [
+            "carts",
+            "backfilling, 40 %",
+            "copying, 25 % of 4",
+            "unreachable",
+            "waits for n2",
+            "n3 does not",
+        ] {
             assert!(html.contains(words), "{words}\n{html}");
         }
     }

@@ -2,12 +2,13 @@
 
 use axum::http::StatusCode;
 use quorate_api::tables::{
-    self, CreateTablesKey, RevokeTablesKey, TablesKey, TablesKeyRequest, TablesKeyRevoked,
-    TablesOff, TablesOn, TablesSwitched,
+    self, CreateTablesKey, NewTablesKey, RestoreTables, RevokeTablesKey, SetTablesDefault,
+    TablesDefault, TablesKey, TablesKeyRequest, TablesKeyRevoked, TablesOff, TablesOn,
+    TablesSwitched,
 };
 use quorate_core::NodeId;
 use quorate_core::state::Change;
-use quorate_core::tables::TablesChange;
+use quorate_core::tables::{DefaultKind, Scope, TablesChange};
 use quorate_tables::Cluster as _;
 use tokio::time::{Instant, sleep};
 
@@ -25,6 +26,8 @@ pub(crate) fn routes() -> Routes {
         .on::<tables::Tables>(status)
         .on::<TablesOn>(switch_on)
         .on::<TablesOff>(switch_off)
+        .on::<SetTablesDefault>(set_default)
+        .on::<RestoreTables>(super::restore::request)
         .on::<CreateTablesKey>(create_key)
         .on::<RevokeTablesKey>(revoke_key)
 }
@@ -49,14 +52,32 @@ async fn serve(api: &Api, on: bool) -> Result<TablesSwitched, Problem> {
     let tables = api.subsystem::<Tables>()?;
     let state = tables.read().await.map_err(|why| unavailable(why.to_string()))?;
     if state.tables.serving != on {
+        let readable = |change| api.node.check_readers(&Change::Tables { change });
+        readable(TablesChange::Serve { on }).map_err(refused)?;
+        // A cluster that has had tables keeps its default, and so does one with older nodes.
+        let is_new = on && state.tables.last_table == 0 && state.tables.default_kind.is_none();
+        let conditional = TablesChange::SetDefault { kind: DefaultKind::Conditional };
+        if is_new && readable(conditional.clone()).is_ok() {
+            change(api, conditional).await?;
+        }
         change(api, TablesChange::Serve { on }).await?;
     }
     Ok(TablesSwitched { serving: on })
 }
 
-async fn create_key(api: Api, ask: TablesKeyRequest) -> Reply<CreateTablesKey> {
+async fn set_default(api: Api, ask: TablesDefault) -> Reply<SetTablesDefault> {
+    change(&api, TablesChange::SetDefault { kind: ask.kind }).await?;
+    Ok(ask)
+}
+
+async fn create_key(api: Api, ask: NewTablesKey) -> Reply<CreateTablesKey> {
     let id = format!("QK{}", random_hex(9).map_err(|e| unavailable(e.to_string()))?.to_uppercase());
-    change(&api, TablesChange::AddKey { id: id.clone(), name: ask.name.clone() }).await?;
+    let (name, scope) = (ask.name.clone(), Scope { tables: ask.tables, read_only: ask.read_only });
+    let add = match scope.is_limited() {
+        true => TablesChange::AddLimitedKey { id: id.clone(), name, scope },
+        false => TablesChange::AddKey { id: id.clone(), name },
+    };
+    change(&api, add).await?;
     let secret = quorate_tables::secret(&api.node.parts.consensus.state(), &id);
     Ok(TablesKey { name: ask.name, id, secret })
 }

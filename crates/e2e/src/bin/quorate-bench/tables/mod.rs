@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use clap::{Args, ValueEnum};
 use quorate_e2e::random::Random;
-use quorate_e2e::tables::load::{self, Load, Measured};
+use quorate_e2e::tables::load::{self, Load, Measured, Mix};
 use quorate_e2e::tables::{Application, Peer};
 use quorate_e2e::{Builder, Cluster, limits};
 
@@ -17,6 +17,7 @@ use crate::table::{markdown, seconds};
 use memory::Limit;
 
 mod memory;
+mod ratios;
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const CONNECTIONS: usize = 64;
@@ -52,6 +53,8 @@ pub(crate) struct Options {
 enum Part {
     /// Small items: all nodes, one node lost, and its repair.
     Speed,
+    /// New tables of each kind beside dynalite, and writes with and without an index.
+    Ratios,
     /// Items of 10 kB, with 512 MB for each node's Quorate. Needs the right to create cgroups.
     Memory,
 }
@@ -63,6 +66,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let wants = |part| options.only.is_empty() || options.only.contains(&part);
     if wants(Part::Speed) {
         speed(options, builder.clone())?;
+    }
+    if wants(Part::Ratios) {
+        ratios::run(options, builder.clone())?;
     }
     if wants(Part::Memory) {
         large(options, builder)?;
@@ -98,7 +104,14 @@ fn measure(
 
 fn load(table: &str, items: u64, bytes: usize) -> load::Options {
     let (table, value) = (table.to_owned(), letters(bytes));
-    load::Options { table, keys: 0..items, value, connections: CONNECTIONS, pause: Duration::ZERO }
+    load::Options {
+        table,
+        keys: 0..items,
+        value,
+        connections: CONNECTIONS,
+        pause: Duration::ZERO,
+        mix: Mix::Half,
+    }
 }
 
 fn row(case: &str, measured: &Measured) -> Vec<String> {
@@ -121,7 +134,7 @@ fn addresses(cluster: &Cluster) -> Result<Vec<SocketAddr>> {
 fn speed(options: &Options, builder: Builder) -> Result<()> {
     let mut cluster = builder.witness().start()?;
     let (app, at) = (Application::start(&cluster)?, addresses(&cluster)?);
-    app.create(at[0], "plain", &[])?;
+    app.create(at[0], "plain", &[("kind", "plain")])?;
     app.create(at[0], "agreed", &[("kind", "conditional")])?;
     let (plain, keys) =
         (load("plain", options.items, VALUE_BYTES.0), Vec::from_iter(0..options.items));
@@ -194,7 +207,7 @@ fn large(options: &Options, builder: Builder) -> Result<()> {
         limits.push(Limit::new(pid, MEMORY_BYTES)?);
     }
     let (app, at) = (Application::start(&cluster)?, addresses(&cluster)?);
-    app.create(at[0], "large", &[])?;
+    app.create(at[0], "large", &[("kind", "plain")])?;
     let (text, mut written, mut rows) = (letters(100 * VALUE_BYTES.1), 0, Vec::new());
     for items in [options.items / 50, options.items / 5, options.items / 2, options.items] {
         eprintln!("writing items {written} to {items}");

@@ -170,6 +170,21 @@ RULES: dict[str, Rule] = {
         or (c.has("projection through a scalar") and c.fails())
     ),
     "binary-segments": failure("segments of binary keys"),
+    # Legacy parameters.
+    "legacy-or": when(
+        lambda c: c.case.body.get("ConditionalOperator") == "OR" and c.condition_differs()
+    ),
+    "exists-value": condition("legacy Exists with a value"),
+    "not-contains": condition("NOT_CONTAINS of a missing attribute"),
+    "partial-legacy": when(
+        lambda c: c.has("AttributesToGet")
+        or c.case.body.keys() & {"AttributeUpdates", "QueryFilter"}
+        or (c.case.body.keys() & {"Expected", "ScanFilter"} and c.condition_differs())
+    ),
+    # Indexes.
+    "local-fetch": field("Items", lambda c: c.has("attributes from the table")),
+    "not-projected": faults("index: not projected"),
+    "index-changes": when(lambda c: c.has("changed indexes")),
     # Tables.
     "list-start": when(lambda c: c.has("new start") and c.theirs.body == {"TableNames": []}),
     "repeated-tag": field(
@@ -183,12 +198,13 @@ RULES: dict[str, Rule] = {
     "limits": faults("nesting", "expression limit", "sum", "tags: empty key"),
     "order-of-lists": faults("operand: order of lists"),
     "lax-dynalite": faults(
-        "Select", "key condition: empty value", "parameter: UPDATED_OLD", "segment: no total"
+        "Select", "key condition: empty value", "parameter: UPDATED_OLD", "segment: no total",
+        "index: empty",
     ),
     "lax-moto": faults(
         "value", "set", "number", "JSON type", "key", "syntax", "placeholder", "operand", "paths",
         "key condition", "parameter", "filter", "start", "batch", "table name", "schema", "tags",
-        "unknown operation", "no such table: DescribeTimeToLive",
+        "unknown operation", "no such table: DescribeTimeToLive", "legacy", "index",
     ),
 }
 

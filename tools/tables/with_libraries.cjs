@@ -30,6 +30,7 @@ async function withDynamoose() {
   const Later = dynamoose.model("later", { ...fields, author: { type: String, index: true } });
   await new dynamoose.Table("books", [Later], { update: true, initialize: false }).initialize();
   assert.deepEqual(await ids(Later.query("author").eq("kim")), ["a"]);
+  assert.deepEqual(await ids(Later.query("shelf").eq("top")), ["a", "b"]);
   await Later.delete("a");
   assert.deepEqual(await ids(Later.query("author").eq("kim")), []);
 }

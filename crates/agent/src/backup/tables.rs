@@ -6,15 +6,23 @@
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_backup::Store;
 use quorate_backup::tables::{CONTENTS, Contents, Row, Saved, Writer, file};
+use quorate_core::State;
 use quorate_core::backup::{BackupId, restorable_backups};
 use quorate_core::drill::Check;
 use quorate_core::tables::Table;
+use tokio::time::{sleep, timeout};
 
 use super::{apart, own_listing, store};
 use crate::node::Node;
+
+/// Longest wait for a majority of the voters.
+const MAJORITY_WAIT: Duration = Duration::from_secs(30);
+/// Pause between two attempts to reach it.
+const MAJORITY_LOOK: Duration = Duration::from_millis(250);
 
 /// Some items, and the position of the next ones unless the table ends here.
 pub type TablePage = (Vec<Row>, Option<Vec<u8>>);
@@ -42,7 +50,7 @@ pub(super) async fn save(
     if state.tables.is_unused() {
         return Ok((files, None));
     }
-    let state = node.parts.consensus.read().await.unwrap_or(state);
+    let state = current(node).await.unwrap_or(state);
     let (serving, default_kind) =
         (state.tables.serving, state.tables.default_kind.unwrap_or_default());
     let mut contents = Contents { serving, default_kind, ..Contents::default() };
@@ -50,7 +58,7 @@ pub(super) async fn save(
         let saved = save_table(node, store, backup, name, table).await;
         files.extend(saved.as_ref().ok().map(|(_, stored)| (file(table.id), *stored)));
         // Copies discard a deleted table bit by bit, so its file may lack items.
-        let now = node.parts.consensus.read().await.map_err(|error| error.to_string());
+        let now = current(node).await;
         let id = now.map(|now| now.tables.tables.get(name).map(|table| table.id));
         match (saved, id) {
             (_, Ok(None)) => {}
@@ -65,6 +73,19 @@ pub(super) async fn save(
     let (store, omissions) = (Arc::clone(store), contents.omissions());
     files.insert(CONTENTS.to_owned(), apart(move || contents.write(&*store, backup)).await?);
     Ok((files, omissions))
+}
+
+/// The state with all committed changes. Waits for an election.
+async fn current(node: &Node) -> Result<Arc<State>, String> {
+    let read = async {
+        loop {
+            match node.parts.consensus.read().await {
+                Ok(state) => return state,
+                Err(_) => sleep(MAJORITY_LOOK).await,
+            }
+        }
+    };
+    timeout(MAJORITY_WAIT, read).await.map_err(|_| "no majority of the voters answered".to_owned())
 }
 
 /// Returns the table's items, and its bytes in the archive.

@@ -48,7 +48,9 @@ impl Description<'_> {
             "TableSizeBytes": self.bytes,
             "DeletionProtectionEnabled": false,
         });
-        if self.throughput.is_none() {
+        // Indexes omit this field: dynamoose takes it for a change, and deletes the index.
+json["ProvisionedThroughput"]["NumberOfDecreasesToday"] = 0.into();
+if self.throughput.is_none() {
             json["BillingModeSummary"] = json!({
                 "BillingMode": "PAY_PER_REQUEST",
                 "LastUpdateToPayPerRequestDateTime": created,
@@ -94,5 +96,5 @@ fn roles(schema: &Schema) -> Json {
 
 fn capacity(throughput: Option<(u64, u64)>) -> Json {
     let (reads, writes) = throughput.unwrap_or_default();
-    json!({ "ReadCapacityUnits": reads, "WriteCapacityUnits": writes, "NumberOfDecreasesToday": 0 })
+    json!({ "ReadCapacityUnits": reads, "WriteCapacityUnits": writes })
 }

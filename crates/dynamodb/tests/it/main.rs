@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod conditions;
+mod legacy;
 mod reads;
 mod requests;
 mod signatures;

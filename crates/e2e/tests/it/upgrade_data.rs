@@ -53,6 +53,7 @@ fn backups_tables_and_regions_survive_an_upgrade() -> Result<()> {
     }
     scenario.step("us is upgraded");
     check_items(us, &app)?;
+    check_new_features(us, &app)?;
     let (_, restored) = restore(us, "n1", "restored", &["--to", POINT])?;
     let rows = local::one(&restored, ROWS)?;
     ensure!(rows == "42,43", "the old backup and its WAL restore the rows {rows}");
@@ -104,6 +105,18 @@ fn fill_tables(cluster: &Cluster) -> Result<Application> {
     }
     check_items(cluster, &app)?;
     Ok(app)
+}
+
+/// The cluster keeps its default kind, and the released program's items get an index.
+fn check_new_features(cluster: &Cluster, app: &Application) -> Result<()> {
+    cluster.command_until_done("n1", &["tables", "off"])?;
+    ensure!(cluster.command_until_done("n1", &["tables", "on"])?["default_kind"] == "plain");
+    check_items(cluster, app)?;
+    let (table, _) = TABLES[0];
+    app.add_index(cluster, table, "v")?;
+    let scan = serde_json::json!({ "TableName": table, "IndexName": "by-v" });
+    ensure!(app.ask(cluster.tables_at("n2")?, "Scan", &scan)?["Count"] == ITEMS);
+    Ok(())
 }
 
 /// Waits until every node returns all items of all tables.

@@ -105,6 +105,9 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
         "{writer} serves the restored data (term {term}). The standbys now copy the data \
          directory."
     );
+    if super::tables::fetch(global).await.is_ok_and(|status| !status.tables.is_empty()) {
+        println!("Quorum tables are unchanged: `quorate tables restore` restores them.");
+    }
     if former.exists() {
         println!(
             "The former data directory is now {}: remove that directory after you have checked \

@@ -138,13 +138,18 @@ impl Service {
     async fn change(&self, build: impl Fn() -> Result<TablesChange, Error>) -> Result<(), Error> {
         let mut because = String::new();
         for _ in 0..ATTEMPTS_MAX {
-            let proposed = self.node.cluster.propose(build()?).await;
+            let change = build()?;
+            let proposed = self.node.cluster.propose(change.clone()).await;
             if let Err(Rejection::Unavailable(because)) = proposed {
                 return Err(Error::new(Kind::ServiceUnavailable, because));
             }
-            self.refresh().await;
+            let is_current = self.refresh().await.is_some();
             match proposed {
                 Ok(()) => return Ok(()),
+                // No other change has interfered, so a retry cannot help: a node may be too old.
+                Err(rejection) if is_current && build()? == change => {
+                    return Err(Error::validation(rejection.to_string()));
+                }
                 Err(rejection) => because = rejection.to_string(),
             }
         }

@@ -15,7 +15,7 @@ use quorate_core::because::list;
 use quorate_core::state::Change;
 use quorate_core::tables::{Restore, Table, TablesChange, majority, plan};
 use quorate_tables::limits::COPIES_MAX;
-use quorate_tables::{Cluster as _, check_table_name};
+use quorate_tables::{Cluster as _, Rejection, check_table_name};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Tables;
@@ -151,7 +151,15 @@ impl Tables {
             () = replaced => return None,
         };
         let problem = filled.as_ref().err().map(|why| format!("on {node}, {why}"));
-        self.propose(TablesChange::EndRestore { id, problem }).await.ok()?;
+        // An election must not cost the whole work.
+        let (end, deadline) =
+            (TablesChange::EndRestore { id, problem }, Instant::now() + TAKE_OVER_AFTER);
+        while let Err(rejection) = self.propose(end.clone()).await {
+            if matches!(rejection, Rejection::Refused(_)) || Instant::now() > deadline {
+                return None;
+            }
+            sleep(LOOK).await;
+        }
         self.read().await.ok().map(|_| filled)
     }
 

@@ -49,8 +49,8 @@ impl Description<'_> {
             "DeletionProtectionEnabled": false,
         });
         // Indexes omit this field: dynamoose takes it for a change, and deletes the index.
-json["ProvisionedThroughput"]["NumberOfDecreasesToday"] = 0.into();
-if self.throughput.is_none() {
+        json["ProvisionedThroughput"]["NumberOfDecreasesToday"] = 0.into();
+        if self.throughput.is_none() {
             json["BillingModeSummary"] = json!({
                 "BillingMode": "PAY_PER_REQUEST",
                 "LastUpdateToPayPerRequestDateTime": created,

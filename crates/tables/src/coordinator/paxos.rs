@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_core::State;
-use quorate_core::tables::{Layout, Step, majority};
+use quorate_core::tables::{Layout, Range, Step, majority};
 use quorate_dynamodb::{Action, Error, Item, Kind, ReturnValues, Value};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -110,6 +110,10 @@ impl Coordinator {
         // value that only a minority holds.
         let may_repeat = value == before || flaw::has(Flaw::RetryAfterAccept);
         match self.accept(state, key, (ballot, value), deadline).await {
+            // The items need not travel to the node that has forwarded the write.
+            Ok(()) if matches!(change, Change::Write(w) if w.returns == ReturnValues::None) => {
+                Ok(result.map(|_| Changed::default()))
+            }
             Ok(()) => Ok(result),
             Err(Failure { miss, is_declined }) if may_repeat || is_declined => Err(miss),
             // A value that one copy has accepted may win later. A retry could apply the change twice.
@@ -179,6 +183,9 @@ impl Coordinator {
     ) -> Result<Option<Bytes>, Miss> {
         let range = key.range();
         let request = Request::Prepare { key: key.clone(), ballot };
+        if layout.step == Step::Stable {
+            return self.prepare_fewest(layout, range, request, deadline).await;
+        }
         let mut calls = self.send(layout, layout.nodes(range), request, deadline);
         let (mut promised, mut newest, mut is_outbid) = (Vec::new(), Register::default(), false);
         let prepared = calls.until(|node, reply| {
@@ -200,6 +207,33 @@ impl Coordinator {
             is_outbid || has_quorum(layout, range, &promised, majority(range.n))
         });
         prepared.await?;
+        if is_outbid { Err(Miss::Again) } else { Ok(newest.value) }
+    }
+
+    /// Asks only a majority at first, because each promise costs its copy a write.
+    async fn prepare_fewest(
+        &self,
+        layout: &Layout,
+        range: Range,
+        request: Request,
+        deadline: Instant,
+    ) -> Result<Option<Bytes>, Miss> {
+        let (mut newest, mut is_outbid) = (Register::default(), false);
+        let asked = self.gather(layout, (range, majority(range.n)), request, deadline, |reply| {
+            match reply {
+                Reply::Records(answer) => {
+                    let (_, Record::Register(held)) = answer.records.first()? else { return None };
+                    newest.merge(held);
+                }
+                Reply::Outbid(time) => {
+                    self.replica.store.clock.observe(time);
+                    is_outbid = true;
+                }
+                _ => return None,
+            }
+            Some(())
+        });
+        asked.await?;
         if is_outbid { Err(Miss::Again) } else { Ok(newest.value) }
     }
 }

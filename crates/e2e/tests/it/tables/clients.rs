@@ -99,7 +99,7 @@ fn six_libraries_work_with_their_own_tables() -> Result<()> {
 
 /// `QUORATE_E2E_SEEDS` sets the number of runs.
 #[test]
-#[ignore = "long, aws"]
+#[ignore = "long, aws, 2 min"]
 fn differential_requests_get_the_answers_of_moto_and_dynalite() -> Result<()> {
     let scenario = Scenario::new("three servers get the same generated requests");
     let cluster = Cluster::of(3).tables().start()?;

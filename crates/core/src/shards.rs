@@ -165,6 +165,7 @@ pub fn obstacles(state: &State) -> Vec<String> {
             state.document().regions.name.is_some(),
             "this cluster is a region, and regions cannot exchange shards",
         ),
+        (!state.streams.is_empty(), "a change stream would miss the rows in shards: drop it"),
         (state.upgrade.is_some(), "a major upgrade is under way: finish or abandon it"),
         (
             !state.copies.is_empty(),

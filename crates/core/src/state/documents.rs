@@ -31,6 +31,9 @@ impl State {
         }
         self.check_stream_slots(document)?;
         crate::region::check_kept(&self.document().regions, &document.regions)?;
+        if document.regions.name.is_some() && self.shards.is_some() {
+            return Err("a cluster with shards cannot be a region".to_owned());
+        }
         if document.regions.name.is_some() && self.lead.other.is_some() {
             return Err("a cluster that follows, or has a follower, cannot be a region".to_owned());
         }

@@ -17,6 +17,9 @@ impl State {
         } else if stream.generation == 0 && self.upgrade.is_some() {
             return Err("a major upgrade is under way: finish or abandon it first".to_owned());
         }
+        if self.shards.as_ref().is_some_and(|it| it.database == stream.database) {
+            return Err("a stream would miss the changes in the shards of other groups".to_owned());
+        }
         stream.revision = self.last_event() + 1;
         if stream.generation == 0 {
             stream.generation = stream.revision;

@@ -306,6 +306,9 @@ pub(crate) fn configure(
             ("citus.recover_2pc_interval", "-1"),
             ("citus.defer_shard_delete_interval", "-1"),
             ("citus.background_task_queue_interval", "-1"),
+            ("citus.enable_ddl_propagation", "off"),
+            // Otherwise Citus hides the shards, also from the drill's check of tables and indexes.
+            ("citus.override_table_visibility", "off"),
         ]);
     }
     lines.extend(more.iter().map(|(name, value)| (*name, value.as_str())));

@@ -125,27 +125,23 @@ pub async fn resume(context: &std::sync::Arc<Context>, allows_loss: bool) -> Res
     let (needed, point) = (citus::nodes(&db).await?, citus::mark(&db, POINT).await?);
     let mut obstacles = Vec::new();
     for name in needed.keys() {
-        let why = match reports
-            .iter()
-            .find(|it| it.name == *name)
-            .map(|it| (&it.facts, &it.problem))
-        {
-            None => {
-                "it is missing: restore it into a new cluster, and run `quorate shards join` there"
-                    .to_owned()
-            }
-            Some((None, why)) => why.clone().unwrap_or_default(),
-            Some((Some(facts), _)) => match &facts.point {
-                theirs if allows_loss || theirs.is_some() && *theirs == point => continue,
-                Some(theirs) => {
-                    format!("it is at the restore point {theirs}, unlike the coordinator")
+        let why =
+            match reports.iter().find(|it| it.name == *name).map(|it| (&it.facts, &it.problem)) {
+                None => {
+                    "it has not joined: restore it, and run `quorate shards join` there".to_owned()
                 }
-                None if facts.held => {
-                    "it was restored to another moment than a `quorate shards point`".to_owned()
-                }
-                None => "it was not restored".to_owned(),
-            },
-        };
+                Some((None, why)) => why.clone().unwrap_or_default(),
+                Some((Some(facts), _)) => match &facts.point {
+                    theirs if allows_loss || theirs.is_some() && *theirs == point => continue,
+                    Some(theirs) => {
+                        format!("it is at the restore point {theirs}, unlike the coordinator")
+                    }
+                    None if facts.held => {
+                        "it was restored to another moment than a `quorate shards point`".to_owned()
+                    }
+                    None => "it was not restored".to_owned(),
+                },
+            };
         obstacles.push(format!("\n- {name}: {why}"));
     }
     if !obstacles.is_empty() {

@@ -22,8 +22,8 @@ use super::{Global, config, operate};
 
 /// Seconds to wait for each node's restart.
 const RESTART_WAIT: u64 = 300;
-/// Time for the nodes to learn of a new cluster document before they restart.
-const DOCUMENT_WAIT: Duration = Duration::from_secs(1);
+/// Time for the nodes to learn of a new cluster document, or of a new group, and to update their findings.
+const NEWS_WAIT: Duration = Duration::from_secs(3);
 
 /// `quorate shards …`.
 #[derive(Debug, Subcommand)]
@@ -197,7 +197,7 @@ async fn set_up<E: Endpoint<Request: Clone, Response = Readiness>>(
             DocumentRequest { expect_version: now.version, document, dry_run: false },
         )
         .await?;
-        tokio::time::sleep(DOCUMENT_WAIT).await;
+        tokio::time::sleep(NEWS_WAIT).await;
         let steps = Global { is_step: true, ..global.clone() };
         operate::restart(&steps, None, true, RESTART_WAIT)
             .await
@@ -213,6 +213,7 @@ async fn set_up<E: Endpoint<Request: Clone, Response = Readiness>>(
             return Err(Failure::Refused(lacks.obstacles.join("; ")).into());
         }
     }
+    tokio::time::sleep(NEWS_WAIT).await;
     settled(global, group, true).await
 }
 
@@ -242,7 +243,7 @@ async fn settled(global: &Global, name: &str, stays: bool) -> Result<()> {
 }
 
 fn show(global: &Global, all: &Vec<GroupReport>) {
-    let rows: Vec<_> = [GroupReport::HEADINGS.map(str::to_owned).to_vec()]
+    let rows: Vec<_> = [GroupReport::HEADINGS.map(str::to_uppercase).to_vec()]
         .into_iter()
         .chain(all.iter().map(GroupReport::cells))
         .collect();

@@ -93,7 +93,7 @@ impl Subsystem for Shards {
                 tbody { @for group in &reports { tr { @for cell in group.cells() { td { (cell) } } } } }
             } };
             let details = html! { section {
-                h2 { "Shards" } p { (prose(&line)) "." }
+                h2 { "Groups" } p { (prose(&line)) "." }
                 @if reports.is_empty() { p { (prose("A group is slow to answer: see `quorate shards status`.")) } }
                 @else { (wide("Groups", &table)) }
                 @for trouble in reports.iter().flat_map(GroupReport::troubles) { p { (prose(&trouble)) } }

@@ -22,6 +22,30 @@ fn groups(bin: &std::path::Path, nodes: usize) -> Result<Vec<Cluster>> {
     Ok(all)
 }
 
+/// Two transactions lock accounts on two workers, in opposite orders. Citus must cancel one.
+fn deadlock(coordinator: &Cluster) -> Result<()> {
+    let one_of_each = "SELECT min(id) FROM generate_series(0, 99) id JOIN pg_dist_placement
+        ON shardid = get_shard_id_for_distribution_column('accounts', id) GROUP BY groupid";
+    let ids: Vec<String> = admin(coordinator)?
+        .simple(one_of_each)?
+        .ok()?
+        .rows()
+        .into_iter()
+        .flatten()
+        .flatten()
+        .collect();
+    let lock = |at: usize| format!("SELECT FROM accounts WHERE id = {} FOR UPDATE", ids[at]);
+    let [mut first, mut second] = [admin(coordinator)?, admin(coordinator)?];
+    first.simple(&format!("BEGIN; {}", lock(0)))?.ok()?;
+    second.simple(&format!("BEGIN; {}", lock(1)))?.ok()?;
+    let sql = lock(1);
+    let other = std::thread::spawn(move || first.simple(&sql));
+    let codes =
+        [second.simple(&lock(0))?.code(), other.join().expect("the client panicked")?.code()];
+    ensure!(codes.contains(&"40P01".to_owned()), "{codes:?}");
+    Ok(())
+}
+
 #[test]
 #[ignore = "long, alone"]
 fn transfers_survive_faults_in_each_group() -> Result<()> {
@@ -93,6 +117,10 @@ fn a_worker_joins_all_groups_restore_and_a_worker_leaves() -> Result<()> {
     let after = transfers.acknowledged();
     scenario.step(transfers.settle(&all[0])?);
 
+    deadlock(&all[0])?;
+    for group in &all[..2] {
+        group.command("n1", &["drill", "restore", "--yes", "--no-html"])?;
+    }
     all[..3].iter().try_for_each(|group| restore(group, "noon"))?;
     shows(&all[0], "shards-held")?;
     refused(shards(&all[0], &["resume"]), &["w3: it was not restored"])?;

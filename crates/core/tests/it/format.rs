@@ -24,7 +24,7 @@ const FORMAT_1: &str = include_str!("format/1.json");
 ///   it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
-const NEWER: [(&str, &str); 60] = [
+const NEWER: [(&str, &str); 62] = [
     ("alert::Rule", "archive-conflict"),
     ("alert::Rule", "attention"),
     ("alert::Rule", "backup-missing"),
@@ -66,9 +66,11 @@ const NEWER: [(&str, &str); 60] = [
     ("state::Change", "archive"),
     ("state::Change", "lead"),
     ("state::Change", "replace"),
+    ("state::Change", "stream"),
     ("state::Change", "tables"),
     ("state::State", "archive"),
     ("state::State", "lead"),
+    ("state::State", "streams"),
     ("state::State", "tables"),
     ("status::NodeStatus", "backups"),
     ("status::NodeStatus", "copying"),

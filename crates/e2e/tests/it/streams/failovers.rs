@@ -106,7 +106,9 @@ fn consumer(cluster: &Cluster, file: &Path, seed: u64) -> Repeated {
     Repeated::new(seed, move |random| {
         let mut command = Command::new(&program);
         command.args(["stream", "read", "search", "--output"]).arg(&file);
-        kill_after(command.arg("--dir").arg(&dirs[random.below(3)]), random.below(3000))
+        // On a busy machine, only a long life finishes a snapshot.
+        let longest = [500, 1500, 3000, 15_000][random.below(4)];
+        kill_after(command.arg("--dir").arg(&dirs[random.below(3)]), random.below(longest))
     })
 }
 

@@ -15,7 +15,7 @@ use tokio::sync::{Mutex, watch};
 
 use crate::Error;
 use crate::layout::{self, Layout, Notice, quoted};
-use crate::limits::LOCK_WAIT_MS;
+use crate::limits::{EXCLUSIVE_WAIT_MS, LOCK_WAIT_MS};
 
 const RECORDED: &str = "
     SELECT coalesce(obj_description(oid, 'pg_publication'), '') FROM pg_publication
@@ -29,6 +29,11 @@ pub(crate) const STRAYS: &str = "
 const MAY_HAVE_HAD_ROWS: &str = "
     EXISTS (SELECT FROM json_array_elements_text($1::json) id
         WHERE pg_relation_filenode(id::oid) <> id::oid OR pg_relation_size(id::oid) > 0)";
+
+/// The partitions that lack the `REPLICA IDENTITY FULL` of their table. They do not inherit it.
+const NOT_YET_FULL: &str = "
+    SELECT oid::regclass::text FROM pg_class
+    WHERE oid IN (SELECT json_array_elements_text($1::json)::oid) AND relreplident = 'd'";
 
 /// For each type: its name, the base type below all domains and arrays, and the arrays' delimiters.
 const TYPES: &str = "
@@ -100,6 +105,15 @@ impl Catalog {
         Arc::clone(&self.latest.borrow())
     }
 
+    /// Each table that is not published, with the reason.
+    pub(crate) fn missing(&self) -> Vec<String> {
+        let layouts = self.latest();
+        let tables = self.stream.tables.iter().zip(layouts.iter());
+        tables
+            .filter_map(|(table, it)| Some(format!("{}: {}", table.label(), it.missing()?)))
+            .collect()
+    }
+
     /// Publishes what may be published, and records the present layouts. Returns `None` if somebody
     /// has dropped or altered the publication.
     pub(crate) async fn try_refresh(&self) -> Result<Option<Arc<[Layout]>>, Error> {
@@ -109,7 +123,7 @@ impl Catalog {
         let Some(recorded) = recorded else { return Ok(None) };
         let mut before: Vec<Layout> = serde_json::from_str(&recorded).unwrap_or_default();
         before.resize_with(self.stream.tables.len(), Layout::default);
-        let mut now = Box::pin(self.publish(&db)).await?;
+        let mut now = Box::pin(self.publish(&db, &recorded)).await?;
         let notices = self.compare(&db, &before, &mut now).await?;
         if now != before {
             db.batch(&format!(
@@ -163,18 +177,36 @@ impl Catalog {
         }
     }
 
-    async fn publish(&self, db: &Session) -> Result<Vec<Layout>, Error> {
+    async fn publish(&self, db: &Session, recorded: &str) -> Result<Vec<Layout>, Error> {
         let (publication, tables) = (self.stream.publication(), &self.stream.tables);
         let query = layout::query(&publication, tables);
         let mut layouts: Vec<Layout> = db.value(&query, &[]).await?;
+        if pass_identity_on(db, &layouts).await? {
+            layouts = db.value(&query, &[]).await?;
+        }
         let fit = || layouts.iter().enumerate().filter(|(_, it)| it.obstacles.is_empty());
         let ids = json!(fit().map(|(_, it)| it.id).collect::<Vec<_>>()).to_string();
         let absent: Vec<_> =
             fit().filter(|(_, it)| it.member.is_none()).map(|(at, _)| at).collect();
         let strays: Vec<String> = db.list(STRAYS, &[&publication, &ids]).await?;
-        for stray in &strays {
-            let publication = escape_identifier(&publication);
-            db.batch(&format!("ALTER PUBLICATION {publication} DROP TABLE ONLY {stray}")).await?;
+        if !strays.is_empty() {
+            let name = escape_identifier(&publication);
+            let remove =
+                format!("ALTER PUBLICATION {name} DROP TABLE ONLY {}", strays.join(", ONLY "));
+            if db.batch(&remove).await.is_err() {
+                // An index build can keep the lock for hours, while updates fail. This way needs no
+                // lock on the strays, at the price of new snapshots of the other tables.
+                let comment =
+                    format!("COMMENT ON PUBLICATION {name} IS {}", escape_literal(recorded));
+                db.batch(&format!("BEGIN; {}; {comment}", create(db, &publication))).await?;
+                for (at, _) in fit().filter(|(_, it)| it.member.is_some()) {
+                    db.batch("SAVEPOINT added").await?;
+                    if add(db, &publication, &tables[at]).await.is_err() {
+                        db.batch("ROLLBACK TO added").await?;
+                    }
+                }
+                db.batch("COMMIT").await?;
+            }
         }
         let mut failures = Vec::new();
         for &at in &absent {
@@ -213,6 +245,21 @@ impl Catalog {
         }
         Ok(notices)
     }
+}
+
+/// Gives new partitions their table's full identity, and returns whether any has changed.
+async fn pass_identity_on(db: &Session, layouts: &[Layout]) -> Result<bool, Error> {
+    let mut has_changed = false;
+    for layout in layouts.iter().filter(|it| it.is_full && !it.obstacles.is_empty()) {
+        let all = json!(layout.new_partitions(&Layout::default())).to_string();
+        for partition in db.list::<String>(NOT_YET_FULL, &[&all]).await? {
+            let alter = format!(
+                "SET LOCAL lock_timeout = {EXCLUSIVE_WAIT_MS}; ALTER TABLE {partition} REPLICA IDENTITY FULL"
+            );
+            has_changed |= db.batch(&alter).await.is_ok();
+        }
+    }
+    Ok(has_changed)
 }
 
 /// JSON without other characters than ASCII: a message comes back in the database's encoding.

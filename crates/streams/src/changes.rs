@@ -27,11 +27,24 @@ pub(crate) struct Changes {
     pub(crate) open_at: Option<usize>,
     /// The stream's tables, by their OIDs.
     pub(crate) shapes: BTreeMap<u32, Shape>,
+    /// The ID of the last transaction.
+    transaction: u32,
+    /// The partitioned table that was described since the last row.
+    root: Option<usize>,
 }
 
 impl Changes {
     pub(crate) fn new(feed: Arc<Feed>, events: Events, token: Token) -> Self {
-        Self { feed, events, token, told: None, open_at: None, shapes: BTreeMap::new() }
+        Self {
+            feed,
+            events,
+            token,
+            told: None,
+            open_at: None,
+            shapes: BTreeMap::new(),
+            transaction: 0,
+            root: None,
+        }
     }
 
     /// Takes any message but a table's description.
@@ -39,6 +52,7 @@ impl Changes {
         match message {
             Message::Begin(begin) => {
                 self.open_at = Some(self.events.out.len());
+                self.transaction = begin.id;
                 self.events.begin(begin);
             }
             Message::Commit(commit) => {
@@ -83,7 +97,7 @@ impl Changes {
                 .or_else(|| self.shapes.get(&relation.id).map(|it| it.index))
                 .or_else(|| layouts.iter().position(|it| it.id == Some(relation.id)));
         // PostgreSQL describes partitions too, but sends their rows as those of the root.
-        let Some(index) = index else { return Ok(()) };
+        let Some(index) = index else { return self.check_partition(relation.id).await };
         let ids: Vec<_> = relation.types.iter().map(|it| (it.id, it.modifier)).collect();
         let mut types = catalog.types(&ids).await?;
         if layouts.get(index).is_none_or(|it| !self.is_recorded(relation, it, index)) {
@@ -108,7 +122,22 @@ impl Changes {
         };
         let shape = Shape::new((index, &tables[index]), &relation.columns, types, &key);
         self.events.schema(&shape);
+        self.root = layouts[index].is_partitioned.then_some(index);
         self.shapes.insert(relation.id, shape);
+        Ok(())
+    }
+
+    /// A partition that got and lost its rows between two refreshes causes no notice.
+    async fn check_partition(&mut self, id: u32) -> Result<(), Error> {
+        let Some(root) = self.root.take() else { return Ok(()) };
+        let is_recorded = |all: &[Layout]| {
+            all.get(root).is_some_and(|it| it.has_older_partition(id, self.transaction))
+        };
+        if !is_recorded(&self.feed.catalog.latest())
+            && !is_recorded(&self.feed.catalog.refresh().await?)
+        {
+            self.stale(root, "a partition with rows was added or removed");
+        }
         Ok(())
     }
 
@@ -126,6 +155,7 @@ impl Changes {
     }
 
     fn row(&mut self, op: Op, table: u32, [key, old, mut new]: [Option<Row<'_>>; 3]) {
+        self.root = None;
         let Some(shape) = self.shapes.get(&table) else { return };
         if let (Some(new), Some(old)) = (&mut new, old.as_ref().or(key.as_ref())) {
             for (new, old) in new.iter_mut().zip(old) {
@@ -136,9 +166,9 @@ impl Changes {
         }
         let images =
             Images { old_key: key.as_deref(), before: old.as_deref(), after: new.as_deref() };
-        self.events.row(op, shape, images);
-        if op == Op::Insert && new.is_some_and(|new| !shape.unchanged(&new).is_empty()) {
-            self.stale(shape.index, "a row has entered the filter without its large values");
+        let is_new = self.events.row(op, shape, images);
+        if is_new && new.is_some_and(|new| !shape.unchanged(&new).is_empty()) {
+            self.stale(shape.index, "a row with a new key has arrived without its large values");
         }
     }
 
@@ -159,7 +189,7 @@ impl Changes {
             }
         } else if let Some(prefix) = feed.stream.messages.iter().find(|it| it.as_bytes() == prefix)
         {
-            self.events.message(prefix, content);
+            self.events.message(end, prefix, content);
             if self.open_at.is_none() {
                 self.mark("heartbeat");
             }

@@ -152,6 +152,12 @@ fn of_table(table: &Table, layout: &Layout, checked: &mut Checked) {
                 .push(format!("table {label} has no column {name} that PostgreSQL can publish"));
         }
     }
+    if layout.is_partitioned && layout.is_full {
+        checked.notes.push(format!(
+            "new partitions of {label} need REPLICA IDENTITY FULL. Quorate sets it about a second \
+             after their creation, and their updates may fail until then"
+        ));
+    }
     if table.columns.is_empty() && !layout.unsent.is_empty() {
         checked.notes.push(format!(
             "PostgreSQL does not publish these generated columns of {label}: {}",

@@ -3,6 +3,9 @@
 use quorate_core::streams::Gap;
 use serde_json::json;
 
+/// The SQLSTATEs of an invalid byte sequence, and of a character without an equivalent.
+const ENCODING_ERRORS: [&str; 2] = ["22021", "22P05"];
+
 /// Why a request or a connection has ended. Each text has its remedy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -19,12 +22,14 @@ pub enum Error {
     #[error("{0}")]
     Invalid(String),
     /// The changes after a resume token are gone, for this reason.
-    #[error("the resume token is too old: {0}. Read without a token to begin again")]
+    #[error(
+        "the resume token is too old: {0}. To begin again, read without a token, or into a new file"
+    )]
     Expired(String),
     /// The stream of this name has lost changes.
     #[error(
         "stream {name} has a gap{}: {}. Run `quorate stream reset {name}`, then read without a \
-         resume token to begin again",
+         resume token, or into a new file",
         gap.confirmed.map(|at| format!(" after {at}")).unwrap_or_default(),
         gap.reason
     )]
@@ -32,6 +37,12 @@ pub enum Error {
     /// The stream's state forbids the request.
     #[error("{0}")]
     Refused(String),
+    /// PostgreSQL cannot convert a value. Its own message is left out, because it quotes the bytes.
+    #[error(
+        "a row has text that PostgreSQL cannot convert to UTF-8, and its log file has the details. \
+         Correct the row, then run `quorate stream reset`"
+    )]
+    Unreadable,
     /// Another attempt may work.
     #[error("{0}")]
     Unavailable(String),
@@ -45,6 +56,7 @@ impl Error {
             Self::Unauthorized(_) => (401, "unauthorized"),
             Self::Unknown(_) => (404, "unknown"),
             Self::Refused(_) => (409, "refused"),
+            Self::Unreadable => (409, "unreadable"),
             Self::Expired(_) => (410, "expired"),
             Self::Gap { .. } => (410, "gap"),
             Self::Unavailable(_) => (503, "unavailable"),
@@ -81,6 +93,15 @@ impl From<quorate_copy::Error> for Error {
 
 impl From<quorate_logical::Error> for Error {
     fn from(error: quorate_logical::Error) -> Self {
-        Self::Unavailable(format!("cannot read from the writer's PostgreSQL: {error}"))
+        match error {
+            quorate_logical::Error::Server { code, .. }
+                if ENCODING_ERRORS.contains(&code.as_str()) =>
+            {
+                Self::Unreadable
+            }
+            error => {
+                Self::Unavailable(format!("cannot read from the writer's PostgreSQL: {error}"))
+            }
+        }
     }
 }

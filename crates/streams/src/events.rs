@@ -128,17 +128,22 @@ impl Events {
         }
     }
 
-    pub(crate) fn message(&mut self, prefix: &str, content: &[u8]) {
+    pub(crate) fn message(&mut self, end: Lsn, prefix: &str, content: &[u8]) {
         self.open("message");
         let (field, content) = match str::from_utf8(content) {
             Ok(text) => ("content", json!(text)),
             Err(_) => ("content_base64", json!(BASE64_STANDARD.encode(content))),
         };
         self.put(&[&format!(r#","prefix":{},"{field}":{content}"#, json!(prefix))]);
+        if self.shared.is_empty() {
+            // The next commit may begin at this position, but counts from 1.
+            self.put(&[&format!(r#","lsn":"{end}","seq":0"#)]);
+        }
         self.close_change();
     }
 
-    pub(crate) fn row(&mut self, op: Op, shape: &Shape, images: Images<'_>) {
+    /// Returns whether the consumer gets the row as a new one.
+    pub(crate) fn row(&mut self, op: Op, shape: &Shape, images: Images<'_>) -> bool {
         let old = images.before.or(images.old_key);
         let moved_from = old.filter(|old| images.after.is_some_and(|new| shape.is_moved(old, new)));
         match self.format {
@@ -153,6 +158,7 @@ impl Events {
             }
             Format::Debezium => self.debezium(op, shape, images),
         }
+        op == Op::Insert || self.format == Format::Debezium && moved_from.is_some()
     }
 
     fn own(&mut self, op: Op, shape: &Shape, images: Images<'_>, moved_from: Option<&[Value<'_>]>) {

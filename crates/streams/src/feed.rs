@@ -57,6 +57,8 @@ pub(crate) struct Board {
     pub(crate) confirmed: Lsn,
     pub(crate) is_read: bool,
     pub(crate) has_snapshot: bool,
+    /// Whether a reader has met [`Error::Unreadable`] since the last snapshot.
+    pub(crate) is_unreadable: bool,
     /// Whether a replica's contract pauses consumers.
     pub(crate) is_paused: bool,
     pub(crate) step: Option<String>,

@@ -12,6 +12,9 @@ use serde::{Deserialize, Serialize};
 /// The OIDs of `text` and `varchar`, which print alike.
 const TEXTS: [u32; 2] = [25, 1043];
 
+/// How far the ID of a subtransaction is assumed to lie beyond that of its transaction, at most.
+const SUBTRANSACTION_SPAN: u32 = 1_000_000;
+
 /// A table, as `layout.sql` describes it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Layout {
@@ -20,6 +23,8 @@ pub(crate) struct Layout {
     /// The OID of its entry in the publication. Changes between two entries are lost.
     pub(crate) member: Option<u32>,
     pub(crate) is_partitioned: bool,
+    /// Whether it has `REPLICA IDENTITY FULL`.
+    pub(crate) is_full: bool,
     pub(crate) key: Vec<String>,
     pub(crate) columns: Vec<Column>,
     /// The generated columns that PostgreSQL does not publish.
@@ -103,6 +108,12 @@ impl Layout {
         self.files.iter().map(|it| it.table).filter(|it| !known.contains(it)).collect()
     }
 
+    /// Whether the table has this partition, and had it before a transaction began.
+    pub(crate) fn has_older_partition(&self, id: u32, transaction: u32) -> bool {
+        let is_older = |link: u32| link.wrapping_sub(transaction) > SUBTRANSACTION_SPAN;
+        self.files.iter().any(|it| it.table == id && it.link.parse().is_ok_and(is_older))
+    }
+
     /// Takes over the earlier layout's memory, and returns why the table is stale, if it is.
     pub(crate) fn succeed(&mut self, before: &Self, table: &Table) -> Option<String> {
         let gone: Vec<_> = before.columns.iter().filter(|it| self.column(it).is_none()).collect();
@@ -110,7 +121,7 @@ impl Layout {
         let files: BTreeSet<_> = self.files.iter().map(|it| (it.file, &it.link)).collect();
         let is_rewritten = before.files.iter().any(|it| !files.contains(&(it.file, &it.link)));
         let why = if self.member != before.member {
-            "the table was replaced, or has returned to the stream"
+            "the table was replaced, or published again"
         } else if self.key != before.key {
             "its key has changed"
         } else if self.is_partitioned && is_rewritten {

@@ -3,6 +3,7 @@ SELECT json_agg(json_build_object(
     'id', c.oid::bigint,
     'member', member.oid::bigint,
     'is_partitioned', c.relkind IS NOT DISTINCT FROM 'p',
+    'is_full', c.relreplident IS NOT DISTINCT FROM 'f',
     'key', key.names,
     'dropped', (SELECT count(*) FROM pg_attribute WHERE attrelid = c.oid AND attisdropped),
     'filter_columns', filter.names,
@@ -15,7 +16,7 @@ SELECT json_agg(json_build_object(
             'version', a.xmin::text,
             'settings', hashtext(concat(a, (SELECT oid FROM pg_attrdef WHERE (adrelid, adnum) = (attrelid, attnum)))),
             'is_filled', EXISTS (SELECT FROM pg_attribute p WHERE p.attrelid = ANY (tree.ids) AND p.attname = a.attname AND p.atthasmissing),
-            'labels', ARRAY(SELECT hashtext(concat(e.oid, enumlabel)) FROM pg_type t JOIN pg_enum e ON enumtypid IN (t.oid, typelem, typbasetype)
+            'labels', ARRAY(SELECT hashtext(concat(e.oid, enumlabel, e.xmin)) FROM pg_type t JOIN pg_enum e ON enumtypid IN (t.oid, typelem, typbasetype)
                 WHERE t.oid = atttypid AND atttypid >= 16384 ORDER BY e.oid))
         FROM pg_attribute a WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attname <> ALL (unsent.names)
         ORDER BY attnum),

@@ -41,6 +41,8 @@ pub const PROBLEM_GRACE: Duration = Duration::from_secs(10);
 pub const VISIBLE_WAIT: Duration = Duration::from_millis(200);
 /// How long a statement waits for a table's lock. Autovacuum gives way after one second.
 pub const LOCK_WAIT_MS: u32 = 1500;
+/// The same for a lock behind which applications queue.
+pub const EXCLUSIVE_WAIT_MS: u32 = 100;
 
 /// Attempts to lock a snapshot's tables before their definitions change again.
 pub const SNAPSHOT_ATTEMPTS: usize = 5;

@@ -76,7 +76,7 @@ impl Pump {
             let Changes { token, open_at, .. } = self.changes;
             if open_at.is_none() && token.position >= end && token.stale == Tables::NONE {
                 self.heartbeat();
-                self.changes.events.note("end", &json!({ "stream": feed.stream.name }));
+                self.changes.events.note("end", &json!({ "missing": feed.catalog.missing() }));
                 return self.flush().await;
             }
             if is_due || tick.is_elapsed() {

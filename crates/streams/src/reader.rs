@@ -85,6 +85,7 @@ impl Reading {
             }
             let mut board = feed.board();
             (board.is_read, board.has_snapshot, board.step) = (false, false, None);
+            board.is_unreadable |= result == Err(Error::Unreadable);
             drop(seat);
             result
         });

@@ -135,7 +135,7 @@ fn of_record(stream: &Stream, slots: &SlotsReport) -> StreamReport {
 }
 
 fn add_work(report: &mut StreamReport, feed: &Feed) {
-    let (layouts, board) = (feed.catalog.latest(), feed.board());
+    let board = feed.board();
     if report.state == StreamState::Idle && board.is_read {
         report.state =
             if board.has_snapshot { StreamState::Snapshot } else { StreamState::Streaming };
@@ -145,11 +145,10 @@ fn add_work(report: &mut StreamReport, feed: &Feed) {
         .iter()
         .chain(board.delivery.iter().filter(|_| report.slot.is_some()))
         .find(|(since, _)| since.elapsed() >= PROBLEM_GRACE);
-    report.problem = lasting.map(|(_, text)| text.clone());
+    let unreadable = board.is_unreadable.then(|| Error::Unreadable.to_string());
+    report.problem = unreadable.or(lasting.map(|(_, text)| text.clone()));
     (report.step, report.parked) = (board.step.clone(), board.parked);
-    let tables = report.tables.iter().zip(layouts.iter());
-    report.missing =
-        tables.filter_map(|(name, it)| Some(format!("{name}: {}", it.missing()?))).collect();
+    report.missing = feed.catalog.missing();
 }
 
 /// Drops the slots of ended generations, which a former writer would keep with all their WAL.

@@ -122,7 +122,7 @@ impl Snapshot {
         }
         self.db.batch("COMMIT").await?;
         let mut board = feed.board();
-        (board.has_snapshot, board.step) = (false, None);
+        (board.has_snapshot, board.is_unreadable, board.step) = (false, false, None);
         Ok(shapes)
     }
 }

@@ -121,12 +121,15 @@ fn findings(report: &StreamReport) -> Vec<Finding> {
     });
     let stuck = report.problem.as_ref().map(|problem| {
         new("stream-stuck", format!("is stuck: {problem}"))
-            .remedy("Quorate keeps trying, and keeps the WAL meanwhile")
+            .remedy("Act soon, because the stream keeps its WAL meanwhile")
     });
-    let missing = report
-        .missing
-        .first()
-        .map(|table| new("stream-table-missing", format!("lacks the changes of {table}")));
+    let missing = report.missing.split_first().map(|(table, others)| {
+        let finding = new("stream-table-missing", format!("lacks the changes of {table}"));
+        match others.len() {
+            0 => finding,
+            more => finding.remedy(format!("`quorate stream list` names {more} more")),
+        }
+    });
     let parked = (*parked > 0).then(|| {
         new("stream-parked", format!("has parked events that its webhook rejected: {parked}"))
             .remedy(format!("See `quorate stream parked {name}`"))

@@ -1,7 +1,7 @@
 //! The events and errors of one node.
 
 use anyhow::{Context, Result, ensure};
-use quorate_e2e::{Cluster, Scenario};
+use quorate_e2e::{Cluster, Scenario, limits, local};
 use serde_json::{Value, json};
 
 use super::replica::{LARGE, Replica};
@@ -69,7 +69,7 @@ fn a_snapshot_and_its_changes_rebuild_the_tables() -> Result<()> {
     let envelopes = consumer.read(&cluster, &format!("{after}&format=debezium"))?;
     assert_eq!(
         ops(&envelopes),
-        "start begin schema c schema d c schema u schema d c t c message commit end"
+        "start begin schema c schema d c stale schema u schema d c t c message commit snapshot schema r snapshot_end end"
     );
     let moved = envelopes.iter().find(|it| it["after"]["id"] == 2).context("no row")?;
     ensure!(
@@ -87,6 +87,23 @@ fn a_snapshot_and_its_changes_rebuild_the_tables() -> Result<()> {
     );
     consumer.is_rejected(&cluster, &after, 410, "too old")?;
     secrets_and_ends(&cluster, &consumer, &token)
+}
+
+#[test]
+#[ignore = "long"]
+fn text_that_cannot_be_converted_is_reported() -> Result<()> {
+    let cluster = Cluster::of(1).start()?;
+    sql(&cluster, "CREATE DATABASE raw TEMPLATE template0 ENCODING SQL_ASCII LOCALE 'C'")?;
+    let mut raw = tokio_postgres::Config::new();
+    raw.host_path(cluster.node("n1")?.socket_dir()).user("postgres").dbname("raw");
+    local::run(&raw, "CREATE TABLE t (id text PRIMARY KEY)", limits::RECOVER)?;
+    cluster.command(
+        "n1",
+        &["stream", "create", "s", "--database=raw", "--tables=t", "--owner=o", "--no-snapshot"],
+    )?;
+    local::run(&raw, r"INSERT INTO t VALUES (E'\xe9')", limits::RECOVER)?;
+    cluster.refuses("n1", &["stream", "read", "s", "--no-follow"], &["Correct the row"])?;
+    super::wait_finding(&cluster, "stream-stuck")
 }
 
 fn secrets_and_ends(cluster: &Cluster, consumer: &Consumer, token: &str) -> Result<()> {

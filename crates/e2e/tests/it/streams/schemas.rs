@@ -5,6 +5,7 @@ use quorate_e2e::{Cluster, Scenario};
 
 use super::replica::Replica;
 use super::{Consumer, last_token, sql, wait_finding};
+use crate::slots::session;
 
 const TABLES: &str = "
     CREATE TYPE mood AS ENUM ('good');
@@ -15,7 +16,7 @@ const TABLES: &str = "
     INSERT INTO p VALUES (1, 1), (2, 2)";
 
 /// Each change, and whether it needs a snapshot.
-const CHANGES: [(&str, bool); 20] = [
+const CHANGES: [(&str, bool); 25] = [
     ("ALTER TABLE t ADD a int; UPDATE t SET a = id", false),
     ("ALTER TABLE t ALTER n SET NOT NULL, ALTER v TYPE varchar(9), ALTER a SET DEFAULT 1", false),
     (
@@ -31,6 +32,10 @@ const CHANGES: [(&str, bool); 20] = [
     ("ALTER TABLE t ALTER n TYPE int USING n * 2", true),
     ("ALTER TABLE t ADD brief int; UPDATE t SET brief = 3; ALTER TABLE t RENAME brief TO e", true),
     ("ALTER TYPE mood RENAME VALUE 'good' TO 'fine'", true),
+    (
+        "ALTER TYPE mood RENAME VALUE 'fine' TO 'x'; UPDATE t SET n = 4; ALTER TYPE mood RENAME VALUE 'x' TO 'fine'",
+        true,
+    ),
     ("ALTER TABLE t RENAME TO u; UPDATE u SET n = 0; ALTER TABLE u RENAME TO t", false),
     (
         "ALTER TABLE t RENAME TO u; CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 9), (7, 7)",
@@ -42,6 +47,13 @@ const CHANGES: [(&str, bool); 20] = [
     ("ALTER TABLE p ATTACH PARTITION p1 FOR VALUES FROM (10) TO (20)", true),
     ("ALTER TABLE p ADD b int DEFAULT 7", true),
     ("TRUNCATE p1", true),
+    ("CREATE TABLE p2 PARTITION OF p DEFAULT; INSERT INTO p VALUES (50); DROP TABLE p2", true),
+    ("CREATE TABLE p2 PARTITION OF p DEFAULT; INSERT INTO p VALUES (50); TRUNCATE p2", true),
+    ("ALTER TABLE p REPLICA IDENTITY FULL", false),
+    (
+        "UPDATE p SET n = 3; ALTER TABLE p REPLICA IDENTITY DEFAULT; DROP TABLE p2; CREATE TABLE p2 PARTITION OF p DEFAULT; INSERT INTO p VALUES (50)",
+        true,
+    ),
 ];
 
 #[test]
@@ -68,8 +80,13 @@ fn a_table_is_sent_again_only_if_its_rows_have_changed() -> Result<()> {
     for (change, is_stale) in CHANGES {
         check(change, "snapshot", is_stale)?;
     }
-    sql(&cluster, "ALTER TABLE p DROP CONSTRAINT p_pkey")?;
+    // The lock is that of an index build.
+    let mut builder = session(&cluster, "n1")?;
+    builder.simple("BEGIN; ALTER TABLE p DROP CONSTRAINT p_pkey; COMMIT; BEGIN; LOCK p IN SHARE UPDATE EXCLUSIVE MODE")?.ok()?;
     wait_finding(&cluster, "stream-table-missing")?;
+    sql(&cluster, "UPDATE p SET n = 4")?;
+    builder.simple("COMMIT")?.ok()?;
+    cluster.refuses("n1", &["stream", "read", "search", "--no-follow"], &["lacks the changes"])?;
     check("UPDATE p SET n = 5; ALTER TABLE p ADD PRIMARY KEY (id)", "missing", true)?;
     sql(&cluster, "DROP PUBLICATION quorate_stream_search")?;
     wait_finding(&cluster, "stream-gap")?;

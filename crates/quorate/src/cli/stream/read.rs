@@ -77,6 +77,12 @@ struct Reader<'a> {
     outage: Option<(Instant, String)>,
 }
 
+/// The event `end`.
+#[derive(serde::Deserialize)]
+struct End {
+    missing: Vec<String>,
+}
+
 pub(super) async fn read(global: &Global, args: ReadArgs) -> Result<()> {
     // A wrong address is no outage.
     drop(connect(global).await?);
@@ -92,7 +98,7 @@ pub(super) async fn read(global: &Global, args: ReadArgs) -> Result<()> {
     if args.confirm || file.is_some() {
         let confirming =
             tokio::spawn(confirm_all(global.clone(), args.stream.clone(), file, tokens));
-        return tokio::try_join!(reading, async { confirming.await? }).map(drop);
+        return tokio::try_join!(reading, async { confirming.await? })?.0.check();
     }
     note(
         global,
@@ -106,22 +112,23 @@ pub(super) async fn read(global: &Global, args: ReadArgs) -> Result<()> {
         {
             Ok(())
         }
-        result => result,
+        result => result?.check(),
     }
 }
 
 impl Reader<'_> {
-    async fn run(mut self) -> Result<()> {
-        while let Err(error) = Box::pin(self.connection()).await {
+    async fn run(mut self) -> Result<End> {
+        loop {
+            let error = match Box::pin(self.connection()).await {
+                Ok(end) => return Ok(end),
+                Err(error) => error,
+            };
             let (since, last) = self.outage.get_or_insert_with(|| (Instant::now(), String::new()));
             if !matches!(error.downcast_ref(), Some(Failure::Unreachable(_)))
                 || since.elapsed() > OUTAGE_MAX
             {
                 return Err(match &self.args.output {
-                    Some(path) => error.context(format!(
-                        "cannot continue {} (a new file would begin without a token)",
-                        path.display()
-                    )),
+                    Some(path) => error.context(format!("cannot continue {}", path.display())),
                     None => error,
                 });
             }
@@ -131,11 +138,10 @@ impl Reader<'_> {
             }
             sleep(RETRY).await;
         }
-        Ok(())
     }
 
     /// Returns at the event `end`.
-    async fn connection(&mut self) -> Result<()> {
+    async fn connection(&mut self) -> Result<End> {
         let ReadArgs { stream, after, confirm, no_follow, format, .. } = self.args;
         let stored = self.args.output.as_ref().map(|_| output::position(&self.out)).transpose()?;
         let last = stored.as_ref().map_or_else(|| self.written.borrow().clone(), |it| it.0.clone());
@@ -161,8 +167,8 @@ impl Reader<'_> {
                 data.split_at(data.iter().rposition(|it| *it == b'\n').map_or(0, |at| at + 1));
             if !whole.is_empty() {
                 unwritten.extend_from_slice(whole);
-                if self.write(str::from_utf8(&unwritten)?)? {
-                    return Ok(());
+                if let Some(end) = self.write(str::from_utf8(&unwritten)?)? {
+                    return Ok(end);
                 }
                 unwritten.clear();
             }
@@ -170,13 +176,13 @@ impl Reader<'_> {
         }
     }
 
-    /// Writes whole lines, except those about the connection. Returns whether the stream has ended.
-    fn write(&mut self, text: &str) -> Result<bool> {
-        let (mut kept, mut outcome) = (String::with_capacity(text.len()), Ok(false));
+    /// Writes whole lines, except those about the connection. Returns the event `end`.
+    fn write(&mut self, text: &str) -> Result<Option<End>> {
+        let (mut kept, mut outcome) = (String::with_capacity(text.len()), Ok(None));
         for line in text.split_inclusive('\n') {
             match op_of(line) {
                 "ping" => {}
-                "end" => outcome = Ok(true),
+                "end" => outcome = Ok(Some(serde_json::from_str(line)?)),
                 "error" => outcome = Err(reported(&serde_json::from_str(line)?).into()),
                 _ => kept.push_str(line),
             }
@@ -216,6 +222,16 @@ async fn confirm_all(
         if is_last {
             return Ok(());
         }
+    }
+}
+
+impl End {
+    fn check(self) -> Result<()> {
+        let text = format!(
+            "the stream lacks the changes of these tables:\n- {}",
+            self.missing.join("\n- ")
+        );
+        if self.missing.is_empty() { Ok(()) } else { Err(Failure::Refused(text).into()) }
     }
 }
 

@@ -87,7 +87,7 @@ async fn serve(act: Act, api: &Api, name: &str, request: Request) -> Result<Resp
             feed.confirm(&serde_json::from_slice::<Confirmation>(&body).map_err(wrong)?.resume)
                 .await?;
         }
-        Act::Reset => drop(admin::reset_here(api, term, name).await?),
+        Act::Reset => admin::reset_here(api, term, name).await.map(|_| ())?,
     }
     Ok((JSON, "{}\n").into_response())
 }

@@ -232,7 +232,8 @@ fn an_increment_counts_once() {
             sleep(Duration::from_millis(10)).await;
             let (key, layout) = (world.key("counters", K), world.state().tables.layout.clone());
             let first = number(layout.readers(key.range())[key.bucket() % 3].node);
-            let other = world.node(first % 3 + 1).unwrap();
+            // This node asks its successor, the first coordinator, for a promise.
+            let other = world.node((first + 1) % 3 + 1).unwrap();
             other.upkeep.node.agree(&key, &crate::message::Change::Read).await.unwrap();
             world.release();
         };

@@ -189,6 +189,9 @@ pub struct RemoveRequest {
     #[serde(default = "default_wait")]
     #[schemars(range(max = WAIT_SECONDS_MAX))]
     pub wait_seconds: u64,
+    /// Remove a node that is down although quorum tables may lose items with it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lose_items: bool,
 }
 
 fn default_wait() -> u64 {

@@ -200,6 +200,8 @@ pub struct IndexStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "QuorumTableRestore")]
 pub struct RestoreStatus {
+    /// The archive with the cluster's folder.
+    pub archive: String,
     /// The backup.
     pub backup: BackupId,
     /// The table's items in the backup.
@@ -277,9 +279,14 @@ impl IndexStatus {
 }
 
 impl TableStatus {
+    /// A figure about the items as displayed: unknown while some items have no reachable copy.
+    pub fn if_known(&self, figure: String) -> String {
+        if self.down < self.n { figure } else { "unknown".to_owned() }
+    }
+
     /// The progress of the table's restore, unless it has none or it is stuck.
     pub fn restore_words(&self, name: &str) -> Option<String> {
-        let RestoreStatus { backup, items, problem: None } = self.restore.as_ref()? else {
+        let RestoreStatus { backup, items, problem: None, .. } = self.restore.as_ref()? else {
             return None;
         };
         Some(format!(
@@ -323,6 +330,7 @@ impl Status {
                 let waits = (usize::from(n) > keepers)
                     .then(|| format!("it needs {n} data nodes, but the cluster has {keepers}"));
                 RestoreStatus {
+                    archive: restore.archive.clone(),
                     backup: restore.backup,
                     items: restore.items,
                     problem: waits.or(restore.problem.clone()),
@@ -349,7 +357,8 @@ impl Status {
             keys: record.keys.iter().map(|(id, key)| (key.name.clone(), id.clone())).collect(),
             ..Self::default()
         };
-        status.judged(keepers)
+        let findings = status.find_problems(keepers).into_iter().chain(outgrown(state, keepers));
+        status.with_findings(findings.collect())
     }
 
     /// The same status with its findings. `keepers` is the number of nodes that may keep copies.
@@ -415,7 +424,9 @@ impl Status {
             }
         }
         for (name, table) in &self.tables {
-            let Some(problem) = table.restore.as_ref().and_then(|r| r.problem.as_ref()) else {
+            let Some(RestoreStatus { archive, backup, problem: Some(problem), .. }) =
+                &table.restore
+            else {
                 continue;
             };
             let sentence = format!(
@@ -423,8 +434,14 @@ impl Status {
                 problem.trim_end_matches('.')
             );
             let remedy = match usize::from(table.n) > keepers {
-                true => "Join data nodes, or run `quorate tables restore` with --copies",
-                false => "Quorate tries again. `quorate tables restore` can use another backup",
+                true => format!(
+                    "Join data nodes, or run `quorate tables restore {name} --archive {archive} \
+                     --backup {backup} --copies {}`",
+                    keepers.max(1)
+                ),
+                false => {
+                    "Quorate tries again until you delete the table, or restore it anew".to_owned()
+                }
             };
             problems
                 .push(Finding::new(AREA, "tables-restore", sentence).about(name).remedy(remedy));
@@ -454,6 +471,22 @@ impl Status {
         }
         problems
     }
+}
+
+/// The finding about tables whose N is low only because the cluster was small at their creation.
+fn outgrown(state: &State, keepers: usize) -> Option<Finding> {
+    let tables = state.tables.tables.iter().filter(|(_, table)| {
+        let is_chosen = !table.untagged || table.tags.contains_key("quorate:n");
+        !is_chosen && table.majority() == table.n && usize::from(table.n) < keepers
+    });
+    let names: Vec<_> = tables.map(|(name, _)| name).collect();
+    let sentence = format!(
+        "these quorum tables date from a smaller cluster, and fail if any one node does: {}",
+        list(&names)
+    );
+    let remedy = "Restore them from a new backup with --copies 3, or accept it: tag them with \
+                  their quorate:n";
+    (!names.is_empty()).then(|| Finding::new(AREA, "tables-few-copies", sentence).remedy(remedy))
 }
 
 fn reachable(layout: &Layout, range: Range, reports: &BTreeMap<NodeId, Report>) -> usize {

@@ -18,7 +18,9 @@ use crate::listing::{json, plain_name, to_json};
 use crate::{Error, Store};
 
 /// The file with the [`Contents`].
-pub const CONTENTS: &str = "tables.json.zst";
+const CONTENTS: &str = "tables.json.zst";
+/// A file that marks a backup with omissions, for readers without the secret key.
+pub const INCOMPLETE: &str = "tables-incomplete.txt";
 /// Longest line, and longest list of definitions: 16 siblings that consist of escapes fit.
 const TEXT_BYTES_MAX: u64 = 64 << 20;
 /// Bytes of lines after which a page of rows is full.
@@ -68,14 +70,24 @@ impl Contents {
         serde_json::from_slice(&text).map_err(|e| Error::Damaged { place, reason: e.to_string() })
     }
 
-    /// Stores the list, and returns its bytes in the archive.
+    /// Stores the list, and returns the new files with their bytes in the archive.
     ///
     /// # Errors
     /// [`Error::Store`].
-    pub fn write(&self, store: &dyn Store, backup: BackupId) -> Result<u64, Error> {
+    pub fn write(
+        &self,
+        store: &dyn Store,
+        backup: BackupId,
+    ) -> Result<BTreeMap<String, u64>, Error> {
         let mut packer = Packer::new(store, &object(backup, CONTENTS))?;
         packer.write(&to_json(self))?;
-        packer.finish()
+        let mut files = BTreeMap::from([(CONTENTS.to_owned(), packer.finish()?)]);
+        if !self.omitted.is_empty() {
+            let text = format!("This backup lacks some quorum tables. {CONTENTS} names them.\n");
+            store.create(&object(backup, INCOMPLETE), text.as_bytes())?;
+            files.insert(INCOMPLETE.to_owned(), text.len() as u64);
+        }
+        Ok(files)
     }
 
     /// Names the tables that the backup lacks, and the first one's reason.

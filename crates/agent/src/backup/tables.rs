@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_backup::Store;
-use quorate_backup::tables::{CONTENTS, Contents, Row, Saved, Writer, file};
+use quorate_backup::tables::{Contents, Row, Saved, Writer, file};
 use quorate_core::State;
 use quorate_core::backup::{BackupId, restorable_backups};
 use quorate_core::drill::Check;
@@ -71,7 +71,7 @@ pub(super) async fn save(
         }
     }
     let (store, omissions) = (Arc::clone(store), contents.omissions());
-    files.insert(CONTENTS.to_owned(), apart(move || contents.write(&*store, backup)).await?);
+    files.extend(apart(move || contents.write(&*store, backup)).await?);
     Ok((files, omissions))
 }
 

@@ -99,6 +99,9 @@ pub enum Request {
         attribute: String,
         enabled: bool,
     },
+    DescribeContinuousBackups {
+        table: String,
+    },
     DescribeTimeToLive {
         table: String,
     },
@@ -141,6 +144,9 @@ pub fn parse(operation: &str, body: &[u8]) -> Result<Request, Error> {
         "UpdateTable" => table::update,
         "DeleteTable" => |p| Ok(Request::DeleteTable { table: p.table()? }),
         "DescribeTable" => |p| Ok(Request::DescribeTable { table: p.table()? }),
+        "DescribeContinuousBackups" => {
+            |p| Ok(Request::DescribeContinuousBackups { table: p.table()? })
+        }
         "ListTables" => table::list,
         "UpdateTimeToLive" => table::time_to_live,
         "DescribeTimeToLive" => |p| Ok(Request::DescribeTimeToLive { table: p.table()? }),

@@ -44,6 +44,7 @@ impl Description<'_> {
             "AttributeDefinitions": definitions,
             "KeySchema": roles(self.schema),
             "ProvisionedThroughput": capacity(self.throughput),
+            "WarmThroughput": warm(self.throughput, self.status),
             "ItemCount": self.items,
             "TableSizeBytes": self.bytes,
             "DeletionProtectionEnabled": false,
@@ -79,7 +80,9 @@ impl Description<'_> {
             "Projection": projection,
         });
         if !index.local {
-            json["IndexStatus"] = if index.backfilling { "CREATING" } else { self.status }.into();
+            let status = if index.backfilling { "CREATING" } else { self.status };
+            json["IndexStatus"] = status.into();
+            json["WarmThroughput"] = warm(self.throughput.and(index.throughput), status);
             json["ProvisionedThroughput"] = capacity(self.throughput.and(index.throughput));
         }
         if index.backfilling {
@@ -97,4 +100,10 @@ fn roles(schema: &Schema) -> Json {
 fn capacity(throughput: Option<(u64, u64)>) -> Json {
     let (reads, writes) = throughput.unwrap_or_default();
     json!({ "ReadCapacityUnits": reads, "WriteCapacityUnits": writes })
+}
+
+/// Quorate meters nothing, but Terraform waits for this status. The figures are DynamoDB's defaults.
+fn warm(throughput: Option<(u64, u64)>, status: &str) -> Json {
+    let (reads, writes) = throughput.unwrap_or((12_000, 4000));
+    json!({ "ReadUnitsPerSecond": reads, "WriteUnitsPerSecond": writes, "Status": status })
 }

@@ -243,6 +243,9 @@ pub enum Command {
         /// Do not ask for confirmation.
         #[arg(long)]
         yes: bool,
+        /// Remove a node that is down although quorum tables may lose items with it.
+        #[arg(long)]
+        lose_items: bool,
         /// Seconds to wait until commits do not need the node any more.
         #[arg(long, default_value_t = 60)]
         wait: u64,
@@ -378,7 +381,9 @@ pub(crate) async fn dispatch(cli: Cli) -> anyhow::Result<()> {
             operate::restart(global, node, rolling, wait).await
         }
         Command::Rebuild { node, yes } => operate::rebuild(global, node, yes).await,
-        Command::Remove { node, yes, wait } => operate::remove(global, node, yes, wait).await,
+        Command::Remove { node, yes, lose_items, wait } => {
+            operate::remove(global, node, yes, lose_items, wait).await
+        }
         Command::Standalone { yes } => operate::standalone(global, yes).await,
         Command::Recover(args) => recover::recover(global, args).await,
         Command::Config { command } => config::config(global, command).await,

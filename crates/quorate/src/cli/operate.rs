@@ -239,14 +239,25 @@ pub(crate) async fn rebuild(global: &Global, node: NodeId, yes: bool) -> Result<
 }
 
 /// `quorate remove`.
-pub(crate) async fn remove(global: &Global, node: NodeId, yes: bool, wait: u64) -> Result<()> {
+pub(crate) async fn remove(
+    global: &Global,
+    node: NodeId,
+    yes: bool,
+    lose_items: bool,
+    wait: u64,
+) -> Result<()> {
     let question = format!(
         "{node} will leave the cluster, and keep its data on its disk. The node needs a new join \
          token to return."
     );
     confirm(&question, yes)?;
     let text = |_| format!("{node} is no longer in the cluster");
-    api_client::print::<Remove>(global, RemoveRequest { node, wait_seconds: wait }, text).await
+    api_client::print::<Remove>(
+        global,
+        RemoveRequest { node, wait_seconds: wait, lose_items },
+        text,
+    )
+    .await
 }
 
 /// `quorate standalone`.

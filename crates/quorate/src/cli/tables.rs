@@ -147,7 +147,8 @@ fn text(status: &Status) -> String {
     let mut rows =
         vec![row(&[&"TABLE", &"KIND", &"N", &"W", &"R", &"COPIES UP", &"ITEMS", &"SIZE"])];
     rows.extend(status.tables.iter().map(|(name, t)| {
-        row(&[name, &t.kind_words(), &t.n, &t.w, &t.r, &(t.n - t.down), &t.items, &bytes(t.bytes)])
+        let [items, size] = [t.items.to_string(), bytes(t.bytes)].map(|figure| t.if_known(figure));
+        row(&[name, &t.kind_words(), &t.n, &t.w, &t.r, &(t.n - t.down), &items, &size])
     }));
     parts.extend((rows.len() > 1).then(|| quorate_core::human_readable::table(&rows)));
     let mut rows = vec![row(&[&"INDEX", &"TABLE", &"KIND", &"KEYS", &"STATE"])];

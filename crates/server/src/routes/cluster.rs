@@ -23,6 +23,7 @@ use tokio::time::timeout;
 
 use super::documents;
 use crate::context::{Api, Reply, Routes, forward, propose};
+use crate::subsystems::tables::routes::check_loss;
 use crate::web::problem::{Problem, refused, unavailable};
 
 /// How long to wait for the replicated state to show a proposal whose answer timed out.
@@ -283,10 +284,10 @@ pub(crate) async fn rebuild_node(api: &Api, node: Option<NodeId>) -> Reply<Rebui
 }
 
 async fn remove(api: Api, ask: RemoveRequest) -> Reply<Remove> {
-    remove_node(&api, ask.node, wait(ask.wait_seconds)?).await
+    remove_node(&api, ask.node, wait(ask.wait_seconds)?, ask.lose_items).await
 }
 
-async fn remove_node(api: &Api, name: NodeId, wait: Duration) -> Reply<Remove> {
+async fn remove_node(api: &Api, name: NodeId, wait: Duration, lose_items: bool) -> Reply<Remove> {
     let needed = documents::current_state(api).await.lines_that_need(name);
     if !needed.is_empty() {
         let lines: Vec<String> = needed.iter().map(ToString::to_string).collect();
@@ -295,6 +296,7 @@ async fn remove_node(api: &Api, name: NodeId, wait: Duration) -> Reply<Remove> {
             lines.join("\n")
         )));
     }
+    check_loss(api, name, lose_items)?;
     propose(api, Change::Leave { name }).await?;
     let deadline = tokio::time::Instant::now() + wait;
     let mut state = api.node.parts.consensus.watch();
@@ -313,6 +315,10 @@ async fn remove_node(api: &Api, name: NodeId, wait: Duration) -> Reply<Remove> {
     }
     for subsystem in api.subsystems.iter() {
         subsystem.release_node(name, deadline).await?;
+    }
+    // The node may have failed while it handed over its copies.
+    if let Some(note) = check_loss(api, name, lose_items)? {
+        propose(api, note).await?;
     }
     propose(api, Change::RemoveNode { name }).await?;
     // Only now: without its role, a delayed node would replay everything at once.
@@ -368,7 +374,7 @@ async fn standalone(api: Api, (): ()) -> Reply<Standalone> {
                 "{me} is the writer: run `quorate switchover` first, or let all other nodes leave"
             )));
         }
-        let _removed = remove_node(&api, me, Duration::from_secs(60)).await?;
+        let _removed = remove_node(&api, me, Duration::from_secs(60), false).await?;
     }
     let released = crate::hand_back::of_running(&api.node, &api.dir, is_last).await;
     released.map_err(|e| unavailable(format!("{e:#}")))

@@ -13,6 +13,7 @@ pub(super) fn check(scope: &Scope, request: &Request) -> Result<(), Error> {
         | Request::Query { table, .. }
         | Request::Scan { table, .. }
         | Request::DescribeTable { table }
+        | Request::DescribeContinuousBackups { table }
         | Request::DescribeTimeToLive { table }
         | Request::ListTags { table } => (false, vec![table]),
         Request::Write { table, .. }

@@ -39,6 +39,12 @@ impl Service {
             Request::DescribeTable { table } => {
                 Ok(json!({ "Table": self.describe(&table, "ACTIVE")? }))
             }
+            Request::DescribeContinuousBackups { table } => self.table(&table).map(|_| {
+                json!({ "ContinuousBackupsDescription": {
+                    "ContinuousBackupsStatus": "DISABLED",
+                    "PointInTimeRecoveryDescription": { "PointInTimeRecoveryStatus": "DISABLED" },
+                } })
+            }),
             Request::ListTables { after, limit } => Ok(self.list(after.as_ref(), limit, scope)),
             Request::UpdateTimeToLive { table, attribute, enabled } => {
                 self.alter(&table, |table| with_time_to_live(table, &attribute, enabled)).await?;

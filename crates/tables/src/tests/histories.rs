@@ -192,6 +192,15 @@ pub(super) async fn heal(world: &World) {
 
 /// Runs one history. Returns the reports about registers, the set, the cart and the counter.
 fn history(seed: u64, flaw: Option<Flaw>, plain: &[(&str, &str)]) -> [Report; 4] {
+    history_with(seed, flaw, plain, fault)
+}
+
+fn history_with(
+    seed: u64,
+    flaw: Option<Flaw>,
+    plain: &[(&str, &str)],
+    fault: impl AsyncFn(&World),
+) -> [Report; 4] {
     play(seed, flaw, async |world| {
         world.create("plain", plain).await.unwrap();
         world.create("agreed", &[("kind", "conditional")]).await.unwrap();
@@ -288,9 +297,21 @@ fn sloppy_quorums_show_anomalies() {
 #[test]
 #[ignore = "long"]
 fn histories_show_a_lost_journal_that_is_trusted() {
-    let is_broken = |seed| {
-        let reports = history(seed, Some(Flaw::TrustDamagedJournal), &[]);
+    // Random faults rarely line up like this: n2 loses writes that only n1 has too, and n1 leaves.
+    let faults = async |world: &World| {
+        world.isolate(3);
+        sleep(Duration::from_secs(5)).await;
+        world.isolate(1);
+        world.crash_losing(2, 20);
+        world.start(2).await;
+        sleep(Duration::from_secs(2)).await;
+        heal(world).await;
+        sleep(STORM).await;
+    };
+    let is_broken = |seed, flaw| {
+        let reports = history_with(seed, flaw, &[], faults);
         reports.iter().any(|report| !report.broken.is_empty())
     };
-    assert!((0..40).any(is_broken));
+    let seed = (0..10).find(|seed| is_broken(*seed, Some(Flaw::TrustDamagedJournal)));
+    assert!(!is_broken(seed.expect("no history shows the flaw"), None));
 }

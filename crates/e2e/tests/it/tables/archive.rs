@@ -147,6 +147,7 @@ fn a_backup_that_lacks_a_table_fails_the_command_and_the_drill() -> Result<()> {
     backup(&cluster, &dir)?;
     cluster.kill_quorate("n3")?;
     fails(&cluster, &["backup"], "lacks the quorum table single")?;
+    ensure!(cluster.command("n1", &["backup", "list"])?.to_string().contains("tables-incomplete"));
     let is_found = |cluster: &Cluster| {
         let metrics = quorate_e2e::status::get_within(
             cluster.node("n1").ok()?.web(),

@@ -96,6 +96,38 @@ fn a_damaged_store_is_reported_and_refilled() -> Result<()> {
     wait_held(&cluster, &app, "n3", &keys, "precious")
 }
 
+#[test]
+#[ignore = "long"]
+fn the_last_copy_of_an_item_is_not_removed_by_accident() -> Result<()> {
+    let _scenario =
+        Scenario::new("a table from a cluster of one node has one copy, whose node fails");
+    let mut cluster = Cluster::of(3).later(2).tables().start()?;
+    let (app, at) = (Application::start(&cluster)?, cluster.tables_at("n1")?);
+    app.create(at, TABLE, &[])?;
+    ["n2", "n3"].iter().try_for_each(|node| cluster.join(node))?;
+    cluster.wait_healthy_within(limits::START)?;
+    let shows = |cluster: &Cluster, words| {
+        cluster.wait_until(limits::RECOVER, words, || {
+            cluster.tables_status()?["problems"].to_string().contains(words).then_some(())
+        })
+    };
+    shows(&cluster, "date from a smaller cluster")?;
+    let (arn, tag) =
+        (quorate_dynamodb::table_arn(TABLE), json!({ "Key": "quorate:n", "Value": "1" }));
+    app.ask(at, "TagResource", &json!({ "ResourceArn": arn, "Tags": [tag] }))?;
+    cluster.wait_tables_quiet()?;
+
+    cluster.kill_quorate("n3")?;
+    cluster.wait_until(limits::RECOVER, "the removal is refused", || {
+        let removed = cluster.command("n1", &["remove", "n3", "--yes"]);
+        format!("{:#}", removed.expect_err("n3 was removed")).contains("last copy").then_some(())
+    })?;
+    cluster.command_until_done("n1", &["remove", "n3", "--yes", "--lose-items"])?;
+    let events = get_within(cluster.node("n1")?.web(), "/api/events", limits::STATUS)?;
+    ensure!(events.contains("items may be missing in carts"), "{events}");
+    Ok(())
+}
+
 /// Waits until the status and the page have shown that a node copies items.
 fn see_progress(cluster: &Cluster, node: &str) -> Result<()> {
     let web = cluster.node("n1")?.web();

@@ -142,7 +142,12 @@ fn row(line: &BackupLine) -> Vec<String> {
         bytes(record.bytes),
         bytes(record.stored),
         bytes(line.wal),
-        if line.restorable { "yes" } else { "no" }.to_owned(),
+        match (line.restorable, record.files.contains_key(quorate_backup::tables::INCOMPLETE)) {
+            (true, false) => "yes",
+            (true, true) => "without some quorum tables",
+            (false, _) => "no",
+        }
+        .to_owned(),
     ];
     row.extend(line.kept.as_ref().map(|kept| format!("kept: {}", kept.because)));
     row

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use quorate_api::tables::{RestoreTables, TablesRestoreRequest, TablesRestoring};
 use quorate_backup::tables::Contents;
 use quorate_core::NodeId;
@@ -40,7 +40,11 @@ pub struct RestoreArgs {
 
 pub(super) async fn restore(global: &Global, args: RestoreArgs) -> Result<()> {
     let RestoreArgs { tables, rename, backup, copies, archive } = args;
-    let opened = archive::open(global, &archive, None).await?;
+    let opened =
+        archive::open(global, &archive, None).await.map_err(|error| match archive.archive {
+            None => anyhow!("{error:#}\nFor the tables of a former cluster, add --archive"),
+            Some(_) => error,
+        })?;
     let listing = &opened.catalog.listing;
     let known =
         listing.backups.iter().map(|backup| backup.id).chain(listing.unreadable.iter().copied());
@@ -81,7 +85,7 @@ async fn follow(global: &Global, begun: &TablesRestoring) -> Result<()> {
     }
     if !problems.is_empty() {
         bail!(
-            "{}Quorate tries again until you delete the table, or restore it from another --backup",
+            "{}Quorate tries again until you delete the table, or restore it anew",
             problems.concat()
         );
     }

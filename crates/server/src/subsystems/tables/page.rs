@@ -37,8 +37,8 @@ fn tables(status: &Status) -> Markup {
             td data-label="Kind" { (table.kind_words()) }
             td.n data-label="N · W · R" { (table.n) " · " (table.w) " · " (table.r) }
             td.n data-label="Copies up" { (table.n - table.down) }
-            td.n data-label="Items" { (count(table.items)) }
-            td.n data-label="Size" { (bytes(table.bytes)) }
+            td.n data-label="Items" { (table.if_known(count(table.items))) }
+            td.n data-label="Size" { (table.if_known(bytes(table.bytes))) }
         } } }
     } };
     let nodes = html! { table {

@@ -78,8 +78,8 @@ fn choose(
     for name in names {
         let Some(saved) = contents.tables.get(name) else {
             obstacles.push(match contents.omitted.get(name) {
-                Some(why) => format!("backup {backup} lacks {name} ({why}): use an older --backup"),
-                None => format!("backup {backup} has no table {name}, only {}", list(&all)),
+                Some(why) => format!("backup {backup} lacks {name} ({why})"),
+                None => format!("backup {backup} has no table {name}"),
             });
             continue;
         };
@@ -95,6 +95,17 @@ fn choose(
             ));
         }
         chosen.insert(ask.rename.as_ref().unwrap_or(name).clone(), table);
+    }
+    if names.iter().any(|name| !contents.tables.contains_key(name)) {
+        let has = if contents.tables.is_empty() {
+            "none".to_owned()
+        } else {
+            list(contents.tables.keys())
+        };
+        obstacles.push(format!(
+            "name only tables that it has ({has}), and look for the others in an older --backup \
+             from `quorate backup list`"
+        ));
     }
     if obstacles.is_empty() { Ok(chosen) } else { Err(obstacles) }
 }
@@ -150,7 +161,7 @@ impl Tables {
             filled = self.fill(items, table, restore) => filled,
             () = replaced => return None,
         };
-        let problem = filled.as_ref().err().map(|why| format!("on {node}, {why}"));
+        let problem = filled.as_ref().err().cloned();
         // An election must not cost the whole work.
         let (end, deadline) =
             (TablesChange::EndRestore { id, problem }, Instant::now() + TAKE_OVER_AFTER);
@@ -169,18 +180,23 @@ impl Tables {
         table: &Table,
         restore: &Restore,
     ) -> Result<(), String> {
+        let here = |why| format!("on {}, {why}", restore.node);
         // The file may be gone, or on another host. `archive.env` can name the key instead.
         let key_file = restore.key_file.as_deref().filter(|file| Path::new(file).exists());
-        let store = self.open_archive(&restore.archive, key_file).await?;
+        let store = self.open_archive(&restore.archive, key_file).await.map_err(here)?;
         let Restore { backup, table: saved, items: count, .. } = *restore;
-        let mut reader = read(move || Reader::open(&*store, backup, saved, count)).await?;
+        let mut reader =
+            read(move || Reader::open(&*store, backup, saved, count)).await.map_err(here)?;
         loop {
             let rows;
-            (rows, reader) = read(move || Ok((reader.page()?, reader))).await?;
+            (rows, reader) = read(move || Ok((reader.page()?, reader))).await.map_err(here)?;
             if rows.is_empty() {
                 return Ok(());
             }
-            items.import(table, rows).await?;
+            items
+                .import(table, rows)
+                .await
+                .map_err(|why| format!("{why}: see the nodes in `quorate tables status`"))?;
         }
     }
 

@@ -6,9 +6,10 @@ use quorate_api::tables::{
     TablesDefault, TablesKey, TablesKeyRequest, TablesKeyRevoked, TablesOff, TablesOn,
     TablesSwitched,
 };
-use quorate_core::NodeId;
+use quorate_core::because::list;
 use quorate_core::state::Change;
-use quorate_core::tables::{DefaultKind, Scope, TablesChange};
+use quorate_core::tables::{DefaultKind, Scope, Table, TablesChange};
+use quorate_core::{Because, NodeId};
 use quorate_tables::Cluster as _;
 use tokio::time::{Instant, sleep};
 
@@ -90,6 +91,39 @@ async fn revoke_key(api: Api, ask: TablesKeyRequest) -> Reply<RevokeTablesKey> {
     };
     change(&api, TablesChange::RemoveKey { id: id.clone() }).await?;
     Ok(TablesKeyRevoked { name: ask.name })
+}
+
+/// Rejects the removal of a node that is down and may hold the last copy of confirmed writes. If
+/// the operator accepts that, returns the event to record.
+pub(crate) fn check_loss(
+    api: &Api,
+    node: NodeId,
+    is_accepted: bool,
+) -> Result<Option<Change>, Problem> {
+    let state = api.node.parts.consensus.state();
+    let layout = &state.tables.layout;
+    let loses = |table: &Table| {
+        layout.ranges().filter(|range| range.n == table.n).any(|range| {
+            let places = layout.readers(range);
+            places.iter().any(|place| place.node == node && !place.lost)
+                && places.iter().filter(|place| place.lost).count() + 1 >= table.majority().into()
+        })
+    };
+    let hit: Vec<_> =
+        state.tables.tables.iter().filter(|(_, t)| loses(t)).map(|(name, _)| name).collect();
+    if hit.is_empty() || api.subsystem::<Tables>()?.is_alive(node) {
+        return Ok(None);
+    }
+    let names = list(hit);
+    if !is_accepted {
+        return Err(refused(format!(
+            "{node} is down, and may have the last copy of items in these quorum tables: {names}. \
+             Start {node}, so that it hands them over. If its disk is lost, add --lose-items, and \
+             see `quorate tables restore`"
+        )));
+    }
+    let text = format!("an operator gave up {node}'s copies, so items may be missing in {names}");
+    Ok(Some(Change::Note { kind: "tables".to_owned(), because: Because::new("op-tables", text) }))
 }
 
 /// Waits until other nodes have taken over the copies of a leaving node. Does not wait for a node

@@ -116,7 +116,7 @@ impl Coordinator {
             }
             Ok(()) => Ok(result),
             Err(Failure { miss, is_declined }) if may_repeat || is_declined => Err(miss),
-            // A value that one copy has accepted may win later. A retry could apply the change twice.
+            // A value that one copy has accepted may win later. A retry could apply it twice.
             Err(_) => Ok(Err(unknown())),
         }
     }

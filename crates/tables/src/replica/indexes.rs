@@ -124,7 +124,10 @@ impl Batch<'_> {
     ) {
         let table = key.segment().table;
         let of_table = IndexId { table, index: 0 }..=IndexId { table, index: u32::MAX };
-        let is_promise = matches!((old, new), (Some(Record::Register(a)), Some(Record::Register(b))) if a.value == b.value);
+        let is_promise = match (old, new) {
+            (Some(Record::Register(a)), Some(Record::Register(b))) => a.value == b.value,
+            _ => false,
+        };
         if self.indexes.range(of_table.clone()).next().is_none() || is_promise {
             return;
         }

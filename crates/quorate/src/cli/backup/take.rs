@@ -43,8 +43,8 @@ pub(super) async fn take(global: &Global, full: bool) -> Result<()> {
     };
     if let Some(omitted) = &progress.omitted {
         bail!(
-            "backup {} lacks {omitted}. You can restore the rest, including PostgreSQL. See `quorate \
-             tables status`, then take another backup",
+            "backup {} lacks {omitted}. You can restore the rest, including PostgreSQL. See \
+             `quorate tables status`, then take another backup",
             progress.backup
         );
     }

@@ -112,10 +112,14 @@ pub(in crate::cli) async fn for_new_cluster(
     changes.extend(contents.tables.iter().map(|(name, saved)| TablesChange::Restore {
         tables: [(name.clone(), saved.to_restore(source.clone(), backup, node))].into(),
     }));
-    let mut notes = Vec::from_iter(contents.tables.values().map(|saved| saved.table.n).max().map(|n| {
-format!("quorum tables come back as backup {backup} has them, without later writes: {}. Quorate \
-             restores them once {n} data nodes run: see `quorate tables status`", list(contents.tables.keys()))
-}));
+    let nodes = contents.tables.values().map(|saved| saved.table.n).max();
+    let mut notes = Vec::from_iter(nodes.map(|n| {
+        format!(
+            "quorum tables come back as backup {backup} has them, without later writes: {}. \
+             Quorate restores them once {n} data nodes run: see `quorate tables status`",
+            list(contents.tables.keys())
+        )
+    }));
     notes.extend(contents.omissions().map(|omitted| {
         format!(
             "backup {backup} LACKS {omitted}: use `quorate tables restore --archive {}` with an \

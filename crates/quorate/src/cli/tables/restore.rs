@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use quorate_api::tables::{RestoreTables, TablesRestoreRequest, TablesRestoring};
 use quorate_backup::tables::Contents;
 use quorate_core::NodeId;
@@ -40,7 +40,11 @@ pub struct RestoreArgs {
 
 pub(super) async fn restore(global: &Global, args: RestoreArgs) -> Result<()> {
     let RestoreArgs { tables, rename, backup, copies, archive } = args;
-    let opened = archive::open(global, &archive, None).await?;
+    let opened =
+        archive::open(global, &archive, None).await.map_err(|error| match archive.archive {
+            None => anyhow!("{error:#}\nFor the tables of a former cluster, add --archive"),
+            Some(_) => error,
+        })?;
     let listing = &opened.catalog.listing;
     let known =
         listing.backups.iter().map(|backup| backup.id).chain(listing.unreadable.iter().copied());
@@ -81,7 +85,7 @@ async fn follow(global: &Global, begun: &TablesRestoring) -> Result<()> {
     }
     if !problems.is_empty() {
         bail!(
-            "{}Quorate tries again until you delete the table, or restore it from another --backup",
+            "{}Quorate tries again until you delete the table, or restore it anew",
             problems.concat()
         );
     }
@@ -108,10 +112,14 @@ pub(in crate::cli) async fn for_new_cluster(
     changes.extend(contents.tables.iter().map(|(name, saved)| TablesChange::Restore {
         tables: [(name.clone(), saved.to_restore(source.clone(), backup, node))].into(),
     }));
-    let mut notes = Vec::from_iter(contents.tables.values().map(|saved| saved.table.n).max().map(|n| {
-format!("quorum tables come back as backup {backup} has them, without later writes: {}. Quorate \
-             restores them once {n} data nodes run: see `quorate tables status`", list(contents.tables.keys()))
-}));
+    let nodes = contents.tables.values().map(|saved| saved.table.n).max();
+    let mut notes = Vec::from_iter(nodes.map(|n| {
+        format!(
+            "quorum tables come back as backup {backup} has them, without later writes: {}. \
+             Quorate restores them once {n} data nodes run: see `quorate tables status`",
+            list(contents.tables.keys())
+        )
+    }));
     notes.extend(contents.omissions().map(|omitted| {
         format!(
             "backup {backup} LACKS {omitted}: use `quorate tables restore --archive {}` with an \

@@ -29,6 +29,7 @@ use crate::limits::SLOT_END_WAIT;
 use crate::node::{Node, wall_millis};
 use crate::slots::sync::carriers;
 
+mod of_upgrade;
 pub mod sync;
 pub(crate) mod wal_retention;
 
@@ -272,7 +273,7 @@ impl Looker {
         let disk = self.node.slots.disk();
         let (standings, drops) = judge.see(&SlotView {
             slots: &seen.slots,
-            specs: &crate::upgrade::with_own_slots(document.slots.clone(), &seen.slots),
+            specs: &of_upgrade::adopt(document.slots.clone(), &seen.slots),
             end: seen.end,
             disk: disk.as_ref(),
             writes: reign.is_some(),

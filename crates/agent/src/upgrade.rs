@@ -1,12 +1,9 @@
 //! Keeps this node's spare server during a major upgrade. [`quorate_core::upgrade`] has the picture.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_copy::{Error, Place, catalogs, publication, stream};
-use quorate_core::limits::COPY_SLOT_BYTES;
 use quorate_core::node::Data;
-use quorate_core::slots::{Slot, SlotSpec};
 use quorate_core::state::State;
 use quorate_core::upgrade::{PREFIX, Upgrade};
 use quorate_postgres::Mode;
@@ -142,22 +139,4 @@ async fn clean_up(
         put(node, Some(upgrade.revision), None, text).await?;
     }
     Ok(())
-}
-
-/// Gives the slots of an upgrade an owner and a budget. They are in no cluster document, because no
-/// other writer could use them.
-pub(crate) fn with_own_slots(
-    mut specs: BTreeMap<String, SlotSpec>,
-    slots: &[Slot],
-) -> BTreeMap<String, SlotSpec> {
-    for slot in slots.iter().filter(|slot| slot.name.starts_with(PREFIX)) {
-        specs.entry(slot.name.clone()).or_insert_with(|| SlotSpec {
-            owner: "Quorate".to_owned(),
-            consumer: "the major upgrade".to_owned(),
-            max_bytes: COPY_SLOT_BYTES,
-            carry: Some(false),
-            ..SlotSpec::default()
-        });
-    }
-    specs
 }

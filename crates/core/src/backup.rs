@@ -33,7 +33,7 @@ pub use archive_spec::{ArchiveSpec, Bucket, Location, Provider, location};
 pub use copying::{BackupFacts, BadPage, Copying};
 pub use coverage::{Coverage, Standing};
 pub use folder::{FolderStatus, Former, Newcomer, Owner, Survey, Verdict, own_timeline};
-pub use name::{BackupId, BadBackupId, Object, Segment};
+pub use name::{Object, Segment};
 pub use node::choose_node;
 pub use parent::{INCREMENTAL_SINCE, choose_parent, has_other_keys};
 pub use record::{
@@ -49,6 +49,8 @@ pub use spec::{Archived, BackupSpec, DrillSchedule};
 pub use time::{parse as parse_time, utc};
 pub use tip::{maybe_in_flight, missing_at_tip, settled};
 pub use wal::{Gap, Lineage, Wal};
+
+pub use crate::backup_id::{BackupId, BadBackupId};
 
 /// The contents of an archive at one moment.
 #[derive(Debug, Clone)]

@@ -7,6 +7,7 @@ pub mod alert;
 pub mod authority;
 pub mod backfill;
 pub mod backup;
+mod backup_id;
 pub mod because;
 pub mod calendar;
 pub mod candidates;

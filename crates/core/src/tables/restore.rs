@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Sets, Table, Tables};
-use crate::backup::BackupId;
+use crate::backup_id::BackupId;
 use crate::because::list;
 use crate::limits::TABLES_MAX;
 use crate::{Because, NodeId};

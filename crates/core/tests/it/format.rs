@@ -24,7 +24,7 @@ const FORMAT_1: &str = include_str!("format/1.json");
 ///   it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
-const NEWER: [(&str, &str); 62] = [
+const NEWER: [(&str, &str); 70] = [
     ("alert::Rule", "archive-conflict"),
     ("alert::Rule", "attention"),
     ("alert::Rule", "backup-missing"),
@@ -37,6 +37,7 @@ const NEWER: [(&str, &str); 62] = [
     ("alert::Rule", "wraparound"),
     ("authority::Authority", "inherited"),
     ("authority::Authority", "replacement"),
+    ("authority::Authority", "version"),
     ("authority::Switchover", "to_follower"),
     ("backup::ArchiveSpec", "encrypt_to"),
     ("backup::ArchiveSpec", "every_ms"),
@@ -65,13 +66,20 @@ const NEWER: [(&str, &str); 62] = [
     ("gateway::Consistency", "fresh"),
     ("state::Change", "archive"),
     ("state::Change", "lead"),
+    ("state::Change", "put_copy"),
+    ("state::Change", "put_shards"),
+    ("state::Change", "put_upgrade"),
     ("state::Change", "replace"),
     ("state::Change", "stream"),
+    ("state::Change", "switch_version"),
     ("state::Change", "tables"),
     ("state::State", "archive"),
+    ("state::State", "copies"),
     ("state::State", "lead"),
+    ("state::State", "shards"),
     ("state::State", "streams"),
     ("state::State", "tables"),
+    ("state::State", "upgrade"),
     ("status::NodeStatus", "backups"),
     ("status::NodeStatus", "copying"),
     ("status::NodeStatus", "format"),

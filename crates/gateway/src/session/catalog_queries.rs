@@ -29,6 +29,13 @@ pub(crate) struct Bookmark {
 /// The placeholders in the queries below for the answer to [`CALLS`], in the order of its columns.
 const PATTERNS: [&str; 4] = [":writing", ":leaving", ":setting", ":recalling"];
 
+/// The schemas whose functions belong to the server. Those of Citus and of a major upgrade look
+/// suspect, which would add a check of the session to every write.
+const INTERNAL: &str = "\
+ARRAY(SELECT oid FROM pg_namespace WHERE nspname = 'pg_catalog' \
+OR nspname IN ('citus_internal', 'quorate_upgrade') \
+AND (SELECT rolsuper FROM pg_roles WHERE oid = nspowner))";
+
 /// Reads the OIDs of four groups of functions, for [`PATTERNS`]:
 ///
 /// - Functions of `pg_catalog` that write, or have other effects besides their result. PostgreSQL
@@ -100,7 +107,7 @@ FROM pg_rewrite r WHERE oid >= 16384 AND :changed) v (changed, leaves, recalls),
 (SELECT max(seqrelid), bool_or(seqcache > 1) \
 FROM pg_sequence WHERE seqrelid > :newest) s (newest, gives_ahead)";
 
-/// Reads the functions outside `pg_catalog` that share a name with a changed one. The query skips the
+/// Reads the functions outside [`INTERNAL`] that share a name with a changed one. The query skips the
 /// functions of regions, except for the names that other regions call.
 ///
 /// A function is suspect if its source mentions anything that outlives a transaction, or is no
@@ -130,13 +137,13 @@ THEN pg_get_function_sqlbody(f.oid) WHEN f.prosqlbody::text ~ :setting \
 THEN 'set_config(' WHEN f.prosqlbody::text ~ :leaving \
 THEN 'advisory' ELSE '' END) AS body(text) \
 OFFSET 0) AS code(text, leaves) \
-WHERE f.oid >= 16384 AND f.pronamespace <> 'pg_catalog'::regnamespace \
+WHERE f.oid >= 16384 AND f.pronamespace <> ALL (:internal) \
 AND :named AND (f.prosecdef OR f.pronamespace <> :regions) GROUP BY f.proname LIMIT 50000";
 
 /// Reads whether a statement can run a volatile function without naming it.
 pub(crate) const HIDDEN_VOLATILE: &str = "\
 SELECT EXISTS (SELECT FROM pg_proc f WHERE f.provolatile = 'v' AND f.prokind IN ('f', 'w') \
-AND f.oid >= 16384 AND f.pronamespace <> 'pg_catalog'::regnamespace AND \
+AND f.oid >= 16384 AND f.pronamespace <> ALL (:internal) AND \
 f.prorettype NOT IN ('trigger'::regtype, 'event_trigger'::regtype) AND f.pronamespace <> :regions \
 AND (EXISTS (SELECT FROM pg_depend d WHERE d.refclassid = 'pg_proc'::regclass \
 AND d.refobjid = f.oid AND d.classid IN ('pg_rewrite'::regclass, 'pg_operator'::regclass, \
@@ -218,6 +225,7 @@ impl Bookmark {
         let relations: Vec<_> = self.relations.iter().map(u32::to_string).collect();
         let query = query
             .replace(":named", named)
+            .replace(":internal", INTERNAL)
             .replace(":changed", &changed)
             .replace(":newest", &format!("'{}'::oid", self.newest))
             .replace(":regions", &format!("'{}'::oid", self.regions))

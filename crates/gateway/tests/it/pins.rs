@@ -21,6 +21,7 @@ in_both_modes! {
     a_setting_made_by_a_functions_text_stays_with_its_caller
     a_short_statement_timeout_does_not_stop_the_gateways_queries
     triggers_that_leave_state_pin_the_client
+    the_servers_own_functions_add_no_check_to_writes
     notifications_reach_an_idle_client
     a_statement_of_a_client_that_left_counts_against_the_pool
     notifications_that_come_during_a_query_of_the_gateway_are_kept
@@ -283,6 +284,32 @@ async fn triggers_that_leave_state_pin_the_client(mode: Mode) -> Result<()> {
     door.admin().await?.batch_execute(sql).await?;
     let mut a = door.raw().await?;
     leaves(&door, &mut a, "INSERT INTO t VALUES (1)").await
+}
+
+async fn the_servers_own_functions_add_no_check_to_writes(mode: Mode) -> Result<()> {
+    for (schema, owner, is_checked) in [
+        ("citus_internal", "CURRENT_USER", false),
+        ("quorate_upgrade", "CURRENT_USER", false),
+        ("citus_internal", "pg_monitor", true),
+    ] {
+        let door = Door::with(mode, |wanted| wanted.pool.size = 1).await?;
+        let sql = format!(
+            "CREATE TABLE t(i int); CREATE SCHEMA {schema} AUTHORIZATION {owner}; \
+             CREATE FUNCTION {schema}.f() RETURNS text LANGUAGE sql AS $$ SELECT 'pg_temp' $$"
+        );
+        door.admin().await?.batch_execute(&sql).await?;
+        let mut a = door.raw().await?;
+        // Each check of a session scans this index.
+        let scans = "SELECT pg_stat_get_numscans(i) + pg_stat_get_xact_numscans(i) \
+                     FROM to_regclass('pg_depend_reference_index') i";
+        let before: i64 = a.value(scans).await?.parse()?;
+        for _ in 0..100 {
+            a.ask("INSERT INTO t VALUES (1)").await?.ok();
+        }
+        let checks = a.value(scans).await?.parse::<i64>()? - before;
+        assert_eq!(checks >= 100, is_checked, "{schema} of {owner}: {checks}");
+    }
+    Ok(())
 }
 
 async fn a_statement_of_a_client_that_left_counts_against_the_pool(mode: Mode) -> Result<()> {

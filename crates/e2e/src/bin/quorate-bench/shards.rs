@@ -13,6 +13,7 @@ use crate::gateway::quota::Quota;
 const WORKERS_MAX: usize = 3;
 /// Clients for each worker.
 const CLIENTS: usize = 6;
+const WARM_UP_SECONDS: u64 = 4;
 
 const TABLE: &str = "CREATE TABLE events (tenant int, id int, n int DEFAULT 0, PRIMARY KEY (tenant, id)); CREATE INDEX ON events (n)";
 const DISTRIBUTE: &str = "SELECT create_distributed_table('events', 'tenant', shard_count => 12, colocate_with => 'none')";
@@ -53,13 +54,16 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         {
             owner.simple(sql)?.ok()?;
         }
+        let clients = CLIENTS * workers.max(1);
+        // Opens all connections, which would starve a limited server.
+        rate(&groups[0], bin, LOADS[0].1, (clients, WARM_UP_SECONDS))?;
         let quotas: Vec<_> =
             groups.iter().map(|it| Quota::on(&it.node("n1")?.data_dir())).collect::<Result<_>>()?;
-        let clients = CLIENTS * workers.max(1);
         let rates: Vec<_> = LOADS
             .iter()
             .map(|(_, sql)| rate(&groups[0], bin, sql, (clients, options.seconds)))
-            .collect::<Result<_>>()?;
+            .collect::<Result<_>>()
+            .or_else(|error| groups[0].explain(error))?;
         drop(quotas);
         println!("| {workers} | {} |", rates.join(" | "));
         admin(&groups[0])?.simple("DROP TABLE events")?.ok()?;
@@ -78,8 +82,6 @@ fn rate(
     let mut pgbench = std::process::Command::new(bin.join("pgbench"));
     pgbench.args(["-n", "-Mprepared", &format!("-c{clients}"), "-f"]).arg(script);
     pgbench.arg(format!("postgresql://teller:teller@{}/bank", coordinator.node("n1")?.gateway()));
-    // The first run opens all connections.
-    pgbench.arg("-T4").output()?;
     let output = pgbench.arg(format!("-T{seconds}")).output()?;
     ensure!(output.status.success(), "pgbench: {}", String::from_utf8_lossy(&output.stderr));
     let text = String::from_utf8(output.stdout)?;

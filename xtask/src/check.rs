@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::setup::{root, run};
 use crate::test::mark::Mark;
-use crate::{cycles, scripts};
+use crate::{cycles, fuzz, scripts};
 
 /// Crates without IO, clock, randomness, async and logging.
 const PURE: [&str; 8] =
@@ -40,6 +40,7 @@ pub fn check() -> Result<()> {
     run(&["cargo", "clippy", "--workspace", "--all-targets", "--", "-D", "warnings"], &[])?;
     // Only the plain `cargo xtask test` builds without object stores and encryption.
     run(&["cargo", "check", "--workspace", "--all-targets", "--no-default-features"], &[])?;
+    fuzz::check()?;
     let root = root()?;
     scripts::check(&root)?;
     let problems = tidy(&root)?;

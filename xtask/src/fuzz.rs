@@ -72,8 +72,17 @@ pub fn fuzz(options: &Fuzz) -> Result<()> {
 
 /// Runs all targets with their seeds only, as ordinary tests. Needs no C++ compiler.
 pub fn seeds() -> Result<()> {
+    without_libfuzzer("test")
+}
+
+/// Checks that the targets compile. They are outside the workspace, so its checks miss them.
+pub fn check() -> Result<()> {
+    without_libfuzzer("check")
+}
+
+fn without_libfuzzer(command: &str) -> Result<()> {
     let manifest = root()?.join("tools/fuzz/Cargo.toml").display().to_string();
     let to = target()?.display().to_string();
     let places = ["--locked", "--manifest-path", &manifest, "--target-dir", &to];
-    run(&[&["cargo", "test", "--lib", "--no-default-features"], &places[..]].concat(), &[])
+    run(&[&["cargo", command, "--lib", "--no-default-features"], &places[..]].concat(), &[])
 }

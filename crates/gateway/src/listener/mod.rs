@@ -7,6 +7,6 @@ pub(crate) mod connect_privilege;
 pub mod gateway;
 pub(crate) mod login_settings;
 pub mod proxy;
-mod startup;
+pub(crate) mod startup;
 pub mod tls;
 pub(crate) mod worker;

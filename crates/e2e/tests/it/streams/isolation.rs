@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use quorate_e2e::cable::Affected;
 use quorate_e2e::{Cluster, Scenario, limits, local};
 
 use super::replica::Replica;
@@ -70,14 +71,15 @@ fn a_commit_that_only_the_writer_has_is_withheld() -> Result<()> {
     });
     for count in [1, 500] {
         cluster.wait_healthy()?;
-        cluster.others(&writer).iter().try_for_each(|it| cluster.stop_postgres(it))?;
+        // Frozen standbys would not do: their nodes restart them.
+        cluster.partition_for(&writer, &Affected::Only(["wal"].into()));
         local::query(
             &cluster.node(&writer)?.socket_dir(),
             &format!("SET synchronous_commit = local; {}", rows(count)),
         )?;
         let early = inserts.recv_timeout(Duration::from_millis(1500));
-        cluster.others(&writer).iter().try_for_each(|it| cluster.cont_postgres(it))?;
-        ensure!(early.is_err(), "a row arrived before a standby had it");
+        cluster.heal();
+        ensure!(early.is_err(), "a commit of {count} rows arrived before a standby had it");
         (0..count).try_for_each(|_| inserts.recv_timeout(limits::RECOVER).map(drop))?;
     }
     Ok(())

@@ -63,13 +63,15 @@ BEGIN
     RETURN ARRAY(SELECT name FROM quorate.exchanged WHERE EXISTS (SELECT FROM quorate.used_objects(relid) WHERE id = ANY (changed)));
 END $$;
 
--- Drops one index that a failed concurrent build has left in the schema region, and returns its name. No
--- other region has it, and REINDEX would make it valid without an event trigger. A running build locks its table.
+-- Drops the indexes that failed concurrent builds have left on one table of the schema region, and returns their
+-- names. No other region has them, and REINDEX would make them valid without an event trigger. A running build
+-- locks its table. They go together, because one that was refused makes every other change of the table fail.
 CREATE OR REPLACE FUNCTION quorate.drop_failed_index() RETURNS text LANGUAGE plpgsql SET quorate.adapting = 'off' AS $$
 DECLARE
-    one record;
+    indexed regclass;
+    names text;
 BEGIN
-    SELECT indexrelid, indexrelid::regclass::text AS name, indrelid::regclass AS indexed INTO one
+    SELECT indrelid INTO indexed
     FROM pg_index JOIN pg_class c ON c.oid = indexrelid JOIN pg_class t ON t.oid = indrelid JOIN pg_namespace n ON n.oid = c.relnamespace
     WHERE NOT indisvalid AND t.relkind = 'r' AND NOT c.relispartition AND quorate.is_whole(nspname)
         AND quorate.has_peers() AND quorate.schema_region() = (SELECT name FROM quorate.home WHERE stage = 'active')
@@ -78,10 +80,11 @@ BEGIN
     IF NOT FOUND THEN
         RETURN NULL;
     END IF;
-    EXECUTE format('LOCK ONLY %s', one.indexed);
-    IF NOT EXISTS (SELECT FROM pg_index WHERE indexrelid = one.indexrelid AND indexrelid = to_regclass(one.name) AND NOT indisvalid) THEN
-        RETURN NULL;
+    EXECUTE format('LOCK ONLY %s', indexed);
+    SELECT string_agg(indexrelid::regclass::text, ', ') INTO names FROM pg_index JOIN pg_class c ON c.oid = indexrelid
+    WHERE indrelid = indexed AND NOT indisvalid AND NOT relispartition;
+    IF names IS NOT NULL THEN
+        EXECUTE format('DROP INDEX %s', names);
     END IF;
-    EXECUTE format('DROP INDEX %s', one.name);
-    RETURN one.name;
+    RETURN names;
 END $$;

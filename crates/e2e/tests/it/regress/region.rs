@@ -328,7 +328,7 @@ impl<'a> Judge<'a> {
 }
 
 fn has_failed_concurrently(statement: &Statement) -> bool {
-    matches!(&statement.outcome, Outcome::Failed { code, .. } if code.starts_with('2'))
+    matches!(&statement.outcome, Outcome::Failed { .. })
         && words(&statement.text).iter().any(|word| word == "CONCURRENTLY")
 }
 

@@ -103,6 +103,14 @@ fn definitions_that_differ_are_named() -> Result<()> {
     us.run("INSERT INTO free VALUES (1, 1), (2, 1)")?;
     ensure!(us.migrate("CREATE UNIQUE INDEX CONCURRENTLY one ON free (n)").is_err());
     us.wait_for("SELECT to_regclass('one') IS NULL", "t")?;
+    // Two at once, of which one was refused, so that no other change of the table succeeds.
+    us.run("CREATE TABLE keyless (a int, b int)")?;
+    us.run("INSERT INTO keyless VALUES (1, 1), (2, 1)")?;
+    let build =
+        |column| format!("psql -c 'CREATE UNIQUE INDEX CONCURRENTLY ON keyless ({column})'");
+    let both = format!("{} || {}", build("b"), build("a"));
+    ensure!(!us.migration(&[], &both)?.output()?.status.success(), "an index was built");
+    us.wait_for("SELECT count(*) FROM pg_index WHERE indrelid = 'keyless'::regclass", "0")?;
 
     scenario.step("a migration reports the differences that it has caused, and only those");
     let error = us.migrate("SET LOCAL quorate.local = on; CREATE INDEX here ON t (n)").err();

@@ -153,25 +153,23 @@ async fn differences(context: &Context<'_>, sides: &Sides) -> Result<Option<Stri
     }))
 }
 
-/// Fails if the target would not behave as the source does, unless the operator accepts that.
+/// Fails if the target would not behave as the source does, unless the operator accepts that. Nobody
+/// can accept keys that collide, because the way back would overwrite rows.
 async fn check_definitions(
     context: &Context<'_>,
     sides: &Sides,
     options: SwitchOptions,
 ) -> Result<(), Error> {
-    if options.accept_differences {
-        return Ok(());
+    let mut found = Vec::new();
+    if !options.accept_differences {
+        let differences = differences(context, sides).await?;
+        found.extend(differences.map(|text| text + ", or add --accept-differences"));
     }
-    let mut found = Vec::from_iter(differences(context, sides).await?);
     if context.copy.writes_here() && !options.no_way_back {
-        found.extend(
-            sequences::colliding(&sides.source, &sides.target, &context.copy.tables).await?,
-        );
+        let keys = sequences::colliding(&sides.source, &sides.target, &context.copy.tables).await?;
+        found.extend(keys.map(|text| text + ". Or add --no-way-back"));
     }
-    match found.is_empty() {
-        true => Ok(()),
-        false => Err(Error::Refused(found.join(". ") + ", or add --accept-differences")),
-    }
+    if found.is_empty() { Ok(()) } else { Err(Error::Refused(found.join(". "))) }
 }
 
 /// The hash of a side's definitions, if the whole database moves.

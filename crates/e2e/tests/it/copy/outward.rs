@@ -143,7 +143,8 @@ fn only_the_chosen_rows_move_and_come_back() -> Result<()> {
     copy(&cluster, &[&start[1..], &["s.orders: region = 'eu'"]].concat())?;
     here.simple("UPDATE s.orders SET n = n * 2")?.ok()?;
     let there = |sql| other.sql(&["\\connect shop", sql]);
-    cluster.refuses("n1", &["copy", "switch"], &["the same keys from s.orders_id_seq"])?;
+    let switch = ["copy", "switch", "--accept-differences"];
+    cluster.refuses("n1", &switch, &["the same keys from s.orders_id_seq"])?;
     here.simple("ALTER SEQUENCE s.orders_id_seq MAXVALUE 999")?.ok()?;
     there("ALTER SEQUENCE s.orders_id_seq MINVALUE 1000 START 1000 RESTART")?;
     copy(&cluster, &["switch"])?;

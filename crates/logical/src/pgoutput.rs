@@ -7,6 +7,9 @@ use quorate_core::Lsn;
 use quorate_wire::Error;
 use quorate_wire::frame::take_cstr;
 
+/// What [`Error::Invalid`] names if a row has damaged text.
+pub const NOT_UTF8: &str = "a text that is not UTF-8";
+
 /// PostgreSQL counts time from 2000-01-01. In microseconds since 1970.
 const POSTGRES_EPOCH: i64 = 946_684_800_000_000;
 const WHAT: &str = "a pgoutput message";
@@ -154,7 +157,7 @@ fn take<'a>(data: &mut &'a [u8], bytes: usize) -> Result<&'a [u8], Error> {
 }
 
 fn text(bytes: &[u8]) -> Result<&str, Error> {
-    str::from_utf8(bytes).map_err(|_| Error::Invalid { what: "a text that is not UTF-8" })
+    str::from_utf8(bytes).map_err(|_| Error::Invalid { what: NOT_UTF8 })
 }
 
 fn name<'a>(data: &mut &'a [u8]) -> Result<&'a str, Error> {

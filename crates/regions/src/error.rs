@@ -151,7 +151,7 @@ fn without_values(code: &str, message: &str) -> String {
 }
 
 fn remedy_of_unreadable(what: &str) -> &'static str {
-    match what.contains("not UTF-8") {
+    match what.contains(quorate_logical::pgoutput::NOT_UTF8) {
         true => {
             "a row has damaged text. Correct it in the other region, and drop this region's slot \
              there, so that the tables are copied again"

@@ -62,6 +62,20 @@ pub fn pgbouncer() -> Result<()> {
     Ok(())
 }
 
+/// Installs OpenLDAP's server if there is none. Keeps its service from starting, because that would
+/// listen on all addresses.
+pub fn slapd() -> Result<()> {
+    if Path::new("/usr/sbin/slapd").exists() {
+        return Ok(());
+    }
+    as_root(&["install", "-D", "/dev/null", "/etc/ldap/noslapd"])?;
+    install(&["slapd"])?;
+    if Path::new("/run/systemd/system").exists() {
+        as_root(&["systemctl", "disable", "--now", "slapd"])?;
+    }
+    Ok(())
+}
+
 /// Installs the programs for faults of real disks and packets. Only root can use them.
 pub fn fault_programs() -> Result<()> {
     let all = [

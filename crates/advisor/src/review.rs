@@ -373,11 +373,8 @@ fn reads(facts: &Facts<'_>, items: &mut Vec<Item>) {
         ),
     };
     items.add("tls", "clients' connections are encrypted", tls);
-    let anybody = |rule: &AccessRule| {
-        let all = [&rule.database, &rule.role, &rule.address];
-        rule.action != access::Action::Reject
-            && all.into_iter().all(|patterns| access::is_everything(patterns))
-    };
+    let anybody =
+        |rule: &AccessRule| rule.action != access::Action::Reject && rule.is_for_everybody();
     let access = match gateway.access.iter().find(|rule| anybody(rule)) {
         None if !gateway.access.is_empty() => {
             proved(format!("there are {} access rules", gateway.access.len()))

@@ -8,7 +8,7 @@ use quorate_core::alert::{Alert, Condition, Key, Watch};
 use quorate_core::finding::{Finding, for_heartbeat};
 use quorate_core::findings::{Knowledge, findings};
 use quorate_core::state::{State, WallMillis};
-use quorate_core::status::{RefusedCopy, Vitals, Wraparound};
+use quorate_core::status::{RefusedCopy, TlsFiles, Vitals, Wraparound};
 
 use crate::alerts::no_leader::{Led, look_for_leader};
 use crate::database::alter_system;
@@ -106,9 +106,11 @@ impl Host {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).certificate_until = Some(until);
     }
 
-    /// Stores when the certificate that applications see expires.
-    pub fn set_front_certificate(&self, until: Option<WallMillis>) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).front_until = until;
+    /// Stores when the certificate that applications see expires, and the effect of the node's files.
+    pub fn set_front_certificate(&self, until: Option<WallMillis>, files: TlsFiles) {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        known.front_until = until;
+        known.tls = Some(files);
     }
 
     /// Stores the size of the host, and how many receivers this node's configuration has for

@@ -11,6 +11,7 @@
 pub mod archive;
 pub mod call;
 mod copy;
+mod documents;
 mod feed;
 pub mod foreign;
 pub(crate) mod give;

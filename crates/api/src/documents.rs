@@ -42,7 +42,7 @@ impl DocumentsQuery {
 }
 
 /// A version whose JSON has every setting that its tier covers, so that a client can send the
-/// document back unchanged.
+/// document back unchanged. It has `(hidden)` in place of each password.
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct SpelledOut(pub DocumentVersion);
@@ -50,7 +50,7 @@ pub struct SpelledOut(pub DocumentVersion);
 impl Serialize for SpelledOut {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let DocumentVersion { version, at, document } = &self.0;
-        let document = tier::spelled_out(document);
+        let document = tier::spelled_out(&document.without_secrets());
         json!({ "version": version, "at": at, "document": document }).serialize(serializer)
     }
 }

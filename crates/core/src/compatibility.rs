@@ -28,7 +28,7 @@ use crate::streams::Stream;
 use crate::tables::TablesChange;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 13;
+pub const FORMAT: u32 = 14;
 
 /// The first format whose streams have webhooks with headers, and whose writers add tables to them.
 pub const STREAM_EDITS_FORMAT: u32 = 13;
@@ -220,6 +220,11 @@ pub const FEATURES: &[Feature] = &[
             Change::Adopt { state } => state.streams.values().any(Stream::has_headers),
             change => matches!(change, Change::Stream { change } if change.stream.has_headers()),
         },
+    },
+    Feature {
+        format: 14,
+        name: "the newer settings of access rules, maps, LDAP and certificates in `gateway`",
+        is_used: |change| documents(change).iter().any(|d| d.gateway.has_extended_logins()),
     },
     Feature {
         format: 6,
@@ -508,6 +513,28 @@ mod tests {
         state.streams.insert("s".to_owned(), stream);
         assert_eq!(in_use(&state), 13);
         assert!(check_joining(&state, FEATURES, NodeId::new("n4").unwrap(), 12).is_err());
+    }
+
+    #[test]
+    fn each_newer_setting_of_logins_needs_format_14() {
+        let format = |gateway: &str| {
+            let document = toml::from_str(&format!("[gateway]\n{gateway}")).unwrap();
+            needed(&Change::SetDocument { expect_version: 1, document }, FEATURES).map(|f| f.format)
+        };
+        let of_rule = |rule: &str| format(&format!("[[gateway.access]]\n{rule}"));
+        assert_eq!(of_rule("action = 'trust'\ntls = 'certificate'\naddress = ['local']"), None);
+        for action in ["scram", "peer", "ldap"] {
+            assert_eq!(of_rule(&format!("action = '{action}'")), Some(14), "{action}");
+        }
+        let of_rules = "database_regex = ['a'];database_is = 'sameuser';role_regex = ['a'];\
+            member_of = ['a'];address = ['socket'];tls = 'off';client_certificate = 'verify-ca';\
+            client_name = 'cn';map = 'a';ldap = 'a'";
+        for setting in of_rules.split(';') {
+            assert_eq!(of_rule(&format!("action = 'reject'\n{setting}")), Some(14), "{setting}");
+        }
+        let others = "tls_min_version = '1.2';certificate_names = ['a'];client_ca = '';\
+            client_crl = '';maps.a = [];ldap.a = {}";
+        others.split(';').for_each(|setting| assert_eq!(format(setting), Some(14), "{setting}"));
     }
 
     #[test]

@@ -359,6 +359,12 @@ pub struct Invalid {
 }
 
 impl Document {
+    /// The document for output. See [`Gateway::without_secrets`].
+    #[must_use]
+    pub fn without_secrets(&self) -> Self {
+        Self { gateway: self.gateway.without_secrets(), ..self.clone() }
+    }
+
     /// Whether a standby sets `hot_standby_feedback`. One that answers fresh reads does by default:
     /// a conflict with a query would stop its replay, and with it all those reads.
     pub fn has_feedback(&self, node: NodeId) -> bool {

@@ -1,17 +1,23 @@
 //! Section `gateway` of the cluster document: the settings of all gateways.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::document::Invalid;
-use crate::gateway::access::AccessRule;
+use crate::gateway::access::{AccessRule, Mapping};
+use crate::gateway::ldap::Directory;
 use crate::limits;
 use crate::role::Role;
 
 pub mod access;
+mod certificates;
 mod cut_off;
+pub mod ldap;
 mod pool;
 
+pub use certificates::TlsVersion;
 pub use cut_off::{CutOffWatch, Obstacle, OwnFacts};
 pub use pool::{Pool, PoolMode, PoolRule, PoolSpec};
 
@@ -24,7 +30,7 @@ pub enum Tls {
     /// For clients that request it.
     #[default]
     Offered,
-    /// For all. Clients without TLS are rejected.
+    /// For all. Clients without TLS are rejected, except on a Unix socket.
     Required,
 }
 
@@ -225,6 +231,20 @@ pub struct Gateway {
     /// Encryption between clients and gateways. Default `offered`. Changes live, for connections
     /// made from then on.
     pub tls: Tls,
+    /// The oldest version of TLS that clients may use. Default 1.2. Changes live.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls_min_version: Option<TlsVersion>,
+    /// Further host names and addresses for the certificates that the cluster's CA issues, such as
+    /// a load balancer's. Changes live.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub certificate_names: Vec<String>,
+    /// The CAs of clients' certificates, as PEM text. Changes live.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client_ca: Option<String>,
+    /// Revocation lists, as PEM text. If there is any, each CA of a client's chain needs a current
+    /// one. Changes live.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client_crl: Option<String>,
     /// Whether reads may go to replicas. If off, the writer gets everything. Default on. Changes
     /// live, from each connection's next transaction on.
     pub split: bool,
@@ -273,6 +293,12 @@ pub struct Gateway {
     /// with its password. Changes live, for new connections.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub access: Vec<AccessRule>,
+    /// Maps from system users and certificates to roles, by the names that access rules use.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub maps: BTreeMap<String, Vec<Mapping>>,
+    /// LDAP directories, by the names that access rules use.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub ldap: BTreeMap<String, Directory>,
     /// Exceptions for databases and roles, see [`Gateway::pool_for`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pools: Vec<PoolRule>,
@@ -282,6 +308,10 @@ impl Default for Gateway {
     fn default() -> Self {
         Self {
             tls: Tls::default(),
+            tls_min_version: None,
+            certificate_names: Vec::new(),
+            client_ca: None,
+            client_crl: None,
             split: true,
             consistency: Consistency::default(),
             read_from: ReadFrom::default(),
@@ -297,6 +327,8 @@ impl Default for Gateway {
             clients_max: 10_000,
             pool: PoolSpec::default(),
             access: Vec::new(),
+            maps: BTreeMap::new(),
+            ldap: BTreeMap::new(),
             pools: Vec::new(),
         }
     }
@@ -336,7 +368,61 @@ impl Gateway {
         for (at, rule) in self.pools.iter().enumerate() {
             rule.validate(&format!("gateway.pools[{at}]"), &mut problems);
         }
-        problems.extend(access::validate(&self.access, self.tls));
+        problems.extend(access::validate(self));
+        for (name, directory) in &self.ldap {
+            directory.validate(&format!("gateway.ldap.{name}"), &mut problems);
+        }
+        certificates::validate(self, &mut problems);
+        problems
+    }
+
+    /// Whether a rule or a map asks which roles a role is a member of.
+    pub fn uses_groups(&self) -> bool {
+        self.access.iter().any(AccessRule::uses_groups)
+            || self.maps.values().flatten().any(|entry| entry.member_of.is_some())
+    }
+
+    /// Whether a setting about logins is one that release 0.3.0 lacks.
+    pub fn has_extended_logins(&self) -> bool {
+        self.access.iter().any(AccessRule::is_extended)
+            || !self.maps.is_empty()
+            || !self.ldap.is_empty()
+            || self.tls_min_version.is_some()
+            || !self.certificate_names.is_empty()
+            || self.client_ca.is_some()
+            || self.client_crl.is_some()
+    }
+
+    /// The section for output, with [`ldap::HIDDEN`] in place of each password.
+    #[must_use]
+    pub fn without_secrets(&self) -> Self {
+        let mut shown = self.clone();
+        for password in shown.ldap.values_mut().filter_map(|it| it.bind_password.as_mut()) {
+            ldap::HIDDEN.clone_into(&mut password.0);
+        }
+        shown
+    }
+
+    /// Replaces each [`ldap::HIDDEN`] by the password of the same account in the first of `stored`
+    /// that has one. Returns the settings for which none has.
+    pub fn restore_secrets<'a>(
+        &mut self,
+        stored: impl Iterator<Item = &'a Self> + Clone,
+    ) -> Vec<Invalid> {
+        let mut problems = Vec::new();
+        for (name, directory) in self.ldap.iter_mut().filter(|(_, it)| it.is_password_hidden()) {
+            let known = stored.clone().filter_map(|gateway| gateway.ldap.get(name));
+            let mut known = known.filter(|it| it.bind_dn == directory.bind_dn);
+            match known.find(|it| !it.is_password_hidden()) {
+                Some(known) => directory.bind_password.clone_from(&known.bind_password),
+                None => problems.push(Invalid {
+                    field: format!("gateway.ldap.{name}.bind_password"),
+                    problem: "the cluster has no password for this directory and bind_dn: write \
+                              the password itself"
+                        .to_owned(),
+                }),
+            }
+        }
         problems
     }
 

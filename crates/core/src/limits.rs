@@ -71,6 +71,18 @@ pub const FLAP_DELAY: Duration = Duration::from_secs(5);
 pub const LEASELESS_STOP: u32 = 3;
 /// Access rules in a cluster document. Each login checks them in order.
 pub const ACCESS_RULES_MAX: usize = 1000;
+/// Entries of all maps from system users and certificates to roles.
+pub const MAPPINGS_MAX: usize = 5000;
+/// Memory of one compiled regular expression of a rule or map.
+pub const REGEX_BYTES_MAX: usize = 64 * 1024;
+/// Certificates or revocation lists in one setting. Nodes keep many versions of the document.
+pub const PEM_BYTES_MAX: usize = 256 * 1024;
+/// Further names in the certificates of the cluster's CA. Each TLS handshake sends them.
+pub const CERTIFICATE_NAMES_MAX: usize = 100;
+/// Servers of one LDAP directory.
+pub const LDAP_SERVERS_MAX: usize = 16;
+/// Time for all servers of a directory together, so that a login ends within the gateway's limit.
+pub const LDAP_TIMEOUT_MS_MAX: u64 = 8000;
 /// Pool rules in a cluster document. Each new pair of database and role checks them in order.
 pub const POOL_RULES_MAX: usize = 1000;
 /// Longest name in PostgreSQL, in bytes.

@@ -15,7 +15,7 @@ use crate::report::Report;
 use crate::slots::{Carried, DiskStanding, SlotsWord};
 use crate::state::NodeKind;
 use crate::symptoms::Symptoms;
-pub use crate::vitals::{RefusedCopy, Vitals, Wraparound};
+pub use crate::vitals::{RefusedCopy, TlsFiles, Vitals, Wraparound};
 use crate::{Lsn, Moment, NodeId, Term, TimelineId};
 
 /// The state of a node, as in `quorate status`.

@@ -20,6 +20,9 @@ pub struct Vitals {
     /// Expiry of the certificate that applications and browsers see.
     #[serde(default)]
     pub front_until: Option<WallMillis>,
+    /// The effect of its own TLS files. `None`: unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<TlsFiles>,
     /// Invariants that it has seen broken since its process began.
     pub breaches: BTreeSet<Invariant>,
     /// Processors that it may use.
@@ -52,6 +55,15 @@ pub struct Vitals {
     /// Problems that only this node can see, such as those of its subsystems.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<Finding>,
+}
+
+/// What clients notice of a node's TLS files.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+pub struct TlsFiles {
+    /// The CA of its certificate for applications. `None`: the certificate is self-signed.
+    pub issuer: Option<String>,
+    /// A hash of the CAs and revocations that its files add to the cluster document's. Empty: none.
+    pub client_trust: String,
 }
 
 /// A process that was refused, because its disk is behind another one of the same node.

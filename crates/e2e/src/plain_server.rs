@@ -1,4 +1,4 @@
-//! A PostgreSQL server without Quorate, on a Unix socket only.
+//! A PostgreSQL server without Quorate. It has only a Unix socket, unless its settings add an address.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -16,6 +16,7 @@ use crate::{limits, postgres};
 pub struct PlainServer {
     bin: PathBuf,
     dir: PathBuf,
+    port: String,
     postmaster: Child,
 }
 
@@ -35,7 +36,9 @@ impl PlainServer {
         let mut server = postgres::as_postgres(&bin.join("postgres"))?;
         server.args(["-h", "", "-D"]).arg(&data).arg("-k").arg(dir);
         server.args(settings.iter().map(|setting| format!("--{setting}")));
-        let server = Self { bin: bin.to_owned(), dir: dir.to_owned(), postmaster: server.spawn()? };
+        let port = settings.iter().find_map(|setting| setting.strip_prefix("port="));
+        let (port, postmaster) = (port.unwrap_or("5432").to_owned(), server.spawn()?);
+        let server = Self { bin: bin.to_owned(), dir: dir.to_owned(), port, postmaster };
         let deadline = Instant::now() + limits::RECOVER;
         while !server.client("pg_isready")?.status()?.success() {
             ensure!(Instant::now() < deadline, "the server in {} does not start", dir.display());
@@ -52,7 +55,7 @@ impl PlainServer {
     /// One of PostgreSQL's client programs, as the superuser of this server.
     pub fn client(&self, program: &str) -> Result<Command> {
         let mut command = postgres::as_postgres(&self.bin.join(program))?;
-        command.env("PGHOST", &self.dir).env("PGPORT", "5432").env("PGUSER", "postgres");
+        command.env("PGHOST", &self.dir).env("PGPORT", &self.port).env("PGUSER", "postgres");
         Ok(command)
     }
 

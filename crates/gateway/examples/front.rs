@@ -90,7 +90,7 @@ fn main() {
         address: vec!["local".into()],
         tls: TlsNeed::Any,
         action: if password.is_some() { Action::Password } else { Action::Trust },
-        because: None,
+        ..AccessRule::for_all(Action::Reject)
     };
     let mut wanted = Gateway::default();
     wanted.access.push(rule);

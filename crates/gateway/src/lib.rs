@@ -2,7 +2,7 @@
 //! connections, and sends each transaction to the writer or to a replica.
 //!
 //! ```text
-//! client --TCP/TLS--> worker thread of any node --unix--> PostgreSQL of this node
+//! client --socket---> worker thread of any node --unix--> PostgreSQL of this node
 //!                     pools, routes, holds      == link ==> Sessions --unix--> PostgreSQL there
 //! ```
 //!
@@ -34,8 +34,9 @@ mod transaction;
 mod world;
 
 pub use error::Error;
-pub use listener::gateway::{Door, Gateway, Port};
+pub use listener::gateway::{Door, Gateway};
 pub use listener::meter::Meter;
+pub use listener::port::{Listener, Port};
 pub use listener::proxy::Proxies;
 pub use listener::tls::{Tls, TlsSource};
 pub use metrics::counters::{AccountMetrics, Metrics, PoolMetrics, RouteMetrics};
@@ -47,6 +48,6 @@ pub use quorate_replication::gate::{Gate, Verdict};
 pub use quorate_wire::Retry;
 pub use stream::{BoxFuture, BoxStream, Stream};
 pub use world::{
-    Alive, Broken, Distance, Fate, Found, Local, Made, Replica, Role, Token, Transaction, View,
-    World, Writer,
+    Alive, Bound, Broken, Distance, Fate, Found, Local, Made, Replica, Role, Token, Transaction,
+    View, World, Writer,
 };

@@ -315,6 +315,9 @@ pub const CLIENT_ID_BITS: u32 = 24;
 /// The same as a mask.
 pub const CLIENT_ID_MASK: u32 = (1 << CLIENT_ID_BITS) - 1;
 
+/// The names of all roles that one role is a member of: 16,000 of the longest names.
+pub const GROUPS_BYTES_MAX: usize = 1 << 20;
+
 /// Longest password message of a client.
 pub const PASSWORD_MAX: usize = 8 * 1024;
 
@@ -383,7 +386,7 @@ pub const SHORTAGE_WAIT_MS: u64 = 5_000;
 pub const SHORTAGE_KEPT_MS: u64 = 60_000;
 
 /// The name of the database that is the console.
-pub(crate) const CONSOLE_DATABASE: &str = "quorate";
+pub const CONSOLE_DATABASE: &str = "quorate";
 
 /// How long a read waits for the floor and for a replica's replay, before the writer answers it.
 /// A replica that is short of CPU often needs more than 10 ms, and then the writer is short of it, too.

@@ -218,6 +218,20 @@ pub struct Role {
     pub expired: bool,
     /// Whether it may do anything.
     pub superuser: bool,
+    /// The role itself, and all that it is a direct or indirect member of. `None`: the node that
+    /// looked it up knows of no rule that asks for that.
+    pub groups: Option<Vec<String>>,
+}
+
+/// An LDAP directory's answer to a password.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Bound {
+    /// The password is right.
+    Accepted,
+    /// It is wrong, or the directory has no such person. The reason, for the log file.
+    Rejected(String),
+    /// The directory cannot decide now. The reason, for the log file.
+    Unavailable(String),
 }
 
 /// The result of a role lookup.
@@ -274,6 +288,16 @@ pub trait World: Send + Sync + 'static {
 
     /// The same on the server here; `None` when there is no such role.
     fn role_here(&self, name: String) -> BoxFuture<'_, Result<Option<Role>, String>>;
+
+    /// Asks a directory of `gateway.ldap` whether a role's password is right.
+    fn bind(&self, _directory: String, _role: String, _password: String) -> BoxFuture<'_, Bound> {
+        Box::pin(async { Bound::Unavailable("this gateway has no LDAP client".to_owned()) })
+    }
+
+    /// The name of a user of this host, if it has one.
+    fn system_user(&self, _uid: u32) -> BoxFuture<'_, Option<String>> {
+        Box::pin(async { None })
+    }
 
     /// Waits until a commit set holds everything the local writer has written so far: false when
     /// that cannot be known any more.

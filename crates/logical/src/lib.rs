@@ -11,6 +11,7 @@ mod connection;
 mod copy;
 pub mod definitions;
 mod error;
+pub mod handshake_signatures;
 pub mod inventory;
 pub mod json;
 pub mod limits;

@@ -81,7 +81,7 @@ pub use former_server::{FormerServer, is_mount_point, patroni_runs};
 pub use hand_back::release;
 pub use install::Install;
 pub use log_rotation::rotate_log;
-pub use options::{ServerOptions, User};
+pub use options::{ServerOptions, User, group_id};
 pub use own_archiving::{archives_by_own_files, stop_own_archiving};
 pub use point_in_time::{RolledForward, Stage, roll_forward};
 pub use postmaster_death::Lifeline;

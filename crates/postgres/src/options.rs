@@ -83,25 +83,32 @@ impl User {
         Self::by_field(2, &uid.to_string())
     }
 
-    /// Finds a user in `/etc/passwd`, or by `getent` if a directory service has it.
     fn by_field(field: usize, value: &str) -> Option<Self> {
-        let parse = |text: &str| {
-            text.lines().find_map(|line| {
-                let fields: Vec<&str> = line.split(':').collect();
-                (fields.get(field) == Some(&value)).then_some(())?;
-                Some(Self {
-                    uid: fields.get(2)?.parse().ok()?,
-                    gid: fields.get(3)?.parse().ok()?,
-                    name: (*fields.first()?).to_owned(),
-                })
-            })
-        };
-        let file = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
-        parse(&file).or_else(|| {
-            let out = std::process::Command::new("getent").args(["passwd", value]).output().ok()?;
-            parse(&String::from_utf8_lossy(&out.stdout))
+        let fields = entry("passwd", field, value)?;
+        Some(Self {
+            uid: fields.get(2)?.parse().ok()?,
+            gid: fields.get(3)?.parse().ok()?,
+            name: fields.into_iter().next()?,
         })
     }
+}
+
+/// The ID of the system's group with this name or number.
+pub fn group_id(name: &str) -> Option<u32> {
+    name.parse().ok().or_else(|| entry("group", 0, name)?.get(2)?.parse().ok())
+}
+
+/// Finds the fields of a user or group in `/etc`, or by `getent` if a directory service has it.
+fn entry(database: &str, field: usize, value: &str) -> Option<Vec<String>> {
+    let parse = |text: &str| {
+        let line = text.lines().find(|line| line.split(':').nth(field) == Some(value))?;
+        Some(line.split(':').map(str::to_owned).collect())
+    };
+    let file = std::fs::read_to_string(Path::new("/etc").join(database)).unwrap_or_default();
+    parse(&file).or_else(|| {
+        let out = std::process::Command::new("getent").args([database, value]).output().ok()?;
+        parse(&String::from_utf8_lossy(&out.stdout))
+    })
 }
 
 impl ServerOptions {

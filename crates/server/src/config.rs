@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use quorate_core::NodeId;
 use quorate_core::state::{Node, NodeKind};
 use quorate_gateway::Proxies;
@@ -42,7 +42,7 @@ pub struct ConfigFile {
     /// The local PostgreSQL.
     #[serde(default)]
     pub postgres: PostgresFile,
-    /// The certificate for applications. Unset: the cluster's CA issues one.
+    /// The node's own files for TLS with applications.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsFile>,
     /// Receivers of alerts. The coordinator sends the messages, so every node needs the same list.
@@ -56,17 +56,55 @@ pub struct ConfigFile {
     pub follow_routes: BTreeMap<String, String>,
 }
 
-/// The certificate for applications, as PEM files. Quorate reads them again every minute.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+/// PEM files for TLS with applications. Quorate reads them again every minute.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
 pub struct TlsFile {
-    /// The certificate, followed by its intermediate certificates.
-    pub certificate: PathBuf,
+    /// The certificate, followed by its intermediate certificates. Unset: the cluster's CA issues one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<PathBuf>,
     /// The certificate's private key.
-    pub key: PathBuf,
-    /// CA of clients' certificates. Unset: the gateway requests no client certificates.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<PathBuf>,
+    /// CAs of clients' certificates, besides those of the cluster document.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub client_ca: Option<PathBuf>,
+    /// Files or directories with revocation lists, besides those of the cluster document.
+    #[serde(skip_serializing_if = "Paths::is_empty")]
+    pub client_crl: Paths,
+}
+
+/// One path, or a list.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "WrittenPaths", into = "WrittenPaths")]
+pub struct Paths(pub Vec<PathBuf>);
+
+#[derive(Serialize, Deserialize)]
+#[serde(untagged, expecting = "expected a path or a list of paths")]
+enum WrittenPaths {
+    One(PathBuf),
+    Many(Vec<PathBuf>),
+}
+
+impl Paths {
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl From<WrittenPaths> for Paths {
+    fn from(written: WrittenPaths) -> Self {
+        match written {
+            WrittenPaths::One(path) => Self(vec![path]),
+            WrittenPaths::Many(paths) => Self(paths),
+        }
+    }
+}
+
+impl From<Paths> for WrittenPaths {
+    fn from(paths: Paths) -> Self {
+        <[PathBuf; 1]>::try_from(paths.0).map_or_else(Self::Many, |[path]| Self::One(path))
+    }
 }
 
 /// Listening addresses.
@@ -75,6 +113,18 @@ pub struct TlsFile {
 pub struct Listen {
     /// Port for applications, with the PostgreSQL protocol.
     pub gateway: SocketAddr,
+    /// Further addresses for applications.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub gateway_also: Vec<SocketAddr>,
+    /// Directories for Unix sockets, which are named after the ports, as libpq expects.
+    #[serde(skip_serializing_if = "Paths::is_empty")]
+    pub socket: Paths,
+    /// The sockets' permissions, in octal. Unset: `0777`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub socket_mode: Option<String>,
+    /// The sockets' group. Unset: that of PostgreSQL's user.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub socket_group: Option<String>,
     /// Port for applications that only read. Unset: there is no such port.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub read_only: Option<SocketAddr>,
@@ -101,6 +151,20 @@ impl Listen {
     pub(crate) fn proxies(&self) -> Result<Proxies> {
         Proxies::parse(&self.proxies).map_err(anyhow::Error::msg).context("listen.proxies")
     }
+
+    pub(crate) fn socket_mode(&self) -> Result<u32> {
+        let mode = u32::from_str_radix(self.socket_mode.as_deref().unwrap_or("0777"), 8);
+        let mode = mode.ok().filter(|mode| *mode <= 0o777);
+        mode.context("listen.socket_mode must be octal, such as \"0770\"")
+    }
+
+    fn check(&self) -> Result<()> {
+        self.proxies()?;
+        self.socket_mode()?;
+        let are_absolute = self.socket.0.iter().all(|dir| dir.is_absolute());
+        ensure!(are_absolute, "listen.socket must be a directory's absolute path");
+        Ok(())
+    }
 }
 
 /// The context of an error from opening a port.
@@ -120,6 +184,10 @@ impl Default for Listen {
         let any = |port| SocketAddr::from(([0, 0, 0, 0], port));
         Self {
             gateway: any(6432),
+            gateway_also: Vec::new(),
+            socket: Paths::default(),
+            socket_mode: None,
+            socket_group: None,
             read_only: None,
             proxies: Vec::new(),
             link: any(6433),
@@ -187,7 +255,7 @@ impl Config {
         for receiver in &file.notify {
             receiver.check().with_context(|| format!("in {}", path.display()))?;
         }
-        file.listen.proxies().with_context(|| format!("in {}", path.display()))?;
+        file.listen.check().with_context(|| format!("in {}", path.display()))?;
         let dir = std::fs::canonicalize(dir)?;
         Ok(Self { dir, file })
     }

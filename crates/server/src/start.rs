@@ -14,7 +14,7 @@ use quorate_consensus::{Consensus, Options};
 use quorate_core::node::Promise;
 use quorate_core::state::{Change, NodeKind, State};
 use quorate_core::{Answer, NodeId, Term};
-use quorate_gateway::{Gate, Gateway, Port, Sessions, TlsSource};
+use quorate_gateway::{Gate, Gateway, Sessions, TlsSource};
 use quorate_link::{Authority, Heartbeats, Identity, Links, clock};
 use quorate_postgres::Mode;
 use quorate_replication::Aggregator;
@@ -77,8 +77,10 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     let world = Cluster::follow(&node, forming);
     let probes = Probes::new(Arc::clone(&node), Arc::clone(&world));
     let [tls, web_tls] = [(); 2].map(|()| Arc::new(TlsSource::new(None)));
-    crate::tls::set_certificates(&config, &node, &tls, &web_tls)?;
-    let gateway = gateway(&config, &world, tls)?;
+    let tls_findings = crate::tls::set_certificates(&config, &node, &tls, &web_tls)?;
+    let (ports, _socket_files) = crate::ports::open(&config)?;
+    let gateway = Gateway::start(Arc::clone(&world) as _, tls, ports);
+    let gateway = gateway.map_err(|e| with_hint(&e, e.hint()))?;
     let subsystems = crate::subsystems::start(&node, &config, &web_tls);
     let faults = Faults::new(Arc::clone(&node), gateway.door());
     let conductor = Conductor::new(Arc::clone(&node), faults);
@@ -99,6 +101,9 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     };
     if let Ok(pools) = api.subsystem::<crate::subsystems::pools::Pools>() {
         pools.watch(gateway.meter());
+    }
+    if let Ok(logins) = api.subsystem::<crate::subsystems::logins::Logins>() {
+        logins.watch(tls_findings, Arc::clone(&world.directories));
     }
     let shards =
         api.subsystem::<crate::subsystems::shards::Shards>().ok().and_then(|it| it.context.clone());
@@ -274,20 +279,6 @@ fn peers(config: &Config, state: &State) -> BTreeMap<NodeId, String> {
         config.file.routes.get(name).cloned().unwrap_or_else(|| link.clone())
     };
     state.nodes.iter().map(|(n, node)| (*n, route(n, &node.link))).collect()
-}
-
-/// Opens the ports for applications.
-fn gateway(config: &Config, world: &Arc<Cluster>, tls: Arc<TlsSource>) -> Result<Gateway> {
-    let bind = |at, what| std::net::TcpListener::bind(at).with_context(|| cannot_listen(what, at));
-    let listen = &config.file.listen;
-    let (listener, proxies) = (bind(listen.gateway, "applications")?, listen.proxies()?);
-    let mut ports = vec![Port { listener, writes_at: None, proxies: proxies.clone() }];
-    if let Some(at) = listen.read_only {
-        let listener = bind(at, "read-only applications")?;
-        ports.push(Port { listener, writes_at: Some(config.node().gateway.into()), proxies });
-    }
-    let world = Arc::clone(world) as Arc<dyn quorate_gateway::World>;
-    Gateway::start(world, tls, ports).map_err(|e| with_hint(&e, e.hint()))
 }
 
 /// Opens the link port, the web port and the control socket. Dropping the result closes them.

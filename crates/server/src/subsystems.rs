@@ -4,6 +4,7 @@ pub(crate) mod backups;
 mod copies;
 pub(crate) mod follow;
 mod former_service;
+pub(crate) mod logins;
 mod on_writer;
 pub(crate) mod pools;
 pub(crate) mod regions;
@@ -46,6 +47,7 @@ fn all() -> Vec<Entry> {
         entry(|node, _, _| copies::TableCopies::new(node)),
         entry(|node, _, _| upgrade::Upgrades::new(node)),
         entry(|node, _, _| pools::Pools::new(node)),
+        entry(|node, _, _| logins::Logins::new(node)),
         entry(|node, config, _| former_service::FormerService::new(node, config)),
     ]
 }

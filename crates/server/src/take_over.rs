@@ -12,8 +12,10 @@
 //! unchanged, and from then on a start by the former service accepts no write.
 
 mod access;
+mod certificates;
 mod debian;
 mod facts;
+mod listeners;
 mod report;
 mod service;
 mod settings;
@@ -216,7 +218,8 @@ async fn check_again(config: &Config, options: &ServerOptions, record: &Record) 
     record.service.hold(options).context("run the command with --take-over again")?;
     config.file.tls.iter().try_for_each(crate::tls::check_files)?;
     let server = FormerServer::find(&options.data_dir);
-    let busy = survey::busy_ports(&config.file.listen, server.as_ref().map(|server| server.port));
+    let busy =
+        listeners::busy_ports(&config.file.listen, server.as_ref().map(|server| server.port));
     ensure!(busy.is_empty(), "{}", busy.join("; "));
     let Some(checked) = record.checked.as_ref().filter(|_| record.stage == Stage::Prepared) else {
         return Ok(());

@@ -1,31 +1,43 @@
-//! The certificate for applications and browsers: from files, or issued by the cluster's CA.
+//! TLS towards applications and browsers: this node's certificate, and the CAs of clients.
+//!
+//! ```text
+//! [tls] of quorate.toml ─┬─▶ own certificate ─────────────▶ web port, gateway
+//! the cluster's CA ──────┘
+//! [tls] of quorate.toml ─┬─▶ clients' CAs and revocations ─▶ gateway
+//! the cluster document ──┘
+//! ```
 
-use std::path::Path;
+mod chain;
+mod clients;
+mod own;
+pub(crate) mod pem;
+mod revocation;
+
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result};
 use quorate_agent::Node;
+use quorate_core::finding::Finding;
+use quorate_core::gateway::{Gateway, TlsVersion};
+use quorate_core::state::State;
+use quorate_core::status::TlsFiles;
 use quorate_gateway::{Tls, TlsSource};
-use quorate_link::Authority;
-use quorate_wire::binding::Binding;
 use rustls::ServerConfig;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
+use rustls::version::TLS13;
+use tokio::sync::watch;
 
+pub(crate) use self::clients::ClientTrust;
+use self::own::OwnCertificate;
 use crate::config::{Config, TlsFile};
-use crate::link_port::CERTIFICATE_VALIDITY;
 
-/// Pause between two reads of the certificate's files.
+/// Pause between two reads of the files.
 const FILES_EVERY: Duration = Duration::from_secs(60);
 /// Pause between two certificates from the cluster's CA.
 const ISSUE_EVERY: Duration = Duration::from_secs(24 * 3600);
-/// Pause before another attempt while this node does not have the cluster's CA yet.
-const AUTHORITY_WAIT: Duration = Duration::from_millis(200);
 
-/// Sets the certificate of both ports and keeps it current. Unusable files are an error at the
-/// start; later, the last good certificate stays in use.
+/// Sets the certificates of both ports and keeps them current. Unusable files are an error at the
+/// start; later, their last good content stays in use. Returns the problems, as they change.
 ///
 /// # Errors
 /// When the files of the configuration cannot be used.
@@ -34,48 +46,33 @@ pub fn set_certificates(
     node: &Arc<Node>,
     gateway: &Arc<TlsSource>,
     web: &Arc<TlsSource>,
-) -> Result<()> {
-    let (gateway, web) = (Arc::clone(gateway), Arc::clone(web));
-    let this_node = Arc::clone(node);
-    let set = move |shown: Shown| {
-        this_node.vitals.set_front_certificate(shown.until);
-        gateway.set(Some(shown.gateway));
-        web.set(Some(shown.web));
+) -> Result<watch::Receiver<Vec<Finding>>> {
+    let mut states = node.parts.consensus.watch();
+    let mut keeper = Keeper {
+        files: Files::read(&config.file.tls.clone().unwrap_or_default())?,
+        issued: None,
+        config: config.clone(),
+        node: Arc::clone(node),
+        gateway: Arc::clone(gateway),
+        web: Arc::clone(web),
     };
-    if let Some(files) = config.file.tls.clone() {
-        set(from_files(&files)?);
-        quorate_tasks::spawn("certificates", async move {
-            loop {
-                tokio::time::sleep(FILES_EVERY).await;
-                match from_files(&files) {
-                    Ok(shown) => set(shown),
-                    Err(error) => {
-                        tracing::warn!("keeping the old certificate for applications: {error:#}");
-                    }
-                }
-            }
-        });
-        return Ok(());
-    }
-    let hosts = hosts(config);
-    let node = Arc::clone(node);
+    let state = Arc::clone(&states.borrow_and_update());
+    let (findings, shown) = watch::channel(keeper.update(&state));
+    let version_of = |state: &State| (state.document_version(), state.ca.key.is_empty());
+    let mut version = version_of(&state);
     quorate_tasks::spawn("certificates", async move {
         loop {
-            let state = node.parts.consensus.state();
-            if state.ca.key.is_empty() {
-                tokio::time::sleep(AUTHORITY_WAIT).await;
-                continue;
+            let changed = states.wait_for(|state| version_of(state) != version);
+            if matches!(tokio::time::timeout(FILES_EVERY, changed).await, Ok(Err(_))) {
+                return std::future::pending().await;
             }
-            match issue_certificate(&state.ca.certificate, &state.ca.key, &hosts) {
-                Ok(shown) => set(shown),
-                Err(error) => {
-                    tracing::warn!("cannot issue a certificate for applications: {error:#}");
-                }
-            }
-            tokio::time::sleep(ISSUE_EVERY).await;
+            let state = Arc::clone(&states.borrow_and_update());
+            version = version_of(&state);
+            let unread = keeper.read_files().await.err().map(|error| keeper.unusable(&error));
+            findings.send_replace(unread.into_iter().chain(keeper.update(&state)).collect());
         }
     });
-    Ok(())
+    Ok(shown)
 }
 
 /// A time in milliseconds since 1970.
@@ -83,99 +80,132 @@ pub fn unix_millis(at: SystemTime) -> u64 {
     at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
-/// One certificate, prepared for the gateway's port and the web port.
-pub struct Shown {
-    gateway: Tls,
-    /// For the web port.
-    pub web: Tls,
-    /// When it expires, in milliseconds since 1970.
-    until: Option<u64>,
-}
-
-/// The names and addresses by which applications and browsers reach this host.
-fn hosts(config: &Config) -> Vec<String> {
-    let advertised = config.file.advertise.trim_matches(['[', ']']).to_owned();
-    let mut hosts = vec![advertised, "localhost".to_owned(), "127.0.0.1".to_owned()];
-    for listens in [config.file.listen.gateway.ip(), config.file.listen.web.ip()] {
-        if !listens.is_unspecified() {
-            hosts.push(listens.to_string());
-        }
-    }
-    hosts.push("::1".to_owned());
-    hosts.dedup();
-    hosts
-}
-
-pub fn issue_certificate(certificate: &str, key: &str, hosts: &[String]) -> Result<Shown> {
-    let authority = Authority::from_pem(certificate, key)?;
-    let (chain, key) = authority.issue_front(hosts, CERTIFICATE_VALIDITY)?;
-    load_certificate(chain.as_bytes(), key.as_bytes(), None)
+/// TLS for a web port, with a new certificate of the cluster's CA.
+///
+/// # Errors
+/// If the CA's certificate or key is damaged.
+pub fn issue_for_web(certificate: &str, key: &str, hosts: &[String]) -> Result<Tls> {
+    for_web(&OwnCertificate::issue(certificate, key, hosts)?)
 }
 
 /// Checks that a gateway could use these files.
 pub(crate) fn check_files(files: &TlsFile) -> Result<()> {
-    from_files(files).map(drop)
+    Files::read(files).map(drop)
 }
 
-fn from_files(files: &TlsFile) -> Result<Shown> {
-    let read = |path: &Path| {
-        std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))
-    };
-    let client_ca = files.client_ca.as_deref().map(read).transpose()?;
-    let (chain, key) = (read(&files.certificate)?, read(&files.key)?);
-    load_certificate(&chain, &key, client_ca.as_deref())
-        .with_context(|| format!("cannot use {}", files.certificate.display()))
+/// The content of a node's own files.
+struct Files {
+    own: Option<OwnCertificate>,
+    clients: ClientTrust,
 }
 
-fn load_certificate(chain: &[u8], key: &[u8], client_ca: Option<&[u8]>) -> Result<Shown> {
-    let chain: Vec<_> = CertificateDer::pem_slice_iter(chain).collect::<Result<_, _>>()?;
-    let leaf = chain.first().context("the file holds no certificate")?.clone();
-    let key = PrivateKeyDer::from_pem_slice(key)?;
-    let binding = Binding::of_certificate(&leaf);
-    let shown = |client_ca, protocol: &[u8]| -> Result<Tls> {
-        let mut config = server_config(chain.clone(), key.clone_key(), client_ca)?;
-        config.alpn_protocols = vec![protocol.to_vec()];
-        Ok(Tls::new(config, binding.clone()))
-    };
-    // The web port requests no client certificate: the admin token controls changes there.
-    let (gateway, web) = (shown(client_ca, b"postgresql")?, shown(None, b"http/1.1")?);
-    Ok(Shown { gateway, web, until: quorate_link::expires_at(&leaf).map(unix_millis) })
-}
-
-fn server_config(
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-    client_ca: Option<&[u8]>,
-) -> Result<ServerConfig> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
-        .with_safe_default_protocol_versions()?;
-    let builder = match client_ca {
-        None => builder.with_no_client_auth(),
-        Some(pem) => {
-            let mut roots = rustls::RootCertStore::empty();
-            for authority in CertificateDer::pem_slice_iter(pem) {
-                roots.add(authority?)?;
-            }
-            // Clients without a certificate can still log in with a password.
-            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-            builder.with_client_cert_verifier(verifier.allow_unauthenticated().build()?)
-        }
-    };
-    Ok(builder.with_single_cert(chain, key)?)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_expiry_of_a_certificate_is_known() {
-        let authority = Authority::create("0123456789abcdef").unwrap();
-        let hosts = ["localhost".to_owned()];
-        let shown = issue_certificate(authority.cert_pem(), authority.key_pem(), &hosts).unwrap();
-        let expected = unix_millis(SystemTime::now() + CERTIFICATE_VALIDITY);
-        let hour = 60 * 60 * 1000;
-        assert!(shown.until.unwrap().abs_diff(expected) < hour, "{:?}", shown.until);
+impl Files {
+    fn read(files: &TlsFile) -> Result<Self> {
+        let own = match (&files.certificate, &files.key) {
+            (Some(certificate), Some(key)) => Some(OwnCertificate::read(certificate, key)?),
+            (None, None) => None,
+            _ => anyhow::bail!("set both tls.certificate and tls.key, or neither"),
+        };
+        Ok(Self { own, clients: ClientTrust::read(files)? })
     }
+}
+
+/// A certificate of the cluster's CA, with its names and the time of its issue.
+type Issued = (OwnCertificate, Vec<String>, Instant);
+
+struct Keeper {
+    files: Files,
+    issued: Option<Issued>,
+    config: Config,
+    node: Arc<Node>,
+    gateway: Arc<TlsSource>,
+    web: Arc<TlsSource>,
+}
+
+impl Keeper {
+    async fn read_files(&mut self) -> Result<()> {
+        let Some(files) = self.config.file.tls.clone() else { return Ok(()) };
+        self.files = tokio::task::spawn_blocking(move || Files::read(&files)).await??;
+        Ok(())
+    }
+
+    /// Gives both ports their present settings.
+    fn update(&mut self, state: &State) -> Vec<Finding> {
+        let (wanted, mut findings) = (state.document().gateway, Vec::new());
+        let of_document = ClientTrust::of_document(&wanted);
+        let of_document = of_document.inspect_err(|error| findings.push(self.unusable(error)));
+        // Without the document's revocations, no certificate can be trusted.
+        let of_document = of_document.ok().filter(|_| !state.cluster_id.is_empty());
+        let added = of_document.as_ref().map(|it| self.files.clients.hash_beyond(it));
+        let trust = of_document.map(|it| it.with(&self.files.clients)).unwrap_or_default();
+        findings.extend(trust.expiry(self.node.parts.me, SystemTime::now()));
+        let set = self.own(state, &wanted).and_then(|own| {
+            let Some(own) = own else { return Ok(()) };
+            self.gateway.set(Some(for_gateway(&own, &wanted, trust)?));
+            self.web.set(Some(for_web(&own)?));
+            let client_trust = added.unwrap_or_default();
+            let files = TlsFiles { issuer: own.issuer, client_trust };
+            self.node.vitals.set_front_certificate(own.until, files);
+            Ok(())
+        });
+        findings.extend(set.err().map(|error| self.unusable(&error)));
+        findings
+    }
+
+    /// `None` while this node has neither files nor the cluster's CA.
+    fn own(&mut self, state: &State, wanted: &Gateway) -> Result<Option<OwnCertificate>> {
+        if self.files.own.is_some() || state.ca.key.is_empty() {
+            return Ok(self.files.own.clone());
+        }
+        let names = hosts(&self.config, wanted);
+        let is_current = |(_, had, at): &Issued| *had == names && at.elapsed() < ISSUE_EVERY;
+        if !self.issued.as_ref().is_some_and(is_current) {
+            let new = OwnCertificate::issue(&state.ca.certificate, &state.ca.key, &names);
+            self.issued = Some((new.context("cannot issue one")?, names, Instant::now()));
+        }
+        Ok(self.issued.as_ref().map(|(own, ..)| own.clone()))
+    }
+
+    fn unusable(&self, error: &anyhow::Error) -> Finding {
+        let me = self.node.parts.me;
+        tracing::warn!("cannot update the certificate for applications or clients' CAs: {error:#}");
+        Finding::new("logins", "tls-unusable", format!("{me} cannot update its TLS: {error:#}"))
+            .about(me)
+            .remedy("Correct that. The node tries again every minute")
+    }
+}
+
+/// The names and addresses by which applications and browsers reach this host.
+fn hosts(config: &Config, wanted: &Gateway) -> Vec<String> {
+    let advertised = config.file.advertise.trim_matches(['[', ']']).to_owned();
+    let mut hosts = vec![advertised, "localhost".to_owned(), "127.0.0.1".to_owned()];
+    let listen = &config.file.listen;
+    let listens = [listen.gateway, listen.web].into_iter().chain(listen.gateway_also.clone());
+    hosts.extend(
+        listens.map(|at| at.ip()).filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string()),
+    );
+    hosts.push("::1".to_owned());
+    hosts.extend(wanted.certificate_names.iter().cloned());
+    let mut seen = std::collections::BTreeSet::new();
+    hosts.retain(|host| seen.insert(host.clone()));
+    hosts
+}
+
+fn for_gateway(own: &OwnCertificate, wanted: &Gateway, trust: ClientTrust) -> Result<Tls> {
+    let builder = ServerConfig::builder_with_provider(provider());
+    let builder = match wanted.tls_min_version {
+        Some(TlsVersion::V1_3) => builder.with_protocol_versions(&[&TLS13])?,
+        Some(TlsVersion::V1_2) | None => builder.with_safe_default_protocol_versions()?,
+    };
+    Ok(own.tls(builder.with_client_cert_verifier(trust.verifier()?), b"postgresql"))
+}
+
+/// The web port requests no client certificate: the admin token controls changes there.
+fn for_web(own: &OwnCertificate) -> Result<Tls> {
+    let builder = ServerConfig::builder_with_provider(provider());
+    Ok(own.tls(builder.with_safe_default_protocol_versions()?.with_no_client_auth(), b"http/1.1"))
+}
+
+pub(crate) fn provider() -> Arc<rustls::crypto::CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
 }

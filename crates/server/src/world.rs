@@ -22,7 +22,7 @@ use quorate_core::status::{Doing, Lag};
 use quorate_core::{Lsn, Moment, NodeId, State, Term};
 use quorate_gateway::nodes::remote;
 use quorate_gateway::{
-    Alive, BoxStream, Broken, Distance, Fate, Found, Local, Made, Replica, Role, Token,
+    Alive, Bound, BoxStream, Broken, Distance, Fate, Found, Local, Made, Replica, Role, Token,
     Transaction, View, Writer,
 };
 use quorate_link::{Kind, clock};
@@ -30,6 +30,7 @@ use quorate_replication::Level;
 use sha2::Digest;
 use tokio::sync::{Semaphore, watch};
 
+use crate::ldap::Directories;
 use crate::link_port::PEER_LOST;
 use crate::peers::Forming;
 use reach::Reach;
@@ -47,6 +48,9 @@ const FATE_POLL: Duration = Duration::from_millis(5);
 /// Pause before a query to the local server is repeated after an error.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
+/// System users that are looked up at a time.
+const USER_LOOKUPS_MAX: usize = 32;
+
 type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Implements [`quorate_gateway::World`] for a running node.
@@ -62,6 +66,9 @@ pub(crate) struct Cluster {
     runtime: tokio::runtime::Handle,
     /// Closes the gateway of a new cluster. `None` unless `quorate start` runs the node.
     forming: Option<Arc<Forming>>,
+    pub(crate) directories: Arc<Directories>,
+    /// Permits for lookups of system users, each of which can block a thread.
+    user_lookups: Arc<Semaphore>,
 }
 
 /// Recent ends of the writer's WAL with their times, as reported to this node.
@@ -83,6 +90,8 @@ impl Cluster {
             reach: Reach::new(Arc::clone(node)),
             runtime: tokio::runtime::Handle::current(),
             forming,
+            directories: Arc::default(),
+            user_lookups: Arc::new(Semaphore::new(USER_LOOKUPS_MAX)),
         });
         cluster.refresh();
         quorate_tasks::spawn("gateway-view", Arc::clone(&cluster).keep_current());
@@ -474,12 +483,43 @@ impl quorate_gateway::World for Cluster {
             let database =
                 self.node.parts.database.as_ref().ok_or("this node has no data directory")?;
             let login = database.admin.login(&name).await.map_err(|e| e.to_string())?;
+            let mut groups = None;
+            if login.is_some() && self.view().wanted.uses_groups() {
+                groups = Some(database.admin.groups(&name).await.map_err(|e| e.to_string())?);
+            }
             Ok(login.map(|l| Role {
+                groups,
                 password: l.password,
                 may_log_in: l.may_log_in,
                 expired: l.expired,
                 superuser: l.superuser,
             }))
+        })
+    }
+
+    fn bind(&self, directory: String, role: String, password: String) -> BoxFuture<'_, Bound> {
+        let view = self.view();
+        let client =
+            view.wanted.ldap.get(&directory).map(|it| self.directories.client(&directory, it));
+        // Not on the gateway's thread, where its TLS handshakes would delay other clients.
+        let bound = self.runtime.spawn(async move { Some(client?.bind(&role, &password).await) });
+        Box::pin(async move {
+            match bound.await {
+                Ok(Some(bound)) => bound,
+                Ok(None) => Bound::Unavailable("the directory has just been removed".to_owned()),
+                Err(_) => Bound::Unavailable("a server's answer is unreadable".to_owned()),
+            }
+        })
+    }
+
+    fn system_user(&self, uid: u32) -> BoxFuture<'_, Option<String>> {
+        Box::pin(async move {
+            let permit = Arc::clone(&self.user_lookups).acquire_owned().await;
+            let lookup = self.runtime.spawn_blocking(move || {
+                let _permit = permit;
+                quorate_postgres::User::with_id(uid)
+            });
+            Some(lookup.await.ok()??.name)
         })
     }
 

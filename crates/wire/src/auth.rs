@@ -1,8 +1,8 @@
 //! Password authentication: the requests to the client, rejections, and md5 passwords.
 //!
 //! The gateway authenticates clients itself, with the verifiers that PostgreSQL stores
-//! ([`Verifier`](crate::verifier::Verifier)), and uses PostgreSQL's messages. It never requests
-//! clear-text passwords. Salts and nonces are arguments, because this crate has no randomness.
+//! ([`Verifier`](crate::verifier::Verifier)), and uses PostgreSQL's messages. It requests
+//! clear-text passwords only for LDAP. Salts and nonces are arguments, because this crate has no randomness.
 
 use bytes::{BufMut, BytesMut};
 use md5::{Digest, Md5};
@@ -17,6 +17,7 @@ use crate::verifier::Md5Hash;
 pub const ANSWER: u8 = b'p';
 
 const OK: u32 = 0;
+const CLEAR_TEXT: u32 = 3;
 const MD5: u32 = 5;
 pub(crate) const SASL: u32 = 10;
 pub(crate) const SASL_CONTINUE: u32 = 11;
@@ -60,17 +61,26 @@ pub fn md5_challenge(salt: [u8; 4]) -> BytesMut {
     message(MD5, &salt)
 }
 
+/// AuthenticationCleartextPassword: requests the answer that [`password`] reads.
+pub fn clear_text_challenge() -> BytesMut {
+    message(CLEAR_TEXT, b"")
+}
+
+/// The text in the body of a PasswordMessage. It is never empty: an LDAP server would take that for
+/// an anonymous login, and accept it.
+pub fn password(body: &[u8]) -> Result<&[u8], Refusal> {
+    match body.split_last() {
+        Some((0, [])) => Err(Refusal::new("28P01", "empty password returned by client", None)),
+        Some((0, text)) if body.len() <= limits::AUTHENTICATION_MAX && !text.contains(&0) => {
+            Ok(text)
+        }
+        _ => Err(Refusal::new("08P01", "invalid password packet size", None)),
+    }
+}
+
 /// Checks the body of the PasswordMessage that answers [`md5_challenge`].
 pub fn md5_check(user: &str, stored: &Md5Hash, salt: [u8; 4], body: &[u8]) -> Result<(), Refusal> {
-    let answer = match body.split_last() {
-        Some((0, answer)) if body.len() <= limits::AUTHENTICATION_MAX && !answer.contains(&0) => {
-            answer
-        }
-        _ => return Err(Refusal::new("08P01", "invalid password packet size", None)),
-    };
-    if answer.is_empty() {
-        return Err(Refusal::new("28P01", "empty password returned by client", None));
-    }
+    let answer = password(body)?;
     let mut hash = Md5::new();
     hash.update(stored.hex());
     hash.update(salt);

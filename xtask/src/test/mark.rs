@@ -9,8 +9,7 @@ use anyhow::{Result, bail, ensure};
 
 use crate::upgrade::{Release, release};
 
-const WORDS: &str =
-    "long, alone, faketime, aws, patroni, balancers, stores, optimized, release VERSION, N min";
+const WORDS: &str = "long, alone, faketime, aws, patroni, slapd, balancers, stores, optimized, release VERSION, N min";
 
 /// When and how a test runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -31,6 +30,8 @@ pub enum Need {
     Aws,
     /// Patroni and etcd.
     Patroni,
+    /// OpenLDAP's server.
+    Slapd,
     /// HAProxy and keepalived.
     Balancers,
     /// Object stores, and the program `age`.
@@ -62,6 +63,7 @@ impl Mark {
                 ("faketime", "") => Need::Faketime,
                 ("aws", "") => Need::Aws,
                 ("patroni", "") => Need::Patroni,
+                ("slapd", "") => Need::Slapd,
                 ("balancers", "") => Need::Balancers,
                 ("stores", "") => Need::Stores,
                 ("optimized", "") => Need::Optimized,

@@ -138,9 +138,12 @@ impl Group {
         let needs: BTreeSet<_> = tests.iter().flat_map(|test| &test.mark.needs).collect();
         let preparing = needs.into_iter().map(|need| match need {
             Need::Optimized | Need::Release(_) => BUILD,
-            Need::Faketime | Need::Aws | Need::Patroni | Need::Balancers | Need::Stores => {
-                INSTALLATION
-            }
+            Need::Faketime
+            | Need::Aws
+            | Need::Patroni
+            | Need::Slapd
+            | Need::Balancers
+            | Need::Stores => INSTALLATION,
         });
         let expected = running + preparing.sum::<Duration>();
         Self { name: format!("{}: {name}", area.name()), work: Work::Tests(tests), expected, area }

@@ -169,6 +169,7 @@ fn provide(need: Need) -> Result<Variables> {
     match need {
         Need::Faketime => install_missing("faketime").map(|()| Vec::new()),
         Need::Patroni => Ok(vec![("QUORATE_TEST_PATRONI", crate::setup::patroni()?)]),
+        Need::Slapd => crate::setup::slapd().map(|()| Vec::new()),
         Need::Balancers => {
             ["haproxy", "keepalived"].into_iter().try_for_each(install_missing).map(|()| Vec::new())
         }

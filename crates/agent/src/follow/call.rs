@@ -3,6 +3,8 @@
 //! The clusters have different CAs, so they use the stream of hosts without a certificate. The
 //! caller checks the CA's fingerprint, and then proves itself with the pair's secret.
 
+use std::collections::BTreeMap;
+
 use quorate_api::follow::LeadAnswer;
 use quorate_core::document::Document;
 use quorate_core::state::{Claim, Handover, Partner, Places, Secret, Stance};
@@ -100,6 +102,9 @@ pub struct Outlook {
     pub needs: Option<Lsn>,
     /// As a follower: its replication lag.
     pub lag_ms: Option<u64>,
+    /// Hashes of the parts of its document that applications notice. Release 0.3.0 sends none.
+    #[serde(default)]
+    pub document: BTreeMap<String, u32>,
 }
 
 /// A writer and its WAL.

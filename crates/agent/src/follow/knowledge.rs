@@ -199,6 +199,7 @@ impl Following {
             Stance::Follows | Stance::Superseded => self.best_lag_ms(state, &nodes),
         };
         let offered = outlook.as_ref().and_then(|outlook| outlook.given);
+        let differing = outlook.as_ref().map(|it| super::documents::differing(state, &it.document));
         let known = self.lock();
         let lasting =
             known.unreachable.clone().filter(|(_, at)| clock::now().since(*at) > ANSWER_FRESH);
@@ -214,6 +215,7 @@ impl Following {
             other_may_write: lead.untold.is_some(),
             unposted: known.unposted.clone().filter(|_| lead.untold.is_some()),
             rehearsed: lead.rehearsed,
+            differing: differing.unwrap_or_default(),
         })
     }
 

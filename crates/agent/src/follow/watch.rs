@@ -10,10 +10,10 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::call::{Ask, FORGOTTEN, Outlook, Reply, UNEXPECTED, WriterEnd, again, call};
-use super::foreign;
 use super::knowledge::heard;
 use super::limits::{ANSWER_FRESH, ANSWER_WAIT, LOOK_EVERY, SERVER_LOOK_EVERY};
 use super::login::Login;
+use super::{documents, foreign};
 use crate::node::Node;
 
 /// An open stream to the other cluster, and its address.
@@ -149,6 +149,7 @@ pub(super) fn outlook(node: &Node) -> Outlook {
         writer,
         needs: servers.filter(|server| server.reads).map(|server| server.flushed).min(),
         lag_ms: node.following.best_lag_ms(&state, &nodes),
+        document: documents::hashes(&state),
     }
 }
 

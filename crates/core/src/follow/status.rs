@@ -35,6 +35,9 @@ pub struct FollowStatus {
     pub unposted: Option<String>,
     /// When the lead last changed as planned.
     pub rehearsed: Option<WallMillis>,
+    /// The parts in which the two cluster documents differ, such as `access rules`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub differing: Vec<String>,
 }
 
 /// How a follower gets WAL.
@@ -49,6 +52,14 @@ pub enum Way {
 }
 
 impl FollowStatus {
+    /// A sentence about [`Self::differing`], unless that is empty.
+    pub fn difference(&self) -> Option<String> {
+        let (other, parts) = (&self.other, crate::because::list(&self.differing));
+        (!self.differing.is_empty()).then(|| {
+            format!("the {parts} differ from those of {other}, and each cluster keeps its own")
+        })
+    }
+
     /// The relation in one line.
     pub fn line(&self) -> String {
         let (other, lag) = (&self.other, self.lag_words());
@@ -126,6 +137,11 @@ impl FollowStatus {
                 sentence,
                 "Check the other side, and the network between both",
             ));
+        }
+        if let Some(sentence) = self.difference() {
+            let remedy = "Compare `quorate config show` of both clusters, unless that is intended";
+            let differs = finding("documents-differ", sentence, remedy);
+            all.push(differs.severity(crate::finding::Severity::Info));
         }
         if self.other_stance == Some(Stance::Superseded) {
             let sentence = format!("{other} has fenced itself, and neither leads nor follows");

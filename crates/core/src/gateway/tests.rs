@@ -105,7 +105,7 @@ fn unknown_fields_and_values_are_rejected() {
         "[gateway.pool]\nsizes = 1",
         "[[gateway.pools]]\nsizes = 1",
         "[[gateway.access]]\naction = \"password\"\nroles = [\"x\"]",
-        "[[gateway.access]]\naction = \"scram\"",
+        "[[gateway.access]]\naction = \"kerberos\"",
         "[[gateway.access]]\nrole = [\"an action is missing\"]",
     ] {
         assert!(toml::from_str::<Document>(bad).is_err(), "{bad}");

@@ -24,7 +24,19 @@ const FORMAT_1: &str = include_str!("format/1.json");
 ///   it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
-const NEWER: [(&str, &str); 72] = [
+const NEWER: [(&str, &str); 91] = [
+    ("access::AccessRule", "client_certificate"),
+    ("access::AccessRule", "client_name"),
+    ("access::AccessRule", "database_is"),
+    ("access::AccessRule", "database_regex"),
+    ("access::AccessRule", "ldap"),
+    ("access::AccessRule", "map"),
+    ("access::AccessRule", "member_of"),
+    ("access::AccessRule", "role_regex"),
+    ("access::Action", "ldap"),
+    ("access::Action", "peer"),
+    ("access::Action", "scram"),
+    ("access::TlsNeed", "off"),
     ("alert::Rule", "archive-conflict"),
     ("alert::Rule", "attention"),
     ("alert::Rule", "backup-missing"),
@@ -64,6 +76,12 @@ const NEWER: [(&str, &str); 72] = [
     ("drill::Targets", "archive_lag_ms"),
     ("drill::Targets", "restore_ms"),
     ("gateway::Consistency", "fresh"),
+    ("gateway::Gateway", "certificate_names"),
+    ("gateway::Gateway", "client_ca"),
+    ("gateway::Gateway", "client_crl"),
+    ("gateway::Gateway", "ldap"),
+    ("gateway::Gateway", "maps"),
+    ("gateway::Gateway", "tls_min_version"),
     ("state::Change", "archive"),
     ("state::Change", "lead"),
     ("state::Change", "put_copy"),
@@ -92,6 +110,7 @@ const NEWER: [(&str, &str); 72] = [
     ("status::Vitals", "load_percent"),
     ("status::Vitals", "missing_libraries"),
     ("status::Vitals", "refused_copies"),
+    ("status::Vitals", "tls"),
     ("status::Vitals", "wraparound"),
     ("status::WriterStatus", "archived"),
     ("status::WriterStatus", "coverage"),

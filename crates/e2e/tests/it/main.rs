@@ -33,6 +33,7 @@ mod hardening;
 mod host_work;
 mod joining;
 mod leaving;
+mod logins;
 mod major_version;
 mod moves;
 mod network;

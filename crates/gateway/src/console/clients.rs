@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use super::Row;
+use crate::listener::port::SOCKET;
 use crate::listener::worker::Worker;
 use crate::metrics::counters::{AccountMetrics, Metrics, PoolMetrics};
 use crate::pool::account::Account;
@@ -20,7 +21,7 @@ pub(super) fn clients(worker: &Worker) -> Vec<Row> {
             h.account.user.to_string(),
             h.account.database.to_string(),
             format!("{:?}", h.state.get()).to_ascii_lowercase(),
-            h.address.ip().to_string(),
+            if h.address == SOCKET { "unix".to_owned() } else { h.address.ip().to_string() },
             h.address.port().to_string(),
             if h.encrypted { "tls" } else { "" }.to_owned(),
             String::from_utf8_lossy(&h.application.borrow()).into_owned(),

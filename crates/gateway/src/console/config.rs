@@ -19,7 +19,7 @@ pub(super) fn rows(wanted: &Gateway) -> Vec<Row> {
         let changeable = if name == FIXED { "no" } else { "yes" };
         vec![name, value, default, changeable.to_owned()]
     };
-    fields(wanted).into_iter().map(row).collect()
+    fields(&wanted.without_secrets()).into_iter().map(row).collect()
 }
 
 fn fields(wanted: &Gateway) -> BTreeMap<String, String> {

@@ -1,31 +1,32 @@
 //! Accepts connections on a port, and turns away those beyond the limit.
 
-use std::io::{Read, Write};
 use std::net::SocketAddr;
+use std::os::fd::BorrowedFd;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use quorate_wire::backend::Report;
-use tokio::net::{TcpListener, TcpStream};
+use rustix::net::{self, RecvFlags, Shutdown};
 
 use crate::limits;
 use crate::listener::gateway::{Shared, client};
+use crate::listener::port::{Accepted, OpenListener, Shown};
 use crate::listener::proxy::{self, Proxies, Unnamed};
 use crate::listener::startup;
 use crate::listener::worker::Worker;
 use crate::net::buffered_socket::Io;
-use crate::net::socket::ClientStream;
+use crate::net::socket::send;
 
 pub(super) async fn run(
     worker: Rc<Worker>,
     shared: Arc<Shared>,
-    listener: TcpListener,
+    listener: OpenListener,
     (writes_at, proxies): (Option<Arc<str>>, Proxies),
 ) {
     // Each task that rejects a client holds one reference.
     let (mut warned_at, rejecting) = (None, Rc::new(()));
     loop {
-        let (tcp, peer) = match listener.accept().await {
+        let (accepted, peer) = match listener.accept().await {
             // Dropped without an error message, as if the process had died.
             Ok(_) if shared.is_closed() => continue,
             Ok(accepted) => accepted,
@@ -39,16 +40,16 @@ pub(super) async fn run(
         let Some(connection) = shared.connection(&worker) else {
             let now = worker.now();
             if warned_at.is_none_or(|at| now >= at + limits::TURNED_AWAY_TOLD_MS) {
-                tracing::warn!(address = %peer, "rejected a client: too many clients");
+                tracing::warn!(address = %Shown(peer), "rejected a client: too many clients");
                 warned_at = Some(now);
             }
             if Rc::strong_count(&rejecting) > limits::REJECTING_MAX {
-                reject_at_once(tcp);
+                reject_at_once(accepted.socket());
                 continue;
             }
             let counted = Rc::clone(&rejecting);
             tokio::task::spawn_local(async move {
-                if let Some((io, address)) = arrive(&shared, tcp, peer, is_proxy).await {
+                if let Some((io, address)) = arrive(&shared, accepted, peer, is_proxy).await {
                     startup::reject(&shared, io, address, &too_many_connections()).await;
                 }
                 drop(counted);
@@ -68,12 +69,12 @@ pub(super) async fn run(
         // A task of its own, so that no client keeps the memory for reading a header.
         if is_proxy {
             tokio::task::spawn_local(async move {
-                if let Some((io, address)) = arrive(&shared, tcp, peer, is_proxy).await {
+                if let Some((io, address)) = arrive(&shared, accepted, peer, is_proxy).await {
                     serve(shared, io, address);
                 }
             });
         } else {
-            serve(shared, Io::Tcp(ClientStream::new(tcp)), peer);
+            serve(shared, accepted.into(), peer);
         }
     }
 }
@@ -81,12 +82,15 @@ pub(super) async fn run(
 /// The connection at the client's first byte, and the client's address. `None` if it has ended.
 async fn arrive(
     shared: &Shared,
-    mut tcp: TcpStream,
+    mut accepted: Accepted,
     peer: SocketAddr,
     is_proxy: bool,
 ) -> Option<(Io, SocketAddr)> {
-    let client = if is_proxy { proxy::read_client(&mut tcp, peer).await } else { Ok(peer) };
-    let io = Io::Tcp(ClientStream::new(tcp));
+    let client = match &mut accepted {
+        Accepted::Tcp(tcp) if is_proxy => proxy::read_client(tcp, peer).await,
+        Accepted::Tcp(_) | Accepted::Unix(_) => Ok(peer),
+    };
+    let io = Io::from(accepted);
     match client {
         Ok(address) => return Some((io, address)),
         Err(Unnamed::Gone) => {}
@@ -106,12 +110,11 @@ fn too_many_connections() -> Report {
 
 /// Closes a connection without waiting for its first packet. The error fits into the new socket's
 /// buffer, so this does not block.
-fn reject_at_once(tcp: TcpStream) {
-    let said = tcp.into_std().and_then(|mut tcp| {
-        tcp.write_all(&too_many_connections().encode())?;
-        tcp.shutdown(std::net::Shutdown::Write)?;
+fn reject_at_once(socket: BorrowedFd<'_>) {
+    let said = send(socket, &too_many_connections().encode()).and_then(|_| {
+        net::shutdown(socket, Shutdown::Write)?;
         // Unread bytes would reset the connection, and the client would lose the error.
-        let _ = tcp.read(&mut [0; limits::WELCOME]);
+        let _ = net::recv(socket, &mut [0; limits::WELCOME], RecvFlags::DONTWAIT);
         Ok(())
     });
     if let Err(error) = said {

@@ -1,9 +1,10 @@
-//! Authenticates clients with PostgreSQL's own password verifiers, as the access rules require.
+//! Authenticates clients as the access rules require: by PostgreSQL's own password verifiers, an LDAP
+//! directory, a certificate, or the system user.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
-use quorate_core::gateway::access::{Asking, TlsFacts, Verdict};
+use quorate_core::gateway::access::{AccessRules, Action, Asking, Origin, TlsFacts, Verdict};
 use quorate_wire::auth::{self, Refusal};
 use quorate_wire::backend::Report;
 use quorate_wire::frame;
@@ -13,8 +14,9 @@ use quorate_wire::verifier::{ITERATIONS, Verifier};
 use crate::listener::gateway::Shared;
 use crate::listener::startup::{Hello, Refused};
 use crate::listener::worker::Worker;
+use crate::net::buffered_socket::Io;
 use crate::replication::wal_client;
-use crate::world::{Found, Role};
+use crate::world::{Bound, Found, Role};
 use crate::{Error, limits};
 
 impl From<Refusal> for Refused {
@@ -35,31 +37,98 @@ pub(crate) async fn authenticate(
         let found = worker.role(user).await.map_err(unknown)?;
         return exists(user, &found).map(|()| found);
     }
-    let asking = Asking {
-        database,
-        physical,
-        role: user,
-        address: hello.address.ip(),
-        tls: hello.encrypted.then_some(TlsFacts { client_cn: hello.client_cn.as_deref() }),
+    let system_user = system_user(worker, hello).await;
+    let subject = hello.subject.as_ref();
+    let tls = TlsFacts {
+        client_cn: subject.and_then(|it| it.common_name.as_deref()),
+        client_dn: subject.map(|it| it.distinguished_name.as_str()),
     };
-    let judged = || {
-        let decision = worker.rules().decide(&asking);
-        match decision.verdict {
-            Verdict::Reject(no) => {
-                let report = Report::fatal(no.code, no.message).hint(no.hint);
-                Err(Refused::from(report.log(decision.because)))
-            }
-            verdict => Ok(verdict),
-        }
+    let origin = match hello.end.io {
+        Io::Local(_) => Origin::Socket { user: system_user.as_deref() },
+        Io::Tcp(_) | Io::Tls(_) | Io::Far(_) => Origin::Host(hello.address.ip()),
     };
-    judged()?;
+    let tls = hello.encrypted.then_some(tls);
+    let asking = Asking { database, physical, role: user, groups: &[], origin, tls };
+    // Spares the lookup for a client that the rules reject anyway.
+    if !worker.rules().uses_groups() {
+        judge(&worker.rules(), &asking)?;
+    }
     let found = worker.role(user).await.map_err(unknown)?;
     // A node that has just started learns the rules no earlier than where to look up roles.
-    if judged()? != Verdict::Password {
-        exists(user, &found)?;
-        return Ok(found);
+    if worker.lacks_groups(&found) {
+        return Err(unknown("The access rules have just changed.".to_owned()));
     }
-    match verifier(shared, user, found.role.as_ref()) {
+    let groups = found.role.as_ref().and_then(|role| role.groups.as_deref()).unwrap_or_default();
+    let verdict = judge(&worker.rules(), &Asking { groups, ..asking })?;
+    match verdict {
+        Verdict::Password | Verdict::Scram => {
+            let verifier =
+                verifier(shared, user, found.role.as_ref(), verdict == Verdict::Password);
+            check_password(shared, hello, user, verifier).await?;
+        }
+        Verdict::Ldap(directory) => check_directory(worker, hello, user, directory).await?,
+        Verdict::Certificate | Verdict::Peer | Verdict::Trust => {}
+        Verdict::Reject(_) => unreachable!("a rejection is an error"),
+    }
+    exists(user, &found).map(|()| found)
+}
+
+fn judge(rules: &AccessRules, asking: &Asking<'_>) -> Result<Verdict, Refused> {
+    let decision = rules.decide(asking);
+    match decision.verdict {
+        Verdict::Reject(no) => {
+            Err(Report::fatal(no.code, no.message).hint(no.hint).log(decision.because).into())
+        }
+        verdict => Ok(verdict),
+    }
+}
+
+/// The name of the user who runs a client on a Unix socket, if a rule may ask for it.
+async fn system_user(worker: &Worker, hello: &Hello) -> Option<String> {
+    let Io::Local(socket) = &hello.end.io else { return None };
+    let view = worker.view();
+    // A node that has just started may not know the rules yet.
+    let is_needed = view.cluster.is_empty()
+        || view.wanted.access.iter().any(|rule| rule.action == Action::Peer);
+    let uid = socket.peer_uid().ok().filter(|_| is_needed)?;
+    worker.world.system_user(uid).await
+}
+
+/// Asks the client for its password in clear, and the directory whether that is right.
+async fn check_directory(
+    worker: &Worker,
+    hello: &mut Hello,
+    user: &str,
+    directory: String,
+) -> Result<(), Refused> {
+    hello.end.out.extend_from_slice(&auth::clear_text_challenge());
+    let body = answer(hello).await?;
+    let bound = match String::from_utf8(auth::password(&body)?.to_vec()) {
+        Ok(password) => worker.world.bind(directory, user.to_owned(), password).await,
+        Err(_) => Bound::Rejected("the password is not UTF-8".to_owned()),
+    };
+    match bound {
+        Bound::Accepted => Ok(()),
+        Bound::Rejected(why) => {
+            let message = format!("LDAP authentication failed for user \"{user}\"");
+            Err(Report::fatal("28000", message).log(why).into())
+        }
+        Bound::Unavailable(why) => {
+            let message = "cannot authenticate: the LDAP directory cannot verify passwords now";
+            let hint = "Try again later. `quorate status` and the node's log file name the cause.";
+            Err(Report::fatal("57P03", message).hint(hint).log(why).into())
+        }
+    }
+}
+
+/// Lets the client prove that it knows the password of a verifier.
+async fn check_password(
+    shared: &Shared,
+    hello: &mut Hello,
+    user: &str,
+    verifier: Verifier,
+) -> Result<(), Refused> {
+    match verifier {
         Verifier::Scram(keys) => {
             let binding = hello.tls.as_ref().and_then(|tls| tls.binding().cloned());
             let exchange = Exchange::new(user, keys, binding);
@@ -81,8 +150,7 @@ pub(crate) async fn authenticate(
             auth::md5_check(user, &hash, salt, &body)?;
         }
     }
-    may_log_in(user, found.role.as_ref())?;
-    Ok(found)
+    Ok(())
 }
 
 /// Checks with the writer that a role is unchanged, if a standby verified the login.
@@ -128,30 +196,23 @@ fn unknown(because: String) -> Refused {
         .into()
 }
 
-/// Checks the role of a client that needs no password.
+/// Checks the role of a client that has proven its identity.
 fn exists(user: &str, found: &Found) -> Result<(), Refused> {
-    if found.role.is_none() {
-        return Err(Report::fatal("28000", format!("role \"{user}\" does not exist")).into());
-    }
-    may_log_in(user, found.role.as_ref())
-}
-
-fn may_log_in(user: &str, role: Option<&Role>) -> Result<(), Refused> {
-    match role {
-        Some(role) if role.may_log_in => Ok(()),
-        _ => {
-            let message = format!("role \"{user}\" is not permitted to log in");
-            Err(Report::fatal("28000", message).into())
-        }
-    }
+    let fault = match &found.role {
+        Some(role) if role.may_log_in => return Ok(()),
+        Some(_) => "is not permitted to log in",
+        None => "does not exist",
+    };
+    Err(Report::fatal("28000", format!("role \"{user}\" {fault}")).into())
 }
 
 /// The role's password verifier. Without a valid one, a decoy that no password matches, so that a
 /// rejected client does not learn the reason.
-fn verifier(shared: &Shared, user: &str, role: Option<&Role>) -> Verifier {
+fn verifier(shared: &Shared, user: &str, role: Option<&Role>, allows_md5: bool) -> Verifier {
     let stored = role.filter(|role| !role.expired).and_then(|role| role.password.as_deref());
     stored
         .and_then(|stored| Verifier::parse(stored).ok())
+        .filter(|verifier| allows_md5 || matches!(verifier, Verifier::Scram(_)))
         .unwrap_or_else(|| Verifier::decoy(user, &shared.world.secret(), ITERATIONS))
 }
 

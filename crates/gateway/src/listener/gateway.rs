@@ -8,13 +8,11 @@ use std::thread::JoinHandle;
 
 use quorate_core::gateway;
 use quorate_wire::CancelKey;
-use rustix::net::sockopt;
-use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::failover::cut_off;
 use crate::listener::meter::Meter;
-use crate::listener::proxy::Proxies;
+use crate::listener::port::{Port, Shown};
 use crate::listener::startup::{self, Entrance, Replicating, Visitor};
 use crate::listener::tls::{Tls, TlsSource};
 use crate::listener::worker::Worker;
@@ -254,28 +252,6 @@ impl Drop for Place {
     }
 }
 
-/// An address where clients connect.
-pub struct Port {
-    /// The listening socket, blocking or not.
-    pub listener: std::net::TcpListener,
-    /// Set for a read-only port: the address for writes, named in errors.
-    pub writes_at: Option<Arc<str>>,
-    /// The hosts whose connections begin with a PROXY header.
-    pub proxies: Proxies,
-}
-
-impl Port {
-    /// A port for reads and writes.
-    pub fn new(listener: std::net::TcpListener) -> Self {
-        Self { listener, writes_at: None, proxies: Proxies::default() }
-    }
-
-    fn shared(&self) -> std::io::Result<Self> {
-        let (writes_at, proxies) = (self.writes_at.clone(), self.proxies.clone());
-        Ok(Self { listener: self.listener.try_clone()?, writes_at, proxies })
-    }
-}
-
 /// Lets sessions of other groups in, and closes a gateway for a while without notice, for drills.
 /// Clones share their state.
 #[derive(Clone)]
@@ -434,15 +410,10 @@ async fn run(
         tokio::task::spawn_local(console::watch(Arc::clone(&shared)));
     }
     for Port { listener, writes_at, proxies } in ports {
-        let set = set_up_listener(&listener).and_then(|()| TcpListener::from_std(listener));
-        match set {
+        match listener.open() {
             Ok(listener) => {
-                let accepting = accept::run(
-                    Rc::clone(&worker),
-                    Arc::clone(&shared),
-                    listener,
-                    (writes_at, proxies),
-                );
+                let (worker, shared) = (Rc::clone(&worker), Arc::clone(&shared));
+                let accepting = accept::run(worker, shared, listener, (writes_at, proxies));
                 tokio::task::spawn_local(accepting);
             }
             Err(error) => tracing::error!(%error, "cannot listen for clients"),
@@ -450,15 +421,6 @@ async fn run(
     }
     let _ = stopped.wait_for(|stopped| *stopped).await;
     cut_off::dismiss_idle(&worker).await;
-}
-
-/// Sets the keepalive times, which clients' sockets inherit from their listener.
-fn set_up_listener(listener: &std::net::TcpListener) -> std::io::Result<()> {
-    listener.set_nonblocking(true)?;
-    sockopt::set_tcp_keepidle(listener, limits::KEEPALIVE_IDLE)?;
-    sockopt::set_tcp_keepintvl(listener, limits::KEEPALIVE_INTERVAL)?;
-    sockopt::set_tcp_keepcnt(listener, limits::KEEPALIVE_PROBES)?;
-    Ok(())
 }
 
 /// Starts a thread's tasks, except those that accept clients.
@@ -528,7 +490,7 @@ pub(crate) async fn client(
         Ok(Some(entered)) => entered,
         Ok(None) => return,
         Err(error) => {
-            tracing::debug!(%address, %error, "a client did not log in");
+            tracing::debug!(address = %Shown(address), %error, "a client did not log in");
             return;
         }
     };

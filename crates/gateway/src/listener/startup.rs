@@ -17,6 +17,8 @@ use tokio_rustls::TlsAcceptor;
 use crate::failover::{cut_off, follower};
 use crate::listener::gateway::{Place, Shared};
 use crate::listener::login_settings::Known;
+use crate::listener::port::Shown;
+use crate::listener::subject::Subject;
 use crate::listener::tls::Tls;
 use crate::listener::worker::Worker;
 use crate::listener::{authentication, cancel, login_settings, tls};
@@ -36,8 +38,8 @@ pub(crate) struct Hello {
     pub(crate) first: FirstPacket,
     /// The certificate that the client was shown.
     pub(crate) tls: Option<Tls>,
-    /// The common name of the client's verified certificate.
-    pub(crate) client_cn: Option<String>,
+    /// The owner of the client's verified certificate.
+    pub(crate) subject: Option<Subject>,
     pub(crate) encrypted: bool,
     pub(crate) address: SocketAddr,
     /// Set if the client uses the read-only port: the hint that it gets with a rejected write.
@@ -132,7 +134,7 @@ pub(crate) async fn enter(
             let why = report.log.as_deref().map(|why| format!(": {why}")).unwrap_or_default();
             let why = as_one_line(&format!("{}{why}", report.message));
             tracing::info!(
-                %address, %user, %database, code = report.code, "rejected a login: {why}"
+                address = %Shown(address), %user, %database, code = report.code, "rejected a login: {why}"
             );
             say(&mut hello.end, &report).await;
             Ok(None)
@@ -212,14 +214,14 @@ async fn read_first_packet(
     const DOING: &str = "greeting a client";
     let mut end = End::new(io);
     let mut shown: Option<Tls> = None;
-    let mut client_cn = None;
+    let mut subject = None;
     let mut asked = Vec::new();
     loop {
         let encrypted = shown.is_some();
         // With `sslnegotiation=direct`, a client begins with a TLS handshake record.
         if !encrypted && end.stash.first() == Some(&0x16) {
             let Some(tls) = shared.tls_now() else { return Ok(None) };
-            (end, client_cn) = handshake(end, &tls, true, address).await?;
+            (end, subject) = handshake(end, &tls, true, address).await?;
             shown = Some(tls);
             continue;
         }
@@ -237,7 +239,8 @@ async fn read_first_packet(
             asked.push(first.clone());
         }
         match first {
-            FirstPacket::Ssl if !encrypted && shared.tls_now().is_some() => {
+            // As in PostgreSQL, a Unix socket has no TLS.
+            FirstPacket::Ssl if matches!(end.io, Io::Tcp(_)) && shared.tls_now().is_some() => {
                 // Unencrypted bytes before the handshake may come from an attacker.
                 if end.stash.len() > used {
                     return Ok(None);
@@ -246,7 +249,7 @@ async fn read_first_packet(
                 end.stash.clear();
                 end.out.put_u8(b'S');
                 end.drain().await.map_err(Error::io(DOING))?;
-                (end, client_cn) = handshake(end, &tls, false, address).await?;
+                (end, subject) = handshake(end, &tls, false, address).await?;
                 shown = Some(tls);
             }
             FirstPacket::Ssl | FirstPacket::GssEnc => {
@@ -260,7 +263,7 @@ async fn read_first_packet(
                     end,
                     first,
                     tls: shown,
-                    client_cn,
+                    subject,
                     encrypted,
                     address,
                     by_port: None,
@@ -272,16 +275,6 @@ async fn read_first_packet(
     }
 }
 
-/// The fault of a client's certificate, if the handshake failed because of it.
-fn bad_certificate(error: &std::io::Error) -> Option<&rustls::Error> {
-    let why = error.get_ref()?.downcast_ref::<rustls::Error>()?;
-    let is = matches!(
-        why,
-        rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented
-    );
-    is.then_some(why)
-}
-
 /// Encrypts a connection. `direct`: the client did not ask first, so it must name the protocol
 /// (ALPN).
 async fn handshake(
@@ -289,7 +282,7 @@ async fn handshake(
     tls: &Tls,
     direct: bool,
     address: SocketAddr,
-) -> Result<(End, Option<String>), Error> {
+) -> Result<(End, Option<Subject>), Error> {
     const DOING: &str = "encrypting a client's connection";
     let Io::Tcp(tcp) = end.io else {
         return Err(Error::io(DOING)(std::io::ErrorKind::InvalidInput.into()));
@@ -297,7 +290,7 @@ async fn handshake(
     let acceptor = TlsAcceptor::from(Arc::clone(tls.config()));
     let stream = crate::net::buffered_socket::Rewound::new(end.stash, tcp.source);
     let stream = acceptor.accept(stream).await.map_err(|error| {
-        if let Some(why) = bad_certificate(&error) {
+        if let Some(why) = tls::bad_certificate(&error) {
             tracing::info!(%address, "rejected a login: {why}");
         }
         Error::io(DOING)(error)
@@ -307,8 +300,8 @@ async fn handshake(
         return Err(Error::io(DOING)(std::io::ErrorKind::InvalidData.into()));
     }
     let certificates = stream.get_ref().1.peer_certificates();
-    let client_cn = certificates.and_then(|chain| tls::common_name(chain.first()?));
-    Ok((End::new(Io::Tls(Box::new(stream))), client_cn))
+    let subject = certificates.and_then(|chain| Subject::of(chain.first()?));
+    Ok((End::new(Io::Tls(Box::new(stream))), subject))
 }
 
 /// The kind of connection that a client was admitted for, with its account.
@@ -324,7 +317,8 @@ async fn admit(
     hello: &mut Hello,
     startup: &Startup,
 ) -> Result<(Admitted, Place), Refused> {
-    if !hello.encrypted && shared.tls_required() {
+    let is_socket = matches!(hello.end.io, Io::Local(_));
+    if !hello.encrypted && !is_socket && shared.tls_required() {
         let report = Report::fatal("28000", "this gateway accepts only encrypted connections")
             .hint("Connect with sslmode=require or stricter.");
         return Err(report.into());

@@ -3,7 +3,7 @@
 use std::sync::{Arc, PoisonError, RwLock};
 
 use quorate_wire::binding::Binding;
-use rustls::ServerConfig;
+use rustls::{CertificateError as Fault, ServerConfig};
 
 use crate::limits;
 
@@ -56,10 +56,21 @@ impl TlsSource {
     }
 }
 
-/// The common name of the subject of a certificate.
-pub(crate) fn common_name(der: &[u8]) -> Option<String> {
-    use x509_parser::prelude::FromDer;
-    let (_, certificate) = x509_parser::certificate::X509Certificate::from_der(der).ok()?;
-    let name = certificate.subject().iter_common_name().next()?.as_str().ok()?.to_owned();
-    Some(name)
+/// The fault of a client's certificate and its remedy, if a handshake has failed because of that.
+pub(crate) fn bad_certificate(error: &std::io::Error) -> Option<String> {
+    let error = error.get_ref()?.downcast_ref::<rustls::Error>()?;
+    let rustls::Error::InvalidCertificate(fault) = error else { return None };
+    let remedy = match fault {
+        Fault::UnknownIssuer => {
+            ". Add its CA to gateway.client_ca, or the intermediate CAs to the client's file"
+        }
+        Fault::UnknownRevocationStatus => ". Each CA of its chain needs a list in client_crl",
+        Fault::ExpiredRevocationList => ". Renew the list in client_crl",
+        Fault::UnsupportedSignatureAlgorithmContext { .. }
+        | Fault::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            ". Issue it with SHA-2, and keys of RSA from 2048 bits, P-256, P-384 or Ed25519"
+        }
+        _ => "",
+    };
+    Some(format!("{error}{remedy}"))
 }

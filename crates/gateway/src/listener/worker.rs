@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use quorate_core::NodeId;
 use quorate_core::gateway::Gateway;
-use quorate_core::gateway::access::{AccessRule, AccessRules, Action, TlsNeed};
+use quorate_core::gateway::access::{AccessRule, AccessRules, Action};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::failover::cut_off;
@@ -288,12 +288,18 @@ impl Worker {
         self.looked_up(name, true).await
     }
 
+    /// Whether the access rules ask for memberships that a lookup has not brought.
+    pub(crate) fn lacks_groups(&self, found: &Found) -> bool {
+        self.rules.borrow().uses_groups()
+            && found.role.as_ref().is_some_and(|it| it.groups.is_none())
+    }
+
     async fn looked_up(&self, name: &str, again: bool) -> Result<Found, String> {
         let known = || {
             let roles = self.roles.borrow();
             let (found, at) = roles.get(name)?;
             let holds = self.now() < at + limits::ROLE_AGE_MS && (found.sure || !again);
-            holds.then(|| found.clone())
+            (holds && !self.lacks_groups(found)).then(|| found.clone())
         };
         // While the writer changes, there may be no server that answers.
         let until = self.now() + self.view().wanted.hold_ms.min(limits::ROLE_WAIT_MS);
@@ -324,9 +330,9 @@ impl Worker {
                 answer
             };
             match answer {
-                Ok(found) => return Ok(found),
-                Err(because) if self.now() >= until => return Err(because),
-                Err(_) => self.changed(self.pause(tries)).await,
+                Ok(found) if !self.lacks_groups(&found) => return Ok(found),
+                late if self.now() >= until => return late,
+                _ => self.changed(self.pause(tries)).await,
             }
             tries += 1;
         }
@@ -479,16 +485,8 @@ impl Worker {
 
 /// Rules that reject every login.
 fn nobody() -> AccessRules {
-    let all = || vec!["*".to_owned()];
-    let reject = AccessRule {
-        database: all(),
-        role: all(),
-        address: all(),
-        tls: TlsNeed::Any,
-        action: Action::Reject,
-        because: None,
-    };
-    let gateway = Gateway { access: vec![reject], ..Gateway::default() };
+    let access = vec![AccessRule::for_all(Action::Reject)];
+    let gateway = Gateway { access, ..Gateway::default() };
     AccessRules::new(&gateway).unwrap_or_else(|_| unreachable!("one rule without any condition"))
 }
 

@@ -118,12 +118,16 @@ impl Io {
 
     /// Whether the peer has closed the connection, even if unread bytes came before.
     pub(crate) fn is_left(&self) -> bool {
+        let mut cx = Context::from_waker(Waker::noop());
         let tcp = match self {
             Io::Tcp(s) => &s.source,
             Io::Tls(s) => &s.get_ref().0.tcp,
-            Io::Local(_) | Io::Far(_) => return false,
+            Io::Local(s) => {
+                let ready = std::pin::pin!(s.arrivals.source.readable()).poll(&mut cx);
+                return matches!(ready, Poll::Ready(Ok(it)) if it.ready().is_read_closed());
+            }
+            Io::Far(_) => return false,
         };
-        let mut cx = Context::from_waker(Waker::noop());
         let ready = std::pin::pin!(tcp.ready(Interest::READABLE)).poll(&mut cx);
         matches!(ready, Poll::Ready(Ok(ready)) if ready.is_read_closed())
     }

@@ -1,4 +1,4 @@
-//! A Unix socket to the PostgreSQL server on this host.
+//! A Unix socket to the PostgreSQL server on this host, or to a client there.
 //!
 //! The kernel reports a Unix socket as writable each time the peer has read from it: once per
 //! query, and for nothing. So this one listens for that only after a write found no room.
@@ -29,9 +29,14 @@ impl LocalStream {
         Self::new(tokio::net::UnixStream::connect(path).await?)
     }
 
-    fn new(socket: tokio::net::UnixStream) -> io::Result<Self> {
+    pub(crate) fn new(socket: tokio::net::UnixStream) -> io::Result<Self> {
         let arrivals = follow(socket.into_std()?, Interest::READABLE)?;
         Ok(Self { arrivals: Reader::new(arrivals), room: None })
+    }
+
+    /// The effective user ID of the process that has connected, from `SO_PEERCRED`.
+    pub(crate) fn peer_uid(&self) -> io::Result<u32> {
+        Ok(rustix::net::sockopt::socket_peercred(&self.arrivals.source)?.uid.as_raw())
     }
 }
 

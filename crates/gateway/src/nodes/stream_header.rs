@@ -25,6 +25,9 @@ const EVICT: u8 = 9;
 const FLOORS: u8 = crate::floors::stream::KIND;
 const IDENTIFY: u8 = 11;
 const SIGNAL: u8 = 12;
+/// The first byte of an answer with a role, if a frame with its groups follows. Older gateways ignore
+/// both.
+const WITH_GROUPS: u8 = 2;
 const DOING: &str = "reading the first frame of a stream from another gateway";
 
 /// The request that opens a stream and determines its purpose.
@@ -174,10 +177,17 @@ pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Result<Openin
 }
 
 async fn body(stream: &mut (impl AsyncRead + Unpin)) -> Result<Bytes, Error> {
+    body_of_at_most(stream, STARTUP_MAX).await
+}
+
+async fn body_of_at_most(
+    stream: &mut (impl AsyncRead + Unpin),
+    max: usize,
+) -> Result<Bytes, Error> {
     let length = stream.read_u32().await.map_err(Error::io(DOING))? as usize;
-    if length > STARTUP_MAX {
+    if length > max {
         let what = "the first frame of a stream";
-        let source = quorate_wire::Error::TooLong { what, length, max: STARTUP_MAX };
+        let source = quorate_wire::Error::TooLong { what, length, max };
         return Err(Error::Wire { doing: DOING, source });
     }
     let mut body = vec![0; length];
@@ -218,14 +228,16 @@ pub(crate) async fn read_identity(
 pub(crate) fn encode_role(role: Option<&Role>) -> Bytes {
     let mut body = BytesMut::new();
     if let Some(role) = role {
-        body.put_u8(1);
+        body.put_u8(if role.groups.is_some() { WITH_GROUPS } else { 1 });
         body.put_u8(u8::from(role.may_log_in));
         body.put_u8(u8::from(role.expired));
         body.put_u8(u8::from(role.superuser));
         body.put_u8(u8::from(role.password.is_some()));
         body.put_slice(role.password.as_deref().unwrap_or_default().as_bytes());
     }
-    frame(ROLE, &body)
+    let groups = role.and_then(|role| role.groups.as_ref());
+    let groups = groups.map(|names| frame(ROLE, names.join("\0").as_bytes()));
+    [frame(ROLE, &body), groups.unwrap_or_default()].concat().into()
 }
 
 /// Reads the answer with a role.
@@ -234,11 +246,18 @@ pub(crate) async fn read_role(
 ) -> Result<Option<Role>, Error> {
     stream.read_u8().await.map_err(Error::io(DOING))?;
     let body = body(stream).await?;
-    let [_, may_log_in, expired, superuser, has_password, password @ ..] = &body[..] else {
+    let [first, may_log_in, expired, superuser, has_password, password @ ..] = &body[..] else {
         return Ok(None);
     };
     let password = String::from_utf8_lossy(password).into_owned();
+    let mut groups = None;
+    if *first == WITH_GROUPS {
+        stream.read_u8().await.map_err(Error::io(DOING))?;
+        let names = body_of_at_most(stream, crate::limits::GROUPS_BYTES_MAX).await?;
+        groups = Some(String::from_utf8_lossy(&names).split('\0').map(str::to_owned).collect());
+    }
     Ok(Some(Role {
+        groups,
         password: (*has_password == 1).then_some(password),
         may_log_in: *may_log_in == 1,
         expired: *expired == 1,

@@ -18,6 +18,7 @@ use crate::failover::cut_off::{self, last_word};
 use crate::limits;
 use crate::listener::gateway::Shared;
 use crate::listener::login_settings::{self, Wish};
+use crate::listener::port::Shown;
 use crate::listener::worker::Worker;
 use crate::net::buffered_socket::End;
 use crate::nodes::stream_header;
@@ -196,12 +197,12 @@ pub(crate) async fn serve(
         return Some(why);
     }
     tracing::info!(
-        user = %account.user, database = %account.database, client = %handle.address,
+        user = %account.user, database = %account.database, client = %Shown(handle.address),
         node = %writer.node, "a replication client connected"
     );
     let said = splice(end, server, greeting.rest, &linked.reins).await;
     tracing::info!(
-        user = %account.user, database = %account.database, client = %handle.address,
+        user = %account.user, database = %account.database, client = %Shown(handle.address),
         "a replication client disconnected"
     );
     said.map(|said| ended(worker, handle).unwrap_or(said))

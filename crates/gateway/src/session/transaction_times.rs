@@ -4,6 +4,7 @@
 //! and at the answer.
 
 use crate::limits;
+use crate::listener::port::Shown;
 use crate::metrics::counters::count;
 use crate::pool::server::Server;
 use crate::session::client::Client;
@@ -50,7 +51,7 @@ fn slow(client: &Client, server: &Server, (first, total): (Micros, Micros), told
     let pinned = client.handle.pin.get().map(|pin| pin.label()).unwrap_or_default();
     tracing::info!(
         user = %client.account.user, database = %client.account.database,
-        client = %client.handle.address, node = %server.node, part, because, pinned,
+        client = %Shown(client.handle.address), node = %server.node, part, because, pinned,
         ms = total / 1000, first_byte_ms = first / 1000,
         statement = told.map(String::from_utf8_lossy).as_deref(),
         "a slow transaction"

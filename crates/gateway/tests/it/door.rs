@@ -161,6 +161,7 @@ impl World for Town {
             let row = self.cluster.admin.query_opt(sql, &[&name]).await;
             let row = row.map_err(|e| e.to_string())?;
             Ok(row.map(|row| Role {
+                groups: None,
                 password: row.get(0),
                 may_log_in: row.get(1),
                 expired: row.get(2),
@@ -292,7 +293,7 @@ fn rule(role: &str, action: Action) -> AccessRule {
         address: vec!["local".into()],
         tls: TlsNeed::Any,
         action,
-        because: None,
+        ..AccessRule::for_all(Action::Reject)
     }
 }
 

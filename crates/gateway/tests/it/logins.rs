@@ -201,6 +201,7 @@ fn reject(role: &str) -> AccessRule {
         tls: TlsNeed::Any,
         action: Action::Reject,
         because: Some("secret reason".into()),
+        ..AccessRule::for_all(Action::Reject)
     }
 }
 

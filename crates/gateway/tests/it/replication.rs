@@ -60,7 +60,7 @@ fn physical(role: &str, action: Action) -> AccessRule {
         address: vec!["local".into()],
         tls: TlsNeed::Any,
         action,
-        because: None,
+        ..AccessRule::for_all(Action::Reject)
     }
 }
 

@@ -295,6 +295,23 @@ impl Admin {
         }))
     }
 
+    /// A role, and all that it is a direct or indirect member of. As for `pg_hba.conf`, neither
+    /// `NOINHERIT` nor `SUPERUSER` counts.
+    ///
+    /// # Errors
+    /// [`Error::Connect`], [`Error::Sql`].
+    pub async fn groups(&self, role: &str) -> Result<Vec<String>, Error> {
+        let sql = format!(
+            "WITH RECURSIVE groups (id) AS (SELECT oid FROM pg_roles WHERE rolname = {} \
+             UNION SELECT roleid FROM pg_auth_members JOIN groups ON member = id) \
+             SELECT pg_get_userbyid(id) FROM groups ORDER BY 1",
+            literal(role)
+        );
+        let _permit = self.login_permits.acquire().await;
+        let rows = self.logins.ask("look up a role's memberships", &sql).await?.rows;
+        Ok(rows.iter().filter_map(|row| row.get(0).map(str::to_owned)).collect())
+    }
+
     /// The outcome of a transaction, by its 64-bit id: `committed`, `aborted` or `in progress`.
     /// `None` when PostgreSQL no longer knows it.
     ///

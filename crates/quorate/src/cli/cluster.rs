@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{IsTerminal as _, Write as _};
 use std::net::{Ipv6Addr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -16,15 +16,16 @@ use quorate_core::document::Document;
 use quorate_core::gateway::Gateway;
 use quorate_core::state::Change;
 use quorate_link::{Authority, Identity, Token, dial_join, frame};
-use quorate_server::config::{Config, ConfigFile, Listen, PostgresFile, passable_dir, with_hint};
+use quorate_server::config::{
+    Config, ConfigFile, Listen, Paths, PostgresFile, passable_dir, with_hint,
+};
 use quorate_server::join::{JoinAnswer, JoinRequest, join_bytes_max};
 use quorate_server::random::random_hex;
 use quorate_server::reachable::Answering;
-use quorate_server::web::WebTls;
 use serde_json::json;
 
 use super::api_client::Failure;
-use super::{Global, InitArgs, JoinArgs, NodeArgs, from_archive, take_over};
+use super::{DEFAULT_DIR, Global, InitArgs, JoinArgs, NodeArgs, from_archive, take_over};
 
 /// How long a join may take: a round of consensus and a signature.
 const JOIN_WAIT: Duration = Duration::from_secs(20);
@@ -62,7 +63,7 @@ fn host_name() -> Result<String> {
 }
 
 /// The configuration file for a new node.
-pub(super) fn new_file(args: &NodeArgs, witness: bool) -> Result<ConfigFile> {
+pub(super) fn new_file(global: &Global, args: &NodeArgs, witness: bool) -> Result<ConfigFile> {
     let name = match args.name {
         Some(name) => name,
         None => {
@@ -89,14 +90,12 @@ pub(super) fn new_file(args: &NodeArgs, witness: bool) -> Result<ConfigFile> {
         zone: args.zone.clone(),
         witness,
         listen: Listen {
-            web_names: Vec::new(),
             gateway: at(args.gateway.unwrap_or(Listen::default().gateway)),
-            read_only: None,
-            proxies: Vec::new(),
+            socket: Paths(socket_dirs(global, args)?),
             link: at(args.link),
             web: at(args.web),
             tables: args.tables.map(at),
-            web_tls: WebTls::default(),
+            ..Listen::default()
         },
         postgres: PostgresFile {
             bin: args.postgres_bin.clone(),
@@ -108,6 +107,15 @@ pub(super) fn new_file(args: &NodeArgs, witness: bool) -> Result<ConfigFile> {
         routes: Default::default(),
         follow_routes: Default::default(),
     })
+}
+
+/// A node in another directory may be one of several on its host, or not run as root.
+fn socket_dirs(global: &Global, args: &NodeArgs) -> Result<Vec<PathBuf>> {
+    let usual = PathBuf::from("/var/run/postgresql");
+    if args.socket.is_empty() && global.dir() == Path::new(DEFAULT_DIR) && usual.is_dir() {
+        return Ok(vec![usual]);
+    }
+    Ok(args.socket.iter().map(std::path::absolute).collect::<Result<_, _>>()?)
 }
 
 /// Checks that PostgreSQL is installed before anything is created.
@@ -125,7 +133,7 @@ fn check_postgres(file: &ConfigFile) -> Result<()> {
 
 /// `quorate init`.
 pub(crate) async fn init(global: &Global, args: InitArgs) -> Result<()> {
-    let file = new_file(&args.node, false)?;
+    let file = new_file(global, &args.node, false)?;
     if let Some(source) = &args.follow {
         return Box::pin(super::follower::init(global, source, &args.source, file)).await;
     }
@@ -197,7 +205,7 @@ pub(super) fn read_token(command: &str) -> Result<String> {
 
 /// `quorate join`.
 pub(crate) async fn join(global: &Global, args: JoinArgs) -> Result<()> {
-    let (mut file, mut plan) = (new_file(&args.node, args.witness)?, None);
+    let (mut file, mut plan) = (new_file(global, &args.node, args.witness)?, None);
     if args.existing.take_over.is_some() {
         plan = take_over::check(global, (&args.existing, &args.node), file, true).await?;
         let Some(plan) = &plan else { return Ok(()) };

@@ -33,7 +33,7 @@ pub enum ConfigCommand {
         /// The setting, such as gateway.pool.size or postgresql.work_mem.
         key: String,
         /// The value, such as 40, 64MB, or a TOML list: '["n2", "n3"]'.
-        #[arg(allow_negative_numbers = true)]
+        #[arg(allow_hyphen_values = true)]
         value: String,
         /// Only check the value and show the changes.
         #[arg(long)]
@@ -350,10 +350,10 @@ fn to_toml(document: &Document) -> Result<String> {
     Ok(format!("{first}\n{}", toml::to_string_pretty(&last)?))
 }
 
-/// The document as TOML for comparisons, with the values that its tier gives.
+/// The document as TOML for comparisons, with the values that its tier gives, and no password.
 fn in_full(document: &Document) -> Result<String> {
     let tier = document.tier.map(|tier| format!("tier = {}\n", json!(tier))).unwrap_or_default();
-    Ok(tier + &to_toml(&Document { tier: None, ..document.clone() })?)
+    Ok(tier + &to_toml(&Document { tier: None, ..document.without_secrets() })?)
 }
 
 /// The document without the values that its tier gives, so that another tier can replace them.

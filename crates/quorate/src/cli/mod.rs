@@ -112,10 +112,13 @@ pub struct Global {
     pub is_step: bool,
 }
 
+/// The directory of the node that the package's service runs.
+const DEFAULT_DIR: &str = "/var/lib/quorate";
+
 impl Global {
     /// The node's directory.
     pub fn dir(&self) -> &Path {
-        self.dir.as_deref().unwrap_or(Path::new("/var/lib/quorate"))
+        self.dir.as_deref().unwrap_or(Path::new(DEFAULT_DIR))
     }
 }
 

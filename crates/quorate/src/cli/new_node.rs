@@ -25,6 +25,10 @@ pub struct NodeArgs {
     /// that server.
     #[arg(long)]
     pub gateway: Option<SocketAddr>,
+    /// Directory of a Unix socket for applications. Default: /var/run/postgresql if that exists and
+    /// --dir has its default, or with --take-over the directories of that server.
+    #[arg(long, value_name = "DIR")]
+    pub socket: Vec<PathBuf>,
     /// Listening address for other nodes.
     #[arg(long, default_value = "0.0.0.0:6433")]
     pub link: SocketAddr,

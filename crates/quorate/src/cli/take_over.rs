@@ -53,14 +53,21 @@ pub(super) async fn check(
             return finish(global, &config, None).map(|()| None);
         }
         // The node has never run, so it can begin again with the server's present settings.
+        let socket = std::mem::take(&mut file.listen.socket);
         file = config.file;
+        file.listen.socket = socket;
     }
     let config = Config { dir: std::path::absolute(global.dir())?, file };
     let (keeps_address, accepted) = (node.gateway.is_none() && !is_repeated, &args.accept);
-    let (report, plan) =
-        take_over::survey(Request { config, data_dir, joins, keeps_address, accepted }).await;
+    let keeps_sockets = node.socket.is_empty();
+    let request = Request { config, data_dir, joins, keeps_address, keeps_sockets, accepted };
+    let (report, plan) = Box::pin(take_over::survey(request)).await;
+    let document = plan.as_ref().filter(|_| !joins).map(|plan| plan.document.without_secrets());
+    let (lines, obstacles) = (report.lines(), report.obstacles());
     match global.json {
-        true => println!("{}", json!({ "lines": report.lines(), "obstacles": report.obstacles() })),
+        true => {
+            println!("{}", json!({ "lines": lines, "obstacles": obstacles, "document": document }))
+        }
         false => print!("{report}"),
     }
     if plan.is_none() {

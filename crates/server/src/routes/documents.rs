@@ -76,7 +76,9 @@ async fn set_document(api: Api, ask: DocumentRequest) -> Reply<SetDocument> {
         document.gateway.consistency = state.document().gateway.consistency.when_left_out();
     }
     let mut notes = forget_departed(&state, &mut document);
-    let mut problems = document.validate();
+    let stored = state.documents.iter().rev().map(|version| &version.document.gateway);
+    let mut problems = document.gateway.restore_secrets(stored);
+    problems.extend(document.validate());
     problems.extend(unknown_nodes(&state, &document));
     if !problems.is_empty() {
         let list: Vec<String> = problems.iter().map(ToString::to_string).collect();

@@ -1,258 +1,294 @@
-//! Turns `pg_hba.conf` into access rules of the gateway. Pure.
+//! Turns `pg_hba.conf` and `pg_ident.conf` into access rules, maps and directories. Pure.
 //!
-//! No rule lets in a client that its line kept out. A line without an equivalent is an obstacle,
-//! until the operator accepts that it is left out.
+//! The gateway then gives each client the same verdict as PostgreSQL did. A line without an
+//! equivalent is an obstacle, until the operator accepts that it is left out.
 
-use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+mod directory;
+mod expressions;
+mod line;
+mod tokens;
 
-use quorate_core::gateway::access::{AccessRule, Action, Address, TlsNeed};
+use std::path::Path;
 
-use super::facts::{Facts, HbaLine};
+use quorate_core::gateway::Gateway;
+use quorate_core::gateway::access::{AccessRule, Action, FIRST_GROUP, Mapping, regex};
+use quorate_core::gateway::ldap::Directory;
+
+pub(super) use self::tokens::Read;
+use self::tokens::Token;
+use super::facts::{Facts, HbaLine, LoginRole, Source};
 use super::report::{Kind, Report, some};
 
-/// The rules for the lines that have an equivalent.
-pub(super) fn rules(facts: &Facts, report: &mut Report) -> Vec<AccessRule> {
-    let (mut rules, mut needs_tls) = (Vec::new(), false);
-    let lines = facts.hba.iter().filter(|line| line.kind.as_deref() != Some("local"));
-    for line in lines {
-        let number = line.line.unwrap_or_default();
-        let place = format!("line {number} of pg_hba.conf");
-        if let Some(error) = &line.error {
-            report.obstacle(format!(
-                "{place} has an error, so the file is not in force: {error}. Correct it"
-            ));
+/// A line that lets somebody in.
+struct Way<'a> {
+    line: &'a HbaLine,
+    roles: Vec<Token>,
+    is_kept: bool,
+}
+
+/// Fills the section's rules, maps and directories. `has_socket`: whether the gateway gets one.
+pub(super) fn translate(
+    gateway: &mut Gateway,
+    (facts, read): (&Facts, Read<'_>),
+    has_socket: bool,
+    report: &mut Report,
+) {
+    let (mut ways, mut kept) = (Vec::new(), 0);
+    for line in facts.hba.iter().filter(|line| can_match(line, facts)) {
+        let place = Place::of(&line.source, facts.setting("hba_file"), "hba");
+        let Some(fields) = place.fields(&line.source, read, report) else { continue };
+        if !agrees(line, &fields) {
+            report.obstacle(format!("{place} has changed during the check. Run it again"));
             continue;
         }
-        let is_reject = line.method.as_deref() == Some("reject");
-        match line.kind.as_deref() {
-            // Rules cannot match unencrypted connections alone.
-            Some("hostnossl") if is_reject => {
-                needs_tls = true;
-                report.add(
-                    Kind::Differs,
-                    format!(
-                        "{place} rejects some clients without TLS, so all later lines require TLS"
-                    ),
-                );
-                continue;
-            }
-            // No client of the gateway uses GSSAPI.
-            Some("hostgssenc") if is_reject => continue,
-            _ => {}
-        }
-        match rule(line, &facts.members) {
-            Ok(mut rule) => {
-                if needs_tls && !is_reject && rule.tls == TlsNeed::Any {
-                    rule.tls = TlsNeed::Required;
-                }
-                rules.push(AccessRule { because: Some(place), ..rule });
+        let rules = carry(gateway, line, &fields, facts);
+        match &rules {
+            Ok(rules) => {
+                let because = Some(place.to_string());
+                let each =
+                    rules.iter().map(|it| AccessRule { because: because.clone(), ..it.clone() });
+                gateway.access.extend(each);
+                check_kept(line, &place, (facts, has_socket), report);
+                kept += 1;
             }
             Err(what) => report.loss(
-                &format!("hba:{number}"),
+                &place.word,
                 format!(
-                    "{place} uses {what}, which the gateway lacks. Without the line, later lines decide \
-                     about its clients. Change the line, and reload"
+                    "{place} uses {what}, which the gateway lacks. Without the line, later lines \
+                     decide about its clients. Change the line, and reload"
+                ),
+            ),
+        }
+        if line.method() != "reject" {
+            let is_kept = rules.is_ok() && (has_socket || line.kind() != "local");
+            ways.push(Way { line, roles: fields[2].clone(), is_kept });
+        }
+    }
+    report.add(Kind::Ok, format!("{kept} lines of pg_hba.conf become access rules"));
+    fill_maps(gateway, (facts, read), report);
+    name_locked_out(facts, &ways, report);
+    if gateway.access.is_empty() {
+        // Without any rule, the gateway lets every role in that has a password.
+        let because = Some("no line of pg_hba.conf lets anybody in".to_owned());
+        gateway.access.push(AccessRule { because, ..AccessRule::for_all(Action::Reject) });
+    }
+}
+
+/// Whether a line matters for any client that the gateway can have.
+fn can_match(line: &HbaLine, facts: &Facts) -> bool {
+    match line.kind() {
+        "hostssl" => facts.has_tls(),
+        "hostgssenc" => line.method() != "reject",
+        _ => true,
+    }
+}
+
+/// Whether PostgreSQL has read the same words.
+fn agrees(line: &HbaLine, fields: &[Vec<Token>]) -> bool {
+    let are_same = |words: &[Token], names: &Option<Vec<String>>| {
+        words.iter().map(|word| &word.text).eq(names.iter().flatten())
+    };
+    matches!(fields, [_, databases, roles, _, ..]
+        if are_same(databases, &line.databases) && are_same(roles, &line.roles))
+}
+
+/// The line's rules. Adds the directory and the empty map that they name. The error names what has no
+/// equivalent.
+fn carry(
+    gateway: &mut Gateway,
+    line: &HbaLine,
+    fields: &[Vec<Token>],
+    facts: &Facts,
+) -> Result<Vec<AccessRule>, String> {
+    let mut alone = Gateway { access: line::rules(line, fields, facts)?, ..Gateway::default() };
+    if line.method() == "ldap" {
+        let written: Vec<&str> = fields[3..].iter().flatten().map(|it| it.text.as_str()).collect();
+        let directory = directory::of_line(line, &written)?;
+        let name = name_for(gateway, &directory);
+        alone.access.iter_mut().for_each(|rule| rule.ldap = Some(name.clone()));
+        alone.ldap.insert(name, directory);
+    }
+    alone.maps.extend(alone.access.iter().filter_map(|rule| Some((rule.map.clone()?, Vec::new()))));
+    if let Some(problem) = alone.validate().first() {
+        let field = problem.field.rsplit('.').next().unwrap_or_default();
+        return Err(format!("a kind of {field} ({})", problem.problem));
+    }
+    gateway.ldap.extend(alone.ldap);
+    gateway.maps.extend(alone.maps);
+    Ok(alone.access)
+}
+
+fn name_for(gateway: &Gateway, directory: &Directory) -> String {
+    let known = gateway.ldap.iter().find(|(_, known)| *known == directory);
+    known.map_or_else(|| format!("directory{}", gateway.ldap.len() + 1), |(name, _)| name.clone())
+}
+
+/// Reports what differs although the line carries over.
+fn check_kept(
+    line: &HbaLine,
+    place: &Place,
+    (facts, has_socket): (&Facts, bool),
+    report: &mut Report,
+) {
+    match (line.method(), line.kind()) {
+        ("ldap", "host" | "hostnossl" | "hostnogssenc") => {
+            let remedy = match facts.has_tls() {
+                true => "Make it hostssl, and reload",
+                false => "Most clients will use the gateway's TLS by themselves: check yours",
+            };
+            let text = format!(
+                "{place} takes LDAP passwords without TLS, and the gateway rejects such logins. {remedy}"
+            );
+            report.loss(&place.word, text);
+        }
+        ("password", _) => report.add(
+            Kind::Differs,
+            format!("{place} takes passwords in clear. The gateway uses SCRAM or MD5, like the method md5"),
+        ),
+        ("trust", "local") if has_socket => report.add(
+            Kind::Warning,
+            format!(
+                "{place} trusts every user who can reach the socket, also on hosts that join: check \
+                 their listen.socket and listen.socket_mode"
+            ),
+        ),
+        _ => {}
+    }
+}
+
+/// Adds the entries of the maps that rules name. Other maps have no effect.
+fn fill_maps(gateway: &mut Gateway, (facts, read): (&Facts, Read<'_>), report: &mut Report) {
+    if gateway.maps.is_empty() {
+        return;
+    }
+    for source in &facts.ident {
+        let place = Place::of(source, facts.setting("ident_file"), "ident");
+        let Some(fields) = place.fields(source, read, report) else { continue };
+        let words: Vec<&Token> = fields.iter().filter_map(|field| field.first()).collect();
+        let [map, name, role, ..] = words[..] else {
+            report.obstacle(format!("{place} has changed during the check. Run it again"));
+            continue;
+        };
+        let Some(entries) = gateway.maps.get_mut(&map.text) else { continue };
+        match mapping(name, role, facts) {
+            Ok(entry) => entries.push(entry),
+            Err(what) => report.loss(
+                &place.word,
+                format!(
+                    "{place} uses {what}, which the gateway lacks. Without the line, its users lose \
+                     their roles. Change the line, and reload"
                 ),
             ),
         }
     }
-    report.add(Kind::Ok, format!("{} lines of pg_hba.conf become access rules", rules.len()));
-    if !facts.members.is_empty() {
-        let groups = some(facts.members.keys());
-        report.add(
-            Kind::Warning,
-            format!("the rules for {groups} name today's members: add later members to the rules"),
+    let names = some(gateway.maps.keys());
+    report.add(
+        Kind::Ok,
+        format!("these maps of pg_ident.conf go into the cluster document: {names}"),
+    );
+}
+
+fn mapping(name: &Token, role: &Token, facts: &Facts) -> Result<Mapping, String> {
+    let mut entry = Mapping::default();
+    match (role.text.strip_prefix('/'), role.group()) {
+        _ if !facts.has_patterns() => entry.role = Some(role.text.clone()),
+        _ if role.is_keyword("all") => entry.role_regex = Some(".*".to_owned()),
+        (Some(regex), _) => entry.role_regex = Some(expressions::carried(regex, false)?),
+        (None, Some(group)) => entry.member_of = Some(group.to_owned()),
+        (None, None) => entry.role = Some(role.text.clone()),
+    }
+    let references = entry.role.as_ref().map_or(0, |role| role.matches(FIRST_GROUP).count());
+    match name.text.strip_prefix('/') {
+        Some(_) if references > 1 => return Err(format!("{FIRST_GROUP} twice")),
+        Some(regex) => entry.name_regex = Some(expressions::carried(regex, references == 1)?),
+        None => entry.name = Some(name.text.clone()),
+    }
+    Ok(entry)
+}
+
+fn name_locked_out(facts: &Facts, ways: &[Way<'_>], report: &mut Report) {
+    if ways.iter().all(|way| way.is_kept) {
+        return;
+    }
+    let is_locked_out = |role: &&LoginRole| {
+        let mut own = ways.iter().filter(|way| way.is_open_to(role, facts)).peekable();
+        own.peek().is_some() && own.all(|way| !way.is_kept)
+    };
+    let names: Vec<_> = facts.roles.iter().filter(is_locked_out).map(|role| &role.name).collect();
+    if !names.is_empty() {
+        let text = format!(
+            "these roles lose their only way in, because no socket or line is left for them, or they \
+             lack a password: {}",
+            quorate_core::because::list(names)
         );
+        report.add(Kind::Warning, text);
     }
-    if rules.is_empty() {
-        // Without any rule, the gateway lets every role in that has a password.
-        let [database, role, address] = ["*"; 3].map(|all| vec![all.to_owned()]);
-        let because = Some("pg_hba.conf let nobody in over the network".to_owned());
-        rules.push(AccessRule {
-            database,
-            role,
-            address,
-            tls: TlsNeed::Any,
-            action: Action::Reject,
-            because,
-        });
-    }
-    rules
 }
 
-/// The error names what has no equivalent.
-fn rule(line: &HbaLine, members: &BTreeMap<String, Vec<String>>) -> Result<AccessRule, String> {
-    let method = line.method.as_deref().unwrap_or_default();
-    let action = match method {
-        "scram-sha-256" | "md5" | "password" => Action::Password,
-        "cert" => Action::Certificate,
-        "trust" => Action::Trust,
-        "reject" => Action::Reject,
-        other => return Err(format!("the method {other}")),
-    };
-    let mut tls = match line.kind.as_deref().unwrap_or_default() {
-        "host" | "hostnossl" | "hostnogssenc" => TlsNeed::Any,
-        "hostssl" => TlsNeed::Required,
-        other => return Err(format!("the connection type {other}")),
-    };
-    for option in &line.options {
-        match (option.as_str(), action) {
-            ("clientcert=verify-full", Action::Certificate | Action::Reject)
-            | ("clientname=CN", _) => {}
-            ("clientcert=verify-full", _) => tls = TlsNeed::Certificate,
-            _ => return Err(format!("the option {option}")),
-        }
-    }
-    let address = address(line, action)?;
-    let is_local = Address::parse(&address)?.is_loopback();
-    if action == Action::Trust && !is_local && tls != TlsNeed::Certificate {
-        return Err("trust for other hosts".to_owned());
-    }
-    let mut role = Vec::new();
-    for name in line.roles.iter().flatten() {
-        match members.get(name) {
-            Some(members) => {
-                role.extend(members.iter().map(|m| exact(m)).collect::<Result<Vec<_>, _>>()?)
+impl Way<'_> {
+    /// Whether the role could log in by it, from some address to some database.
+    fn is_open_to(&self, role: &LoginRole, facts: &Facts) -> bool {
+        let names_role = |word: &Token| match word.text.strip_prefix('/') {
+            Some(text) if facts.has_patterns() => {
+                regex(text).is_ok_and(|it| it.is_match(&role.name))
             }
-            None => role.push(pattern(name, &[])?),
-        }
-    }
-    let database = line
-        .databases
-        .iter()
-        .flatten()
-        .map(|name| pattern(name, &["sameuser", "samerole", "samegroup"]));
-    let database = database.collect::<Result<_, _>>()?;
-    Ok(AccessRule { database, role, address: vec![address], tls, action, because: None })
-}
-
-fn pattern(name: &str, keywords: &[&str]) -> Result<String, String> {
-    match name {
-        "all" => Ok("*".to_owned()),
-        _ if keywords.contains(&name) => Err(name.to_owned()),
-        _ if name.starts_with('/') => Err("a regular expression".to_owned()),
-        _ => exact(name),
+            _ if word.group().is_some() => {
+                facts.members.get(&word.text).is_some_and(|all| all.contains(&role.name))
+            }
+            _ => word.is_keyword("all") || word.text == role.name,
+        };
+        let has_proof = match self.line.method() {
+            "scram-sha-256" => role.has_scram,
+            "md5" | "password" => role.has_password,
+            _ => true,
+        };
+        has_proof && self.roles.iter().any(names_role)
     }
 }
 
-/// In a rule, `*` would match other names too.
-fn exact(name: &str) -> Result<String, String> {
-    if name.contains('*') { Err("a name with *".to_owned()) } else { Ok(name.to_owned()) }
+/// A line, as the report names it.
+struct Place {
+    file: std::path::PathBuf,
+    /// The file's name, from the main file's directory.
+    name: String,
+    number: u32,
+    /// The word for `--accept`.
+    word: String,
 }
 
-fn address(line: &HbaLine, action: Action) -> Result<String, String> {
-    let text = line.address.as_deref().unwrap_or_default();
-    let (base, ones, leading): (IpAddr, _, _) = match (text.parse(), line.mask) {
-        (Ok(IpAddr::V4(base)), Some(IpAddr::V4(mask))) => {
-            let mask = mask.to_bits();
-            (
-                Ipv4Addr::from_bits(base.to_bits() & mask).into(),
-                mask.count_ones(),
-                mask.leading_ones(),
-            )
-        }
-        (Ok(IpAddr::V6(base)), Some(IpAddr::V6(mask))) => {
-            let mask = mask.to_bits();
-            (
-                Ipv6Addr::from_bits(base.to_bits() & mask).into(),
-                mask.count_ones(),
-                mask.leading_ones(),
-            )
-        }
-        _ if text == "all" => return Ok("*".to_owned()),
-        _ if text == "localhost" && action != Action::Reject => return Ok("local".to_owned()),
-        _ => return Err(format!("the address {text}")),
-    };
-    if ones == leading { Ok(format!("{base}/{ones}")) } else { Err("a mask with gaps".to_owned()) }
+impl Place {
+    fn of(source: &Source, main: &str, kind: &str) -> Self {
+        let (file, main) = (Path::new(source.file.as_deref().unwrap_or(main)), Path::new(main));
+        let name = main.parent().and_then(|dir| file.strip_prefix(dir).ok()).unwrap_or(file);
+        let (name, number) = (name.display().to_string(), source.line.unwrap_or_default());
+        let word = match file == main {
+            true => format!("{kind}:{number}"),
+            false => format!("{kind}:{name}:{number}"),
+        };
+        Self { file: file.to_owned(), name, number, word }
+    }
+
+    /// The line's words. `None` after an obstacle.
+    fn fields(
+        &self,
+        source: &Source,
+        read: Read<'_>,
+        report: &mut Report,
+    ) -> Option<Vec<Vec<Token>>> {
+        let fields = match &source.error {
+            Some(error) => Err(format!("has an error, so the file is not in force: {error}")),
+            None => tokens::fields(&self.file, self.number, read)
+                .map_err(|why| format!("is unreadable: {why}")),
+        };
+        fields.map_err(|why| report.obstacle(format!("{self} {why}. Correct it"))).ok()
+    }
+}
+
+impl std::fmt::Display for Place {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "line {} of {}", self.number, self.name)
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use expect_test::expect;
-    use quorate_core::gateway::Gateway;
-    use quorate_core::gateway::access::AccessRules;
-
-    use super::*;
-
-    /// Lines as `pg_hba_file_rules` shows them: type, databases, roles, address, mask, method, options.
-    fn carried(lines: &str, accepted: &[String]) -> String {
-        let hba = lines.trim().lines().zip(1..).map(|(text, number)| {
-            let words: Vec<String> = text.split_whitespace().map(str::to_owned).collect();
-            let names = |at: usize| Some(words[at].split(',').map(str::to_owned).collect());
-            HbaLine {
-                line: Some(number),
-                kind: Some(words[0].clone()),
-                databases: names(1),
-                roles: names(2),
-                address: Some(words[3].clone()),
-                mask: words[4].parse().ok(),
-                method: Some(words[5].clone()),
-                options: words[6..].into(),
-                error: None,
-            }
-        });
-        let members = [("+staff".to_owned(), vec!["staff".to_owned(), "ann".to_owned()])];
-        let members = members.into_iter().filter(|_| lines.contains('+')).collect();
-        let mut report = Report::new(accepted);
-        let access = rules(&Facts { hba: hba.collect(), members, ..Facts::default() }, &mut report);
-        AccessRules::new(&Gateway { access: access.clone(), ..Gateway::default() }).unwrap();
-        let text = |r: &AccessRule| {
-            let [database, role, address] =
-                [&r.database, &r.role, &r.address].map(|all| all.join(","));
-            format!("{database} {role} {address} {:?} {:?}\n", r.tls, r.action)
-        };
-        access.iter().map(text).collect::<String>() + &report.to_string()
-    }
-
-    #[test]
-    fn ordinary_lines_become_rules_in_their_order() {
-        let lines = "
-            local all postgres - - peer
-            host all all 127.0.0.1 255.255.255.255 trust
-            host all mallory all - reject
-            host replication repl 10.0.0.7 255.255.255.0 md5
-            hostssl shop,crm +staff fd00::1 ffff:ffff:: scram-sha-256 clientcert=verify-full
-            hostssl all robot all - cert clientcert=verify-full
-            hostnossl all all all - reject
-            host all all 0.0.0.0 0.0.0.0 scram-sha-256";
-        expect![[r#"
-            * * 127.0.0.1/32 Any Trust
-            * mallory * Any Reject
-            replication repl 10.0.0.0/24 Any Password
-            shop,crm staff,ann fd00::/32 Certificate Password
-            * robot * Required Certificate
-            * * 0.0.0.0/0 Required Password
-            ok        6 lines of pg_hba.conf become access rules
-            differs   line 7 of pg_hba.conf rejects some clients without TLS, so all later lines require TLS
-            warning   the rules for +staff name today's members: add later members to the rules
-        "#]].assert_eq(&carried(lines, &[]));
-    }
-
-    #[test]
-    fn each_line_without_an_equivalent_is_named_and_nobody_gets_in_by_it() {
-        let lines = "
-            host all all 10.0.0.0 255.0.0.0 ldap
-            host all all 10.0.0.0 255.0.0.0 trust
-            host sameuser all all - md5
-            host all /^app all - md5
-            host all all .example.org - md5
-            host all a* all - md5
-            host all all 10.0.0.0 255.0.255.0 md5
-            hostssl all all all - cert map=people clientcert=verify-full
-            hostssl all all all - md5 clientcert=verify-ca";
-        expect![[r#"
-            * * * Any Reject
-            ok        0 lines of pg_hba.conf become access rules
-            accepted  line 1 of pg_hba.conf uses the method ldap, which the gateway lacks. Without the line, later lines decide about its clients. Change the line, and reload
-            OBSTACLE  line 2 of pg_hba.conf uses trust for other hosts, which the gateway lacks. Without the line, later lines decide about its clients. Change the line, and reload. Or add --accept hba:2
-            OBSTACLE  line 3 of pg_hba.conf uses sameuser, which the gateway lacks. Without the line, later lines decide about its clients. Change the line, and reload. Or add --accept hba:3
-            OBSTACLE  line 4 of pg_hba.conf uses a regular expression, which the gateway lacks. Without the line, later lines decide about its clients. Change the line, and reload. Or add --accept hba:4
-            OBSTACLE  line 5 of pg_hba.conf uses the address .example.org, which the gateway lacks. Without the line, later lines decide about its clients. Change the line, and reload. Or add --accept hba:5
-            OBSTACLE  line 6 of pg_hba.conf uses a name with *, which the gateway lacks. Without the line, later lines decide about its clients. Change the line, and reload. Or add --accept hba:6
-            OBSTACLE  line 7 of pg_hba.conf uses a mask with gaps, which the gateway lacks. Without the line, later lines decide about its clients. Change the line, and reload. Or add --accept hba:7
-            OBSTACLE  line 8 of pg_hba.conf uses the option map=people, which the gateway lacks. Without the line, later lines decide about its clients. Change the line, and reload. Or add --accept hba:8
-            OBSTACLE  line 9 of pg_hba.conf uses the option clientcert=verify-ca, which the gateway lacks. Without the line, later lines decide about its clients. Change the line, and reload. Or add --accept hba:9
-        "#]].assert_eq(&carried(lines, &["hba:1".to_owned()]));
-    }
-}
+mod tests;

@@ -13,7 +13,7 @@ pub(super) const UNLOGGED: &str = "SELECT to_jsonb(ARRAY(SELECT oid::regclass::t
      WHERE relpersistence = 'u' AND relkind IN ('r', 'S') AND pg_relation_size(oid) > 0 ORDER BY 1))";
 
 /// The answer to [`QUERY`].
-#[derive(Debug, Default, Deserialize)]
+#[derive(Default, Deserialize)]
 pub(super) struct Facts {
     pub is_standby: bool,
     pub is_superuser: bool,
@@ -33,6 +33,11 @@ pub(super) struct Facts {
     pub hasty: Vec<String>,
     pub file_errors: Vec<String>,
     pub hba: Vec<HbaLine>,
+    /// The lines of `pg_ident.conf`.
+    pub ident: Vec<Source>,
+    pub roles: Vec<LoginRole>,
+    /// Databases with an event trigger on `login`.
+    pub login_triggers: Vec<String>,
     /// The members of each `+group` in `pg_hba.conf`.
     pub members: BTreeMap<String, Vec<String>>,
     pub databases: Vec<String>,
@@ -49,10 +54,21 @@ pub(super) struct Facts {
     pub clients: Vec<Client>,
 }
 
-/// A row of `pg_hba_file_rules`. A line with an error lacks most fields.
+/// Where a line is.
 #[derive(Debug, Default, Deserialize)]
-pub(super) struct HbaLine {
+pub(super) struct Source {
+    /// `None`: the main file.
+    pub file: Option<String>,
     pub line: Option<u32>,
+    pub error: Option<String>,
+}
+
+/// A row of `pg_hba_file_rules`. A line with an error lacks most fields. It has no `Debug`, because an
+/// option can be a password.
+#[derive(Default, Deserialize)]
+pub(super) struct HbaLine {
+    #[serde(flatten)]
+    pub source: Source,
     pub kind: Option<String>,
     pub databases: Option<Vec<String>>,
     pub roles: Option<Vec<String>>,
@@ -60,7 +76,28 @@ pub(super) struct HbaLine {
     pub mask: Option<IpAddr>,
     pub method: Option<String>,
     pub options: Vec<String>,
-    pub error: Option<String>,
+}
+
+impl HbaLine {
+    pub(super) fn kind(&self) -> &str {
+        self.kind.as_deref().unwrap_or_default()
+    }
+
+    pub(super) fn method(&self) -> &str {
+        self.method.as_deref().unwrap_or_default()
+    }
+
+    pub(super) fn option(&self, name: &str) -> Option<&str> {
+        self.options.iter().find_map(|option| option.strip_prefix(name)?.strip_prefix('='))
+    }
+}
+
+/// A role that may log in.
+#[derive(Debug, Deserialize)]
+pub(super) struct LoginRole {
+    pub name: String,
+    pub has_password: bool,
+    pub has_scram: bool,
 }
 
 /// Somebody who is connected now.
@@ -69,12 +106,23 @@ pub(super) struct Client {
     pub role: String,
     /// `None`: the Unix socket.
     pub address: Option<IpAddr>,
+    pub application: String,
 }
 
 impl Facts {
     /// The value with which the server runs. Empty if it has no such setting.
     pub(super) fn setting(&self, name: &str) -> &str {
         self.current.get(name).and_then(Option::as_deref).unwrap_or_default()
+    }
+
+    pub(super) fn has_tls(&self) -> bool {
+        self.setting("ssl") == "on"
+    }
+
+    /// Whether the server has PostgreSQL 16's regular expressions in `pg_hba.conf`, and its words for
+    /// roles in `pg_ident.conf`.
+    pub(super) fn has_patterns(&self) -> bool {
+        self.number("server_version_num") >= 160_000
     }
 
     pub(super) fn number(&self, name: &str) -> u64 {

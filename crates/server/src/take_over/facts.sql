@@ -12,7 +12,8 @@ SELECT jsonb_build_object(
         SELECT coalesce(jsonb_object_agg(name, value ORDER BY place), '{}') FROM (
             SELECT lower(name), setting, seqno FROM pg_file_settings WHERE name IS NOT NULL
             UNION ALL SELECT lower(name), concat(reset_val, CASE WHEN unit !~ '^[0-9]' THEN unit END), NULL
-            FROM pg_settings WHERE source = 'command line') settings (name, value, place)),
+            FROM pg_settings WHERE source = 'command line'
+                OR source = 'environment variable' AND name IN ('DateStyle', 'client_encoding')) settings (name, value, place)),
     'waiting', ARRAY(SELECT name FROM pg_settings WHERE pending_restart AND source <> 'command line' ORDER BY 1),
     'reserved_roles', ARRAY(
         SELECT rolname FROM pg_roles WHERE rolcanlogin AND rolname ILIKE 'quorate_%' ORDER BY 1),
@@ -25,12 +26,22 @@ SELECT jsonb_build_object(
         SELECT format('%s, line %s: %s', sourcefile, sourceline, error) FROM pg_file_settings f
         WHERE error IS NOT NULL AND NOT EXISTS (
             SELECT FROM pg_settings s WHERE lower(s.name) = lower(f.name) AND context = 'postmaster')),
+    -- Version 15 lacks the column file_name.
     'hba', ARRAY(
-        SELECT jsonb_build_object('line', line_number, 'kind', type, 'databases', database, 'roles', user_name,
-            'address', address, 'mask', netmask, 'method', auth_method, 'error', error,
-            -- Other options may hold passwords.
-            'options', ARRAY(SELECT o FROM unnest(options) o WHERE o ~ '^(map|clientcert|clientname)='))
-        FROM pg_hba_file_rules),
+        SELECT jsonb_build_object('line', line_number, 'file', to_jsonb(r) -> 'file_name', 'error', error,
+            'kind', type, 'databases', database, 'roles', user_name, 'address', address, 'mask', netmask,
+            'method', auth_method,
+            'options', ARRAY(SELECT o FROM unnest(options) o WHERE o ~ '^(map=|clientcert=|ldap)'))
+        FROM pg_hba_file_rules r),
+    'ident', ARRAY(
+        SELECT jsonb_build_object('line', line_number, 'file', to_jsonb(m) -> 'file_name', 'error', error)
+        FROM pg_ident_file_mappings m),
+    'roles', ARRAY(
+        SELECT jsonb_build_object('name', rolname, 'has_password', rolpassword IS NOT NULL,
+            'has_scram', coalesce(rolpassword LIKE 'SCRAM-%', false))
+        FROM pg_authid WHERE rolcanlogin AND rolname <> 'quorate' ORDER BY rolname),
+    'login_triggers', ARRAY(
+        SELECT datname FROM pg_database d WHERE to_jsonb(d) ->> 'dathasloginevt' = 'true' ORDER BY 1),
     'members', (
         WITH RECURSIVE members (role, member) AS (
             SELECT oid, oid FROM pg_roles
@@ -50,6 +61,7 @@ SELECT jsonb_build_object(
     'standbys', (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walsender' AND datid IS NULL),
     'senders', (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walsender'),
     'clients', ARRAY(
-        SELECT DISTINCT jsonb_build_object('role', usename, 'address', host(client_addr)) FROM pg_stat_activity
+        SELECT DISTINCT jsonb_build_object('role', usename, 'address', host(client_addr),
+            'application', application_name) FROM pg_stat_activity
         WHERE client_port IS NOT NULL AND usename IS NOT NULL AND pid <> pg_backend_pid()),
     'is_superuser', current_setting('is_superuser')::boolean)

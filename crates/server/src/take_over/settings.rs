@@ -1,7 +1,6 @@
 //! Decides which of a server's settings go into the cluster document. Pure.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use quorate_postgres::Settings;
 use quorate_postgres::limits::WAL_SENDERS_MIN;
@@ -9,27 +8,56 @@ use quorate_postgres::limits::WAL_SENDERS_MIN;
 use super::facts::Facts;
 use super::report::{Kind, Report, some};
 
-/// Settings about the former host's places and ports, or about streaming from the former primary.
-/// Their replacement is what a take-over is for, so the report does not list them.
-const REPLACED: [&str; 13] = [
-    "cluster_name",
+/// Settings whose effect the take-over keeps by other means, or reports in a line of its own.
+const REPLACED: [&str; 18] = [
     "config_file",
     "data_directory",
-    "external_pid_file",
     "hba_file",
-    "hot_standby",
     "ident_file",
     "listen_addresses",
     "port",
-    "primary_",
-    "recovery_",
     "ssl",
-    "unix_socket_",
+    "ssl_ca_file",
+    "ssl_cert_file",
+    "ssl_crl_dir",
+    "ssl_crl_file",
+    "ssl_key_file",
+    "ssl_min_protocol_version",
+    "ssl_passphrase_command",
+    "ssl_passphrase_command_supports_reload",
+    "unix_socket_directories",
+    "unix_socket_group",
+    "unix_socket_permissions",
 ];
 
-/// Settings about standbys that Quorate does not manage.
-const OF_FORMER_STANDBYS: [&str; 3] =
-    ["archive_cleanup_command", "sync_replication_slots", "synchronized_standby_slots"];
+/// Beginnings of the settings about the former service, and about standbys that Quorate does not manage.
+const OF_FORMER_SERVICE: [&str; 10] = [
+    "archive_cleanup_command",
+    "cluster_name",
+    "external_pid_file",
+    "primary_",
+    "promote_trigger_file",
+    "recovery_end_command",
+    "recovery_min_apply_delay",
+    "recovery_target",
+    "sync_replication_slots",
+    "synchronized_standby_slots",
+];
+
+/// Beginnings of the settings about clients' connections, which end at the gateway.
+const OF_CONNECTIONS: [&str; 8] = [
+    "authentication_timeout",
+    "bonjour",
+    "client_connection_check_interval",
+    "gss_",
+    "krb_",
+    "oauth_",
+    "ssl_",
+    "tcp_",
+];
+
+/// Libraries that delay, limit or bar logins, by PostgreSQL's hook for authentication.
+const LOGIN_LIBRARIES: [&str; 4] = ["auth_delay", "credcheck", "pg_auth_mon", "login_hook"];
 
 const WAL_SENDERS: &str = "max_wal_senders";
 /// Senders beside today's: one for commits, one for a backup, and two for the copy of a new node.
@@ -37,21 +65,41 @@ const WAL_SENDERS_SPARE: u64 = 4;
 
 /// Whether a setting is about a server's own host or standbys, and so means nothing in a cluster.
 pub fn is_of_former_host(name: &str) -> bool {
-    REPLACED.iter().any(|start| name.starts_with(start)) || OF_FORMER_STANDBYS.contains(&name)
+    REPLACED.contains(&name) || name.starts_with("ssl_") || is_among(name, &OF_FORMER_SERVICE)
 }
 
-/// The settings for `[postgresql]`. `is_owned` tells whether Quorate chooses a setting itself.
+fn is_among(name: &str, beginnings: &[&str]) -> bool {
+    beginnings.iter().any(|beginning| name.starts_with(beginning))
+}
+
+/// The settings for `[postgresql]`. `is_owned` tells whether Quorate chooses a setting itself. Each
+/// setting that is not at its default is carried over, replaced with the same effect, or reported.
 pub(super) fn carried(
     facts: &Facts,
     is_owned: impl Fn(&str) -> bool,
     report: &mut Report,
 ) -> BTreeMap<String, String> {
-    let chosen =
-        facts.chosen.iter().filter(|(name, _)| !REPLACED.iter().any(|r| name.starts_with(r)));
-    let (left, mut carried): (BTreeMap<_, _>, BTreeMap<_, _>) =
-        chosen.map(|(name, value)| (name.clone(), value.clone())).partition(|(name, _)| {
-            name != WAL_SENDERS && is_owned(name) || OF_FORMER_STANDBYS.contains(&name.as_str())
-        });
+    let (mut carried, mut left, mut of_connections) = (BTreeMap::new(), Vec::new(), Vec::new());
+    for (name, value) in facts.chosen.iter().filter(|(name, _)| !REPLACED.contains(&name.as_str()))
+    {
+        if is_among(name, &OF_CONNECTIONS) {
+            of_connections.push(name);
+        } else if name != WAL_SENDERS && is_owned(name) || is_among(name, &OF_FORMER_SERVICE) {
+            left.push(name);
+        }
+        // Some settings about connections also count for those that the server opens.
+        if !is_of_former_host(name) && !is_owned(name) {
+            carried.insert(name.clone(), value.clone());
+        }
+    }
+    if !of_connections.is_empty() {
+        let names = quorate_core::because::list(of_connections);
+        report.add(
+            Kind::Differs,
+            format!("the gateway's connections ignore these settings: {names}"),
+        );
+    }
+    check_logins(facts, report);
     carried.remove(WAL_SENDERS);
     carried
         .extend(wal_senders(facts, report).map(|most| (WAL_SENDERS.to_owned(), most.to_string())));
@@ -64,7 +112,7 @@ pub(super) fn carried(
         ),
     );
     if !left.is_empty() {
-        let names = quorate_core::because::list(left.keys());
+        let names = quorate_core::because::list(left);
         report.add(Kind::Differs, format!("Quorate chooses these settings itself: {names}"));
     }
     if !facts.waiting.is_empty() {
@@ -98,6 +146,32 @@ pub(super) fn carried(
         );
     }
     carried
+}
+
+/// What decides about logins besides `pg_hba.conf`, and sees only the gateway's connections afterwards.
+fn check_logins(facts: &Facts, report: &mut Report) {
+    let loaded =
+        ["shared_preload_libraries", "session_preload_libraries"].map(|it| facts.setting(it));
+    let libraries =
+        LOGIN_LIBRARIES.iter().filter(|name| loaded.iter().any(|it| it.contains(*name)));
+    let mut all: Vec<String> = libraries.map(|name| format!("the library {name}")).collect();
+    all.extend(facts.login_triggers.iter().map(|name| format!("a login trigger in {name}")));
+    all.extend(
+        (facts.setting("db_user_namespace") == "on").then(|| "db_user_namespace".to_owned()),
+    );
+    if !all.is_empty() {
+        let text = format!(
+            "the gateway checks logins and shares server connections, so these no longer see each \
+             login: {}. Replace them by access rules",
+            some(all)
+        );
+        report.loss("login-hooks", text);
+    }
+    if facts.databases.iter().any(|name| name == quorate_gateway::limits::CONSOLE_DATABASE) {
+        let text = "no client can reach the database quorate, because that is the name of the \
+                    gateway's console. Rename the database";
+        report.loss("database", text);
+    }
 }
 
 /// The server's `max_wal_senders`, if Quorate's own value would do harm. A standby stops replay when
@@ -143,20 +217,4 @@ pub(super) fn check(facts: &Facts, report: &mut Report) {
     if facts.is_standby && facts.number("recovery_min_apply_delay") > 0 {
         report.loss("delay", "this is a delayed standby, and would replay everything at once. Join a new node with the role `delayed` instead");
     }
-}
-
-/// The gateway's address that clients of the former server reach.
-pub(super) fn former_address(facts: &Facts, port: u16) -> SocketAddr {
-    let is_far_v6 = |address: IpAddr| address.to_canonical().is_ipv6() && !address.is_loopback();
-    let all = match facts.clients.iter().filter_map(|client| client.address).any(is_far_v6) {
-        // Linux lets clients of IPv4 reach this address too.
-        true => IpAddr::from(Ipv6Addr::UNSPECIFIED),
-        false => IpAddr::from(Ipv4Addr::UNSPECIFIED),
-    };
-    let address = match facts.setting("listen_addresses").trim() {
-        "" | "localhost" => Ipv4Addr::LOCALHOST.into(),
-        // The access rules still decide who gets in.
-        one_or_more => one_or_more.parse().unwrap_or(all),
-    };
-    SocketAddr::new(address, port)
 }

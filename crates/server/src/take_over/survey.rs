@@ -1,20 +1,21 @@
 //! The check before a take-over. It changes nothing, and lists every obstacle that it can see.
 
-use std::collections::BTreeSet;
-use std::net::TcpListener;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use quorate_core::document::{Document, Level};
 use quorate_core::gateway::Gateway;
+use quorate_core::gateway::ldap::Directory;
 use quorate_core::human_readable::bytes;
 use quorate_postgres::{FORMER_FILES, FormerServer, Install, ServerOptions, User};
 
 use super::facts::{self, Facts};
 use super::report::{Kind, Report, some};
 use super::service::Service;
-use super::{Checked, Record, Stage, access, settings};
-use crate::config::{Config, Listen, TlsFile, with_hint};
+use super::{Checked, Record, Stage, access, certificates, listeners, settings};
+use crate::config::{Config, with_hint};
 use crate::database::server_options;
 
 /// What an operator asks for.
@@ -28,6 +29,8 @@ pub struct Request<'a> {
     pub joins: bool,
     /// Whether the gateway gets the server's address.
     pub keeps_address: bool,
+    /// Whether it gets the directories of the server's Unix sockets.
+    pub keeps_sockets: bool,
     /// The words of the losses that the operator accepts.
     pub accepted: &'a [String],
 }
@@ -40,8 +43,7 @@ pub struct Plan {
     pub document: Document,
     pub(super) server: FormerServer,
     pub(super) record: Record,
-    /// Copies of the TLS files in the data directory, which a rewind would replace.
-    pub(super) certificates: Vec<(PathBuf, Vec<u8>)>,
+    pub(super) certificates: certificates::Copies,
 }
 
 /// Checks a data directory and its running server.
@@ -108,12 +110,14 @@ async fn plan(request: Request<'_>, report: &mut Report) -> Result<Plan, String>
     let earlier =
         earlier.filter(|r| r.stage == Stage::Prepared && r.system_id == control.system_id);
     let service = earlier.map_or(service, |record| record.service);
+    let listen = &mut config.file.listen;
     if request.keeps_address {
-        config.file.listen.gateway = settings::former_address(&facts, server.port);
+        listeners::keep_addresses(&facts, server.port, listen, report);
     }
-    check_clients(&facts, &config.file.listen, server.port, report);
-    let mut certificates = Vec::new();
-    config.file.tls = tls(&facts, &config, &options, &mut certificates, report);
+    listeners::check_ports(listen, server.port, report);
+    listeners::keep_sockets((&facts, &options), request.keeps_sockets, listen, report);
+    listeners::check_backup_programs(&facts, &options, report);
+    let has_socket = !listen.socket.0.is_empty();
     let document = match joins {
         true => {
             let text = "the cluster document replaces this server's settings and pg_hba.conf";
@@ -123,9 +127,15 @@ async fn plan(request: Request<'_>, report: &mut Report) -> Result<Plan, String>
         false => {
             check_applications(&facts, report);
             tell_what_follows(&facts, report);
-            Some(first_document(&server, &options, &facts, report).await)
+            let mut document = first_document(&server, &options, &facts, has_socket, report).await;
+            certificates::try_directories(&mut document.gateway, report).await;
+            Some(document)
         }
     };
+    let gateway = document.as_ref().map(|it| it.gateway.clone()).unwrap_or_default();
+    let mut certificates = Vec::new();
+    config.file.tls =
+        certificates::of_node((&facts, &options), (&config, &gateway), &mut certificates, report);
     let (system_id, is_standby) = (control.system_id, facts.is_standby);
     let checked =
         document.clone().map(|document| Checked { document, accepted: request.accepted.to_vec() });
@@ -138,12 +148,21 @@ async fn first_document(
     server: &FormerServer,
     options: &ServerOptions,
     facts: &Facts,
+    has_socket: bool,
     report: &mut Report,
 ) -> Document {
     let mut document = Document { gateway: Gateway::of_new_cluster(), ..Document::default() };
     let is_owned = |name: &str| quorate_postgres::check_setting(options, name, "").is_err();
     document.postgresql = settings::carried(facts, is_owned, report);
-    document.gateway.access = access::rules(facts, report);
+    let files = RefCell::new(BTreeMap::new());
+    let read = move |path: &Path| {
+        let text = || crate::tls::pem::read(path).map_err(|error| format!("{error:#}"));
+        let text = || text().map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        files.borrow_mut().entry(path.to_owned()).or_insert_with(text).clone()
+    };
+    access::translate(&mut document.gateway, (facts, &read), has_socket, report);
+    drop(read);
+    certificates::of_cluster((facts, options), &mut document.gateway, report);
     if facts.setting("synchronous_commit") == "remote_apply" {
         document.level = Level::Applied;
     }
@@ -172,7 +191,7 @@ pub(super) async fn changes(
 ) -> Result<Vec<String>, String> {
     let (facts, mut report) = (ask(server, options).await?, Report::new(&checked.accepted));
     let (before, now) =
-        (&checked.document, first_document(server, options, &facts, &mut report).await);
+        (&checked.document, first_document(server, options, &facts, true, &mut report).await);
     let obstacles = report.lines().into_iter().filter(|line| line.kind == Kind::Obstacle);
     let mut changes: Vec<String> = obstacles.map(|line| line.text.clone()).collect();
     let names = before.postgresql.keys().chain(now.postgresql.keys());
@@ -182,7 +201,18 @@ pub(super) async fn changes(
         .collect();
     settings.extend((before.level != now.level).then_some("synchronous_commit"));
     changes.extend((!settings.is_empty()).then(|| format!("the settings {}", some(settings))));
-    changes.extend((before.gateway.access != now.gateway.access).then(|| "pg_hba.conf".to_owned()));
+    let (before, now) = (&before.gateway, &now.gateway);
+    // Only the check has looked for the directories' CAs.
+    let directories = before.ldap.values().map(|it| Directory { ca: None, ..it.clone() });
+    let has_same_lines = before.access == now.access && directories.eq(now.ldap.values().cloned());
+    let tls = |it: &Gateway| (it.client_ca.clone(), it.client_crl.clone(), it.tls_min_version);
+    let files = [
+        (has_same_lines, "pg_hba.conf"),
+        (before.maps == now.maps, "pg_ident.conf"),
+        (tls(before) == tls(now), "the clients' CAs, their revocation lists, or the TLS version"),
+    ];
+    changes
+        .extend(files.iter().filter(|(is_same, _)| !is_same).map(|(_, name)| (*name).to_owned()));
     Ok(changes)
 }
 
@@ -195,8 +225,8 @@ fn check_applications(facts: &Facts, report: &mut Report) {
     );
     report.add(
         Kind::Differs,
-        "inet_client_addr() returns NULL, because PostgreSQL sees only the gateway: look at audit \
-         triggers and policies",
+        "PostgreSQL sees only the gateway, so inet_client_addr() and system_user are NULL, and \
+         pg_stat_ssl shows no TLS: look at audit triggers and policies",
     );
     if !facts.hasty.is_empty() {
         let names = some(&facts.hasty);
@@ -289,102 +319,6 @@ fn check_part(facts: &Facts, joins: bool, report: &mut Report) {
         _ => return,
     };
     report.obstacle(obstacle);
-}
-
-fn check_clients(facts: &Facts, listen: &Listen, port: u16, report: &mut Report) {
-    let gateway = listen.gateway;
-    match gateway.port() == port {
-        true => report.add(Kind::Ok, format!("the gateway listens on {gateway}")),
-        false => report.add(
-            Kind::Warning,
-            format!(
-                "the gateway listens on {gateway}: clients and standbys that use port {port} fail"
-            ),
-        ),
-    }
-    busy_ports(listen, Some(port)).into_iter().for_each(|text| report.obstacle(text));
-    let local = facts.clients.iter().filter(|client| client.address.is_none());
-    let local: BTreeSet<&str> = local.map(|client| client.role.as_str()).collect();
-    let change = "the gateway has no Unix socket, so clients on this host need host=127.0.0.1 and a password";
-    match local.is_empty() {
-        true => report.add(Kind::Differs, change),
-        false => report.loss(
-            "socket",
-            format!(
-                "{change}. These roles use the socket now: {}. Change their clients",
-                some(local)
-            ),
-        ),
-    }
-}
-
-/// A sentence for each port that the node could not open. The former server's port will be free.
-pub(super) fn busy_ports(listen: &Listen, former: Option<u16>) -> Vec<String> {
-    let ports = [("--gateway", listen.gateway), ("--link", listen.link), ("--web", listen.web)];
-    let busy = ports.into_iter().filter_map(|(option, mut at)| {
-        if option == "--gateway" && Some(at.port()) == former {
-            at.set_port(0);
-        }
-        Some(format!(
-            "cannot listen on {at} ({}): choose another {option}",
-            TcpListener::bind(at).err()?
-        ))
-    });
-    busy.collect()
-}
-
-/// The server's own certificate, so that clients which verify it go on trusting it.
-fn tls(
-    facts: &Facts,
-    config: &Config,
-    options: &ServerOptions,
-    copies: &mut Vec<(PathBuf, Vec<u8>)>,
-    report: &mut Report,
-) -> Option<TlsFile> {
-    if facts.setting("ssl") != "on" {
-        return None;
-    }
-    if !facts.setting("ssl_crl_file").is_empty() || !facts.setting("ssl_crl_dir").is_empty() {
-        report.loss(
-            "revocation",
-            "the gateway reads no list of revoked certificates, and would let their owners in",
-        );
-    }
-    let path = |name| {
-        Some(facts.setting(name))
-            .filter(|path| !path.is_empty())
-            .map(|path| options.data_dir.join(path))
-    };
-    let mut files = TlsFile {
-        certificate: path("ssl_cert_file")?,
-        key: path("ssl_key_file")?,
-        client_ca: path("ssl_ca_file"),
-    };
-    let mut copy = |files: &mut TlsFile| -> anyhow::Result<()> {
-        crate::tls::check_files(files)?;
-        let all = [Some(&mut files.certificate), Some(&mut files.key), files.client_ca.as_mut()];
-        for (path, name) in all.into_iter().zip(["server.crt", "server.key", "client-ca.crt"]) {
-            let Some(path) = path.filter(|path| path.starts_with(&options.data_dir)) else {
-                continue;
-            };
-            let (content, _) = quorate_postgres::read_owned(options, path)?;
-            *path = config.take_over_dir().join(name);
-            copies.push((path.clone(), content));
-        }
-        Ok(())
-    };
-    if let Err(error) = copy(&mut files) {
-        report.loss("certificate", format!("{error:#}. The gateway would show a certificate of the cluster's own CA, which clients that verify do not trust yet"));
-        return None;
-    }
-    report.add(
-        Kind::Ok,
-        format!(
-            "the gateway shows the server's certificate: renew it in {}",
-            files.certificate.display()
-        ),
-    );
-    Some(files)
 }
 
 /// Quorate starts every server as a standby, and that empties unlogged relations.

@@ -35,7 +35,7 @@ fn rule(role: &str, action: Action) -> AccessRule {
         address: vec!["local".into()],
         tls: TlsNeed::Any,
         action,
-        because: None,
+        ..AccessRule::for_all(Action::Reject)
     }
 }
 
@@ -130,6 +130,7 @@ impl World for Town {
             may_log_in: true,
             expired: false,
             superuser: false,
+            groups: None,
         };
         let found = match name.as_str() {
             "app" => Ok(Some(role(None))),

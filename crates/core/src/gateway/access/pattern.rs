@@ -2,6 +2,9 @@
 
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use regex_lite::{Regex, RegexBuilder};
+
+use super::Origin;
 use crate::document::Invalid;
 use crate::limits;
 
@@ -15,6 +18,8 @@ pub enum Address {
     Everywhere,
     /// This host: 127.0.0.0/8, ::1 and Unix sockets.
     Local,
+    /// Unix sockets.
+    Socket,
     /// A network.
     Net {
         /// First address of the network. Never an IPv4-mapped IPv6 address.
@@ -25,12 +30,13 @@ pub enum Address {
 }
 
 impl Address {
-    /// Parses `*`, `local`, an address, or a network such as `10.0.0.0/8`. The error explains the
+    /// Parses `*`, `local`, `socket`, an address, or a network such as `10.0.0.0/8`. The error explains the
     /// problem.
     pub fn parse(text: &str) -> Result<Self, String> {
         match text {
             ANY => return Ok(Address::Everywhere),
             "local" => return Ok(Address::Local),
+            "socket" => return Ok(Address::Socket),
             _ => {}
         }
         let (base, prefix) = match text.split_once('/') {
@@ -40,7 +46,7 @@ impl Address {
         let Ok(base) = base.parse::<IpAddr>() else {
             return Err(format!(
                 "{text:?} is not an address: use a network such as \"10.0.0.0/8\", an address, \
-                 \"local\" or \"*\", but no host name"
+                 \"local\", \"socket\" or \"*\", but no host name"
             ));
         };
         let width = width(base);
@@ -61,12 +67,21 @@ impl Address {
         Ok(unmapped(base, prefix))
     }
 
+    /// Whether the pattern matches a client. No network contains a Unix socket.
+    pub fn matches(&self, origin: Origin<'_>) -> bool {
+        match origin {
+            Origin::Host(address) => self.contains(address),
+            Origin::Socket { .. } => !matches!(self, Address::Net { .. }),
+        }
+    }
+
     /// Whether the pattern matches an address. An IPv4-mapped IPv6 address counts as IPv4.
     pub fn contains(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         match *self {
             Address::Everywhere => true,
             Address::Local => address.is_loopback(),
+            Address::Socket => false,
             Address::Net { base, prefix } => {
                 base.is_ipv4() == address.is_ipv4() && first_address(address, prefix) == base
             }
@@ -77,7 +92,7 @@ impl Address {
     pub fn is_loopback(&self) -> bool {
         match *self {
             Address::Everywhere => false,
-            Address::Local => true,
+            Address::Local | Address::Socket => true,
             Address::Net { base, prefix } => {
                 base.is_loopback() && prefix >= if base.is_ipv4() { 8 } else { 128 }
             }
@@ -126,6 +141,20 @@ pub(crate) fn check_patterns(field: &str, patterns: &[String], problems: &mut Ve
             bad(format!("{pattern:?} is too long: names in PostgreSQL have at most {max} bytes"));
         }
     }
+}
+
+/// Compiles a regular expression. As in PostgreSQL, it can match any part of a name, and `.` matches
+/// a line break. The time of a match is linear in the name's length.
+pub fn regex(text: &str) -> Result<Regex, String> {
+    let mut builder = RegexBuilder::new(text);
+    builder.dot_matches_new_line(true).size_limit(limits::REGEX_BYTES_MAX);
+    builder.build().map_err(|error| format!("{text:?} is no usable regular expression: {error}"))
+}
+
+/// Checks a list of regular expressions.
+pub(super) fn check_regexes(field: &str, texts: &[String], problems: &mut Vec<Invalid>) {
+    let errors = texts.iter().filter_map(|text| regex(text).err());
+    problems.extend(errors.map(|problem| Invalid { field: field.to_owned(), problem }));
 }
 
 fn width(address: IpAddr) -> u8 {

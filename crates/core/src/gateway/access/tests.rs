@@ -3,14 +3,7 @@ use proptest::prelude::*;
 use super::*;
 
 fn rule(action: Action) -> AccessRule {
-    AccessRule {
-        database: everything(),
-        role: everything(),
-        address: everything(),
-        tls: TlsNeed::Any,
-        action,
-        because: None,
-    }
+    AccessRule::for_all(action)
 }
 
 fn list(texts: &[&str]) -> Vec<String> {
@@ -26,12 +19,12 @@ fn rules(access: Vec<AccessRule>) -> AccessRules {
 }
 
 fn asking(address: &str) -> Asking<'static> {
-    let address = address.parse().unwrap();
-    Asking { database: "shop", physical: false, role: "app", address, tls: None }
+    let origin = Origin::Host(address.parse().unwrap());
+    Asking { database: "shop", physical: false, role: "app", groups: &[], origin, tls: None }
 }
 
 fn tls(client_cn: Option<&str>) -> Option<TlsFacts<'_>> {
-    Some(TlsFacts { client_cn })
+    Some(TlsFacts { client_cn, client_dn: client_cn })
 }
 
 fn rejection(decision: Decision) -> Rejection {
@@ -279,6 +272,117 @@ fn rules_that_need_tls_are_invalid_if_tls_is_off() {
     assert_eq!(fields, ["gateway.access[0].tls", "gateway.access[1].tls"]);
 }
 
+fn written(text: &str) -> Gateway {
+    toml::from_str(text).unwrap()
+}
+
+/// The number of the deciding rule, and whether the client may go on.
+fn outcome(gateway: &Gateway, asking: Asking<'_>) -> (Option<usize>, bool) {
+    let decision = AccessRules::new(gateway).unwrap().decide(&asking);
+    (decision.rule, !matches!(decision.verdict, Verdict::Reject(_)))
+}
+
+#[test]
+fn a_failed_check_never_reaches_a_later_rule() {
+    let gateway = written(
+        "ldap.corp = { servers = ['ldaps://a'], prefix = 'uid=' }
+         access = [
+            { role = ['app'], action = 'password', client_certificate = 'verify-full' },
+            { role = ['any'], action = 'trust', client_certificate = 'verify-ca' },
+            { role = ['ann'], action = 'ldap', ldap = 'corp' },
+            { address = ['socket'], action = 'peer' },
+            { action = 'password' }]",
+    );
+    let remote = |role, tls| outcome(&gateway, Asking { role, tls, ..asking("10.0.0.1") });
+    assert_eq!(remote("app", tls(Some("app"))), (Some(0), true));
+    for shown in [None, tls(None), tls(Some("other"))] {
+        assert_eq!(remote("app", shown), (Some(0), false));
+    }
+    assert_eq!(remote("any", tls(Some("other"))), (Some(1), true));
+    assert_eq!(remote("any", tls(None)), (Some(1), false));
+    assert_eq!(
+        (remote("ann", tls(None)), remote("ann", None)),
+        ((Some(2), true), (Some(2), false))
+    );
+    let local = |role, user| {
+        outcome(&gateway, Asking { role, origin: Origin::Socket { user }, ..asking("::1") })
+    };
+    assert_eq!(local("ann", None), (Some(2), true));
+    assert_eq!(local("bob", Some("bob")), (Some(3), true));
+    assert_eq!(
+        (local("bob", Some("eve")), local("bob", None)),
+        ((Some(3), false), (Some(3), false))
+    );
+}
+
+#[test]
+fn no_network_contains_the_socket_and_it_needs_no_tls() {
+    let gateway = written(
+        "tls = 'required'
+         access = [{ address = ['127.0.0.0/8', '0.0.0.0/0', '::/0'], action = 'reject' },
+                   { address = ['local'], action = 'trust' }]",
+    );
+    let client = Asking { origin: Origin::Socket { user: None }, ..asking("::1") };
+    assert_eq!(outcome(&gateway, client), (Some(1), true));
+}
+
+#[test]
+fn maps_give_roles_by_name_by_expression_and_by_group() {
+    let gateway = written(
+        r"access = [{ action = 'certificate', map = 'people' }]
+          maps.people = [{ name = 'root', role = 'postgres' }, { name = 'hr', member_of = 'staff' },
+                         { name_regex = '^(.*)@example\.com$', role = 'x_\1' },
+                         { name = 'ci', role_regex = '^test_' }]",
+    );
+    let staff = list(&["ann", "staff"]);
+    for (name, role, is_allowed) in [
+        ("root", "postgres", true),
+        ("root", "root", false),
+        ("hr", "ann", true),
+        ("hr", "bob", false),
+        ("bob@example.com", "x_bob", true),
+        ("bob@example.com.evil", "x_bob", false),
+        ("bob@example.com\n", "x_bob", false),
+        ("ci", "test_1", true),
+        ("ci", "a_test_1", false),
+    ] {
+        let groups = if role == "ann" { &staff[..] } else { &[] };
+        let client = Asking { role, groups, tls: tls(Some(name)), ..asking("::1") };
+        assert_eq!(outcome(&gateway, client).1, is_allowed, "{name} as {role}");
+    }
+}
+
+#[test]
+fn settings_without_effect_and_missing_references_are_invalid() {
+    let gateway = written(
+        r"client_ca = '/etc/ca.pem'
+          certificate_names = ['db.example.com', '*.db', '::1', 'db:5432']
+          access = [{ action = 'password', map = 'none', client_name = 'dn', ldap = 'corp' },
+                    { action = 'peer', member_of = ['+staff'], role_regex = ['('] },
+                    { action = 'ldap' }]
+          maps.people = [{ name = 'a' }, { name_regex = 'a', role = '\1' }]
+          ldap.corp = { servers = ['ldap://a/dc=b'], search_filter = '(a=b)', bind_dn = 'cn=x' }",
+    );
+    let fields: Vec<_> = gateway.validate().into_iter().map(|it| it.field).collect();
+    let expected = "access[0].client_name access[0].map access[0].map access[0].ldap \
+        access[1].role_regex access[1].member_of access[1].address access[2].ldap maps.people[0] \
+        maps.people[1] ldap.corp.servers ldap.corp.search_filter ldap.corp.bind_dn \
+        ldap.corp.base_dn ldap.corp.search_filter ldap.corp.bind_password client_ca certificate_names";
+    assert_eq!(fields.join(" ").replace("gateway.", ""), expected);
+}
+
+#[test]
+fn a_hidden_password_returns_only_for_its_own_account() {
+    let stored = written("ldap.corp = { bind_dn = 'cn=a', bind_password = 'secret' }");
+    let mut shown = stored.without_secrets();
+    assert!(!toml::to_string(&shown).unwrap().contains("secret"));
+    assert!(!format!("{stored:?}").contains("secret"));
+    assert_eq!(shown.restore_secrets([&stored].into_iter()), []);
+    assert_eq!(shown, stored);
+    let mut other = written("ldap.corp = { bind_dn = 'cn=b', bind_password = '(hidden)' }");
+    assert_eq!(other.restore_secrets([&stored].into_iter()).len(), 1);
+}
+
 fn patterns(names: &'static [&'static str]) -> impl Strategy<Value = Vec<String>> {
     prop::collection::vec(prop::sample::select(names), 1..3).prop_map(|names| list(&names))
 }
@@ -296,7 +400,7 @@ prop_compose! {
     ) -> AccessRule {
         // Trust is valid only for local clients.
         let address = if action == Action::Trust { list(&["local"]) } else { address };
-        AccessRule { database, role, address, tls, action, because: None }
+        AccessRule { database, role, address, tls, ..rule(action) }
     }
 }
 
@@ -309,7 +413,7 @@ prop_compose! {
         tls in prop::sample::select(
             vec![None, tls(None), tls(Some("app")), tls(Some("boss"))]),
     ) -> Asking<'static> {
-        Asking { database, physical: false, role, address: address.parse().unwrap(), tls }
+        Asking { database, role, tls, ..asking(address) }
     }
 }
 

@@ -3,6 +3,7 @@
 mod debian;
 mod dropped;
 pub(crate) mod patroni;
+mod socket;
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};

@@ -56,7 +56,7 @@ impl Patroni {
                 "postgresql": {
                     "listen": gateway, "connect_address": gateway, "data_dir": home.join(name),
                     "bin_dir": postgres::bin_dir()?, "pgpass": home.join(format!("{name}.pgpass")),
-                    "basebackup": { "checkpoint": "fast" }, "parameters": { "unix_socket_directories": "." },
+                    "basebackup": { "checkpoint": "fast" }, "parameters": { "unix_socket_directories": ".." },
                     "pg_hba": ["local all all trust", "host all all 127.0.0.1/32 md5", "host replication repl 127.0.0.1/32 md5"],
                     "authentication": {
                         "superuser": { "username": "postgres", "password": cluster.login().password },

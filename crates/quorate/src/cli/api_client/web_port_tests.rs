@@ -7,7 +7,7 @@ use quorate_api::Endpoint;
 use quorate_api::cluster::Status;
 use quorate_gateway::TlsSource;
 use quorate_link::Authority;
-use quorate_server::tls::issue_certificate;
+use quorate_server::tls::issue_for_web;
 use quorate_server::web::{Caller, Web, WebTls};
 use tokio::net::TcpListener;
 
@@ -16,10 +16,10 @@ use crate::cli::{Global, api_client};
 /// A web port with a certificate of this CA. It answers whether the connection used TLS.
 async fn port(authority: &Authority) -> SocketAddr {
     let hosts = ["127.0.0.1".to_owned(), "localhost".to_owned()];
-    let shown = issue_certificate(authority.cert_pem(), authority.key_pem(), &hosts).unwrap();
+    let shown = issue_for_web(authority.cert_pem(), authority.key_pem(), &hosts).unwrap();
     let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = tcp.local_addr().unwrap();
-    let source = Arc::new(TlsSource::new(Some(shown.web)));
+    let source = Arc::new(TlsSource::new(Some(shown)));
     let web = Web::new(tcp, WebTls::Offered, source).unwrap();
     let answer = get(async |extensions: axum::http::Extensions| {
         axum::Json(quorate_server::web::caller(&extensions).is_some_and(|c| c.tls))

@@ -97,13 +97,12 @@ async fn from_cluster(
     if !obstacles.is_empty() {
         return waiting(obstacles);
     }
+    let difference = following.status(me, state).and_then(|status| status.difference());
     if dry_run {
-        return answer(
-            LeadOutcome::Ready,
-            [format!(
-                "{other} can hand the lead over, without loss. Like any change of writer, that empties unlogged tables"
-            )],
+        let ready = format!(
+            "{other} can hand the lead over, without loss. Like any change of writer, that empties unlogged tables"
         );
+        return answer(LeadOutcome::Ready, [ready].into_iter().chain(difference));
     }
     tracing::info!("asking {other} for the lead");
     let give = Ask::Give { number: state.lead.number, given: state.lead.given };
@@ -132,10 +131,9 @@ async fn from_cluster(
         }
     };
     propose_on(me, LeadChange::Take { handover, rule }.into()).await?;
-    answer(
-        LeadOutcome::Taken,
-        [format!("writes stopped at {end}, and this cluster has all of them; {other} follows")],
-    )
+    let taken =
+        format!("writes stopped at {end}, and this cluster has all of them; {other} follows");
+    answer(LeadOutcome::Taken, [taken].into_iter().chain(difference))
 }
 
 /// Lets the other cluster take back a lead that this one cannot use.

@@ -1,0 +1,25 @@
+//! Compares the documents of a leader and its follower. Neither gets the other's changes, so a change
+//! of the lead could bring back a role that was barred.
+
+use std::collections::BTreeMap;
+
+use quorate_core::state::State;
+use serde_json::json;
+
+/// A hash of each part of the document that applications notice, by the part's name.
+pub(super) fn hashes(state: &State) -> BTreeMap<String, u32> {
+    let Some(newest) = state.documents.back() else { return BTreeMap::new() };
+    let it = newest.document.gateway.without_secrets();
+    let parts = [
+        ("access rules", json!([it.access, it.maps, it.ldap, it.client_ca, it.client_crl])),
+        ("PostgreSQL settings", json!(newest.document.postgresql)),
+    ];
+    let hash = |part: serde_json::Value| crc32c::crc32c(part.to_string().as_bytes());
+    parts.into_iter().map(|(name, part)| (name.to_owned(), hash(part))).collect()
+}
+
+/// The parts that both clusters report, and that differ.
+pub(super) fn differing(state: &State, theirs: &BTreeMap<String, u32>) -> Vec<String> {
+    let differs = |(name, ours): &(String, u32)| theirs.get(name).is_some_and(|it| it != ours);
+    hashes(state).into_iter().filter(differs).map(|(name, _)| name).collect()
+}

@@ -1,0 +1,123 @@
+//! The TCP ports and Unix sockets on which clients arrive.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::Arc;
+use std::{fmt, io};
+
+use rustix::net::sockopt;
+use tokio::net::{TcpListener, TcpStream, UnixListener};
+
+use crate::limits;
+use crate::listener::proxy::Proxies;
+use crate::net::buffered_socket::Io;
+use crate::net::local_socket::LocalStream;
+use crate::net::socket::ClientStream;
+
+/// Stands for the address of a client on a Unix socket, in output. No decision depends on it.
+pub(crate) const SOCKET: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+
+/// An address where clients connect.
+pub struct Port {
+    /// The listening socket.
+    pub listener: Listener,
+    /// Set for a read-only port: the address for writes, named in errors.
+    pub writes_at: Option<Arc<str>>,
+    /// The hosts whose connections begin with a PROXY header.
+    pub proxies: Proxies,
+}
+
+/// A listening socket, blocking or not.
+pub enum Listener {
+    /// For clients anywhere.
+    Tcp(std::net::TcpListener),
+    /// For clients on this host.
+    Unix(std::os::unix::net::UnixListener),
+}
+
+/// A listening socket that belongs to a thread's runtime.
+pub(crate) enum OpenListener {
+    Tcp(TcpListener),
+    Unix(UnixListener),
+}
+
+/// A connection of which nothing has been read.
+pub(crate) enum Accepted {
+    Tcp(TcpStream),
+    Unix(LocalStream),
+}
+
+/// A client's address for the log file.
+pub(crate) struct Shown(pub(crate) SocketAddr);
+
+impl Port {
+    /// A TCP port for reads and writes.
+    pub fn new(listener: std::net::TcpListener) -> Self {
+        Self { listener: Listener::Tcp(listener), writes_at: None, proxies: Proxies::default() }
+    }
+
+    /// The same port for another thread.
+    pub(crate) fn shared(&self) -> io::Result<Self> {
+        let listener = match &self.listener {
+            Listener::Tcp(listener) => Listener::Tcp(listener.try_clone()?),
+            Listener::Unix(listener) => Listener::Unix(listener.try_clone()?),
+        };
+        Ok(Self { listener, writes_at: self.writes_at.clone(), proxies: self.proxies.clone() })
+    }
+}
+
+impl Listener {
+    pub(crate) fn open(self) -> io::Result<OpenListener> {
+        match self {
+            Self::Tcp(listener) => {
+                listener.set_nonblocking(true)?;
+                // Clients' sockets inherit these times.
+                sockopt::set_tcp_keepidle(&listener, limits::KEEPALIVE_IDLE)?;
+                sockopt::set_tcp_keepintvl(&listener, limits::KEEPALIVE_INTERVAL)?;
+                sockopt::set_tcp_keepcnt(&listener, limits::KEEPALIVE_PROBES)?;
+                TcpListener::from_std(listener).map(OpenListener::Tcp)
+            }
+            Self::Unix(listener) => {
+                listener.set_nonblocking(true)?;
+                UnixListener::from_std(listener).map(OpenListener::Unix)
+            }
+        }
+    }
+}
+
+impl OpenListener {
+    /// The next connection, and its peer's address.
+    pub(crate) async fn accept(&self) -> io::Result<(Accepted, SocketAddr)> {
+        match self {
+            Self::Tcp(listener) => listener.accept().await.map(|(it, at)| (Accepted::Tcp(it), at)),
+            Self::Unix(listener) => {
+                let (socket, _) = listener.accept().await?;
+                Ok((Accepted::Unix(LocalStream::new(socket)?), SOCKET))
+            }
+        }
+    }
+}
+
+impl Accepted {
+    pub(crate) fn socket(&self) -> BorrowedFd<'_> {
+        match self {
+            Self::Tcp(tcp) => tcp.as_fd(),
+            Self::Unix(unix) => unix.arrivals.source.as_fd(),
+        }
+    }
+}
+
+impl From<Accepted> for Io {
+    fn from(accepted: Accepted) -> Self {
+        match accepted {
+            Accepted::Tcp(tcp) => Io::Tcp(ClientStream::new(tcp)),
+            Accepted::Unix(unix) => Io::Local(unix),
+        }
+    }
+}
+
+impl fmt::Display for Shown {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.0 == SOCKET { f.write_str("[local]") } else { self.0.fmt(f) }
+    }
+}

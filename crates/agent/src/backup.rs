@@ -51,7 +51,7 @@ pub use drill::{RestoreDrill, clear_drill};
 pub use expire::expire_for_operator;
 pub(crate) use folder::folder_status;
 pub use head::before_stop;
-pub(crate) use marks::NewPoint;
+pub use marks::NewPoint;
 pub use marks::{canary, restore_point};
 pub use replace::check_restored;
 pub use store::{end_probe, probe};

@@ -87,7 +87,7 @@ pub struct Database {
     /// Describes the data if it belongs to another cluster.
     foreign: OnceLock<String>,
     /// Locked while a spare server runs, or its directory changes.
-    pub(crate) spare_turn: tokio::sync::Mutex<()>,
+    pub spare_turn: tokio::sync::Mutex<()>,
     /// Locked while a rehearsal has its servers.
     pub(crate) rehearsal_turn: tokio::sync::Mutex<()>,
     find_programs: FindPrograms,

@@ -12,7 +12,6 @@
 pub mod alerts;
 pub mod backup;
 pub mod coordinator;
-pub mod copies;
 pub mod database;
 mod delayed_copy;
 pub mod disk_mark;
@@ -27,16 +26,14 @@ pub mod perform;
 pub mod progress;
 pub mod promise;
 pub mod regions;
-mod rehearsal;
+pub mod rehearsal;
 pub mod run;
 #[cfg(feature = "sabotage")]
 pub mod sabotage;
-pub mod shards;
 pub mod slots;
-mod spare;
+pub mod spare;
 pub mod subscriptions;
 pub mod symptoms;
-pub mod upgrade;
 pub mod validation;
 pub mod wal_feed;
 pub mod wal_tunnel;

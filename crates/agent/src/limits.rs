@@ -187,28 +187,3 @@ pub const DISK_TICK_EVERY: Duration = Duration::from_millis(500);
 
 /// Time between two checks of how many transaction IDs are left.
 pub const WRAPAROUND_EVERY: Duration = Duration::from_secs(5);
-
-/// Interval of looks at a major upgrade's servers and streams.
-pub const UPGRADE_LOOK: Duration = Duration::from_millis(500);
-/// Most databases that follow in an upgrade. PostgreSQL 18 has 10 replication origins by default.
-pub const UPGRADE_STREAMS_MAX: usize = 10;
-/// Lag below which the other version counts as current.
-pub const READY_LAG_BYTES: u64 = 32 << 20;
-/// Longest time for the last steps of a switch of versions. Gateways hold clients for 10 s by default.
-pub const HOLD_WAIT: Duration = Duration::from_secs(5);
-/// Longest measured wait for the writer after that switch.
-pub const NEXT_VERSION_WAIT: Duration = Duration::from_secs(15);
-/// Longest wait for a new copy of a data directory to reach the disk and replay its WAL.
-pub const SPARE_REPLAY_WAIT: Duration = Duration::from_secs(120);
-/// Time without progress after which a standby looks whether its spare has diverged.
-pub const SPARE_DIVERGED_LOOK: Duration = Duration::from_secs(3);
-/// Time without progress after which a standby copies its spare again.
-pub const SPARE_STALLED_MAX: Duration = Duration::from_secs(60);
-/// Interval of looks for schema changes that a stream does not carry.
-pub const CATALOGS_EVERY: Duration = Duration::from_secs(10);
-/// Interval of looks at the stream of a copy.
-pub const COPY_LOOK: Duration = Duration::from_secs(1);
-/// Pause before a failed step of a copy runs again.
-pub const COPY_RETRY: Duration = Duration::from_secs(3);
-/// Longest time for which both sides of a copy reject writes, before its switch is given up.
-pub const COPY_PAUSE_MAX: Duration = Duration::from_secs(10);

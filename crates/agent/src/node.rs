@@ -160,7 +160,7 @@ impl Node {
     }
 
     /// Changes the cluster document, unless the change leaves it as it is.
-    pub(crate) async fn change_document(
+    pub async fn change_document(
         &self,
         change: impl FnOnce(&mut quorate_core::document::Document),
     ) -> Result<(), String> {

@@ -15,12 +15,12 @@ impl Board {
     }
 
     /// Begins a step. A problem stays until the work is past the steps that a new attempt repeats.
-    pub(crate) fn step(&self, text: impl Into<String>) {
+    pub fn step(&self, text: impl Into<String>) {
         self.lock().step = Some(text.into());
     }
 
     /// Sets or clears the problem, and logs a new one.
-    pub(crate) fn problem(&self, problem: Option<String>) {
+    pub fn problem(&self, problem: Option<String>) {
         let mut progress = self.lock();
         if let Some(new) = problem.as_ref().filter(|_| progress.problem != problem) {
             tracing::warn!(problem = new, "a copy or an upgrade is stuck: trying again");
@@ -28,12 +28,12 @@ impl Board {
         progress.problem = problem;
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Progress> {
+    pub fn lock(&self) -> MutexGuard<'_, Progress> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// An error of the local server's programs, as one of a copy.
-pub(crate) fn failed(error: quorate_postgres::Error) -> quorate_copy::Error {
-    quorate_copy::Error::Refused(crate::backup::restore::causes(&error))
+pub fn failed(error: quorate_postgres::Error) -> quorate_sql::Error {
+    quorate_sql::Error::Refused(crate::backup::restore::causes(&error))
 }

@@ -1,14 +1,14 @@
 //! Runs the servers on which a check of an upgrade or a copy tries a schema.
 
-use quorate_copy::Error;
 use quorate_postgres::{Install, rehearsal};
+use quorate_sql::Error;
 
 use crate::database::Database;
 use crate::progress::failed;
 use crate::spare::Spare;
 
 /// Does one rehearsal at a time, and removes its servers afterwards.
-pub(crate) async fn rehearse<T>(
+pub async fn rehearse<T>(
     database: &Database,
     work: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
@@ -20,7 +20,7 @@ pub(crate) async fn rehearse<T>(
 }
 
 /// Removes the servers of a rehearsal that was interrupted.
-pub(crate) async fn clean_up(database: &Database) {
+pub async fn clean_up(database: &Database) {
     if rehearsal::has_leftovers(&database.options)
         && let Ok(_turn) = database.rehearsal_turn.try_lock()
         && let Err(error) = rehearsal::clear(&database.options).await
@@ -30,12 +30,12 @@ pub(crate) async fn clean_up(database: &Database) {
 }
 
 /// A server with these programs that has no directory yet.
-pub(crate) async fn server(database: &Database, install: Install) -> Result<Spare, Error> {
+pub async fn server(database: &Database, install: Install) -> Result<Spare, Error> {
     Spare::at(database, rehearsal::server(&database.options, install).map_err(failed)?).await
 }
 
 /// An empty server of the node's version, which runs with the document's settings.
-pub(crate) async fn empty_server(database: &Database) -> Result<Spare, Error> {
+pub async fn empty_server(database: &Database) -> Result<Spare, Error> {
     let empty = server(database, database.options.install.clone()).await?;
     let login = empty.admin.superuser_login("postgres");
     rehearsal::create(&empty.options, login.get_user().unwrap_or_default())

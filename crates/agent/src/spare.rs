@@ -3,31 +3,31 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate_copy::{Error, Place};
 use quorate_core::human_readable::bytes;
 use quorate_postgres::{Admin, Install, Mode, Server, ServerOptions, Settings, Status};
+use quorate_sql::{Error, Place};
 
 use crate::database::Database;
 use crate::limits::START_WAIT;
 use crate::progress::{Board, failed};
 
 /// A spare. Dropping it stops its server at once.
-pub(crate) struct Spare {
-    pub(crate) options: Arc<ServerOptions>,
-    pub(crate) server: Server,
-    pub(crate) admin: Admin,
-    pub(crate) place: Place,
+pub struct Spare {
+    pub options: Arc<ServerOptions>,
+    pub server: Server,
+    pub admin: Admin,
+    pub place: Place,
 }
 
 impl Spare {
     /// The node's spare with these programs.
-    pub(crate) async fn new(database: &Database, install: Install) -> Result<Self, Error> {
+    pub async fn new(database: &Database, install: Install) -> Result<Self, Error> {
         let options = quorate_postgres::spare::server(&database.options, install);
         Self::at(database, options.map_err(failed)?).await
     }
 
     /// A server in any directory, with the superuser of the node's own.
-    pub(crate) async fn at(database: &Database, options: ServerOptions) -> Result<Self, Error> {
+    pub async fn at(database: &Database, options: ServerOptions) -> Result<Self, Error> {
         let name = format!("PostgreSQL {}", options.install.major());
         let options = Arc::new(options);
         let admin = database.admin.beside(Arc::clone(&options)).await;
@@ -41,7 +41,7 @@ impl Spare {
     }
 
     /// Its system identifier, if it has data.
-    pub(crate) async fn system_id(&self) -> Option<u64> {
+    pub async fn system_id(&self) -> Option<u64> {
         quorate_postgres::read_control_data(&self.options)
             .await
             .ok()
@@ -49,7 +49,7 @@ impl Spare {
     }
 
     /// Replaces its data by a copy of the server behind a socket directory.
-    pub(crate) async fn copy(&self, from: &Path, board: &Board) -> Result<(), Error> {
+    pub async fn copy(&self, from: &Path, board: &Board) -> Result<(), Error> {
         self.server.stop(Mode::Immediate).await;
         let progress = |done, total| {
             board.step(format!("copying the data directory: {} of {}", bytes(done), bytes(total)))
@@ -62,12 +62,12 @@ impl Spare {
 
     /// Single-user mode has given Quorate's table OIDs below 16384, which the new version may use for
     /// its own catalogs. The upgraded directory gets a new table.
-    pub(crate) async fn prepare_for_pg_upgrade(&self) -> Result<(), Error> {
+    pub async fn prepare_for_pg_upgrade(&self) -> Result<(), Error> {
         self.place.open().await?.batch("DROP TABLE IF EXISTS quorate.term").await
     }
 
     /// Starts it unless it runs: as a standby under a name, or else as a primary.
-    pub(crate) async fn start(
+    pub async fn start(
         &self,
         database: &Database,
         upstream: Option<(&Path, &str)>,

@@ -12,10 +12,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quorate_copy::{Error, Place};
 use quorate_core::finding::Finding;
 use quorate_core::gateway::SynchronousCommit;
 use quorate_postgres::{Status, Subscription};
+use quorate_sql::{Error, Place};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 

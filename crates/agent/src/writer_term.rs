@@ -383,7 +383,7 @@ async fn close_gate(node: &Node, over: &Over) -> Result<(), String> {
 
 /// Waits until several checks in a row find no running transaction: other nodes' gateways learn of
 /// the switchover a moment later.
-pub(crate) async fn calm(database: &Database) {
+pub async fn calm(database: &Database) {
     let mut calm = 0;
     while calm < CALM_LOOKS {
         match database.admin.busy_backends().await {

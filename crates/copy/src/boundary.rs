@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 
 use postgres_protocol::escape::escape_literal;
 
-use crate::{Error, Session, Table, fence};
+use crate::fence;
+use quorate_sql::{Error, Session};
+use quorate_subscription::Table;
 
 /// The trigger's arguments are the filter, and whether the table has this server's own rows too.
 const GUARD: &str = "
@@ -32,10 +34,7 @@ const GUARD: &str = "
     END";
 
 /// Guards the tables that have a filter. `prefix` is the copy's, and needs no quotes.
-///
-/// # Errors
-/// Any [`Error`].
-pub async fn guard(db: &Session, prefix: &str, tables: &[Table]) -> Result<(), Error> {
+pub(crate) async fn guard(db: &Session, prefix: &str, tables: &[Table]) -> Result<(), Error> {
     let name = format!("{prefix}_rows");
     let guarded = BTreeSet::from_iter(fence::tables(db, &name).await?);
     for table in tables.iter().filter(|table| !guarded.contains(&table.name)) {
@@ -57,10 +56,7 @@ pub async fn guard(db: &Session, prefix: &str, tables: &[Table]) -> Result<(), E
 }
 
 /// Removes the guards.
-///
-/// # Errors
-/// Any [`Error`].
-pub async fn remove(db: &Session, prefix: &str) -> Result<(), Error> {
+pub(crate) async fn remove(db: &Session, prefix: &str) -> Result<(), Error> {
     fence::remove(db, &format!("{prefix}_rows")).await
 }
 

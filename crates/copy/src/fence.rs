@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 
 use postgres_protocol::escape::escape_literal;
 
-use crate::{Error, Session, Table};
+use quorate_sql::{Error, Session};
+use quorate_subscription::Table;
 
 const FENCED: &str =
     "SELECT tgrelid::regclass::text FROM pg_trigger WHERE tgname = $1 || '_truncate'";
@@ -30,10 +31,7 @@ const CLOSED: &str = "
 const OPEN: &str = "BEGIN RETURN NULL; END";
 
 /// Gives the tables their triggers. A new fence is open.
-///
-/// # Errors
-/// Any [`Error`].
-pub async fn build(db: &Session, name: &str, tables: &[Table]) -> Result<(), Error> {
+pub(crate) async fn build(db: &Session, name: &str, tables: &[Table]) -> Result<(), Error> {
     if !exists(db, name).await? {
         db.batch(&creation(name)).await?;
     }
@@ -50,10 +48,7 @@ pub async fn build(db: &Session, name: &str, tables: &[Table]) -> Result<(), Err
 }
 
 /// Rejects further writes with the address of the side that takes them, and waits for running ones.
-///
-/// # Errors
-/// Any [`Error`]. The fence may be closed all the same.
-pub async fn close(db: &Session, name: &str, address: &str) -> Result<(), Error> {
+pub(crate) async fn close(db: &Session, name: &str, address: &str) -> Result<(), Error> {
     let hint = escape_literal(&format!("Send writes to {address}."));
     db.batch(&function(name, &format!("{CLOSED}{hint}; END IF; RETURN NULL; END"))).await?;
     // Whoever locks a table from now on also learns of the new function.
@@ -67,10 +62,7 @@ pub async fn close(db: &Session, name: &str, address: &str) -> Result<(), Error>
 }
 
 /// Lets applications write, if there is a fence.
-///
-/// # Errors
-/// Any [`Error`].
-pub async fn open(db: &Session, name: &str) -> Result<(), Error> {
+pub(crate) async fn open(db: &Session, name: &str) -> Result<(), Error> {
     if exists(db, name).await? {
         db.batch(&function(name, OPEN)).await?;
     }
@@ -78,10 +70,7 @@ pub async fn open(db: &Session, name: &str) -> Result<(), Error> {
 }
 
 /// Removes the fence, table by table.
-///
-/// # Errors
-/// Any [`Error`].
-pub async fn remove(db: &Session, name: &str) -> Result<(), Error> {
+pub(crate) async fn remove(db: &Session, name: &str) -> Result<(), Error> {
     open(db, name).await?;
     for table in tables(db, name).await? {
         let drop = format!(
@@ -93,10 +82,7 @@ pub async fn remove(db: &Session, name: &str) -> Result<(), Error> {
 }
 
 /// Whether a database has the fence's schema.
-///
-/// # Errors
-/// Any [`Error`].
-pub async fn exists(db: &Session, name: &str) -> Result<bool, Error> {
+pub(crate) async fn exists(db: &Session, name: &str) -> Result<bool, Error> {
     db.value("to_regnamespace($1) IS NOT NULL", &[name]).await
 }
 

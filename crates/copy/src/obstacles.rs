@@ -6,13 +6,13 @@ use quorate_api::copies::Checked;
 use quorate_core::because::list;
 use quorate_core::copies::ChosenTable;
 
-use crate::definitions::{READS_PASSWORDS, has_database};
-use crate::limits::OTHER_VERSION_MIN;
-use crate::stream::Stream;
-use crate::table::{CHOSEN, USERS, json};
-use crate::{
-    Error, Session, Table, applicable, boundary, catalogs, publication, sequences, timeouts,
-};
+use crate::boundary;
+use quorate_sql::{Error, Session};
+use quorate_subscription::definitions::READS_PASSWORDS;
+use quorate_subscription::limits::OTHER_VERSION_MIN;
+use quorate_subscription::stream::Stream;
+use quorate_subscription::table::{CHOSEN, USERS, json};
+use quorate_subscription::{Table, applicable, catalogs, publication, sequences, timeouts};
 
 /// Hosting providers give the right to replicate through a role, such as `rds_replication`.
 const AS_SOURCE: &str = "
@@ -56,26 +56,17 @@ const CROSSING: &str = "
 const ENCODING: &str = "current_setting('server_encoding')";
 
 /// What keeps a server from publishing.
-///
-/// # Errors
-/// Any [`Error`].
-pub async fn as_source(db: &Session) -> Result<Vec<String>, Error> {
+pub(crate) async fn as_source(db: &Session) -> Result<Vec<String>, Error> {
     about(db, AS_SOURCE, &[]).await
 }
 
 /// What keeps a server from subscribing.
-///
-/// # Errors
-/// Any [`Error`].
-pub async fn as_target(db: &Session) -> Result<Vec<String>, Error> {
+pub(crate) async fn as_target(db: &Session) -> Result<Vec<String>, Error> {
     about(db, AS_TARGET, &[]).await
 }
 
 /// Fails for a server whose catalogs the other checks cannot read.
-///
-/// # Errors
-/// [`Error::Refused`].
-pub fn check_version(db: &Session) -> Result<(), Error> {
+pub(crate) fn check_version(db: &Session) -> Result<(), Error> {
     if db.major >= OTHER_VERSION_MIN {
         return Ok(());
     }
@@ -86,10 +77,7 @@ pub fn check_version(db: &Session) -> Result<(), Error> {
 }
 
 /// Checks the move of a whole database into a database of this cluster.
-///
-/// # Errors
-/// Any [`Error`].
-pub async fn of_move_in(
+pub(crate) async fn of_move_in(
     source: &Session,
     here: &Session,
     name: &str,
@@ -139,7 +127,7 @@ async fn of_database(
             "this cluster needs its own database {name}: choose another name with --database"
         )));
     }
-    if has_database(here, name).await? {
+    if here.has_database(name).await? {
         let target = here.place.database(name).open().await?;
         let is_used = format!(
             "EXISTS (SELECT FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace WHERE {USERS})"
@@ -189,10 +177,7 @@ async fn notes_of_move_in(source: &Session, here: &Session) -> Result<Vec<String
 }
 
 /// Checks the copy of chosen tables to another server.
-///
-/// # Errors
-/// Any [`Error`].
-pub async fn of_copy_out(
+pub(crate) async fn of_copy_out(
     (here, target): (&Session, &Session),
     chosen: &[ChosenTable],
     tables: &[Table],
@@ -247,10 +232,7 @@ pub async fn of_copy_out(
 }
 
 /// The tables that the target lacks, or has with other columns.
-///
-/// # Errors
-/// Any [`Error`].
-pub async fn of_shapes(target: &Session, tables: &[Table]) -> Result<Vec<String>, Error> {
+pub(crate) async fn of_shapes(target: &Session, tables: &[Table]) -> Result<Vec<String>, Error> {
     let present = by_name(target).await?;
     let check = |table: &Table| match present.get(&table.name) {
         Some(theirs) => other_columns(table, theirs, target),
@@ -264,10 +246,7 @@ pub async fn of_shapes(target: &Session, tables: &[Table]) -> Result<Vec<String>
 
 /// The tables that the source has dropped or detached, whose copied rows would come back at a switch.
 /// Ask before the subscription is refreshed, because it then forgets them.
-///
-/// # Errors
-/// Any [`Error`].
-pub async fn of_dropped_tables(
+pub(crate) async fn of_dropped_tables(
     stream: Stream<'_>,
     chosen: &[ChosenTable],
 ) -> Result<Vec<String>, Error> {
@@ -293,10 +272,10 @@ pub async fn of_dropped_tables(
 }
 
 /// The data that no subscription carries.
-///
-/// # Errors
-/// Any [`Error`].
-pub async fn left_behind(source: &Session, chosen: &[ChosenTable]) -> Result<Vec<String>, Error> {
+pub(crate) async fn left_behind(
+    source: &Session,
+    chosen: &[ChosenTable],
+) -> Result<Vec<String>, Error> {
     let unlogged = format!(
         "{CHOSEN} SELECT format('the rows of the unlogged table %s cannot travel: run TRUNCATE, or ALTER TABLE … SET LOGGED', c.oid::regclass)
          FROM chosen JOIN pg_class c USING (oid) WHERE relkind = 'r' AND relpersistence = 'u' AND ($1 <> '[]' OR pg_relation_size(c.oid) > 0)"
@@ -312,7 +291,7 @@ pub async fn left_behind(source: &Session, chosen: &[ChosenTable]) -> Result<Vec
 }
 
 fn other_columns(ours: &Table, theirs: &Table, target: &Session) -> Option<String> {
-    let lacks = |it: &&crate::table::Column| {
+    let lacks = |it: &&quorate_subscription::table::Column| {
         // Only newer versions quote some names, such as `json`.
         let is_same = |other: &str| other.trim_matches('"') == it.name.trim_matches('"');
         !theirs.stored().any(|other| is_same(&other.name) && other.type_name == it.type_name)

@@ -5,6 +5,7 @@ use std::path::Path;
 use bytes::{Buf, Bytes, BytesMut};
 use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256_PLUS, ScramSha256};
 use postgres_protocol::message::frontend;
+use quorate_sql::TEXT_SETTINGS;
 use quorate_wire::Startup;
 use quorate_wire::backend::AUTHENTICATION;
 use quorate_wire::frame::Message;
@@ -13,19 +14,6 @@ use tokio::time::timeout;
 
 use crate::limits::{ANSWER_WAIT, LOGIN_WAIT};
 use crate::{Connection, Error, tls};
-
-/// Settings that decide how PostgreSQL prints values. Every connection has them, so that any server
-/// reads the values without loss.
-pub const TEXT_SETTINGS: [(&str, &str); 8] = [
-    ("client_encoding", "UTF8"),
-    ("search_path", "pg_catalog"),
-    ("DateStyle", "ISO"),
-    ("IntervalStyle", "postgres"),
-    ("TimeZone", "UTC"),
-    ("extra_float_digits", "3"),
-    ("bytea_output", "hex"),
-    ("lc_monetary", "C"),
-];
 
 /// The steps of a login, as the protocol numbers them.
 const ACCEPTED: u32 = 0;

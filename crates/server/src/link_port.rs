@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use anyhow::Context;
 use quorate_agent::node::wall_millis;
-use quorate_agent::{Node, shards};
+use quorate_agent::Node;
 use quorate_consensus::{Dial, Dialling};
 use quorate_core::compatibility::{self, FEATURES};
 use quorate_core::state::{Change, Node as NodeEntry};
 use quorate_core::{Answer, NodeId};
 use quorate_gateway::{Door, Sessions};
 use quorate_link::{Arrival, Authority, Incoming, Kind, LinkStream, Links, Token, frame};
+use quorate_shards as shards;
 use tokio::io::AsyncRead;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;

@@ -7,9 +7,9 @@
 use std::sync::Arc;
 
 use postgres_protocol::escape::{escape_identifier, escape_literal};
-use quorate_copy::{Place, Session};
 use quorate_core::streams::{Stream, Table};
 use quorate_logical::json::Kind;
+use quorate_sql::{Place, Session};
 use serde_json::json;
 use tokio::sync::{Mutex, watch};
 
@@ -63,7 +63,7 @@ pub(crate) struct Catalog {
 }
 
 /// Connects for statements that give way to applications.
-pub(crate) async fn open(place: &Place) -> Result<Session, quorate_copy::Error> {
+pub(crate) async fn open(place: &Place) -> Result<Session, quorate_sql::Error> {
     let db = place.open().await?;
     let settings = "SET idle_session_timeout = 0; SET client_connection_check_interval = '1s'";
     db.batch(&format!("{settings}; SET lock_timeout = {LOCK_WAIT_MS}")).await?;
@@ -86,7 +86,7 @@ pub(crate) async fn add(
     db: &Session,
     publication: &str,
     table: &Table,
-) -> Result<(), quorate_copy::Error> {
+) -> Result<(), quorate_sql::Error> {
     let filter = table.filter.as_ref().map(|it| format!(" WHERE ({it}\n)")).unwrap_or_default();
     let (publication, table) = (escape_identifier(publication), quoted(table));
     db.run(&format!("ALTER PUBLICATION {publication} ADD TABLE ONLY {table}{filter}"), &[])

@@ -3,12 +3,12 @@
 use quorate_agent::Database;
 use quorate_api::copies::Checked;
 use quorate_api::streams::{CreateStreamRequest, StreamTable};
-use quorate_copy::{Error, Session};
 use quorate_core::because::list;
 use quorate_core::human_readable::bytes;
 use quorate_core::limits::{CARRY_MAJOR_MIN, SLOT_BUDGET_MIN, SLOT_WORDS_MAX};
 use quorate_core::state::State;
 use quorate_core::streams::{STREAMS_MAX, Stream, Table};
+use quorate_sql::{Error, Session};
 use serde_json::json;
 
 use crate::catalog::{self, STRAYS};

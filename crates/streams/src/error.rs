@@ -118,8 +118,8 @@ impl Error {
     }
 }
 
-impl From<quorate_copy::Error> for Error {
-    fn from(error: quorate_copy::Error) -> Self {
+impl From<quorate_sql::Error> for Error {
+    fn from(error: quorate_sql::Error) -> Self {
         Self::failed(error)
     }
 }

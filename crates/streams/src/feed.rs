@@ -5,12 +5,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use quorate_agent::{Database, Node};
-use quorate_copy::{Place, Session};
 use quorate_core::slots::Slot;
 use quorate_core::state::{Change, State};
 use quorate_core::streams::{Gap, Stage, Stream, StreamChange};
 use quorate_core::{Because, Lsn, Term};
 use quorate_logical::Connection;
+use quorate_sql::{Place, Session};
 use tokio::sync::watch;
 use tokio::time::timeout;
 

@@ -1,7 +1,7 @@
 //! Events that a webhook rejects. A table in the database `postgres` keeps them across failovers.
 
 use quorate_api::streams::ParkedEvent;
-use quorate_copy::Session;
+use quorate_sql::Session;
 
 use crate::limits::{PARKED_BYTES_MAX, PARKED_MAX};
 use crate::{Error, Feed};

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use quorate_api::streams::{CONFIRMED, ReadQuery};
-use quorate_copy::Session;
 use quorate_core::state::State;
 use quorate_core::streams::{Stage, Stream};
+use quorate_sql::Session;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};

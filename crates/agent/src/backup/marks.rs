@@ -39,7 +39,7 @@ pub async fn restore_point(node: &Node, name: &str) -> Result<Lsn, String> {
 }
 
 /// The steps of [`restore_point`].
-pub(crate) struct NewPoint<'a> {
+pub struct NewPoint<'a> {
     node: &'a Node,
     name: &'a str,
     place: Place,
@@ -48,16 +48,16 @@ pub(crate) struct NewPoint<'a> {
 }
 
 impl<'a> NewPoint<'a> {
-    pub(crate) fn check(node: &'a Node, name: &'a str) -> Result<Self, String> {
+    pub fn check(node: &'a Node, name: &'a str) -> Result<Self, String> {
         format!("name:{name}").parse::<quorate_postgres::Target>()?;
         Ok(Self { node, name, place: Place::of(node)?, timeline: reign(node), made: wall_millis() })
     }
 
-    pub(crate) async fn write(&self) -> Result<Lsn, String> {
+    pub async fn write(&self) -> Result<Lsn, String> {
         writer(self.node)?.admin.restore_point(self.name).await.map_err(explain)
     }
 
-    pub(crate) async fn archive(self, at: Lsn) -> Result<(), String> {
+    pub async fn archive(self, at: Lsn) -> Result<(), String> {
         let Self { node, name, place, timeline, made } = self;
         // PostgreSQL flushes a restore point only with the next commit.
         canary(node).await?;

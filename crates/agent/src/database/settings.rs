@@ -87,7 +87,7 @@ impl Database {
     }
 
     /// The settings of a spare, at least as high as its control file demands.
-    pub(crate) fn spare_settings(&self, control: Option<&ControlData>) -> Settings {
+    pub fn spare_settings(&self, control: Option<&ControlData>) -> Settings {
         let mut settings = Settings {
             parameters: self.cluster.borrow().document().postgresql,
             ..Settings::default()

@@ -12,7 +12,7 @@ pub type FindPrograms = Arc<dyn Fn(u32) -> Option<Install> + Send + Sync>;
 
 impl Database {
     /// This host's programs of a major version.
-    pub(crate) async fn programs(&self, major: u32) -> Result<Install, Error> {
+    pub async fn programs(&self, major: u32) -> Result<Install, Error> {
         let find = Arc::clone(&self.find_programs);
         let found = tokio::task::spawn_blocking(move || find(major)).await.ok().flatten();
         found.ok_or_else(|| Error::Past {
@@ -25,7 +25,7 @@ impl Database {
     }
 
     /// Whether the cluster has switched to a version that this node does not use yet.
-    pub(crate) fn is_other_version(&self) -> bool {
+    pub fn is_other_version(&self) -> bool {
         let version = self.cluster.borrow().authority.version;
         version.is_some_and(|version| spare::is_other_version(&self.options, version.major))
     }

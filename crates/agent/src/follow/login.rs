@@ -132,7 +132,7 @@ impl Login {
             b'N' => return Err(io::Error::other("the server has no TLS, which sslmode requires")),
             _ => return Err(io::Error::other("the port does not answer as PostgreSQL does")),
         }
-        let config = Arc::new(quorate_logical::unverified_tls(rustls::ALL_VERSIONS)?);
+        let config = Arc::new(quorate_sql::unverified_tls(rustls::ALL_VERSIONS)?);
         let name = ServerName::from(tcp.peer_addr()?.ip());
         let tls = tokio_rustls::TlsConnector::from(config).connect(name, tcp).await?;
         let certificate = tls.get_ref().1.peer_certificates().and_then(|chain| chain.first());

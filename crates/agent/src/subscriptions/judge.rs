@@ -13,7 +13,7 @@ const AREA: &str = "subscriptions";
 const WAITS: SynchronousCommit = SynchronousCommit::RemoteWrite;
 /// The beginnings of the names of Quorate's own subscriptions, which choose their setting themselves.
 const OWN: [&str; 2] = ["quorate_copy_", quorate_core::upgrade::PREFIX];
-/// The same for Citus's moves and splits. A change of writer aborts those (`shards::moves`).
+/// The same for Citus's moves and splits. A change of writer aborts those (`quorate_shards`).
 const OF_CITUS: &str = "citus_shard_";
 
 /// What the decisions need of the cluster's state.

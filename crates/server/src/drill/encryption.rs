@@ -26,7 +26,7 @@ impl TlsConnect<TcpStream> for Encryption {
 
     fn connect(self, stream: TcpStream) -> Self::Future {
         Box::pin(async move {
-            let config = quorate_logical::unverified_tls(rustls::DEFAULT_VERSIONS)?;
+            let config = quorate_sql::unverified_tls(rustls::DEFAULT_VERSIONS)?;
             let name = ServerName::from(stream.peer_addr()?.ip());
             let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
             Ok(Encrypted(Box::new(connector.connect(name, stream).await?)))

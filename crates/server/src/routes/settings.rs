@@ -5,12 +5,12 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate_agent::database::{Database, Part};
-use quorate_agent::upgrade::check::settings_of_spare;
 use quorate_core::document::Document;
 use quorate_core::human_readable::bytes;
 use quorate_core::state::{DocumentVersion, State};
 use quorate_core::upgrade::Upgrade;
 use quorate_postgres::{Error, Setting, Settings, Status, Trial};
+use quorate_upgrade::check::settings_of_spare;
 
 use crate::context::Api;
 use crate::web::problem::{Problem, refused, unavailable};

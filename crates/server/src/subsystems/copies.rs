@@ -6,15 +6,15 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use maud::html;
 use quorate_agent::Node;
-use quorate_agent::copies::{Boards, commands};
 use quorate_api::copies::{
     AssignCopyTask, Copies, CopyComparison, CopyComparisonRequest, CopyReport, CopyTaskRequest,
     Revision, StartCopy, StartCopyRequest,
 };
 use quorate_api::status::ClusterStatus;
-use quorate_copy::Error;
+use quorate_copy::{Boards, commands};
 use quorate_core::because::list;
 use quorate_core::finding::Finding;
+use quorate_sql::Error;
 
 use super::on_writer::on_writer;
 use super::{REPORT_EVERY, REPORT_WAIT};
@@ -52,7 +52,7 @@ impl Subsystem for TableCopies {
     fn start(self: Arc<Self>) {
         quorate_tasks::spawn(
             "copies",
-            quorate_agent::copies::run(Arc::clone(&self.node), Arc::clone(&self.boards)),
+            quorate_copy::run(Arc::clone(&self.node), Arc::clone(&self.boards)),
         );
     }
 

@@ -2,8 +2,8 @@
 
 use quorate_agent::Database;
 use quorate_api::Endpoint;
-use quorate_copy::Error;
 use quorate_core::authority::Phase;
+use quorate_sql::Error;
 
 use crate::context::{Api, Reply, send};
 use crate::web::problem::{refused, unavailable};

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use maud::html;
 use quorate_agent::Node;
-use quorate_agent::shards::{Context, commands, join, point};
 use quorate_api::shards::{
     CreateShards, CreateShardsRequest, GroupReport, JoinShards, JoinShardsRequest, LeaveShards,
     RemoveWorker, RemoveWorkerRequest, ResumeShards, ResumeShardsRequest, ShardGroups, ShardsPoint,
@@ -14,10 +13,11 @@ use quorate_api::shards::{
 };
 use quorate_api::status::ClusterStatus;
 use quorate_api::{Empty, Endpoint};
-use quorate_copy::Error;
 use quorate_core::document::Document;
 use quorate_core::finding::Finding;
 use quorate_core::shards::{AREA, findings, preloads_citus};
+use quorate_shards::{Context, commands, join, point};
+use quorate_sql::Error;
 
 use super::REPORT_EVERY;
 use super::on_writer::on_writer;
@@ -45,7 +45,7 @@ impl Shards {
 
 impl Subsystem for Shards {
     fn start(self: Arc<Self>) {
-        self.context.iter().for_each(quorate_agent::shards::start);
+        self.context.iter().for_each(quorate_shards::start);
     }
 
     fn routes() -> Routes {

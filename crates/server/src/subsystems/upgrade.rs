@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use maud::html;
-use quorate_agent::upgrade::{Watched, check, commands};
 use quorate_agent::{Database, Node};
 use quorate_api::copies::{Checked, Revision};
 use quorate_api::status::ClusterStatus;
@@ -13,9 +12,10 @@ use quorate_api::upgrade::{
     AdvanceUpgrade, BeginUpgrade, BeginUpgradeRequest, CheckUpgradeHost, HostNeeds, UpgradeReport,
     UpgradeStage, UpgradeState, UpgradeStatus, UpgradeStepRequest,
 };
-use quorate_copy::Error;
 use quorate_core::finding::Finding;
 use quorate_link::{Incoming, Kind};
+use quorate_sql::Error;
+use quorate_upgrade::{Watched, check, commands};
 use tokio::net::UnixStream;
 
 use super::on_writer::on_writer;
@@ -49,7 +49,7 @@ impl Subsystem for Upgrades {
     fn start(self: Arc<Self>) {
         quorate_tasks::spawn(
             "upgrade",
-            quorate_agent::upgrade::run(Arc::clone(&self.node), Arc::clone(&self.watched)),
+            quorate_upgrade::run(Arc::clone(&self.node), Arc::clone(&self.watched)),
         );
     }
 

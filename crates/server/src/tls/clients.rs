@@ -9,7 +9,7 @@ use quorate_core::NodeId;
 use quorate_core::finding::Finding;
 use quorate_core::gateway::Gateway;
 use quorate_core::human_readable::clock;
-use quorate_logical::handshake_signatures;
+use quorate_sql::handshake_signatures;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, UnixTime};

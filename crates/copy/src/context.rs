@@ -1,0 +1,248 @@
+//! What the steps of a copy share.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quorate_api::copies::{ComparedTable, Progress};
+use quorate_core::copies::{ChosenTable, TableCopy};
+use quorate_core::limits::COPY_SLOT_BYTES;
+use quorate_core::slots::{DropPolicy, SlotSpec};
+use quorate_core::state::Change;
+use quorate_core::{Because, Moment, Term};
+use quorate_sql::{Conninfo, Error, Place, Session};
+use quorate_subscription::stream::Stream;
+use quorate_subscription::{Table, definitions, publication};
+use tokio::time::sleep;
+
+use crate::limits::COPY_LOOK;
+use quorate_agent::database::Database;
+use quorate_agent::node::Node;
+use quorate_agent::progress::Board;
+
+const CONNECTING: &str = "connecting";
+
+/// Ends the session of a former writer, which may be cut off but still run a step.
+const CLAIM: [&str; 2] = [
+    "SELECT pg_terminate_backend(pid) FROM pg_locks
+     WHERE locktype = 'advisory' AND (classid, objid) = (hashtext('quorate')::oid, hashtext($1)::oid)",
+    "SELECT FROM pg_advisory_lock(hashtext('quorate'), hashtext($1))",
+];
+
+/// This node's work for all copies, by their names.
+#[derive(Debug, Default)]
+pub struct Boards(Mutex<BTreeMap<String, Arc<Shown>>>);
+
+/// This node's work for one copy.
+#[derive(Debug, Default)]
+pub(crate) struct Shown {
+    pub(crate) board: Board,
+    memory: Mutex<Memory>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Memory {
+    /// The revision that the board is about.
+    revision: u64,
+    /// The last comparison, and the revision of its task.
+    pub(crate) compared: Option<(u64, Vec<ComparedTable>)>,
+    /// Since when both sides reject writes.
+    pub(crate) closed: Option<Moment>,
+}
+
+/// One revision of one copy.
+pub(crate) struct Context<'a> {
+    pub(crate) node: &'a Node,
+    pub(crate) database: &'a Database,
+    pub(crate) name: &'a str,
+    pub(crate) term: Term,
+    pub(crate) copy: &'a TableCopy,
+    pub(crate) shown: &'a Shown,
+    pub(crate) board: &'a Board,
+}
+
+/// The side that takes writes, and the side that follows.
+pub(crate) struct Sides {
+    pub(crate) source: Session,
+    pub(crate) target: Session,
+    stream: String,
+}
+
+impl Boards {
+    /// The problem of each copy that has one.
+    pub fn problems(&self) -> Vec<(String, String)> {
+        self.lock()
+            .iter()
+            .filter_map(|(name, it)| Some((name.clone(), it.board.read().problem?)))
+            .collect()
+    }
+
+    /// The progress of the work on a revision.
+    pub(crate) fn progress(&self, name: &str, revision: u64) -> Progress {
+        let shown = self.lock().get(name).filter(|it| it.memory().revision == revision).cloned();
+        shown.map_or(Progress { step: Some(CONNECTING.to_owned()), ..Progress::default() }, |it| {
+            it.board.read()
+        })
+    }
+
+    /// The result of the comparison that was asked for at a revision.
+    pub fn compared(&self, name: &str, revision: u64) -> Option<Vec<ComparedTable>> {
+        let compared = self.lock().get(name)?.memory().compared.clone();
+        compared.filter(|(of, _)| *of >= revision).map(|(_, tables)| tables)
+    }
+
+    pub(crate) fn of(&self, name: &str) -> Arc<Shown> {
+        Arc::clone(self.lock().entry(name.to_owned()).or_default())
+    }
+
+    pub(crate) fn retain(&self, names: &BTreeSet<String>) {
+        self.lock().retain(|name, _| names.contains(name));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Shown>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Shown {
+    pub(crate) fn begin(&self, revision: u64) {
+        self.board.step(CONNECTING);
+        self.board.problem(None);
+        self.memory().revision = revision;
+    }
+
+    pub(crate) fn memory(&self) -> MutexGuard<'_, Memory> {
+        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Sides {
+    pub(crate) fn stream(&self) -> Stream<'_> {
+        Stream { source: &self.source, target: &self.target, name: &self.stream }
+    }
+}
+
+impl Context<'_> {
+    /// Connects to a database of this cluster.
+    pub(crate) async fn here(&self, database: &str) -> Result<Session, Error> {
+        here(self.database, database).open().await
+    }
+
+    /// Connects to the other server, as the only one who changes it for this copy.
+    pub(crate) async fn other(&self) -> Result<Session, Error> {
+        let other = Conninfo::parse(&self.copy.other.0)?.place()?.open().await?;
+        for statement in CLAIM {
+            other.run(statement, &[&self.copy.id]).await?;
+        }
+        let state =
+            self.node.parts.consensus.read().await.map_err(|e| Error::Refused(e.to_string()))?;
+        match state.authority.term == self.term && state.copies.get(self.name) == Some(self.copy) {
+            true => Ok(other),
+            false => std::future::pending().await,
+        }
+    }
+
+    pub(crate) fn sides(&self, here: Session, other: Session) -> Sides {
+        let (source, target) = if self.copy.writes_here() { (here, other) } else { (other, here) };
+        Sides { source, target, stream: self.copy.stream(self.copy.round) }
+    }
+
+    /// The login with which the opposite side reaches this one.
+    pub(crate) fn login(&self, side: &Session) -> Result<Conninfo, Error> {
+        if !side.place.is_local() {
+            return Conninfo::parse(&self.copy.other.0);
+        }
+        let (state, copy) = (self.node.parts.consensus.state(), self.copy);
+        let advertised =
+            state.nodes.values().map(|node| &node.gateway).filter(|_| copy.gateways.is_empty());
+        let login = Conninfo::default()
+            .with_hosts(copy.gateways.iter().chain(advertised).map(String::as_str));
+        Ok(login
+            .with("dbname", &copy.database)
+            .with("user", &self.role())
+            .with("password", &copy.password.0))
+    }
+
+    /// The role of the other server in this cluster.
+    pub(crate) fn role(&self) -> String {
+        format!("copy_{}", self.copy.id)
+    }
+
+    /// Lets the opposite side subscribe to these tables of one side.
+    pub(crate) async fn publish(&self, side: &Session, tables: &[Table]) -> Result<(), Error> {
+        if side.place.is_local() {
+            definitions::admit(side, &self.login(side)?, tables).await?;
+        }
+        publication::publish(side, &self.copy.prefix(), tables).await
+    }
+
+    /// Adopts the slot of this round if it is here, so that standbys carry it, and disowns all others.
+    pub(crate) async fn adopt_slot(&self, is_kept: bool) -> Result<(), Error> {
+        let copy = self.copy;
+        let slot = (is_kept && copy.writes_here()).then(|| copy.stream(copy.round));
+        let changed = self.node.change_document(|document| {
+            document
+                .slots
+                .retain(|name, _| !name.starts_with(&copy.prefix()) || Some(name) == slot.as_ref());
+            if let Some(slot) = slot {
+                document.slots.entry(slot).or_insert_with(|| SlotSpec {
+                    owner: "Quorate".to_owned(),
+                    consumer: format!("copy {}", self.name),
+                    max_bytes: COPY_SLOT_BYTES,
+                    drop: DropPolicy::Approval,
+                    ..SlotSpec::default()
+                });
+            }
+        });
+        changed.await.map_err(Error::Refused)
+    }
+
+    /// Replaces the record, which ends the work on this revision. After an unknown outcome, nothing but
+    /// the same proposal is safe.
+    pub(crate) async fn put(&self, next: Option<TableCopy>, text: String) -> Infallible {
+        loop {
+            let put = put(
+                self.node,
+                self.name,
+                (self.term, Some(self.copy.revision)),
+                next.clone(),
+                &text,
+            )
+            .await;
+            self.board.problem(put.err().map(|error| error.to_string()));
+            sleep(COPY_LOOK).await;
+        }
+    }
+}
+
+/// A database of this cluster.
+pub(crate) fn here(database: &Database, name: &str) -> Place {
+    Place::local("this cluster", database.admin.superuser_login(name))
+}
+
+/// The tables that travel. An extension fills its own.
+pub(crate) async fn tables(db: &Session, chosen: &[ChosenTable]) -> Result<Vec<Table>, Error> {
+    let mut tables = Table::list(db, chosen).await?;
+    tables.retain(|table| !chosen.is_empty() || !table.is_of_extension);
+    Ok(tables)
+}
+
+/// Replaces the record of a revision, within a term.
+pub(crate) async fn put(
+    node: &Node,
+    name: &str,
+    (term, expect): (Term, Option<u64>),
+    copy: Option<TableCopy>,
+    text: &str,
+) -> Result<(), Error> {
+    let (copy, because) =
+        (copy.map(Box::new), Because::new("op-copy", format!("copy {name}: {text}")));
+    node.commit(Change::PutCopy { name: name.to_owned(), term, expect, copy, because })
+        .await
+        .map_err(Error::Refused)
+}
+
+/// Fails with all obstacles, if there are any.
+pub(crate) fn refuse_all(obstacles: &[String]) -> Result<(), Error> {
+    if obstacles.is_empty() { Ok(()) } else { Err(Error::Refused(obstacles.join("; "))) }
+}

@@ -1,0 +1,46 @@
+//! Removes a copy's objects from both sides. No rows are removed.
+
+use std::convert::Infallible;
+
+use crate::{boundary, fence};
+use quorate_sql::Error;
+use quorate_subscription::stream::{drop_slots, drop_subscriptions};
+use quorate_subscription::{definitions, publication};
+
+use crate::context::Context;
+
+/// After a switch, the side that no longer follows keeps its fence, so that a forgotten application
+/// cannot write there.
+pub(crate) async fn finish(
+    context: &Context<'_>,
+    without_the_other: bool,
+) -> Result<Infallible, Error> {
+    let (copy, prefix) = (context.copy, context.copy.prefix());
+    context.board.step("removing the stream");
+    let (server, mut sides) = (context.here("postgres").await?, Vec::new());
+    if server.has_database(&copy.database).await? {
+        sides.push(context.here(&copy.database).await?);
+    }
+    if !without_the_other {
+        let hint = |why| Error::Refused(format!("{why}. If it is gone, add --without-the-other"));
+        sides.push(context.other().await.map_err(hint)?);
+    }
+    for side in &sides {
+        drop_subscriptions(side, &prefix, &[]).await?;
+    }
+    context.adopt_slot(false).await?;
+    for side in &sides {
+        drop_slots(side, &prefix, &[]).await?;
+        publication::withdraw(side, &prefix, false).await?;
+        boundary::remove(side, &prefix).await?;
+        if copy.round == 0 || side.place.is_local() == copy.writes_here() {
+            fence::remove(side, &prefix).await?;
+        }
+    }
+    definitions::dismiss(
+        sides.iter().find(|side| side.place.is_local()).unwrap_or(&server),
+        &context.role(),
+    )
+    .await?;
+    Ok(context.put(None, "finished".to_owned()).await)
+}

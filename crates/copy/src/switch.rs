@@ -1,0 +1,222 @@
+//! Compares both sides, and moves the writes from one to the other.
+
+use std::convert::Infallible;
+
+use crate::{boundary, fence, obstacles};
+use quorate_api::copies::ComparedTable;
+use quorate_core::because::list;
+use quorate_core::copies::{Fingerprints, SwitchOptions, TableCopy, changed};
+use quorate_link::clock;
+use quorate_sql::{Error, Session};
+use quorate_subscription::limits::CATCH_UP_WAIT;
+use quorate_subscription::stream::{Has, Stream, Watch, create_slot, mark};
+use quorate_subscription::{
+    Table, applicable, catalogs, compare, definitions, publication, schemas, sequences,
+};
+use tokio::time::{sleep, timeout};
+
+use crate::context::{Context, Sides, refuse_all, tables};
+use crate::limits::{COPY_LOOK, COPY_PAUSE_MAX};
+use crate::upkeep;
+
+pub(crate) async fn verify(context: &Context<'_>, repairs: bool) -> Result<Infallible, Error> {
+    let (sides, tables) = level(context).await?;
+    let refusal = differences(context, &sides).await?;
+    let results =
+        compare::compare(sides.stream(), &tables, repairs, |step| context.board.step(step)).await?;
+    let sum = |of: fn(&ComparedTable) -> u64| results.iter().map(of).sum::<u64>();
+    let (rows, differing, repaired) =
+        (sum(|it| it.rows), sum(|it| it.differing), sum(|it| it.repaired));
+    context.shown.memory().compared = Some((context.copy.revision, results));
+    let text = format!("of {rows} compared rows, {repaired} were repaired and {differing} differ");
+    Ok(context.put(Some(TableCopy { task: None, refusal, ..context.copy.clone() }), text).await)
+}
+
+pub(crate) async fn switch(
+    context: &Context<'_>,
+    options: SwitchOptions,
+) -> Result<Infallible, Error> {
+    let Context { copy, board, .. } = *context;
+    let ((sides, tables), prefix) = (level(context).await?, copy.prefix());
+    let Sides { source, target, .. } = &sides;
+    let back = Stream { source: target, target: source, name: &copy.stream(copy.round + 1) };
+    // All that can fail or take time runs once while applications still write.
+    let compared = fingerprint(context, source).await?;
+    check_source(context, &sides, &compared).await?;
+    check_definitions(context, &sides, options).await?;
+    if !options.no_way_back {
+        board.step("preparing the way back");
+        let hint = |why| {
+            Error::Refused(format!("there would be no way back: {why}. Or use --no-way-back"))
+        };
+        prepare_way_back(context, back, &tables).await.map_err(hint)?;
+    }
+    if !options.no_verify {
+        let results =
+            compare::compare(sides.stream(), &tables, false, |step| board.step(step)).await?;
+        let names: Vec<_> =
+            results.iter().filter(|it| it.differing > 0).map(|it| &it.name).collect();
+        if !names.is_empty() {
+            return Err(Error::Refused(format!(
+                "the rows of {} differ: run `quorate copy verify --repair`",
+                list(names)
+            )));
+        }
+    }
+    board.step("preparing the switch");
+    if copy.is_whole() {
+        definitions::refresh_views(source, target).await?;
+    }
+    let catalogs = fingerprint(context, target).await?;
+    fence::build(source, &prefix, &tables).await?;
+    fence::build(source, &prefix, &Table::unlogged(source, &copy.tables).await?).await?;
+    sequences::carry(source, target, &copy.tables).await?;
+    sides.stream().catch_up(CATCH_UP_WAIT).await?;
+
+    board.step("switching");
+    context.shown.memory().closed = Some(clock::now());
+    let last_steps = async {
+        fence::close(source, &prefix, &context.login(target)?.address()).await?;
+        sides.stream().catch_up(COPY_PAUSE_MAX).await?;
+        check_source(context, &sides, &compared).await?;
+        sequences::carry(source, target, &copy.tables).await?;
+        if !options.no_way_back {
+            create_slot(target, back.name).await?;
+        }
+        // The subscription's commits may not be on the target's disk yet.
+        mark(target).await
+    };
+    let too_long = format!(
+        "the last steps took over {} s: end long transactions on both sides",
+        COPY_PAUSE_MAX.as_secs()
+    );
+    timeout(COPY_PAUSE_MAX, Box::pin(last_steps)).await.map_err(|_| Error::Refused(too_long))??;
+    let next = TableCopy {
+        round: copy.round + 1,
+        has_stream: !options.no_way_back,
+        catalogs,
+        task: None,
+        ..copy.clone()
+    };
+    Ok(context
+        .put(Some(next), format!("{} has all changes, and takes the writes", target.place.name))
+        .await)
+}
+
+/// Adds the source's new tables to the stream, and waits until all tables follow.
+async fn level(context: &Context<'_>) -> Result<(Sides, Vec<Table>), Error> {
+    let (sides, prefix) = (upkeep::settle(context).await?, context.copy.prefix());
+    let tables = tables(&sides.source, &context.copy.tables).await?;
+    refuse_all(&obstacles::of_shapes(&sides.target, &tables).await?)?;
+    fence::build(&sides.target, &prefix, &tables).await?;
+    let new = publication::unpublished(&sides.source, &prefix, &tables).await?;
+    if !new.is_empty() {
+        let new: Vec<_> = new.into_iter().cloned().collect();
+        refuse_all(&applicable::rows_and_changes(&sides.source, &new).await?)?;
+        for side in [&sides.source, &sides.target] {
+            boundary::guard(side, &prefix, &new).await?;
+        }
+        context.publish(&sides.source, &tables).await?;
+    }
+    context.board.step("catching up");
+    let (mut watch, mut is_refreshed) = (Watch::default(), false);
+    loop {
+        match upkeep::look(context, &sides, &mut watch).await? {
+            (_, Some(problem)) => return Err(Error::Refused(problem)),
+            (look, None) if !look.has_worker || look.copying > 0 => sleep(COPY_LOOK).await,
+            _ if is_refreshed => return Ok((sides, tables)),
+            _ => {
+                refuse_all(
+                    &obstacles::of_dropped_tables(sides.stream(), &context.copy.tables).await?,
+                )?;
+                sides
+                    .target
+                    .batch(&format!(
+                        "ALTER SUBSCRIPTION {} REFRESH PUBLICATION",
+                        sides.stream().name
+                    ))
+                    .await?;
+                is_refreshed = true;
+            }
+        }
+    }
+}
+
+/// A text that names each object whose definitions differ.
+async fn differences(context: &Context<'_>, sides: &Sides) -> Result<Option<String>, Error> {
+    context.board.step("comparing definitions");
+    let found = schemas::of_copy(&sides.source, &sides.target, &context.copy.tables).await?;
+    Ok((!found.is_empty()).then(|| {
+        format!(
+            "the definitions differ, and no stream carries them:\n- {}\nMake them equal",
+            found.join("\n- ")
+        )
+    }))
+}
+
+/// Fails if the target would not behave as the source does, unless the operator accepts that. Nobody
+/// can accept keys that collide, because the way back would overwrite rows.
+async fn check_definitions(
+    context: &Context<'_>,
+    sides: &Sides,
+    options: SwitchOptions,
+) -> Result<(), Error> {
+    let mut found = Vec::new();
+    if !options.accept_differences {
+        let differences = differences(context, sides).await?;
+        found.extend(differences.map(|text| text + ", or add --accept-differences"));
+    }
+    if context.copy.writes_here() && !options.no_way_back {
+        let keys = sequences::colliding(&sides.source, &sides.target, &context.copy.tables).await?;
+        found.extend(keys.map(|text| text + ". Or add --no-way-back"));
+    }
+    if found.is_empty() { Ok(()) } else { Err(Error::Refused(found.join(". "))) }
+}
+
+/// The hash of a side's definitions, if the whole database moves.
+async fn fingerprint(context: &Context<'_>, side: &Session) -> Result<Fingerprints, Error> {
+    match context.copy.is_whole() {
+        true => catalogs::of_database(side).await,
+        false => Ok(Fingerprints::new()),
+    }
+}
+
+/// Fails if the source has something that the stream has not carried. `compared` is its hash from
+/// before the comparison of definitions.
+async fn check_source(
+    context: &Context<'_>,
+    sides: &Sides,
+    compared: &Fingerprints,
+) -> Result<(), Error> {
+    let (copy, source) = (context.copy, &sides.source);
+    let (mut found, tables) =
+        (obstacles::left_behind(source, &copy.tables).await?, tables(source, &copy.tables).await?);
+    for table in publication::unpublished(source, &copy.prefix(), &tables).await? {
+        found.push(format!("table {} is new: try again", table.name));
+    }
+    found.extend(obstacles::of_dropped_tables(sides.stream(), &copy.tables).await?);
+    if !changed(compared, &fingerprint(context, source).await?).is_empty() {
+        found.push(format!("the schema has just changed on {}: try again", source.place.name));
+    }
+    refuse_all(&found)
+}
+
+/// Creates the subscription that will read the target's slot. That proves the connection.
+async fn prepare_way_back(
+    context: &Context<'_>,
+    back: Stream<'_>,
+    copied: &[Table],
+) -> Result<(), Error> {
+    let mut tables = tables(back.source, &context.copy.tables).await?;
+    tables.retain(|table| copied.iter().any(|it| it.name == table.name));
+    let found = [
+        obstacles::as_source(back.source).await?,
+        obstacles::as_target(back.target).await?,
+        obstacles::of_shapes(back.target, &tables).await?,
+    ];
+    refuse_all(&found.concat())?;
+    context.publish(back.source, &tables).await?;
+    let subscribed =
+        back.subscribe(&context.copy.prefix(), &context.login(back.source)?, Has::All).await;
+    subscribed.map_err(|error| upkeep::unreachable(back.source, error))
+}

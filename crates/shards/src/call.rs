@@ -1,0 +1,118 @@
+//! The messages between groups. The caller checks the other's CA by its fingerprint, and then proves
+//! itself with its key. Each answer is a `Result` with the reason for a refusal.
+
+use quorate_core::shards::{Group, Roster};
+use quorate_core::state::Secret;
+use quorate_link::{LinkStream, dial_join, frame};
+use quorate_sql::Error;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use crate::context::{Context, refused};
+use crate::limits::{ANSWER_WAIT, MESSAGE_BYTES_MAX};
+
+/// A stream's first message.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Call {
+    /// The caller's key; for `Writer`, `Inspect` and `Join`, a token.
+    pub(crate) key: Secret,
+    pub(crate) shards: Ask,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Ask {
+    /// The link port of the coordinator's writer.
+    Writer,
+    /// What a cluster must match to have this name.
+    Inspect { name: String, cluster: String },
+    /// A place in the roster, which is the answer.
+    Join { name: String, group: Group },
+    /// The number of a new line. Each version of a roster that follows gets a [`Pulse`].
+    Line,
+    /// A session with the gateway, for as long as that line lasts.
+    Sql { line: u64 },
+    /// The writer's facts.
+    Facts,
+    /// The steps of a restore point.
+    Point { name: String, id: String },
+    /// The end of the hold after a restore, and last the removal of the point's mark.
+    Resume { is_last: bool },
+}
+
+/// A node's sign of life.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Pulse {
+    /// From the writer: its group's link ports.
+    pub(crate) links: Option<Vec<String>>,
+    /// From the coordinator, if the caller's is older.
+    pub(crate) roster: Option<Roster>,
+}
+
+/// Calls a node, and returns its first answer.
+pub(crate) async fn call<T: DeserializeOwned>(
+    (link, fingerprint): (&str, [u8; 32]),
+    key: &Secret,
+    ask: Ask,
+) -> Result<(T, LinkStream), Error> {
+    let mut stream = dial_join(link, fingerprint).await.map_err(refused)?;
+    Ok((exchange(&mut stream, &Call { key: key.clone(), shards: ask }).await?, stream))
+}
+
+/// Calls a group's node.
+pub(crate) async fn call_group<T: DeserializeOwned>(
+    context: &Context,
+    (group, link): (&str, &str),
+    ask: Ask,
+) -> Result<(T, LinkStream), Error> {
+    let record = context.record()?;
+    let known = record
+        .roster
+        .groups
+        .get(group)
+        .ok_or_else(|| refused(format!("there is no group {group}")))?;
+    Box::pin(call((link, known.fingerprint), &record.key, ask)).await
+}
+
+/// Calls a group's writer, also that of the own group.
+pub(crate) async fn call_writer<T: DeserializeOwned>(
+    context: &Context,
+    group: &str,
+    ask: Ask,
+) -> Result<(T, LinkStream), Error> {
+    let (link, _) = context.best(group).map_err(refused)?;
+    call_group(context, (group, &link), ask).await
+}
+
+/// Sends a message, and reads its answer.
+pub(crate) async fn exchange<T: DeserializeOwned>(
+    stream: &mut LinkStream,
+    message: &impl Serialize,
+) -> Result<T, Error> {
+    write(stream, message).await?;
+    read::<Result<T, String>>(stream).await?.map_err(refused)
+}
+
+/// Sends the answer for a request that was granted.
+pub(crate) async fn grant(stream: &mut LinkStream, answer: impl Serialize) -> Result<(), Error> {
+    write(stream, &Ok::<_, String>(answer)).await
+}
+
+pub(crate) async fn write(stream: &mut LinkStream, message: &impl Serialize) -> Result<(), Error> {
+    timeout(ANSWER_WAIT, frame::write_json(stream, message, MESSAGE_BYTES_MAX))
+        .await
+        .map_err(silent)?
+        .map_err(refused)
+}
+
+pub(crate) async fn read<T: DeserializeOwned>(stream: &mut LinkStream) -> Result<T, Error> {
+    timeout(ANSWER_WAIT, frame::read_json(stream, MESSAGE_BYTES_MAX))
+        .await
+        .map_err(silent)?
+        .map_err(refused)
+}
+
+pub(crate) fn silent(_: tokio::time::error::Elapsed) -> Error {
+    refused("a node does not answer in time")
+}

@@ -1,0 +1,223 @@
+//! A connection string that both Quorate and libpq use, because a subscription and `pg_dump` must
+//! reach the same server with the same protection.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use rustls::{ClientConfig, RootCertStore};
+use tokio_postgres::Config;
+use tokio_postgres::config::SslMode;
+
+use crate::limits::SILENCE_MAX;
+use crate::{Error, Place};
+
+/// The supported keywords, with libpq's environment variables.
+const KEYWORDS: [(&str, &str); 12] = [
+    ("host", "PGHOST"),
+    ("hostaddr", "PGHOSTADDR"),
+    ("port", "PGPORT"),
+    ("dbname", "PGDATABASE"),
+    ("user", "PGUSER"),
+    ("password", "PGPASSWORD"),
+    ("options", "PGOPTIONS"),
+    ("connect_timeout", "PGCONNECT_TIMEOUT"),
+    ("channel_binding", "PGCHANNELBINDING"),
+    ("target_session_attrs", "PGTARGETSESSIONATTRS"),
+    ("sslmode", "PGSSLMODE"),
+    ("sslrootcert", "PGSSLROOTCERT"),
+];
+
+/// Values by keyword. It has no `Debug`, because of the password.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Conninfo(BTreeMap<String, String>);
+
+impl Conninfo {
+    /// Reads `key=value` pairs or a URL.
+    ///
+    /// # Errors
+    /// [`Error::Refused`], which quotes nothing of the text.
+    pub fn parse(text: &str) -> Result<Self, Error> {
+        let is_url = text.starts_with("postgres://") || text.starts_with("postgresql://");
+        let this = if is_url { from_url(text) } else { from_pairs(text) };
+        let this =
+            this.ok_or_else(|| bad("use \"host=… dbname=… user=…\", or a postgresql:// URL"))?;
+        let names = KEYWORDS.map(|(name, _)| name);
+        if !this.0.keys().all(|key| names.contains(&key.as_str())) {
+            return Err(bad(&format!("use only the keywords {}", names.join(", "))));
+        }
+        match ["host", "dbname", "user"].into_iter().find(|key| this.get(key).is_empty()) {
+            Some(key) => Err(bad(&format!("it lacks {key}"))),
+            None => Ok(this),
+        }
+    }
+
+    /// The same with a value for a keyword.
+    #[must_use]
+    pub fn with(mut self, key: &str, value: &str) -> Self {
+        self.0.insert(key.to_owned(), value.to_owned());
+        self
+    }
+
+    /// The same with these servers, each as `host:port`.
+    #[must_use]
+    pub fn with_hosts<'a>(self, all: impl IntoIterator<Item = &'a str>) -> Self {
+        let split = |one: &'a str| {
+            let parts = one.rsplit_once(':').filter(|_| !one.ends_with(']'));
+            let (host, port) = parts.unwrap_or((one, "5432"));
+            (host.trim_matches(['[', ']']), port)
+        };
+        let (hosts, ports): (Vec<_>, Vec<_>) = all.into_iter().map(split).unzip();
+        self.with("host", &hosts.join(",")).with("port", &ports.join(","))
+    }
+
+    /// A keyword's value; empty if it has none.
+    pub fn get(&self, key: &str) -> &str {
+        self.0.get(key).map_or("", String::as_str)
+    }
+
+    /// The text for libpq, with the password.
+    pub fn text(&self) -> String {
+        let quoted = |value: &str| value.replace('\\', "\\\\").replace('\'', "\\'");
+        let pairs = self.0.iter().map(|(key, value)| format!("{key}='{}'", quoted(value)));
+        pairs.collect::<Vec<_>>().join(" ")
+    }
+
+    /// The server and the database, for people.
+    pub fn address(&self) -> String {
+        let named = ["host", "port", "dbname"].into_iter().filter(|key| self.0.contains_key(*key));
+        named.map(|key| format!("{key}={}", self.get(key))).collect::<Vec<_>>().join(" ")
+    }
+
+    /// The environment for a program. Other users could read its command line.
+    pub fn environment(&self) -> Vec<(&'static str, String)> {
+        KEYWORDS.iter().filter_map(|(key, name)| Some((*name, self.0.get(*key)?.clone()))).collect()
+    }
+
+    /// The way to the server.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] for a bad value, or a CA file that cannot be read.
+    pub fn place(&self) -> Result<Place, Error> {
+        let mut plain = self.clone();
+        plain.0.retain(|key, _| !key.starts_with("ssl"));
+        let unreadable = |error: tokio_postgres::Error| {
+            bad(&std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default())
+        };
+        let mut config: Config = plain.text().parse().map_err(unreadable)?;
+        config.application_name("quorate copy").tcp_user_timeout(SILENCE_MAX);
+        config.keepalives_idle(SILENCE_MAX / 3).keepalives_interval(SILENCE_MAX / 3);
+        let roots = self.get("sslrootcert");
+        config.ssl_mode(match self.get("sslmode") {
+            "disable" => SslMode::Disable,
+            "" | "allow" | "prefer" => SslMode::Prefer,
+            "verify-ca" | "verify-full" if roots.is_empty() => {
+                return Err(bad("this sslmode needs sslrootcert, a file on every data node"));
+            }
+            "require" | "verify-ca" | "verify-full" => SslMode::Require,
+            _ => return Err(bad("use sslmode disable, prefer, require or verify-full")),
+        });
+        let tls =
+            tls(roots).map_err(|why| bad(&format!("cannot use sslrootcert {roots}: {why}")))?;
+        Ok(Place::other(config, tls))
+    }
+}
+
+fn bad(why: &str) -> Error {
+    Error::Refused(format!("the connection string is not usable: {why}"))
+}
+
+/// Like libpq, this checks the server's certificate only if there is a CA file.
+fn tls(roots: &str) -> Result<ClientConfig, Box<dyn std::error::Error>> {
+    if roots.is_empty() {
+        return Ok(crate::unverified_tls(rustls::DEFAULT_VERSIONS)?);
+    }
+    let mut store = RootCertStore::empty();
+    store.add_parsable_certificates(
+        CertificateDer::pem_file_iter(roots)?.collect::<Result<Vec<_>, _>>()?,
+    );
+    let builder =
+        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    Ok(builder
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(store)
+        .with_no_client_auth())
+}
+
+fn from_pairs(mut rest: &str) -> Option<Conninfo> {
+    let mut all = Conninfo::default();
+    while !rest.trim().is_empty() {
+        let (key, after) = rest.split_once('=')?;
+        let quoted = after.trim_start().strip_prefix('\'');
+        let (mut chars, mut value) = (quoted.unwrap_or(after.trim_start()).chars(), String::new());
+        loop {
+            match (chars.next(), quoted.is_some()) {
+                (Some('\\'), _) => value.push(chars.next()?),
+                (Some('\''), true) | (None | Some(' ' | '\t' | '\r' | '\n'), false) => break,
+                (next, _) => value.push(next?),
+            }
+        }
+        (all, rest) = (all.with(key.trim(), &value), chars.as_str());
+    }
+    Some(all)
+}
+
+fn from_url(url: &str) -> Option<Conninfo> {
+    let rest = url.split_once("://")?.1;
+    let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+    let (user, password) = login.split_once(':').unwrap_or((login, ""));
+    let (hosts, database) = rest.split_once('/').unwrap_or((rest, ""));
+    let parts = Conninfo::default().with_hosts(hosts.split(','));
+    let parts = parts.with("user", user).with("password", password).with("dbname", database);
+    let given = parts.0.iter().filter(|(_, value)| !value.is_empty());
+    let form: String =
+        given.map(|(key, value)| format!("{key}={}&", value.replace('&', "%26"))).collect();
+    // Unlike a form, such a URL does not write a space as a plus sign.
+    serde_urlencoded::from_str(&(form + query).replace('+', "%2B")).ok().map(Conninfo)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    #[test]
+    fn pairs_and_a_url_mean_the_same() {
+        let texts = [
+            "host = a,::1 port=6432,5432 user=me password='a+& \\'b' dbname=shop sslmode=require\n",
+            "postgresql://me:a+&%20'b@a:6432,[::1]/shop?sslmode=require",
+        ];
+        for text in texts {
+            let read = Conninfo::parse(text).unwrap();
+            assert_eq!(read.address(), "host=a,::1 port=6432,5432 dbname=shop");
+            assert_eq!((read.get("password"), read.get("sslmode")), ("a+& 'b", "require"));
+            assert!(read.place().is_ok());
+        }
+    }
+
+    #[test]
+    fn an_error_quotes_no_password() {
+        for rest in
+            ["password='secret", "password=my secret x=1", "password=secret sslmode=verify-full"]
+        {
+            let read = Conninfo::parse(&format!("host=a dbname=b user=c {rest}"));
+            let error = read.and_then(|it| it.place()).err().unwrap().to_string();
+            assert!(!error.contains("secret"), "{error}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
+
+        #[test]
+        fn any_value_is_read_back(value in "[ä'\\\\ =a:@/?%,\\[\\]]{0,16}") {
+            let given = Conninfo::parse("host=a dbname=b user=c").unwrap().with("password", &value);
+            prop_assert!(Conninfo::parse(&given.text()).unwrap() == given);
+            let _no_panic = (from_pairs(&value), from_url(&format!("postgres://{value}")));
+        }
+    }
+}

@@ -1,0 +1,19 @@
+//! The one way in which features reach a PostgreSQL server as its client: this node's, or another.
+//!
+//! ```text
+//! Conninfo ─▶ Server ─▶ Session       statements, and values as JSON
+//! ```
+
+mod conninfo;
+mod error;
+pub mod handshake_signatures;
+pub mod limits;
+mod session;
+mod settings;
+mod tls;
+
+pub use conninfo::Conninfo;
+pub use error::Error;
+pub use session::{Place, Session};
+pub use settings::{TEXT_SETTINGS, timeout_names};
+pub use tls::unverified_tls;

@@ -1,0 +1,215 @@
+//! Connections to one database. All print values alike, so that their hashes can be compared.
+
+use std::pin::pin;
+
+use futures_util::{SinkExt, StreamExt};
+use postgres_protocol::escape::escape_literal;
+use serde::de::DeserializeOwned;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::{Client, Config, NoTls, Row};
+use tokio_postgres_rustls::MakeRustlsConnect;
+
+use crate::Error;
+use crate::limits::{CONNECT_WAIT, LOCK_PAUSE, LOCK_WAITS_MS};
+use crate::settings::{TEXT_SETTINGS, without_newer_timeouts};
+
+const SETTINGS: [(&str, &str); 9] = [
+    ("synchronous_commit", "on"),
+    ("default_transaction_read_only", "off"),
+    ("default_transaction_isolation", "read committed"),
+    ("statement_timeout", "0"),
+    ("lock_timeout", "30s"),
+    ("idle_in_transaction_session_timeout", "0"),
+    ("standard_conforming_strings", "on"),
+    // A policy then causes an error, instead of hiding rows.
+    ("row_security", "off"),
+    ("jit", "off"),
+];
+
+/// Users' triggers leave Quorate's statements alone, and the log file gets no password.
+const AS_SUPERUSER: &str = "
+    SET session_replication_role = replica; SET log_statement = none;
+    SET log_min_error_statement = panic; SET log_min_duration_statement = -1";
+
+/// The way to a database.
+#[derive(Clone)]
+pub struct Place {
+    /// The server, in words.
+    pub name: String,
+    config: Config,
+    /// `None` for a server of this node.
+    tls: Option<MakeRustlsConnect>,
+}
+
+/// A connection. Dropping it ends its transaction.
+pub struct Session {
+    /// Where it leads.
+    pub place: Place,
+    /// The server's major version.
+    pub major: u32,
+    /// Whether its role is a superuser.
+    pub is_superuser: bool,
+    client: Client,
+    _connection: JoinSet<Result<(), tokio_postgres::Error>>,
+}
+
+impl Place {
+    /// A superuser's login to a server of this node.
+    pub fn local(name: impl Into<String>, config: Config) -> Self {
+        Self { name: name.into(), config, tls: None }
+    }
+
+    pub(crate) fn other(config: Config, tls: rustls::ClientConfig) -> Self {
+        Self { name: "the other server".to_owned(), config, tls: Some(MakeRustlsConnect::new(tls)) }
+    }
+
+    /// Whether the server is one of this node's.
+    pub fn is_local(&self) -> bool {
+        self.tls.is_none()
+    }
+
+    /// The login, for a connection of another kind.
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// Another database of the same server.
+    #[must_use]
+    pub fn database(&self, name: &str) -> Self {
+        let mut place = self.clone();
+        place.config.dbname(name);
+        place
+    }
+
+    /// Connects.
+    ///
+    /// # Errors
+    /// [`Error::Connection`], [`Error::Sql`].
+    pub async fn open(&self) -> Result<Session, Error> {
+        let why = format!("it does not answer within {} s", CONNECT_WAIT.as_secs());
+        let silent = Error::Connection { server: self.name.clone(), why };
+        timeout(CONNECT_WAIT, Box::pin(self.log_in())).await.unwrap_or(Err(silent))
+    }
+
+    async fn log_in(&self) -> Result<Session, Error> {
+        let mut task = JoinSet::new();
+        let opened = match self.tls.clone() {
+            Some(tls) => {
+                self.config.connect(tls).await.map(|(client, io)| (client, task.spawn(io)))
+            }
+            None => self.config.connect(NoTls).await.map(|(client, io)| (client, task.spawn(io))),
+        };
+        let (client, _) = opened.map_err(|error| Error::of(&self.name, &error))?;
+        let mut session = Session {
+            place: self.clone(),
+            major: 0,
+            is_superuser: false,
+            client,
+            _connection: task,
+        };
+        let set = |(name, value): &(&str, &str)| format!("SET {name} = {};", escape_literal(value));
+        session.batch(&TEXT_SETTINGS.iter().chain(&SETTINGS).map(set).collect::<String>()).await?;
+        let about = "json_build_array(current_setting('server_version_num')::int / 10000,
+                         current_setting('is_superuser')::boolean)";
+        (session.major, session.is_superuser) = session.value(about, &[]).await?;
+        let as_superuser = if session.is_superuser { AS_SUPERUSER } else { "" };
+        session.batch(&(without_newer_timeouts(session.major) + as_superuser)).await?;
+        Ok(session)
+    }
+}
+
+impl Session {
+    /// Runs statements, as one transaction unless they say otherwise.
+    ///
+    /// # Errors
+    /// [`Error::Connection`], [`Error::Sql`].
+    pub async fn batch(&self, sql: &str) -> Result<(), Error> {
+        self.client.batch_execute(sql).await.map_err(|error| Error::of(&self.place.name, &error))
+    }
+
+    /// Runs exactly one statement, whose parameters are text.
+    ///
+    /// # Errors
+    /// As [`Self::batch`].
+    pub async fn run(&self, sql: &str, values: &[&str]) -> Result<Vec<Row>, Error> {
+        let values: Vec<_> =
+            values.iter().map(|it| (it as &(dyn ToSql + Sync), Type::TEXT)).collect();
+        let rows = Box::pin(self.client.query_typed(sql, &values)).await;
+        rows.map_err(|error| Error::of(&self.place.name, &error))
+    }
+
+    /// Whether the server has a database of this name.
+    ///
+    /// # Errors
+    /// As [`Self::batch`].
+    pub async fn has_database(&self, name: &str) -> Result<bool, Error> {
+        self.value("EXISTS (SELECT FROM pg_database WHERE datname = $1)", &[name]).await
+    }
+
+    /// Runs one statement, and returns the number of rows that it has changed.
+    ///
+    /// # Errors
+    /// As [`Self::batch`].
+    pub async fn change(&self, sql: &str) -> Result<u64, Error> {
+        let changed = Box::pin(self.client.execute(sql, &[])).await;
+        changed.map_err(|error| Error::of(&self.place.name, &error))
+    }
+
+    /// Sends the rows of a `COPY … TO STDOUT` to another session's `COPY … FROM STDIN`.
+    ///
+    /// # Errors
+    /// As [`Self::batch`].
+    pub async fn pipe(&self, read: &str, to: &Self, write: &str) -> Result<(), Error> {
+        let ours = |error| Error::of(&self.place.name, &error);
+        let theirs = |error| Error::of(&to.place.name, &error);
+        let mut sink = pin!(Box::pin(to.client.copy_in(write)).await.map_err(theirs)?);
+        let mut rows = pin!(Box::pin(self.client.copy_out(read)).await.map_err(ours)?);
+        while let Some(row) = rows.next().await {
+            sink.feed(row.map_err(ours)?).await.map_err(theirs)?;
+        }
+        sink.finish().await.map(drop).map_err(theirs)
+    }
+
+    /// The value of an expression, or of a query for one value.
+    ///
+    /// # Errors
+    /// As [`Self::batch`].
+    pub async fn value<T: DeserializeOwned>(&self, sql: &str, values: &[&str]) -> Result<T, Error> {
+        let rows = self.run(&format!("SELECT to_json(({sql}))::text"), values).await?;
+        let text = rows.first().and_then(|row| row.try_get(0).ok()).unwrap_or("null");
+        let unreadable =
+            |_| Error::Refused(format!("{} gave an unexpected answer", self.place.name));
+        serde_json::from_str(text).map_err(unreadable)
+    }
+
+    /// The values of a query's only column.
+    ///
+    /// # Errors
+    /// As [`Self::batch`].
+    pub async fn list<T: DeserializeOwned>(
+        &self,
+        sql: &str,
+        values: &[&str],
+    ) -> Result<Vec<T>, Error> {
+        self.value(&format!("ARRAY({sql})"), values).await
+    }
+
+    /// Runs statements that lock a table, and gives way to applications in between.
+    ///
+    /// # Errors
+    /// As [`Self::batch`].
+    pub async fn lock_briefly(&self, table: &str, sql: &str) -> Result<(), Error> {
+        for wait in LOCK_WAITS_MS {
+            match self.batch(&format!("SET LOCAL lock_timeout = {wait}; {sql}")).await {
+                Err(error) if error.is_busy() => sleep(LOCK_PAUSE).await,
+                done => return done,
+            }
+        }
+        Err(Error::Refused(format!(
+            "a long transaction keeps table {table} locked on {}: end it, or try again later",
+            self.place.name
+        )))
+    }
+}

@@ -1,0 +1,121 @@
+//! Finds the definitions that would stop a subscription's worker, or make it apply a change wrongly.
+
+use tokio_postgres::error::SqlState;
+
+use crate::table::{USERS, each, json};
+use crate::{Table, publication};
+use quorate_sql::{Error, Session};
+
+const TRIGGERS: &str = "
+    SELECT format('trigger %I of table %s would also fire for each copied change: make it an ordinary one with ENABLE TRIGGER',
+        tgname, tgrelid::regclass) FROM pg_trigger WHERE tgenabled IN ('A', 'R') AND $1::jsonb ? tgrelid::regclass::text";
+
+/// A worker has an empty `search_path`. This reads the functions of checks, indexes and generated
+/// columns for a user's name without its schema. Calling them would run their code with our rights.
+const SEARCH_PATH: &str = r"
+    , tables AS (SELECT oid FROM pg_class WHERE $1::jsonb ? oid::regclass::text),
+    users (classid, objid) AS (
+        SELECT tableoid, oid FROM pg_constraint WHERE conrelid IN (TABLE tables)
+            OR contypid <> 0 AND contypid IN (SELECT atttypid FROM pg_attribute WHERE attrelid IN (TABLE tables))
+        UNION ALL SELECT 'pg_class'::regclass, indexrelid FROM pg_index WHERE indrelid IN (TABLE tables)
+        UNION ALL SELECT d.tableoid, d.oid FROM pg_attrdef d JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum)
+            WHERE attgenerated <> '' AND adrelid IN (TABLE tables)
+        UNION ALL SELECT tableoid, oid FROM pg_rewrite WHERE ev_class IN (TABLE tables) AND ev_type = '1'),
+    named (kind, name, schema) AS (
+        SELECT 1, relname, relnamespace FROM pg_class UNION ALL SELECT 2, typname, typnamespace FROM pg_type
+        UNION ALL SELECT 3, proname, pronamespace FROM pg_proc)
+    SELECT format('function %1$s names %2$I without its schema, and would run with an empty search_path: run ALTER FUNCTION %1$s SET search_path = %3$s',
+        p.oid::regprocedure, min(name::text), string_agg(DISTINCT schema::regnamespace::text, ', '))
+    FROM pg_proc p, regexp_matches(lower(prosrc), '\m(?:from|join)\s+(\w+)\M(?!\s*[.(])|::\s*(\w+)\M(?!\.)|(?<![.\w])(\w+)\s*\(', 'g') found, named
+    WHERE p.oid IN (SELECT refobjid FROM pg_depend JOIN users USING (classid, objid)
+            WHERE refclassid = 'pg_proc'::regclass AND (classid = 'pg_class'::regclass OR NOT $2::boolean))
+        AND coalesce(proconfig::text, '') !~ 'search_path=' AND schema IN (TABLE schemas)
+        AND name = coalesce(found[1], found[2], found[3]) AND found[kind] IS NOT NULL
+        AND (kind, name) NOT IN (SELECT kind, name FROM named WHERE schema = 'pg_catalog'::regnamespace)
+        AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (p.tableoid, p.oid, 'e'))
+    GROUP BY p.oid";
+
+const NOT_VALID: &str = "
+    SELECT format('the copy would reject old rows that violate check %1$I: run ALTER TABLE %2$s VALIDATE CONSTRAINT %1$I, or drop it until the copy is finished',
+        conname, conrelid::regclass)
+    FROM pg_constraint c WHERE contype IN ('c', 'n') AND NOT convalidated AND $1::jsonb ? conrelid::regclass::text
+        AND to_jsonb(c) ->> 'conenforced' IS DISTINCT FROM 'false'";
+
+/// What keeps a subscription from carrying the changes of these tables, apart from [`functions`].
+///
+/// # Errors
+/// Any [`Error`].
+pub async fn changes(db: &Session, tables: &[Table]) -> Result<Vec<String>, Error> {
+    let mut found: Vec<String> = db.list(TRIGGERS, &[&json(&Table::names(tables))]).await?;
+    found.extend(publication::obstacles(db, tables).await?);
+    for table in tables {
+        let is_whole_row = !table.has_identity || table.identity == "FULL";
+        let mut identity = table.columns.iter().filter(|column| is_whole_row || column.is_key);
+        if let Some(column) = identity.find(|column| column.is_generated) {
+            found.push(format!(
+                "the generated column {} would identify the rows of table {}, which a subscription cannot \
+                 do: use a primary key without it, the default replica identity, and no row filter",
+                column.name, table.name
+            ));
+        }
+        found.extend(without_equality(db, table).await);
+    }
+    Ok(found)
+}
+
+/// The same with those functions, and what keeps it from loading the present rows.
+///
+/// # Errors
+/// Any [`Error`].
+pub async fn rows_and_changes(db: &Session, tables: &[Table]) -> Result<Vec<String>, Error> {
+    let mut found = changes(db, tables).await?;
+    found.extend(functions(db, tables).await?);
+    found.extend(db.list::<String>(NOT_VALID, &[&json(&Table::names(tables))]).await?);
+    Ok(found)
+}
+
+/// The functions of these tables that would fail in a subscription's worker.
+///
+/// # Errors
+/// Any [`Error`].
+pub async fn functions(db: &Session, tables: &[Table]) -> Result<Vec<String>, Error> {
+    relying_on_search_path(db, &Table::names(tables), false).await
+}
+
+/// Only those of indexes, which also fail when `vacuumdb` collects statistics.
+///
+/// # Errors
+/// Any [`Error`].
+pub async fn functions_of_indexes(db: &Session, tables: &[Table]) -> Result<Vec<String>, Error> {
+    relying_on_search_path(db, &Table::names(tables), true).await
+}
+
+/// What keeps a switch from refreshing a database's materialized views.
+pub async fn views(db: &Session) -> Result<Vec<String>, Error> {
+    let filled = "SELECT oid::regclass::text FROM pg_class WHERE relkind = 'm' AND relispopulated";
+    relying_on_search_path(db, &db.list(filled, &[]).await?, false).await
+}
+
+async fn relying_on_search_path(
+    db: &Session,
+    relations: &[String],
+    only_indexes: bool,
+) -> Result<Vec<String>, Error> {
+    let sql =
+        format!("WITH schemas AS (SELECT oid FROM pg_namespace n WHERE {USERS}) {SEARCH_PATH}");
+    db.list(&sql, &[&json(relations), &only_indexes.to_string()]).await
+}
+
+/// Without a key, a worker finds a row by comparing all its columns. Other checks report missing rights.
+async fn without_equality(db: &Session, table: &Table) -> Option<String> {
+    if table.key().next().is_some() {
+        return None;
+    }
+    let (name, columns) = (&table.name, each(table.stored(), |_, column| column.name.clone()));
+    match db.run(&format!("SELECT DISTINCT {columns} FROM ONLY {name} LIMIT 0"), &[]).await {
+        Err(Error::Sql { code: SqlState::UNDEFINED_FUNCTION, message, .. }) => Some(format!(
+            "a subscription could not find the rows of table {name} ({message}): give it a primary key"
+        )),
+        Ok(_) | Err(_) => None,
+    }
+}

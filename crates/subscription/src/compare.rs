@@ -1,0 +1,214 @@
+//! Compares a table on both sides of a stream exactly, while applications write it.
+//!
+//! A row that changes all the time differs at any two moments. So the source holds the table's writes
+//! for as long as the stream needs to catch up, and both sides take a snapshot. The long scans follow
+//! in those snapshots, without a lock.
+//!
+//! ```text
+//!   source   LOCK ── snapshot ── mark ─────────────── unlock ── scan
+//!   target                        └─▶ applied ── snapshot ───── scan
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_api::copies::ComparedTable;
+use quorate_sql::limits::{LOCK_PAUSE, LOCK_WAITS_MS};
+use serde::de::DeserializeOwned;
+use tokio::time::sleep;
+
+use crate::Table;
+use crate::limits::{
+    BUCKETS, CATCH_UP_WAIT, KEYS_SHOWN, LEVEL_WAIT, LOCK_HELD_MAX,
+    REPAIR_PASSES, REPAIR_ROWS, SEARCHED_ROWS_MAX,
+};
+use crate::stream::Stream;
+use crate::table::{Column, each, json};
+use quorate_sql::{Error, Session};
+
+/// The values of a key as text. A table without a key has the row's hash instead.
+type Key = Vec<String>;
+
+/// A stream, and a further session on each side for the snapshots.
+struct Comparer<'a> {
+    stream: Stream<'a>,
+    source: Session,
+    target: Session,
+}
+
+/// Compares tables. With `repairs`, the target gets the source's rows where they differ.
+///
+/// # Errors
+/// Any [`Error`].
+pub async fn compare(
+    stream: Stream<'_>,
+    tables: &[Table],
+    repairs: bool,
+    progress: impl Fn(String),
+) -> Result<Vec<ComparedTable>, Error> {
+    let (source, target) = (stream.source.place.open().await?, stream.target.place.open().await?);
+    let (comparer, mut results) = (Comparer { stream, source, target }, Vec::new());
+    for (at, table) in tables.iter().enumerate() {
+        progress(format!("comparing {} ({} of {})", table.name, at + 1, tables.len()));
+        results.push(Box::pin(comparer.table(table, repairs)).await?);
+    }
+    Ok(results)
+}
+
+impl Comparer<'_> {
+    async fn table(&self, table: &Table, repairs: bool) -> Result<ComparedTable, Error> {
+        let (rows, mut keys) = self.differences(table).await?;
+        let columns = each(table.key(), |_, column| column.name.clone());
+        let shown = keys.iter().take(if columns.is_empty() { 0 } else { KEYS_SHOWN });
+        let shown = shown.map(|key| format!("({columns})=({})", key.join(", "))).collect();
+        let mut repaired = 0;
+        for _ in 0..REPAIR_PASSES {
+            if !repairs || keys.is_empty() {
+                break;
+            }
+            for some in keys.chunks(REPAIR_ROWS) {
+                self.repair(table, some).await?;
+            }
+            repaired += keys.len() as u64;
+            keys = self.differences(table).await?.1;
+        }
+        Ok(ComparedTable {
+            name: table.name.clone(),
+            rows,
+            differing: keys.len() as u64,
+            repaired,
+            keys: shown,
+        })
+    }
+
+    /// Counts the source's rows, and finds the first keys that differ.
+    async fn differences(&self, table: &Table) -> Result<(u64, Vec<Key>), Error> {
+        self.level(table).await?;
+        self.source.batch("ROLLBACK TO locked").await?;
+        let hash = hash(table);
+        let (ours, theirs) = self.both::<(u64, u64, String)>(&bucket_sums(table)).await?;
+        let differing =
+            ours.symmetric_difference(&theirs).map(|(bucket, count, _)| (*bucket, *count));
+        let (mut buckets, mut searched) = (Vec::new(), 0);
+        for (bucket, count) in differing.collect::<BTreeMap<_, _>>() {
+            if searched < SEARCHED_ROWS_MAX {
+                buckets.push(bucket);
+                searched += count;
+            }
+        }
+        let mut keys = BTreeSet::new();
+        if !buckets.is_empty() {
+            let key = if table.key().next().is_some() {
+                each(table.key(), text)
+            } else {
+                format!("{hash}::text")
+            };
+            let singles = format!(
+                "SELECT json_build_array(key, hash, count(*)) FROM (SELECT ARRAY[{key}] AS key, {hash} AS hash
+                 FROM {}) hashed GROUP BY hash, key",
+                in_buckets(table, &buckets)
+            );
+            let (ours, theirs) = self.both::<(Key, i64, u64)>(&singles).await?;
+            keys.extend(ours.symmetric_difference(&theirs).map(|(key, ..)| key.clone()));
+        }
+        self.commit().await?;
+        Ok((ours.iter().map(|(_, count, _)| count).sum(), keys.into_iter().collect()))
+    }
+
+    /// Replaces rows of the target while no change of the table is under way.
+    async fn repair(&self, table: &Table, keys: &[Key]) -> Result<(), Error> {
+        let typed = |at, column: &Column| format!("(given.value ->> {at})::{}", column.type_name);
+        let (key, values) = match table.key().next() {
+            Some(_) => {
+                (each(table.key(), |_, column| column.name.clone()), each(table.key(), typed))
+            }
+            None => (hash(table), "(given.value ->> 0)::bigint".to_owned()),
+        };
+        let given = "FROM json_array_elements($1::json) given";
+        let (rows, keys) =
+            (format!("{} AND ({key}) IN (SELECT {values} {given})", table.rows()), json(keys));
+        self.level(table).await?;
+        let read = format!("SELECT to_json(ARRAY[{}]) FROM {rows}", each(table.stored(), text));
+        let right: Vec<Vec<Option<String>>> = self.source.list(&read, &[&keys]).await?;
+        self.target.batch("SET LOCAL session_replication_role = replica").await?;
+        self.target.run(&format!("DELETE FROM {rows}"), &[&keys]).await?;
+        let insert = format!(
+            "INSERT INTO {} ({}) OVERRIDING SYSTEM VALUE SELECT {} {given}",
+            table.name,
+            each(table.stored(), |_, column| column.name.clone()),
+            each(table.stored(), typed)
+        );
+        self.target.run(&insert, &[&json(&right)]).await?;
+        // Fails if the source has freed the lock meanwhile.
+        self.source.batch("SELECT").await?;
+        self.commit().await
+    }
+
+    /// Begins a transaction on each side, in which the table has the same commits. The source holds the
+    /// table's writes until it returns to the savepoint `locked`.
+    async fn level(&self, table: &Table) -> Result<(), Error> {
+        let (name, most) = (&table.name, LOCK_HELD_MAX.as_millis());
+        // This lock stays, because TRUNCATE also empties a table for older snapshots.
+        let begin =
+            format!("BEGIN ISOLATION LEVEL REPEATABLE READ; LOCK ONLY {name} IN ACCESS SHARE MODE");
+        for wait in LOCK_WAITS_MS {
+            self.stream.catch_up(CATCH_UP_WAIT).await?;
+            let lock = format!(
+                "{begin}; SAVEPOINT locked; SET LOCAL lock_timeout = {wait}; SET LOCAL statement_timeout = {most};
+                 SET LOCAL idle_in_transaction_session_timeout = {most}; LOCK ONLY {name} IN SHARE MODE; SELECT"
+            );
+            match self.source.batch(&lock).await {
+                Ok(()) if self.stream.catch_up(LEVEL_WAIT).await.is_ok() => {
+                    return self.target.batch(&format!("{begin}; SELECT")).await;
+                }
+                Err(error) if !error.is_busy() => return Err(error),
+                Ok(()) | Err(_) => self.source.batch("ROLLBACK").await?,
+            }
+            sleep(LOCK_PAUSE).await;
+        }
+        Err(Error::Refused(format!(
+            "cannot compare table {name}: a long transaction writes it, or the stream lags. Try again later"
+        )))
+    }
+
+    async fn both<T: DeserializeOwned + Ord>(
+        &self,
+        sql: &str,
+    ) -> Result<(BTreeSet<T>, BTreeSet<T>), Error> {
+        let (ours, theirs) =
+            tokio::try_join!(self.source.list(sql, &[]), self.target.list(sql, &[]))?;
+        Ok((ours.into_iter().collect(), theirs.into_iter().collect()))
+    }
+
+    async fn commit(&self) -> Result<(), Error> {
+        self.target.batch("COMMIT").await?;
+        self.source.batch("COMMIT").await
+    }
+}
+
+/// The query for each bucket of a table, with the number of its rows and the sum of their hashes.
+pub(crate) fn bucket_sums(table: &Table) -> String {
+    let (hash, rows, mask) = (hash(table), table.rows(), BUCKETS - 1);
+    format!(
+        "SELECT json_build_array(hash & {mask}, count(*), sum(hash)::text)
+         FROM (SELECT {hash} AS hash FROM {rows} OFFSET 0) hashed GROUP BY hash & {mask}"
+    )
+}
+
+/// The rows of some buckets, as what follows `FROM`.
+pub(crate) fn in_buckets(table: &Table, buckets: &[u64]) -> String {
+    let (hash, rows, mask) = (hash(table), table.rows(), BUCKETS - 1);
+    format!("{rows} AND {hash} & {mask} IN (SELECT unnest(ARRAY{buckets:?}))")
+}
+
+/// A row's hash. Hash partitions rely on this function, so all versions agree on it.
+pub(crate) fn hash(table: &Table) -> String {
+    format!(
+        "hashtextextended(ROW({})::text COLLATE \"C\", 0)",
+        each(table.stored(), |_, it| it.name.clone())
+    )
+}
+
+/// A value as its type prints it. A cast could run a function of the type's owner.
+fn text(_: usize, Column { name, .. }: &Column) -> String {
+    format!("CASE num_nulls({name}) WHEN 0 THEN format('%s', {name}) END COLLATE \"C\"")
+}

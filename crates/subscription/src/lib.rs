@@ -1,0 +1,29 @@
+//! Tables that follow those of another server, for `quorate copy` and `quorate upgrade`.
+//!
+//! PostgreSQL's own subscription moves the rows. This crate adds what it lacks:
+//!
+//! ```text
+//!   source ── publication, slot ──▶ subscription ── target      stream
+//!          ◀──── equal snapshots, hashes of rows ───▶           compare
+//!          ◀──────── lists of definitions ──────────▶           schemas
+//!          ──── sequences, at the switch ───────────▶           sequences
+//! ```
+//!
+//! Every step can be repeated after a crash. The crate decides nothing: which side takes writes is
+//! in the cluster's replicated state.
+
+pub mod applicable;
+pub mod catalogs;
+pub mod compare;
+pub mod definitions;
+pub mod limits;
+pub mod publication;
+pub mod rehearsal;
+pub mod resync;
+pub mod schemas;
+pub mod sequences;
+pub mod stream;
+pub mod table;
+pub mod timeouts;
+
+pub use table::Table;

@@ -1,0 +1,207 @@
+//! Finds every obstacle to a major upgrade. Changes nothing.
+
+use std::collections::BTreeMap;
+
+use quorate_api::copies::Checked;
+use quorate_api::upgrade::{BeginUpgradeRequest, HostNeeds};
+use quorate_core::because::list;
+use quorate_core::observed;
+use quorate_core::upgrade::Upgrade;
+use quorate_postgres::version_check::{Needs, lacks, rejected_settings};
+use quorate_postgres::{Settings, Trial};
+use quorate_sql::{Error, Place, Session};
+use quorate_subscription::{Table, applicable, catalogs};
+
+use crate::limits::UPGRADE_STREAMS_MAX;
+use crate::pairs::databases;
+use quorate_agent::database::Database;
+use quorate_agent::node::Node;
+use quorate_agent::progress::failed;
+
+/// These can also arise between the preparation and the switch.
+const AT_SWITCH: &str = "
+    SELECT format('slot %1$s cannot continue on another version: let its consumer catch up, then run `quorate slots drop %1$s`', slot_name)
+    FROM pg_replication_slots WHERE NOT temporary AND slot_name !~ '^quorate_upgrade'
+    UNION ALL SELECT format('subscription %I would lose its position: drop it, and create it again afterwards', subname)
+    FROM pg_subscription WHERE subname !~ '^quorate_upgrade'
+    UNION ALL SELECT format('tablespace %I cannot be upgraded: move its objects to pg_default and drop it, or use `quorate copy`', spcname)
+    FROM pg_tablespace WHERE oid >= 16384";
+
+const JOBS: &str = "
+    SELECT 'pg_cron could commit while clients are held: set cron.launch_active_jobs = off for the switch'
+    WHERE current_setting('cron.launch_active_jobs', true) = 'on'";
+
+const OF_SERVER: &str = "
+    SELECT format('pg_upgrade must connect to database %1$I: run ALTER DATABASE %1$I ALLOW_CONNECTIONS true', datname)
+    FROM pg_database WHERE NOT datallowconn AND datname <> 'template0'
+    UNION ALL SELECT format('pg_upgrade must log in as role %1$I: run ALTER ROLE %1$I LOGIN', rolname)
+    FROM pg_roles WHERE oid = 10 AND NOT rolcanlogin";
+
+/// The columns whose types match `$1`.
+const COLUMNS: &str = "
+    SELECT format('column %s.%I has the type %s', attrelid::regclass, attname, atttypid::regtype)
+    FROM pg_attribute JOIN pg_class c ON c.oid = attrelid JOIN pg_type t ON t.oid = atttypid
+    WHERE attrelid >= 16384 AND relkind IN ('r', 'm') AND relpersistence <> 't' AND attnum > 0 AND t.oid < 16384
+        AND typname ~ ('^_?(' || $1 || ')$')";
+
+const RELATIONS: &str = "
+    SELECT string_agg(oid::regclass::text, ', ') FROM pg_class WHERE concat(relkind, relpersistence) = $1";
+
+const LIBRARIES: &str = "
+    SELECT probin FROM pg_proc WHERE oid >= 16384 AND probin <> ''
+    UNION SELECT trim(name, ' \"') FROM string_to_table(current_setting('shared_preload_libraries'), ',') name";
+
+/// Checks the writer's databases. Returns what each host must be asked for, too.
+///
+/// # Errors
+/// If PostgreSQL does not answer.
+pub async fn on_writer(
+    node: &Node,
+    database: &Database,
+    ask: &BeginUpgradeRequest,
+) -> Result<(Checked, HostNeeds), Error> {
+    let place = Place::local("the writer", database.admin.superuser_login("postgres"));
+    let server = place.open().await?;
+    let bytes = server.value("SELECT sum(pg_database_size(oid)) FROM pg_database", &[]).await?;
+    let mut needs = HostNeeds { major: ask.major, bytes, ..HostNeeds::default() };
+    let mut found = Checked {
+        obstacles: quorate_core::upgrade::obstacles(&node.parts.consensus.state()),
+        notes: Vec::from_iter(without_backup(node)),
+    };
+    found
+        .obstacles
+        .extend(server.list::<String>(&format!("{AT_SWITCH} UNION ALL {OF_SERVER}"), &[]).await?);
+    let jobs: Vec<String> = server.list(JOBS, &[]).await?;
+    if ask.simple {
+        found.obstacles.extend(jobs)
+    } else {
+        found.notes.extend(jobs)
+    }
+    let mut streams = 0;
+    for (name, _) in databases(&server).await? {
+        let db = place.database(&name).open().await?;
+        needs.libraries.extend(db.list::<String>(LIBRARIES, &[]).await?);
+        needs.extensions.extend(db.list::<String>("SELECT extname FROM pg_extension", &[]).await?);
+        let tables = Table::list(&db, &[]).await?;
+        streams += usize::from(!tables.is_empty());
+        let Checked { obstacles, notes } = of_database(&db, &tables, ask.simple).await?;
+        found.obstacles.extend(obstacles.iter().map(|why| format!("database {name}: {why}")));
+        found.notes.extend(notes.iter().map(|note| format!("database {name}: {note}")));
+    }
+    // One worker launches the others, and one is left for an extension.
+    let workers: usize = server.value("current_setting('max_worker_processes')::int", &[]).await?;
+    if !ask.simple && streams > UPGRADE_STREAMS_MAX {
+        found.obstacles.push(format!("{streams} databases have tables, and at most {UPGRADE_STREAMS_MAX} can have a stream: use --simple"));
+    } else if !ask.simple && streams + 2 > workers {
+        found.obstacles.push(format!(
+            "each database's stream needs a worker: raise max_worker_processes to {}",
+            streams + 2
+        ));
+    }
+    Ok((found, needs))
+}
+
+fn without_backup(node: &Node) -> Option<String> {
+    let newest = node.with_view(|view| observed::writer_word(view)?.coverage?.newest);
+    let note = "the writer knows of no backup. Without one, no moment before the switch can be restored: see `quorate backup`";
+    newest.is_none().then(|| note.to_owned())
+}
+
+async fn of_database(db: &Session, tables: &[Table], is_simple: bool) -> Result<Checked, Error> {
+    let (mut obstacles, mut notes) = (Vec::new(), Vec::new());
+    // Version 16 has changed the format of aclitem.
+    let unstable = format!(
+        "reg(collation|config|dictionary|namespace|oper|operator|proc|procedure){}",
+        if db.major < 16 { "|aclitem" } else { "" }
+    );
+    for column in db.list::<String>(COLUMNS, &[&unstable]).await? {
+        obstacles.push(format!("{column}, which pg_upgrade rejects: change it to text"));
+    }
+    if let Some(names) = db.value::<Option<String>>(RELATIONS, &["ru"]).await? {
+        notes.push(format!(
+            "like any change of writer, the switch empties the unlogged tables {names}"
+        ));
+    }
+    if is_simple {
+        obstacles.extend(applicable::functions_of_indexes(db, tables).await?);
+        return Ok(Checked { obstacles, notes });
+    }
+    obstacles.extend(
+        applicable::changes(db, tables).await?.iter().map(|why| format!("{why}. Or use --simple")),
+    );
+    obstacles.extend(applicable::functions(db, tables).await?);
+    for column in db.list::<String>(COLUMNS, &["xid8?|pg_snapshot|txid_snapshot"]).await? {
+        obstacles
+            .push(format!("{column}, and a stream gives transactions other IDs: use --simple"));
+    }
+    if catalogs::has_large_objects(db).await? {
+        obstacles.push("no stream carries large objects: use --simple".to_owned());
+    }
+    if let Some(names) = db.value::<Option<String>>(RELATIONS, &["mp"]).await? {
+        notes.push(format!(
+            "until the upgrade ends, you cannot refresh the materialized views {names}"
+        ));
+    }
+    Ok(Checked { obstacles, notes })
+}
+
+/// What this host lacks.
+pub async fn on_host(database: &Database, needs: &HostNeeds) -> Vec<String> {
+    let HostNeeds { major, bytes, libraries, extensions } = needs;
+    let found = async {
+        let spare =
+            quorate_postgres::spare::server(&database.options, database.programs(*major).await?)?;
+        let parameters = &database.spare_settings(None).parameters;
+        lacks(&spare, &Needs { bytes: *bytes, libraries, extensions, parameters }).await
+    };
+    found.await.unwrap_or_else(|error| vec![failed(error).to_string()])
+}
+
+/// Upgrades the schemas alone, on the writer's host. That finds what no list of known obstacles has.
+///
+/// # Errors
+/// If the rehearsal itself cannot run.
+pub async fn rehearse(database: &Database, major: u32) -> Result<Checked, Error> {
+    let work = Box::pin(crate::rehearsal::rehearse(database, major));
+    quorate_agent::rehearsal::rehearse(database, work).await.map_err(|why| {
+        Error::Refused(format!("cannot rehearse the upgrade: {why}. Or add --no-rehearsal"))
+    })
+}
+
+/// Fails if the spares' version rejects one of the changed settings, or does not start with all of them.
+///
+/// # Errors
+/// [`Error::Refused`].
+pub async fn settings_of_spare(
+    database: &Database,
+    upgrade: &Upgrade,
+    changed: &BTreeMap<String, String>,
+    all: &BTreeMap<String, String>,
+) -> Result<(), Error> {
+    let (_, major) = upgrade.majors();
+    let programs = database.programs(major).await.map_err(failed)?;
+    let spare = quorate_postgres::spare::server(&database.options, programs).map_err(failed)?;
+    let refuse = |what: String| {
+        Err(Error::Refused(format!(
+            "PostgreSQL {major} rejects {what}, so it could not start after a switch: do without that until the upgrade has ended"
+        )))
+    };
+    let rejected = rejected_settings(&spare, changed).await.map_err(failed)?;
+    if !rejected.is_empty() {
+        return refuse(list(rejected));
+    }
+    // Without its data, this node leaves the rest to the switch.
+    let Ok(trial) = Trial::prepare(&spare).await else { return Ok(()) };
+    match trial.start(&Settings { parameters: all.clone(), ..Settings::default() }).await {
+        Err(quorate_postgres::Error::Tool { output, .. }) => {
+            refuse(format!("the settings ({output})"))
+        }
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+/// Fails if the writer has something that a switch would break.
+pub(crate) async fn at_switch(writer: &Session) -> Result<(), Error> {
+    let found: Vec<String> = writer.list(&format!("{AT_SWITCH} UNION ALL {JOBS}"), &[]).await?;
+    if found.is_empty() { Ok(()) } else { Err(Error::Refused(found.join("; "))) }
+}

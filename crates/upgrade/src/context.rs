@@ -1,0 +1,110 @@
+//! What the steps of an upgrade share.
+
+use std::sync::{Mutex, PoisonError};
+
+use quorate_core::state::Change;
+use quorate_core::upgrade::Upgrade;
+use quorate_core::{Because, Moment, Term};
+use quorate_sql::{Error, Place};
+
+use quorate_agent::database::Database;
+use quorate_agent::node::Node;
+use quorate_agent::progress::{Board, failed};
+use quorate_agent::spare::Spare;
+
+/// This node's work for an upgrade, as others see it.
+#[derive(Debug, Default)]
+pub struct Watched {
+    /// Its progress.
+    pub board: Board,
+    /// The ID and the round of the upgrade whose spares can take over.
+    ready: Mutex<Option<(u64, u32)>>,
+}
+
+/// One node in one round of an upgrade.
+pub(crate) struct Context<'a> {
+    pub(crate) node: &'a Node,
+    pub(crate) database: &'a Database,
+    pub(crate) watched: &'a Watched,
+    pub(crate) board: &'a Board,
+    /// The record when the round began here.
+    pub(crate) upgrade: &'a Upgrade,
+    /// The node's own server.
+    pub(crate) own: Place,
+    pub(crate) spare: Spare,
+    /// The term in which this node holds clients, and since when.
+    pub(crate) held: tokio::sync::Mutex<Option<(Term, Moment)>>,
+}
+
+impl Watched {
+    pub(crate) fn is_ready(&self, upgrade: &Upgrade) -> bool {
+        *self.ready.lock().unwrap_or_else(PoisonError::into_inner)
+            == Some((upgrade.id, upgrade.round))
+    }
+
+    pub(crate) fn set_ready(&self, upgrade: Option<&Upgrade>) {
+        *self.ready.lock().unwrap_or_else(PoisonError::into_inner) =
+            upgrade.map(|it| (it.id, it.round));
+    }
+}
+
+impl<'a> Context<'a> {
+    pub(crate) async fn new(
+        node: &'a Node,
+        database: &'a Database,
+        watched: &'a Watched,
+        upgrade: &'a Upgrade,
+    ) -> Result<Self, Error> {
+        let (serves, other) = upgrade.majors();
+        let spare = Spare::new(database, database.programs(other).await.map_err(failed)?).await?;
+        let own = Place::local(
+            format!("PostgreSQL {serves}"),
+            database.admin.superuser_login("postgres"),
+        );
+        Ok(Self {
+            node,
+            database,
+            watched,
+            board: &watched.board,
+            upgrade,
+            own,
+            spare,
+            held: Default::default(),
+        })
+    }
+
+    /// The present record of this round.
+    pub(crate) fn record(&self) -> Result<Upgrade, Error> {
+        let is_ours = |it: &Upgrade| (it.id, it.round) == (self.upgrade.id, self.upgrade.round);
+        let record = self.node.parts.consensus.state().upgrade.clone().filter(is_ours);
+        record.ok_or_else(|| Error::Refused("the upgrade has ended".to_owned()))
+    }
+
+    /// Changes that record.
+    pub(crate) async fn change(
+        &self,
+        text: String,
+        change: impl FnOnce(&mut Upgrade),
+    ) -> Result<(), Error> {
+        let mut record = self.record()?;
+        change(&mut record);
+        put(self.node, Some(record.revision), Some(record), text).await
+    }
+
+    /// Records that the spare can never take over.
+    pub(crate) async fn record_failure(&self, why: &str) -> Result<(), Error> {
+        let fail = |it: &mut Upgrade| (it.failure, it.request) = (Some(why.to_owned()), None);
+        self.change(format!("{} cannot take over: {why}", self.spare.place.name), fail).await
+    }
+}
+
+/// Replaces the record of a revision.
+pub(crate) async fn put(
+    node: &Node,
+    expect: Option<u64>,
+    upgrade: Option<Upgrade>,
+    text: String,
+) -> Result<(), Error> {
+    let (upgrade, because) = (upgrade.map(Box::new), Because::new("op-upgrade", text));
+    node.commit(Change::PutUpgrade { expect, upgrade, because }).await.map_err(Error::Refused)
+}

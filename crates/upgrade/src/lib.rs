@@ -1,0 +1,158 @@
+//! Keeps this node's spare server during a major upgrade. [`quorate_core::upgrade`] has the picture.
+
+use std::sync::Arc;
+
+use quorate_core::Term;
+use quorate_core::node::Data;
+use quorate_core::state::State;
+use quorate_core::upgrade::{PREFIX, Upgrade};
+use quorate_postgres::Mode;
+use quorate_sql::{Error, Place};
+use quorate_subscription::{publication, stream};
+use tokio::time::{sleep, timeout};
+
+pub use self::context::Watched;
+use self::context::{Context, put};
+use crate::limits::UPGRADE_LOOK;
+use quorate_agent::database::Database;
+use quorate_agent::node::Node;
+use quorate_agent::progress::failed;
+
+mod build;
+pub mod check;
+pub mod commands;
+mod context;
+mod head;
+mod hold;
+mod limits;
+mod pairs;
+mod rehearsal;
+mod resume;
+mod schema_guard;
+mod standby;
+mod switch;
+
+/// Runs until the process ends.
+pub async fn run(node: Arc<Node>, watched: Arc<Watched>) {
+    let Some(database) = node.parts.database.clone() else { return };
+    let mut cleaned = None;
+    loop {
+        let mut changes = node.parts.consensus.watch();
+        let state = Arc::clone(&changes.borrow_and_update());
+        let has_work = state.upgrade.is_some()
+            || !quorate_postgres::spare::leftovers(&database.options).is_empty();
+        quorate_agent::rehearsal::clean_up(&database).await;
+        // An old state could take the only current data for a leftover.
+        if has_work && let Ok(state) = node.parts.consensus.read().await {
+            let done = match followed(&state) {
+                Some(upgrade) => {
+                    Box::pin(keep_spare(&node, &database, &watched, &state, upgrade)).await
+                }
+                None => {
+                    watched.board.step("removing unused slots and files");
+                    Box::pin(clean_up(&node, &database, &state, &mut cleaned)).await
+                }
+            };
+            watched.board.problem(done.err().map(|error| error.to_string()));
+        }
+        let _ = timeout(UPGRADE_LOOK, changes.changed()).await;
+    }
+}
+
+/// The upgrade, while its spares have to follow.
+fn followed(state: &State) -> Option<&Upgrade> {
+    state.upgrade.as_ref().filter(|it| !it.is_ending && it.lost(&state.authority).is_none())
+}
+
+/// What tells one stream from the next, and one writer's attempt to begin it anew from the next.
+fn stream_of(state: &State) -> Option<(u64, u32, Term, Option<Term>)> {
+    let (upgrade, authority) = (followed(state)?, &state.authority);
+    let interruption = upgrade.is_interrupted(authority).then_some(authority.term);
+    Some((upgrade.id, upgrade.round, upgrade.since, interruption))
+}
+
+/// Runs the spare until the next switch or change of writer, or until the upgrade ends.
+async fn keep_spare(
+    node: &Node,
+    database: &Database,
+    watched: &Watched,
+    state: &State,
+    upgrade: &Upgrade,
+) -> Result<(), Error> {
+    let turn = database.spare_turn.lock().await;
+    if database.is_other_version() {
+        return Ok(());
+    }
+    let context = Context::new(node, database, watched, upgrade).await?;
+    let stream = stream_of(state);
+    let is_over = |now: &State| stream_of(now) != stream;
+    let work = async {
+        loop {
+            if upgrade.is_interrupted(&state.authority) {
+                Box::pin(resume::attempt(&context)).await;
+            } else if upgrade.head == node.parts.me {
+                Box::pin(head::attempt(&context)).await;
+            } else {
+                let Err(error) = Box::pin(standby::follow(&context)).await;
+                watched.board.problem(Some(error.to_string()));
+            }
+            sleep(UPGRADE_LOOK).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = node.state_is(is_over) => {}
+        () = work => {}
+    }
+    watched.set_ready(None);
+    watched.board.step(format!("stopping the spare of {}", context.spare.place.name));
+    context.spare.server.stop(Mode::Fast).await;
+    drop(turn);
+    hold::end(&context).await;
+    Ok(())
+}
+
+/// Removes what an upgrade without a stream no longer needs. Its spares stay until an operator ends it.
+async fn clean_up(
+    node: &Node,
+    database: &Database,
+    state: &State,
+    cleaned: &mut Option<u64>,
+) -> Result<(), Error> {
+    let is_done =
+        state.upgrade.as_ref().is_some_and(|it| Some(it.revision) == *cleaned && !it.is_ending);
+    if is_done || database.data() != Data::Ready || database.status().is_none() {
+        return Ok(());
+    }
+    let place = Place::local("PostgreSQL", database.admin.superuser_login("postgres"));
+    let server = place.open().await?;
+    stream::drop_slots(&server, PREFIX, &[]).await?;
+    let Some(upgrade) = &state.upgrade else {
+        // An upgrade may have begun since the state was read.
+        let _turn = database.spare_turn.lock().await;
+        if node.parts.consensus.state().upgrade.is_none() {
+            for leftover in quorate_postgres::spare::leftovers(&database.options) {
+                quorate_postgres::spare::discard(&leftover).await.map_err(failed)?;
+            }
+        }
+        return Ok(());
+    };
+    if node.serves(state).is_none() {
+        return Ok(());
+    }
+    for (name, _) in pairs::databases(&server).await? {
+        let db = place.database(&name).open().await?;
+        stream::drop_subscriptions(&db, PREFIX, &[]).await?;
+        publication::withdraw(&db, PREFIX, crate::schema_guard::is_guarded(&db).await?).await?;
+        crate::schema_guard::guard(&db, false).await?;
+    }
+    *cleaned = Some(upgrade.revision);
+    if upgrade.is_ending {
+        let (serves, other) = upgrade.majors();
+        let text = format!(
+            "the cluster stays with PostgreSQL {serves}, and removes its data of version {other}"
+        );
+        put(node, Some(upgrade.revision), None, text).await?;
+    }
+    Ok(())
+}

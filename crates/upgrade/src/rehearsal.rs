@@ -1,0 +1,95 @@
+//! Upgrades a server that has the cluster's schemas and no rows, with the programs of the real upgrade.
+//!
+//! ```text
+//!   writer ── pg_dump ──▶ old version, empty ── pg_upgrade ──▶ new version, empty
+//!      └──────────────────── comparison of definitions ───────────┘
+//! ```
+
+use quorate_api::copies::Checked;
+use quorate_postgres::{Dump, Mode, spare};
+use quorate_sql::{Error, Place, Session};
+use quorate_subscription::{definitions, rehearsal, schemas};
+
+use crate::pairs::databases;
+use quorate_agent::database::Database;
+use quorate_agent::progress::failed;
+use quorate_agent::spare::Spare;
+
+/// From this version on, `REFRESH` ignores the session's `search_path`.
+const SAFE_REFRESH_VERSION: u32 = 17;
+
+/// The obstacles that the upgrade to a version would meet.
+pub(crate) async fn rehearse(database: &Database, major: u32) -> Result<Checked, Error> {
+    let writer = Place::local("the writer", database.admin.superuser_login("postgres"));
+    let (writer, old) =
+        (writer.open().await?, quorate_agent::rehearsal::empty_server(database).await?);
+    let obstacles = Box::pin(restore(database, &writer, &old)).await?;
+    if !obstacles.is_empty() {
+        old.server.stop(Mode::Immediate).await;
+        return Ok(Checked { obstacles, notes: Vec::new() });
+    }
+    let programs = database.programs(major).await.map_err(failed)?;
+    let new = quorate_agent::rehearsal::server(database, programs).await?;
+    let checked = match Box::pin(convert(database, old, &new)).await {
+        Ok(()) => compare(&writer, &new).await,
+        Err(why) => Ok(Checked { obstacles: vec![why.to_string()], notes: Vec::new() }),
+    };
+    new.server.stop(Mode::Immediate).await;
+    checked
+}
+
+/// Gives the empty server all roles and schemas. Returns the objects that it rejects.
+async fn restore(database: &Database, writer: &Session, old: &Spare) -> Result<Vec<String>, Error> {
+    let (server, mut found) = (old.place.open().await?, Vec::new());
+    rehearsal::copy_roles(writer, &server).await?;
+    for (name, _) in databases(writer).await? {
+        definitions::create_like(&writer.place.database(&name).open().await?, &server, &name)
+            .await?;
+        let dump = Dump { database: &name, without: &["quorate".to_owned()], ..Dump::default() };
+        let script = database.admin.dump_schemas(dump, |entry| !entry.contains(" quorate_upgrade"));
+        let script = Box::pin(script).await.map_err(failed)?;
+        let rejected = rehearsal::rejected_objects(&old.place.database(&name), &script).await?;
+        found.extend(rejected.iter().map(|why| format!("database {name}: {why}")));
+    }
+    if !found.is_empty() {
+        found.push(
+            "pg_upgrade restores those objects too: correct them. If an extension lets only \
+             pg_upgrade restore its objects, add --no-rehearsal"
+                .to_owned(),
+        );
+    }
+    Ok(found)
+}
+
+/// Takes the steps of a real upgrade, and leaves the new server running.
+async fn convert(database: &Database, old: Spare, new: &Spare) -> Result<(), Error> {
+    let login = old.admin.superuser_login("postgres");
+    let superuser = login.get_user().unwrap_or_default();
+    old.prepare_for_pg_upgrade().await?;
+    old.server.stop(Mode::Fast).await;
+    let settings = database.spare_settings(None);
+    spare::upgrade((&old.options, &new.options), superuser, &settings, |_| {})
+        .await
+        .map_err(failed)?;
+    new.start(database, None).await?;
+    spare::analyze(&new.options, superuser).await.map_err(failed)
+}
+
+async fn compare(writer: &Session, new: &Spare) -> Result<Checked, Error> {
+    let mut found = Checked::default();
+    for (name, _) in databases(writer).await? {
+        let source = writer.place.database(&name).open().await?;
+        let target = new.place.database(&name).open().await?;
+        let within = |text: &String| format!("database {name}: {text}");
+        let differences = schemas::of_rehearsed_upgrade(&source, &target).await?;
+        found.obstacles.extend(differences.iter().map(|difference| {
+            within(&format!("after pg_upgrade, {difference}: drop it, or create it anew"))
+        }));
+        if target.major >= SAFE_REFRESH_VERSION {
+            found
+                .notes
+                .extend(rehearsal::failing_views(&source, &target).await?.iter().map(within));
+        }
+    }
+    Ok(found)
+}

@@ -58,12 +58,14 @@ const BEAT: &str =
     "UPDATE quorate.heartbeat SET received = received RETURNING quorate.micros(clock_timestamp())";
 
 /// A query for a checksum of each exchanged table that is not in `{old}`, or is among the words `{names}`.
+/// The tables of `regress_sro_user` have indexes that fail when anybody else plans a query on them.
 const CHECKSUMS: &str = "
     SELECT string_agg(format('SELECT concat_ws('' '', ''rows of'', %L, count(*), sum(hashtext(ROW(t.*)::text COLLATE \"C\"))) FROM %s t',
         name, quorate.scan(relid)), ' UNION ALL ')
     FROM quorate.exchanged WHERE EXISTS (
         SELECT FROM quorate.family(relid) member JOIN pg_class c ON c.oid = member
-        WHERE name <> ALL ({old}) OR lower(relname) = ANY (string_to_array({names}, ' ')))";
+        WHERE pg_get_userbyid(relowner) <> 'regress_sro_user'
+            AND (name <> ALL ({old}) OR lower(relname) = ANY (string_to_array({names}, ' '))))";
 
 #[test]
 #[ignore = "long, alone"]

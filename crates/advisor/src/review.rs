@@ -12,14 +12,14 @@ mod region;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use quorate_api::review::{Item, Verdict};
-use quorate_api::status::{ClusterStatus, Member, Stage, Told, is_heard, writes};
+use quorate_api::status::{AlertStatus, ClusterStatus, Member, Stage, is_heard, writes};
 use quorate_core::alert::Rule;
 use quorate_core::because::list;
 use quorate_core::document::{Document, Level, Timing};
 use quorate_core::drill::Record;
 use quorate_core::gateway::access::{self, AccessRule};
 use quorate_core::gateway::{SynchronousCommit, Tls};
-use quorate_core::slots::{Level as SlotLevel, SlotsWord, Trouble};
+use quorate_core::slots::{Level as SlotLevel, SlotsSummary, Trouble};
 use quorate_core::state::{NodeKind, WallMillis};
 use quorate_core::status::NodeStatus;
 use quorate_core::validation::{self, Standing, Validated};
@@ -152,7 +152,7 @@ fn todo(rule: Rule) -> String {
 /// The sentence of this rule's finding. An alert counts until it is resolved, a little later.
 fn finding(facts: &Facts<'_>, rule: Rule) -> Option<String> {
     let found = facts.status.finding(rule.as_str()).map(|finding| finding.sentence.clone());
-    let fires = |told: &&Told| told.alert.key.rule == rule && told.stage != Stage::Pending;
+    let fires = |told: &&AlertStatus| told.alert.key.rule == rule && told.stage != Stage::Pending;
     found.or_else(|| Some(facts.status.alerts.iter().find(fires)?.alert.sentence.clone()))
 }
 
@@ -403,7 +403,7 @@ fn slots(facts: &Facts<'_>, items: &mut Vec<Item>) {
     items.add("slot-budgets", "each slot keeps no more WAL than its budget", budgets);
 }
 
-fn owned(slots: &SlotsWord) -> Found {
+fn owned(slots: &SlotsSummary) -> Found {
     match (slots.count, slots.unknown) {
         (0, _) => proved("there are no slots"),
         (count, 0) => proved(format!("all {count} slots have an owner or are temporary")),
@@ -415,7 +415,7 @@ fn owned(slots: &SlotsWord) -> Found {
     }
 }
 
-fn within_budget(slots: &SlotsWord) -> Found {
+fn within_budget(slots: &SlotsSummary) -> Found {
     // `worst` is limited, but slots over their budget come first.
     let over = |t: &&Trouble| matches!(t.level, SlotLevel::Over | SlotLevel::Lost);
     let over: Vec<&str> =

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quorate_api::status::{Stage, Told};
+use quorate_api::status::{AlertStatus, Stage};
 use quorate_core::alert::{Alert, Condition, Key, Watch};
 use quorate_core::finding::{Finding, for_heartbeat};
 use quorate_core::findings::{Knowledge, findings};
@@ -22,21 +22,21 @@ pub mod no_leader;
 pub struct Pending(Mutex<Vec<(Key, Condition)>>);
 
 /// All alerts: firing, then silenced, then pending ones, each group with the most severe first.
-pub fn told(node: &Node, state: &State) -> Vec<Told> {
+pub fn told(node: &Node, state: &State) -> Vec<AlertStatus> {
     let (pending, at) = (node.pending.get(), wall_millis());
-    let firing = state.alerts.firing.iter().cloned().chain(node.alone.get()).map(|alert| {
+    let firing = state.alerts.firing.iter().cloned().chain(node.no_majority.get()).map(|alert| {
         let silence = state.alerts.silenced(&alert.key, at).cloned();
         let stage = if silence.is_some() { Stage::Silenced } else { Stage::Firing };
-        Told { stage, alert, silence }
+        AlertStatus { stage, alert, silence }
     });
     let pending = pending.into_iter().map(|(key, condition)| {
         let Condition { severity, sentence } = condition;
         let alert = Alert { key, severity, since: at, sentence };
-        Told { stage: Stage::Pending, alert, silence: None }
+        AlertStatus { stage: Stage::Pending, alert, silence: None }
     });
-    let mut told: Vec<Told> = firing.chain(pending).collect();
+    let mut told: Vec<AlertStatus> = firing.chain(pending).collect();
     told.sort_by(|a, b| {
-        let rank = |t: &Told| (t.stage, std::cmp::Reverse(t.alert.severity), t.alert.since);
+        let rank = |t: &AlertStatus| (t.stage, std::cmp::Reverse(t.alert.severity), t.alert.since);
         rank(a).cmp(&rank(b)).then_with(|| a.alert.key.cmp(&b.alert.key))
     });
     told

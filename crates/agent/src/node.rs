@@ -17,7 +17,7 @@ use quorate_link::{Heartbeats, Links, clock};
 use quorate_replication::{Aggregator, Gate};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-use crate::alerts::no_leader::Alone;
+use crate::alerts::no_leader::NoMajorityAlert;
 use crate::alerts::{Host, Pending};
 use crate::backup::Backups;
 use crate::database::Database;
@@ -104,7 +104,7 @@ pub struct Node {
     /// Alerts that do not fire yet.
     pub pending: Pending,
     /// The alert `no-majority` of this node.
-    pub alone: Alone,
+    pub no_majority: NoMajorityAlert,
     /// Facts about this host.
     pub vitals: Host,
     /// The symptoms that other tasks than their own thread find.
@@ -117,7 +117,7 @@ impl Node {
     pub fn new(parts: Parts) -> (Arc<Self>, mpsc::Receiver<Order>) {
         let (orders, inbox) = mpsc::channel(crate::limits::MESSAGES_MAX);
         let node = Self {
-            alone: Alone::read(parts.told.clone()),
+            no_majority: NoMajorityAlert::read(parts.told.clone()),
             parts,
             reigning: watch::Sender::new(None),
             follows: watch::Sender::new(None),

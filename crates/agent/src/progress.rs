@@ -2,15 +2,15 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use quorate_api::copies::Progress;
+use quorate_api::copies::ProgressReport;
 
 /// The progress of one piece of work.
 #[derive(Debug, Default)]
-pub struct Board(Mutex<Progress>);
+pub struct Progress(Mutex<ProgressReport>);
 
-impl Board {
+impl Progress {
     /// The progress now.
-    pub fn read(&self) -> Progress {
+    pub fn read(&self) -> ProgressReport {
         self.lock().clone()
     }
 
@@ -28,7 +28,7 @@ impl Board {
         progress.problem = problem;
     }
 
-    pub fn lock(&self) -> MutexGuard<'_, Progress> {
+    pub fn lock(&self) -> MutexGuard<'_, ProgressReport> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -16,7 +16,7 @@ use quorate_core::node::Server as ServerFact;
 use quorate_core::slots::{
     DiskGuard, DiskLevel, DiskStanding, Gap, GapCause, GapView, HandOver, Judge,
     Level as SlotLevel, Reserve, Slot, SlotChange, SlotRecord, SlotSpec, SlotStanding, SlotView,
-    SlotsWord, ending, hand_over, look,
+    SlotsSummary, ending, hand_over, look,
 };
 use quorate_core::state::{Change, State, WallMillis};
 use quorate_core::{Answer, Lsn, Moment, NodeId, Term};
@@ -54,11 +54,11 @@ struct Found {
 
 impl Slots {
     /// The summary that heartbeats have while this node is the writer of a term.
-    pub fn summary(&self, term: Term) -> SlotsWord {
+    pub fn summary(&self, term: Term) -> SlotsSummary {
         let found = lock(&self.found);
         match found.reign == Some(term) {
-            true => SlotsWord::of(&found.standings),
-            false => SlotsWord::default(),
+            true => SlotsSummary::of(&found.standings),
+            false => SlotsSummary::default(),
         }
     }
 
@@ -130,7 +130,7 @@ impl Slots {
         self.remember_word(word.term, &word.slots);
     }
 
-    fn remember_word(&self, term: Term, word: &SlotsWord) {
+    fn remember_word(&self, term: Term, word: &SlotsSummary) {
         let mut remembered = lock(&self.remembered);
         if term > remembered.0 {
             *remembered = (term, BTreeMap::new());

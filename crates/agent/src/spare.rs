@@ -4,19 +4,23 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate_core::human_readable::bytes;
-use quorate_postgres::{Admin, Install, Mode, Server, ServerOptions, Settings, Status};
-use quorate_sql::{Error, Place};
+use quorate_postgres::{Admin, Install, Mode, ServerOptions, Settings, Status};
+use quorate_sql::{Error, Server};
 
 use crate::database::Database;
 use crate::limits::START_WAIT;
-use crate::progress::{Board, failed};
+use crate::progress::{Progress, failed};
 
 /// A spare. Dropping it stops its server at once.
 pub struct Spare {
+    /// Its directories and programs.
     pub options: Arc<ServerOptions>,
-    pub server: Server,
+    /// Starts and stops it.
+    pub process: quorate_postgres::Server,
+    /// Runs Quorate's fixed statements there.
     pub admin: Admin,
-    pub place: Place,
+    /// Opens sessions there.
+    pub server: Server,
 }
 
 impl Spare {
@@ -31,12 +35,12 @@ impl Spare {
         let name = format!("PostgreSQL {}", options.install.major());
         let options = Arc::new(options);
         let admin = database.admin.beside(Arc::clone(&options)).await;
-        let place = Place::local(name, admin.superuser_login("postgres"));
+        let server = Server::local(name, admin.superuser_login("postgres"));
         Ok(Self {
-            server: Server::new(Arc::clone(&options)).map_err(failed)?,
+            process: quorate_postgres::Server::new(Arc::clone(&options)).map_err(failed)?,
             options,
             admin,
-            place,
+            server,
         })
     }
 
@@ -49,21 +53,30 @@ impl Spare {
     }
 
     /// Replaces its data by a copy of the server behind a socket directory.
-    pub async fn copy(&self, from: &Path, board: &Board) -> Result<(), Error> {
-        self.server.stop(Mode::Immediate).await;
-        let progress = |done, total| {
-            board.step(format!("copying the data directory: {} of {}", bytes(done), bytes(total)))
+    pub async fn copy(&self, from: &Path, progress: &Progress) -> Result<(), Error> {
+        self.process.stop(Mode::Immediate).await;
+        let on_progress = |done, total| {
+            progress.step(format!(
+                "copying the data directory: {} of {}",
+                bytes(done),
+                bytes(total)
+            ))
         };
-        let copied =
-            quorate_postgres::clone_from(&self.options, &Settings::default(), from, None, progress)
-                .await;
+        let copied = quorate_postgres::clone_from(
+            &self.options,
+            &Settings::default(),
+            from,
+            None,
+            on_progress,
+        )
+        .await;
         copied.map(drop).map_err(failed)
     }
 
     /// Single-user mode has given Quorate's table OIDs below 16384, which the new version may use for
     /// its own catalogs. The upgraded directory gets a new table.
     pub async fn prepare_for_pg_upgrade(&self) -> Result<(), Error> {
-        self.place.open().await?.batch("DROP TABLE IF EXISTS quorate.term").await
+        self.server.open().await?.batch("DROP TABLE IF EXISTS quorate.term").await
     }
 
     /// Starts it unless it runs: as a standby under a name, or else as a primary.
@@ -73,19 +86,19 @@ impl Spare {
         upstream: Option<(&Path, &str)>,
     ) -> Result<(), Error> {
         let started = async {
-            if matches!(*self.server.status().borrow(), Status::NotRunning { .. }) {
+            if matches!(*self.process.status().borrow(), Status::NotRunning { .. }) {
                 let control = quorate_postgres::read_control_data(&self.options).await?;
                 quorate_postgres::kill_leftovers(&self.options)?;
                 quorate_postgres::write_settings(
                     &self.options,
                     &database.spare_settings(Some(&control)),
                 )?;
-                self.server.start_spare(upstream).await?;
+                self.process.start_spare(upstream).await?;
             }
-            self.admin.wait_ready(&self.server.status(), START_WAIT).await
+            self.admin.wait_ready(&self.process.status(), START_WAIT).await
         };
         started.await.map_err(|error| {
-            Error::Refused(format!("{} does not start: {}", self.place.name, failed(error)))
+            Error::Refused(format!("{} does not start: {}", self.server.name, failed(error)))
         })
     }
 }

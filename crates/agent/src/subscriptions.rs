@@ -15,7 +15,7 @@ use std::time::Duration;
 use quorate_core::finding::Finding;
 use quorate_core::gateway::SynchronousCommit;
 use quorate_postgres::{Status, Subscription};
-use quorate_sql::{Error, Place};
+use quorate_sql::{Error, Server};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -164,7 +164,7 @@ async fn raise(
 ) -> Result<(), String> {
     let (place, floor) = (database.admin.superuser_login(&subscription.database), floor.as_str());
     let alter = async {
-        let db = Place::local("PostgreSQL", place).open().await?;
+        let db = Server::local("PostgreSQL", place).open().await?;
         db.batch(BEGIN).await?;
         let oid = subscription.oid.to_string();
         let Some(name) = db.value::<Option<String>>(NAME, &[&oid]).await? else { return Ok(()) };

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::NodeQuery;
 use crate::endpoint::endpoints;
-use crate::status::Told;
+use crate::status::AlertStatus;
 use crate::{Empty, Tag};
 
 /// Longest reason and subject of a silence, in characters. Both are stored in the event history,
@@ -34,7 +34,7 @@ endpoints! {
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct AlertList {
     /// The most severe first.
-    pub alerts: Vec<Told>,
+    pub alerts: Vec<AlertStatus>,
     /// The silences.
     pub silences: Vec<Silenced>,
 }

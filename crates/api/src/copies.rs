@@ -1,6 +1,7 @@
 //! Copies of tables between this cluster and another PostgreSQL.
 
-use quorate_core::copies::{ChosenTable, Secret, Task};
+use quorate_core::Secret;
+use quorate_core::copies::{ChosenTable, Task};
 use quorate_core::human_readable::bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -104,7 +105,7 @@ pub struct ComparedTable {
 /// What the writer's node is doing for a copy or an upgrade.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "StreamProgress")]
-pub struct Progress {
+pub struct ProgressReport {
     /// The step that is running. Null: the node only watches the stream.
     pub step: Option<String>,
     /// Why the work or the stream fails. The node tries again.
@@ -141,10 +142,10 @@ pub struct CopyReport {
     /// Why the last task was given up.
     pub refusal: Option<String>,
     /// The writer's work.
-    pub progress: Progress,
+    pub progress: ProgressReport,
 }
 
-impl Progress {
+impl ProgressReport {
     /// The state in a few words.
     pub fn words(&self) -> String {
         match (&self.problem, &self.step, self.lag_bytes) {

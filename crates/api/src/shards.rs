@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_core::NodeId;
-use quorate_core::copies::Secret;
+use quorate_core::Secret;
 use quorate_core::finding::Finding;
 use quorate_core::human_readable::{bytes, seconds};
 use quorate_core::shards::Stage;

@@ -61,7 +61,7 @@ pub struct ClusterStatus {
     pub breaches: Vec<Breach>,
     /// Firing alerts. On the leader of consensus, pending ones, too.
     #[serde(default)]
-    pub alerts: Vec<Told>,
+    pub alerts: Vec<AlertStatus>,
     /// The restorable time range. `None`: the cluster has no archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backups: Option<Standing>,
@@ -159,7 +159,7 @@ pub enum Stage {
 /// An alert as `quorate alerts`, the API and the web page show it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Alert")]
-pub struct Told {
+pub struct AlertStatus {
     /// Its state.
     pub stage: Stage,
     /// The alert. While it is pending, `since` is the current time.

@@ -1,7 +1,7 @@
 //! Change streams: their administration, and the parts of the consumers' protocol that clients share.
 
 use quorate_core::NodeId;
-use quorate_core::copies::Secret;
+use quorate_core::Secret;
 use quorate_core::slots::DropPolicy;
 use quorate_core::streams::{Format, Gap};
 use schemars::JsonSchema;

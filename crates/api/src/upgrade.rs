@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Tag;
-use crate::copies::{Checked, Progress, Revision};
+use crate::copies::{Checked, ProgressReport, Revision};
 use crate::endpoint::{BETWEEN_NODES, endpoints};
 
 endpoints! {
@@ -112,7 +112,7 @@ pub struct UpgradeReport {
     /// Why the stream has ended, or else why the last switch was given up.
     pub because: Option<String>,
     /// The writer's work.
-    pub progress: Progress,
+    pub progress: ProgressReport,
 }
 
 /// How far the version is that does not serve.

@@ -44,7 +44,7 @@ pub(crate) async fn guard(db: &Session, prefix: &str, tables: &[Table]) -> Resul
             "CREATE SCHEMA IF NOT EXISTS {name}; {function};
              CREATE TRIGGER {name}_truncate BEFORE TRUNCATE ON {on} EXECUTE FUNCTION {name}.fence();"
         );
-        if !db.place.is_local() {
+        if !db.server.is_local() {
             let is_shared = has_other_rows(db, table).await?;
             sql += &format!(
                 "CREATE TRIGGER {name} AFTER INSERT OR UPDATE ON {on} FOR EACH ROW EXECUTE FUNCTION {name}.fence({filter}, {is_shared})"

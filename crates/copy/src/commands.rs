@@ -2,7 +2,8 @@
 
 use crate::obstacles;
 use quorate_api::copies::{Checked, CopyReport, CopyTaskRequest, StartCopyRequest};
-use quorate_core::copies::{ChosenTable, Fingerprints, Secret, TableCopy, Task};
+use quorate_core::Secret;
+use quorate_core::copies::{ChosenTable, Fingerprints, TableCopy, Task};
 use quorate_core::state::State;
 use quorate_sql::{Conninfo, Error, Session};
 use quorate_subscription::catalogs;
@@ -52,7 +53,7 @@ pub async fn start(
             "choose a --name of lower-case letters, digits, '-' and '_'".to_owned(),
         ));
     }
-    let other = login.place()?.open().await?;
+    let other = login.server()?.open().await?;
     obstacles::check_version(&other)?;
     let is_whole = ask.tables.is_empty();
     let here = here(database, if is_whole { "postgres" } else { &ask.database }).open().await?;

@@ -4,21 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_api::copies::{ComparedTable, Progress};
+use quorate_api::copies::{ComparedTable, ProgressReport};
 use quorate_core::copies::{ChosenTable, TableCopy};
 use quorate_core::limits::COPY_SLOT_BYTES;
 use quorate_core::slots::{DropPolicy, SlotSpec};
 use quorate_core::state::Change;
 use quorate_core::{Because, Moment, Term};
-use quorate_sql::{Conninfo, Error, Place, Session};
-use quorate_subscription::stream::Stream;
+use quorate_sql::{Conninfo, Error, Server, Session};
+use quorate_subscription::subscription::Subscription;
 use quorate_subscription::{Table, definitions, publication};
 use tokio::time::sleep;
 
 use crate::limits::COPY_LOOK;
 use quorate_agent::database::Database;
 use quorate_agent::node::Node;
-use quorate_agent::progress::Board;
+use quorate_agent::progress::Progress;
 
 const CONNECTING: &str = "connecting";
 
@@ -36,13 +36,13 @@ pub struct Boards(Mutex<BTreeMap<String, Arc<Shown>>>);
 /// This node's work for one copy.
 #[derive(Debug, Default)]
 pub(crate) struct Shown {
-    pub(crate) board: Board,
+    pub(crate) progress: Progress,
     memory: Mutex<Memory>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
-    /// The revision that the board is about.
+    /// The revision that the progress is about.
     revision: u64,
     /// The last comparison, and the revision of its task.
     pub(crate) compared: Option<(u64, Vec<ComparedTable>)>,
@@ -58,7 +58,7 @@ pub(crate) struct Context<'a> {
     pub(crate) term: Term,
     pub(crate) copy: &'a TableCopy,
     pub(crate) shown: &'a Shown,
-    pub(crate) board: &'a Board,
+    pub(crate) progress: &'a Progress,
 }
 
 /// The side that takes writes, and the side that follows.
@@ -73,16 +73,17 @@ impl Boards {
     pub fn problems(&self) -> Vec<(String, String)> {
         self.lock()
             .iter()
-            .filter_map(|(name, it)| Some((name.clone(), it.board.read().problem?)))
+            .filter_map(|(name, it)| Some((name.clone(), it.progress.read().problem?)))
             .collect()
     }
 
     /// The progress of the work on a revision.
-    pub(crate) fn progress(&self, name: &str, revision: u64) -> Progress {
+    pub(crate) fn progress(&self, name: &str, revision: u64) -> ProgressReport {
         let shown = self.lock().get(name).filter(|it| it.memory().revision == revision).cloned();
-        shown.map_or(Progress { step: Some(CONNECTING.to_owned()), ..Progress::default() }, |it| {
-            it.board.read()
-        })
+        shown.map_or(
+            ProgressReport { step: Some(CONNECTING.to_owned()), ..ProgressReport::default() },
+            |it| it.progress.read(),
+        )
     }
 
     /// The result of the comparison that was asked for at a revision.
@@ -106,8 +107,8 @@ impl Boards {
 
 impl Shown {
     pub(crate) fn begin(&self, revision: u64) {
-        self.board.step(CONNECTING);
-        self.board.problem(None);
+        self.progress.step(CONNECTING);
+        self.progress.problem(None);
         self.memory().revision = revision;
     }
 
@@ -117,8 +118,8 @@ impl Shown {
 }
 
 impl Sides {
-    pub(crate) fn stream(&self) -> Stream<'_> {
-        Stream { source: &self.source, target: &self.target, name: &self.stream }
+    pub(crate) fn subscription(&self) -> Subscription<'_> {
+        Subscription { source: &self.source, target: &self.target, name: &self.stream }
     }
 }
 
@@ -130,7 +131,7 @@ impl Context<'_> {
 
     /// Connects to the other server, as the only one who changes it for this copy.
     pub(crate) async fn other(&self) -> Result<Session, Error> {
-        let other = Conninfo::parse(&self.copy.other.0)?.place()?.open().await?;
+        let other = Conninfo::parse(&self.copy.other.0)?.server()?.open().await?;
         for statement in CLAIM {
             other.run(statement, &[&self.copy.id]).await?;
         }
@@ -149,7 +150,7 @@ impl Context<'_> {
 
     /// The login with which the opposite side reaches this one.
     pub(crate) fn login(&self, side: &Session) -> Result<Conninfo, Error> {
-        if !side.place.is_local() {
+        if !side.server.is_local() {
             return Conninfo::parse(&self.copy.other.0);
         }
         let (state, copy) = (self.node.parts.consensus.state(), self.copy);
@@ -170,7 +171,7 @@ impl Context<'_> {
 
     /// Lets the opposite side subscribe to these tables of one side.
     pub(crate) async fn publish(&self, side: &Session, tables: &[Table]) -> Result<(), Error> {
-        if side.place.is_local() {
+        if side.server.is_local() {
             definitions::admit(side, &self.login(side)?, tables).await?;
         }
         publication::publish(side, &self.copy.prefix(), tables).await
@@ -209,15 +210,15 @@ impl Context<'_> {
                 &text,
             )
             .await;
-            self.board.problem(put.err().map(|error| error.to_string()));
+            self.progress.problem(put.err().map(|error| error.to_string()));
             sleep(COPY_LOOK).await;
         }
     }
 }
 
 /// A database of this cluster.
-pub(crate) fn here(database: &Database, name: &str) -> Place {
-    Place::local("this cluster", database.admin.superuser_login(name))
+pub(crate) fn here(database: &Database, name: &str) -> Server {
+    Server::local("this cluster", database.admin.superuser_login(name))
 }
 
 /// The tables that travel. An extension fills its own.

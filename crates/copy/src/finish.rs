@@ -4,7 +4,7 @@ use std::convert::Infallible;
 
 use crate::{boundary, fence};
 use quorate_sql::Error;
-use quorate_subscription::stream::{drop_slots, drop_subscriptions};
+use quorate_subscription::subscription::{drop_slots, drop_subscriptions};
 use quorate_subscription::{definitions, publication};
 
 use crate::context::Context;
@@ -16,7 +16,7 @@ pub(crate) async fn finish(
     without_the_other: bool,
 ) -> Result<Infallible, Error> {
     let (copy, prefix) = (context.copy, context.copy.prefix());
-    context.board.step("removing the stream");
+    context.progress.step("removing the stream");
     let (server, mut sides) = (context.here("postgres").await?, Vec::new());
     if server.has_database(&copy.database).await? {
         sides.push(context.here(&copy.database).await?);
@@ -33,12 +33,12 @@ pub(crate) async fn finish(
         drop_slots(side, &prefix, &[]).await?;
         publication::withdraw(side, &prefix, false).await?;
         boundary::remove(side, &prefix).await?;
-        if copy.round == 0 || side.place.is_local() == copy.writes_here() {
+        if copy.round == 0 || side.server.is_local() == copy.writes_here() {
             fence::remove(side, &prefix).await?;
         }
     }
     definitions::dismiss(
-        sides.iter().find(|side| side.place.is_local()).unwrap_or(&server),
+        sides.iter().find(|side| side.server.is_local()).unwrap_or(&server),
         &context.role(),
     )
     .await?;

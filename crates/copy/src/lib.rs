@@ -86,8 +86,15 @@ async fn keep(
     loop {
         node.state_is(|state| state.copies.contains_key(name)).await;
         let Some(copy) = node.parts.consensus.state().copies.get(name).cloned() else { continue };
-        let context =
-            Context { node, database, name, term, copy: &copy, shown: &shown, board: &shown.board };
+        let context = Context {
+            node,
+            database,
+            name,
+            term,
+            copy: &copy,
+            shown: &shown,
+            progress: &shown.progress,
+        };
         shown.begin(copy.revision);
         tokio::select! {
             biased;
@@ -106,7 +113,7 @@ async fn persist(context: &Context<'_>) -> Infallible {
             let next = TableCopy { task: None, refusal: Some(why.clone()), ..context.copy.clone() };
             return context.put(Some(next), format!("its task is given up: {why}")).await;
         }
-        context.board.problem(Some(why));
+        context.progress.problem(Some(why));
         let _tried_again = upkeep::pause(context).await;
         sleep(COPY_RETRY).await;
     }

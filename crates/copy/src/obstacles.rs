@@ -10,7 +10,7 @@ use crate::boundary;
 use quorate_sql::{Error, Session};
 use quorate_subscription::definitions::READS_PASSWORDS;
 use quorate_subscription::limits::OTHER_VERSION_MIN;
-use quorate_subscription::stream::Stream;
+use quorate_subscription::subscription::Subscription;
 use quorate_subscription::table::{CHOSEN, USERS, json};
 use quorate_subscription::{Table, applicable, catalogs, publication, sequences, timeouts};
 
@@ -72,7 +72,7 @@ pub(crate) fn check_version(db: &Session) -> Result<(), Error> {
     }
     Err(Error::Refused(format!(
         "{} runs PostgreSQL {}, and a copy needs {OTHER_VERSION_MIN} or newer: use pg_dump",
-        db.place.name, db.major
+        db.server.name, db.major
     )))
 }
 
@@ -128,7 +128,7 @@ async fn of_database(
         )));
     }
     if here.has_database(name).await? {
-        let target = here.place.database(name).open().await?;
+        let target = here.server.database(name).open().await?;
         let is_used = format!(
             "EXISTS (SELECT FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace WHERE {USERS})"
         );
@@ -238,7 +238,7 @@ pub(crate) async fn of_shapes(target: &Session, tables: &[Table]) -> Result<Vec<
         Some(theirs) => other_columns(table, theirs, target),
         None => Some(format!(
             "{} lacks table {}: create it there, without rows",
-            target.place.name, table.name
+            target.server.name, table.name
         )),
     };
     Ok(tables.iter().filter_map(check).collect())
@@ -247,10 +247,10 @@ pub(crate) async fn of_shapes(target: &Session, tables: &[Table]) -> Result<Vec<
 /// The tables that the source has dropped or detached, whose copied rows would come back at a switch.
 /// Ask before the subscription is refreshed, because it then forgets them.
 pub(crate) async fn of_dropped_tables(
-    stream: Stream<'_>,
+    stream: Subscription<'_>,
     chosen: &[ChosenTable],
 ) -> Result<Vec<String>, Error> {
-    let Stream { source, target, .. } = stream;
+    let Subscription { source, target, .. } = stream;
     let mut dropped = BTreeSet::from_iter(stream.subscribed().await?);
     for table in Table::list(source, chosen).await? {
         dropped.remove(&table.name);
@@ -264,7 +264,7 @@ pub(crate) async fn of_dropped_tables(
         if dropped.contains(&table.name) && target.value(&has_rows, &[]).await? {
             found.push(format!(
                 "{} has dropped or detached table {}, but {} still has its rows: make the same change there",
-                source.place.name, table.name, target.place.name
+                source.server.name, table.name, target.server.name
             ));
         }
     }
@@ -299,7 +299,7 @@ fn other_columns(ours: &Table, theirs: &Table, target: &Session) -> Option<Strin
     let column = ours.stored().find(lacks)?;
     Some(format!(
         "table {} of {} lacks the column {} {}: make the same change there",
-        ours.name, target.place.name, column.name, column.type_name
+        ours.name, target.server.name, column.name, column.type_name
     ))
 }
 
@@ -331,7 +331,7 @@ async fn other_encoding(source: &Session, target: &Session) -> Result<Option<Str
     let (ours, theirs): (String, String) =
         (source.value(ENCODING, &[]).await?, target.value(ENCODING, &[]).await?);
     Ok((ours != theirs).then(|| {
-        format!("the database of {} has the encoding {theirs}: use {ours}", target.place.name)
+        format!("the database of {} has the encoding {theirs}: use {ours}", target.server.name)
     }))
 }
 
@@ -342,7 +342,7 @@ async fn rights(db: &Session, relations: Vec<String>) -> Result<Vec<String>, Err
 /// A query's clauses, each with the server as its subject.
 async fn about(db: &Session, sql: &str, values: &[&str]) -> Result<Vec<String>, Error> {
     let found: Vec<String> = db.list(sql, values).await?;
-    Ok(found.iter().map(|clause| format!("{} {clause}", db.place.name)).collect())
+    Ok(found.iter().map(|clause| format!("{} {clause}", db.server.name)).collect())
 }
 
 async fn by_name(db: &Session) -> Result<BTreeMap<String, Table>, Error> {

@@ -3,7 +3,7 @@
 use quorate_api::copies::Checked;
 use quorate_core::copies::ChosenTable;
 use quorate_postgres::Mode;
-use quorate_sql::{Conninfo, Error, Place, Session};
+use quorate_sql::{Conninfo, Error, Server, Session};
 use quorate_subscription::{definitions, rehearsal, schemas};
 
 use crate::start::dump;
@@ -25,35 +25,35 @@ pub(crate) async fn of_move_in(
             return Ok(Checked { obstacles: Vec::new(), notes });
         }
     };
-    let mut place = empty.place.clone();
-    place.name.clone_from(&here.place.name);
-    let checked = Box::pin(restore(database, (other, here), &place, login, name)).await;
-    empty.server.stop(Mode::Immediate).await;
+    let mut server = empty.server.clone();
+    server.name.clone_from(&here.server.name);
+    let checked = Box::pin(restore(database, (other, here), &server, login, name)).await;
+    empty.process.stop(Mode::Immediate).await;
     checked
 }
 
 async fn restore(
     database: &Database,
     (other, here): (&Session, &Session),
-    place: &Place,
+    server: &Server,
     login: &Conninfo,
     name: &str,
 ) -> Result<Checked, Error> {
-    let server = place.open().await?;
-    rehearsal::copy_roles(here, &server).await?;
+    let admin = server.open().await?;
+    rehearsal::copy_roles(here, &admin).await?;
     if here.has_database(name).await? {
-        definitions::create_like(&here.place.database(name).open().await?, &server, name).await?;
+        definitions::create_like(&here.server.database(name).open().await?, &admin, name).await?;
     }
     let created = async {
-        definitions::create_roles(other, &server, login).await?;
-        definitions::create_like(other, &server, name).await
+        definitions::create_roles(other, &admin, login).await?;
+        definitions::create_like(other, &admin, name).await
     };
     if let Err(why) = created.await {
         let obstacles = vec![format!("cannot create the roles and the database: {why}")];
         return Ok(Checked { obstacles, notes: Vec::new() });
     }
     let script = dump(database, name, Some(login), &[]).await?;
-    let target = place.database(name).open().await?;
+    let target = server.database(name).open().await?;
     let mut obstacles = rehearsal::load(&target, &script).await?;
     let mut notes = Vec::new();
     if obstacles.is_empty() {

@@ -7,7 +7,7 @@ use quorate_core::copies::TableCopy;
 use quorate_postgres::Dump;
 use quorate_sql::{Conninfo, Error};
 use quorate_subscription::definitions;
-use quorate_subscription::stream::{Has, Watch, create_slot, drop_slots};
+use quorate_subscription::subscription::{Has, Watch, create_slot, drop_slots};
 use tokio::time::sleep;
 
 use crate::context::{Context, Sides, tables};
@@ -17,24 +17,24 @@ use quorate_agent::database::Database;
 use quorate_agent::progress::failed;
 
 pub(crate) async fn start(context: &Context<'_>) -> Result<Infallible, Error> {
-    let Context { copy, board, .. } = context;
+    let Context { copy, progress, .. } = context;
     let (other, prefix) = (context.other().await?, copy.prefix());
     if copy.is_whole() {
-        board.step("creating roles and the database");
+        progress.step("creating roles and the database");
         let server = context.here("postgres").await?;
         definitions::create_roles(&other, &server, &context.login(&other)?).await?;
         definitions::create_like(&other, &server, &copy.database).await?;
     }
     let sides = context.sides(context.here(&copy.database).await?, other);
-    let (Sides { source, target, .. }, stream) = (&sides, sides.stream());
+    let (Sides { source, target, .. }, stream) = (&sides, sides.subscription());
     let tables = tables(source, &copy.tables).await?;
     if !fence::exists(target, &prefix).await? {
-        board.step("copying the schema");
+        progress.step("copying the schema");
         copy_schema(context, &sides).await?;
     }
     stream.renew(&context.login(source)?).await?;
     if !stream.exists().await? {
-        board.step("publishing the tables");
+        progress.step("publishing the tables");
         fence::build(target, &prefix, &tables).await?;
         fence::close(target, &prefix, &context.login(source)?.address()).await?;
         for side in [source, target] {
@@ -50,22 +50,22 @@ pub(crate) async fn start(context: &Context<'_>) -> Result<Infallible, Error> {
     let mut watch = Watch::default();
     loop {
         let (look, problem) = upkeep::look(context, &sides, &mut watch).await?;
-        board.problem(problem);
+        progress.problem(problem);
         if look.copying == 0 && look.lag_bytes.is_some() {
             break;
         }
         let (all, rows) = (tables.len() as u64, look.rows);
-        board.step(format!(
+        progress.step(format!(
             "copying rows: {} of {all} tables are done, and {rows} further rows",
             all.saturating_sub(look.copying)
         ));
         sleep(COPY_LOOK).await;
     }
-    board.step("collecting statistics");
+    progress.step("collecting statistics");
     let chosen: Vec<_> = copy.tables.iter().map(|table| table.name.as_str()).collect();
     target.batch(&format!("ANALYZE {}", chosen.join(", "))).await?;
     let text =
-        format!("{} has the rows of {} tables, and follows", target.place.name, tables.len());
+        format!("{} has the rows of {} tables, and follows", target.server.name, tables.len());
     Ok(context.put(Some(TableCopy { task: None, ..(*copy).clone() }), text).await)
 }
 

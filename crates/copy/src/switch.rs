@@ -9,7 +9,7 @@ use quorate_core::copies::{Fingerprints, SwitchOptions, TableCopy, changed};
 use quorate_link::clock;
 use quorate_sql::{Error, Session};
 use quorate_subscription::limits::CATCH_UP_WAIT;
-use quorate_subscription::stream::{Has, Stream, Watch, create_slot, mark};
+use quorate_subscription::subscription::{Has, Subscription, Watch, create_slot, mark};
 use quorate_subscription::{
     Table, applicable, catalogs, compare, definitions, publication, schemas, sequences,
 };
@@ -20,10 +20,12 @@ use crate::limits::{COPY_LOOK, COPY_PAUSE_MAX};
 use crate::upkeep;
 
 pub(crate) async fn verify(context: &Context<'_>, repairs: bool) -> Result<Infallible, Error> {
-    let (sides, tables) = level(context).await?;
+    let (sides, tables) = sync_all_tables(context).await?;
     let refusal = differences(context, &sides).await?;
-    let results =
-        compare::compare(sides.stream(), &tables, repairs, |step| context.board.step(step)).await?;
+    let results = compare::compare(sides.subscription(), &tables, repairs, |step| {
+        context.progress.step(step)
+    })
+    .await?;
     let sum = |of: fn(&ComparedTable) -> u64| results.iter().map(of).sum::<u64>();
     let (rows, differing, repaired) =
         (sum(|it| it.rows), sum(|it| it.differing), sum(|it| it.repaired));
@@ -36,16 +38,16 @@ pub(crate) async fn switch(
     context: &Context<'_>,
     options: SwitchOptions,
 ) -> Result<Infallible, Error> {
-    let Context { copy, board, .. } = *context;
-    let ((sides, tables), prefix) = (level(context).await?, copy.prefix());
+    let Context { copy, progress, .. } = *context;
+    let ((sides, tables), prefix) = (sync_all_tables(context).await?, copy.prefix());
     let Sides { source, target, .. } = &sides;
-    let back = Stream { source: target, target: source, name: &copy.stream(copy.round + 1) };
+    let back = Subscription { source: target, target: source, name: &copy.stream(copy.round + 1) };
     // All that can fail or take time runs once while applications still write.
     let compared = fingerprint(context, source).await?;
     check_source(context, &sides, &compared).await?;
     check_definitions(context, &sides, options).await?;
     if !options.no_way_back {
-        board.step("preparing the way back");
+        progress.step("preparing the way back");
         let hint = |why| {
             Error::Refused(format!("there would be no way back: {why}. Or use --no-way-back"))
         };
@@ -53,7 +55,8 @@ pub(crate) async fn switch(
     }
     if !options.no_verify {
         let results =
-            compare::compare(sides.stream(), &tables, false, |step| board.step(step)).await?;
+            compare::compare(sides.subscription(), &tables, false, |step| progress.step(step))
+                .await?;
         let names: Vec<_> =
             results.iter().filter(|it| it.differing > 0).map(|it| &it.name).collect();
         if !names.is_empty() {
@@ -63,7 +66,7 @@ pub(crate) async fn switch(
             )));
         }
     }
-    board.step("preparing the switch");
+    progress.step("preparing the switch");
     if copy.is_whole() {
         definitions::refresh_views(source, target).await?;
     }
@@ -71,13 +74,13 @@ pub(crate) async fn switch(
     fence::build(source, &prefix, &tables).await?;
     fence::build(source, &prefix, &Table::unlogged(source, &copy.tables).await?).await?;
     sequences::carry(source, target, &copy.tables).await?;
-    sides.stream().catch_up(CATCH_UP_WAIT).await?;
+    sides.subscription().catch_up(CATCH_UP_WAIT).await?;
 
-    board.step("switching");
+    progress.step("switching");
     context.shown.memory().closed = Some(clock::now());
     let last_steps = async {
         fence::close(source, &prefix, &context.login(target)?.address()).await?;
-        sides.stream().catch_up(COPY_PAUSE_MAX).await?;
+        sides.subscription().catch_up(COPY_PAUSE_MAX).await?;
         check_source(context, &sides, &compared).await?;
         sequences::carry(source, target, &copy.tables).await?;
         if !options.no_way_back {
@@ -99,12 +102,12 @@ pub(crate) async fn switch(
         ..copy.clone()
     };
     Ok(context
-        .put(Some(next), format!("{} has all changes, and takes the writes", target.place.name))
+        .put(Some(next), format!("{} has all changes, and takes the writes", target.server.name))
         .await)
 }
 
 /// Adds the source's new tables to the stream, and waits until all tables follow.
-async fn level(context: &Context<'_>) -> Result<(Sides, Vec<Table>), Error> {
+async fn sync_all_tables(context: &Context<'_>) -> Result<(Sides, Vec<Table>), Error> {
     let (sides, prefix) = (upkeep::settle(context).await?, context.copy.prefix());
     let tables = tables(&sides.source, &context.copy.tables).await?;
     refuse_all(&obstacles::of_shapes(&sides.target, &tables).await?)?;
@@ -118,7 +121,7 @@ async fn level(context: &Context<'_>) -> Result<(Sides, Vec<Table>), Error> {
         }
         context.publish(&sides.source, &tables).await?;
     }
-    context.board.step("catching up");
+    context.progress.step("catching up");
     let (mut watch, mut is_refreshed) = (Watch::default(), false);
     loop {
         match upkeep::look(context, &sides, &mut watch).await? {
@@ -127,13 +130,14 @@ async fn level(context: &Context<'_>) -> Result<(Sides, Vec<Table>), Error> {
             _ if is_refreshed => return Ok((sides, tables)),
             _ => {
                 refuse_all(
-                    &obstacles::of_dropped_tables(sides.stream(), &context.copy.tables).await?,
+                    &obstacles::of_dropped_tables(sides.subscription(), &context.copy.tables)
+                        .await?,
                 )?;
                 sides
                     .target
                     .batch(&format!(
                         "ALTER SUBSCRIPTION {} REFRESH PUBLICATION",
-                        sides.stream().name
+                        sides.subscription().name
                     ))
                     .await?;
                 is_refreshed = true;
@@ -144,7 +148,7 @@ async fn level(context: &Context<'_>) -> Result<(Sides, Vec<Table>), Error> {
 
 /// A text that names each object whose definitions differ.
 async fn differences(context: &Context<'_>, sides: &Sides) -> Result<Option<String>, Error> {
-    context.board.step("comparing definitions");
+    context.progress.step("comparing definitions");
     let found = schemas::of_copy(&sides.source, &sides.target, &context.copy.tables).await?;
     Ok((!found.is_empty()).then(|| {
         format!(
@@ -194,9 +198,9 @@ async fn check_source(
     for table in publication::unpublished(source, &copy.prefix(), &tables).await? {
         found.push(format!("table {} is new: try again", table.name));
     }
-    found.extend(obstacles::of_dropped_tables(sides.stream(), &copy.tables).await?);
+    found.extend(obstacles::of_dropped_tables(sides.subscription(), &copy.tables).await?);
     if !changed(compared, &fingerprint(context, source).await?).is_empty() {
-        found.push(format!("the schema has just changed on {}: try again", source.place.name));
+        found.push(format!("the schema has just changed on {}: try again", source.server.name));
     }
     refuse_all(&found)
 }
@@ -204,7 +208,7 @@ async fn check_source(
 /// Creates the subscription that will read the target's slot. That proves the connection.
 async fn prepare_way_back(
     context: &Context<'_>,
-    back: Stream<'_>,
+    back: Subscription<'_>,
     copied: &[Table],
 ) -> Result<(), Error> {
     let mut tables = tables(back.source, &context.copy.tables).await?;

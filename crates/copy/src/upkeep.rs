@@ -7,7 +7,9 @@ use quorate_core::because::list;
 use quorate_link::clock;
 use quorate_sql::{Error, Session};
 use quorate_subscription::publication;
-use quorate_subscription::stream::{Look, Watch, disable, drop_slots, drop_subscriptions, failure};
+use quorate_subscription::subscription::{
+    Status, Watch, disable, drop_slots, drop_subscriptions, failure,
+};
 use tokio::time::sleep;
 
 use crate::context::{Context, Sides, tables};
@@ -24,11 +26,11 @@ pub(crate) async fn settle(context: &Context<'_>) -> Result<Sides, Error> {
     let sides = context.sides(here, context.other().await?);
     open(context, &sides.source).await?;
     let Sides { source, target, .. } = &sides;
-    let kept = Vec::from_iter(copy.has_stream.then_some(sides.stream().name));
+    let kept = Vec::from_iter(copy.has_stream.then_some(sides.subscription().name));
     // While the former subscription runs, changes would go round in a circle.
     drop_subscriptions(source, &prefix, &[]).await?;
     drop_subscriptions(target, &prefix, &kept).await?;
-    sides.stream().renew(&context.login(source)?).await?;
+    sides.subscription().renew(&context.login(source)?).await?;
     context.adopt_slot(copy.has_stream).await?;
     // Both databases may be on one server.
     for side in [source, target] {
@@ -40,24 +42,24 @@ pub(crate) async fn settle(context: &Context<'_>) -> Result<Sides, Error> {
 async fn open(context: &Context<'_>, source: &Session) -> Result<(), Error> {
     fence::open(source, &context.copy.prefix()).await?;
     if let Some(since) = context.shown.memory().closed.take() {
-        context.board.lock().pause_ms = Some(clock::now().since(since).as_millis() as u64);
+        context.progress.lock().pause_ms = Some(clock::now().since(since).as_millis() as u64);
     }
     Ok(())
 }
 
 /// Watches until something fails.
 pub(crate) async fn watch(context: &Context<'_>) -> Result<Infallible, Error> {
-    let (sides, board) = (settle(context).await?, context.board);
+    let (sides, progress) = (settle(context).await?, context.progress);
     let (mut watch, mut checked, mut drift) = (Watch::default(), None, None);
     loop {
         if context.copy.has_stream {
             let (_, problem) = look(context, &sides, &mut watch).await?;
-            board.problem(drift.clone().or(problem));
+            progress.problem(drift.clone().or(problem));
         } else {
-            board.problem(None);
-            board.lock().lag_bytes = None;
+            progress.problem(None);
+            progress.lock().lag_bytes = None;
         }
-        board.lock().step = None;
+        progress.lock().step = None;
         if checked.is_none_or(|at| clock::now().since(at) > CATALOGS_EVERY) {
             // An open fence only slows writes, so a busy table can keep it until the next time.
             let _tried_again = fence::remove(&sides.source, &context.copy.prefix()).await;
@@ -77,7 +79,7 @@ async fn find_drift(context: &Context<'_>, sides: &Sides) -> Result<Option<Strin
         .then(|| format!("the rows of {names} do not travel yet: run `quorate copy verify`"));
     let mut found = obstacles::of_shapes(&sides.target, &tables).await?;
     if found.is_empty() {
-        found = obstacles::of_dropped_tables(sides.stream(), &context.copy.tables).await?;
+        found = obstacles::of_dropped_tables(sides.subscription(), &context.copy.tables).await?;
     }
     Ok(found.into_iter().next().or(new))
 }
@@ -87,18 +89,18 @@ pub(crate) async fn look(
     context: &Context<'_>,
     sides: &Sides,
     watch: &mut Watch,
-) -> Result<(Look, Option<String>), Error> {
-    let mut look = sides.stream().look(watch).await?;
+) -> Result<(Status, Option<String>), Error> {
+    let mut look = sides.subscription().look(watch).await?;
     if quorate_agent::slots::gaps(&context.node.parts.consensus.state())
-        .contains_key(sides.stream().name)
+        .contains_key(sides.subscription().name)
     {
         look.lag_bytes = None;
     }
-    context.board.lock().lag_bytes = look.lag_bytes;
+    context.progress.lock().lag_bytes = look.lag_bytes;
     let problem = match look.lag_bytes {
         None => Some(format!(
             "the stream's slot or subscription is lost, so {} lacks changes: run `quorate copy finish`, and start a new copy",
-            sides.target.place.name
+            sides.target.server.name
         )),
         Some(_) => {
             look.is_failing.then(|| failure(&sides.target, &context.database.options.log_file))
@@ -118,7 +120,7 @@ pub(crate) async fn pause(context: &Context<'_>) -> Result<(), Error> {
 
 /// Adds the remedy to the error of a subscription that cannot reach this cluster.
 pub(crate) fn unreachable(source: &Session, error: Error) -> Error {
-    match source.place.is_local() {
+    match source.server.is_local() {
         true => Error::Refused(format!(
             "{error}. That server must reach this cluster's gateways: check firewalls and access rules, or start the copy with --gateway"
         )),

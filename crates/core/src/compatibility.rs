@@ -507,7 +507,7 @@ mod tests {
             needed(&Change::Stream { change: Box::new(change) }, FEATURES).map(|it| it.format)
         };
         assert_eq!(format(&stream), Some(10));
-        stream.webhook.as_mut().unwrap().headers.push(crate::copies::Secret("a: b".to_owned()));
+        stream.webhook.as_mut().unwrap().headers.push(crate::Secret("a: b".to_owned()));
         assert_eq!(format(&stream), Some(13));
         let mut state = State::default();
         state.streams.insert("s".to_owned(), stream);

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::Secret;
 /// Hashes of catalogs, by the words for what each covers.
 pub type Fingerprints = BTreeMap<String, String>;
 
@@ -87,16 +88,6 @@ pub struct SwitchOptions {
     /// Switch although the definitions differ.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub accept_differences: bool,
-}
-
-/// Text that is never logged.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Secret(pub String);
-
-impl std::fmt::Debug for Secret {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Secret")
-    }
 }
 
 impl TableCopy {

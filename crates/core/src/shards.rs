@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::Secret;
 use crate::document::{Document, Level, Timing};
 use crate::finding::Finding;
 use crate::gateway::{Consistency, PoolRule};
-use crate::state::{Secret, State};
+use crate::state::State;
 
 /// The area of findings.
 pub const AREA: &str = "shards";

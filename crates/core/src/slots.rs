@@ -12,7 +12,7 @@
 //! SlotSpec (configured) ──┼─▶ Judge ─▶ SlotStanding (shown), names of slots to drop
 //! disk, end of the WAL ───┘
 //! SlotRecord (replicated) ───▶ gap::look ───▶ SlotChange (gaps in streams of changes)
-//! SlotsWord (writer), Note ──▶ sync::plan ──▶ CarryStep (slots that standbys keep ready)
+//! SlotsSummary (writer), Note ──▶ sync::plan ──▶ CarryStep (slots that standbys keep ready)
 //! ```
 
 mod disk;
@@ -326,7 +326,8 @@ pub struct SlotStanding {
 
 /// Summary of a writer's slots for heartbeats, limited in size.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-pub struct SlotsWord {
+#[schemars(rename = "SlotsWord")]
+pub struct SlotsSummary {
     /// Number of slots.
     pub count: u32,
     /// Number of slots that are not adopted.
@@ -359,7 +360,7 @@ pub struct Trouble {
     pub because: Because,
 }
 
-impl SlotsWord {
+impl SlotsSummary {
     /// The summary of these slots.
     pub fn of(standings: &[SlotStanding]) -> Self {
         let mut troubled: Vec<&SlotStanding> =
@@ -454,7 +455,7 @@ mod tests {
             because: Because::new("slot-04", "x".repeat(4 * SLOT_WORDS_MAX)),
         };
         let standings: Vec<SlotStanding> = (0..500).map(standing).collect();
-        let word = SlotsWord::of(&standings);
+        let word = SlotsSummary::of(&standings);
         assert_eq!((word.count, word.troubled), (500, 500));
         // A heartbeat has at most 64 KiB.
         assert!(serde_json::to_vec(&word).unwrap().len() < 32 * 1024);

@@ -21,7 +21,7 @@ pub use archive::{ArchiveChange, ArchiveState, Left, Moved, cluster_of, folder_n
 pub use lead::{Claim, Handover, Lead, LeadChange, Stance, follower_token};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-pub use source::{Folder, Partner, Places, Secret, Source};
+pub use source::{Folder, Partner, Places, Source};
 
 use crate::alert::{self, Alert, Alerts, Silence};
 use crate::authority::{Authority, Phase, Switchover};

@@ -12,7 +12,7 @@ use crate::compatibility::FORMAT;
 use crate::limits::LOOP_STALLED;
 use crate::region::RegionSummary;
 use crate::report::Report;
-use crate::slots::{Carried, DiskStanding, SlotsWord};
+use crate::slots::{Carried, DiskStanding, SlotsSummary};
 use crate::state::NodeKind;
 use crate::symptoms::Symptoms;
 pub use crate::vitals::{RefusedCopy, TlsFiles, Vitals, Wraparound};
@@ -238,7 +238,7 @@ pub struct WriterStatus {
     pub drained: bool,
     /// Summary of its replication slots.
     #[serde(default)]
-    pub slots: SlotsWord,
+    pub slots: SlotsSummary,
     /// The oldest open transaction that has written.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub writing: Option<OpenTransaction>,

@@ -6,7 +6,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::copies::Secret;
+use crate::Secret;
 use crate::slots::SlotSpec;
 use crate::{Because, Lsn, Term};
 

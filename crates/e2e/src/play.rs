@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use quorate_scenario::{Condition, Deed, Expectation, Scenario as Text, Shape, Step, Who};
+use quorate_scenario::{
+    Condition, Expectation, Scenario as Text, ScenarioAction, Shape, Step, Who,
+};
 use rustix::process::Signal;
 
 use crate::cable::Affected;
@@ -38,7 +40,7 @@ struct Play {
 pub fn play(text: &str) -> Result<()> {
     let text: Text = text.parse()?;
     let scenario = Scenario::new(&text.intent);
-    let fills = text.steps.iter().any(|s| matches!(s, Step::Do(Deed::FillDisk(_))));
+    let fills = text.steps.iter().any(|s| matches!(s, Step::Do(ScenarioAction::FillDisk(_))));
     let tried = std::env::temp_dir().join(format!("qe-mount-{}", std::process::id()));
     let can_fill = !fills || Cluster::can_mount(&tried);
     let _ = std::fs::remove_dir(&tried);
@@ -49,7 +51,8 @@ pub fn play(text: &str) -> Result<()> {
     let cluster = started(text.shape, fills)?;
     let (still, suspended, document) = Default::default();
     let mut play = Play { cluster, still, suspended, document };
-    let begins = text.steps.iter().take_while(|s| matches!(s, Step::Do(Deed::Set(..)))).count();
+    let begins =
+        text.steps.iter().take_while(|s| matches!(s, Step::Do(ScenarioAction::Set(..)))).count();
     for step in &text.steps[..begins] {
         play.step(step)?;
     }
@@ -85,7 +88,7 @@ fn flows(cluster: &Cluster, workload: &Workload) -> Result<()> {
 impl Play {
     fn step(&mut self, step: &Step) -> Result<()> {
         match step {
-            Step::Do(deed) => self.perform(deed),
+            Step::Do(action) => self.perform(action),
             Step::Wait(time) => self.until(*time, |_| false).map(drop),
             Step::WaitUntil(condition) => {
                 let within = match condition {
@@ -176,27 +179,29 @@ impl Play {
     }
 
     /// Performs a step. A step that is impossible now has no effect.
-    fn perform(&mut self, deed: &Deed) -> Result<()> {
-        match deed {
-            Deed::LoseAll => self.cluster.power_loss(),
-            Deed::StartAll => self.cluster.revive().map(drop),
-            Deed::Partition(_) => {
-                let words = deed.to_string();
-                self.cluster.partition(words.trim_start_matches(deed.kind()));
+    fn perform(&mut self, action: &ScenarioAction) -> Result<()> {
+        match action {
+            ScenarioAction::LoseAll => self.cluster.power_loss(),
+            ScenarioAction::StartAll => self.cluster.revive().map(drop),
+            ScenarioAction::Partition(_) => {
+                let words = action.to_string();
+                self.cluster.partition(words.trim_start_matches(action.kind()));
                 Ok(())
             }
-            Deed::Cut(from, to) => self.cluster.cut_one_way(&from.to_string(), &to.to_string()),
-            Deed::Lossy(_) => {
+            ScenarioAction::Cut(from, to) => {
+                self.cluster.cut_one_way(&from.to_string(), &to.to_string())
+            }
+            ScenarioAction::Lossy(_) => {
                 for node in self.cluster.nodes() {
                     self.cluster.slow(node.name(), LOSSY_DELAY);
                 }
                 Ok(())
             }
-            Deed::Heal => {
+            ScenarioAction::Heal => {
                 self.cluster.heal();
                 Ok(())
             }
-            Deed::Switchover(to) => {
+            ScenarioAction::Switchover(to) => {
                 let to = to.map(|to| to.to_string());
                 let words: Vec<&str> = match &to {
                     Some(to) => vec!["switchover", "--to", to],
@@ -205,68 +210,70 @@ impl Play {
                 let _ = self.cluster.command(&self.asked()?, &words);
                 Ok(())
             }
-            Deed::Set(field, value) => self.set(field, value),
-            Deed::Pause => self.cluster.command(&self.asked()?, &["pause"]).map(drop),
-            Deed::Resume => self.cluster.command(&self.asked()?, &["resume"]).map(drop),
-            Deed::Drift(..) => bail!("all nodes share this machine's clock"),
+            ScenarioAction::Set(field, value) => self.set(field, value),
+            ScenarioAction::Pause => self.cluster.command(&self.asked()?, &["pause"]).map(drop),
+            ScenarioAction::Resume => self.cluster.command(&self.asked()?, &["resume"]).map(drop),
+            ScenarioAction::Drift(..) => bail!("all nodes share this machine's clock"),
             one => match one.whom().and_then(|who| self.whom(who)) {
-                Some(name) => self.perform_on(&name, deed),
+                Some(name) => self.perform_on(&name, action),
                 None => Ok(()),
             },
         }
     }
 
-    fn perform_on(&mut self, name: &str, deed: &Deed) -> Result<()> {
+    fn perform_on(&mut self, name: &str, action: &ScenarioAction) -> Result<()> {
         let sql = |sql: &str| {
             let _ = local::one(&self.cluster.node(name)?.socket_dir(), sql);
             Ok(())
         };
-        match deed {
-            Deed::Kill(_) => self.cluster.kill_quorate(name),
-            Deed::KillPostgres(_) => self.cluster.kill_postmaster(name),
-            Deed::Lose(_) => self.cluster.host_gone(name),
-            Deed::Start(_) => self.cluster.restart(name),
-            Deed::Stop(_) => {
+        match action {
+            ScenarioAction::Kill(_) => self.cluster.kill_quorate(name),
+            ScenarioAction::KillPostgres(_) => self.cluster.kill_postmaster(name),
+            ScenarioAction::Lose(_) => self.cluster.host_gone(name),
+            ScenarioAction::Start(_) => self.cluster.restart(name),
+            ScenarioAction::Stop(_) => {
                 self.still.insert(name.to_owned());
                 self.cluster.signal_quorate(name, Signal::STOP)
             }
-            Deed::Continue(_) => {
+            ScenarioAction::Continue(_) => {
                 self.still.remove(name);
                 self.cluster.signal_quorate(name, Signal::CONT)
             }
-            Deed::Suspend(_, time) => {
+            ScenarioAction::Suspend(_, time) => {
                 self.still.insert(name.to_owned());
                 self.suspended.push((Instant::now() + *time, name.to_owned()));
                 self.cluster.pause_host(name)
             }
-            Deed::StopPostgres(_) => self.cluster.stop_postgres(name),
-            Deed::ContinuePostgres(_) => self.cluster.cont_postgres(name),
-            Deed::Slow(_, time) => {
+            ScenarioAction::StopPostgres(_) => self.cluster.stop_postgres(name),
+            ScenarioAction::ContinuePostgres(_) => self.cluster.cont_postgres(name),
+            ScenarioAction::Slow(_, time) => {
                 self.cluster.slow(name, *time);
                 Ok(())
             }
-            Deed::Mute(_) => {
+            ScenarioAction::Mute(_) => {
                 let others = self.cluster.others(name).join(" ");
                 let affected = Affected::Only(BTreeSet::from(["consensus"]));
                 self.cluster.partition_for(&format!("{name} | {others}"), &affected);
                 Ok(())
             }
-            Deed::StallDisk(_) => self.cluster.stall_disk(name),
-            Deed::FillDisk(_) => {
+            ScenarioAction::StallDisk(_) => self.cluster.stall_disk(name),
+            ScenarioAction::FillDisk(_) => {
                 self.cluster.fill_disk(name)?;
                 // The server still has empty segments. Use them up, so that it needs space.
                 (0..SWITCHES).try_for_each(|_| sql("SELECT pg_switch_wal()"))
             }
-            Deed::FreeDisk(_) if self.cluster.has_disks() => self.cluster.free_disk(name),
-            Deed::FreeDisk(_) => self.cluster.release_disk(name),
-            Deed::ForgetPromise(_) => {
+            ScenarioAction::FreeDisk(_) if self.cluster.has_disks() => self.cluster.free_disk(name),
+            ScenarioAction::FreeDisk(_) => self.cluster.release_disk(name),
+            ScenarioAction::ForgetPromise(_) => {
                 let file = self.cluster.node(name)?.dir().join("promise");
                 std::fs::remove_file(&file).with_context(|| file.display().to_string())
             }
-            Deed::PauseReplay(_) => sql("SELECT pg_wal_replay_pause()"),
-            Deed::ResumeReplay(_) => sql("SELECT pg_wal_replay_resume()"),
-            Deed::OpenSlot(_) => sql("SELECT pg_create_physical_replication_slot('idle', true)"),
-            Deed::DropSlot(_) => sql("SELECT pg_drop_replication_slot('idle')"),
+            ScenarioAction::PauseReplay(_) => sql("SELECT pg_wal_replay_pause()"),
+            ScenarioAction::ResumeReplay(_) => sql("SELECT pg_wal_replay_resume()"),
+            ScenarioAction::OpenSlot(_) => {
+                sql("SELECT pg_create_physical_replication_slot('idle', true)")
+            }
+            ScenarioAction::DropSlot(_) => sql("SELECT pg_drop_replication_slot('idle')"),
             _ => Ok(()),
         }
     }

@@ -17,11 +17,11 @@
 //! This crate is pure: it only parses and formats scenarios. The program that runs a scenario
 //! decides which steps it supports.
 
-mod deed;
+mod action;
 pub mod random;
 mod read;
 mod scenario;
 
-pub use deed::{Deed, Who};
+pub use action::{ScenarioAction, Who};
 pub use read::Misread;
 pub use scenario::{Condition, Expectation, Scenario, Shape, Step};

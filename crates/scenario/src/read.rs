@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_core::NodeId;
 
-use crate::deed::{Deed, Who};
+use crate::action::{ScenarioAction, Who};
 use crate::scenario::{Condition, Expectation, Scenario, Shape, Step};
 
 /// A scenario that cannot be parsed.
@@ -78,16 +78,16 @@ impl FromStr for Step {
             ["expect", "no", "loss"] => Ok(Self::Expect(Expectation::NoLoss)),
             ["expect", "no", "writer"] => Ok(Self::Expect(Expectation::NoWriter)),
             ["expect", ref rest @ ..] => Ok(Self::Expect(Expectation::Now(condition(rest)?))),
-            ref words => deed(words).map(Self::Do),
+            ref words => action(words).map(Self::Do),
         }
     }
 }
 
-impl FromStr for Deed {
+impl FromStr for ScenarioAction {
     type Err = Problem;
 
     fn from_str(line: &str) -> Result<Self, Problem> {
-        deed(&line.split_whitespace().collect::<Vec<_>>())
+        action(&line.split_whitespace().collect::<Vec<_>>())
     }
 }
 
@@ -111,39 +111,39 @@ fn condition(words: &[&str]) -> Result<Condition, Problem> {
     }
 }
 
-fn deed(words: &[&str]) -> Result<Deed, Problem> {
+fn action(words: &[&str]) -> Result<ScenarioAction, Problem> {
     Ok(match words {
-        ["lose", "all"] => Deed::LoseAll,
-        ["start", "all"] => Deed::StartAll,
-        ["heal"] => Deed::Heal,
-        ["pause"] => Deed::Pause,
-        ["resume"] => Deed::Resume,
-        ["switchover"] => Deed::Switchover(None),
-        ["switchover", "to", to] => Deed::Switchover(Some(node(to)?)),
-        ["set", field, value] => Deed::Set((*field).to_owned(), (*value).to_owned()),
-        ["lossy", permille] => Deed::Lossy(number(permille)?),
-        ["partition", sides @ ..] => Deed::Partition(partition(sides)?),
-        ["cut", from, "->", to] => Deed::Cut(node(from)?, node(to)?),
-        ["slow", name, "by", time @ ..] => Deed::Slow(who(name)?, span(time)?),
-        ["drift", name, "by", permille] => Deed::Drift(who(name)?, number(permille)?),
-        ["suspend", name, "for", time @ ..] => Deed::Suspend(who(name)?, span(time)?),
-        ["kill", "postgres", name] => Deed::KillPostgres(who(name)?),
-        ["stop", "postgres", name] => Deed::StopPostgres(who(name)?),
-        ["continue", "postgres", name] => Deed::ContinuePostgres(who(name)?),
-        ["stall", "disk", name] => Deed::StallDisk(who(name)?),
-        ["fill", "disk", name] => Deed::FillDisk(who(name)?),
-        ["free", "disk", name] => Deed::FreeDisk(who(name)?),
-        ["forget", "promise", name] => Deed::ForgetPromise(who(name)?),
-        ["open", "slot", name] => Deed::OpenSlot(who(name)?),
-        ["drop", "slot", name] => Deed::DropSlot(who(name)?),
-        ["pause", "replay", name] => Deed::PauseReplay(who(name)?),
-        ["resume", "replay", name] => Deed::ResumeReplay(who(name)?),
-        ["kill", name] => Deed::Kill(who(name)?),
-        ["lose", name] => Deed::Lose(who(name)?),
-        ["start", name] => Deed::Start(who(name)?),
-        ["mute", name] => Deed::Mute(who(name)?),
-        ["stop", name] => Deed::Stop(who(name)?),
-        ["continue", name] => Deed::Continue(who(name)?),
+        ["lose", "all"] => ScenarioAction::LoseAll,
+        ["start", "all"] => ScenarioAction::StartAll,
+        ["heal"] => ScenarioAction::Heal,
+        ["pause"] => ScenarioAction::Pause,
+        ["resume"] => ScenarioAction::Resume,
+        ["switchover"] => ScenarioAction::Switchover(None),
+        ["switchover", "to", to] => ScenarioAction::Switchover(Some(node(to)?)),
+        ["set", field, value] => ScenarioAction::Set((*field).to_owned(), (*value).to_owned()),
+        ["lossy", permille] => ScenarioAction::Lossy(number(permille)?),
+        ["partition", sides @ ..] => ScenarioAction::Partition(partition(sides)?),
+        ["cut", from, "->", to] => ScenarioAction::Cut(node(from)?, node(to)?),
+        ["slow", name, "by", time @ ..] => ScenarioAction::Slow(who(name)?, span(time)?),
+        ["drift", name, "by", permille] => ScenarioAction::Drift(who(name)?, number(permille)?),
+        ["suspend", name, "for", time @ ..] => ScenarioAction::Suspend(who(name)?, span(time)?),
+        ["kill", "postgres", name] => ScenarioAction::KillPostgres(who(name)?),
+        ["stop", "postgres", name] => ScenarioAction::StopPostgres(who(name)?),
+        ["continue", "postgres", name] => ScenarioAction::ContinuePostgres(who(name)?),
+        ["stall", "disk", name] => ScenarioAction::StallDisk(who(name)?),
+        ["fill", "disk", name] => ScenarioAction::FillDisk(who(name)?),
+        ["free", "disk", name] => ScenarioAction::FreeDisk(who(name)?),
+        ["forget", "promise", name] => ScenarioAction::ForgetPromise(who(name)?),
+        ["open", "slot", name] => ScenarioAction::OpenSlot(who(name)?),
+        ["drop", "slot", name] => ScenarioAction::DropSlot(who(name)?),
+        ["pause", "replay", name] => ScenarioAction::PauseReplay(who(name)?),
+        ["resume", "replay", name] => ScenarioAction::ResumeReplay(who(name)?),
+        ["kill", name] => ScenarioAction::Kill(who(name)?),
+        ["lose", name] => ScenarioAction::Lose(who(name)?),
+        ["start", name] => ScenarioAction::Start(who(name)?),
+        ["mute", name] => ScenarioAction::Mute(who(name)?),
+        ["stop", name] => ScenarioAction::Stop(who(name)?),
+        ["continue", name] => ScenarioAction::Continue(who(name)?),
         _ => {
             return Err(format!(
                 "`{}` is not a step: docs/reference/scenarios.md lists all steps",
@@ -248,12 +248,12 @@ mod tests {
             "pause",
             "resume",
         ] {
-            let deed: Deed = words.parse().unwrap();
-            assert_eq!(deed.to_string(), words);
-            assert!(words.starts_with(deed.kind()), "{words}");
-            kinds.insert(deed.kind());
+            let action: ScenarioAction = words.parse().unwrap();
+            assert_eq!(action.to_string(), words);
+            assert!(words.starts_with(action.kind()), "{words}");
+            kinds.insert(action.kind());
         }
-        assert_eq!(kinds, BTreeSet::from(Deed::KINDS));
+        assert_eq!(kinds, BTreeSet::from(ScenarioAction::KINDS));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_core::NodeId;
 
-use crate::deed::{Deed, Span, either};
+use crate::action::{ScenarioAction, Span, either};
 
 /// Actions on a cluster, and what must follow.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub struct Shape {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     /// Performs an action.
-    Do(Deed),
+    Do(ScenarioAction),
     /// Lets time pass.
     Wait(Duration),
     /// Continues when the condition is true, or fails after the runner's time limit.
@@ -81,7 +81,7 @@ impl fmt::Display for Shape {
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Do(deed) => deed.fmt(f),
+            Self::Do(action) => action.fmt(f),
             Self::Wait(time) => write!(f, "wait {}", Span(*time)),
             Self::WaitUntil(condition) => write!(f, "wait until {condition}"),
             Self::Expect(Expectation::Now(condition)) => write!(f, "expect {condition}"),

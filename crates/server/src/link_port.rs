@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use quorate_agent::node::wall_millis;
 use quorate_agent::Node;
+use quorate_agent::node::wall_millis;
 use quorate_consensus::{Dial, Dialling};
 use quorate_core::compatibility::{self, FEATURES};
 use quorate_core::state::{Change, Node as NodeEntry};

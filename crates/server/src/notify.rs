@@ -213,7 +213,7 @@ pub(crate) async fn run(node: Arc<Node>, receivers: Vec<Receiver>) {
         let (me, at, now) = (node.parts.me, wall_millis(), clock::now());
         let from = Origin { cluster: &state.cluster_id, me, at, now };
         let own = Alerts {
-            firing: node.alone.get().into_iter().collect(),
+            firing: node.no_majority.get().into_iter().collect(),
             silences: state.alerts.silences.clone(),
         };
         seen.look(state.alerts.firing.iter().chain(&own.firing), &from);

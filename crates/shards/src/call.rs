@@ -1,8 +1,8 @@
 //! The messages between groups. The caller checks the other's CA by its fingerprint, and then proves
 //! itself with its key. Each answer is a `Result` with the reason for a refusal.
 
+use quorate_core::Secret;
 use quorate_core::shards::{Group, Roster};
-use quorate_core::state::Secret;
 use quorate_link::{LinkStream, dial_join, frame};
 use quorate_sql::Error;
 use serde::de::DeserializeOwned;

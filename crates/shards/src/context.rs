@@ -9,7 +9,7 @@ use quorate_core::shards::Shards;
 use quorate_core::state::{Change, State};
 use quorate_link::clock;
 use quorate_replication::gate::Verdict;
-use quorate_sql::{Error, Place, Session};
+use quorate_sql::{Error, Server, Session};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
@@ -120,7 +120,7 @@ impl Context {
 
     /// Connects to the local server.
     pub(crate) async fn open(&self, database: &str) -> Result<Session, Error> {
-        Place::local("PostgreSQL", self.database.admin.superuser_login(database)).open().await
+        Server::local("PostgreSQL", self.database.admin.superuser_login(database)).open().await
     }
 
     /// Replaces the record of a revision.

@@ -1,9 +1,10 @@
 //! Makes a cluster the coordinator or a worker. Each step can be repeated.
 
 use quorate_api::shards::{CreateShardsRequest, JoinShardsRequest, Readiness};
+use quorate_core::Secret;
 use quorate_core::because::list;
 use quorate_core::shards::{COORDINATOR, Group, Roster, Shards, Stage, worker_token};
-use quorate_core::state::{Change, Secret, State};
+use quorate_core::state::{Change, State};
 use quorate_core::{Because, NodeId};
 use quorate_link::{Authority, LinkStream, Token};
 use quorate_logical::definitions::create_database;

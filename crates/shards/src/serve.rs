@@ -36,9 +36,9 @@ pub async fn serve(
         }
         (None, _) => Err(refused("it does not know this cluster as a group")),
         (Some(_), _) => {
-            let Ok(place) = STREAMS.try_acquire() else { return };
+            let Ok(permit) = STREAMS.try_acquire() else { return };
             tokio::spawn(async move {
-                let _place = place;
+                let _permit = permit;
                 let served = Box::pin(answer(&context, &hash, ask, &mut stream, admit)).await;
                 end(stream, served).await;
             });

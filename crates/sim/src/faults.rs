@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_core::{Because, Change, NodeId, Term};
 use quorate_scenario::random::Random;
-use quorate_scenario::{Deed, Shape, Who};
+use quorate_scenario::{ScenarioAction, Shape, Who};
 
 use crate::agent::Agent;
 use crate::host::Host;
@@ -21,86 +21,90 @@ impl World {
     }
 
     /// Performs an action. One that does not apply at the moment does nothing.
-    pub(crate) fn perform_deed(&mut self, deed: &Deed) {
-        self.trace.note(self.now, &deed.to_string());
-        match deed {
-            Deed::LoseAll => (0..self.hosts.len()).for_each(|node| self.end_host(node)),
-            Deed::StartAll => (0..self.hosts.len()).for_each(|node| self.start(node)),
-            Deed::Partition(sides) => self.partition(sides),
-            Deed::Cut(from, to) => {
+    pub(crate) fn perform_deed(&mut self, action: &ScenarioAction) {
+        self.trace.note(self.now, &action.to_string());
+        match action {
+            ScenarioAction::LoseAll => (0..self.hosts.len()).for_each(|node| self.end_host(node)),
+            ScenarioAction::StartAll => (0..self.hosts.len()).for_each(|node| self.start(node)),
+            ScenarioAction::Partition(sides) => self.partition(sides),
+            ScenarioAction::Cut(from, to) => {
                 if let (Some(from), Some(to)) = (self.index(*from), self.index(*to)) {
                     self.network.cut.insert((from, to));
                 }
             }
-            Deed::Lossy(permille) => self.network.lossy = *permille,
-            Deed::Heal => {
+            ScenarioAction::Lossy(permille) => self.network.lossy = *permille,
+            ScenarioAction::Heal => {
                 self.network.cut.clear();
                 self.network.slow.clear();
                 self.network.mute.clear();
                 self.network.lossy = 0;
             }
-            Deed::Switchover(target) => self.switch_over(*target),
-            Deed::Set(field, value) => {
+            ScenarioAction::Switchover(target) => self.switch_over(*target),
+            ScenarioAction::Set(field, value) => {
                 self.ask(|world, node| world.change_document(node, field, value));
             }
-            Deed::Pause | Deed::Resume => {
+            ScenarioAction::Pause | ScenarioAction::Resume => {
                 let because = Because::new("op-pause", "an operator requested the change");
-                let change = Change::Pause { paused: *deed == Deed::Pause, because };
+                let change = Change::Pause { paused: *action == ScenarioAction::Pause, because };
                 self.ask(|world, node| world.propose(node, "", change));
             }
             one => {
                 if let Some(node) = one.whom().and_then(|who| self.whom(who)) {
-                    self.perform_on(node, deed);
+                    self.perform_on(node, action);
                 }
             }
         }
     }
 
-    fn perform_on(&mut self, node: usize, deed: &Deed) {
+    fn perform_on(&mut self, node: usize, action: &ScenarioAction) {
         let now = self.now;
-        match deed {
-            Deed::Kill(_) => self.end_process(node),
-            Deed::KillPostgres(_) => self.end_server(node),
-            Deed::Lose(_) => self.end_host(node),
-            Deed::Start(_) => self.start(node),
-            Deed::Stop(_) => self.hosts[node].agent_stopped = self.hosts[node].agent.is_some(),
-            Deed::Continue(_) => {
+        match action {
+            ScenarioAction::Kill(_) => self.end_process(node),
+            ScenarioAction::KillPostgres(_) => self.end_server(node),
+            ScenarioAction::Lose(_) => self.end_host(node),
+            ScenarioAction::Start(_) => self.start(node),
+            ScenarioAction::Stop(_) => {
+                self.hosts[node].agent_stopped = self.hosts[node].agent.is_some()
+            }
+            ScenarioAction::Continue(_) => {
                 self.hosts[node].agent_stopped = false;
                 self.release(node);
                 self.release_commits(node);
             }
-            Deed::Suspend(_, time) if self.hosts[node].up && !self.hosts[node].suspended => {
+            ScenarioAction::Suspend(_, time)
+                if self.hosts[node].up && !self.hosts[node].suspended =>
+            {
                 self.hosts[node].suspended = true;
                 self.wake_host_after(node, *time);
             }
-            Deed::StopPostgres(_) => {
+            ScenarioAction::StopPostgres(_) => {
                 if let Some(server) = &mut self.hosts[node].server {
                     server.stopped = true;
                 }
             }
-            Deed::ContinuePostgres(_) => {
+            ScenarioAction::ContinuePostgres(_) => {
                 if let Some(server) = &mut self.hosts[node].server {
                     server.stopped = false;
                     self.release(node);
                 }
             }
-            Deed::Slow(_, time) => {
+            ScenarioAction::Slow(_, time) => {
                 self.network.slow.insert(node, *time);
             }
-            Deed::StallDisk(_) => {
+            ScenarioAction::StallDisk(_) => {
                 self.hosts[node].disk.stalled.get_or_insert(now);
             }
-            Deed::FillDisk(_) => self.hosts[node].disk.full = true,
-            Deed::FreeDisk(_) => self.free_disk(node),
-            Deed::ForgetPromise(_) => self.hosts[node].disk.forgets = true,
-            Deed::Mute(_) => drop(self.network.mute.insert(node)),
-            Deed::Drift(_, permille) => self.hosts[node].clock.change(now, *permille),
-            Deed::PauseReplay(_) => {
+            ScenarioAction::FillDisk(_) => self.hosts[node].disk.full = true,
+            ScenarioAction::FreeDisk(_) => self.free_disk(node),
+            ScenarioAction::ForgetPromise(_) => self.hosts[node].disk.forgets = true,
+            ScenarioAction::Mute(_) => drop(self.network.mute.insert(node)),
+            ScenarioAction::Drift(_, permille) => self.hosts[node].clock.change(now, *permille),
+            ScenarioAction::PauseReplay(_) => {
                 if let Some(server) = &mut self.hosts[node].server {
                     server.replay_paused = !server.writes;
                 }
             }
-            Deed::ResumeReplay(_) => {
+            ScenarioAction::ResumeReplay(_) => {
                 let depth = self.hosts[node].disk.data.flushed;
                 if let Some(server) = self.hosts[node].server.as_mut().filter(|s| !s.writes) {
                     server.replay_paused = false;
@@ -192,15 +196,15 @@ impl World {
     /// Ends all faults.
     pub(crate) fn repair(&mut self) {
         self.trace.note(self.now, "everything is repaired");
-        self.perform_deed(&Deed::Heal);
+        self.perform_deed(&ScenarioAction::Heal);
         self.wakes.iter_mut().for_each(|(at, _)| *at = self.now);
         self.wake_hosts();
         for node in 0..self.hosts.len() {
             self.free_disk(node);
             let who = Who::Node(self.hosts[node].name);
-            self.perform_on(node, &Deed::Continue(who));
-            self.perform_on(node, &Deed::ContinuePostgres(who));
-            self.perform_on(node, &Deed::ResumeReplay(who));
+            self.perform_on(node, &ScenarioAction::Continue(who));
+            self.perform_on(node, &ScenarioAction::ContinuePostgres(who));
+            self.perform_on(node, &ScenarioAction::ResumeReplay(who));
             self.start(node);
         }
         self.repaired = true;
@@ -211,13 +215,18 @@ impl World {
         let paused =
             |node: usize| self.hosts[node].agent.as_ref().is_some_and(|a| a.state().paused);
         if self.repaired && self.leader().is_some_and(paused) {
-            self.perform_deed(&Deed::Resume);
+            self.perform_deed(&ScenarioAction::Resume);
         }
     }
 }
 
 /// Draws faults for this length of time, with an end for most of them.
-pub(crate) fn plan(random: &mut Random, shape: Shape, from: At, length: At) -> Vec<(At, Deed)> {
+pub(crate) fn plan(
+    random: &mut Random,
+    shape: Shape,
+    from: At,
+    length: At,
+) -> Vec<(At, ScenarioAction)> {
     let count = usize::from(shape.data) + usize::from(shape.witness);
     let names: Vec<NodeId> =
         (1..=count).filter_map(|n| NodeId::new(&format!("n{n}")).ok()).collect();
@@ -230,8 +239,8 @@ pub(crate) fn plan(random: &mut Random, shape: Shape, from: At, length: At) -> V
             break;
         }
         let until = at + random.between(50 * MS, 9 * SECOND);
-        let (deed, end) = some_deed(random, &names, shape, &mut forgotten);
-        plan.push((at, deed));
+        let (action, end) = some_deed(random, &names, shape, &mut forgotten);
+        plan.push((at, action));
         if let Some(end) = end {
             plan.push((until, end));
         }
@@ -245,7 +254,7 @@ fn some_deed(
     names: &[NodeId],
     shape: Shape,
     forgotten: &mut bool,
-) -> (Deed, Option<Deed>) {
+) -> (ScenarioAction, Option<ScenarioAction>) {
     let node = *random.pick(names);
     let who = match random.below(4) {
         0 => Who::Writer,
@@ -254,40 +263,43 @@ fn some_deed(
     let named = Who::Node(node);
     let some = |ms: u64| Duration::from_millis(ms);
     match random.below(32) {
-        0 | 1 => (Deed::Kill(who), Some(Deed::StartAll)),
-        2 => (Deed::Kill(Who::Leader), Some(Deed::StartAll)),
-        3 | 4 => (Deed::KillPostgres(who), None),
-        5 => (Deed::Lose(who), Some(Deed::StartAll)),
-        6 => (Deed::LoseAll, Some(Deed::StartAll)),
-        7 => (Deed::Stop(named), Some(Deed::Continue(named))),
-        8 => (Deed::Suspend(who, some(random.between(100, 8_000))), None),
-        9 => (Deed::StopPostgres(named), Some(Deed::ContinuePostgres(named))),
-        10..=12 => (Deed::Partition(sides(random, names)), Some(Deed::Heal)),
-        28 => (Deed::Mute(Who::Leader), Some(Deed::Heal)),
+        0 | 1 => (ScenarioAction::Kill(who), Some(ScenarioAction::StartAll)),
+        2 => (ScenarioAction::Kill(Who::Leader), Some(ScenarioAction::StartAll)),
+        3 | 4 => (ScenarioAction::KillPostgres(who), None),
+        5 => (ScenarioAction::Lose(who), Some(ScenarioAction::StartAll)),
+        6 => (ScenarioAction::LoseAll, Some(ScenarioAction::StartAll)),
+        7 => (ScenarioAction::Stop(named), Some(ScenarioAction::Continue(named))),
+        8 => (ScenarioAction::Suspend(who, some(random.between(100, 8_000))), None),
+        9 => (ScenarioAction::StopPostgres(named), Some(ScenarioAction::ContinuePostgres(named))),
+        10..=12 => (ScenarioAction::Partition(sides(random, names)), Some(ScenarioAction::Heal)),
+        28 => (ScenarioAction::Mute(Who::Leader), Some(ScenarioAction::Heal)),
         13 | 29..=31 => {
             let other = *random.pick(names);
-            (Deed::Cut(node, other), random.chance(500).then_some(Deed::Heal))
+            (ScenarioAction::Cut(node, other), random.chance(500).then_some(ScenarioAction::Heal))
         }
-        14 => (Deed::Slow(named, some(random.between(5, 1_500))), Some(Deed::Heal)),
-        15 => (Deed::Lossy(random.between(1, 300) as u16), Some(Deed::Heal)),
-        16 | 17 => (Deed::StallDisk(named), Some(Deed::FreeDisk(named))),
-        18 => (Deed::FillDisk(named), Some(Deed::FreeDisk(named))),
+        14 => (
+            ScenarioAction::Slow(named, some(random.between(5, 1_500))),
+            Some(ScenarioAction::Heal),
+        ),
+        15 => (ScenarioAction::Lossy(random.between(1, 300) as u16), Some(ScenarioAction::Heal)),
+        16 | 17 => (ScenarioAction::StallDisk(named), Some(ScenarioAction::FreeDisk(named))),
+        18 => (ScenarioAction::FillDisk(named), Some(ScenarioAction::FreeDisk(named))),
         19 if !*forgotten => {
             *forgotten = true;
-            (Deed::ForgetPromise(named), None)
+            (ScenarioAction::ForgetPromise(named), None)
         }
-        19 | 20 => (Deed::Drift(named, random.between(0, 4) as i16 - 2), None),
-        21 => (Deed::PauseReplay(named), Some(Deed::ResumeReplay(named))),
-        22 | 23 => (Deed::Switchover(None), None),
-        24 => (Deed::Switchover(Some(node)), None),
+        19 | 20 => (ScenarioAction::Drift(named, random.between(0, 4) as i16 - 2), None),
+        21 => (ScenarioAction::PauseReplay(named), Some(ScenarioAction::ResumeReplay(named))),
+        22 | 23 => (ScenarioAction::Switchover(None), None),
+        24 => (ScenarioAction::Switchover(Some(node)), None),
         25 => (set_copies(random.between(1, shape.data.into())), Some(set_copies(2))),
-        26 => (Deed::Pause, Some(Deed::Resume)),
-        _ => (Deed::Heal, None),
+        26 => (ScenarioAction::Pause, Some(ScenarioAction::Resume)),
+        _ => (ScenarioAction::Heal, None),
     }
 }
 
-fn set_copies(copies: u64) -> Deed {
-    Deed::Set("copies".to_owned(), copies.to_string())
+fn set_copies(copies: u64) -> ScenarioAction {
+    ScenarioAction::Set("copies".to_owned(), copies.to_string())
 }
 
 fn sides(random: &mut Random, names: &[NodeId]) -> Vec<BTreeSet<NodeId>> {

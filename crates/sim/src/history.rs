@@ -7,7 +7,7 @@ use quorate_core::Because;
 use quorate_core::document::{Document, Timing};
 use quorate_core::status::Doing;
 use quorate_scenario::random::Random;
-use quorate_scenario::{Condition, Deed, Expectation, Scenario, Shape, Step};
+use quorate_scenario::{Condition, Expectation, Scenario, ScenarioAction, Shape, Step};
 
 use crate::agent::{Agent, with};
 use crate::event::Event;
@@ -38,7 +38,7 @@ pub struct Recipe {
     /// The cluster document.
     pub document: Document,
     /// The actions, with their times.
-    pub plan: Vec<(At, Deed)>,
+    pub plan: Vec<(At, ScenarioAction)>,
     /// The rule that is left out.
     pub flaw: Flaw,
 }
@@ -106,7 +106,7 @@ impl Recipe {
         for step in steps {
             match step {
                 Step::Wait(time) => at += nanos(*time),
-                Step::Do(deed) => plan.push((at, deed.clone())),
+                Step::Do(action) => plan.push((at, action.clone())),
                 Step::WaitUntil(_) | Step::Expect(_) => {
                     return Err(format!("`{step}` has no fixed time"));
                 }
@@ -119,26 +119,26 @@ impl Recipe {
     pub fn scenario(&self, intent: &str) -> Scenario {
         let mut steps: Vec<Step> = self.settings().map(Step::Do).collect();
         let mut last = SECOND;
-        for (at, deed) in &self.plan {
+        for (at, action) in &self.plan {
             let wait = Duration::from_millis((at - last) / MS);
             if !wait.is_zero() {
                 steps.push(Step::Wait(wait));
                 last += nanos(wait);
             }
-            steps.push(Step::Do(deed.clone()));
+            steps.push(Step::Do(action.clone()));
         }
         Scenario { intent: intent.to_owned(), shape: self.shape, steps }
     }
 
     /// The fields in which the document differs from the default one.
-    fn settings(&self) -> impl Iterator<Item = Deed> {
+    fn settings(&self) -> impl Iterator<Item = ScenarioAction> {
         let fields = |document: &Document| serde_json::to_value(document).unwrap_or_default();
         let (ours, usual) = (fields(&self.document), fields(&Document::default()));
         let ours = ours.as_object().cloned().unwrap_or_default();
         ours.into_iter().filter(move |(field, value)| usual.get(field) != Some(value)).map(
             |(field, value)| {
                 let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-                Deed::Set(field, value)
+                ScenarioAction::Set(field, value)
             },
         )
     }
@@ -202,8 +202,8 @@ impl Recipe {
     /// Counts the actions of each kind.
     pub fn kinds(&self) -> BTreeMap<&'static str, u64> {
         let mut kinds = BTreeMap::new();
-        for (_, deed) in &self.plan {
-            *kinds.entry(deed.kind()).or_default() += 1;
+        for (_, action) in &self.plan {
+            *kinds.entry(action.kind()).or_default() += 1;
         }
         kinds
     }
@@ -213,7 +213,7 @@ impl Recipe {
 fn beginning(scenario: &Scenario) -> Result<(Document, &[Step]), String> {
     let mut document = Document::default();
     let mut steps = &scenario.steps[..];
-    while let [Step::Do(Deed::Set(field, value)), rest @ ..] = steps {
+    while let [Step::Do(ScenarioAction::Set(field, value)), rest @ ..] = steps {
         document = with(&document, field, value)?;
         steps = rest;
     }
@@ -235,7 +235,7 @@ pub fn play(scenario: &Scenario, seed: u64, trace: Trace) -> Outcome {
     for step in steps {
         let now = world.now;
         match step {
-            Step::Do(deed) => world.perform_deed(deed),
+            Step::Do(action) => world.perform_deed(action),
             Step::Wait(time) => world.run_until(now + nanos(*time)),
             Step::WaitUntil(condition) => {
                 if !world.run_to(now, SERVES_WITHIN, |w| w.is_so(condition)) {

@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use quorate_scenario::Deed;
+use quorate_scenario::ScenarioAction;
 use quorate_sim::{FLAWS, Flaw, Outcome, Recipe, Trace};
 
 /// Simulates clusters under random faults.
@@ -124,7 +124,7 @@ impl Sum {
             println!("{kind:<17} {all:>6}  {share:>7.1} %");
         }
         let never = |kind: &&str| !self.kinds.contains_key(kind);
-        let never: Vec<&str> = Deed::KINDS.into_iter().filter(never).collect();
+        let never: Vec<&str> = ScenarioAction::KINDS.into_iter().filter(never).collect();
         if !never.is_empty() {
             println!("faults that never occurred: {}", never.join(", "));
         }

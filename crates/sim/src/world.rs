@@ -15,7 +15,7 @@ use quorate_core::{
     Answer, Because, Change, Command, Moment, NodeId, Policy, Rule, State, Term, TimelineId,
 };
 use quorate_scenario::random::Random;
-use quorate_scenario::{Deed, Shape};
+use quorate_scenario::{ScenarioAction, Shape};
 
 use crate::agent::Agent;
 use crate::check::Checks;
@@ -50,7 +50,7 @@ pub(crate) struct World {
     pub(crate) flaw: Flaw,
     /// The last number given to a stream or proposal.
     pub(crate) numbers: u64,
-    pub(crate) plan: Vec<(At, Deed)>,
+    pub(crate) plan: Vec<(At, ScenarioAction)>,
     /// When suspended hosts resume.
     pub(crate) wakes: Vec<(At, usize)>,
     /// Whether all faults are over.
@@ -247,8 +247,8 @@ impl World {
                 self.client_happens(client, operation, what);
             }
             Event::Do(at) => {
-                let (_, deed) = self.plan[at].clone();
-                self.perform_deed(&deed);
+                let (_, action) = self.plan[at].clone();
+                self.perform_deed(&action);
             }
             Event::Look => self.look(),
         }

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use quorate_scenario::{Deed, Scenario};
+use quorate_scenario::{Scenario, ScenarioAction};
 use quorate_sim::fresh_reads::{self, Safeguard};
 use quorate_sim::{FLAWS, Flaw, Recipe, Trace, play};
 
@@ -21,7 +21,7 @@ fn every_kind_of_fault_occurs() {
     let others = ["start", "open slot", "drop slot"];
     let histories: Vec<_> =
         (1..=1000).map(|seed| Recipe::of_seed(seed, Flaw::None).kinds()).collect();
-    for kind in Deed::KINDS.into_iter().filter(|kind| !others.contains(kind)) {
+    for kind in ScenarioAction::KINDS.into_iter().filter(|kind| !others.contains(kind)) {
         let with = histories.iter().filter(|kinds| kinds.contains_key(kind)).count();
         assert!(with >= 10, "{kind} is in {with} of 1000 histories");
     }

@@ -11,7 +11,7 @@ use tokio_postgres::Config;
 use tokio_postgres::config::SslMode;
 
 use crate::limits::SILENCE_MAX;
-use crate::{Error, Place};
+use crate::{Error, Server};
 
 /// The supported keywords, with libpq's environment variables.
 const KEYWORDS: [(&str, &str); 12] = [
@@ -99,7 +99,7 @@ impl Conninfo {
     ///
     /// # Errors
     /// [`Error::Refused`] for a bad value, or a CA file that cannot be read.
-    pub fn place(&self) -> Result<Place, Error> {
+    pub fn server(&self) -> Result<Server, Error> {
         let mut plain = self.clone();
         plain.0.retain(|key, _| !key.starts_with("ssl"));
         let unreadable = |error: tokio_postgres::Error| {
@@ -120,7 +120,7 @@ impl Conninfo {
         });
         let tls =
             tls(roots).map_err(|why| bad(&format!("cannot use sslrootcert {roots}: {why}")))?;
-        Ok(Place::other(config, tls))
+        Ok(Server::other(config, tls))
     }
 }
 
@@ -195,7 +195,7 @@ mod tests {
             let read = Conninfo::parse(text).unwrap();
             assert_eq!(read.address(), "host=a,::1 port=6432,5432 dbname=shop");
             assert_eq!((read.get("password"), read.get("sslmode")), ("a+& 'b", "require"));
-            assert!(read.place().is_ok());
+            assert!(read.server().is_ok());
         }
     }
 
@@ -205,7 +205,7 @@ mod tests {
             ["password='secret", "password=my secret x=1", "password=secret sslmode=verify-full"]
         {
             let read = Conninfo::parse(&format!("host=a dbname=b user=c {rest}"));
-            let error = read.and_then(|it| it.place()).err().unwrap().to_string();
+            let error = read.and_then(|it| it.server()).err().unwrap().to_string();
             assert!(!error.contains("secret"), "{error}");
         }
     }

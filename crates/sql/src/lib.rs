@@ -14,6 +14,6 @@ mod tls;
 
 pub use conninfo::Conninfo;
 pub use error::Error;
-pub use session::{Place, Session};
+pub use session::{Server, Session};
 pub use settings::{TEXT_SETTINGS, timeout_names};
 pub use tls::unverified_tls;

@@ -35,7 +35,7 @@ const AS_SUPERUSER: &str = "
 
 /// The way to a database.
 #[derive(Clone)]
-pub struct Place {
+pub struct Server {
     /// The server, in words.
     pub name: String,
     config: Config,
@@ -46,7 +46,7 @@ pub struct Place {
 /// A connection. Dropping it ends its transaction.
 pub struct Session {
     /// Where it leads.
-    pub place: Place,
+    pub server: Server,
     /// The server's major version.
     pub major: u32,
     /// Whether its role is a superuser.
@@ -55,7 +55,7 @@ pub struct Session {
     _connection: JoinSet<Result<(), tokio_postgres::Error>>,
 }
 
-impl Place {
+impl Server {
     /// A superuser's login to a server of this node.
     pub fn local(name: impl Into<String>, config: Config) -> Self {
         Self { name: name.into(), config, tls: None }
@@ -78,9 +78,9 @@ impl Place {
     /// Another database of the same server.
     #[must_use]
     pub fn database(&self, name: &str) -> Self {
-        let mut place = self.clone();
-        place.config.dbname(name);
-        place
+        let mut server = self.clone();
+        server.config.dbname(name);
+        server
     }
 
     /// Connects.
@@ -103,7 +103,7 @@ impl Place {
         };
         let (client, _) = opened.map_err(|error| Error::of(&self.name, &error))?;
         let mut session = Session {
-            place: self.clone(),
+            server: self.clone(),
             major: 0,
             is_superuser: false,
             client,
@@ -126,7 +126,7 @@ impl Session {
     /// # Errors
     /// [`Error::Connection`], [`Error::Sql`].
     pub async fn batch(&self, sql: &str) -> Result<(), Error> {
-        self.client.batch_execute(sql).await.map_err(|error| Error::of(&self.place.name, &error))
+        self.client.batch_execute(sql).await.map_err(|error| Error::of(&self.server.name, &error))
     }
 
     /// Runs exactly one statement, whose parameters are text.
@@ -137,7 +137,7 @@ impl Session {
         let values: Vec<_> =
             values.iter().map(|it| (it as &(dyn ToSql + Sync), Type::TEXT)).collect();
         let rows = Box::pin(self.client.query_typed(sql, &values)).await;
-        rows.map_err(|error| Error::of(&self.place.name, &error))
+        rows.map_err(|error| Error::of(&self.server.name, &error))
     }
 
     /// Whether the server has a database of this name.
@@ -154,7 +154,7 @@ impl Session {
     /// As [`Self::batch`].
     pub async fn change(&self, sql: &str) -> Result<u64, Error> {
         let changed = Box::pin(self.client.execute(sql, &[])).await;
-        changed.map_err(|error| Error::of(&self.place.name, &error))
+        changed.map_err(|error| Error::of(&self.server.name, &error))
     }
 
     /// Sends the rows of a `COPY … TO STDOUT` to another session's `COPY … FROM STDIN`.
@@ -162,8 +162,8 @@ impl Session {
     /// # Errors
     /// As [`Self::batch`].
     pub async fn pipe(&self, read: &str, to: &Self, write: &str) -> Result<(), Error> {
-        let ours = |error| Error::of(&self.place.name, &error);
-        let theirs = |error| Error::of(&to.place.name, &error);
+        let ours = |error| Error::of(&self.server.name, &error);
+        let theirs = |error| Error::of(&to.server.name, &error);
         let mut sink = pin!(Box::pin(to.client.copy_in(write)).await.map_err(theirs)?);
         let mut rows = pin!(Box::pin(self.client.copy_out(read)).await.map_err(ours)?);
         while let Some(row) = rows.next().await {
@@ -180,7 +180,7 @@ impl Session {
         let rows = self.run(&format!("SELECT to_json(({sql}))::text"), values).await?;
         let text = rows.first().and_then(|row| row.try_get(0).ok()).unwrap_or("null");
         let unreadable =
-            |_| Error::Refused(format!("{} gave an unexpected answer", self.place.name));
+            |_| Error::Refused(format!("{} gave an unexpected answer", self.server.name));
         serde_json::from_str(text).map_err(unreadable)
     }
 
@@ -209,7 +209,7 @@ impl Session {
         }
         Err(Error::Refused(format!(
             "a long transaction keeps table {table} locked on {}: end it, or try again later",
-            self.place.name
+            self.server.name
         )))
     }
 }

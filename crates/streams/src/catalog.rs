@@ -9,7 +9,7 @@ use std::sync::Arc;
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use quorate_core::streams::{Stream, Table};
 use quorate_logical::json::Kind;
-use quorate_sql::{Place, Session};
+use quorate_sql::{Server, Session};
 use serde_json::json;
 use tokio::sync::{Mutex, watch};
 
@@ -55,7 +55,7 @@ pub(crate) const UNKNOWN_TYPE: &str = "???";
 
 /// The catalogs of a stream's database.
 pub(crate) struct Catalog {
-    place: Place,
+    server: Server,
     stream: Stream,
     /// A user takes the session out, so that a failed or cancelled statement closes it.
     session: Mutex<Option<Session>>,
@@ -63,8 +63,8 @@ pub(crate) struct Catalog {
 }
 
 /// Connects for statements that give way to applications.
-pub(crate) async fn open(place: &Place) -> Result<Session, quorate_sql::Error> {
-    let db = place.open().await?;
+pub(crate) async fn open(server: &Server) -> Result<Session, quorate_sql::Error> {
+    let db = server.open().await?;
     let settings = "SET idle_session_timeout = 0; SET client_connection_check_interval = '1s'";
     db.batch(&format!("{settings}; SET lock_timeout = {LOCK_WAIT_MS}")).await?;
     Ok(db)
@@ -95,8 +95,8 @@ pub(crate) async fn add(
 }
 
 impl Catalog {
-    pub(crate) fn new(place: Place, stream: Stream) -> Self {
-        Self { place, stream, session: Mutex::default(), latest: watch::Sender::default() }
+    pub(crate) fn new(server: Server, stream: Stream) -> Self {
+        Self { server, stream, session: Mutex::default(), latest: watch::Sender::default() }
     }
 
     /// The prefix of the logical messages that carry notices.
@@ -177,7 +177,7 @@ impl Catalog {
     async fn connected(&self, session: Option<Session>) -> Result<Session, Error> {
         match session {
             Some(db) => Ok(db),
-            None => Ok(Box::pin(open(&self.place)).await?),
+            None => Ok(Box::pin(open(&self.server)).await?),
         }
     }
 

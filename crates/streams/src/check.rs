@@ -12,7 +12,7 @@ use quorate_sql::{Error, Session};
 use serde_json::json;
 
 use crate::catalog::{self, STRAYS};
-use crate::feed::place;
+use crate::feed::local_server;
 use crate::layout::{self, Layout};
 use crate::limits::{DEFINITION_MAX, NAME_MAX, TABLES_MAX};
 use crate::snapshot::source;
@@ -39,7 +39,7 @@ pub async fn check(
     ask: &CreateStreamRequest,
 ) -> Result<(Checked, Vec<Table>), crate::Error> {
     let mut checked = Checked { obstacles: of_request(state, ask), notes: Vec::new() };
-    let db = match catalog::open(&place(database, &ask.database)).await {
+    let db = match catalog::open(&local_server(database, &ask.database)).await {
         Ok(db) => db,
         Err(error) => {
             checked.obstacles.push(error.to_string());
@@ -75,7 +75,7 @@ pub async fn check_added(
     chosen: &[StreamTable],
 ) -> Result<(Checked, Vec<Table>), crate::Error> {
     let mut checked = Checked { obstacles: Vec::new(), notes: Vec::new() };
-    let db = catalog::open(&place(database, &stream.database)).await?;
+    let db = catalog::open(&local_server(database, &stream.database)).await?;
     let tables = of_tables(&db, &stream.tables, chosen, &mut checked).await?;
     if stream.has_snapshots {
         checked.obstacles.extend(try_reading(&db, &tables[stream.tables.len()..]).await?);

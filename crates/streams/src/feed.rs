@@ -10,7 +10,7 @@ use quorate_core::state::{Change, State};
 use quorate_core::streams::{Gap, Stage, Stream, StreamChange};
 use quorate_core::{Because, Lsn, Term};
 use quorate_logical::Connection;
-use quorate_sql::{Place, Session};
+use quorate_sql::{Server, Session};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -87,8 +87,8 @@ pub async fn put(
     Box::pin(node.commit(Change::Stream { change })).await.map_err(Error::Unavailable)
 }
 
-pub(crate) fn place(database: &Database, name: &str) -> Place {
-    Place::local("PostgreSQL", database.admin.superuser_login(name))
+pub(crate) fn local_server(database: &Database, name: &str) -> Server {
+    Server::local("PostgreSQL", database.admin.superuser_login(name))
 }
 
 /// Replaces a failure's text, and keeps its beginning.
@@ -105,7 +105,7 @@ impl Feed {
         stream: Stream,
     ) -> Self {
         Self {
-            catalog: Catalog::new(place(&database, &stream.database), stream.clone()),
+            catalog: Catalog::new(local_server(&database, &stream.database), stream.clone()),
             node,
             stream,
             database,
@@ -284,7 +284,7 @@ impl Feed {
 
     /// Connects to a database that exists even if the stream's own is gone.
     pub(crate) async fn home(&self) -> Result<Session, Error> {
-        Ok(Box::pin(crate::catalog::open(&place(&self.database, "postgres"))).await?)
+        Ok(Box::pin(crate::catalog::open(&local_server(&self.database, "postgres"))).await?)
     }
 
     /// The `application_name` of the stream's replication connections.

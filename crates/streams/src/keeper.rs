@@ -9,7 +9,7 @@ use quorate_core::streams::{Gap, Stage, Stream};
 use quorate_core::{Lsn, NodeId};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::feed::{place, put, set_problem};
+use crate::feed::{local_server, put, set_problem};
 use crate::limits::{LOOK, LOOK_MAX, LOOK_REST, STANDBYS_WAIT, TICK};
 use crate::{Error, Feed, catalog, parked};
 
@@ -92,7 +92,7 @@ async fn prepare(feed: &Feed) -> Result<(), Error> {
     feed.disconnect(&feed.home().await?).await?;
     if feed.slot().await?.is_none() {
         feed.set_step("publishes the tables");
-        let db = catalog::open(&place(&feed.database, &stream.database)).await?;
+        let db = catalog::open(&local_server(&feed.database, &stream.database)).await?;
         db.batch(&catalog::create(&db, &stream.publication())).await?;
         feed.catalog.refresh().await?;
         feed.set_step("waits for open transactions");
@@ -202,7 +202,7 @@ async fn withdraw(feed: &Feed) -> Result<(), Error> {
         .value("EXISTS (SELECT FROM pg_database WHERE datname = $1)", &[&stream.database])
         .await?
     {
-        let db = catalog::open(&place(&feed.database, &stream.database)).await?;
+        let db = catalog::open(&local_server(&feed.database, &stream.database)).await?;
         db.batch(&format!(
             "DROP PUBLICATION IF EXISTS {}",
             escape_identifier(&stream.publication())

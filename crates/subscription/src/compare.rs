@@ -18,10 +18,10 @@ use tokio::time::sleep;
 
 use crate::Table;
 use crate::limits::{
-    BUCKETS, CATCH_UP_WAIT, KEYS_SHOWN, LEVEL_WAIT, LOCK_HELD_MAX,
-    REPAIR_PASSES, REPAIR_ROWS, SEARCHED_ROWS_MAX,
+    ALIGN_WAIT, BUCKETS, CATCH_UP_WAIT, KEYS_SHOWN, LOCK_HELD_MAX, REPAIR_PASSES, REPAIR_ROWS,
+    SEARCHED_ROWS_MAX,
 };
-use crate::stream::Stream;
+use crate::subscription::Subscription;
 use crate::table::{Column, each, json};
 use quorate_sql::{Error, Session};
 
@@ -30,7 +30,7 @@ type Key = Vec<String>;
 
 /// A stream, and a further session on each side for the snapshots.
 struct Comparer<'a> {
-    stream: Stream<'a>,
+    stream: Subscription<'a>,
     source: Session,
     target: Session,
 }
@@ -40,12 +40,12 @@ struct Comparer<'a> {
 /// # Errors
 /// Any [`Error`].
 pub async fn compare(
-    stream: Stream<'_>,
+    stream: Subscription<'_>,
     tables: &[Table],
     repairs: bool,
     progress: impl Fn(String),
 ) -> Result<Vec<ComparedTable>, Error> {
-    let (source, target) = (stream.source.place.open().await?, stream.target.place.open().await?);
+    let (source, target) = (stream.source.server.open().await?, stream.target.server.open().await?);
     let (comparer, mut results) = (Comparer { stream, source, target }, Vec::new());
     for (at, table) in tables.iter().enumerate() {
         progress(format!("comparing {} ({} of {})", table.name, at + 1, tables.len()));
@@ -82,7 +82,7 @@ impl Comparer<'_> {
 
     /// Counts the source's rows, and finds the first keys that differ.
     async fn differences(&self, table: &Table) -> Result<(u64, Vec<Key>), Error> {
-        self.level(table).await?;
+        self.align_snapshots(table).await?;
         self.source.batch("ROLLBACK TO locked").await?;
         let hash = hash(table);
         let (ours, theirs) = self.both::<(u64, u64, String)>(&bucket_sums(table)).await?;
@@ -126,7 +126,7 @@ impl Comparer<'_> {
         let given = "FROM json_array_elements($1::json) given";
         let (rows, keys) =
             (format!("{} AND ({key}) IN (SELECT {values} {given})", table.rows()), json(keys));
-        self.level(table).await?;
+        self.align_snapshots(table).await?;
         let read = format!("SELECT to_json(ARRAY[{}]) FROM {rows}", each(table.stored(), text));
         let right: Vec<Vec<Option<String>>> = self.source.list(&read, &[&keys]).await?;
         self.target.batch("SET LOCAL session_replication_role = replica").await?;
@@ -145,7 +145,7 @@ impl Comparer<'_> {
 
     /// Begins a transaction on each side, in which the table has the same commits. The source holds the
     /// table's writes until it returns to the savepoint `locked`.
-    async fn level(&self, table: &Table) -> Result<(), Error> {
+    async fn align_snapshots(&self, table: &Table) -> Result<(), Error> {
         let (name, most) = (&table.name, LOCK_HELD_MAX.as_millis());
         // This lock stays, because TRUNCATE also empties a table for older snapshots.
         let begin =
@@ -157,7 +157,7 @@ impl Comparer<'_> {
                  SET LOCAL idle_in_transaction_session_timeout = {most}; LOCK ONLY {name} IN SHARE MODE; SELECT"
             );
             match self.source.batch(&lock).await {
-                Ok(()) if self.stream.catch_up(LEVEL_WAIT).await.is_ok() => {
+                Ok(()) if self.stream.catch_up(ALIGN_WAIT).await.is_ok() => {
                     return self.target.batch(&format!("{begin}; SELECT")).await;
                 }
                 Err(error) if !error.is_busy() => return Err(error),

@@ -152,7 +152,7 @@ pub async fn load(
 ) -> Result<(), Error> {
     let schemas = target.list::<String>(SCHEMAS, &[&json(relations)]).await?.concat();
     // The dump changes its session's settings.
-    let session = target.place.open().await?;
+    let session = target.server.open().await?;
     session.batch(&format!("{first}; {schemas}\n{}", without_psql(script))).await
 }
 

@@ -3,7 +3,7 @@
 //! PostgreSQL's own subscription moves the rows. This crate adds what it lacks:
 //!
 //! ```text
-//!   source ── publication, slot ──▶ subscription ── target      stream
+//!   source ── publication, slot ──▶ subscription ── target      subscription
 //!          ◀──── equal snapshots, hashes of rows ───▶           compare
 //!          ◀──────── lists of definitions ──────────▶           schemas
 //!          ──── sequences, at the switch ───────────▶           sequences
@@ -22,7 +22,7 @@ pub mod rehearsal;
 pub mod resync;
 pub mod schemas;
 pub mod sequences;
-pub mod stream;
+pub mod subscription;
 pub mod table;
 pub mod timeouts;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// Longest time for which a comparison holds a table's writes while the stream catches up.
-pub const LEVEL_WAIT: Duration = Duration::from_secs(1);
+pub const ALIGN_WAIT: Duration = Duration::from_secs(1);
 /// Time after which a server frees that lock by itself, in case this host is lost.
 pub const LOCK_HELD_MAX: Duration = Duration::from_secs(5);
 /// Longest wait for the stream to catch up while applications write.

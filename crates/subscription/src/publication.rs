@@ -57,7 +57,7 @@ pub async fn obstacles(db: &Session, tables: &[Table]) -> Result<Vec<String>, Er
 pub async fn publish(db: &Session, name: &str, tables: &[Table]) -> Result<(), Error> {
     let found = obstacles(db, tables).await?;
     if !found.is_empty() {
-        return Err(Error::Refused(format!("on {}, {}", db.place.name, found.join("; "))));
+        return Err(Error::Refused(format!("on {}, {}", db.server.name, found.join("; "))));
     }
     let known: Option<Identities> = db.value(FORMER_IDENTITIES, &[name]).await?;
     if known.is_none() {

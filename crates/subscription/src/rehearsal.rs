@@ -7,7 +7,7 @@ use crate::limits::REHEARSED_REFRESH_MAX;
 use crate::schemas::{self, at_most};
 use crate::table::json;
 use crate::{definitions, sequences};
-use quorate_sql::{Conninfo, Error, Place, Session};
+use quorate_sql::{Conninfo, Error, Server, Session};
 
 /// What `pg_restore` writes before each object.
 const HEADER: &str = "\n--\n-- Name: ";
@@ -35,7 +35,7 @@ pub async fn load(target: &Session, script: &str) -> Result<Vec<String>, Error> 
         Err(error @ Error::Sql { .. }) => error,
         other => return other.map(|()| Vec::new()),
     };
-    let found = rejected_objects(&target.place, script).await?;
+    let found = rejected_objects(&target.server, script).await?;
     Ok(match found.is_empty() {
         true => vec![format!("cannot restore the schema in one transaction, because {whole}")],
         false => found,
@@ -46,8 +46,8 @@ pub async fn load(target: &Session, script: &str) -> Result<Vec<String>, Error> 
 ///
 /// # Errors
 /// [`Error::Connection`].
-pub async fn rejected_objects(place: &Place, script: &str) -> Result<Vec<String>, Error> {
-    let (session, script) = (place.open().await?, without_psql(script));
+pub async fn rejected_objects(server: &Server, script: &str) -> Result<Vec<String>, Error> {
+    let (session, script) = (server.open().await?, without_psql(script));
     let (mut entries, mut found) = (script.split(HEADER), Vec::new());
     session.batch(entries.next().unwrap_or_default()).await?;
     session.batch("SET synchronous_commit = off").await?;
@@ -88,7 +88,7 @@ pub async fn failing_views(source: &Session, target: &Session) -> Result<Vec<Str
                     format!(
                         "{} cannot refresh the materialized view {view}: {message}. Its functions \
                          get an empty search_path, unless ALTER FUNCTION … SET gives them one",
-                        target.place.name
+                        target.server.name
                     )
                 }));
             }
@@ -109,7 +109,7 @@ pub async fn differences_after(
     (script, relations): (&str, &[String]),
 ) -> Result<Vec<String>, Error> {
     // Closing this session rolls its transaction back.
-    let trial = target.place.open().await?;
+    let trial = target.server.open().await?;
     let creations = trial.list::<String>(definitions::SCHEMAS, &[&json(relations)]).await?.concat();
     trial.batch(&format!("BEGIN; {creations}\n{}", without_psql(script))).await?;
     let mut found = schemas::of_copy(source, &trial, chosen).await?;

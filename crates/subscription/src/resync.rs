@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 
 use crate::Table;
 use crate::compare::{bucket_sums, hash, in_buckets};
-use crate::stream::Stream;
+use crate::subscription::Subscription;
 use crate::table::each;
 use postgres_protocol::escape::escape_literal;
 use quorate_logical::Connection;
-use quorate_sql::{Error, Place, Session};
+use quorate_sql::{Error, Server, Session};
 use tokio_postgres::config::Host;
 
 /// Creates the stream's slot, and corrects the target's rows. Returns how many it has deleted and
@@ -20,13 +20,13 @@ use tokio_postgres::config::Host;
 /// # Errors
 /// Any [`Error`].
 pub async fn begin_anew(
-    stream: Stream<'_>,
+    stream: Subscription<'_>,
     tables: &[Table],
     progress: impl Fn(String),
 ) -> Result<u64, Error> {
     progress("creating a slot, which waits for running transactions".to_owned());
-    let source = open_at_new_slot(&stream.source.place, stream.name).await?;
-    let (target, mut corrected) = (stream.target.place.open().await?, 0);
+    let source = open_at_new_slot(&stream.source.server, stream.name).await?;
+    let (target, mut corrected) = (stream.target.server.open().await?, 0);
     source.batch("SAVEPOINT unlocked").await?;
     for (at, table) in tables.iter().enumerate() {
         progress(format!("correcting rows: {} ({} of {})", table.name, at + 1, tables.len()));
@@ -76,9 +76,9 @@ async fn correct(source: &Session, target: &Session, table: &Table) -> Result<u6
 
 /// Creates a slot on a server of this node. The session's transaction sees exactly the commits
 /// before that slot. The name needs no quotes.
-async fn open_at_new_slot(place: &Place, name: &str) -> Result<Session, Error> {
-    let config = place.config();
-    let failed = |why: String| Error::Connection { server: place.name.clone(), why };
+async fn open_at_new_slot(server: &Server, name: &str) -> Result<Session, Error> {
+    let config = server.config();
+    let failed = |why: String| Error::Connection { server: server.name.clone(), why };
     let (Some(Host::Unix(dir)), Some(port)) =
         (config.get_hosts().first(), config.get_ports().first())
     else {
@@ -100,7 +100,7 @@ async fn open_at_new_slot(place: &Place, name: &str) -> Result<Session, Error> {
     // The snapshot can be imported for as long as this connection stays idle.
     let (_walsender, rows) = Box::pin(create).await.map_err(|error| failed(error.to_string()))?;
     let snapshot = rows.first().and_then(|row| row.get(2)?.as_deref()).unwrap_or_default();
-    let session = place.open().await?;
+    let session = server.open().await?;
     let begin = format!(
         "BEGIN ISOLATION LEVEL REPEATABLE READ; SET TRANSACTION SNAPSHOT {}",
         escape_literal(snapshot)

@@ -98,12 +98,12 @@ async fn read_both(source: &Session, target: &Session) -> Result<[Inventory; 2],
 }
 
 async fn read(db: &Session) -> Result<Inventory, Error> {
-    let unreadable = |_| Error::Refused(format!("{} gave an unexpected answer", db.place.name));
+    let unreadable = |_| Error::Refused(format!("{} gave an unexpected answer", db.server.name));
     Inventory::new(db.major, db.list(inventory::QUERY, &[]).await?).map_err(unreadable)
 }
 
 fn describe(found: &[Difference], source: &Session, target: &Session) -> Vec<String> {
-    let clauses = found.iter().map(|it| it.describe(&source.place.name, &target.place.name));
+    let clauses = found.iter().map(|it| it.describe(&source.server.name, &target.server.name));
     at_most(clauses.collect(), "differences")
 }
 

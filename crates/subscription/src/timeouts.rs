@@ -29,7 +29,7 @@ const END_OF_EXEMPTION: &str = "
 /// setting of the owner in this database overrides all others. A local session cannot see whether that
 /// is needed, because it has logged in without timeouts.
 pub(crate) async fn exempt_workers(target: &Session, subscription: &str) -> Result<(), Error> {
-    let values = [subscription, EXEMPT, &target.place.is_local().to_string()];
+    let values = [subscription, EXEMPT, &target.server.is_local().to_string()];
     target.batch(&target.list::<String>(EXEMPTION, &values).await?.concat()).await
 }
 
@@ -41,7 +41,7 @@ pub(crate) async fn end_exemption(target: &Session, subscription: &str) -> Resul
 
 /// The login with which a subscription reaches its source. Quorate's own roles have no timeouts.
 pub(crate) fn switched_off(login: &Conninfo, source: &Session) -> Conninfo {
-    if source.place.is_local() {
+    if source.server.is_local() {
         return login.clone();
     }
     let mut options = vec![login.get("options").to_owned()];

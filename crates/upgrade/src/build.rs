@@ -9,7 +9,7 @@ use quorate_core::{Lsn, Term, TimelineId};
 use quorate_link::clock;
 use quorate_postgres::{Mode, spare};
 use quorate_sql::{Error, Session};
-use quorate_subscription::stream::{Has, create_slot, drop_slots, drop_subscriptions};
+use quorate_subscription::subscription::{Has, create_slot, drop_slots, drop_subscriptions};
 use quorate_subscription::{Table, catalogs, publication};
 use tokio::time::sleep;
 
@@ -24,9 +24,9 @@ const SUPERUSER: &str = "SELECT rolname FROM pg_roles WHERE oid = 10";
 
 /// Builds the spare anew, and records it. A simple upgrade holds clients from `pg_upgrade` on.
 pub(crate) async fn build(context: &Context<'_>, term: Term) -> Result<(), Error> {
-    let Context { database, board, spare: new, .. } = context;
+    let Context { database, progress, spare: new, .. } = context;
     let writer = context.own.open().await?;
-    new.server.stop(Mode::Immediate).await;
+    new.process.stop(Mode::Immediate).await;
     for leftover in spare::leftovers(&database.options) {
         spare::discard(&leftover).await.map_err(failed)?;
     }
@@ -39,19 +39,19 @@ pub(crate) async fn build(context: &Context<'_>, term: Term) -> Result<(), Error
 
     let old = Spare::new(database, database.options.install.clone()).await?;
     let end = copy(context, &writer, &old, term).await?;
-    board.step("running pg_upgrade");
+    progress.step("running pg_upgrade");
     let superuser: String = writer.value(SUPERUSER, &[]).await?;
-    let progress = |line: &str| {
+    let on_line = |line: &str| {
         if let Some(step) = line.strip_suffix("ok") {
-            board.step(format!("running pg_upgrade: {}", step.trim()));
+            progress.step(format!("running pg_upgrade: {}", step.trim()));
         }
     };
     let settings = database.spare_settings(None);
-    spare::upgrade((&old.options, &new.options), &superuser, &settings, progress)
+    spare::upgrade((&old.options, &new.options), &superuser, &settings, on_line)
         .await
         .map_err(failed)?;
 
-    board.step("collecting statistics");
+    progress.step("collecting statistics");
     new.start(database, None).await?;
     if !context.upgrade.is_simple {
         pairs::connect(context, Has::UpTo(end)).await?;
@@ -59,7 +59,7 @@ pub(crate) async fn build(context: &Context<'_>, term: Term) -> Result<(), Error
     spare::analyze(&new.options, &superuser).await.map_err(failed)?;
     let id = new.admin.probe().await.map_err(failed)?.system_id;
     let text =
-        format!("{} has converted a copy of the data to {}", context.upgrade.head, new.place.name);
+        format!("{} has converted a copy of the data to {}", context.upgrade.head, new.server.name);
     context.change(text, |record| (record.spare, record.catalogs) = (Some(id), catalogs)).await
 }
 
@@ -68,7 +68,7 @@ pub(crate) async fn build(context: &Context<'_>, term: Term) -> Result<(), Error
 async fn publish(context: &Context<'_>, writer: &Session) -> Result<Fingerprints, Error> {
     let mut all = catalogs::of_server(writer).await?;
     for (name, oid) in pairs::databases(writer).await? {
-        context.board.step(format!("publishing the tables of database {name}"));
+        context.progress.step(format!("publishing the tables of database {name}"));
         let db = context.own.database(&name).open().await?;
         drop_subscriptions(&db, PREFIX, &[]).await?;
         crate::schema_guard::guard(&db, true).await?;
@@ -94,8 +94,8 @@ async fn copy(
     term: Term,
 ) -> Result<Lsn, Error> {
     let from = &context.database.options.run_dir;
-    old.copy(from, context.board).await?;
-    context.board.step("replaying WAL in the copy");
+    old.copy(from, context.progress).await?;
+    context.progress.step("replaying WAL in the copy");
     // Under the name `quorate`, it would confirm the writer's commits.
     old.start(context.database, Some((from, "quorate-upgrade"))).await?;
     if context.upgrade.is_simple {
@@ -107,12 +107,12 @@ async fn copy(
     let promoted = old.admin.promote(timeline, SPARE_REPLAY_WAIT).await.map_err(failed)?;
     old.prepare_for_pg_upgrade().await?;
     old.admin.checkpoint().await.map_err(failed)?;
-    old.server.stop(Mode::Fast).await;
+    old.process.stop(Mode::Fast).await;
     Ok(promoted.fork_lsn)
 }
 
 async fn replay(writer: &Session, copy: &Spare) -> Result<(), Error> {
-    let (end, begun) = (quorate_subscription::stream::mark(writer).await?, clock::now());
+    let (end, begun) = (quorate_subscription::subscription::mark(writer).await?, clock::now());
     while copy.admin.probe().await.map_err(failed)?.replayed < Some(end) {
         if clock::now().since(begun) > SPARE_REPLAY_WAIT {
             return Err(Error::Refused(

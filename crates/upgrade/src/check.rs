@@ -9,7 +9,7 @@ use quorate_core::observed;
 use quorate_core::upgrade::Upgrade;
 use quorate_postgres::version_check::{Needs, lacks, rejected_settings};
 use quorate_postgres::{Settings, Trial};
-use quorate_sql::{Error, Place, Session};
+use quorate_sql::{Error, Server, Session};
 use quorate_subscription::{Table, applicable, catalogs};
 
 use crate::limits::UPGRADE_STREAMS_MAX;
@@ -60,9 +60,9 @@ pub async fn on_writer(
     database: &Database,
     ask: &BeginUpgradeRequest,
 ) -> Result<(Checked, HostNeeds), Error> {
-    let place = Place::local("the writer", database.admin.superuser_login("postgres"));
-    let server = place.open().await?;
-    let bytes = server.value("SELECT sum(pg_database_size(oid)) FROM pg_database", &[]).await?;
+    let server = Server::local("the writer", database.admin.superuser_login("postgres"));
+    let admin = server.open().await?;
+    let bytes = admin.value("SELECT sum(pg_database_size(oid)) FROM pg_database", &[]).await?;
     let mut needs = HostNeeds { major: ask.major, bytes, ..HostNeeds::default() };
     let mut found = Checked {
         obstacles: quorate_core::upgrade::obstacles(&node.parts.consensus.state()),
@@ -70,16 +70,16 @@ pub async fn on_writer(
     };
     found
         .obstacles
-        .extend(server.list::<String>(&format!("{AT_SWITCH} UNION ALL {OF_SERVER}"), &[]).await?);
-    let jobs: Vec<String> = server.list(JOBS, &[]).await?;
+        .extend(admin.list::<String>(&format!("{AT_SWITCH} UNION ALL {OF_SERVER}"), &[]).await?);
+    let jobs: Vec<String> = admin.list(JOBS, &[]).await?;
     if ask.simple {
         found.obstacles.extend(jobs)
     } else {
         found.notes.extend(jobs)
     }
     let mut streams = 0;
-    for (name, _) in databases(&server).await? {
-        let db = place.database(&name).open().await?;
+    for (name, _) in databases(&admin).await? {
+        let db = server.database(&name).open().await?;
         needs.libraries.extend(db.list::<String>(LIBRARIES, &[]).await?);
         needs.extensions.extend(db.list::<String>("SELECT extname FROM pg_extension", &[]).await?);
         let tables = Table::list(&db, &[]).await?;
@@ -89,7 +89,7 @@ pub async fn on_writer(
         found.notes.extend(notes.iter().map(|note| format!("database {name}: {note}")));
     }
     // One worker launches the others, and one is left for an extension.
-    let workers: usize = server.value("current_setting('max_worker_processes')::int", &[]).await?;
+    let workers: usize = admin.value("current_setting('max_worker_processes')::int", &[]).await?;
     if !ask.simple && streams > UPGRADE_STREAMS_MAX {
         found.obstacles.push(format!("{streams} databases have tables, and at most {UPGRADE_STREAMS_MAX} can have a stream: use --simple"));
     } else if !ask.simple && streams + 2 > workers {

@@ -8,11 +8,11 @@ use quorate_core::upgrade::{SwitchRequest, Upgrade};
 use quorate_postgres::limits::VERSION_MAX;
 use quorate_sql::Error;
 
-use crate::context::{Watched, put};
+use crate::context::{UpgradeProgress, put};
 use quorate_agent::node::Node;
 
 /// The upgrade as this node sees it.
-pub fn report(state: &State, watched: &Watched) -> Option<UpgradeReport> {
+pub fn report(state: &State, upgrade_progress: &UpgradeProgress) -> Option<UpgradeReport> {
     let upgrade = state.upgrade.as_ref()?;
     let broken = upgrade.broken(&state.authority);
     let stage = match () {
@@ -20,7 +20,7 @@ pub fn report(state: &State, watched: &Watched) -> Option<UpgradeReport> {
         () if upgrade.is_interrupted(&state.authority) => UpgradeStage::Preparing,
         () if broken.is_some() => UpgradeStage::Detached,
         () if state.holds_for_upgrade() => UpgradeStage::Switching,
-        () if watched.is_ready(upgrade) => UpgradeStage::Ready,
+        () if upgrade_progress.is_ready(upgrade) => UpgradeStage::Ready,
         () => UpgradeStage::Preparing,
     };
     Some(UpgradeReport {
@@ -31,7 +31,7 @@ pub fn report(state: &State, watched: &Watched) -> Option<UpgradeReport> {
         switched: upgrade.is_switched(),
         stage,
         because: broken.or_else(|| upgrade.refusal.clone()),
-        progress: watched.board.read(),
+        progress: upgrade_progress.steps.read(),
     })
 }
 

@@ -5,18 +5,18 @@ use std::sync::{Mutex, PoisonError};
 use quorate_core::state::Change;
 use quorate_core::upgrade::Upgrade;
 use quorate_core::{Because, Moment, Term};
-use quorate_sql::{Error, Place};
+use quorate_sql::{Error, Server};
 
 use quorate_agent::database::Database;
 use quorate_agent::node::Node;
-use quorate_agent::progress::{Board, failed};
+use quorate_agent::progress::{Progress, failed};
 use quorate_agent::spare::Spare;
 
 /// This node's work for an upgrade, as others see it.
 #[derive(Debug, Default)]
-pub struct Watched {
-    /// Its progress.
-    pub board: Board,
+pub struct UpgradeProgress {
+    /// Its present step, and its problem.
+    pub steps: Progress,
     /// The ID and the round of the upgrade whose spares can take over.
     ready: Mutex<Option<(u64, u32)>>,
 }
@@ -25,18 +25,18 @@ pub struct Watched {
 pub(crate) struct Context<'a> {
     pub(crate) node: &'a Node,
     pub(crate) database: &'a Database,
-    pub(crate) watched: &'a Watched,
-    pub(crate) board: &'a Board,
+    pub(crate) upgrade_progress: &'a UpgradeProgress,
+    pub(crate) progress: &'a Progress,
     /// The record when the round began here.
     pub(crate) upgrade: &'a Upgrade,
     /// The node's own server.
-    pub(crate) own: Place,
+    pub(crate) own: Server,
     pub(crate) spare: Spare,
     /// The term in which this node holds clients, and since when.
     pub(crate) held: tokio::sync::Mutex<Option<(Term, Moment)>>,
 }
 
-impl Watched {
+impl UpgradeProgress {
     pub(crate) fn is_ready(&self, upgrade: &Upgrade) -> bool {
         *self.ready.lock().unwrap_or_else(PoisonError::into_inner)
             == Some((upgrade.id, upgrade.round))
@@ -52,20 +52,20 @@ impl<'a> Context<'a> {
     pub(crate) async fn new(
         node: &'a Node,
         database: &'a Database,
-        watched: &'a Watched,
+        upgrade_progress: &'a UpgradeProgress,
         upgrade: &'a Upgrade,
     ) -> Result<Self, Error> {
         let (serves, other) = upgrade.majors();
         let spare = Spare::new(database, database.programs(other).await.map_err(failed)?).await?;
-        let own = Place::local(
+        let own = Server::local(
             format!("PostgreSQL {serves}"),
             database.admin.superuser_login("postgres"),
         );
         Ok(Self {
             node,
             database,
-            watched,
-            board: &watched.board,
+            upgrade_progress,
+            progress: &upgrade_progress.steps,
             upgrade,
             own,
             spare,
@@ -94,7 +94,7 @@ impl<'a> Context<'a> {
     /// Records that the spare can never take over.
     pub(crate) async fn record_failure(&self, why: &str) -> Result<(), Error> {
         let fail = |it: &mut Upgrade| (it.failure, it.request) = (Some(why.to_owned()), None);
-        self.change(format!("{} cannot take over: {why}", self.spare.place.name), fail).await
+        self.change(format!("{} cannot take over: {why}", self.spare.server.name), fail).await
     }
 }
 

@@ -8,7 +8,7 @@ use quorate_core::{Lsn, Term};
 use quorate_link::clock;
 use quorate_sql::{Error, Session};
 use quorate_subscription::compare;
-use quorate_subscription::stream::{Has, Watch, failure};
+use quorate_subscription::subscription::{Has, Watch, failure};
 use tokio::time::{sleep, timeout};
 
 use crate::context::Context;
@@ -26,7 +26,7 @@ pub(crate) async fn attempt(context: &Context<'_>) {
         () = is_over() => return,
         failed = Box::pin(work(context, term)) => failed,
     };
-    context.watched.set_ready(None);
+    context.upgrade_progress.set_ready(None);
     while give_up(context, term, &error.to_string()).await.is_err() {
         sleep(UPGRADE_LOOK).await;
     }
@@ -34,13 +34,13 @@ pub(crate) async fn attempt(context: &Context<'_>) {
 }
 
 async fn work(context: &Context<'_>, term: Term) -> Result<Infallible, Error> {
-    let Context { node, board, spare, .. } = context;
+    let Context { node, progress, spare, .. } = context;
     if context.record()?.spare.is_none() {
         Box::pin(build::build(context, term)).await?;
     }
-    board.step(format!("starting {}", spare.place.name));
+    progress.step(format!("starting {}", spare.server.name));
     spare.start(context.database, None).await?;
-    let server = spare.place.open().await?;
+    let server = spare.server.open().await?;
     if context.upgrade.is_simple {
         return switch::simple(context, &server).await;
     }
@@ -63,14 +63,14 @@ async fn work(context: &Context<'_>, term: Term) -> Result<Infallible, Error> {
         }
         let problem = failing.or(change.as_ref().map(ToString::to_string));
         let is_close = problem.is_none() && lag < READY_LAG_BYTES;
-        board.problem(problem);
+        progress.problem(problem);
         if is_close && !record.is_compared {
             verify(context, &pairs).await?;
             continue;
         }
         let step = next_step(context, &server, lag).await?;
-        context.watched.set_ready((is_close && step.is_none()).then_some(&record));
-        board.lock().step = step;
+        context.upgrade_progress.set_ready((is_close && step.is_none()).then_some(&record));
+        progress.lock().step = step;
         let _ = timeout(UPGRADE_LOOK, node.state_is(|state| state.holds_for_upgrade())).await;
     }
 }
@@ -83,7 +83,7 @@ async fn look(
 ) -> Result<(u64, Option<String>), Error> {
     let (mut lag, mut problem) = (0, None);
     for (pair, watch) in pairs.iter().zip(watches) {
-        let Some(stream) = pair.stream() else { continue };
+        let Some(stream) = pair.subscription() else { continue };
         let look = stream.look(watch).await?;
         let Some(bytes) = look.lag_bytes else {
             return Err(fail(context, format!("the slot for database {} is lost", pair.name)).await);
@@ -93,7 +93,7 @@ async fn look(
             problem = Some(failure(&pair.target, &context.spare.options.log_file));
         }
     }
-    context.board.lock().lag_bytes = Some(lag);
+    context.progress.lock().lag_bytes = Some(lag);
     Ok((lag, problem))
 }
 
@@ -114,15 +114,16 @@ async fn next_step(
 }
 
 async fn verify(context: &Context<'_>, pairs: &[Pair]) -> Result<(), Error> {
-    context.board.step("comparing definitions");
+    context.progress.step("comparing definitions");
     if let Some(differences) = pairs::differences(pairs).await? {
         return Err(fail(context, differences).await);
     }
     let mut rows = 0;
     for pair in pairs {
-        let Some(stream) = pair.stream() else { continue };
+        let Some(stream) = pair.subscription() else { continue };
         for table in
-            compare::compare(stream, &pair.tables, false, |step| context.board.step(step)).await?
+            compare::compare(stream, &pair.tables, false, |step| context.progress.step(step))
+                .await?
         {
             if table.differing > 0 {
                 return Err(fail(
@@ -156,7 +157,7 @@ async fn give_up(context: &Context<'_>, term: Term, why: &str) -> Result<(), Err
         let refuse = |it: &mut Upgrade| (it.refusal, it.request) = (Some(why.to_owned()), None);
         context.change(format!("the switch of versions is given up: {why}"), refuse).await
     } else {
-        context.board.problem(Some(why.to_owned()));
+        context.progress.problem(Some(why.to_owned()));
         Ok(())
     }
 }

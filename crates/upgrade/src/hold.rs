@@ -22,9 +22,9 @@ pub(crate) async fn begin(
     term: Term,
 ) -> Result<(), Error> {
     let (node, begun) = (context.node, clock::now());
-    context.board.step("holding clients");
+    context.progress.step("holding clients");
     *context.held.lock().await = Some((term, begun));
-    context.board.lock().pause_ms = None;
+    context.progress.lock().pause_ms = None;
     node.parts.gate.drain(true);
     node.wake.notify_one();
     let _longer_ones_fail = timeout(CALM_WAIT, calm(context.database)).await;
@@ -50,11 +50,11 @@ pub(crate) async fn end(context: &Context<'_>) {
         let _ = resumed.await;
     }
     *held = None;
-    context.board.step("waiting for a writer");
+    context.progress.step("waiting for a writer");
     let mut gate = node.parts.gate.changes();
     let is_open = async { gate.wait_for(|_| node.parts.gate.term().is_some()).await.is_ok() };
     let is_open = timeout(NEXT_VERSION_WAIT, is_open).await == Ok(true);
-    let mut progress = context.board.lock();
-    (progress.step, progress.pause_ms) =
+    let mut report = context.progress.lock();
+    (report.step, report.pause_ms) =
         (None, is_open.then(|| clock::now().since(since).as_millis() as u64));
 }

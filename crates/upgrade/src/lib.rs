@@ -7,11 +7,11 @@ use quorate_core::node::Data;
 use quorate_core::state::State;
 use quorate_core::upgrade::{PREFIX, Upgrade};
 use quorate_postgres::Mode;
-use quorate_sql::{Error, Place};
-use quorate_subscription::{publication, stream};
+use quorate_sql::{Error, Server};
+use quorate_subscription::{publication, subscription};
 use tokio::time::{sleep, timeout};
 
-pub use self::context::Watched;
+pub use self::context::UpgradeProgress;
 use self::context::{Context, put};
 use crate::limits::UPGRADE_LOOK;
 use quorate_agent::database::Database;
@@ -33,7 +33,7 @@ mod standby;
 mod switch;
 
 /// Runs until the process ends.
-pub async fn run(node: Arc<Node>, watched: Arc<Watched>) {
+pub async fn run(node: Arc<Node>, upgrade_progress: Arc<UpgradeProgress>) {
     let Some(database) = node.parts.database.clone() else { return };
     let mut cleaned = None;
     loop {
@@ -46,14 +46,14 @@ pub async fn run(node: Arc<Node>, watched: Arc<Watched>) {
         if has_work && let Ok(state) = node.parts.consensus.read().await {
             let done = match followed(&state) {
                 Some(upgrade) => {
-                    Box::pin(keep_spare(&node, &database, &watched, &state, upgrade)).await
+                    Box::pin(keep_spare(&node, &database, &upgrade_progress, &state, upgrade)).await
                 }
                 None => {
-                    watched.board.step("removing unused slots and files");
+                    upgrade_progress.steps.step("removing unused slots and files");
                     Box::pin(clean_up(&node, &database, &state, &mut cleaned)).await
                 }
             };
-            watched.board.problem(done.err().map(|error| error.to_string()));
+            upgrade_progress.steps.problem(done.err().map(|error| error.to_string()));
         }
         let _ = timeout(UPGRADE_LOOK, changes.changed()).await;
     }
@@ -75,7 +75,7 @@ fn stream_of(state: &State) -> Option<(u64, u32, Term, Option<Term>)> {
 async fn keep_spare(
     node: &Node,
     database: &Database,
-    watched: &Watched,
+    upgrade_progress: &UpgradeProgress,
     state: &State,
     upgrade: &Upgrade,
 ) -> Result<(), Error> {
@@ -83,7 +83,7 @@ async fn keep_spare(
     if database.is_other_version() {
         return Ok(());
     }
-    let context = Context::new(node, database, watched, upgrade).await?;
+    let context = Context::new(node, database, upgrade_progress, upgrade).await?;
     let stream = stream_of(state);
     let is_over = |now: &State| stream_of(now) != stream;
     let work = async {
@@ -94,7 +94,7 @@ async fn keep_spare(
                 Box::pin(head::attempt(&context)).await;
             } else {
                 let Err(error) = Box::pin(standby::follow(&context)).await;
-                watched.board.problem(Some(error.to_string()));
+                upgrade_progress.steps.problem(Some(error.to_string()));
             }
             sleep(UPGRADE_LOOK).await;
         }
@@ -104,9 +104,9 @@ async fn keep_spare(
         () = node.state_is(is_over) => {}
         () = work => {}
     }
-    watched.set_ready(None);
-    watched.board.step(format!("stopping the spare of {}", context.spare.place.name));
-    context.spare.server.stop(Mode::Fast).await;
+    upgrade_progress.set_ready(None);
+    upgrade_progress.steps.step(format!("stopping the spare of {}", context.spare.server.name));
+    context.spare.process.stop(Mode::Fast).await;
     drop(turn);
     hold::end(&context).await;
     Ok(())
@@ -124,9 +124,9 @@ async fn clean_up(
     if is_done || database.data() != Data::Ready || database.status().is_none() {
         return Ok(());
     }
-    let place = Place::local("PostgreSQL", database.admin.superuser_login("postgres"));
-    let server = place.open().await?;
-    stream::drop_slots(&server, PREFIX, &[]).await?;
+    let server = Server::local("PostgreSQL", database.admin.superuser_login("postgres"));
+    let admin = server.open().await?;
+    subscription::drop_slots(&admin, PREFIX, &[]).await?;
     let Some(upgrade) = &state.upgrade else {
         // An upgrade may have begun since the state was read.
         let _turn = database.spare_turn.lock().await;
@@ -140,9 +140,9 @@ async fn clean_up(
     if node.serves(state).is_none() {
         return Ok(());
     }
-    for (name, _) in pairs::databases(&server).await? {
-        let db = place.database(&name).open().await?;
-        stream::drop_subscriptions(&db, PREFIX, &[]).await?;
+    for (name, _) in pairs::databases(&admin).await? {
+        let db = server.database(&name).open().await?;
+        subscription::drop_subscriptions(&db, PREFIX, &[]).await?;
         publication::withdraw(&db, PREFIX, crate::schema_guard::is_guarded(&db).await?).await?;
         crate::schema_guard::guard(&db, false).await?;
     }

@@ -3,7 +3,7 @@
 use quorate_core::copies::Fingerprints;
 use quorate_core::upgrade::PREFIX;
 use quorate_sql::{Conninfo, Error, Session};
-use quorate_subscription::stream::{Has, Stream, drop_slots, drop_subscriptions};
+use quorate_subscription::subscription::{Has, Subscription, drop_slots, drop_subscriptions};
 use quorate_subscription::{Table, catalogs, schemas};
 
 use crate::context::Context;
@@ -20,8 +20,8 @@ pub(crate) struct Pair {
 
 impl Pair {
     /// `None` for a database without tables.
-    pub(crate) fn stream(&self) -> Option<Stream<'_>> {
-        (!self.tables.is_empty()).then_some(Stream {
+    pub(crate) fn subscription(&self) -> Option<Subscription<'_>> {
+        (!self.tables.is_empty()).then_some(Subscription {
             source: &self.source,
             target: &self.target,
             name: &self.stream,
@@ -47,10 +47,10 @@ pub(crate) fn is_plain_template(name: &str, tables: &[Table]) -> bool {
 /// Connects to the spare's databases on both servers. A database that the spare lacks shows in the
 /// catalogs' hashes.
 pub(crate) async fn open(context: &Context<'_>) -> Result<Vec<Pair>, Error> {
-    let (spare, mut pairs) = (context.spare.place.open().await?, Vec::new());
+    let (spare, mut pairs) = (context.spare.server.open().await?, Vec::new());
     for (name, oid) in databases(&spare).await? {
         let source = context.own.database(&name).open().await?;
-        let target = spare.place.database(&name).open().await?;
+        let target = spare.server.database(&name).open().await?;
         let tables = Table::list(&target, &[]).await?;
         let stream = stream_name(context.upgrade.round, oid);
         if !is_plain_template(&name, &tables) {
@@ -62,7 +62,7 @@ pub(crate) async fn open(context: &Context<'_>) -> Result<Vec<Pair>, Error> {
 
 /// The same, and gives each its subscription of this round. Removes the streams of other rounds.
 pub(crate) async fn connect(context: &Context<'_>, has: Has) -> Result<Vec<Pair>, Error> {
-    let spare = context.spare.place.open().await?;
+    let spare = context.spare.server.open().await?;
     drop_slots(&spare, PREFIX, &[]).await?;
     let login = Conninfo::default()
         .with("host", &context.database.options.run_dir.to_string_lossy())
@@ -74,7 +74,7 @@ pub(crate) async fn connect(context: &Context<'_>, has: Has) -> Result<Vec<Pair>
     for pair in &pairs {
         drop_subscriptions(&pair.source, PREFIX, &[]).await?;
         drop_subscriptions(&pair.target, PREFIX, &[&pair.stream]).await?;
-        if let Some(stream) = pair.stream() {
+        if let Some(stream) = pair.subscription() {
             stream.subscribe(PREFIX, &login.clone().with("dbname", &pair.name), has).await?;
             stream.enable().await?;
         }

@@ -7,7 +7,7 @@
 
 use quorate_api::copies::Checked;
 use quorate_postgres::{Dump, Mode, spare};
-use quorate_sql::{Error, Place, Session};
+use quorate_sql::{Error, Server, Session};
 use quorate_subscription::{definitions, rehearsal, schemas};
 
 use crate::pairs::databases;
@@ -20,12 +20,12 @@ const SAFE_REFRESH_VERSION: u32 = 17;
 
 /// The obstacles that the upgrade to a version would meet.
 pub(crate) async fn rehearse(database: &Database, major: u32) -> Result<Checked, Error> {
-    let writer = Place::local("the writer", database.admin.superuser_login("postgres"));
+    let writer = Server::local("the writer", database.admin.superuser_login("postgres"));
     let (writer, old) =
         (writer.open().await?, quorate_agent::rehearsal::empty_server(database).await?);
     let obstacles = Box::pin(restore(database, &writer, &old)).await?;
     if !obstacles.is_empty() {
-        old.server.stop(Mode::Immediate).await;
+        old.process.stop(Mode::Immediate).await;
         return Ok(Checked { obstacles, notes: Vec::new() });
     }
     let programs = database.programs(major).await.map_err(failed)?;
@@ -34,21 +34,21 @@ pub(crate) async fn rehearse(database: &Database, major: u32) -> Result<Checked,
         Ok(()) => compare(&writer, &new).await,
         Err(why) => Ok(Checked { obstacles: vec![why.to_string()], notes: Vec::new() }),
     };
-    new.server.stop(Mode::Immediate).await;
+    new.process.stop(Mode::Immediate).await;
     checked
 }
 
 /// Gives the empty server all roles and schemas. Returns the objects that it rejects.
 async fn restore(database: &Database, writer: &Session, old: &Spare) -> Result<Vec<String>, Error> {
-    let (server, mut found) = (old.place.open().await?, Vec::new());
+    let (server, mut found) = (old.server.open().await?, Vec::new());
     rehearsal::copy_roles(writer, &server).await?;
     for (name, _) in databases(writer).await? {
-        definitions::create_like(&writer.place.database(&name).open().await?, &server, &name)
+        definitions::create_like(&writer.server.database(&name).open().await?, &server, &name)
             .await?;
         let dump = Dump { database: &name, without: &["quorate".to_owned()], ..Dump::default() };
         let script = database.admin.dump_schemas(dump, |entry| !entry.contains(" quorate_upgrade"));
         let script = Box::pin(script).await.map_err(failed)?;
-        let rejected = rehearsal::rejected_objects(&old.place.database(&name), &script).await?;
+        let rejected = rehearsal::rejected_objects(&old.server.database(&name), &script).await?;
         found.extend(rejected.iter().map(|why| format!("database {name}: {why}")));
     }
     if !found.is_empty() {
@@ -66,7 +66,7 @@ async fn convert(database: &Database, old: Spare, new: &Spare) -> Result<(), Err
     let login = old.admin.superuser_login("postgres");
     let superuser = login.get_user().unwrap_or_default();
     old.prepare_for_pg_upgrade().await?;
-    old.server.stop(Mode::Fast).await;
+    old.process.stop(Mode::Fast).await;
     let settings = database.spare_settings(None);
     spare::upgrade((&old.options, &new.options), superuser, &settings, |_| {})
         .await
@@ -78,8 +78,8 @@ async fn convert(database: &Database, old: Spare, new: &Spare) -> Result<(), Err
 async fn compare(writer: &Session, new: &Spare) -> Result<Checked, Error> {
     let mut found = Checked::default();
     for (name, _) in databases(writer).await? {
-        let source = writer.place.database(&name).open().await?;
-        let target = new.place.database(&name).open().await?;
+        let source = writer.server.database(&name).open().await?;
+        let target = new.server.database(&name).open().await?;
         let within = |text: &String| format!("database {name}: {text}");
         let differences = schemas::of_rehearsed_upgrade(&source, &target).await?;
         found.obstacles.extend(differences.iter().map(|difference| {

@@ -8,8 +8,8 @@
 use quorate_core::upgrade::{PREFIX, Upgrade};
 use quorate_core::{Term, TimelineId};
 use quorate_sql::Error;
-use quorate_subscription::stream::{drop_slots, drop_subscriptions};
-use quorate_subscription::{resync};
+use quorate_subscription::resync;
+use quorate_subscription::subscription::{drop_slots, drop_subscriptions};
 
 use crate::context::Context;
 use crate::limits::SPARE_REPLAY_WAIT;
@@ -23,11 +23,11 @@ pub(crate) async fn attempt(context: &Context<'_>) {
         return;
     };
     let resumed = Box::pin(resume(context, term, reign.timeline)).await;
-    context.board.problem(resumed.err().map(|error| error.to_string()));
+    context.progress.problem(resumed.err().map(|error| error.to_string()));
 }
 
 async fn resume(context: &Context<'_>, term: Term, timeline: TimelineId) -> Result<(), Error> {
-    let Context { node, spare, board, .. } = context;
+    let Context { node, spare, progress, .. } = context;
     let (me, writer) = (node.parts.me, context.own.open().await?);
     // A writer of an earlier release gives the upgrade up, and allows schema changes.
     if !crate::schema_guard::is_guarded(&writer).await? {
@@ -37,7 +37,7 @@ async fn resume(context: &Context<'_>, term: Term, timeline: TimelineId) -> Resu
         let why = format!("the writer has changed to {me}, which has no copy of its data");
         return context.record_failure(&why).await;
     }
-    board.step(format!("promoting {}", spare.place.name));
+    progress.step(format!("promoting {}", spare.server.name));
     promote(context, timeline).await?;
     let pairs = pairs::open(context).await?;
     for pair in &pairs {
@@ -46,13 +46,14 @@ async fn resume(context: &Context<'_>, term: Term, timeline: TimelineId) -> Resu
     drop_slots(&writer, PREFIX, &[]).await?;
     let mut corrected = 0;
     for pair in &pairs {
-        if let Some(stream) = pair.stream() {
-            corrected += resync::begin_anew(stream, &pair.tables, |step| board.step(step)).await?;
+        if let Some(stream) = pair.subscription() {
+            corrected +=
+                resync::begin_anew(stream, &pair.tables, |step| progress.step(step)).await?;
         }
     }
     let text = format!(
         "{me} has begun the stream to {} anew, and corrected {corrected} rows there",
-        spare.place.name
+        spare.server.name
     );
     let lead = |it: &mut Upgrade| {
         (it.head, it.since) = (me, term);

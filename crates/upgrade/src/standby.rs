@@ -33,7 +33,7 @@ impl Target for Head {
 
 /// Follows until something fails.
 pub(crate) async fn follow(context: &Context<'_>) -> Result<Infallible, Error> {
-    let Context { node, spare, board, .. } = context;
+    let Context { node, spare, progress, .. } = context;
     // Until a writer serves, the disk belongs to the node's own server.
     while context.record()?.spare.is_none()
         || node.parts.consensus.state().authority.reign().is_none()
@@ -46,15 +46,15 @@ pub(crate) async fn follow(context: &Context<'_>) -> Result<Infallible, Error> {
         .map_err(|e| Error::Refused(e.to_string()))?;
     relay.set_target(Some(Arc::new(Head(node.parts.links.clone(), context.upgrade.head))));
     if spare.system_id().await != context.record()?.spare {
-        spare.server.stop(Mode::Immediate).await;
+        spare.process.stop(Mode::Immediate).await;
         quorate_postgres::spare::discard(&spare.options).await.map_err(failed)?;
-        spare.copy(dir, board).await?;
+        spare.copy(dir, progress).await?;
     }
     loop {
         // Its WAL has diverged, or the head no longer has the WAL that it needs.
-        board.problem(stream(context).await.err().map(|error| error.to_string()));
+        progress.problem(stream(context).await.err().map(|error| error.to_string()));
         sleep(UPGRADE_LOOK).await;
-        spare.copy(dir, board).await?;
+        spare.copy(dir, progress).await?;
     }
 }
 
@@ -62,9 +62,9 @@ pub(crate) async fn follow(context: &Context<'_>) -> Result<Infallible, Error> {
 async fn stream(context: &Context<'_>) -> Result<(), Error> {
     let Context { node, spare, .. } = context;
     spare.start(context.database, Some((&spare.options.relay_dir, node.parts.me.as_str()))).await?;
-    let (session, mut seen) = (spare.place.open().await?, (String::new(), clock::now()));
+    let (session, mut seen) = (spare.server.open().await?, (String::new(), clock::now()));
     let mut looked = seen.1;
-    context.board.problem(None);
+    context.progress.problem(None);
     while clock::now().since(seen.1) < SPARE_STALLED_MAX {
         let advance: String = session.value(ADVANCE, &[]).await?;
         if advance != seen.0 {
@@ -82,7 +82,7 @@ async fn stream(context: &Context<'_>) -> Result<(), Error> {
         }
         sleep(UPGRADE_LOOK / 2).await;
     }
-    Err(Error::Refused(format!("{} gets no WAL from {}", spare.place.name, context.upgrade.head)))
+    Err(Error::Refused(format!("{} gets no WAL from {}", spare.server.name, context.upgrade.head)))
 }
 
 /// After a change of writer, this spare may be ahead of the one that became the head.

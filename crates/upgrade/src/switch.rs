@@ -13,7 +13,7 @@ use quorate_core::{Lsn, NodeId, Term};
 use quorate_link::clock;
 use quorate_sql::{Error, Session};
 use quorate_subscription::limits::CATCH_UP_WAIT;
-use quorate_subscription::stream::{create_slot, disable, mark};
+use quorate_subscription::subscription::{create_slot, disable, mark};
 use quorate_subscription::{catalogs, definitions, sequences};
 use tokio::time::{sleep, timeout};
 
@@ -27,11 +27,11 @@ const HAVE_REPLAYED: &str = "
 
 /// Ends a simple upgrade, whose clients are held already.
 pub(crate) async fn simple(context: &Context<'_>, spare: &Session) -> Result<Infallible, Error> {
-    context.board.step("comparing definitions");
+    context.progress.step("comparing definitions");
     if let Some(differences) = pairs::differences(&pairs::open(context).await?).await? {
         return Err(Error::Refused(differences));
     }
-    context.board.step("the standbys copy the new version");
+    context.progress.step("the standbys copy the new version");
     let (mut copied, is_copying) =
         (clock::now(), "EXISTS (SELECT FROM pg_stat_progress_basebackup)");
     while !is_alone(context)
@@ -56,10 +56,10 @@ pub(crate) async fn streamed(
 ) -> Result<Infallible, Error> {
     let (record, writer) = (context.record()?, context.own.open().await?);
     // All that can fail or take time runs once while clients still work.
-    context.board.step("comparing definitions");
+    context.progress.step("comparing definitions");
     check_definitions(&record, pairs).await?;
     check_catalogs(&record, pairs).await?;
-    context.board.step("writing a checkpoint");
+    context.progress.step("writing a checkpoint");
     check::at_switch(&writer).await?;
     let parameters = context.database.spare_settings(None).parameters;
     check::settings_of_spare(context.database, &record, &parameters, &parameters).await?;
@@ -67,10 +67,10 @@ pub(crate) async fn streamed(
     spare.batch("CHECKPOINT").await?;
     standbys(context, spare, SPARE_STALLED_MAX).await?;
     sleep(UPGRADE_LOOK).await;
-    context.board.step("catching up");
+    context.progress.step("catching up");
     let catalogs = fingerprints(pairs.iter().map(|pair| &pair.target).collect()).await?;
     for pair in pairs {
-        if let Some(stream) = pair.stream() {
+        if let Some(stream) = pair.subscription() {
             stream.catch_up(CATCH_UP_WAIT).await?;
         }
     }
@@ -99,7 +99,7 @@ pub(crate) async fn streamed(
 
 /// Gives the spare a database's last changes, and the slot for the way back.
 async fn turn_around(pair: &Pair, round: u32) -> Result<(), Error> {
-    if let Some(stream) = pair.stream() {
+    if let Some(stream) = pair.subscription() {
         stream.catch_up(HOLD_WAIT).await?;
         disable(&pair.target, stream.name).await?;
         create_slot(&pair.target, &stream_name(round, pair.oid)).await?;
@@ -161,7 +161,7 @@ async fn propose(context: &Context<'_>, switch: Switch) -> Result<Infallible, Er
             "the end of a switchover has released the clients: try again".to_owned(),
         ));
     }
-    context.board.step("switching");
+    context.progress.step("switching");
     context.node.commit(Change::SwitchVersion { switch }).await.map_err(Error::Refused)?;
     std::future::pending().await
 }
@@ -190,7 +190,7 @@ async fn standbys(
         } else if is_over {
             return Err(Error::Refused(format!(
                 "{} is not current on {}: see `quorate status`, or switch with --alone",
-                spare.place.name,
+                spare.server.name,
                 list(late)
             )));
         }

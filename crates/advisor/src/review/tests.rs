@@ -136,7 +136,7 @@ fn a_new_cluster_has_many_unknown_items() {
 }
 
 /// One item of a good cluster with changed slots or metrics.
-fn item(id: &str, slots: Option<SlotsWord>, scraped: Option<WallMillis>) -> Item {
+fn item(id: &str, slots: Option<SlotsSummary>, scraped: Option<WallMillis>) -> Item {
     let document = careful();
     let mut status = cluster(&document);
     let writer = status.nodes.get_mut(&node("n1")).unwrap().status.as_mut().unwrap();
@@ -156,8 +156,8 @@ fn slots_have_owners_and_budgets() {
         next: Next::Page,
         because: Because::new("slot", text),
     };
-    let word = |count, unknown, worst| SlotsWord { count, unknown, worst, ..<_>::default() };
-    let told = |slots: Option<SlotsWord>| {
+    let word = |count, unknown, worst| SlotsSummary { count, unknown, worst, ..<_>::default() };
+    let told = |slots: Option<SlotsSummary>| {
         ["slot-owners", "slot-budgets"].map(|id| item(id, slots.clone(), None).verdict)
     };
     assert_eq!(told(None), [Verdict::Unknown; 2]);
@@ -173,7 +173,7 @@ fn slots_have_owners_and_budgets() {
 
 #[test]
 fn metrics_must_be_read_regularly() {
-    let told = |scraped| item("lag-dashboard", Some(SlotsWord::default()), scraped);
+    let told = |scraped| item("lag-dashboard", Some(SlotsSummary::default()), scraped);
     assert_eq!(told(Some(AT - 15_000)).verdict, Verdict::Proved);
     assert_eq!(told(Some(AT - 15_000)).evidence, "a client read /metrics of n1 15 s ago");
     assert_eq!(told(Some(AT - SCRAPED_FRESH_MS - 1)).verdict, Verdict::Unknown);

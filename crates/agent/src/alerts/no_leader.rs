@@ -19,14 +19,14 @@ use crate::node::{Node, wall_millis};
 
 /// The alert `no-majority` of this node.
 #[derive(Debug)]
-pub struct Alone {
+pub struct NoMajorityAlert {
     /// Set while it fires.
     alert: Mutex<Option<Alert>>,
     /// Locked during each write, so that the newest state is written last.
     file: Mutex<PathBuf>,
 }
 
-impl Alone {
+impl NoMajorityAlert {
     /// Reads the file. A missing or damaged one means that the alert did not fire.
     pub(crate) fn read(path: PathBuf) -> Self {
         let saved = fs::read(&path).ok().and_then(|saved| serde_json::from_slice(&saved).ok());
@@ -87,7 +87,7 @@ pub(crate) fn look_for_leader(node: &Arc<Node>, led: &mut Led) {
     let is_led = !is_member
         || node.parts.consensus.status().leader.is_some()
         || node.with_view(coordinated_peer).is_some();
-    let alert = match led.look(is_led, node.alone.get().is_some(), clock::now()) {
+    let alert = match led.look(is_led, node.no_majority.get().is_some(), clock::now()) {
         None => return,
         Some(false) => None,
         Some(true) => {
@@ -97,9 +97,9 @@ pub(crate) fn look_for_leader(node: &Arc<Node>, led: &mut Led) {
             Some(Alert { key, severity, since: wall_millis(), sentence })
         }
     };
-    node.alone.set(alert);
+    node.no_majority.set(alert);
     let node = Arc::clone(node);
-    tokio::task::spawn_blocking(move || node.alone.save());
+    tokio::task::spawn_blocking(move || node.no_majority.save());
 }
 
 #[cfg(test)]
@@ -130,17 +130,17 @@ mod tests {
     fn the_alert_survives_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("no-majority");
-        let alone = Alone::read(path.clone());
+        let alone = NoMajorityAlert::read(path.clone());
         assert_eq!(alone.get(), None);
         let key = Key { rule: Rule::NoMajority, subject: "n1".to_owned() };
         let sentence = "n1 cannot reach n2 and n3".to_owned();
         let alert = Alert { key, severity: Severity::Critical, since: 7, sentence };
         alone.set(Some(alert.clone()));
         alone.save();
-        let next = Alone::read(path.clone());
+        let next = NoMajorityAlert::read(path.clone());
         assert_eq!(next.get(), Some(alert));
         next.set(None);
         next.save();
-        assert_eq!(Alone::read(path).get(), None);
+        assert_eq!(NoMajorityAlert::read(path).get(), None);
     }
 }

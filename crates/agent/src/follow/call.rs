@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 
 use quorate_api::follow::LeadAnswer;
+use quorate_core::Secret;
 use quorate_core::document::Document;
-use quorate_core::state::{Claim, Handover, Partner, Places, Secret, Stance};
+use quorate_core::state::{Claim, Handover, Partner, Places, Stance};
 use quorate_core::{Lsn, Report};
 use quorate_link::{LinkStream, Token, dial_join, frame};
 use serde::{Deserialize, Serialize};
@@ -32,8 +33,8 @@ pub enum Ask {
     Inspect { cluster: String },
     /// To become the follower.
     Pair(Partner),
-    /// The other's [`Outlook`] for its own. The stream stays open for more.
-    Look(Box<Outlook>),
+    /// The other's [`RemoteStatus`] for its own. The stream stays open for more.
+    Look(Box<RemoteStatus>),
     /// WAL after `end`; see [`wal_feed::Hello::Follow`].
     Wal { number: u64, end: Report, needs: Option<Lsn> },
     /// A tunnel for `pg_basebackup` or `pg_rewind`.
@@ -53,7 +54,8 @@ pub enum Reply {
     /// To `Inspect` and `Pair`.
     Offer(Box<Offer>),
     /// To `Look`.
-    Outlook(Box<Outlook>),
+    #[serde(rename = "outlook")]
+    Status(Box<RemoteStatus>),
     /// To `Wal` and `Copy`.
     Tunnel(wal_feed::Answer),
     /// To `Obstacles`.
@@ -85,7 +87,7 @@ pub struct Offer {
 
 /// A cluster as one of its nodes sees it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Outlook {
+pub struct RemoteStatus {
     /// Its part.
     pub stance: Stance,
     /// The last change of the lead that it knows.

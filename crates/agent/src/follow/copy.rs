@@ -44,7 +44,7 @@ impl Target for FromCluster {
 pub(crate) fn copy_target(node: &Node) -> Option<Arc<dyn Target>> {
     let lead = &node.parts.consensus.state().lead;
     let partner = lead.source().and(lead.partner())?.clone();
-    let writer = node.following.outlook().and_then(|(outlook, _)| outlook.writer);
+    let writer = node.following.remote_status().and_then(|(remote, _)| remote.writer);
     let writer = writer.map(|writer| node.following.route(&writer.link));
     Some(Arc::new(FromCluster { writer, partner, number: lead.number }))
 }

@@ -107,8 +107,8 @@ impl FromSource {
     ) -> Result<(Answer, BoxStream), String> {
         let following = &self.node.following;
         let silent = || following.failure().unwrap_or_else(|| "it has not answered yet".to_owned());
-        let (outlook, _) = following.outlook().ok_or_else(silent)?;
-        let links = match (outlook.writer, outlook.given) {
+        let (remote, _) = following.remote_status().ok_or_else(silent)?;
+        let links = match (remote.writer, remote.given) {
             (Some(writer), _) => vec![writer.link],
             (None, Some(given)) if end.lsn < given.wal.end => partner.places.links.clone(),
             (None, _) => Vec::new(),

@@ -79,7 +79,7 @@ pub(crate) async fn obstacles(node: &Node) -> Vec<String> {
     if state.drill.is_some() {
         all.push("a drill is running there".to_owned());
     }
-    if node.following.outlook().is_none() {
+    if node.following.remote_status().is_none() {
         let why = node.following.failure().unwrap_or_default();
         all.push(format!("it cannot reach this cluster, so it could not follow: {why}"));
     }

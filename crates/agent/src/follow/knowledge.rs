@@ -13,7 +13,7 @@ use quorate_link::clock;
 use quorate_replication::BoxFuture;
 
 use super::archive::Reader;
-use super::call::Outlook;
+use super::call::RemoteStatus;
 use super::limits::{ANSWER_FRESH, ARCHIVE_AFTER, START_WAIT};
 use crate::node::Node;
 
@@ -33,7 +33,7 @@ pub struct Following {
 #[derive(Default)]
 pub(super) struct Known {
     /// The other cluster's last answer, with the address and the time.
-    pub(super) outlook: Option<(Outlook, String, Moment)>,
+    pub(super) remote: Option<(RemoteStatus, String, Moment)>,
     /// When the source last had a writer.
     pub(super) served: Option<Moment>,
     /// The leader's newest timeline.
@@ -107,10 +107,10 @@ impl Following {
         self.routes.get().and_then(|all| all.get(link)).map_or(link, String::as_str).to_owned()
     }
 
-    /// The other cluster's present outlook, and the address of the node that gave it.
-    pub fn outlook(&self) -> Option<(Outlook, String)> {
-        let (outlook, address, at) = self.lock().outlook.clone()?;
-        (clock::now().since(at) < ANSWER_FRESH).then_some((outlook, address))
+    /// The other cluster's present status, and the address of the node that gave it.
+    pub fn remote_status(&self) -> Option<(RemoteStatus, String)> {
+        let (remote, address, at) = self.lock().remote.clone()?;
+        (clock::now().since(at) < ANSWER_FRESH).then_some((remote, address))
     }
 
     /// Why the last attempt to reach the other side has failed.
@@ -191,22 +191,22 @@ impl Following {
             (.., Some((_, Some(folder)))) => (format!("the cluster of {folder}"), Vec::new()),
             _ => return None,
         };
-        let (outlook, nodes) = (self.outlook().map(|(outlook, _)| outlook), heard(node));
+        let (remote, nodes) = (self.remote_status().map(|(remote, _)| remote), heard(node));
         let fed = nodes.iter().filter(|s| s.doing == Doing::Following && !lead.leads());
         let from_archive = fed.map(|status| status.because.rule == FROM_ARCHIVE).min();
         let lag_ms = match lead.stance {
-            Stance::Leads => outlook.as_ref().and_then(|outlook| outlook.lag_ms),
+            Stance::Leads => remote.as_ref().and_then(|remote| remote.lag_ms),
             Stance::Follows | Stance::Superseded => self.best_lag_ms(state, &nodes),
         };
-        let offered = outlook.as_ref().and_then(|outlook| outlook.given);
-        let differing = outlook.as_ref().map(|it| super::documents::differing(state, &it.document));
+        let offered = remote.as_ref().and_then(|remote| remote.given);
+        let differing = remote.as_ref().map(|it| super::documents::differing(state, &it.document));
         let known = self.lock();
         let lasting =
             known.unreachable.clone().filter(|(_, at)| clock::now().since(*at) > ANSWER_FRESH);
         Some(FollowStatus {
             stance: lead.stance,
             other,
-            other_stance: outlook.map(|outlook| outlook.stance),
+            other_stance: remote.map(|remote| remote.stance),
             gateways,
             way: from_archive.map(|is| if is { Way::Archive } else { Way::Stream }),
             lag_ms,

@@ -7,7 +7,7 @@ use tokio::time::{sleep, timeout};
 
 use super::archive::with_store;
 use super::limits::NOTICE_EVERY;
-use super::watch::heed;
+use super::watch::yield_to_claim;
 use crate::node::Node;
 
 /// Runs until the process ends. A store that hangs blocks only this task, and one thread.
@@ -24,7 +24,7 @@ pub(super) async fn run(node: Arc<Node>) {
             && let Ok(Some(claim)) =
                 with_store(&node, &folder, |s| quorate_backup::superseded(&*s)).await
         {
-            heed(&node, &claim).await;
+            yield_to_claim(&node, &claim).await;
         }
         node.following.lock().has_read_notice = !state.cluster_id.is_empty();
         post(&node, &state, &mut posted).await;
@@ -59,7 +59,7 @@ async fn post(node: &Node, state: &State, posted: &mut Option<Claim>) {
 async fn point_to_leader(node: &Node, state: &State, posted: &mut Option<Claim>) {
     let has_led = state.lead.source().is_some() && state.lead.rehearsed.is_some();
     let folder = state.places().archive.filter(|_| has_led && node.parts.database.is_some());
-    let theirs = node.following.outlook().and_then(|(outlook, _)| outlook.claim);
+    let theirs = node.following.remote_status().and_then(|(remote, _)| remote.claim);
     let is_new = |claim: &Claim| posted.as_ref().is_none_or(|old| old.number != claim.number);
     let Some((folder, claim)) = folder.zip(theirs.filter(is_new)) else { return };
     let written = with_store(node, &folder, move |store| {

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use quorate_core::state::{LeadChange, Partner, Secret, State};
+use quorate_core::Secret;
+use quorate_core::state::{LeadChange, Partner, State};
 use quorate_core::{Answer as Applied, Lsn, Report};
 use quorate_link::{LinkStream, Token, clock, frame};
 use quorate_replication::{Purpose, Serve, serve_wal};
@@ -13,7 +14,7 @@ use tokio::time::timeout;
 use super::call::{Ask, Call, FORGOTTEN, Offer, Reply};
 use super::give;
 use super::limits::{ANSWER_WAIT, MESSAGE_BYTES_MAX, STREAMS_MAX};
-use super::watch::{learn, outlook};
+use super::watch::{own_status, record_remote_status};
 use crate::node::{Node, wall_millis};
 use crate::wal_feed::{Answer, Lineage};
 use crate::wal_tunnel::judge;
@@ -61,8 +62,9 @@ async fn converse(
     loop {
         let reply = match ask {
             Ask::Look(theirs) => {
-                learn(node, &partner(&node.parts.consensus.state(), key)?, &theirs).await;
-                Ok(Reply::Outlook(Box::new(outlook(node))))
+                record_remote_status(node, &partner(&node.parts.consensus.state(), key)?, &theirs)
+                    .await;
+                Ok(Reply::Status(Box::new(own_status(node))))
             }
             Ask::TakeBack => {
                 node.following.take_lead.get()?(Arc::clone(node)).await.map(Reply::Tried)

@@ -9,7 +9,7 @@ use quorate_link::{LinkStream, clock};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::call::{Ask, FORGOTTEN, Outlook, Reply, UNEXPECTED, WriterEnd, again, call};
+use super::call::{Ask, FORGOTTEN, RemoteStatus, Reply, UNEXPECTED, WriterEnd, again, call};
 use super::knowledge::heard;
 use super::limits::{ANSWER_FRESH, ANSWER_WAIT, LOOK_EVERY, SERVER_LOOK_EVERY};
 use super::login::Login;
@@ -17,24 +17,24 @@ use super::{documents, foreign};
 use crate::node::Node;
 
 /// An open stream to the other cluster, and its address.
-type Line = (LinkStream, String);
+type Connection = (LinkStream, String);
 
 /// Runs until the process ends.
 pub(super) async fn run(node: Arc<Node>) {
-    let (mut states, mut line) = (node.parts.consensus.watch(), None);
+    let (mut states, mut connection) = (node.parts.consensus.watch(), None);
     let mut pair = None;
     loop {
         let state = Arc::clone(&states.borrow_and_update());
         let secret = state.lead.partner().map(|partner| partner.secret.clone());
         if pair != secret {
-            (pair, line, node.following.lock().outlook) = (secret, None, None);
+            (pair, connection, node.following.lock().remote) = (secret, None, None);
         }
         match &state.lead.other {
             Some(Source::Cluster(partner)) => {
-                let looked = Box::pin(look(&node, &state, partner, line.take())).await;
+                let looked = Box::pin(look(&node, &state, partner, connection.take())).await;
                 node.following.lock().reached(looked.as_ref().err().cloned());
                 node.following.lock().has_looked = true;
-                line = looked.ok().flatten();
+                connection = looked.ok().flatten();
                 sleep(LOOK_EVERY).await;
             }
             Some(source @ Source::Server { .. }) => {
@@ -57,16 +57,16 @@ async fn look(
     node: &Node,
     state: &State,
     partner: &Partner,
-    line: Option<Line>,
-) -> Result<Option<Line>, String> {
-    let (asked, ask) = (clock::now(), Ask::Look(Box::new(outlook(node))));
-    let (reply, line) = match line {
+    connection: Option<Connection>,
+) -> Result<Option<Connection>, String> {
+    let (asked, ask) = (clock::now(), Ask::Look(Box::new(own_status(node))));
+    let (reply, connection) = match connection {
         Some((mut stream, address)) => (again(&mut stream, partner, ask).await?, (stream, address)),
         None => ask_all(node, partner, ask)
             .await
-            .inspect_err(|_| node.following.lock().outlook = None)?,
+            .inspect_err(|_| node.following.lock().remote = None)?,
     };
-    let Reply::Outlook(theirs) = reply else { return Err(UNEXPECTED.to_owned()) };
+    let Reply::Status(theirs) = reply else { return Err(UNEXPECTED.to_owned()) };
     let stays = {
         let mut known = node.following.lock();
         if let Some(writer) = theirs.writer.as_ref().filter(|_| theirs.number >= state.lead.number)
@@ -80,32 +80,32 @@ async fn look(
             // The time without a writer begins with a handover at the earliest.
             known.led = Some(asked);
         }
-        known.outlook = Some(((*theirs).clone(), line.1.clone(), clock::now()));
+        known.remote = Some(((*theirs).clone(), connection.1.clone(), clock::now()));
         is_informed(&theirs)
             || known.served.max(known.led).is_some_and(|at| asked.since(at) < ANSWER_FRESH)
                 && theirs.places.is_some()
     };
-    learn(node, partner, &theirs).await;
-    Ok(stays.then_some(line))
+    record_remote_status(node, partner, &theirs).await;
+    Ok(stays.then_some(connection))
 }
 
-/// Asks the other cluster for its outlook.
+/// Asks the other cluster for its status.
 ///
 /// # Errors
 /// [`FORGOTTEN`], or why no node answers.
-pub async fn look_now(node: &Node, partner: &Partner) -> Result<Outlook, String> {
-    match ask_all(node, partner, Ask::Look(Box::new(outlook(node)))).await?.0 {
-        Reply::Outlook(theirs) => Ok(*theirs),
+pub async fn look_now(node: &Node, partner: &Partner) -> Result<RemoteStatus, String> {
+    match ask_all(node, partner, Ask::Look(Box::new(own_status(node)))).await?.0 {
+        Reply::Status(theirs) => Ok(*theirs),
         _ => Err(UNEXPECTED.to_owned()),
     }
 }
 
-fn is_informed(outlook: &Outlook) -> bool {
-    outlook.places.is_some() && (outlook.writer.is_some() || outlook.claim.is_none())
+fn is_informed(remote: &RemoteStatus) -> bool {
+    remote.places.is_some() && (remote.writer.is_some() || remote.claim.is_none())
 }
 
 /// Asks all nodes at once, because each lost host would cost a timeout.
-async fn ask_all(node: &Node, partner: &Partner, ask: Ask) -> Result<(Reply, Line), String> {
+async fn ask_all(node: &Node, partner: &Partner, ask: Ask) -> Result<(Reply, Connection), String> {
     let mut calls = JoinSet::new();
     for link in &partner.places.links {
         let (address, partner, ask) = (node.following.route(link), partner.clone(), ask.clone());
@@ -117,7 +117,7 @@ async fn ask_all(node: &Node, partner: &Partner, ask: Ask) -> Result<(Reply, Lin
     let (mut last, mut failures) = (None, Vec::new());
     while let Some(Ok(answer)) = calls.join_next().await {
         match answer {
-            Ok(answer) if matches!(&answer.0, Reply::Outlook(o) if is_informed(o)) => {
+            Ok(answer) if matches!(&answer.0, Reply::Status(o) if is_informed(o)) => {
                 return Ok(answer);
             }
             Ok(answer) => last = Some(answer),
@@ -130,7 +130,7 @@ async fn ask_all(node: &Node, partner: &Partner, ask: Ask) -> Result<(Reply, Lin
 }
 
 /// This cluster as this node sees it.
-pub(super) fn outlook(node: &Node) -> Outlook {
+pub(super) fn own_status(node: &Node) -> RemoteStatus {
     let (state, nodes) = (node.parts.consensus.state(), heard(node));
     let is_leased = node.with_view(|view| observed::writer_word(view).is_some_and(|w| w.leased));
     let writer = state.authority.writer.filter(|_| is_leased).and_then(|name| {
@@ -140,7 +140,7 @@ pub(super) fn outlook(node: &Node) -> Outlook {
         (term == state.authority.term).then_some(WriterEnd { link, end, age_ms })
     });
     let servers = nodes.iter().filter_map(|status| status.server.as_ref());
-    Outlook {
+    RemoteStatus {
         stance: state.lead.stance,
         number: state.lead.number,
         given: state.lead.given,
@@ -153,10 +153,10 @@ pub(super) fn outlook(node: &Node) -> Outlook {
     }
 }
 
-/// Records what is new in the other cluster's outlook. The next exchange repeats a failed proposal.
-pub(super) async fn learn(node: &Node, partner: &Partner, theirs: &Outlook) {
+/// Records what is new in the other cluster's status. The next exchange repeats a failed proposal.
+pub(super) async fn record_remote_status(node: &Node, partner: &Partner, theirs: &RemoteStatus) {
     if let Some(claim) = &theirs.claim {
-        heed(node, claim).await;
+        yield_to_claim(node, claim).await;
     }
     let state = node.parts.consensus.state();
     let moved = theirs.places.clone().filter(|places| *places != partner.places);
@@ -170,7 +170,7 @@ pub(super) async fn learn(node: &Node, partner: &Partner, theirs: &Outlook) {
 }
 
 /// Acts on another cluster's claim. If this cluster leads, the new term fences its writer.
-pub(super) async fn heed(node: &Node, claim: &Claim) {
+pub(super) async fn yield_to_claim(node: &Node, claim: &Claim) {
     if node.parts.consensus.state().yields_to(claim) {
         node.following.lock().claim = Some(claim.clone());
         let change = LeadChange::Yield { claim: claim.clone() };

@@ -18,7 +18,7 @@ use quorate_core::because::Because;
 use quorate_core::document::Document;
 use quorate_core::node::Server as ServerFact;
 use quorate_core::slots::{
-    Carried, CarryNote, CarryStage, CarryStep, CarryView, DiskLevel, Origin, SlotsWord,
+    Carried, CarryNote, CarryStage, CarryStep, CarryView, DiskLevel, Origin, SlotsSummary,
     carries_nothing, plan,
 };
 use quorate_core::state::{Change, State};
@@ -134,7 +134,7 @@ fn heard(node: &Node) -> impl Iterator<Item = (NodeId, Option<BTreeMap<String, C
 }
 
 /// The writer's last summary of its slots. A summary from another term is ignored.
-fn writer_slots(node: &Node, state: &State) -> Option<SlotsWord> {
+fn writer_slots(node: &Node, state: &State) -> Option<SlotsSummary> {
     let writer = state.authority.writer?;
     let status = node.parts.health.status_of(writer)?.writer?;
     (status.term == state.authority.term).then_some(status.slots)

@@ -149,7 +149,7 @@ fn copies(node: &Node, state: &State) -> BTreeMap<NodeId, CopyEnd> {
     };
     let others = state.data_nodes().filter(|of| *of != node.parts.me);
     let follower = state.lead.partner().filter(|_| state.lead.leads()).map(|_| {
-        let needs = node.following.outlook().and_then(|(outlook, _)| outlook.needs);
+        let needs = node.following.remote_status().and_then(|(outlook, _)| outlook.needs);
         (node.following.name(), needs.map_or(CopyEnd::Unheard, CopyEnd::At))
     });
     others.map(|of| (of, end(of).unwrap_or(CopyEnd::Unheard))).chain(follower).collect()

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::certificates::check_pem;
 use super::check_ranges;
-use crate::copies::Secret;
+use crate::Secret;
 use crate::document::Invalid;
 use crate::limits::{LDAP_SERVERS_MAX, LDAP_TIMEOUT_MS_MAX};
 

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Kept, Kind, Slot, SlotRecord, SlotSpec, SlotsWord};
+use super::{Kept, Kind, Slot, SlotRecord, SlotSpec, SlotsSummary};
 use crate::authority::{Authority, Reign};
 use crate::because::Because;
 use crate::document::{Document, Timing};
@@ -169,7 +169,7 @@ pub struct CarryView<'a> {
     /// Their records in the replicated state.
     pub records: &'a BTreeMap<String, SlotRecord>,
     /// The last report of this term's writer.
-    pub word: Option<&'a SlotsWord>,
+    pub word: Option<&'a SlotsSummary>,
     /// The slots of this server.
     pub slots: &'a [Slot],
     /// This node's notes.
@@ -259,7 +259,7 @@ fn anew(name: &str, why: &str) -> CarryStep {
 
 fn of_standby(
     view: &CarryView<'_>,
-    word: &SlotsWord,
+    word: &SlotsSummary,
     name: &str,
 ) -> (Option<CarryStep>, Option<Carried>) {
     let slot = view.slots.iter().find(|s| s.name == name);
@@ -331,7 +331,7 @@ fn of_standby(
 /// The next action on a complete slot, and its report.
 fn moved(
     view: &CarryView<'_>,
-    word: &SlotsWord,
+    word: &SlotsSummary,
     (name, slot): (&str, &Slot),
     note: &Note,
 ) -> (Option<CarryStep>, Option<Carried>) {

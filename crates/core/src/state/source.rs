@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::Secret;
 /// The other side. A cluster stays recorded after a change of the lead, because it follows then.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -56,10 +57,6 @@ pub struct Folder {
     pub name: String,
 }
 
-/// A text that is never logged or shown.
-#[derive(Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Secret(pub String);
-
 impl Source {
     /// The archive that has the other side's WAL.
     pub fn archive(&self) -> Option<&Folder> {
@@ -93,11 +90,5 @@ impl fmt::Display for Source {
 impl fmt::Display for Folder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.to.trim_end_matches('/'), self.name)
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret")
     }
 }

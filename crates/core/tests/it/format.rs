@@ -170,6 +170,10 @@ fn new_fields_and_variants_are_listed() {
 /// Fields of every struct and variants of every enum that nodes store or exchange, by type. `Alert`
 /// and `Validated` are missing, because serde does not name the fields of types that it flattens.
 fn names_now() -> BTreeMap<&'static str, BTreeSet<String>> {
+    /// Some types had other names in format 1.
+    mod slots {
+        pub(super) use quorate_core::slots::{SlotsSummary as SlotsWord, *};
+    }
     macro_rules! names {
         ($($type:ty),* $(,)?) => { [$((stringify!($type), names::<$type>())),*].into() };
     }

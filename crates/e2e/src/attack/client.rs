@@ -46,7 +46,7 @@ pub struct Scene {
 
 /// The answer to a statement, sorted by whether the statement took effect.
 #[derive(Debug)]
-pub enum Told {
+pub enum Effect {
     /// It took effect.
     Done(Answer),
     /// It had no effect: SQLSTATE and message.
@@ -141,22 +141,22 @@ impl Client {
     }
 
     /// Runs a statement by one of the protocol's two methods.
-    pub fn ask(&mut self, sql: &str) -> Told {
+    pub fn ask(&mut self, sql: &str) -> Effect {
         let mode = if self.random.below(2) == 0 { Mode::Simple } else { Mode::Unnamed };
         let Some(session) = &mut self.session else {
-            return Told::Refused("there is no session".to_owned());
+            return Effect::Refused("there is no session".to_owned());
         };
         let answer = match session.run(mode, sql) {
             Ok(answer) => answer,
             Err(error) => {
                 self.leave();
-                return Told::Open(format!("{error:#}"));
+                return Effect::Open(format!("{error:#}"));
             }
         };
         match answer.error() {
-            None => Told::Done(answer),
-            Some((code, message)) if is_open(&code) => Told::Open(format!("{code} {message}")),
-            Some((code, message)) => Told::Refused(format!("{code} {message}")),
+            None => Effect::Done(answer),
+            Some((code, message)) if is_open(&code) => Effect::Open(format!("{code} {message}")),
+            Some((code, message)) => Effect::Refused(format!("{code} {message}")),
         }
     }
 
@@ -169,18 +169,18 @@ impl Client {
     ) -> Ended {
         let began = self.ask(begin);
         let done = match began {
-            Told::Done(_) => body(self),
-            Told::Refused(words) | Told::Open(words) => Err(words),
+            Effect::Done(_) => body(self),
+            Effect::Refused(words) | Effect::Open(words) => Err(words),
         };
         if let Err(words) = done {
             self.roll_back();
             return Ended { outcome: Outcome::Failed, at_commit: false, note: words };
         }
         let (outcome, note) = match self.ask("COMMIT") {
-            Told::Done(answer) if answer.tags() == ["COMMIT"] => (Outcome::Ok, String::new()),
-            Told::Done(answer) => (Outcome::Failed, answer.to_string()),
-            Told::Refused(words) => (Outcome::Failed, words),
-            Told::Open(words) => (Outcome::Unknown, words),
+            Effect::Done(answer) if answer.tags() == ["COMMIT"] => (Outcome::Ok, String::new()),
+            Effect::Done(answer) => (Outcome::Failed, answer.to_string()),
+            Effect::Refused(words) => (Outcome::Failed, words),
+            Effect::Open(words) => (Outcome::Unknown, words),
         };
         if outcome != Outcome::Ok {
             self.roll_back();
@@ -190,7 +190,7 @@ impl Client {
 
     /// Rolls back a failed block. If that fails as well, the session ends.
     fn roll_back(&mut self) {
-        if self.session.is_some() && !matches!(self.ask("ROLLBACK"), Told::Done(_)) {
+        if self.session.is_some() && !matches!(self.ask("ROLLBACK"), Effect::Done(_)) {
             self.leave();
         }
     }
@@ -204,8 +204,8 @@ impl Client {
                 continue;
             }
             match self.ask(sql) {
-                Told::Done(answer) => return Ok(answer.rows()),
-                Told::Refused(words) | Told::Open(words) => last = words,
+                Effect::Done(answer) => return Ok(answer.rows()),
+                Effect::Refused(words) | Effect::Open(words) => last = words,
             }
             std::thread::sleep(limits::POLL);
         }
@@ -224,22 +224,22 @@ pub struct Ended {
     pub note: String,
 }
 
-impl Told {
+impl Effect {
     /// The outcome of a statement outside of a block, whose tag must be this one.
     pub fn outcome(self, tag: &str) -> (Outcome, String) {
         match self {
-            Told::Done(answer) if answer.tags() == [tag] => (Outcome::Ok, String::new()),
-            Told::Done(answer) => (Outcome::Failed, answer.to_string()),
-            Told::Refused(words) => (Outcome::Failed, words),
-            Told::Open(words) => (Outcome::Unknown, words),
+            Effect::Done(answer) if answer.tags() == [tag] => (Outcome::Ok, String::new()),
+            Effect::Done(answer) => (Outcome::Failed, answer.to_string()),
+            Effect::Refused(words) => (Outcome::Failed, words),
+            Effect::Open(words) => (Outcome::Unknown, words),
         }
     }
 
     /// The answer, or an error message.
     pub fn answer(self) -> Result<Answer, String> {
         match self {
-            Told::Done(answer) => Ok(answer),
-            Told::Refused(words) | Told::Open(words) => Err(words),
+            Effect::Done(answer) => Ok(answer),
+            Effect::Refused(words) | Effect::Open(words) => Err(words),
         }
     }
 }

@@ -215,7 +215,7 @@ fn history(cluster: &Cluster, gateway: &Gateway) -> Result<usize> {
 
 /// The answers to the clients' COMMITs.
 #[derive(Default)]
-struct Told {
+struct CommitCounts {
     done: AtomicU64,
     /// 40001 as the answer to a COMMIT.
     undone: AtomicU64,
@@ -231,7 +231,7 @@ async fn commits(
     login: Login,
     gateways: Vec<Gateway>,
     client: usize,
-    told: Arc<Told>,
+    told: Arc<CommitCounts>,
     stop: Arc<AtomicBool>,
 ) -> Result<Vec<(i64, Outcome)>> {
     let mut outcomes = Vec::new();
@@ -266,7 +266,12 @@ enum Outcome {
 }
 
 /// Runs a transaction. Returns its outcome, as the client knows it.
-async fn transaction(session: &Client, id: i64, simple: bool, told: &Told) -> Result<Outcome> {
+async fn transaction(
+    session: &Client,
+    id: i64,
+    simple: bool,
+    told: &CommitCounts,
+) -> Result<Outcome> {
     let body = async {
         session.batch_execute("BEGIN").await?;
         if simple {
@@ -327,7 +332,7 @@ fn commits_that_are_cut_off_get_a_true_answer() -> Result<()> {
     for node in cluster.nodes() {
         cluster.slow(node.name(), Duration::from_millis(15));
     }
-    let told = Arc::new(Told::default());
+    let told = Arc::new(CommitCounts::default());
     let stop = Arc::new(AtomicBool::new(false));
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = builder.worker_threads(1).enable_all().build()?;
@@ -337,7 +342,7 @@ fn commits_that_are_cut_off_get_a_true_answer() -> Result<()> {
             runtime.spawn(commits(login, gateways, client, Arc::clone(&told), Arc::clone(&stop)))
         })
         .collect();
-    let cut = |told: &Told| found(&cluster) + told.unknown.load(Ordering::Relaxed);
+    let cut = |told: &CommitCounts| found(&cluster) + told.unknown.load(Ordering::Relaxed);
     let mut kills = 0;
     let deadline = Instant::now() + limits::RECOVER * 4 + Duration::from_secs(wanted / 2);
     while cut(&told) < wanted && Instant::now() < deadline {

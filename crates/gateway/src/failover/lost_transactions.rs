@@ -33,7 +33,7 @@ pub(crate) async fn after_loss(
     match lost {
         // This needs no server.
         lost if group.only_closes => {
-            let told = matches!(lost, Lost::Told);
+            let told = matches!(lost, Lost::ServerDescription);
             closes(client, group, if told { Status::Failed } else { Status::InTransaction });
             client.lost = Some(lost);
             return Ok(());
@@ -41,20 +41,20 @@ pub(crate) async fn after_loss(
         Lost::Untold(report) if !rolls_back => {
             let ends = matches!(first, Some(Verb::Commit { .. }));
             if !ends {
-                client.lost = Some(Lost::Told);
+                client.lost = Some(Lost::ServerDescription);
             }
             let status = if ends { Status::Idle } else { Status::Failed };
             refuse(client, group, &report, status);
             return Ok(());
         }
-        Lost::Untold(_) | Lost::Told => {}
+        Lost::Untold(_) | Lost::ServerDescription => {}
     }
     let ends = rolls_back || matches!(first, Some(Verb::Commit { chain: false }));
     if ends && group.whole && group.texts == 1 {
         let around = (Status::Failed, Status::Idle);
         let ended = answer(worker, client, group, b"ROLLBACK\0", around);
-        if !ended.map_err(|e| End::Told(Box::new(protocol(&e))))? {
-            client.lost = Some(Lost::Told);
+        if !ended.map_err(|e| End::ServerDescription(Box::new(protocol(&e))))? {
+            client.lost = Some(Lost::ServerDescription);
         }
         return Ok(());
     }
@@ -65,7 +65,7 @@ pub(crate) async fn after_loss(
             "current transaction is aborted, commands ignored until end of transaction block",
         )
         .hint("End the transaction block with a ROLLBACK on its own.");
-        client.lost = Some(Lost::Told);
+        client.lost = Some(Lost::ServerDescription);
         refuse(client, group, &report, Status::Failed);
         return Ok(());
     }
@@ -92,12 +92,12 @@ pub(crate) async fn after_loss(
             let after = linked(worker, client, server.into(), &group, limits::RETRIES_MAX).await;
             *client.handle.linked.borrow_mut() = None;
             if after? != After::Done {
-                client.lost = Some(Lost::Told);
+                client.lost = Some(Lost::ServerDescription);
             }
             Ok(())
         }
         Err(report) => {
-            client.lost = Some(Lost::Told);
+            client.lost = Some(Lost::ServerDescription);
             refuse(client, group, &report, Status::Failed);
             Ok(())
         }
@@ -130,7 +130,7 @@ pub(crate) fn turn_away(worker: &Worker, client: &mut Client, group: &Group, rep
         }
     } else if group.opens {
         refuse(client, group, &report, Status::Failed);
-        client.lost = Some(Lost::Told);
+        client.lost = Some(Lost::ServerDescription);
     } else {
         refuse(client, group, &report, Status::Idle);
     }

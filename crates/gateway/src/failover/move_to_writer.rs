@@ -49,7 +49,7 @@ pub(crate) async fn goes_on(
     let (lacks, reads_only) = (needs == Needs::NewerData, client.only_reads.is_some());
     let rolled_back = roll_back(worker, client, &block, server, before).await;
     if client.is_pinned() {
-        return Err(End::Told(Box::new(stays(client))));
+        return Err(End::ServerDescription(Box::new(stays(client))));
     }
     let moved = match rolled_back {
         Err(gone) => Err(Box::new(server_lost::undone(&gone.sentence()))),

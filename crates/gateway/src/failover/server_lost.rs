@@ -188,9 +188,11 @@ pub(crate) async fn lost(
     };
     if !server.exchange.owes_client() {
         return match (pinned, in_block) {
-            (Some(because), _) => Err(End::Told(Box::new(session_lost(why, because, in_block)))),
+            (Some(because), _) => {
+                Err(End::ServerDescription(Box::new(session_lost(why, because, in_block))))
+            }
             (None, false) if sets || block.has_residue() => {
-                Err(End::Told(Box::new(session_lost(why, made, false))))
+                Err(End::ServerDescription(Box::new(session_lost(why, made, false))))
             }
             (None, true) => {
                 client.lost = Some(Lost::Untold(undone(why)));
@@ -232,7 +234,9 @@ pub(crate) async fn lost(
     {
         let held = std::mem::take(&mut client.held);
         client.end.out.extend_from_slice(&held);
-        return Err(End::Told(Box::new(session_and_work_lost(&outcome, why, because))));
+        return Err(End::ServerDescription(Box::new(session_and_work_lost(
+            &outcome, why, because,
+        ))));
     }
     answer_open_requests(client, &mut server, (&outcome, progress.leaves_block_open()), why);
     // Frees the connection's place in the pool before the wait for the client.
@@ -240,7 +244,7 @@ pub(crate) async fn lost(
     match stays {
         Some(because) => {
             let _ = client.end.drain().await;
-            Err(End::Told(Box::new(session_lost(why, because, false))))
+            Err(End::ServerDescription(Box::new(session_lost(why, because, false))))
         }
         None => Ok(After::Done),
     }
@@ -325,7 +329,7 @@ fn answer_open_requests(
         Outcome::Done(_) | Outcome::Undone | Outcome::Unknown => Status::Idle,
     };
     if status == Status::Failed {
-        client.lost = Some(Lost::Told);
+        client.lost = Some(Lost::ServerDescription);
     }
     let report = match outcome {
         Outcome::Done(tag) if is_single_statement(&owed) => {

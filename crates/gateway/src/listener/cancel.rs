@@ -51,10 +51,10 @@ pub(crate) async fn here(worker: &Rc<Worker>, key: &CancelKey) -> bool {
 pub(crate) async fn client(worker: &Rc<Worker>, handle: &Handle) -> bool {
     let linked = handle.linked.borrow().clone();
     match linked {
-        Some(linked) if !linked.reins.asks.get() => return sent(worker, &linked).await,
+        Some(linked) if !linked.control.asks.get() => return sent(worker, &linked).await,
         None if handle.state.get() == State::Waiting => {
             handle.cancelled.set(true);
-            handle.bell.ring();
+            handle.task_waker.ring();
         }
         Some(_) | None => {}
     }
@@ -70,16 +70,16 @@ pub(crate) fn statement(worker: &Rc<Worker>, linked: &Rc<Linked>) {
 /// serves no other client: the request would hit that client's statement. Returns whether it is
 /// surely done.
 pub(crate) fn sent(worker: &Rc<Worker>, linked: &Rc<Linked>) -> impl Future<Output = bool> + use<> {
-    linked.reins.cancels.set(linked.reins.cancels.get() + 1);
+    linked.control.cancels.set(linked.control.cancels.get() + 1);
     let (worker, linked) = (Rc::clone(worker), Rc::clone(linked));
     async move {
         let done = timeout(limits::CANCEL_WAIT, forward(&worker, &linked)).await.unwrap_or(false);
         if !done {
             tracing::debug!("closing a server connection: a cancel request may still reach it");
-            linked.reins.cancel_lost.set(true);
+            linked.control.cancel_lost.set(true);
         }
-        linked.reins.cancels.set(linked.reins.cancels.get() - 1);
-        linked.reins.wake();
+        linked.control.cancels.set(linked.control.cancels.get() - 1);
+        linked.control.wake();
         done
     }
 }

@@ -502,7 +502,7 @@ pub(crate) async fn client(
             let end = client_loop::serve(&worker, &mut client).await;
             sequences::leaves(&client);
             drop(place);
-            if let End::Told(report) = end {
+            if let End::ServerDescription(report) = end {
                 Box::pin(startup::say(&mut client.end, &report)).await;
             }
         }

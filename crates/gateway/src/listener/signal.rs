@@ -105,7 +105,7 @@ async fn terminate(worker: &Rc<Worker>, handle: &Handle) -> bool {
     let mut has_ended = true;
     if let Some(linked) = linked.filter(|_| handle.state.get() != State::Replicating) {
         // No other client may get the connection, even if its statement ends meanwhile.
-        linked.reins.cancel_lost.set(true);
+        linked.control.cancel_lost.set(true);
         let ended = timeout(limits::CANCEL_WAIT, end_process(worker, handle, &linked)).await;
         has_ended = ended == Ok(Some(true)) || cancel::sent(worker, &linked).await;
     }

@@ -24,7 +24,7 @@ use crate::listener::worker::Worker;
 use crate::listener::{authentication, cancel, login_settings, tls};
 use crate::metrics::counters::count;
 use crate::net::buffered_socket::{End, Io};
-use crate::net::wakeup::Bell;
+use crate::net::wakeup::TaskWaker;
 use crate::pool::account::Account;
 use crate::replication::wal_client;
 use crate::routing::read_only;
@@ -514,7 +514,7 @@ fn handle(
         killed: Cell::new(false),
         terminated: Cell::new(false),
         raise: Cell::new(false),
-        bell: Bell::default(),
+        task_waker: TaskWaker::default(),
     });
     worker.clients.borrow_mut().insert(handle.id, Rc::clone(&handle));
     if hello.of_follower != worker.view().follows.is_some() {

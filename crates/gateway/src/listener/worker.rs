@@ -24,7 +24,7 @@ use crate::listener::gateway::Shared;
 use crate::pool::account::Account;
 use crate::pool::accounts::Accounts;
 use crate::pool::connect;
-use crate::pool::server::{Part, Reins, Server};
+use crate::pool::server::{ConnectionControl, Part, Server};
 use crate::pool::thread_share::Share;
 use crate::routing::replay::Replays;
 use crate::session::client::{Handle, State};
@@ -36,7 +36,7 @@ type Looked = (Found, u64);
 
 /// A connection that is cut when its server's role in the cluster changes.
 struct Tracked {
-    reins: rc::Weak<Reins>,
+    control: rc::Weak<ConnectionControl>,
     part: Part,
     node: NodeId,
     here: bool,
@@ -266,16 +266,21 @@ impl Worker {
 
     /// Tracks a connection, to cut it when its server's role in the cluster changes.
     pub(crate) fn follow(&self, server: &Server) {
-        self.follow_reins(&server.reins, server.part, (server.node, server.here));
+        self.follow_reins(&server.control, server.part, (server.node, server.here));
     }
 
-    /// The same for a connection with these reins.
-    pub(crate) fn follow_reins(&self, reins: &Rc<Reins>, part: Part, (node, here): (NodeId, bool)) {
+    /// The same for a connection with these control.
+    pub(crate) fn follow_reins(
+        &self,
+        control: &Rc<ConnectionControl>,
+        part: Part,
+        (node, here): (NodeId, bool),
+    ) {
         let mut servers = self.servers.borrow_mut();
         if servers.len() >= limits::FOLLOWED_SWEPT {
-            servers.retain(|s| s.reins.strong_count() > 0);
+            servers.retain(|s| s.control.strong_count() > 0);
         }
-        servers.push(Tracked { reins: Rc::downgrade(reins), part, node, here });
+        servers.push(Tracked { control: Rc::downgrade(control), part, node, here });
     }
 
     /// Looks up a role; what is known may be [`limits::ROLE_AGE_MS`] old.
@@ -408,8 +413,8 @@ impl Worker {
             let Some(linked) = client.linked.borrow().clone() else { continue };
             match client.state.get() {
                 // A replication connection has no transaction whose end could be awaited.
-                State::Replicating => linked.reins.cut(),
-                State::Idle | State::Waiting | State::Active => linked.reins.wake(),
+                State::Replicating => linked.control.cut(),
+                State::Idle | State::Waiting | State::Active => linked.control.wake(),
             }
         }
     }
@@ -418,7 +423,7 @@ impl Worker {
     fn wake(&self, which: impl Fn(&Handle) -> bool) {
         for client in self.clients.borrow().values().filter(|client| which(client)) {
             if let Some(linked) = client.linked.borrow().as_ref() {
-                linked.reins.wake();
+                linked.control.wake();
             }
         }
     }
@@ -427,7 +432,7 @@ impl Worker {
     fn cut(&self, view: &View) {
         let local = self.world.local();
         self.servers.borrow_mut().retain(|s| {
-            let Some(reins) = s.reins.upgrade() else { return false };
+            let Some(control) = s.control.upgrade() else { return false };
             let over = match (s.part, s.here, &local) {
                 (Part::Writer(term), true, Some(local)) => local.gate.term() != Some(term),
                 (Part::Writer(term), ..) => view.term > term,
@@ -436,9 +441,9 @@ impl Worker {
             };
             let over = over || !s.here && view.lost.contains(&s.node);
             if over {
-                reins.cut();
+                control.cut();
             }
-            reins.set_silent(s.part == Part::Replica && view.silent.contains(&s.node));
+            control.set_silent(s.part == Part::Replica && view.silent.contains(&s.node));
             !over
         });
     }

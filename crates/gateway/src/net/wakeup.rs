@@ -5,9 +5,9 @@ use std::task::Waker;
 
 /// The waker of the task, if one waits.
 #[derive(Default)]
-pub(crate) struct Bell(Cell<Option<Waker>>);
+pub(crate) struct TaskWaker(Cell<Option<Waker>>);
 
-impl Bell {
+impl TaskWaker {
     /// Sets the task to wake.
     pub(crate) fn follow(&self, waker: &Waker) {
         // Mostly the same task as before.
@@ -43,10 +43,10 @@ mod tests {
     #[test]
     fn each_ring_wakes_the_task() {
         let woken = Arc::new(Woken(AtomicUsize::new(0)));
-        let bell = Bell::default();
-        bell.follow(&Waker::from(Arc::clone(&woken)));
-        bell.ring();
-        bell.ring();
+        let task_waker = TaskWaker::default();
+        task_waker.follow(&Waker::from(Arc::clone(&woken)));
+        task_waker.ring();
+        task_waker.ring();
         assert_eq!(woken.0.load(Relaxed), 2);
     }
 }

@@ -144,7 +144,7 @@ async fn waited(
         let acquired = acquiring.as_mut().poll(cx);
         if acquired.is_pending() {
             waited = true;
-            handle.bell.follow(cx.waker());
+            handle.task_waker.follow(cx.waker());
         }
         acquired
     });

@@ -15,7 +15,7 @@ use quorate_wire::{CancelKey, Startup};
 
 use crate::limits;
 use crate::net::buffered_socket::{End, Io, Scratch};
-use crate::net::wakeup::Bell;
+use crate::net::wakeup::TaskWaker;
 use crate::pool::connections::Place;
 use crate::pool::fence::Fence;
 use crate::relay::pending_answers::{Cuts, Exchange, Kind, Stop, Undo};
@@ -40,12 +40,12 @@ pub(crate) enum Part {
 
 /// The part of a connection that others can reach while it is in use.
 #[derive(Default)]
-pub(crate) struct Reins {
+pub(crate) struct ConnectionControl {
     /// The connection must end: its server's role in the cluster has changed.
     cut: Cell<bool>,
     /// The server's host has been silent for long: nobody waits for an answer that has not begun.
     silent: Cell<bool>,
-    bell: Bell,
+    task_waker: TaskWaker,
     /// Cancel requests under way. Until they are done, no other client gets the connection.
     pub(crate) cancels: Cell<u32>,
     /// A cancel request took too long, and may still arrive. So no other client gets the connection
@@ -55,7 +55,7 @@ pub(crate) struct Reins {
     pub(crate) asks: Cell<bool>,
 }
 
-impl Reins {
+impl ConnectionControl {
     pub(crate) fn is_cut(&self) -> bool {
         self.cut.get()
     }
@@ -78,12 +78,12 @@ impl Reins {
     }
 
     pub(crate) fn wake(&self) {
-        self.bell.ring();
+        self.task_waker.ring();
     }
 
-    /// Sets the task that [`Reins::wake`] wakes.
+    /// Sets the task that [`ConnectionControl::wake`] wakes.
     pub(crate) fn follow(&self, waker: &Waker) {
-        self.bell.follow(waker);
+        self.task_waker.follow(waker);
     }
 
     /// Waits until no cancel request is under way.
@@ -118,7 +118,7 @@ pub(crate) struct Server {
     /// Whether it is on this host.
     pub(crate) here: bool,
     pub(crate) fence: Option<Fence>,
-    pub(crate) reins: Rc<Reins>,
+    pub(crate) control: Rc<ConnectionControl>,
     pub(crate) key: CancelKey,
     /// The same parts for the client that uses it.
     pub(crate) linked: Rc<Linked>,
@@ -256,10 +256,16 @@ impl Server {
         here: bool,
         now: u64,
     ) -> Result<Self, Gone> {
-        let reins = Rc::<Reins>::default();
+        let control = Rc::<ConnectionControl>::default();
         let none = CancelKey { pid: 0, secret: Bytes::new() };
-        let linked =
-            Linked { reins: Rc::clone(&reins), key: none.clone(), node, here, part, opened: now };
+        let linked = Linked {
+            control: Rc::clone(&control),
+            key: none.clone(),
+            node,
+            here,
+            part,
+            opened: now,
+        };
         let mut server = Self {
             end: End::new(io),
             exchange: Exchange::default(),
@@ -267,7 +273,7 @@ impl Server {
             part,
             here,
             fence,
-            reins,
+            control,
             key: none,
             linked: Rc::new(linked),
             unasked: BytesMut::new(),
@@ -291,7 +297,7 @@ impl Server {
         server.end.drain().await?;
         server.greeted().await?;
         server.linked = Rc::new(Linked {
-            reins: Rc::clone(&server.reins),
+            control: Rc::clone(&server.control),
             key: server.key.clone(),
             node,
             here,
@@ -334,14 +340,14 @@ impl Server {
     /// Runs a query of the gateway's own, as a simple query. Nothing else may be under way. Cancel
     /// requests of the client do not hit it.
     pub(crate) async fn ask(&mut self, sql: &[u8]) -> Result<Answer, Gone> {
-        let reins = Rc::clone(&self.reins);
+        let control = Rc::clone(&self.control);
         let answered = async {
-            reins.uncancelled().await;
-            reins.asks.set(true);
+            control.uncancelled().await;
+            control.asks.set(true);
             self.asked(sql).await
         };
         let answer = tokio::time::timeout(limits::QUESTION_WAIT, answered).await;
-        reins.asks.set(false);
+        control.asks.set(false);
         answer.map_err(|_| Gone::Lost("the server does not answer the gateway".to_owned()))?
     }
 
@@ -440,10 +446,10 @@ impl Server {
     /// Reads once; whether the stream ended.
     pub(crate) async fn step(&mut self) -> Result<bool, Gone> {
         std::future::poll_fn(|cx| {
-            if self.reins.is_cut() || self.reins.is_silent() {
+            if self.control.is_cut() || self.control.is_silent() {
                 return Poll::Ready(Ok(true));
             }
-            self.reins.follow(cx.waker());
+            self.control.follow(cx.waker());
             let mut scratch = Scratch::take();
             let n = match self.end.io.poll_read(cx, &mut scratch) {
                 Poll::Pending => return Poll::Pending,
@@ -483,10 +489,10 @@ impl Server {
         self.exchange.is_quiet()
             && self.exchange.status == Status::Idle
             && self.end.out.is_empty()
-            && !self.reins.is_cut()
-            && !self.reins.is_silent()
-            && self.reins.cancels.get() == 0
-            && !self.reins.cancel_lost.get()
+            && !self.control.is_cut()
+            && !self.control.is_silent()
+            && self.control.cancels.get() == 0
+            && !self.control.cancel_lost.get()
             && !self.lasting
     }
 

@@ -174,7 +174,7 @@ async fn ask(
         let asked = match &asked {
             Some(asked) => asked,
             None => {
-                server.reins.follow(cx.waker());
+                server.control.follow(cx.waker());
                 asked.insert(request(cx, worker, client, server, &asks))
             }
         };
@@ -255,7 +255,7 @@ fn answered(
     server: &mut Server,
     parsed: bool,
 ) -> Poll<bool> {
-    if server.reins.is_cut() || server.reins.is_silent() || client.account.governed.get() {
+    if server.control.is_cut() || server.control.is_silent() || client.account.governed.get() {
         return Poll::Ready(false);
     }
     // A request to another node may still be partly unsent.

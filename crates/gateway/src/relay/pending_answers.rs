@@ -22,7 +22,7 @@ use crate::listener::login_settings::Wish;
 use crate::relay::result_limits::{Cap, TooLarge};
 use crate::routing::read_only;
 use crate::session::described_types;
-use crate::session::prepared_statements::{Described, Mine, Named, Statement};
+use crate::session::prepared_statements::{ClientStatement, Described, Named, Statement};
 use crate::world::Token;
 
 mod copy_data;
@@ -32,7 +32,7 @@ mod size_limit;
 mod whole;
 
 pub(crate) use cuts::{Cuts, SpareCuts};
-pub(crate) use descriptions::Told;
+pub(crate) use descriptions::ServerDescription;
 pub(crate) use whole::whole;
 
 /// The tag of ParameterStatus.
@@ -102,8 +102,8 @@ pub(crate) enum Undo {
     Closed(Rc<Statement>),
     /// The server has the statement, but the client does not.
     Parsed(Whose),
-    /// Nothing. The answer describes a statement: see [`Told`].
-    Told {
+    /// Nothing. The answer describes a statement: see [`ServerDescription`].
+    ServerDescription {
         statement: Rc<Statement>,
         name: Option<Box<[u8]>>,
         shared: Option<u64>,
@@ -111,7 +111,7 @@ pub(crate) enum Undo {
     /// The client still has the statement of this name.
     Close {
         name: Box<[u8]>,
-        mine: Mine,
+        mine: ClientStatement,
     },
     /// The client still has all these statements.
     CloseAll(Box<Named>),
@@ -152,7 +152,7 @@ pub(crate) struct Seen {
     /// Corrections for requests that the server did not execute.
     pub(crate) undo: Vec<Undo>,
     /// Descriptions of statements.
-    pub(crate) told: Vec<Told>,
+    pub(crate) told: Vec<ServerDescription>,
     /// A result is above the pool's limit: what to do about it.
     pub(crate) too_large: Option<TooLarge>,
     /// The server has dropped all its prepared statements, and is about to prepare these.
@@ -499,11 +499,11 @@ impl Exchange {
                 {
                     match done.undo {
                         Undo::Parse { statement, .. } => statement.proved.set(true),
-                        Undo::Told { statement, name, shared } => {
+                        Undo::ServerDescription { statement, name, shared } => {
                             let parameters = std::mem::take(&mut self.parameters);
                             let columns = described_types::mark(seen.unwrap_or_default());
                             let is = Rc::new(Described { parameters, columns });
-                            self.seen.told.push(Told { statement, name, shared, is });
+                            self.seen.told.push(ServerDescription { statement, name, shared, is });
                         }
                         _ => {}
                     }

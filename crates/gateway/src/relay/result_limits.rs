@@ -45,7 +45,7 @@ pub(crate) enum Stage {
     Beyond,
     /// The client has the error, and gets nothing more up to ReadyForQuery. `late`: the statement
     /// was complete by then.
-    Told { late: bool },
+    ServerDescription { late: bool },
     /// The gateway makes the transaction block fail.
     Failing,
 }

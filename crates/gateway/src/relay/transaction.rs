@@ -20,7 +20,7 @@ use crate::relay::prelude::Prelude;
 use crate::relay::stand_in::StandIn;
 use crate::relay::to_server::Up;
 use crate::session::client::{Client, State};
-use crate::session::prepared_statements::{Mine, Statement};
+use crate::session::prepared_statements::{ClientStatement, Statement};
 use crate::session::transaction_times::Micros;
 
 mod operator_limits;
@@ -120,9 +120,9 @@ pub(crate) struct Relay<'a> {
     pub(crate) names_open: bool,
     /// The client's statements before the guarded group, for the names that the group gives or
     /// frees.
-    pub(crate) names: Vec<(Box<[u8]>, Option<Mine>)>,
+    pub(crate) names: Vec<(Box<[u8]>, Option<ClientStatement>)>,
     /// The client's unnamed statement before the guarded group, if the group drops it.
-    unnamed: Option<Option<Mine>>,
+    unnamed: Option<Option<ClientStatement>>,
     /// The statement that was bound last, if running it frees names.
     pub(crate) frees: Option<Rc<Statement>>,
     /// Names of statements whose description here now counts for the client, too.
@@ -207,7 +207,7 @@ impl<'a> Relay<'a> {
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
         if !self.followed {
-            self.server.reins.follow(cx.waker());
+            self.server.control.follow(cx.waker());
             self.followed = true;
         }
         self.stamp = None;
@@ -224,8 +224,8 @@ impl<'a> Relay<'a> {
             && !self.client.end.stash.is_empty()
             && (!self.ahead.is_empty() || matches!(self.server.end.io, Io::Local(_)));
         loop {
-            let reins = &self.server.reins;
-            if reins.is_cut() || self.guarded && reins.is_silent() {
+            let control = &self.server.control;
+            if control.is_cut() || self.guarded && control.is_silent() {
                 return Poll::Ready(Event::Cut);
             }
             let down = match std::mem::take(&mut asks) {
@@ -282,7 +282,7 @@ impl<'a> Relay<'a> {
         }
         if self.cancelling {
             // The cancel request must not hit the next statement.
-            if self.server.reins.cancels.get() > 0 {
+            if self.server.control.cancels.get() > 0 {
                 return Ok(false);
             }
             self.cancelling = false;

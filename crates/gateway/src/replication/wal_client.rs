@@ -24,7 +24,7 @@ use crate::net::buffered_socket::End;
 use crate::nodes::stream_header;
 use crate::pool::account::Account;
 use crate::pool::accounts::AccountName;
-use crate::pool::server::{Part, Reins};
+use crate::pool::server::{ConnectionControl, Part};
 use crate::replication::wal_sender;
 use crate::session::client::{Handle, Linked, State};
 use crate::session::client_loop::CUT;
@@ -174,7 +174,7 @@ pub(crate) async fn serve(
         logged_in = log_in(worker, packet, key) => logged_in,
         () = left(end) => return None,
     };
-    let LoggedIn { server, writer, reins, greeting } = match logged_in {
+    let LoggedIn { server, writer, control, greeting } = match logged_in {
         Ok(logged_in) => logged_in,
         Err(report) => return Some(report),
     };
@@ -182,7 +182,7 @@ pub(crate) async fn serve(
     end.drain().await.ok()?;
     let server_key = greeting.key?;
     let linked = Rc::new(Linked {
-        reins,
+        control,
         key: server_key,
         node: writer.node,
         here: writer.here,
@@ -200,7 +200,7 @@ pub(crate) async fn serve(
         user = %account.user, database = %account.database, client = %Shown(handle.address),
         node = %writer.node, "a replication client connected"
     );
-    let said = splice(end, server, greeting.rest, &linked.reins).await;
+    let said = splice(end, server, greeting.rest, &linked.control).await;
     tracing::info!(
         user = %account.user, database = %account.database, client = %Shown(handle.address),
         "a replication client disconnected"
@@ -225,7 +225,7 @@ fn gone(why: &str) -> Report {
 struct LoggedIn {
     server: BoxStream,
     writer: Writer,
-    reins: Rc<Reins>,
+    control: Rc<ConnectionControl>,
     greeting: Greeting,
 }
 
@@ -254,8 +254,8 @@ async fn attempt(
     packet: &[u8],
     key: &CancelKey,
 ) -> Result<LoggedIn, Report> {
-    let reins = Rc::<Reins>::default();
-    worker.follow_reins(&reins, Part::Writer(writer.term), (writer.node, writer.here));
+    let control = Rc::<ConnectionControl>::default();
+    worker.follow_reins(&control, Part::Writer(writer.term), (writer.node, writer.here));
     let again = |why: String| Report::fatal("57P03", why).hint("Try again in a moment.");
     let mut server = stream(worker, writer).await.map_err(again)?;
     let lost = |_: std::io::Error| gone("the gateway lost the server");
@@ -264,7 +264,7 @@ async fn attempt(
     let greeted = timeout(limits::REPLICATION_LOGIN_WAIT, greeting(&mut server, key)).await;
     let late = |_| again("no standby holds the writer's latest WAL".to_owned());
     let greeting = greeted.map_err(late)?.map_err(lost)?;
-    Ok(LoggedIn { server, writer, reins, greeting })
+    Ok(LoggedIn { server, writer, control, greeting })
 }
 
 /// Waits until a waiting client has disconnected. Keeps what it sends meanwhile.
@@ -375,7 +375,7 @@ async fn splice(
     end: &mut End,
     server: BoxStream,
     early: BytesMut,
-    reins: &Reins,
+    control: &ConnectionControl,
 ) -> Option<Report> {
     let stash = std::mem::take(&mut end.stash);
     let (mut from_server, mut to_server) = tokio::io::split(server);
@@ -415,8 +415,8 @@ async fn splice(
         }
     };
     let cut = std::future::poll_fn(|cx| {
-        reins.follow(cx.waker());
-        if reins.is_cut() { Poll::Ready(()) } else { Poll::Pending }
+        control.follow(cx.waker());
+        if control.is_cut() { Poll::Ready(()) } else { Poll::Pending }
     });
     let why = tokio::select! {
         biased;

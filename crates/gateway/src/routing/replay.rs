@@ -99,7 +99,7 @@ pub(crate) async fn reach(
     // The last query may still be under way.
     tokio::task::spawn_local(async move {
         if let Ok(Ok(_)) = timeout(limits::FINISH_WAIT, server.settle()).await {
-            server.reins.asks.set(false);
+            server.control.asks.set(false);
             account.put(server);
         }
     });

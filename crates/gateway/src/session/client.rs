@@ -14,14 +14,14 @@ use crate::floors::Source;
 use crate::listener::login_settings::Known;
 use crate::metrics::route::{Because, Route};
 use crate::net::buffered_socket::End;
-use crate::net::wakeup::Bell;
+use crate::net::wakeup::TaskWaker;
 use crate::pool::account::{Account, Spec};
-use crate::pool::server::{Part, Reins, Server};
+use crate::pool::server::{ConnectionControl, Part, Server};
 use crate::read_options::{Directive, ReadOptions, consistency, milliseconds};
 use crate::relay::message_group::Peeked;
 use crate::routing::disk_full;
 use crate::routing::monotonic_reads::{Shown, Sighting, Unsure, Xid, farther};
-use crate::session::prepared_statements::{Described, Mine, Named, Statement};
+use crate::session::prepared_statements::{ClientStatement, Described, Named, Statement};
 use crate::session::sequences::Values;
 use crate::session::settings::{ENCODING, Settings};
 use crate::session::transaction_times::Micros;
@@ -59,7 +59,7 @@ pub(crate) struct Handle {
     /// The floor under `synchronous_commit` has changed since the session's settings were made.
     pub(crate) raise: Cell<bool>,
     /// Wakes the session while it waits for its client.
-    pub(crate) bell: Bell,
+    pub(crate) task_waker: TaskWaker,
 }
 
 impl Handle {
@@ -67,9 +67,9 @@ impl Handle {
     pub(crate) fn cut(&self) {
         self.killed.set(true);
         if let Some(linked) = self.linked.borrow().as_ref() {
-            linked.reins.cut();
+            linked.control.cut();
         }
-        self.bell.ring();
+        self.task_waker.ring();
     }
 }
 
@@ -84,7 +84,7 @@ pub(crate) enum State {
 
 /// A server connection that a client uses.
 pub(crate) struct Linked {
-    pub(crate) reins: Rc<Reins>,
+    pub(crate) control: Rc<ConnectionControl>,
     pub(crate) key: quorate_wire::CancelKey,
     pub(crate) node: quorate_core::NodeId,
     pub(crate) here: bool,
@@ -182,7 +182,7 @@ pub(crate) enum Lost {
     /// The client has yet to get this error.
     Untold(quorate_wire::backend::Report),
     /// The client got the error, and has yet to end the block.
-    Told,
+    ServerDescription,
 }
 
 impl Client {
@@ -371,13 +371,13 @@ impl Client {
     }
 
     /// Drops its unnamed statement, and returns it.
-    pub(crate) fn drops_unnamed(&mut self) -> Option<Mine> {
+    pub(crate) fn drops_unnamed(&mut self) -> Option<ClientStatement> {
         let told = self.unnamed_told.take();
-        self.unnamed.take().map(|statement| Mine { statement, told })
+        self.unnamed.take().map(|statement| ClientStatement { statement, told })
     }
 
     /// Restores its unnamed statement.
-    pub(crate) fn has_unnamed(&mut self, mine: Option<Mine>) {
+    pub(crate) fn has_unnamed(&mut self, mine: Option<ClientStatement>) {
         let (statement, told) = mine.map(|mine| (mine.statement, mine.told)).unzip();
         (self.unnamed, self.unnamed_told) = (statement, told.flatten());
     }

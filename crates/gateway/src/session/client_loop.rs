@@ -45,7 +45,7 @@ pub(crate) enum End {
     /// The client left.
     Left,
     /// The client gets this error, and the connection is closed.
-    Told(Box<Report>),
+    ServerDescription(Box<Report>),
     /// The connection is closed without an error, because the client has got half a message.
     Cut,
 }
@@ -57,10 +57,10 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client) -> End {
         let group = match next(worker, client).await {
             Ok(Some(group)) => group,
             Ok(None) => return End::Left,
-            Err(error) => return End::Told(Box::new(protocol(&error))),
+            Err(error) => return End::ServerDescription(Box::new(protocol(&error))),
         };
         if client.handle.killed.get() {
-            return End::Told(Box::new(last_word(worker, &client.handle)));
+            return End::ServerDescription(Box::new(last_word(worker, &client.handle)));
         }
         let served = if client.lost.is_some() {
             Box::pin(after_loss(worker, client, &group)).await
@@ -114,7 +114,7 @@ async fn next(worker: &Rc<Worker>, client: &mut Client) -> Result<Option<Group>,
             let mut scratch = Scratch::take();
             match client.end.io.poll_read(cx, &mut scratch) {
                 Poll::Pending => {
-                    client.handle.bell.follow(cx.waker());
+                    client.handle.task_waker.follow(cx.waker());
                     Poll::Pending
                 }
                 Poll::Ready(Ok(n)) => {
@@ -138,7 +138,7 @@ async fn heard(client: &mut Client) -> std::io::Result<bool> {
         if client.handle.killed.get() {
             return Poll::Ready(Ok(false));
         }
-        client.handle.bell.follow(cx.waker());
+        client.handle.task_waker.follow(cx.waker());
         client.end.poll_drain(cx).map_ok(|()| true)
     })
     .await
@@ -266,7 +266,7 @@ async fn once(
     refused: bool,
 ) -> Result<After, End> {
     if client.handle.killed.get() {
-        return Err(End::Told(Box::new(last_word(worker, &client.handle))));
+        return Err(End::ServerDescription(Box::new(last_word(worker, &client.handle))));
     }
     if let Some(report) = group.directive.and_then(Directive::trouble) {
         turn_away(worker, client, group, report);
@@ -275,7 +275,9 @@ async fn once(
     if group.only_prepares {
         let statements = &mut worker.statements.borrow_mut();
         let done = message_group::prepared(client, statements, group);
-        return done.map(|()| After::Done).map_err(|e| End::Told(Box::new(protocol(&e))));
+        return done
+            .map(|()| After::Done)
+            .map_err(|e| End::ServerDescription(Box::new(protocol(&e))));
     }
     let begun = match begun {
         Some(begun) if !begun.ahead.is_empty() => begun,
@@ -373,7 +375,9 @@ pub(crate) async fn linked(
                     }
                     Ok(cleanup::Next::Keep) if !on_writer || reads_only => {
                         drop(server);
-                        return Err(End::Told(Box::new(move_to_writer::stays(client))));
+                        return Err(End::ServerDescription(Box::new(move_to_writer::stays(
+                            client,
+                        ))));
                     }
                     Ok(cleanup::Next::Keep) => {
                         // Settings that were reset return to this client's login values.
@@ -412,7 +416,9 @@ pub(crate) async fn linked(
             }
             Event::Hold => hold(&relay).await,
             Event::Prelude => Box::pin(relay.run_prelude()).await,
-            Event::Signalled => Box::pin(relay.pass_signals_on()).await.map_err(End::Told)?,
+            Event::Signalled => {
+                Box::pin(relay.pass_signals_on()).await.map_err(End::ServerDescription)?
+            }
             Event::CancelledWait(len) => {
                 tracing::info!(
                     "PostgreSQL cancelled a commit's wait for standbys: the gateway answers the \
@@ -435,7 +441,7 @@ pub(crate) async fn linked(
                 let report =
                     report.map_or_else(|| last_word(worker, &client.handle), login_settings::fatal);
                 Box::pin(leave(worker, client, server)).await;
-                return Err(End::Told(Box::new(report)));
+                return Err(End::ServerDescription(Box::new(report)));
             }
             Event::Elsewhere(needs) => {
                 return Box::pin(move_to_writer::goes_on(worker, client, server, needs)).await;
@@ -461,12 +467,12 @@ pub(crate) async fn linked(
             }
             Event::ClientBroken(error) => {
                 drop(server);
-                return Err(End::Told(Box::new(protocol(&error))));
+                return Err(End::ServerDescription(Box::new(protocol(&error))));
             }
             Event::ServerLost(_) | Event::Cut
                 if relay.client.handle.terminated.get() && !relay.server.exchange.is_inside() =>
             {
-                return Err(End::Told(Box::new(last_word(worker, &client.handle))));
+                return Err(End::ServerDescription(Box::new(last_word(worker, &client.handle))));
             }
             Event::ServerLost(_) | Event::Cut => {
                 if relay.server.pooled && matches!(event, Event::ServerLost(_)) {

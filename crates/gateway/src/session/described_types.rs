@@ -15,7 +15,7 @@ use bytes::{BufMut, BytesMut};
 use quorate_wire::backend::ERROR;
 use quorate_wire::frame::{HEADER, body_len, put, take_cstr};
 
-use crate::relay::pending_answers::{Kind, Told, Undo, Whose};
+use crate::relay::pending_answers::{Kind, ServerDescription, Undo, Whose};
 use crate::relay::transaction::Relay;
 use crate::session::prepared_statements::Statement;
 
@@ -155,7 +155,7 @@ impl Relay<'_> {
     /// the client's name, if the statement was prepared for the client.
     pub(crate) fn describe_shared(&mut self, statement: &Rc<Statement>, name: Option<Box<[u8]>>) {
         let shared = Some(self.server.prepared.made(statement));
-        let undo = Undo::Told { statement: Rc::clone(statement), name, shared };
+        let undo = Undo::ServerDescription { statement: Rc::clone(statement), name, shared };
         self.server.exchange.sent(Kind::DescribeStatement, true, undo);
         put(&mut self.server.end.out, b'D', |out| {
             out.put_u8(b'S');
@@ -165,7 +165,7 @@ impl Relay<'_> {
     }
 
     /// Stores a description from the server.
-    pub(crate) fn told(&mut self, told: &Told) {
+    pub(crate) fn told(&mut self, told: &ServerDescription) {
         if let Some(made) = told.shared {
             self.server.prepared.tell(&told.statement, made, &told.is);
         }

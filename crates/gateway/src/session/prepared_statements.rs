@@ -142,7 +142,7 @@ impl Statements {
 
 /// A statement that a client has.
 #[derive(Debug, Clone)]
-pub(crate) struct Mine {
+pub(crate) struct ClientStatement {
     pub(crate) statement: Rc<Statement>,
     /// Its description, if the client got one.
     pub(crate) told: Option<Rc<Described>>,
@@ -151,7 +151,7 @@ pub(crate) struct Mine {
 /// The statements that a client has by name.
 #[derive(Debug, Default)]
 pub(crate) struct Named {
-    known: HashMap<Box<[u8]>, Mine>,
+    known: HashMap<Box<[u8]>, ClientStatement>,
     /// The bytes of statements that are too long for the gateway to keep. Only the client's server
     /// has these.
     long: HashMap<Box<[u8]>, usize>,
@@ -161,7 +161,7 @@ pub(crate) struct Named {
 }
 
 impl Named {
-    pub(crate) fn get(&self, name: &[u8]) -> Option<&Mine> {
+    pub(crate) fn get(&self, name: &[u8]) -> Option<&ClientStatement> {
         self.known.get(name)
     }
 
@@ -185,7 +185,7 @@ impl Named {
     }
 
     pub(crate) fn insert(&mut self, name: Box<[u8]>, statement: Rc<Statement>) {
-        self.put_back(name, Mine { statement, told: None });
+        self.put_back(name, ClientStatement { statement, told: None });
     }
 
     /// Counts a statement that only the server keeps. False if the name is taken.
@@ -204,7 +204,7 @@ impl Named {
     }
 
     /// Restores a statement whose removal was not carried out.
-    pub(crate) fn put_back(&mut self, name: Box<[u8]>, mine: Mine) {
+    pub(crate) fn put_back(&mut self, name: Box<[u8]>, mine: ClientStatement) {
         self.remove(&name);
         self.bytes += name.len() + mine.statement.parse_len();
         self.known.insert(name, mine);
@@ -232,7 +232,7 @@ impl Named {
         }
     }
 
-    pub(crate) fn remove(&mut self, name: &[u8]) -> Option<Mine> {
+    pub(crate) fn remove(&mut self, name: &[u8]) -> Option<ClientStatement> {
         self.remove_long(name);
         let mine = self.known.remove(name)?;
         self.bytes -= name.len() + mine.statement.parse_len();
@@ -240,7 +240,7 @@ impl Named {
     }
 
     /// All there are, by name.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Box<[u8]>, &Mine)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Box<[u8]>, &ClientStatement)> {
         self.known.iter()
     }
 

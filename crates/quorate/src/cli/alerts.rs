@@ -10,7 +10,7 @@ use quorate_api::alerts::{
     AlertList, Alerts, Silence, SilenceRequest, Unsilence, UnsilenceRequest,
 };
 use quorate_api::cluster::NodeQuery;
-use quorate_api::status::{Stage, Told};
+use quorate_api::status::{AlertStatus, Stage};
 use quorate_core::alert::{RULES, Rule};
 use quorate_core::human_readable::{clock, seconds, table};
 use quorate_core::visible;
@@ -105,7 +105,7 @@ async fn list(global: &Global) -> Result<()> {
 }
 
 /// Alerts as a table.
-pub fn picture(alerts: &[Told]) -> String {
+pub fn picture(alerts: &[AlertStatus]) -> String {
     let head = ["STATE", "SEVERITY", "ALERT", "ABOUT", "SINCE", "WHAT"];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
     for told in alerts {
@@ -129,7 +129,7 @@ pub fn picture(alerts: &[Told]) -> String {
 }
 
 /// The commands that print the runbooks of the firing alerts, each once.
-fn runbook_commands(alerts: &[Told]) -> String {
+fn runbook_commands(alerts: &[AlertStatus]) -> String {
     let firing = alerts.iter().filter(|told| told.stage == Stage::Firing);
     let rules: BTreeSet<Rule> = firing.map(|told| told.alert.key.rule).collect();
     rules.into_iter().map(|rule| format!("-> {}\n", runbooks::command(rule))).collect()
@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     fn each_firing_alert_shows_its_runbook_once() {
-        let told = |rule, subject: &str, stage| Told {
+        let told = |rule, subject: &str, stage| AlertStatus {
             stage,
             alert: Alert {
                 key: Key { rule, subject: subject.to_owned() },

@@ -6,8 +6,9 @@ use quorate_api::copies::{
     AssignCopyTask, ComparedTable, Copies, CopyComparison, CopyComparisonRequest, CopyReport,
     CopyTaskRequest, StartCopy, StartCopyRequest,
 };
+use quorate_core::Secret;
 use quorate_core::because::list;
-use quorate_core::copies::{ChosenTable, Secret, SwitchOptions, Task};
+use quorate_core::copies::{ChosenTable, SwitchOptions, Task};
 use quorate_sql::Conninfo;
 
 use super::api_client::{Failure, call};

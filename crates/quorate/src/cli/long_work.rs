@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use quorate_api::Endpoint;
-use quorate_api::copies::{Checked, Progress};
+use quorate_api::copies::{Checked, ProgressReport};
 use quorate_core::human_readable::seconds;
 use quorate_core::visible;
 
@@ -23,14 +23,14 @@ const PROBLEM_MAX: Duration = Duration::from_secs(15);
 /// Asks until `pending` finds no more work in the answer, and returns that answer.
 pub(super) async fn wait<E: Endpoint<Request = ()>>(
     global: &Global,
-    pending: impl Fn(&E::Response) -> Option<Progress>,
+    pending: impl Fn(&E::Response) -> Option<ProgressReport>,
 ) -> Result<E::Response> {
     let begun = Instant::now();
     let (mut answered, mut fine, mut shown) = (begun, begun, (String::new(), begun));
     loop {
         match api_client::call::<E>(global, ()).await {
             Ok(answer) => {
-                let Some(Progress { step, problem, .. }) = pending(&answer) else {
+                let Some(ProgressReport { step, problem, .. }) = pending(&answer) else {
                     return Ok(answer);
                 };
                 answered = Instant::now();
@@ -93,7 +93,7 @@ pub(super) fn print(global: &Global, answer: &impl serde::Serialize, text: &str)
 }
 
 /// A sentence about the pause of a switch, if it was measured.
-pub(super) fn pause(progress: &Progress) -> String {
+pub(super) fn pause(progress: &ProgressReport) -> String {
     progress
         .pause_ms
         .map(|ms| format!(" Writes paused for {}.", seconds(Duration::from_millis(ms))))

@@ -5,14 +5,14 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::Subcommand;
 use quorate_api::Endpoint;
-use quorate_api::copies::{Checked, Progress};
+use quorate_api::copies::{Checked, ProgressReport};
 use quorate_api::documents::{DocumentRequest, SetDocument};
 use quorate_api::shards::{
     CreateShards, CreateShardsRequest, GroupReport, JoinShards, JoinShardsRequest, LeaveShards,
     Readiness, RemoveWorker, RemoveWorkerRequest, ResumeShards, ResumeShardsRequest, ShardGroups,
     ShardsPoint, ShardsPointRequest, ShardsToken,
 };
-use quorate_core::copies::Secret;
+use quorate_core::Secret;
 use quorate_core::human_readable::table;
 use quorate_core::shards::{COORDINATOR, Stage};
 
@@ -229,7 +229,11 @@ async fn settled(global: &Global, name: &str, stays: bool) -> Result<()> {
             Some(facts) if !stays => format!("moving the shards of {name}: {} left", facts.shards),
             _ => format!("waiting for group {name}"),
         };
-        Some(Progress { step: Some(step), problem: group.problem.clone(), ..Progress::default() })
+        Some(ProgressReport {
+            step: Some(step),
+            problem: group.problem.clone(),
+            ..ProgressReport::default()
+        })
     })
     .await?;
     show(global, &all);

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
-use quorate_api::copies::Progress;
+use quorate_api::copies::ProgressReport;
 use quorate_api::streams::{
     AddStreamTables, AddTablesRequest, CreateStream, CreateStreamRequest, DropStream,
     MoveStreamWebhook, MoveWebhookRequest, ParkedEvent, ParkedEventsRequest, ParkedStreamEvents,
     ResetStream, RotateStreamSecret, StreamName, StreamReport, StreamSecret, StreamState, Streams,
 };
+use quorate_core::Secret;
 use quorate_core::because::list;
-use quorate_core::copies::Secret;
 use quorate_core::human_readable::{bytes, seconds, table};
 use quorate_core::slots::DropPolicy;
 use quorate_core::streams::Format;
@@ -287,7 +287,7 @@ async fn leave(global: &Global, name: &str, state: StreamState) -> Result<Option
     let pending = |all: &Vec<StreamReport>| {
         let report = all.iter().find(|it| it.name == name && it.state == state)?;
         let step = report.step.as_ref().map(|step| format!("the writer {step}"));
-        Some(Progress { step, problem: report.problem.clone(), ..Progress::default() })
+        Some(ProgressReport { step, problem: report.problem.clone(), ..ProgressReport::default() })
     };
     Ok(wait::<Streams>(global, pending).await?.into_iter().find(|it| it.name == name))
 }

@@ -11,7 +11,7 @@ use quorate_core::drill::{Drill, Effect, Millis};
 use quorate_core::state::NodeKind;
 use quorate_core::status::Doing;
 use quorate_core::{NodeId, Policy};
-use quorate_scenario::{Condition, Deed, Expectation, Step, Who};
+use quorate_scenario::{Condition, Expectation, ScenarioAction, Step, Who};
 
 /// How long a lost or isolated node stays away after another node became the writer.
 const AWAY: Duration = Duration::from_secs(3);
@@ -212,52 +212,52 @@ impl HealthyCluster<'_> {
             Drill::Switchover => {
                 let to = self.standbys[0];
                 vec![
-                    Step::Do(Deed::Switchover(Some(to))),
+                    Step::Do(ScenarioAction::Switchover(Some(to))),
                     Step::WaitUntil(Condition::Writer(vec![to])),
                     whole,
                 ]
             }
             Drill::WriterCrash => vec![
-                Step::Do(Deed::KillPostgres(who)),
+                Step::Do(ScenarioAction::KillPostgres(who)),
                 Step::WaitUntil(Condition::AnyWriter),
                 whole,
             ],
             Drill::HostLoss => vec![
-                Step::Do(Deed::Lose(who)),
+                Step::Do(ScenarioAction::Lose(who)),
                 next,
                 Step::Wait(AWAY),
-                Step::Do(Deed::Start(who)),
+                Step::Do(ScenarioAction::Start(who)),
                 whole,
             ],
             Drill::Partition => {
                 let others = self.status.nodes.keys().copied().filter(|n| *n != victim);
                 vec![
-                    Step::Do(Deed::Partition(vec![[victim].into(), others.collect()])),
+                    Step::Do(ScenarioAction::Partition(vec![[victim].into(), others.collect()])),
                     next,
                     Step::Wait(AWAY),
-                    Step::Do(Deed::Heal),
+                    Step::Do(ScenarioAction::Heal),
                     Step::WaitUntil(Condition::Follows(victim)),
                     whole,
                 ]
             }
             Drill::ReplicaLag => vec![
-                Step::Do(Deed::PauseReplay(who)),
+                Step::Do(ScenarioAction::PauseReplay(who)),
                 Step::Wait(IDLE),
-                Step::Do(Deed::ResumeReplay(who)),
+                Step::Do(ScenarioAction::ResumeReplay(who)),
                 whole,
                 still,
             ],
             Drill::SlotPileUp => vec![
-                Step::Do(Deed::OpenSlot(who)),
+                Step::Do(ScenarioAction::OpenSlot(who)),
                 Step::Wait(IDLE),
-                Step::Do(Deed::DropSlot(who)),
+                Step::Do(ScenarioAction::DropSlot(who)),
                 still,
             ],
             Drill::ConsensusLeaderLoss => {
                 vec![
-                    Step::Do(Deed::Mute(who)),
+                    Step::Do(ScenarioAction::Mute(who)),
                     Step::Wait(MUTE),
-                    Step::Do(Deed::Heal),
+                    Step::Do(ScenarioAction::Heal),
                     whole,
                     still,
                 ]

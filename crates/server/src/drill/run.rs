@@ -18,7 +18,7 @@ use quorate_api::status::{ClusterStatus, serving};
 use quorate_core::drill::{self, Course, Drill, Measures, Reconnected, Record};
 use quorate_core::state::Change;
 use quorate_core::{Answer, NodeId, Term};
-use quorate_scenario::{Condition, Deed, Expectation, Step, Who};
+use quorate_scenario::{Condition, Expectation, ScenarioAction, Step, Who};
 use tokio::sync::watch;
 
 use super::canary::{self, Canary, Credentials};
@@ -198,16 +198,16 @@ impl Run {
 
     async fn step(&mut self, step: &Step, canary: &Canary, eyes: &Watch) -> Result<(), Stop> {
         match step {
-            Step::Do(deed) => {
-                let marked = self.hurt.is_none() || is_healing(deed);
+            Step::Do(action) => {
+                let marked = self.hurt.is_none() || is_healing(action);
                 self.note(&step.to_string(), marked);
-                if is_healing(deed) {
+                if is_healing(action) {
                     self.replaced |= eyes.seen().replaced;
                 }
                 if self.hurt.is_none() {
                     self.hurt = Some(Instant::now());
                 }
-                self.perform(deed).await.map_err(|e| Stop::Trouble(format!("{step}: {e:#}")))
+                self.perform(action).await.map_err(|e| Stop::Trouble(format!("{step}: {e:#}")))
             }
             Step::Wait(time) => {
                 self.note(&step.to_string(), false);
@@ -299,21 +299,24 @@ impl Run {
         at.saturating_duration_since(self.began).as_millis() as u64
     }
 
-    async fn perform(&mut self, deed: &Deed) -> Result<()> {
-        let (who, fault) = match deed {
-            Deed::KillPostgres(who) => (*who, Fault::KillPostgres),
-            Deed::Lose(who) => (*who, Fault::Lose),
-            Deed::Mute(who) => (*who, Fault::Mute),
-            Deed::PauseReplay(who) => (*who, Fault::PauseReplay),
-            Deed::OpenSlot(who) => (*who, Fault::OpenSlot),
-            Deed::Partition(_) => (Who::Node(self.plan.victim), Fault::Isolate),
-            Deed::Switchover(to) => return self.switch_over(*to).await,
-            Deed::Heal | Deed::Start(_) | Deed::ResumeReplay(_) | Deed::DropSlot(_) => {
+    async fn perform(&mut self, action: &ScenarioAction) -> Result<()> {
+        let (who, fault) = match action {
+            ScenarioAction::KillPostgres(who) => (*who, Fault::KillPostgres),
+            ScenarioAction::Lose(who) => (*who, Fault::Lose),
+            ScenarioAction::Mute(who) => (*who, Fault::Mute),
+            ScenarioAction::PauseReplay(who) => (*who, Fault::PauseReplay),
+            ScenarioAction::OpenSlot(who) => (*who, Fault::OpenSlot),
+            ScenarioAction::Partition(_) => (Who::Node(self.plan.victim), Fault::Isolate),
+            ScenarioAction::Switchover(to) => return self.switch_over(*to).await,
+            ScenarioAction::Heal
+            | ScenarioAction::Start(_)
+            | ScenarioAction::ResumeReplay(_)
+            | ScenarioAction::DropSlot(_) => {
                 return self.heal().await;
             }
             other => bail!("drills cannot do this step: {other}"),
         };
-        let Who::Node(node) = who else { bail!("the step must name its node: {deed}") };
+        let Who::Node(node) = who else { bail!("the step must name its node: {action}") };
         self.hurt_nodes.insert(node);
         self.request::<BeginFault>(node, &FaultRequest { fault }).await.map(drop)
     }
@@ -488,6 +491,12 @@ impl Run {
     }
 }
 
-fn is_healing(deed: &Deed) -> bool {
-    matches!(deed, Deed::Heal | Deed::Start(_) | Deed::ResumeReplay(_) | Deed::DropSlot(_))
+fn is_healing(action: &ScenarioAction) -> bool {
+    matches!(
+        action,
+        ScenarioAction::Heal
+            | ScenarioAction::Start(_)
+            | ScenarioAction::ResumeReplay(_)
+            | ScenarioAction::DropSlot(_)
+    )
 }

@@ -1,6 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_api::status::Told;
+use quorate_api::status::AlertStatus;
 use quorate_core::alert::{Alert, Key, RULES, Rule, Severity};
 use quorate_core::slots::{Disk, DiskStanding};
 use quorate_core::status::Lag;
@@ -22,7 +22,7 @@ fn snapshot() -> Snapshot {
     n2.status.as_mut().unwrap().disk_ms = Some(3);
     let key = Key { rule: Rule::LagOverContract, subject: "n2".to_owned() };
     let alert = Alert { key, severity: Severity::Warning, since: 1, sentence: "late".to_owned() };
-    status.alerts.push(Told { stage: Stage::Firing, alert, silence: None });
+    status.alerts.push(AlertStatus { stage: Stage::Firing, alert, silence: None });
     status.backups = Some(quorate_fixture::backups());
     status.region = Some(quorate_fixture::region());
     let mut account = AccountMetrics {

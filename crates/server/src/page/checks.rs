@@ -4,13 +4,13 @@ use axum::http::StatusCode;
 use maud::{Markup, html};
 use quorate_advisor::review::{Item, Verdict};
 use quorate_advisor::runbooks;
-use quorate_api::status::{Stage, Told};
+use quorate_api::status::{AlertStatus, Stage};
 
 use crate::markup::Head::Text;
 use crate::markup::{Level, head, moment, plain, prose, tag, wide};
 
 /// Firing, silenced and pending alerts.
-pub(super) fn alerts(alerts: &[Told]) -> Markup {
+pub(super) fn alerts(alerts: &[AlertStatus]) -> Markup {
     if alerts.is_empty() {
         return html! { p { (tag(Level::Good, "ok")) " No alert is firing." } };
     }
@@ -23,7 +23,7 @@ pub(super) fn alerts(alerts: &[Told]) -> Markup {
     wide("Alerts", &table)
 }
 
-fn row(told: &Told) -> Markup {
+fn row(told: &AlertStatus) -> Markup {
     let alert = &told.alert;
     html! { tr {
         th scope="row" data-label="Alert" {

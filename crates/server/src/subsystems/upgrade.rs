@@ -15,7 +15,7 @@ use quorate_api::upgrade::{
 use quorate_core::finding::Finding;
 use quorate_link::{Incoming, Kind};
 use quorate_sql::Error;
-use quorate_upgrade::{Watched, check, commands};
+use quorate_upgrade::{UpgradeProgress, check, commands};
 use tokio::net::UnixStream;
 
 use super::on_writer::on_writer;
@@ -30,18 +30,18 @@ const AREA: &str = "upgrade";
 
 pub(super) struct Upgrades {
     node: Arc<Node>,
-    watched: Arc<Watched>,
+    upgrade_progress: Arc<UpgradeProgress>,
     /// The writer's last report.
     shown: Memo<UpgradeReport>,
 }
 
 impl Upgrades {
     pub(super) fn new(node: &Arc<Node>) -> Self {
-        Self { node: Arc::clone(node), watched: Arc::default(), shown: Memo::default() }
+        Self { node: Arc::clone(node), upgrade_progress: Arc::default(), shown: Memo::default() }
     }
 
     fn report(&self) -> Option<UpgradeReport> {
-        commands::report(&self.node.parts.consensus.state(), &self.watched)
+        commands::report(&self.node.parts.consensus.state(), &self.upgrade_progress)
     }
 }
 
@@ -49,7 +49,7 @@ impl Subsystem for Upgrades {
     fn start(self: Arc<Self>) {
         quorate_tasks::spawn(
             "upgrade",
-            quorate_upgrade::run(Arc::clone(&self.node), Arc::clone(&self.watched)),
+            quorate_upgrade::run(Arc::clone(&self.node), Arc::clone(&self.upgrade_progress)),
         );
     }
 

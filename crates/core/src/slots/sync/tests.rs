@@ -68,8 +68,8 @@ fn record(term: u64, writer: &str) -> SlotRecord {
     SlotRecord { term: Term(term), node: node(writer), confirmed, gap: None, since: None }
 }
 
-fn word(consumer: u64) -> SlotsWord {
-    SlotsWord { confirmed: one(Lsn(consumer)), carry: one(origin()), ..SlotsWord::default() }
+fn word(consumer: u64) -> SlotsSummary {
+    SlotsSummary { confirmed: one(Lsn(consumer)), carry: one(origin()), ..SlotsSummary::default() }
 }
 
 fn one<T>(of: T) -> BTreeMap<String, T> {
@@ -81,7 +81,7 @@ struct Standby {
     authority: Authority,
     specs: BTreeMap<String, SlotSpec>,
     records: BTreeMap<String, SlotRecord>,
-    word: Option<SlotsWord>,
+    word: Option<SlotsSummary>,
     slots: Vec<Slot>,
     notes: BTreeMap<String, Note>,
     making: Option<&'static str>,
@@ -391,7 +391,7 @@ impl World {
         let authority = authority(self.reigns.clone());
         let shown = self.shown(s);
         let has = self.slots[w].is_some();
-        let word = self.heard[s].map(|c| SlotsWord {
+        let word = self.heard[s].map(|c| SlotsSummary {
             carry: if has { one(origin()) } else { BTreeMap::new() },
             ..word(c)
         });

@@ -18,11 +18,11 @@ const PART: Part = Part::Writer(Term(1));
 fn server(place: Place) -> Box<Server> {
     let (io, _) = tokio::io::duplex(1);
     let key = CancelKey { pid: 0, secret: Bytes::new() };
-    let reins = Rc::default();
+    let control = Rc::default();
     let node = NodeId::default();
-    let reins_of = Rc::clone(&reins);
+    let reins_of = Rc::clone(&control);
     let linked =
-        Linked { reins: reins_of, key: key.clone(), node, here: false, part: PART, opened: 0 };
+        Linked { control: reins_of, key: key.clone(), node, here: false, part: PART, opened: 0 };
     Box::new(Server {
         end: End::new(Io::Far(Box::new(io))),
         exchange: Exchange::default(),
@@ -30,7 +30,7 @@ fn server(place: Place) -> Box<Server> {
         part: PART,
         here: false,
         fence: None,
-        reins,
+        control,
         key,
         linked: Rc::new(linked),
         unasked: bytes::BytesMut::new(),
@@ -209,7 +209,7 @@ fn a_late_cancel_request_does_not_hit_the_next_client() {
     let mut crowd = Crowd::new(1);
     crowd.arrive();
     crowd.look();
-    crowd.holding[0].reins.cancel_lost.set(true);
+    crowd.holding[0].control.cancel_lost.set(true);
     let server = crowd.holding.remove(0);
     crowd.pool.put(server);
     assert_eq!(crowd.pool.counts(), (0, 0, 0), "it is closed");

@@ -6,7 +6,7 @@ use std::task::Poll;
 use std::time::Instant;
 
 use super::{Full, Had, Place, Pool};
-use crate::net::wakeup::Bell;
+use crate::net::wakeup::TaskWaker;
 use crate::pool::server::{Part, Server};
 use crate::session::sequences::Kept;
 use crate::session::settings::Settings;
@@ -14,7 +14,7 @@ use crate::session::settings::Settings;
 /// A client that waits for a connection.
 pub(super) struct Waiter {
     given: Cell<Option<Given>>,
-    bell: Bell,
+    task_waker: TaskWaker,
     /// When it began to wait for any server, in milliseconds of the worker's clock. This decides
     /// whose turn it is.
     turn: u64,
@@ -60,7 +60,7 @@ impl Pool {
             let (since, _) = *came.get_or_insert_with(|| (now(), Instant::now()));
             let waiter = Rc::new(Waiter {
                 given: Cell::default(),
-                bell: Bell::default(),
+                task_waker: TaskWaker::default(),
                 turn: held.unwrap_or(since),
                 since,
                 until: since.saturating_add(wait_ms),
@@ -171,7 +171,7 @@ impl Pool {
 impl Waiter {
     fn give(&self, given: Given) {
         self.given.set(Some(given));
-        self.bell.ring();
+        self.task_waker.ring();
     }
 }
 
@@ -185,7 +185,7 @@ impl Future for Waiting<'_> {
         match self.0.given.take() {
             Some(given) => Poll::Ready(given),
             None => {
-                self.0.bell.follow(cx.waker());
+                self.0.task_waker.follow(cx.waker());
                 Poll::Pending
             }
         }

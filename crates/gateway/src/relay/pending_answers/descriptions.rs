@@ -11,7 +11,7 @@ use crate::session::prepared_statements::{Described, Statement};
 
 /// A server's description of a statement: its parameters and columns.
 #[derive(Debug)]
-pub(crate) struct Told {
+pub(crate) struct ServerDescription {
     pub(crate) statement: Rc<Statement>,
     /// The client's name of the statement, if the client gets the description.
     pub(crate) name: Option<Box<[u8]>>,
@@ -68,12 +68,12 @@ impl Exchange {
 
     /// Whether the next answer describes a statement.
     pub(super) fn tells(&self) -> bool {
-        matches!(self.expect.front(), Some(Expect { undo: Undo::Told { .. }, .. }))
+        matches!(self.expect.front(), Some(Expect { undo: Undo::ServerDescription { .. }, .. }))
     }
 
     /// Whether a description that the gateway requested is still missing.
     pub(crate) fn owes_word(&self) -> bool {
-        self.expect.iter().any(|e| e.ours && matches!(e.undo, Undo::Told { .. }))
+        self.expect.iter().any(|e| e.ours && matches!(e.undo, Undo::ServerDescription { .. }))
     }
 
     /// The final ReadyForQuery, after reports of parameters that returned to the client's login

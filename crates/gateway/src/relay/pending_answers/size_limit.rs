@@ -70,7 +70,7 @@ impl Exchange {
                 self.replace_by_error(true, was_in_block);
                 Ok(false)
             }
-            (Stage::Told { late: true }, READY) if seen == Some(b"T") => {
+            (Stage::ServerDescription { late: true }, READY) if seen == Some(b"T") => {
                 self.ready(b"T")?;
                 self.seen.ready = false;
                 self.seen.too_large = Some(TooLarge::Fail);
@@ -79,11 +79,11 @@ impl Exchange {
                 }
                 Ok(false)
             }
-            (Stage::Beyond | Stage::Told { .. } | Stage::Failing, READY) => {
+            (Stage::Beyond | Stage::ServerDescription { .. } | Stage::Failing, READY) => {
                 cap.ready();
                 self.message(tag, seen, false)
             }
-            (Stage::Beyond | Stage::Told { .. } | Stage::Failing, _) => {
+            (Stage::Beyond | Stage::ServerDescription { .. } | Stage::Failing, _) => {
                 self.message(tag, seen, false).map(|_| false)
             }
         }
@@ -92,7 +92,7 @@ impl Exchange {
     /// Replaces the rest of the answer, up to ReadyForQuery, by an error.
     fn replace_by_error(&mut self, late: bool, in_block: bool) {
         let Some(cap) = &mut self.cap else { return };
-        cap.stage = Stage::Told { late };
+        cap.stage = Stage::ServerDescription { late };
         self.instead = Some(cap.report(late, in_block));
         self.seen.too_large = None;
         if !late {
@@ -108,7 +108,7 @@ impl Exchange {
                 Undo::Parse { whose, .. } | Undo::Parsed(whose) => {
                     self.seen.undo.push(Undo::Parsed(whose));
                 }
-                Undo::Nothing | Undo::Closed(_) | Undo::Told { .. } => {}
+                Undo::Nothing | Undo::Closed(_) | Undo::ServerDescription { .. } => {}
                 close @ (Undo::Close { .. } | Undo::CloseAll(_)) => self.seen.undo.push(close),
             }
         }

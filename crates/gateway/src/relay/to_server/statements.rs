@@ -91,7 +91,7 @@ impl Relay<'_> {
             if let (Some(server_name), Some(statement)) = (self.name_on_server(name), statement) {
                 let shared =
                     (!server_name.is_empty()).then(|| self.server.prepared.made(&statement));
-                let undo = Undo::Told { statement, name: Some(name.into()), shared };
+                let undo = Undo::ServerDescription { statement, name: Some(name.into()), shared };
                 self.server.exchange.sent(Kind::DescribeStatement, false, undo);
                 put(&mut self.server.end.out, b'D', |out| {
                     out.put_u8(b'S');

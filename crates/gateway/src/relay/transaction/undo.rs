@@ -87,7 +87,7 @@ impl Client {
     /// Corrects which statements the client has, after a request that was not carried out.
     pub(crate) fn undo(&mut self, undo: Undo) {
         match undo {
-            Undo::Nothing | Undo::Told { .. } | Undo::Closed(_) => {}
+            Undo::Nothing | Undo::ServerDescription { .. } | Undo::Closed(_) => {}
             Undo::Parse { whose, .. } | Undo::Parsed(whose) => match whose {
                 Whose::Ours => {}
                 // A later one may have replaced it already.

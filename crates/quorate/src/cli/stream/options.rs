@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use quorate_api::streams::StreamTable;
-use quorate_core::copies::Secret;
+use quorate_core::Secret;
 
 /// Tables, with their rows and columns.
 #[derive(Debug, Args)]

@@ -69,7 +69,7 @@ async fn from_cluster(
     let (other, following) = (format!("cluster {}", partner.id), &me.following);
     let copies = copies::gather(me, state).await;
     let mut obstacles: Vec<String> = copies::rule(state, &copies).err().into_iter().collect();
-    let Some((outlook, address)) = following.outlook() else {
+    let Some((remote, address)) = following.remote_status() else {
         let why = following.failure().unwrap_or_else(|| "no answer yet".to_owned());
         obstacles.push(match why.as_str() {
             FORGOTTEN => format!("{other} runs, but {why}"),
@@ -77,7 +77,7 @@ async fn from_cluster(
         });
         return waiting(obstacles);
     };
-    match (outlook.stance, outlook.writer) {
+    match (remote.stance, remote.writer) {
         // The handover is open, and nobody writes until it is finished.
         (Stance::Follows, _) => {}
         (_, None) => obstacles.push(format!("{other} has no writer now. {IF_GONE}")),
@@ -121,7 +121,7 @@ async fn from_cluster(
     tracing::info!(%end, "{other} has handed the lead over");
     let rule = match copies::held(me, state, &handover.wal).await {
         Ok(rule) => rule,
-        Err(why) if outlook.stance == Stance::Leads && is_returned(&address, partner).await => {
+        Err(why) if remote.stance == Stance::Leads && is_returned(&address, partner).await => {
             return waiting([format!("{why}, so {other} has the lead again")]);
         }
         Err(why) => {

@@ -7,7 +7,8 @@ use quorate_api::Empty;
 use quorate_api::follow::{
     Follow, FollowRequest, FollowerCopy, ForgetFollower, Lead, LeadRequest, ReturnLead,
 };
-use quorate_core::state::{LeadChange, Partner, Secret, Source, State};
+use quorate_core::Secret;
+use quorate_core::state::{LeadChange, Partner, Source, State};
 use quorate_link::{Authority, Token};
 
 use super::lead::{attempt, current, waiting};
@@ -32,7 +33,7 @@ async fn lead(api: Api, ask: LeadRequest) -> Reply<Lead> {
 async fn give_back(api: Api, (): ()) -> Reply<ReturnLead> {
     let state = current(&api.node).await?;
     let partner = state.lead.partner().ok_or_else(|| refused("no cluster follows this one"))?;
-    let Some((_, address)) = api.node.following.outlook() else {
+    let Some((_, address)) = api.node.following.remote_status() else {
         return waiting([format!("cannot reach cluster {}", partner.id)]);
     };
     match call(&address, partner, Ask::TakeBack).await.map_err(unavailable)?.0 {

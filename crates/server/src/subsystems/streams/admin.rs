@@ -6,9 +6,9 @@ use quorate_api::streams::{
     ResetStream, RotateStreamSecret, StreamName, Streams,
 };
 use quorate_api::{Empty, Endpoint};
+use quorate_core::Secret;
 use quorate_core::Term;
 use quorate_core::compatibility::STREAM_EDITS_FORMAT;
-use quorate_core::copies::Secret;
 use quorate_core::slots::SlotSpec;
 use quorate_core::streams::{Stage, Stream, StreamChange, Table, Webhook};
 use quorate_streams::check::{check, check_added};

@@ -5,7 +5,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use hmac::{Hmac, KeyInit, Mac};
 use quorate_api::streams::StreamSecret;
-use quorate_core::copies::Secret;
+use quorate_core::Secret;
 use quorate_core::streams::Stream;
 use sha2::{Digest, Sha256};
 

@@ -12,7 +12,7 @@ use hyper::body::Bytes;
 use hyper::header::{HeaderName, HeaderValue};
 use quorate_agent::node::wall_millis;
 use quorate_api::streams::{CONFIRMED, ReadQuery, op_of, resume_of};
-use quorate_core::copies::Secret;
+use quorate_core::Secret;
 use quorate_streams::{Error, Feed, Reading, parked};
 use tokio::time::{sleep, timeout};
 

@@ -1,6 +1,6 @@
 //! Turns the options of an `ldap` line into a directory of the cluster document.
 
-use quorate_core::copies::Secret;
+use quorate_core::Secret;
 use quorate_core::gateway::ldap::{Directory, Scope, USERNAME};
 
 use crate::take_over::facts::HbaLine;

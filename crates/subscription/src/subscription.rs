@@ -27,7 +27,7 @@ const FORCES_POLICIES: &str = "
 
 /// The changes of one database on their way to another.
 #[derive(Clone, Copy)]
-pub struct Stream<'a> {
+pub struct Subscription<'a> {
     /// The database that takes writes.
     pub source: &'a Session,
     /// The database that follows.
@@ -50,7 +50,7 @@ pub enum Has {
 /// A stream's state at one moment.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Look {
+pub struct Status {
     /// Bytes of the source's WAL that the target has not confirmed. `None`: the slot is lost.
     pub lag_bytes: Option<u64>,
     /// The tables whose first copy has not ended.
@@ -73,7 +73,7 @@ pub struct Watch {
     idle_since: Option<Instant>,
 }
 
-impl Stream<'_> {
+impl Subscription<'_> {
     /// Whether the subscription exists.
     ///
     /// # Errors
@@ -110,7 +110,7 @@ impl Stream<'_> {
             // As a table's owner, the worker would refuse every change of such a table.
             options += ", run_as_owner = true";
         }
-        if target.place.is_local() {
+        if target.server.is_local() {
             // Quorate's servers would start a failing worker again every few milliseconds.
             options += ", disable_on_error = true";
         }
@@ -170,7 +170,7 @@ impl Stream<'_> {
     ///
     /// # Errors
     /// Any [`Error`].
-    pub async fn look(self, watch: &mut Watch) -> Result<Look, Error> {
+    pub async fn look(self, watch: &mut Watch) -> Result<Status, Error> {
         let counts = match self.target.major {
             ..15 => "",
             15.. => ", 'errors', (SELECT apply_error_count + sync_error_count FROM pg_stat_subscription_stats WHERE subid = s.oid),
@@ -183,13 +183,13 @@ impl Stream<'_> {
                 'copying', (SELECT count(*) FROM pg_subscription_rel WHERE srsubid = s.oid AND srsubstate NOT IN ('s', 'r')){counts})
              FROM {SUBSCRIPTIONS} WHERE subname = $1"
         );
-        let Some(mut look) = self.target.value::<Option<Look>>(&sql, &[self.name]).await? else {
-            return Ok(Look::default());
+        let Some(mut look) = self.target.value::<Option<Status>>(&sql, &[self.name]).await? else {
+            return Ok(Status::default());
         };
         look.lag_bytes = self.source.value(LAG, &[self.name]).await?;
         look.is_failing = watch.see(&look, Instant::now());
         // A failure to connect does not disable a subscription.
-        let is_spinning = look.is_failing && !look.has_worker && self.target.place.is_local();
+        let is_spinning = look.is_failing && !look.has_worker && self.target.server.is_local();
         if look.is_enabled && (is_spinning || look.lag_bytes.is_none()) {
             disable(self.target, self.name).await?;
         } else if !look.is_enabled && look.lag_bytes.is_some() {
@@ -215,12 +215,12 @@ impl Stream<'_> {
             if self.target.value(&has_stopped, &[self.name]).await? {
                 return Err(Error::Refused(format!(
                     "{} cannot apply a change: `quorate status` names the log file with the reason",
-                    self.target.place.name
+                    self.target.server.name
                 )));
             } else if Instant::now() > deadline {
                 return Err(Error::Refused(format!(
                     "{} did not catch up within {} s: try again when its lag is small",
-                    self.target.place.name,
+                    self.target.server.name,
                     within.as_secs()
                 )));
             }
@@ -232,7 +232,7 @@ impl Stream<'_> {
 
 impl Watch {
     /// Whether the stream keeps failing. A failing copy of one table leaves the main worker running.
-    fn see(&mut self, look: &Look, now: Instant) -> bool {
+    fn see(&mut self, look: &Status, now: Instant) -> bool {
         let has_failed =
             self.errors.replace(look.errors).is_some_and(|before| before < look.errors);
         self.failed = has_failed.then_some(now).or(self.failed);
@@ -270,7 +270,7 @@ pub async fn create_slot(source: &Session, name: &str) -> Result<(), Error> {
     {
         Err(error) if error.is_busy() => Err(Error::Refused(format!(
             "a long transaction on {} keeps a slot from being created: end it, or try again later",
-            source.place.name
+            source.server.name
         ))),
         created => created.map(drop),
     }
@@ -314,8 +314,8 @@ pub async fn drop_subscriptions(db: &Session, prefix: &str, kept: &[&str]) -> Re
 /// The problem of a failing stream, and its remedy. PostgreSQL reports the cause only in the target's
 /// log file, with rows' values. So this takes only the table from a file of this node.
 pub fn failure(target: &Session, log_file: &Path) -> String {
-    let server = &target.place.name;
-    if !target.place.is_local() {
+    let server = &target.server.name;
+    if !target.server.is_local() {
         return format!("{server} does not apply the changes: its log file has the reason");
     }
     let tail = || {
@@ -368,7 +368,7 @@ mod tests {
         let looks = [(0, 3, false), (1, 4, false), (2, 4, true), (20, 4, false), (40, 4, false)];
         let seen = looks.map(|(second, errors, has_worker)| {
             watch.see(
-                &Look { errors, has_worker, ..Look::default() },
+                &Status { errors, has_worker, ..Status::default() },
                 begun + Duration::from_secs(second),
             )
         });

@@ -20,7 +20,7 @@ pub enum Who {
 
 /// An action on a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Deed {
+pub enum ScenarioAction {
     /// Quorate and PostgreSQL die on a node; the host stays up.
     Kill(Who),
     /// PostgreSQL dies on a node; Quorate stays up.
@@ -83,7 +83,7 @@ pub enum Deed {
     Resume,
 }
 
-impl Deed {
+impl ScenarioAction {
     /// All kinds, each by its first words.
     pub const KINDS: [&str; 30] = [
         "kill",
@@ -201,7 +201,7 @@ impl fmt::Display for Who {
     }
 }
 
-impl fmt::Display for Deed {
+impl fmt::Display for ScenarioAction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = self.kind();
         match self {

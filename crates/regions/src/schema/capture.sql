@@ -215,6 +215,11 @@ BEGIN
         OR tag LIKE '% POLICY' AND split_part(outline, ' ( ', 1) ~ ' session_user( |$)'
     THEN
         PERFORM quorate.cannot_travel('SESSION_USER is another role in the other regions', 'Name the role, or use CURRENT_USER.');
+    ELSIF tag ~ ' (FUNCTION|PROCEDURE|ROUTINE)$' AND outline ~ ' set ' AND EXISTS (
+        SELECT FROM pg_event_trigger_ddl_commands() JOIN pg_proc p ON (p.tableoid, p.oid) = (classid, objid), unnest(proconfig) setting
+        WHERE setting ~ '^(role|session_authorization)=')
+    THEN
+        PERFORM quorate.cannot_travel('they cannot create a function that sets the role', 'Give it that owner, and use SECURITY DEFINER.');
     ELSIF outline ~ '(aa|zz)_quorate_' OR outline ~ ' replica identity (?!full)' AND tables && ARRAY(SELECT relid FROM quorate.exchanged) THEN
         PERFORM quorate.cannot_travel('regions need Quorate''s triggers, and REPLICA IDENTITY FULL', 'Leave them as they are.');
     END IF;

@@ -15,7 +15,7 @@ use crate::home::Admin;
 /// The version that this program uses. Quorate 0.2.0 stores none, which counts as version 0.
 const VERSION: i32 = 3;
 /// The revision of that version. Quorate 0.3.0 stores none, and ignores it.
-const REVISION: i32 = 1;
+const REVISION: i32 = 2;
 
 /// The objects that version 2 adds or replaces.
 const VERSION_2: [&str; 9] = [
@@ -31,7 +31,7 @@ const VERSION_2: [&str; 9] = [
 ];
 
 /// The objects that version 3 adds or replaces, most of them for whole schemas.
-const VERSION_3: [&str; 20] = [
+const VERSION_3: [&str; 21] = [
     include_str!("plan.sql"),
     include_str!("names.sql"),
     include_str!("statements.sql"),
@@ -39,6 +39,7 @@ const VERSION_3: [&str; 20] = [
     include_str!("misfits.sql"),
     include_str!("steps.sql"),
     include_str!("table_sql.sql"),
+    include_str!("keys.sql"),
     include_str!("enrol.sql"),
     include_str!("follow.sql"),
     include_str!("resend.sql"),
@@ -55,7 +56,8 @@ const VERSION_3: [&str; 20] = [
 ];
 
 /// The objects that have changed since Quorate 0.3.0.
-const REVISED: [&str; 8] = [
+const REVISED: [&str; 10] = [
+    include_str!("keys.sql"),
     include_str!("misfits.sql"),
     include_str!("steps.sql"),
     include_str!("waiting.sql"),
@@ -63,6 +65,7 @@ const REVISED: [&str; 8] = [
     include_str!("capture.sql"),
     include_str!("replay.sql"),
     include_str!("revision.sql"),
+    REPLICA_IDENTITIES,
     RENEW_TABLES,
 ];
 
@@ -74,6 +77,18 @@ const RENEW_TABLES: &str = "
     SELECT quorate.create_functions(e), quorate.record_columns(relid) FROM quorate.exchanged e;
     UPDATE quorate.exchanged e SET last_key_sql = quorate.last_key_sql(e) WHERE e.last_key_sql IS NULL;
     SELECT quorate.adapt(NULL), quorate.align_sequences(), quorate.record_obstacles()";
+
+/// A user's publication `FOR ALL TABLES`, as Debezium creates it, includes Quorate's tables. PostgreSQL
+/// then rejects updates of those without a replica identity.
+const REPLICA_IDENTITIES: &str = "
+    DO $$ DECLARE keyless regclass; BEGIN
+        FOR keyless IN SELECT oid FROM pg_class c
+            WHERE relnamespace = 'quorate'::regnamespace AND relkind = 'r' AND relreplident = 'd'
+                AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisprimary)
+        LOOP
+            EXECUTE format('ALTER TABLE %s REPLICA IDENTITY FULL', keyless);
+        END LOOP;
+    END $$";
 
 const VERSION_TABLE: &str = "
     CREATE TABLE quorate.schema_version AS SELECT 0 AS version;
@@ -99,6 +114,7 @@ impl Admin {
         self.0.batch_execute(LOCK).await?;
         for version in self.version().await?..VERSION {
             self.migrate_from(version).await?;
+            self.0.batch_execute(REPLICA_IDENTITIES).await?;
             let record = "UPDATE quorate.schema_version SET version = $1";
             self.0.execute(record, &[&(version + 1)]).await?;
         }

@@ -27,6 +27,8 @@ BEGIN
             'has an extension''s type in its primary key, which regions do not support'),
         (EXISTS (SELECT FROM pg_index WHERE indrelid = ANY (family) AND (indisexclusion OR NOT indimmediate)),
             'has an exclusion or deferrable constraint, which cannot hold across regions'),
+        (EXISTS (SELECT FROM pg_rewrite WHERE ev_class = ANY (family) AND is_instead AND ev_type <> '1' AND ev_enabled IN ('A', 'R')),
+            'has an INSTEAD rule that would replace the changes of other regions: use ENABLE RULE, without ALWAYS or REPLICA'),
         (NOT is_whole AND EXISTS (SELECT FROM quorate.columns(exchanged) WHERE attgenerated <> ''),
             'has a generated column, which [regions.tables] does not support'),
         (is_whole AND EXISTS (SELECT FROM quorate.columns(exchanged) WHERE attgenerated = 'v'),

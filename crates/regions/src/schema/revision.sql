@@ -1,4 +1,4 @@
--- Ends revision 1: the rights on its objects, and its records of what earlier releases have done.
+-- Ends the revision: the rights on its objects, and its records of what earlier releases have done.
 
 SELECT quorate.make_private(('quorate.' || name)::regclass) FROM unnest(ARRAY['stepped', 'waiting', 'overtaken', 'rewritten']) name;
 REVOKE ALL ON ALL ROUTINES IN SCHEMA quorate FROM PUBLIC;

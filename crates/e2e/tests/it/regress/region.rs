@@ -29,7 +29,9 @@ const CONSEQUENCES: &str =
     "25P02 26000 2BP01 34000 3B001 3F000 42701 42703 42704 42710 42723 42883 42P01 42P07";
 
 /// Words that name the reason of a refusal, without the objects' names.
-const REASONS: [&str; 17] = [
+const REASONS: [&str; 19] = [
+    "has an INSTEAD rule",
+    "a function that sets the role",
     "uses inheritance",
     "exclusion or deferrable",
     "has a unique key that cannot identify its rows",

@@ -130,6 +130,34 @@ fn definitions_that_differ_are_named() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
+fn rules_roles_and_publications_of_users_leave_the_regions_equal() -> Result<()> {
+    let scenario = Scenario::new("a user's publication includes Quorate's tables");
+    let regions = pair(&format!("{SCHEMA}; CREATE PUBLICATION everything FOR ALL TABLES"), &[])?;
+    let (us, eu) = (&regions["us"], &regions["eu"]);
+    us.run("ALTER TABLE t ADD note text; CREATE TABLE keyless (a int)")?;
+    us.run("INSERT INTO keyless VALUES (1); UPDATE t SET note = 'new'")?;
+    eu.wait_for("SELECT count(*) FROM t WHERE note = 'new'", "3")?;
+    let unidentified = "
+        SELECT count(*) FROM pg_class c WHERE relnamespace = 'quorate'::regnamespace AND relkind = 'r'
+            AND relreplident <> 'f' AND pg_get_replica_identity_index(c.oid) IS NULL";
+    regions.wait_for(unidentified, "0")?;
+
+    scenario.step("a rule that would swallow the rows of other regions");
+    us.run("CREATE RULE divert AS ON INSERT TO free DO INSTEAD NOTHING")?;
+    for mode in ["ALWAYS", "REPLICA"] {
+        us.rejects(&format!("ALTER TABLE free ENABLE {mode} RULE divert"), "an INSTEAD rule")?;
+    }
+
+    scenario.step("a function that the other region could not create");
+    let function = "CREATE FUNCTION f() RETURNS int LANGUAGE sql";
+    us.rejects(&format!("{function} SET role = postgres RETURN 1"), "sets the role")?;
+    us.run(&format!("{function} SET work_mem = '1MB' RETURN 1"))?;
+    us.rejects("ALTER FUNCTION f SET role = postgres", "sets the role")?;
+    regions.check_whole()
+}
+
+#[test]
+#[ignore = "long"]
 fn pg_repack_is_rejected_before_it_changes_a_table() -> Result<()> {
     let _scenario = Scenario::new("pg_repack creates its trigger");
     let regions = Regions::whole(SCHEMA, &[], vec![("us", Cluster::of(1))])?;

@@ -15,6 +15,7 @@
 
 pub mod clock;
 pub mod frame;
+pub mod remote;
 
 pub mod limits;
 

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use postgres_protocol::message::frontend;
+use quorate_sql::{Io, LoggedIn};
 use quorate_wire::backend::{DATA_ROW, ERROR, Fields, READY};
 use quorate_wire::frame::{self, Message};
 use quorate_wire::replication;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
-use crate::limits::{ANSWER_WAIT, LOGIN_MESSAGE_MAX, READ_BYTES};
+use crate::limits::{ANSWER_WAIT, READ_BYTES};
 use crate::{Error, Pipeline, Statement};
 
 /// The protocol's message that reports a setting.
@@ -21,9 +22,6 @@ const COMMAND_COMPLETE: u8 = b'C';
 
 /// The values of a row, as PostgreSQL prints them.
 pub type Row = Vec<Option<String>>;
-
-pub(crate) trait Io: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
-impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync> Io for T {}
 
 /// A connection. It stays usable only after [`Error::Server`], and after no cancelled request.
 pub struct Connection {
@@ -38,7 +36,6 @@ pub struct Connection {
 /// Received bytes, and the state of the server's answer.
 struct Inbox {
     buf: BytesMut,
-    message_max: usize,
     /// The server's major version.
     major: Option<u32>,
     /// The statements of the last request that have ended without an error.
@@ -46,26 +43,24 @@ struct Inbox {
 }
 
 impl Connection {
-    pub(crate) fn over(io: impl Io + 'static, answer_wait: Option<Duration>) -> Self {
-        let inbox = Inbox {
-            buf: BytesMut::new(),
-            message_max: LOGIN_MESSAGE_MAX,
-            major: None,
-            completed: 0,
-        };
+    /// Reads the messages that follow an accepted login.
+    pub(crate) async fn after_login(
+        accepted: LoggedIn,
+        answer_wait: Option<Duration>,
+    ) -> Result<Self, Error> {
+        let mut this = Self::over(accepted, answer_wait);
+        this.inbox.answer(&mut this.io, READY).await?;
+        Ok(this)
+    }
+
+    pub(crate) fn over(LoggedIn { io, unread }: LoggedIn, answer_wait: Option<Duration>) -> Self {
         Self {
-            io: Box::new(io),
-            inbox,
+            io,
+            inbox: Inbox { buf: unread, major: None, completed: 0 },
             answer_wait,
             statements: HashMap::new(),
             deferred: Pipeline::default(),
         }
-    }
-
-    /// Reads the messages that follow an accepted login.
-    pub(crate) async fn read_greeting(&mut self) -> Result<(), Error> {
-        self.inbox.message_max = quorate_wire::limits::MESSAGE_MAX;
-        self.inbox.answer(&mut self.io, READY).await.map(drop)
     }
 
     pub(crate) fn major(&self) -> Option<u32> {
@@ -277,7 +272,7 @@ impl Inbox {
     }
 
     fn received(&mut self) -> Result<Option<Message>, Error> {
-        match frame::take(&mut self.buf, self.message_max)? {
+        match frame::take(&mut self.buf, quorate_wire::limits::MESSAGE_MAX)? {
             Some(Message { tag: ERROR, body }) => {
                 let fields = Fields::parse(&body)?;
                 Err(Error::Server { code: fields.code().into(), message: fields.message().into() })

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use quorate_sql::LoginError;
+
 /// A connection that cannot be used further. A new connection may work.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -31,6 +33,18 @@ pub enum Error {
     /// The server violated the protocol.
     #[error(transparent)]
     Protocol(#[from] quorate_wire::Error),
+}
+
+impl From<LoginError> for Error {
+    fn from(error: LoginError) -> Self {
+        match error {
+            LoginError::Io(error) => Self::Io(error),
+            LoginError::Closed => Self::Closed,
+            LoginError::Unacceptable(_) => Self::Unproven,
+            LoginError::Server { code, message } => Self::Server { code, message },
+            LoginError::Protocol(error) => Self::Protocol(error),
+        }
+    }
 }
 
 impl Error {

@@ -19,7 +19,6 @@ mod login;
 pub mod pgoutput;
 mod pipeline;
 mod stream;
-mod tls;
 
 pub use connection::{Connection, Row};
 pub use copy::{CopyError, copy_cursor};

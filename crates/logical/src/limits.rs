@@ -6,8 +6,6 @@ use std::time::Duration;
 pub const LOGIN_WAIT: Duration = Duration::from_secs(5);
 /// Longest wait for the answer to a statement. Creating a slot waits for open transactions.
 pub const ANSWER_WAIT: Duration = Duration::from_secs(60);
-/// Longest message during a login, when the server has not proved its identity yet.
-pub const LOGIN_MESSAGE_MAX: usize = 64 * 1024;
 /// Bytes that one read of the socket asks for.
 pub const READ_BYTES: usize = 64 * 1024;
 /// Bytes after which a copy sends its rows on.

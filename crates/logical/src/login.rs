@@ -2,24 +2,12 @@
 
 use std::path::Path;
 
-use bytes::{Buf, Bytes, BytesMut};
-use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256_PLUS, ScramSha256};
-use postgres_protocol::message::frontend;
-use quorate_sql::TEXT_SETTINGS;
-use quorate_wire::Startup;
-use quorate_wire::backend::AUTHENTICATION;
-use quorate_wire::frame::Message;
-use tokio::net::UnixStream;
+use quorate_sql::{Conninfo, TEXT_SETTINGS, Trust};
+use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 
 use crate::limits::{ANSWER_WAIT, LOGIN_WAIT};
-use crate::{Connection, Error, tls};
-
-/// The steps of a login, as the protocol numbers them.
-const ACCEPTED: u32 = 0;
-const SASL: u32 = 10;
-const SASL_CONTINUE: u32 = 11;
-const SASL_FINAL: u32 = 12;
+use crate::{Connection, Error};
 
 /// A role in a database.
 #[derive(Clone, PartialEq, Eq)]
@@ -48,9 +36,9 @@ impl Connection {
     /// Any [`Error`].
     pub async fn local(socket: &Path, parameters: &[(&str, &str)]) -> Result<Self, Error> {
         let opened = async {
-            let mut this = Self::over(UnixStream::connect(socket).await?, None);
-            this.send(Startup::new(&[parameters, &TEXT_SETTINGS].concat()).encode()).await?;
-            this.finish_login().await
+            let socket = UnixStream::connect(socket).await?;
+            let parameters = [parameters, &TEXT_SETTINGS].concat();
+            Self::after_login(quorate_sql::log_in_locally(socket, &parameters).await?, None).await
         };
         timeout(LOGIN_WAIT, opened).await.map_err(|_| Error::Silent(LOGIN_WAIT))?
     }
@@ -66,42 +54,18 @@ impl Connection {
     }
 
     async fn log_in(address: &str, login: &Login, more: &[(&str, &str)]) -> Result<Self, Error> {
-        let (tls, binding) = tls::connect(address).await?;
-        let mut this = Self::over(tls, Some(ANSWER_WAIT));
-        let who = [
-            ("user", login.role.as_str()),
+        let tcp = TcpStream::connect(address).await?;
+        tcp.set_nodelay(true)?;
+        let to = Conninfo::default().with("user", &login.role).with("password", &login.password);
+        let own = [
             ("database", login.database.as_str()),
             ("application_name", "quorate region"),
             // PostgreSQL overestimates queries of its catalogs, and would compile them for seconds.
             ("jit", "off"),
         ];
-        this.send(Startup::new(&[&who, more, &TEXT_SETTINGS].concat()).encode()).await?;
-        let offered = this.login_step(SASL).await?;
-        if !offered.split(|b| *b == 0).any(|name| name == SCRAM_SHA_256_PLUS.as_bytes()) {
-            return Err(Error::Unproven);
-        }
-        let binding = ChannelBinding::tls_server_end_point(binding.as_bytes().to_vec());
-        let mut scram = ScramSha256::new(login.password.as_bytes(), binding);
-        let mut out = BytesMut::new();
-        frontend::sasl_initial_response(SCRAM_SHA_256_PLUS, scram.message(), &mut out)?;
-        this.send(out.split()).await?;
-        scram.update(&this.login_step(SASL_CONTINUE).await?)?;
-        frontend::sasl_response(scram.message(), &mut out)?;
-        this.send(out).await?;
-        scram.finish(&this.login_step(SASL_FINAL).await?)?;
-        this.finish_login().await
-    }
-
-    async fn finish_login(mut self) -> Result<Self, Error> {
-        self.login_step(ACCEPTED).await?;
-        self.read_greeting().await?;
-        Ok(self)
-    }
-
-    /// The data of the next step. Any other step would skip the server's proof.
-    async fn login_step(&mut self, step: u32) -> Result<Bytes, Error> {
-        let Message { tag, mut body } = self.message().await?;
-        let is_expected = tag == AUTHENTICATION && body.try_get_u32().ok() == Some(step);
-        if is_expected { Ok(body) } else { Err(Error::Unproven) }
+        let parameters = [&own, more, &TEXT_SETTINGS].concat();
+        let accepted =
+            quorate_sql::log_in(tcp, &to, address, Trust::ChannelBinding, &parameters).await?;
+        Self::after_login(accepted, Some(ANSWER_WAIT)).await
     }
 }

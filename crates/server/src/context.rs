@@ -14,7 +14,7 @@ use quorate_core::state::{Change, WallMillis};
 use quorate_core::{Answer, NodeId};
 use quorate_gateway::Meter;
 pub(crate) use routes::Routes;
-pub(crate) use subsystem::{Panel, Subsystem, Subsystems};
+pub(crate) use subsystem::{Panel, RemoteCall, Subsystem, Subsystems};
 
 use crate::drill::conductor::Conductor;
 use crate::web::client::ask_node;

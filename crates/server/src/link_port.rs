@@ -12,12 +12,11 @@ use quorate_core::state::{Change, Node as NodeEntry};
 use quorate_core::{Answer, NodeId};
 use quorate_gateway::{Door, Sessions};
 use quorate_link::{Arrival, Authority, Incoming, Kind, LinkStream, Links, Token, frame};
-use quorate_shards as shards;
 use tokio::io::AsyncRead;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::context::Subsystems;
+use crate::context::{RemoteCall, Subsystems};
 use crate::join::{JoinAnswer, JoinRequest, join_bytes_max};
 use crate::peers::{self, Admission, Question};
 use crate::reachable;
@@ -60,8 +59,6 @@ pub(crate) struct Served {
     pub node: Arc<Node>,
     pub sessions: Arc<Sessions>,
     pub door: Door,
-    /// `None` on a witness.
-    pub shards: Option<Arc<shards::Context>>,
     pub subsystems: Subsystems,
     pub api: axum::Router,
     /// `None` unless `quorate start` runs the node.
@@ -74,8 +71,8 @@ pub(crate) struct Served {
 enum Request {
     Join(Box<JoinRequest>),
     Peer(Question),
-    Follow(Box<quorate_agent::follow::call::Call>),
-    Shards(Box<shards::Call>),
+    /// From another cluster, for a subsystem.
+    Call(serde_json::Value),
 }
 
 /// Serves one incoming connection.
@@ -181,17 +178,13 @@ async fn answer_join(served: &Served, mut stream: LinkStream) -> anyhow::Result<
     let Served { node, subsystems, admission, .. } = served;
     let ask = match read_request(&mut stream, JOIN_WAIT).await? {
         Request::Join(ask) => ask,
-        Request::Follow(call) => {
-            Box::pin(quorate_agent::follow::serve(Arc::clone(node), *call, stream)).await;
-            return Ok(());
-        }
-        Request::Shards(call) => {
-            let (context, door) =
-                (served.shards.clone().context("a witness has no shards")?, served.door.clone());
-            let admit: shards::Admit =
-                Box::new(move |session, address| door.admit(Box::new(session), address));
-            Box::pin(shards::serve(context, *call, stream, admit)).await;
-            return Ok(());
+        Request::Call(message) => {
+            let mut call = RemoteCall { message, stream, door: served.door.clone() };
+            for subsystem in subsystems.iter() {
+                let Some(unanswered) = subsystem.serve_call(call).await else { return Ok(()) };
+                call = unanswered;
+            }
+            anyhow::bail!("this node does not know the host's request");
         }
         Request::Peer(question) => {
             let admission = admission.as_deref();

@@ -105,8 +105,6 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     if let Ok(logins) = api.subsystem::<crate::subsystems::logins::Logins>() {
         logins.watch(tls_findings, Arc::clone(&world.directories));
     }
-    let shards =
-        api.subsystem::<crate::subsystems::shards::Shards>().ok().and_then(|it| it.context.clone());
     let api = routes::router(api, crate::subsystems::routes(), page);
     let cancel = gateway.cancel_client();
     let sessions = Arc::new(Sessions::new(world, SESSIONS_MAX, cancel));
@@ -114,7 +112,6 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
         node: Arc::clone(&node),
         sessions,
         door: gateway.door(),
-        shards,
         subsystems,
         api,
         admission,

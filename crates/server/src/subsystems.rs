@@ -8,7 +8,7 @@ pub(crate) mod logins;
 mod on_writer;
 pub(crate) mod pools;
 pub(crate) mod regions;
-pub(crate) mod shards;
+mod shards;
 pub(crate) mod slots;
 mod streams;
 mod subscriptions;

@@ -1,16 +1,17 @@
-//! The messages between groups. The caller checks the other's CA by its fingerprint, and then proves
-//! itself with its key. Each answer is a `Result` with the reason for a refusal.
+//! The messages between groups. The caller proves itself with its key. Each answer is a `Result` with the reason for a refusal.
 
 use quorate_core::Secret;
 use quorate_core::shards::{Group, Roster};
-use quorate_link::{LinkStream, dial_join, frame};
+use quorate_link::LinkStream;
+use quorate_link::remote::{self, Limits, Remote};
 use quorate_sql::Error;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
 
 use crate::context::{Context, refused};
 use crate::limits::{ANSWER_WAIT, MESSAGE_BYTES_MAX};
+
+const LIMITS: Limits = Limits { wait: ANSWER_WAIT, bytes_max: MESSAGE_BYTES_MAX };
 
 /// A stream's first message.
 #[derive(Debug, Serialize, Deserialize)]
@@ -56,8 +57,10 @@ pub(crate) async fn call<T: DeserializeOwned>(
     key: &Secret,
     ask: Ask,
 ) -> Result<(T, LinkStream), Error> {
-    let mut stream = dial_join(link, fingerprint).await.map_err(refused)?;
-    Ok((exchange(&mut stream, &Call { key: key.clone(), shards: ask }).await?, stream))
+    let request = Call { key: key.clone(), shards: ask };
+    let called = remote::call(Remote { link, fingerprint }, &request, LIMITS).await;
+    let (answer, stream): (Result<T, String>, _) = called.map_err(refused)?;
+    Ok((answer.map_err(refused)?, stream))
 }
 
 /// Calls a group's node.
@@ -90,8 +93,9 @@ pub(crate) async fn exchange<T: DeserializeOwned>(
     stream: &mut LinkStream,
     message: &impl Serialize,
 ) -> Result<T, Error> {
-    write(stream, message).await?;
-    read::<Result<T, String>>(stream).await?.map_err(refused)
+    let answer: Result<T, String> =
+        remote::exchange(stream, message, LIMITS).await.map_err(refused)?;
+    answer.map_err(refused)
 }
 
 /// Sends the answer for a request that was granted.
@@ -100,17 +104,11 @@ pub(crate) async fn grant(stream: &mut LinkStream, answer: impl Serialize) -> Re
 }
 
 pub(crate) async fn write(stream: &mut LinkStream, message: &impl Serialize) -> Result<(), Error> {
-    timeout(ANSWER_WAIT, frame::write_json(stream, message, MESSAGE_BYTES_MAX))
-        .await
-        .map_err(silent)?
-        .map_err(refused)
+    remote::send(stream, message, LIMITS).await.map_err(refused)
 }
 
 pub(crate) async fn read<T: DeserializeOwned>(stream: &mut LinkStream) -> Result<T, Error> {
-    timeout(ANSWER_WAIT, frame::read_json(stream, MESSAGE_BYTES_MAX))
-        .await
-        .map_err(silent)?
-        .map_err(refused)
+    remote::receive(stream, LIMITS).await.map_err(refused)
 }
 
 pub(crate) fn silent(_: tokio::time::error::Elapsed) -> Error {

@@ -13,6 +13,9 @@ use tokio_postgres::config::SslMode;
 use crate::limits::SILENCE_MAX;
 use crate::{Error, Server};
 
+/// PostgreSQL's default port.
+const PORT: u16 = 5432;
+
 /// The supported keywords, with libpq's environment variables.
 const KEYWORDS: [(&str, &str); 12] = [
     ("host", "PGHOST"),
@@ -34,17 +37,21 @@ const KEYWORDS: [(&str, &str); 12] = [
 pub struct Conninfo(BTreeMap<String, String>);
 
 impl Conninfo {
-    /// Reads `key=value` pairs or a URL.
+    /// Reads `key=value` pairs or a URL, with any keywords.
+    pub fn read(text: &str) -> Option<Self> {
+        let is_url = text.starts_with("postgres://") || text.starts_with("postgresql://");
+        if is_url { from_url(text) } else { from_pairs(text) }
+    }
+
+    /// The same for a string that names a database, and that libpq's programs get too.
     ///
     /// # Errors
     /// [`Error::Refused`], which quotes nothing of the text.
     pub fn parse(text: &str) -> Result<Self, Error> {
-        let is_url = text.starts_with("postgres://") || text.starts_with("postgresql://");
-        let this = if is_url { from_url(text) } else { from_pairs(text) };
-        let this =
-            this.ok_or_else(|| bad("use \"host=… dbname=… user=…\", or a postgresql:// URL"))?;
+        let this = Self::read(text)
+            .ok_or_else(|| bad("use \"host=… dbname=… user=…\", or a postgresql:// URL"))?;
         let names = KEYWORDS.map(|(name, _)| name);
-        if !this.0.keys().all(|key| names.contains(&key.as_str())) {
+        if !this.has_only(&names) {
             return Err(bad(&format!("use only the keywords {}", names.join(", "))));
         }
         match ["host", "dbname", "user"].into_iter().find(|key| this.get(key).is_empty()) {
@@ -75,6 +82,29 @@ impl Conninfo {
     /// A keyword's value; empty if it has none.
     pub fn get(&self, key: &str) -> &str {
         self.0.get(key).map_or("", String::as_str)
+    }
+
+    /// Whether it has no other keywords than these.
+    pub fn has_only(&self, keywords: &[&str]) -> bool {
+        self.0.keys().all(|key| keywords.contains(&key.as_str()))
+    }
+
+    /// `host:port` of each server. `None` unless all are reached by TCP, and the ports fit.
+    pub fn tcp_hosts(&self) -> Option<Vec<String>> {
+        let hosts: Vec<_> = self.get("host").split(',').collect();
+        let ports: Vec<_> = self.get("port").split(',').collect();
+        if ports.len() != 1 && ports.len() != hosts.len() {
+            return None;
+        }
+        let address = |(host, port): (&&str, &&str)| {
+            let port: u16 = if port.is_empty() { PORT } else { port.parse().ok()? };
+            match *host {
+                host if host.is_empty() || host.starts_with('/') => None,
+                host if host.contains(':') => Some(format!("[{host}]:{port}")),
+                host => Some(format!("{host}:{port}")),
+            }
+        };
+        hosts.iter().zip(ports.iter().cycle()).map(address).collect()
     }
 
     /// The text for libpq, with the password.
@@ -108,8 +138,18 @@ impl Conninfo {
         let mut config: Config = plain.text().parse().map_err(unreadable)?;
         config.application_name("quorate copy").tcp_user_timeout(SILENCE_MAX);
         config.keepalives_idle(SILENCE_MAX / 3).keepalives_interval(SILENCE_MAX / 3);
+        let (mode, tls) = self.tls()?;
+        config.ssl_mode(mode);
+        Ok(Server::other(config, tls))
+    }
+
+    /// Whether to use TLS, and how to check the server's certificate.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] for a bad `sslmode`, or a CA file that cannot be read.
+    pub fn tls(&self) -> Result<(SslMode, ClientConfig), Error> {
         let roots = self.get("sslrootcert");
-        config.ssl_mode(match self.get("sslmode") {
+        let mode = match self.get("sslmode") {
             "disable" => SslMode::Disable,
             "" | "allow" | "prefer" => SslMode::Prefer,
             "verify-ca" | "verify-full" if roots.is_empty() => {
@@ -117,10 +157,9 @@ impl Conninfo {
             }
             "require" | "verify-ca" | "verify-full" => SslMode::Require,
             _ => return Err(bad("use sslmode disable, prefer, require or verify-full")),
-        });
-        let tls =
-            tls(roots).map_err(|why| bad(&format!("cannot use sslrootcert {roots}: {why}")))?;
-        Ok(Server::other(config, tls))
+        };
+        let unusable = |why| bad(&format!("cannot use sslrootcert {roots}: {why}"));
+        Ok((mode, tls(roots).map_err(unusable)?))
     }
 }
 
@@ -165,7 +204,10 @@ fn from_pairs(mut rest: &str) -> Option<Conninfo> {
 
 fn from_url(url: &str) -> Option<Conninfo> {
     let rest = url.split_once("://")?.1;
-    let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+    // libpq accepts a question mark in the password. A query has an equals sign before any `@`.
+    let is_query = |at: &usize| rest[*at..].split_once('@').is_none_or(|(it, _)| it.contains('='));
+    let query_at = rest.match_indices('?').map(|(at, _)| at).find(is_query);
+    let (rest, query) = query_at.map_or((rest, ""), |at| (&rest[..at], &rest[at + 1..]));
     let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
     let (hosts, database) = rest.split_once('/').unwrap_or((rest, ""));
@@ -197,6 +239,14 @@ mod tests {
             assert_eq!((read.get("password"), read.get("sslmode")), ("a+& 'b", "require"));
             assert!(read.server().is_ok());
         }
+    }
+
+    #[test]
+    fn a_url_may_have_a_question_mark_in_its_password_and_an_at_in_its_query() {
+        let read = Conninfo::read("postgres://me:why?@a/shop?sslmode=require").unwrap();
+        assert_eq!((read.get("password"), read.get("sslmode")), ("why?", "require"));
+        let read = Conninfo::read("postgres://a?user=me@corp").unwrap();
+        assert_eq!((read.get("host"), read.get("user")), ("a", "me@corp"));
     }
 
     #[test]

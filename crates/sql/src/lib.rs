@@ -1,19 +1,22 @@
 //! The one way in which features reach a PostgreSQL server as its client: this node's, or another.
 //!
 //! ```text
-//! Conninfo ─▶ Server ─▶ Session       statements, and values as JSON
+//! Conninfo ─┬─▶ Server ─▶ Session      statements, and values as JSON
+//!           └─▶ log_in ─▶ LoggedIn     a raw connection, for replication
 //! ```
 
 mod conninfo;
 mod error;
 pub mod handshake_signatures;
 pub mod limits;
+mod login;
 mod session;
 mod settings;
 mod tls;
 
 pub use conninfo::Conninfo;
 pub use error::Error;
+pub use login::{Io, LoggedIn, LoginError, Trust, log_in, log_in_locally};
 pub use session::{Server, Session};
 pub use settings::{TEXT_SETTINGS, timeout_names};
 pub use tls::unverified_tls;

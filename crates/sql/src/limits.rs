@@ -11,3 +11,5 @@ pub const SILENCE_MAX: Duration = Duration::from_secs(30);
 pub const LOCK_WAITS_MS: [u64; 8] = [100, 100, 200, 200, 400, 800, 1500, 1500];
 /// Pause between two such attempts, in which applications have the table.
 pub const LOCK_PAUSE: Duration = Duration::from_millis(250);
+/// Largest message before the server has accepted the login. Anybody may be at the other end.
+pub const LOGIN_MESSAGE_MAX: usize = 64 * 1024;

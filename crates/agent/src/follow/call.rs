@@ -1,7 +1,6 @@
 //! The messages between two clusters, and their calling side.
 //!
-//! The clusters have different CAs, so they use the stream of hosts without a certificate. The
-//! caller checks the CA's fingerprint, and then proves itself with the pair's secret.
+//! The caller proves itself with the pair's secret.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +9,9 @@ use quorate_core::Secret;
 use quorate_core::document::Document;
 use quorate_core::state::{Claim, Handover, Partner, Places, Stance};
 use quorate_core::{Lsn, Report};
-use quorate_link::{LinkStream, Token, dial_join, frame};
+use quorate_link::remote::{self, CallError, Limits, Remote};
+use quorate_link::{LinkStream, Token};
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
 
 use super::limits::{ANSWER_WAIT, GIVE_WAIT, MESSAGE_BYTES_MAX};
 use crate::wal_feed;
@@ -120,11 +119,8 @@ pub struct WriterEnd {
     pub age_ms: u64,
 }
 
-/// The error for a [`Reply`] of another kind than was asked for.
-pub const UNEXPECTED: &str = "it answered another question: run the same version in both clusters";
-
-/// The refusal of a cluster that has removed the caller as its follower.
-pub const FORGOTTEN: &str =
+/// The refusal of a cluster that has removed the caller as its follower. All releases send this text.
+pub(super) const FORGOTTEN: &str =
     "it no longer knows this cluster: pair both again with `quorate follow ADDRESS`";
 
 /// Calls a node of the other cluster.
@@ -135,30 +131,45 @@ pub async fn call(
     address: &str,
     partner: &Partner,
     ask: Ask,
-) -> Result<(Reply, LinkStream), String> {
-    let mut stream = dial_join(address, partner.fingerprint).await.map_err(|e| e.to_string())?;
-    Ok((again(&mut stream, partner, ask).await?, stream))
+) -> Result<(Reply, LinkStream), CallError> {
+    let to = Remote { link: address, fingerprint: partner.fingerprint };
+    let limits = limits_of(&ask);
+    let request = Call { key: partner.secret.clone(), follow: ask };
+    let (reply, stream) = remote::call(to, &request, limits).await?;
+    Ok((unless_refused(reply)?, stream))
 }
 
-pub(super) async fn again(
+/// Sends a further request on the stream of a call.
+pub(super) async fn exchange(
     stream: &mut LinkStream,
     partner: &Partner,
     ask: Ask,
-) -> Result<Reply, String> {
+) -> Result<Reply, CallError> {
+    let limits = limits_of(&ask);
+    let request = Call { key: partner.secret.clone(), follow: ask };
+    unless_refused(remote::exchange(stream, &request, limits).await?)
+}
+
+/// The error for a [`Reply`] of another kind than was asked for.
+pub fn unexpected() -> CallError {
+    let why = "it answered another question: run the same version in both clusters";
+    CallError::Refused(why.to_owned())
+}
+
+fn limits_of(ask: &Ask) -> Limits {
     let wait = match ask {
         Ask::Give { .. } | Ask::Pair(_) => GIVE_WAIT + ANSWER_WAIT,
         Ask::TakeBack => 2 * GIVE_WAIT,
         _ => ANSWER_WAIT,
     };
-    let call = Call { key: partner.secret.clone(), follow: ask };
-    let asked = async {
-        frame::write_json(stream, &call, MESSAGE_BYTES_MAX).await?;
-        frame::read_json(stream, MESSAGE_BYTES_MAX).await
-    };
-    match timeout(wait, asked).await {
-        Ok(Ok(Reply::Refused(why))) => Err(why),
-        Ok(reply) => reply.map_err(|e| e.to_string()),
-        Err(_) => Err(format!("no answer within {} s", wait.as_secs())),
+    Limits { wait, bytes_max: MESSAGE_BYTES_MAX }
+}
+
+fn unless_refused(reply: Reply) -> Result<Reply, CallError> {
+    match reply {
+        Reply::Refused(why) if why == FORGOTTEN => Err(CallError::UnknownCaller(why)),
+        Reply::Refused(why) => Err(CallError::Refused(why)),
+        reply => Ok(reply),
     }
 }
 
@@ -169,9 +180,9 @@ pub(super) async fn again(
 pub async fn with_token(address: &str, token: &Token, ask: Ask) -> Result<Offer, String> {
     let secret = Secret(token.to_string());
     let leader = Partner { fingerprint: token.fingerprint, secret, ..Partner::default() };
-    match call(address, &leader, ask).await?.0 {
+    match call(address, &leader, ask).await.map_err(|error| error.to_string())?.0 {
         Reply::Offer(offer) => Ok(*offer),
-        _ => Err(UNEXPECTED.to_owned()),
+        _ => Err(unexpected().to_string()),
     }
 }
 

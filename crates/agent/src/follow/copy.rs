@@ -34,7 +34,7 @@ impl Target for FromCluster {
             Ok(match call(writer, &self.partner, Ask::Copy { number: self.number }).await {
                 Ok((Reply::Tunnel(Answer::Welcome { .. }), stream)) => Box::new(stream),
                 Ok(_) => foreign::refusal(no_writer),
-                Err(why) => foreign::refusal(&why),
+                Err(why) => foreign::refusal(&why.to_string()),
             })
         })
     }

@@ -11,7 +11,7 @@ use quorate_core::{Lsn, Report, TimelineId};
 use quorate_replication::{BoxFuture, BoxStream, Ceiling, Target};
 use tokio::time::sleep;
 
-use super::call::{Ask, Reply, UNEXPECTED, call};
+use super::call::{Ask, Reply, call, unexpected};
 use super::limits::{ARCHIVE_EVERY, FEED_RETRY, LOOK_EVERY};
 use super::login::Login;
 use super::{archive, foreign};
@@ -106,7 +106,9 @@ impl FromSource {
         needs: Option<Lsn>,
     ) -> Result<(Answer, BoxStream), String> {
         let following = &self.node.following;
-        let silent = || following.failure().unwrap_or_else(|| "it has not answered yet".to_owned());
+        let silent = || {
+            following.failure().map_or("it has not answered yet".to_owned(), |why| why.to_string())
+        };
         let (remote, _) = following.remote_status().ok_or_else(silent)?;
         let links = match (remote.writer, remote.given) {
             (Some(writer), _) => vec![writer.link],
@@ -117,9 +119,10 @@ impl FromSource {
         for link in links {
             let ask = Ask::Wal { number, end: end.clone(), needs };
             why = match call(&following.route(&link), partner, ask).await {
-                Ok((Reply::Tunnel(Answer::NotServing { because }), _)) | Err(because) => because,
+                Ok((Reply::Tunnel(Answer::NotServing { because }), _)) => because,
+                Err(error) => error.to_string(),
                 Ok((Reply::Tunnel(answer), stream)) => return Ok((answer, Box::new(stream))),
-                Ok(_) => UNEXPECTED.to_owned(),
+                Ok(_) => unexpected().to_string(),
             };
         }
         Err(why)

@@ -80,7 +80,7 @@ pub(crate) async fn obstacles(node: &Node) -> Vec<String> {
         all.push("a drill is running there".to_owned());
     }
     if node.following.remote_status().is_none() {
-        let why = node.following.failure().unwrap_or_default();
+        let why = node.following.failure().map(|why| why.to_string()).unwrap_or_default();
         all.push(format!("it cannot reach this cluster, so it could not follow: {why}"));
     }
     all

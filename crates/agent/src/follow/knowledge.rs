@@ -10,6 +10,7 @@ use quorate_core::state::{Claim, Source, Stance, State};
 use quorate_core::status::{Doing, Lag, NodeStatus};
 use quorate_core::{Because, Lsn, Moment, NodeId, Term, TimelineId, observed};
 use quorate_link::clock;
+use quorate_link::remote::CallError;
 use quorate_replication::BoxFuture;
 
 use super::archive::Reader;
@@ -41,7 +42,7 @@ pub(super) struct Known {
     /// When this cluster last led.
     pub(super) led: Option<Moment>,
     /// Why the other side does not answer, and since when.
-    pub(super) unreachable: Option<(String, Moment)>,
+    pub(super) unreachable: Option<(CallError, Moment)>,
     /// Why this node gets no WAL.
     pub(super) refusal: Option<String>,
     /// While WAL comes from the archive: the end of the placed WAL.
@@ -74,7 +75,7 @@ impl Known {
     }
 
     /// Records the result of an attempt to reach the other side.
-    pub(super) fn reached(&mut self, failure: Option<String>) {
+    pub(super) fn reached(&mut self, failure: Option<CallError>) {
         let since = self.unreachable.as_ref().map_or_else(clock::now, |(_, since)| *since);
         self.unreachable = failure.map(|why| (why, since));
     }
@@ -114,7 +115,7 @@ impl Following {
     }
 
     /// Why the last attempt to reach the other side has failed.
-    pub fn failure(&self) -> Option<String> {
+    pub fn failure(&self) -> Option<CallError> {
         self.lock().unreachable.as_ref().map(|(why, _)| why.clone())
     }
 
@@ -210,7 +211,7 @@ impl Following {
             gateways,
             way: from_archive.map(|is| if is { Way::Archive } else { Way::Stream }),
             lag_ms,
-            unreachable: lasting.map(|(why, _)| why),
+            unreachable: lasting.map(|(why, _)| why.to_string()),
             handover_open: lead.given.is_some() || offered.is_some_and(|h| h.number > lead.number),
             other_may_write: lead.untold.is_some(),
             unposted: known.unposted.clone().filter(|_| lead.untold.is_some()),

@@ -4,38 +4,47 @@
 //! Quorate logs in for it, and no file of PostgreSQL has the password.
 
 use std::io;
-use std::sync::Arc;
 
-use bytes::{Buf, BytesMut};
-use postgres_protocol::authentication::md5_hash;
-use postgres_protocol::authentication::sasl::{self, ScramSha256};
+use bytes::{Bytes, BytesMut};
 use postgres_protocol::message::frontend;
 use quorate_core::state::Source;
 use quorate_replication::BoxStream;
+use quorate_sql::{Conninfo, LoggedIn, LoginError, Trust};
 use quorate_wire::backend::{AUTHENTICATION, DATA_ROW, ERROR, Fields, READY};
-use quorate_wire::binding::Binding;
 use quorate_wire::frame::{self, Message};
-use quorate_wire::{Startup, replication};
-use rustls::pki_types::ServerName;
+use quorate_wire::replication;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_postgres::config::{ChannelBinding, Config, Host, SslMode};
 
 use super::limits::{ANSWER_WAIT, MESSAGE_BYTES_MAX};
 
-/// The steps of a login, as the protocol numbers them.
-const ACCEPTED: u32 = 0;
-const PLAIN: u32 = 3;
-const MD5: u32 = 5;
-const SASL: u32 = 10;
-const SASL_CONTINUE: u32 = 11;
-const SASL_FINAL: u32 = 12;
+/// The keywords that have an effect.
+const KEYWORDS: [&str; 7] =
+    ["host", "port", "user", "password", "sslmode", "sslrootcert", "channel_binding"];
+/// Keywords that people copy from `primary_conninfo`. Without them, a connection is no less protected.
+const IGNORED: [&str; 13] = [
+    "application_name",
+    "connect_timeout",
+    "dbname",
+    "hostaddr",
+    "keepalives",
+    "keepalives_idle",
+    "keepalives_interval",
+    "keepalives_retries",
+    "load_balance_hosts",
+    "options",
+    "sslnegotiation",
+    "target_session_attrs",
+    "tcp_user_timeout",
+];
+const USAGE: &str = "the connection string needs host (TCP) and user. It may have port, password, \
+                     sslmode, sslrootcert and channel_binding";
 
 /// A connection string.
 #[derive(Clone)]
 pub struct Login {
-    config: Arc<Config>,
+    conninfo: Conninfo,
     /// `host:port` of each server.
     pub hosts: Vec<String>,
 }
@@ -54,33 +63,10 @@ impl Login {
     /// # Errors
     /// What is wrong. It quotes nothing, because any word may be a part of the password.
     pub fn parse(text: &str, password: Option<&str>) -> Result<Self, String> {
-        let usage = || {
-            "the connection string needs host (TCP) and user. It may have port, password, \
-                        sslmode (disable, prefer or require) and channel_binding"
-                .to_owned()
-        };
-        let mut config: Config = text.parse().map_err(|_| usage())?;
-        if let (None, Some(password)) = (config.get_password(), password) {
-            config.password(password);
-        }
-        let ports = config.get_ports();
-        let address = |(nth, host): (usize, &Host)| {
-            let port = ports.get(nth).or(ports.first()).unwrap_or(&quorate_postgres::PORT);
-            let Host::Tcp(host) = host else { return None };
-            Some(if host.contains(':') {
-                format!("[{host}]:{port}")
-            } else {
-                format!("{host}:{port}")
-            })
-        };
-        let hosts: Option<Vec<_>> = config.get_hosts().iter().enumerate().map(address).collect();
-        let is_whole = |hosts: &Vec<_>| {
-            !hosts.is_empty()
-                && config.get_user().is_some()
-                && (ports.len() <= 1 || ports.len() == hosts.len())
-        };
-        let hosts = hosts.filter(is_whole).ok_or_else(usage)?;
-        Ok(Self { config: Arc::new(config), hosts })
+        let conninfo = read(text, password)?;
+        let hosts = conninfo.tcp_hosts().ok_or(USAGE)?;
+        conninfo.tls().map_err(|error| error.to_string())?;
+        Ok(Self { conninfo, hosts })
     }
 
     /// The login of a source.
@@ -88,10 +74,11 @@ impl Login {
     /// # Errors
     /// If it is no server.
     pub fn of(source: &Source) -> Result<Self, String> {
-        let Source::Server { login, password, .. } = source else {
+        let Source::Server { login, password, hosts } = source else {
             return Err(format!("{source} is no server"));
         };
-        Self::parse(&login.0, password.as_ref().map(|password| password.0.as_str()))
+        let conninfo = read(&login.0, password.as_ref().map(|password| password.0.as_str()))?;
+        Ok(Self { conninfo, hosts: hosts.clone() })
     }
 
     /// Opens a session for physical replication, or else for SQL in the database `postgres`.
@@ -100,79 +87,55 @@ impl Login {
     /// The network's error with its kind, or the server's message.
     pub async fn open(&self, host: &str, replicates: bool) -> io::Result<Session> {
         let opened = async {
-            let (io, binding) = self.connect(host).await?;
-            let mut session = Session { io, unread: BytesMut::new(), greeting: Vec::new() };
-            let startup = Startup::new(&[
-                ("user", self.config.get_user().unwrap_or_default()),
+            let tcp = TcpStream::connect(host).await?;
+            quorate_link::tune(&tcp)?;
+            let name =
+                host.rsplit_once(':').map_or(host, |(name, _)| name).trim_matches(['[', ']']);
+            let parameters = [
                 ("database", "postgres"),
                 ("replication", if replicates { "true" } else { "false" }),
                 ("application_name", "quorate-follower"),
                 ("search_path", "pg_catalog"),
-            ]);
-            session.send(&startup.encode()).await?;
-            let accepted = self.authenticate(&mut session, binding).await?;
-            session.greeting = [accepted].into_iter().chain(session.until_ready().await?).collect();
+            ];
+            let accepted =
+                quorate_sql::log_in(tcp, &self.conninfo, name, Trust::Libpq, &parameters);
+            let LoggedIn { io, unread } = accepted.await.map_err(with_kind)?;
+            let mut session = Session { io: Box::new(io), unread, greeting: Vec::new() };
+            let acceptance = Message { tag: AUTHENTICATION, body: Bytes::from_static(&[0; 4]) };
+            session.greeting =
+                [acceptance].into_iter().chain(session.until_ready().await?).collect();
             Ok(session)
         };
         timeout(ANSWER_WAIT, Box::pin(opened)).await.map_err(|_| io::ErrorKind::TimedOut)?
     }
+}
 
-    async fn connect(&self, host: &str) -> io::Result<(BoxStream, Option<Binding>)> {
-        let (mut tcp, mode) = (TcpStream::connect(host).await?, self.config.get_ssl_mode());
-        quorate_link::tune(&tcp)?;
-        if mode == SslMode::Disable {
-            return Ok((Box::new(tcp), None));
-        }
-        let mut request = BytesMut::new();
-        frontend::ssl_request(&mut request);
-        tcp.write_all(&request).await?;
-        match tcp.read_u8().await? {
-            b'S' => {}
-            b'N' if mode == SslMode::Prefer => return Ok((Box::new(tcp), None)),
-            b'N' => return Err(io::Error::other("the server has no TLS, which sslmode requires")),
-            _ => return Err(io::Error::other("the port does not answer as PostgreSQL does")),
-        }
-        let config = Arc::new(quorate_sql::unverified_tls(rustls::ALL_VERSIONS)?);
-        let name = ServerName::from(tcp.peer_addr()?.ip());
-        let tls = tokio_rustls::TlsConnector::from(config).connect(name, tcp).await?;
-        let certificate = tls.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-        let binding = certificate.and_then(|der| Binding::of_certificate(der));
-        Ok((Box::new(tls), binding))
-    }
+fn read(text: &str, password: Option<&str>) -> Result<Conninfo, String> {
+    let is_usable = |it: &Conninfo| {
+        it.has_only(&[&KEYWORDS[..], &IGNORED].concat())
+            && !it.get("user").is_empty()
+            && matches!(it.get("channel_binding"), "" | "disable" | "prefer" | "require")
+    };
+    let conninfo = Conninfo::read(text).filter(is_usable).ok_or(USAGE)?;
+    Ok(match password.filter(|_| conninfo.get("password").is_empty()) {
+        Some(password) => conninfo.with("password", password),
+        None => conninfo,
+    })
+}
 
-    /// Returns the server's acceptance.
-    async fn authenticate(
-        &self,
-        session: &mut Session,
-        binding: Option<Binding>,
-    ) -> io::Result<Message> {
-        let first = session.message().await?;
-        let mut body = first.body.clone();
-        let step = body.try_get_u32().ok().filter(|_| first.tag == AUTHENTICATION);
-        let binds = step == Some(SASL)
-            && self.config.get_channel_binding() != ChannelBinding::Disable
-            && body.split(|b| *b == 0).any(|name| name == sasl::SCRAM_SHA_256_PLUS.as_bytes());
-        let binding = binding.filter(|_| binds);
-        if binding.is_none() && self.config.get_channel_binding() == ChannelBinding::Require {
-            return Err(io::Error::other("the server offers no channel binding"));
-        }
-        let missing = || io::Error::other("the server wants a password: set PGPASSWORD");
-        let (password, mut out) = (self.config.get_password().ok_or_else(missing), BytesMut::new());
-        match step {
-            Some(ACCEPTED) => return Ok(first),
-            Some(PLAIN) => frontend::password_message(password?, &mut out)?,
-            Some(MD5) => {
-                let (user, salt) =
-                    (self.config.get_user().unwrap_or_default(), body.try_get_u32()?);
-                let hash = md5_hash(user.as_bytes(), password?, salt.to_be_bytes());
-                frontend::password_message(hash.as_bytes(), &mut out)?;
-            }
-            Some(SASL) => session.scram(password?, binding).await?,
-            _ => return Err(io::Error::other("the server wants another login than by password")),
-        }
-        session.send(&out).await?;
-        session.step(ACCEPTED).await
+/// Callers tell a server that is down from one that rejects them by the error's kind.
+fn with_kind(error: LoginError) -> io::Error {
+    match error {
+        LoginError::Io(error) => error,
+        LoginError::Server { code, message } => rejection(&code, &message),
+        other => io::Error::other(other),
     }
+}
+
+fn rejection(code: &str, message: &str) -> io::Error {
+    let is_denied = code.starts_with("28") || code == "42501";
+    let kind = if is_denied { io::ErrorKind::PermissionDenied } else { io::ErrorKind::Other };
+    io::Error::new(kind, message)
 }
 
 impl Drop for Session {
@@ -224,29 +187,6 @@ impl Session {
         })
     }
 
-    async fn scram(&mut self, password: &[u8], binding: Option<Binding>) -> io::Result<()> {
-        let (name, binding) = match binding.map(|binding| binding.as_bytes().to_vec()) {
-            Some(hash) => {
-                (sasl::SCRAM_SHA_256_PLUS, sasl::ChannelBinding::tls_server_end_point(hash))
-            }
-            None => (sasl::SCRAM_SHA_256, sasl::ChannelBinding::unsupported()),
-        };
-        let (mut scram, mut out) = (ScramSha256::new(password, binding), BytesMut::new());
-        frontend::sasl_initial_response(name, scram.message(), &mut out)?;
-        self.send(&out.split()).await?;
-        scram.update(&self.step(SASL_CONTINUE).await?.body[4..])?;
-        frontend::sasl_response(scram.message(), &mut out)?;
-        self.send(&out).await?;
-        scram.finish(&self.step(SASL_FINAL).await?.body[4..])
-    }
-
-    async fn step(&mut self, step: u32) -> io::Result<Message> {
-        let message = self.message().await?;
-        let fits = message.tag == AUTHENTICATION && message.body.starts_with(&step.to_be_bytes());
-        fits.then_some(message)
-            .ok_or_else(|| io::Error::other("the server skipped a step of the login"))
-    }
-
     async fn until_ready(&mut self) -> io::Result<Vec<Message>> {
         let (mut all, mut bytes) = (Vec::<Message>::new(), 0);
         while all.last().is_none_or(|last| last.tag != READY) {
@@ -270,13 +210,7 @@ impl Session {
             match frame::take(&mut self.unread, MESSAGE_BYTES_MAX).map_err(io::Error::other)? {
                 Some(Message { tag: ERROR, body }) => {
                     let error = Fields::parse(&body).map_err(io::Error::other)?;
-                    let is_denied = error.code().starts_with("28") || error.code() == "42501";
-                    let kind = if is_denied {
-                        io::ErrorKind::PermissionDenied
-                    } else {
-                        io::ErrorKind::Other
-                    };
-                    return Err(io::Error::new(kind, error.message()));
+                    return Err(rejection(error.code(), error.message()));
                 }
                 Some(message) => return Ok(message),
                 None if self.io.read_buf(&mut self.unread).await? == 0 => {
@@ -299,6 +233,8 @@ mod tests {
         assert_eq!(hosts("postgresql://r@a:1,b:2").unwrap(), "a:1 b:2");
         for wrong in [
             "host=a",
+            "host=a,b,c port=1,2 user=r",
+            "host=a user=r sslcert=hunter2",
             "host=/tmp user=r",
             "host=a user=r password=x hunter2",
             "host=a user=r sslmode=verify-full",

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use quorate_core::Secret;
 use quorate_core::state::{LeadChange, Partner, State};
 use quorate_core::{Answer as Applied, Lsn, Report};
-use quorate_link::{LinkStream, Token, clock, frame};
+use quorate_link::remote::{self, Limits};
+use quorate_link::{LinkStream, Token, clock};
 use quorate_replication::{Purpose, Serve, serve_wal};
 use subtle::ConstantTimeEq;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::timeout;
 
 use super::call::{Ask, Call, FORGOTTEN, Offer, Reply};
 use super::give;
@@ -50,7 +50,9 @@ fn partner(state: &State, key: &Secret) -> Option<Partner> {
 
 async fn send(stream: &mut LinkStream, reply: Result<Reply, String>) -> Option<()> {
     let reply = reply.unwrap_or_else(Reply::Refused);
-    timeout(ANSWER_WAIT, frame::write_json(stream, &reply, MESSAGE_BYTES_MAX)).await.ok()?.ok()
+    remote::send(stream, &reply, Limits { wait: ANSWER_WAIT, bytes_max: MESSAGE_BYTES_MAX })
+        .await
+        .ok()
 }
 
 async fn converse(
@@ -78,8 +80,8 @@ async fn converse(
             Ask::Inspect { .. } | Ask::Pair(_) => return None,
         };
         send(&mut stream, reply).await?;
-        let next = frame::read_json::<Call, _>(&mut stream, MESSAGE_BYTES_MAX);
-        ask = timeout(2 * ANSWER_WAIT, next).await.ok()?.ok()?.follow;
+        let limits = Limits { wait: 2 * ANSWER_WAIT, bytes_max: MESSAGE_BYTES_MAX };
+        ask = remote::receive::<Call>(&mut stream, limits).await.ok()?.follow;
     }
 }
 

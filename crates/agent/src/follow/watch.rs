@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use quorate_core::observed;
 use quorate_core::state::{Claim, LeadChange, Partner, Source, State};
+use quorate_link::remote::CallError;
 use quorate_link::{LinkStream, clock};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::call::{Ask, FORGOTTEN, RemoteStatus, Reply, UNEXPECTED, WriterEnd, again, call};
+use super::call::{Ask, RemoteStatus, Reply, WriterEnd, call, exchange, unexpected};
 use super::knowledge::heard;
 use super::limits::{ANSWER_FRESH, ANSWER_WAIT, LOOK_EVERY, SERVER_LOOK_EVERY};
 use super::login::Login;
@@ -27,11 +28,14 @@ pub(super) async fn run(node: Arc<Node>) {
         let state = Arc::clone(&states.borrow_and_update());
         let secret = state.lead.partner().map(|partner| partner.secret.clone());
         if pair != secret {
-            (pair, connection, node.following.lock().remote) = (secret, None, None);
+            pair = secret;
+            connection = None;
+            node.following.lock().remote = None;
         }
         match &state.lead.other {
             Some(Source::Cluster(partner)) => {
-                let looked = Box::pin(look(&node, &state, partner, connection.take())).await;
+                let looked =
+                    Box::pin(exchange_statuses(&node, &state, partner, connection.take())).await;
                 node.following.lock().reached(looked.as_ref().err().cloned());
                 node.following.lock().has_looked = true;
                 connection = looked.ok().flatten();
@@ -39,7 +43,7 @@ pub(super) async fn run(node: Arc<Node>) {
             }
             Some(source @ Source::Server { .. }) => {
                 let looked = look_at_server(&node, &state, source).await;
-                node.following.lock().reached(looked.err());
+                node.following.lock().reached(looked.err().map(CallError::Unreachable));
                 sleep(SERVER_LOOK_EVERY).await;
             }
             Some(Source::Archive(_)) | None => {
@@ -53,20 +57,22 @@ pub(super) async fn run(node: Arc<Node>) {
 }
 
 /// Returns the stream, unless another node may know more.
-async fn look(
+async fn exchange_statuses(
     node: &Node,
     state: &State,
     partner: &Partner,
     connection: Option<Connection>,
-) -> Result<Option<Connection>, String> {
+) -> Result<Option<Connection>, CallError> {
     let (asked, ask) = (clock::now(), Ask::Look(Box::new(own_status(node))));
     let (reply, connection) = match connection {
-        Some((mut stream, address)) => (again(&mut stream, partner, ask).await?, (stream, address)),
+        Some((mut stream, address)) => {
+            (exchange(&mut stream, partner, ask).await?, (stream, address))
+        }
         None => ask_all(node, partner, ask)
             .await
             .inspect_err(|_| node.following.lock().remote = None)?,
     };
-    let Reply::Status(theirs) = reply else { return Err(UNEXPECTED.to_owned()) };
+    let Reply::Status(theirs) = reply else { return Err(unexpected()) };
     let stays = {
         let mut known = node.following.lock();
         if let Some(writer) = theirs.writer.as_ref().filter(|_| theirs.number >= state.lead.number)
@@ -92,11 +98,11 @@ async fn look(
 /// Asks the other cluster for its status.
 ///
 /// # Errors
-/// [`FORGOTTEN`], or why no node answers.
-pub async fn look_now(node: &Node, partner: &Partner) -> Result<RemoteStatus, String> {
+/// [`CallError::UnknownCaller`], or why no node answers.
+pub async fn look_now(node: &Node, partner: &Partner) -> Result<RemoteStatus, CallError> {
     match ask_all(node, partner, Ask::Look(Box::new(own_status(node)))).await?.0 {
         Reply::Status(theirs) => Ok(*theirs),
-        _ => Err(UNEXPECTED.to_owned()),
+        _ => Err(unexpected()),
     }
 }
 
@@ -105,13 +111,17 @@ fn is_informed(remote: &RemoteStatus) -> bool {
 }
 
 /// Asks all nodes at once, because each lost host would cost a timeout.
-async fn ask_all(node: &Node, partner: &Partner, ask: Ask) -> Result<(Reply, Connection), String> {
+async fn ask_all(
+    node: &Node,
+    partner: &Partner,
+    ask: Ask,
+) -> Result<(Reply, Connection), CallError> {
     let mut calls = JoinSet::new();
     for link in &partner.places.links {
         let (address, partner, ask) = (node.following.route(link), partner.clone(), ask.clone());
         calls.spawn(async move {
             let (reply, stream) = call(&address, &partner, ask).await?;
-            Ok::<_, String>((reply, (stream, address)))
+            Ok::<_, CallError>((reply, (stream, address)))
         });
     }
     let (mut last, mut failures) = (None, Vec::new());
@@ -124,9 +134,9 @@ async fn ask_all(node: &Node, partner: &Partner, ask: Ask) -> Result<(Reply, Con
             Err(why) => failures.push(why),
         }
     }
-    last.ok_or_else(|| {
-        failures.into_iter().min_by_key(|why| (why != FORGOTTEN, why.clone())).unwrap_or_default()
-    })
+    // An answer says more than a failed connection, and sorts before it.
+    let none = || CallError::Unreachable("it has no known address".to_owned());
+    last.ok_or_else(|| failures.into_iter().min().unwrap_or_else(none))
 }
 
 /// This cluster as this node sees it.

@@ -10,7 +10,8 @@ use quorate_api::status::ClusterStatus;
 use quorate_core::NodeId;
 use quorate_core::document::Document;
 use quorate_core::finding::Finding;
-use quorate_link::Incoming;
+use quorate_gateway::Door;
+use quorate_link::{Incoming, LinkStream};
 use tokio::time::Instant;
 
 use super::{Api, Routes};
@@ -64,6 +65,22 @@ pub(crate) trait Subsystem: Any + Send + Sync {
     fn serve_stream(&self, incoming: Incoming) -> Option<Incoming> {
         Some(incoming)
     }
+
+    /// Answers a call from another cluster, and returns soon. Returns the call if it is for another
+    /// subsystem.
+    fn serve_call(&self, call: RemoteCall) -> BoxFuture<'_, Option<RemoteCall>> {
+        Box::pin(async { Some(call) })
+    }
+}
+
+/// The first message of a host without a certificate. Anybody can send one.
+pub(crate) struct RemoteCall {
+    /// The message, which must prove who has sent it.
+    pub message: serde_json::Value,
+    /// Its stream.
+    pub stream: LinkStream,
+    /// Gives the gateway a client that the caller has authenticated.
+    pub door: Door,
 }
 
 /// All subsystems of a node.

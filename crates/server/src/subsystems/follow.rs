@@ -13,11 +13,13 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use quorate_agent::Node;
+use quorate_agent::follow::call::Call;
 use quorate_api::status::ClusterStatus;
 use quorate_core::finding::Finding;
+use serde::Deserialize;
 
 use crate::config::Config;
-use crate::context::{Api, Panel, Routes, Subsystem};
+use crate::context::{Api, Panel, RemoteCall, Routes, Subsystem};
 use crate::exposition::Out;
 
 /// Time for which each planned change leaves the lead open, and the lag unknown.
@@ -69,5 +71,13 @@ impl Subsystem for Follow {
 
     fn panel<'a>(&'a self, _: &'a Api, status: &'a ClusterStatus) -> BoxFuture<'a, Option<Panel>> {
         Box::pin(async { status.follow.as_ref().map(page::panel) })
+    }
+
+    fn serve_call(&self, call: RemoteCall) -> BoxFuture<'_, Option<RemoteCall>> {
+        Box::pin(async {
+            let Ok(request) = Call::deserialize(&call.message) else { return Some(call) };
+            Box::pin(quorate_agent::follow::serve(Arc::clone(&self.0), request, call.stream)).await;
+            None
+        })
     }
 }

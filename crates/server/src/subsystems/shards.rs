@@ -16,12 +16,13 @@ use quorate_api::{Empty, Endpoint};
 use quorate_core::document::Document;
 use quorate_core::finding::Finding;
 use quorate_core::shards::{AREA, findings, preloads_citus};
-use quorate_shards::{Context, commands, join, point};
+use quorate_shards::{Admit, Call, Context, commands, join, point};
 use quorate_sql::Error;
+use serde::Deserialize;
 
 use super::REPORT_EVERY;
 use super::on_writer::on_writer;
-use crate::context::{Api, Panel, Reply, Routes, Subsystem};
+use crate::context::{Api, Panel, RemoteCall, Reply, Routes, Subsystem};
 use crate::exposition::{Out, gauge};
 use crate::markup::Head::Text;
 use crate::markup::{head, prose, wide};
@@ -31,9 +32,9 @@ use crate::web::problem::{Problem, refused};
 /// How long the page waits for the writers of all groups.
 const GROUPS_WAIT: std::time::Duration = std::time::Duration::from_millis(800);
 
-pub(crate) struct Shards {
+pub(super) struct Shards {
     /// `None` on a witness.
-    pub(crate) context: Option<Arc<Context>>,
+    context: Option<Arc<Context>>,
     shown: Memo<Vec<GroupReport>>,
 }
 
@@ -99,6 +100,17 @@ impl Subsystem for Shards {
                 @for trouble in reports.iter().flat_map(GroupReport::troubles) { p { (prose(&trouble)) } }
             } };
             Some(Panel { area: AREA, title: "Shards", line, details })
+        })
+    }
+
+    fn serve_call(&self, call: RemoteCall) -> BoxFuture<'_, Option<RemoteCall>> {
+        Box::pin(async {
+            let Ok(request) = Call::deserialize(&call.message) else { return Some(call) };
+            let RemoteCall { stream, door, .. } = call;
+            let admit: Admit =
+                Box::new(move |session, address| door.admit(Box::new(session), address));
+            Box::pin(quorate_shards::serve(self.context.clone()?, request, stream, admit)).await;
+            None
         })
     }
 

@@ -5,13 +5,14 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 use quorate_agent::Node;
-use quorate_agent::follow::call::{self, Ask, FORGOTTEN, UNEXPECTED, call};
+use quorate_agent::follow::call::{self, Ask, call, unexpected};
 use quorate_agent::follow::login::Login;
 use quorate_agent::follow::{archive, foreign};
 use quorate_api::follow::{Lead, LeadAnswer, LeadOutcome, LeadRequest};
 use quorate_core::Because;
 use quorate_core::state::{LeadChange, Partner, Source, Stance, State};
 use quorate_core::status::Doing;
+use quorate_link::remote::CallError;
 
 use super::{copies, seize};
 use crate::context::{Reply, propose_on};
@@ -70,10 +71,10 @@ async fn from_cluster(
     let copies = copies::gather(me, state).await;
     let mut obstacles: Vec<String> = copies::rule(state, &copies).err().into_iter().collect();
     let Some((remote, address)) = following.remote_status() else {
-        let why = following.failure().unwrap_or_else(|| "no answer yet".to_owned());
-        obstacles.push(match why.as_str() {
-            FORGOTTEN => format!("{other} runs, but {why}"),
-            _ => format!("cannot reach {other}: {why}. {IF_GONE}"),
+        obstacles.push(match following.failure() {
+            Some(CallError::UnknownCaller(why)) => format!("{other} runs, but {why}"),
+            Some(why) => format!("cannot reach {other}: {why}. {IF_GONE}"),
+            None => format!("cannot reach {other}: no answer yet. {IF_GONE}"),
         });
         return waiting(obstacles);
     };
@@ -89,7 +90,7 @@ async fn from_cluster(
             }));
             let theirs = match call(&following.route(&writer.link), partner, Ask::Obstacles).await {
                 Ok((call::Reply::Obstacles(theirs), _)) => theirs,
-                other => vec![other.err().unwrap_or_else(|| UNEXPECTED.to_owned())],
+                other => vec![other.err().unwrap_or_else(unexpected).to_string()],
             };
             obstacles.extend(theirs.iter().map(|why| format!("{other}: {why}")));
         }
@@ -113,7 +114,7 @@ async fn from_cluster(
             return Err(unavailable(format!(
                 "{other} has not confirmed the handover: {}. `quorate status` shows whether it still \
              leads. Run `quorate lead` again, in the cluster that should lead",
-                failed.err().as_deref().unwrap_or(UNEXPECTED)
+                failed.err().unwrap_or_else(unexpected)
             )));
         }
     };

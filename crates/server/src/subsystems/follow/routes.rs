@@ -1,6 +1,6 @@
 //! Routes for changes of the lead.
 
-use quorate_agent::follow::call::{self, Ask, UNEXPECTED, call, pair, with_token};
+use quorate_agent::follow::call::{self, Ask, call, pair, unexpected, with_token};
 use quorate_agent::follow::foreign;
 use quorate_agent::follow::login::Login;
 use quorate_api::Empty;
@@ -36,9 +36,13 @@ async fn give_back(api: Api, (): ()) -> Reply<ReturnLead> {
     let Some((_, address)) = api.node.following.remote_status() else {
         return waiting([format!("cannot reach cluster {}", partner.id)]);
     };
-    match call(&address, partner, Ask::TakeBack).await.map_err(unavailable)?.0 {
+    match call(&address, partner, Ask::TakeBack)
+        .await
+        .map_err(|why| unavailable(why.to_string()))?
+        .0
+    {
         call::Reply::Tried(answer) => Ok(answer),
-        _ => Err(unavailable(UNEXPECTED)),
+        _ => Err(unavailable(unexpected().to_string())),
     }
 }
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_agent::Node;
-use quorate_agent::follow::call::FORGOTTEN;
 use quorate_agent::follow::login::Login;
 use quorate_agent::follow::{archive, foreign};
 use quorate_api::follow::{Lead, LeadAnswer, LeadOutcome, Loss};
@@ -15,6 +14,7 @@ use quorate_core::human_readable::{bytes, clock};
 use quorate_core::limits::HEAD_EVERY_MS;
 use quorate_core::state::{LeadChange, Source, Stance, State};
 use quorate_core::{Because, Lsn};
+use quorate_link::remote::CallError;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::copies::{self, Copies};
@@ -125,7 +125,7 @@ async fn check_absent(me: &Arc<Node>, state: &State) -> Result<(), Problem> {
         let id = &partner.id;
         let theirs = match quorate_agent::follow::look_now(me, partner).await {
             Ok(theirs) => theirs,
-            Err(why) if why == FORGOTTEN => {
+            Err(CallError::UnknownCaller(why)) => {
                 return Err(refused(format!("cluster {id} runs, but {why}")));
             }
             Err(_) => return Ok(()),

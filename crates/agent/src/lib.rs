@@ -25,6 +25,7 @@ pub mod node;
 pub mod perform;
 pub mod progress;
 pub mod promise;
+pub mod records;
 pub mod regions;
 pub mod rehearsal;
 pub mod run;

@@ -181,6 +181,8 @@ pub const RESTORE_ABORT_LOOK: Duration = Duration::from_millis(500);
 pub const REGION_LOOK: Duration = Duration::from_millis(500);
 /// Pause between two checks whether the writer's work must begin or stop, as for a switchover.
 pub const WRITER_WORK_LOOK: Duration = Duration::from_millis(100);
+/// Longest pause between two looks at the records. A change of the state or the gate causes one at once.
+pub const RECORDS_LOOK: Duration = Duration::from_secs(1);
 
 /// Time between two ticks of the disk's mark. A copy that lacks less may pass as the node.
 pub const DISK_TICK_EVERY: Duration = Duration::from_millis(500);

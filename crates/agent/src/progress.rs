@@ -28,6 +28,7 @@ impl Progress {
         progress.problem = problem;
     }
 
+    /// The report, to change its other fields.
     pub fn lock(&self) -> MutexGuard<'_, ProgressReport> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

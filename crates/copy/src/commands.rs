@@ -1,14 +1,16 @@
 //! An operator's requests, on the writer's node. They check, and change only the record.
 
 use crate::obstacles;
-use quorate_api::copies::{Checked, CopyReport, CopyTaskRequest, StartCopyRequest};
+use quorate_api::copies::{
+    Checked, ComparedTable, CopyReport, CopyTaskRequest, ProgressReport, StartCopyRequest,
+};
 use quorate_core::Secret;
 use quorate_core::copies::{ChosenTable, Fingerprints, TableCopy, Task};
 use quorate_core::state::State;
 use quorate_sql::{Conninfo, Error, Session};
 use quorate_subscription::catalogs;
 
-use crate::context::{Boards, here, put, tables};
+use crate::context::{CONNECTING, CopyJobs, here, put, tables};
 use crate::rehearsal;
 use quorate_agent::database::Database;
 use quorate_agent::node::Node;
@@ -18,7 +20,7 @@ const RESOLVE: &str = "
     WHERE relkind IN ('r', 'p') AND nspname !~ '^(pg_|quorate$)' AND ARRAY[nspname, relname]::text[] IN (parts, 'public'::text || parts)";
 
 /// The copies as this node sees them.
-pub fn reports(state: &State, boards: &Boards) -> Vec<CopyReport> {
+pub fn reports(state: &State, jobs: &CopyJobs) -> Vec<CopyReport> {
     let report = |(name, copy): (&String, &TableCopy)| CopyReport {
         name: name.clone(),
         database: copy.database.clone(),
@@ -31,9 +33,22 @@ pub fn reports(state: &State, boards: &Boards) -> Vec<CopyReport> {
         has_stream: copy.has_stream,
         task: copy.task,
         refusal: copy.refusal.clone(),
-        progress: boards.progress(name, copy.revision),
+        progress: progress(jobs, name, copy.revision),
     };
     state.copies.iter().map(report).collect()
+}
+
+fn progress(jobs: &CopyJobs, name: &String, revision: u64) -> ProgressReport {
+    match jobs.get(name).filter(|job| job.memory().revision == revision) {
+        Some(job) => job.progress.read(),
+        None => ProgressReport { step: Some(CONNECTING.to_owned()), ..ProgressReport::default() },
+    }
+}
+
+/// The result of the comparison that was asked for at a revision.
+pub fn comparison(jobs: &CopyJobs, name: &String, revision: u64) -> Option<Vec<ComparedTable>> {
+    let compared = jobs.get(name)?.memory().compared.clone();
+    compared.filter(|(of, _)| *of >= revision).map(|(_, tables)| tables)
 }
 
 /// Checks a copy, and records it unless there are obstacles. `id` and `password` must be random. The same

@@ -1,10 +1,8 @@
 //! What the steps of a copy share.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_api::copies::{ComparedTable, ProgressReport};
+use quorate_api::copies::ComparedTable;
 use quorate_core::copies::{ChosenTable, TableCopy};
 use quorate_core::limits::COPY_SLOT_BYTES;
 use quorate_core::slots::{DropPolicy, SlotSpec};
@@ -19,8 +17,10 @@ use crate::limits::COPY_LOOK;
 use quorate_agent::database::Database;
 use quorate_agent::node::Node;
 use quorate_agent::progress::Progress;
+use quorate_agent::records::{Job, Jobs};
 
-const CONNECTING: &str = "connecting";
+/// The first step of each revision.
+pub(crate) const CONNECTING: &str = "connecting";
 
 /// Ends the session of a former writer, which may be cut off but still run a step.
 const CLAIM: [&str; 2] = [
@@ -30,20 +30,13 @@ const CLAIM: [&str; 2] = [
 ];
 
 /// This node's work for all copies, by their names.
-#[derive(Debug, Default)]
-pub struct Boards(Mutex<BTreeMap<String, Arc<Shown>>>);
+pub type CopyJobs = Jobs<String, Memory>;
 
-/// This node's work for one copy.
+/// What outlives the revisions of a copy's record on this node.
 #[derive(Debug, Default)]
-pub(crate) struct Shown {
-    pub(crate) progress: Progress,
-    memory: Mutex<Memory>,
-}
-
-#[derive(Debug, Default)]
-pub(crate) struct Memory {
+pub struct Memory {
     /// The revision that the progress is about.
-    revision: u64,
+    pub(crate) revision: u64,
     /// The last comparison, and the revision of its task.
     pub(crate) compared: Option<(u64, Vec<ComparedTable>)>,
     /// Since when both sides reject writes.
@@ -57,7 +50,7 @@ pub(crate) struct Context<'a> {
     pub(crate) name: &'a str,
     pub(crate) term: Term,
     pub(crate) copy: &'a TableCopy,
-    pub(crate) shown: &'a Shown,
+    pub(crate) job: &'a Job<Memory>,
     pub(crate) progress: &'a Progress,
 }
 
@@ -66,55 +59,6 @@ pub(crate) struct Sides {
     pub(crate) source: Session,
     pub(crate) target: Session,
     stream: String,
-}
-
-impl Boards {
-    /// The problem of each copy that has one.
-    pub fn problems(&self) -> Vec<(String, String)> {
-        self.lock()
-            .iter()
-            .filter_map(|(name, it)| Some((name.clone(), it.progress.read().problem?)))
-            .collect()
-    }
-
-    /// The progress of the work on a revision.
-    pub(crate) fn progress(&self, name: &str, revision: u64) -> ProgressReport {
-        let shown = self.lock().get(name).filter(|it| it.memory().revision == revision).cloned();
-        shown.map_or(
-            ProgressReport { step: Some(CONNECTING.to_owned()), ..ProgressReport::default() },
-            |it| it.progress.read(),
-        )
-    }
-
-    /// The result of the comparison that was asked for at a revision.
-    pub fn compared(&self, name: &str, revision: u64) -> Option<Vec<ComparedTable>> {
-        let compared = self.lock().get(name)?.memory().compared.clone();
-        compared.filter(|(of, _)| *of >= revision).map(|(_, tables)| tables)
-    }
-
-    pub(crate) fn of(&self, name: &str) -> Arc<Shown> {
-        Arc::clone(self.lock().entry(name.to_owned()).or_default())
-    }
-
-    pub(crate) fn retain(&self, names: &BTreeSet<String>) {
-        self.lock().retain(|name, _| names.contains(name));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Shown>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Shown {
-    pub(crate) fn begin(&self, revision: u64) {
-        self.progress.step(CONNECTING);
-        self.progress.problem(None);
-        self.memory().revision = revision;
-    }
-
-    pub(crate) fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Sides {

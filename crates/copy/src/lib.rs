@@ -1,22 +1,27 @@
-//! On the writer's node: does the work of each copy of tables. [`quorate_core::copies`] has the rule.
+//! `quorate copy`: on the writer's node, does the work of each copy of tables.
+//!
+//! | other parts | have |
+//! |---|---|
+//! | [`quorate_core::copies`] | the record, and the rule that only one side takes writes |
+//! | `quorate_subscription` | publications, slots, and the comparisons |
+//! | `quorate_agent::slots` | the copy's slot on standbys, because the document adopts it |
+//! | `quorate_agent::subscriptions` | an exception for a copy's own subscription |
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
+use quorate_agent::database::Database;
+use quorate_agent::node::Node;
+use quorate_agent::records::{Job, RecordWork, keep_running};
 use quorate_core::Term;
 use quorate_core::copies::{TableCopy, Task};
 use quorate_sql::Error;
-use tokio::task::JoinSet;
-use tokio::time::sleep;
 
-pub use self::context::Boards;
-use self::context::Context;
+use self::context::{CONNECTING, Context};
+pub use self::context::{CopyJobs, Memory};
 use crate::limits::COPY_RETRY;
-use quorate_agent::database::Database;
-use quorate_agent::node::Node;
-use quorate_agent::while_writer::{Turn, WriterWork, while_writer};
-use quorate_agent::writer_term::Reigning;
 
 mod boundary;
 pub mod commands;
@@ -26,100 +31,59 @@ mod finish;
 mod limits;
 mod obstacles;
 mod rehearsal;
+mod rules;
 mod start;
 mod switch;
 mod upkeep;
 
 /// Runs until the process ends.
-pub async fn run(node: Arc<Node>, boards: Arc<Boards>) {
+pub async fn run(node: Arc<Node>, jobs: Arc<CopyJobs>) {
     let Some(database) = node.parts.database.clone() else { return };
-    while_writer(node, Copies(database, boards)).await;
+    keep_running(Arc::clone(&node), Copies { node, database }, jobs).await;
 }
 
-struct Copies(Arc<Database>, Arc<Boards>);
-
-impl WriterWork for Copies {
-    /// The names of the copies.
-    type Plan = BTreeSet<String>;
-
-    fn plan(node: &Node, _: &Reigning) -> Option<Self::Plan> {
-        let state = node.parts.consensus.state();
-        node.serves(&state).filter(|_| !state.copies.is_empty())?;
-        Some(state.copies.keys().cloned().collect())
-    }
-
-    async fn work(&mut self, turn: Turn<Self::Plan>) {
-        let mut tasks = JoinSet::new();
-        self.1.retain(&turn.plan);
-        for name in turn.plan.clone() {
-            let (node, database, boards) =
-                (Arc::clone(&turn.node), Arc::clone(&self.0), Arc::clone(&self.1));
-            let term = turn.term;
-            tasks
-                .spawn(async move { Box::pin(keep(&node, &database, &boards, &name, term)).await });
-        }
-        tokio::select! {
-            Some(Err(ended)) = tasks.join_next() => {
-                if let Ok(panic) = ended.try_into_panic() {
-                    std::panic::resume_unwind(panic);
-                }
-            }
-            () = turn.over() => {}
-        }
-        tasks.shutdown().await;
-    }
-
-    fn rest(&mut self, _: &Node) {
-        self.1.retain(&BTreeSet::new());
-    }
+struct Copies {
+    node: Arc<Node>,
+    database: Arc<Database>,
 }
 
-/// Works on each revision of a copy's record, until the next one replaces it.
-async fn keep(
-    node: &Node,
-    database: &Database,
-    boards: &Boards,
-    name: &str,
-    term: Term,
-) -> Infallible {
-    let shown = boards.of(name);
-    loop {
-        node.state_is(|state| state.copies.contains_key(name)).await;
-        let Some(copy) = node.parts.consensus.state().copies.get(name).cloned() else { continue };
-        let context = Context {
-            node,
-            database,
-            name,
-            term,
-            copy: &copy,
-            shown: &shown,
-            progress: &shown.progress,
-        };
-        shown.begin(copy.revision);
-        tokio::select! {
-            biased;
-            () = node.state_is(|state| state.copies.get(name) != Some(&copy)) => {}
-            never = persist(&context) => match never {},
+impl RecordWork for Copies {
+    type Key = String;
+    type Plan = (Term, TableCopy);
+    type Memory = Memory;
+    const RETRY: Duration = COPY_RETRY;
+
+    fn plans(&self) -> BTreeMap<String, Self::Plan> {
+        let state = self.node.parts.consensus.state();
+        let Some(term) = self.node.serves(&state) else { return BTreeMap::new() };
+        state.copies.iter().map(|(name, copy)| (name.clone(), (term, copy.clone()))).collect()
+    }
+
+    async fn attempt(
+        &self,
+        name: &String,
+        (term, copy): &Self::Plan,
+        job: &Job<Memory>,
+    ) -> Result<(), Error> {
+        let Self { node, database } = self;
+        let progress = &job.progress;
+        if job.memory().revision != copy.revision {
+            progress.step(CONNECTING);
+            progress.problem(None);
+            job.memory().revision = copy.revision;
         }
+        let context = Context { node, database, name, term: *term, copy, job, progress };
+        let Err(error) = Box::pin(do_task(&context)).await;
+        if let Some(next) = rules::after_failure(copy, &error.to_string()) {
+            match context.put(Some(next), format!("its task is given up: {error}")).await {}
+        }
+        progress.problem(Some(error.to_string()));
+        let _tried_again = upkeep::pause(&context).await;
+        Err(error)
     }
 }
 
-/// A comparison or a switch that fails is given up. Other work is tried again.
-async fn persist(context: &Context<'_>) -> Infallible {
-    loop {
-        let Err(error) = Box::pin(attempt(context)).await;
-        let why = error.to_string();
-        if let Some(Task::Verify { .. } | Task::Switch(_)) = context.copy.task {
-            let next = TableCopy { task: None, refusal: Some(why.clone()), ..context.copy.clone() };
-            return context.put(Some(next), format!("its task is given up: {why}")).await;
-        }
-        context.progress.problem(Some(why));
-        let _tried_again = upkeep::pause(context).await;
-        sleep(COPY_RETRY).await;
-    }
-}
-
-async fn attempt(context: &Context<'_>) -> Result<Infallible, Error> {
+async fn do_task(context: &Context<'_>) -> Result<Infallible, Error> {
     match context.copy.task {
         Some(Task::Start) => Box::pin(start::start(context)).await,
         Some(Task::Finish { without_the_other }) => {

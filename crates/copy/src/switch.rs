@@ -4,7 +4,6 @@ use std::convert::Infallible;
 
 use crate::{boundary, fence, obstacles};
 use quorate_api::copies::ComparedTable;
-use quorate_core::because::list;
 use quorate_core::copies::{Fingerprints, SwitchOptions, TableCopy, changed};
 use quorate_link::clock;
 use quorate_sql::{Error, Session};
@@ -17,6 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::context::{Context, Sides, refuse_all, tables};
 use crate::limits::{COPY_LOOK, COPY_PAUSE_MAX};
+use crate::rules::{self, Found};
 use crate::upkeep;
 
 pub(crate) async fn verify(context: &Context<'_>, repairs: bool) -> Result<Infallible, Error> {
@@ -29,7 +29,7 @@ pub(crate) async fn verify(context: &Context<'_>, repairs: bool) -> Result<Infal
     let sum = |of: fn(&ComparedTable) -> u64| results.iter().map(of).sum::<u64>();
     let (rows, differing, repaired) =
         (sum(|it| it.rows), sum(|it| it.differing), sum(|it| it.repaired));
-    context.shown.memory().compared = Some((context.copy.revision, results));
+    context.job.memory().compared = Some((context.copy.revision, results));
     let text = format!("of {rows} compared rows, {repaired} were repaired and {differing} differ");
     Ok(context.put(Some(TableCopy { task: None, refusal, ..context.copy.clone() }), text).await)
 }
@@ -45,26 +45,29 @@ pub(crate) async fn switch(
     // All that can fail or take time runs once while applications still write.
     let compared = fingerprint(context, source).await?;
     check_source(context, &sides, &compared).await?;
-    check_definitions(context, &sides, options).await?;
-    if !options.no_way_back {
+    let checks = rules::checks(copy, options);
+    let mut found = Found::default();
+    if checks.definitions {
+        found.differing_definitions = differences(context, &sides).await?;
+    }
+    if checks.colliding_keys {
+        found.colliding_keys = sequences::colliding(source, target, &copy.tables).await?;
+    }
+    rules::may_switch(&found).map_err(Error::Refused)?;
+    if checks.way_back {
         progress.step("preparing the way back");
         let hint = |why| {
             Error::Refused(format!("there would be no way back: {why}. Or use --no-way-back"))
         };
         prepare_way_back(context, back, &tables).await.map_err(hint)?;
     }
-    if !options.no_verify {
+    if checks.rows {
         let results =
             compare::compare(sides.subscription(), &tables, false, |step| progress.step(step))
                 .await?;
-        let names: Vec<_> =
-            results.iter().filter(|it| it.differing > 0).map(|it| &it.name).collect();
-        if !names.is_empty() {
-            return Err(Error::Refused(format!(
-                "the rows of {} differ: run `quorate copy verify --repair`",
-                list(names)
-            )));
-        }
+        let differing = results.into_iter().filter(|it| it.differing > 0);
+        found.differing_tables = differing.map(|it| it.name).collect();
+        rules::may_switch(&found).map_err(Error::Refused)?;
     }
     progress.step("preparing the switch");
     if copy.is_whole() {
@@ -77,13 +80,13 @@ pub(crate) async fn switch(
     sides.subscription().catch_up(CATCH_UP_WAIT).await?;
 
     progress.step("switching");
-    context.shown.memory().closed = Some(clock::now());
+    context.job.memory().closed = Some(clock::now());
     let last_steps = async {
         fence::close(source, &prefix, &context.login(target)?.address()).await?;
         sides.subscription().catch_up(COPY_PAUSE_MAX).await?;
         check_source(context, &sides, &compared).await?;
         sequences::carry(source, target, &copy.tables).await?;
-        if !options.no_way_back {
+        if checks.way_back {
             create_slot(target, back.name).await?;
         }
         // The subscription's commits may not be on the target's disk yet.
@@ -94,13 +97,7 @@ pub(crate) async fn switch(
         COPY_PAUSE_MAX.as_secs()
     );
     timeout(COPY_PAUSE_MAX, Box::pin(last_steps)).await.map_err(|_| Error::Refused(too_long))??;
-    let next = TableCopy {
-        round: copy.round + 1,
-        has_stream: !options.no_way_back,
-        catalogs,
-        task: None,
-        ..copy.clone()
-    };
+    let next = rules::after_switch(copy, options, catalogs);
     Ok(context
         .put(Some(next), format!("{} has all changes, and takes the writes", target.server.name))
         .await)
@@ -156,25 +153,6 @@ async fn differences(context: &Context<'_>, sides: &Sides) -> Result<Option<Stri
             found.join("\n- ")
         )
     }))
-}
-
-/// Fails if the target would not behave as the source does, unless the operator accepts that. Nobody
-/// can accept keys that collide, because the way back would overwrite rows.
-async fn check_definitions(
-    context: &Context<'_>,
-    sides: &Sides,
-    options: SwitchOptions,
-) -> Result<(), Error> {
-    let mut found = Vec::new();
-    if !options.accept_differences {
-        let differences = differences(context, sides).await?;
-        found.extend(differences.map(|text| text + ", or add --accept-differences"));
-    }
-    if context.copy.writes_here() && !options.no_way_back {
-        let keys = sequences::colliding(&sides.source, &sides.target, &context.copy.tables).await?;
-        found.extend(keys.map(|text| text + ". Or add --no-way-back"));
-    }
-    if found.is_empty() { Ok(()) } else { Err(Error::Refused(found.join(". "))) }
 }
 
 /// The hash of a side's definitions, if the whole database moves.

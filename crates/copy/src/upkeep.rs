@@ -41,7 +41,7 @@ pub(crate) async fn settle(context: &Context<'_>) -> Result<Sides, Error> {
 
 async fn open(context: &Context<'_>, source: &Session) -> Result<(), Error> {
     fence::open(source, &context.copy.prefix()).await?;
-    if let Some(since) = context.shown.memory().closed.take() {
+    if let Some(since) = context.job.memory().closed.take() {
         context.progress.lock().pause_ms = Some(clock::now().since(since).as_millis() as u64);
     }
     Ok(())

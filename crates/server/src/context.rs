@@ -2,6 +2,7 @@
 
 mod routes;
 mod subsystem;
+mod writer;
 
 use std::any::{Any, type_name};
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use quorate_core::{Answer, NodeId};
 use quorate_gateway::Meter;
 pub(crate) use routes::Routes;
 pub(crate) use subsystem::{Panel, RemoteCall, Subsystem, Subsystems};
+pub(crate) use writer::{LocalWriter, Writer, find_writer, on_writer, writer_name};
 
 use crate::drill::conductor::Conductor;
 use crate::web::client::ask_node;

@@ -5,7 +5,6 @@ mod copies;
 pub(crate) mod follow;
 mod former_service;
 pub(crate) mod logins;
-mod on_writer;
 pub(crate) mod pools;
 pub(crate) mod regions;
 mod shards;

@@ -30,9 +30,9 @@ pub(crate) enum Ask {
     Inspect { name: String, cluster: String },
     /// A place in the roster, which is the answer.
     Join { name: String, group: Group },
-    /// The number of a new line. Each version of a roster that follows gets a [`Pulse`].
+    /// The number of a new connection. Each version of a roster that follows gets a [`Pulse`].
     Line,
-    /// A session with the gateway, for as long as that line lasts.
+    /// A session with the gateway, for as long as that connection lasts.
     Sql { line: u64 },
     /// The writer's facts.
     Facts,

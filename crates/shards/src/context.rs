@@ -11,23 +11,24 @@ use quorate_link::clock;
 use quorate_replication::gate::Verdict;
 use quorate_sql::{Error, Server, Session};
 use tokio::sync::watch;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::JoinSet;
 
 use quorate_agent::database::Database;
 use quorate_agent::node::Node;
+use quorate_agent::records::Jobs;
 
 /// A data node's part in a sharded database.
 pub struct Context {
     pub(crate) node: Arc<Node>,
     pub(crate) database: Arc<Database>,
+    /// The connection to each data node of each group.
+    pub(crate) connections: Arc<Jobs<GroupNode, NodeMemory>>,
     memory: Mutex<Memory>,
 }
 
 #[derive(Default)]
 pub(crate) struct Memory {
-    /// Each node of the other groups, by group and link port, or why it does not answer.
-    pub(crate) lines: BTreeMap<(String, String), Result<Line, String>>,
-    /// The lines of other groups' nodes to this one, by number.
+    /// The connections of other groups' nodes to this one, by number.
     pub(crate) callers: BTreeMap<u64, Life>,
     pub(crate) last_caller: u64,
     /// The worker that this node cannot add or remove, and why.
@@ -35,13 +36,26 @@ pub(crate) struct Memory {
     pub(crate) findings: Vec<Finding>,
 }
 
-/// A channel that closes with its line.
+/// A group's name, and the link port of one of its nodes.
+pub(crate) type GroupNode = (String, String);
+
+/// What outlives a connection to a node.
+#[derive(Default)]
+pub(crate) struct NodeMemory {
+    /// The last connection, which may have ended.
+    pub(crate) connection: Option<Connection>,
+    /// Records what a pulse has reported. Consensus must not delay the pulses, and a removed worker's
+    /// connection ends right after the pulse that reports the removal.
+    pub(crate) recording: JoinSet<Result<(), Error>>,
+}
+
+/// A channel that closes with its connection.
 pub(crate) type Life = watch::Receiver<()>;
 
 /// A node of another group that answers.
 #[derive(Clone)]
-pub(crate) struct Line {
-    /// The number by which that node knows this line.
+pub(crate) struct Connection {
+    /// The number by which that node knows this connection.
     pub(crate) number: u64,
     /// Whether it is the writer, with a lease.
     pub(crate) writes: bool,
@@ -52,7 +66,12 @@ impl Context {
     /// `None` on a witness.
     pub fn new(node: &Arc<Node>) -> Option<Arc<Self>> {
         let database = node.parts.database.clone()?;
-        Some(Arc::new(Self { node: Arc::clone(node), database, memory: Mutex::default() }))
+        Some(Arc::new(Self {
+            node: Arc::clone(node),
+            database,
+            connections: Arc::default(),
+            memory: Mutex::default(),
+        }))
     }
 
     /// This node's findings.
@@ -63,7 +82,7 @@ impl Context {
     /// Each other group, and whether this node hears its writer.
     pub fn reachable(&self) -> Vec<(String, bool)> {
         let Ok(Shards { group: own, roster, .. }) = self.record() else { return Vec::new() };
-        let writes = |name: &str| self.best(name).is_ok_and(|(_, line)| line.writes);
+        let writes = |name: &str| self.best(name).is_ok_and(|(_, connection)| connection.writes);
         roster
             .groups
             .keys()
@@ -73,19 +92,16 @@ impl Context {
     }
 
     /// A group's writer, or else any node that answers: its gateway waits for the next writer.
-    pub(crate) fn best(&self, group: &str) -> Result<(String, Line), String> {
-        let memory = self.memory();
-        let all = memory.lines.iter().filter(|((name, _), _)| name == group);
-        let open =
-            all.clone().filter_map(|((_, link), line)| Some((link.clone(), line.clone().ok()?)));
-        let best = open
-            .filter(|(_, line)| line.life.has_changed().is_ok())
-            .max_by_key(|(_, line)| line.writes);
-        best.ok_or_else(|| {
-            let failures: BTreeSet<_> = all
-                .filter_map(|(_, line)| line.as_ref().err())
-                .map(|why| format!("; {why}"))
-                .collect();
+    pub(crate) fn best(&self, group: &str) -> Result<(String, Connection), String> {
+        let all = self.connections.matching(|(name, _)| name == group);
+        let known = all.iter().filter_map(|((_, link), job)| {
+            let connection = job.memory().connection.clone()?;
+            Some((link.clone(), connection))
+        });
+        let open = known.filter(|(_, connection)| connection.life.has_changed().is_ok());
+        open.max_by_key(|(_, connection)| connection.writes).ok_or_else(|| {
+            let problems = all.iter().filter_map(|(_, job)| job.progress.read().problem);
+            let failures: BTreeSet<_> = problems.map(|why| format!("; {why}")).collect();
             format!("no node of group {group} answers{}", String::from_iter(failures))
         })
     }
@@ -138,32 +154,6 @@ impl Context {
     pub(crate) async fn save(&self, mut shards: Shards, text: &str) -> Result<(), Error> {
         shards.roster.version += u64::from(shards.is_coordinator());
         self.put(Some(shards.revision), Some(shards), text).await
-    }
-
-    /// Keeps one task running for each key that the record gives, until the process ends.
-    pub(crate) async fn for_each<K: Ord + Clone, F: Future<Output = ()> + Send + 'static>(
-        &self,
-        keys: impl Fn(&Shards) -> BTreeSet<K>,
-        task: impl Fn(K) -> F,
-    ) {
-        let wanted = |state: &State| state.shards.as_ref().map(&keys).unwrap_or_default();
-        let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<K, AbortHandle>::new());
-        loop {
-            let now = wanted(&self.state());
-            running.iter().filter(|(key, _)| !now.contains(key)).for_each(|(_, task)| task.abort());
-            running.retain(|key, _| now.contains(key));
-            for key in &now {
-                running.entry(key.clone()).or_insert_with(|| tasks.spawn(task(key.clone())));
-            }
-            tokio::select! {
-                () = self.node.state_is(|state| wanted(state) != now) => {}
-                Some(Err(ended)) = tasks.join_next() => {
-                    if let Ok(panic) = ended.try_into_panic() {
-                        std::panic::resume_unwind(panic);
-                    }
-                }
-            }
-        }
     }
 }
 

@@ -3,11 +3,18 @@
 //! ```text
 //!   Citus ─▶ socket of group w1 ─▶ relay ══ TLS, link port ══▶ serve ─▶ gateway ─▶ w1's writer
 //!                                    ▲                           │
-//!                                  lines ◀─────── pulses ────────┘
+//!                               connections ◀──── pulses ────────┘
 //! ```
 //!
 //! Citus knows neither hosts nor passwords. The relay picks a node that answers, and passes a
 //! writer's statements only within its lease (rule R24).
+//!
+//! | other parts | have |
+//! |---|---|
+//! | `quorate_agent::database` | the settings that Citus needs |
+//! | `quorate_agent::subscriptions` | an exception for the subscriptions of Citus's moves |
+//! | `quorate_postgres::group_sockets` | the socket of each group |
+//! | `quorate_server::world` | a worker's pool rule |
 
 use std::sync::Arc;
 
@@ -18,11 +25,11 @@ pub use self::serve::{Admit, serve};
 mod call;
 mod citus;
 pub mod commands;
+mod connections;
 mod context;
 mod findings;
 pub mod join;
 mod limits;
-mod lines;
 mod membership;
 mod moves;
 pub mod point;
@@ -31,7 +38,7 @@ mod serve;
 
 /// Starts the tasks of a data node.
 pub fn start(context: &Arc<Context>) {
-    quorate_tasks::spawn("shard-lines", lines::run(Arc::clone(context)));
+    quorate_tasks::spawn("shard-connections", connections::run(Arc::clone(context)));
     quorate_tasks::spawn("shard-relays", relay::run(Arc::clone(context)));
     quorate_tasks::spawn("shard-members", membership::run(Arc::clone(context)));
     quorate_tasks::spawn("shard-findings", findings::run(Arc::clone(context)));

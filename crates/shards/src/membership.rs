@@ -29,7 +29,7 @@ impl WriterWork for Membership {
         let state = node.parts.consensus.state();
         let shards =
             node.serves(&state).and(state.shards.as_ref()).filter(|it| it.is_coordinator())?;
-        // No line may lead to this node yet, if it is new or has moved.
+        // No connection may lead to this node yet, if it is new or has moved.
         let open = shards.roster.groups.iter().filter(|(name, group)| match name.as_str() {
             COORDINATOR => group.links != links(&state),
             _ => group.stage != Stage::Active && !shards.is_held,

@@ -3,12 +3,13 @@
 //! Citus rolls back each prepared transaction of its group for which it has no commit record. A
 //! former writer lacks its successor's records, so nothing of it may leave after its lease (rule R24).
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_core::Term;
-use quorate_core::shards::Shards;
 use quorate_core::state::State;
 use quorate_link::clock;
 use quorate_postgres::{Status, group_sockets};
@@ -24,14 +25,14 @@ use crate::call::{Ask, call_group, silent};
 use crate::context::{Context, Life, refused};
 use crate::limits::{GROUP_WAIT, LOOK_EVERY, PULSE_EVERY, RELAY_BYTES, SILENCE_MAX};
 use quorate_agent::database::Part;
+use quorate_agent::records::{Job, RecordWork, keep_running};
 
 /// The refusal of a group that was restored.
 pub(crate) const HELD: &str = "a restored group waits for `quorate shards resume`";
 
 /// Runs until the process ends.
 pub(crate) async fn run(context: Arc<Context>) {
-    let groups = |shards: &Shards| shards.roster.groups.keys().cloned().collect();
-    context.for_each(groups, |group| keep(Arc::clone(&context), group)).await;
+    keep_running(Arc::clone(&context.node), Relays(context), Arc::default()).await;
 }
 
 /// Whether a cluster exchanges no SQL with other groups.
@@ -39,28 +40,43 @@ pub(crate) fn is_apart(state: &State) -> bool {
     state.shards.as_ref().is_none_or(|it| it.is_held)
 }
 
-async fn keep(context: Arc<Context>, group: String) {
-    let mut sessions = JoinSet::new();
-    loop {
-        if context.database.status().is_some() {
-            let Err(error) = accept(&context, &group, &mut sessions).await;
-            tracing::warn!(group, %error, "Citus cannot reach a group through this node: trying again");
-            sleep(LOOK_EVERY).await;
+struct Relays(Arc<Context>);
+
+impl RecordWork for Relays {
+    /// The name of a group.
+    type Key = String;
+    type Plan = ();
+    /// Its sessions, which outlive a failure of the socket.
+    type Memory = JoinSet<()>;
+    const RETRY: Duration = LOOK_EVERY;
+
+    fn plans(&self) -> BTreeMap<String, ()> {
+        let state = self.0.state();
+        let groups = state.shards.iter().flat_map(|it| it.roster.groups.keys());
+        groups.map(|name| (name.clone(), ())).collect()
+    }
+
+    async fn attempt(&self, group: &String, (): &(), job: &Job<JoinSet<()>>) -> Result<(), Error> {
+        while self.0.database.status().is_none() {
+            sleep(PULSE_EVERY).await;
         }
-        sleep(PULSE_EVERY).await;
+        let Err(error) = accept(&self.0, group, job).await;
+        tracing::warn!(group, %error, "Citus cannot reach a group through this node: trying again");
+        Err(error)
     }
 }
 
 async fn accept(
     context: &Arc<Context>,
     group: &str,
-    sessions: &mut JoinSet<()>,
+    job: &Job<JoinSet<()>>,
 ) -> Result<Infallible, Error> {
     let socket = group_sockets::listen(&context.database.options, group)
         .map_err(quorate_agent::progress::failed)?;
     let socket = UnixListener::from_std(socket).map_err(refused)?;
     loop {
         let (mut citus, _) = socket.accept().await.map_err(refused)?;
+        let mut sessions = job.memory();
         while sessions.try_join_next().is_some() {}
         let (context, group) = (Arc::clone(context), group.to_owned());
         sessions.spawn(async move {
@@ -138,11 +154,11 @@ async fn connect(context: &Context, group: &str) -> Result<(BoxStream, Option<Li
     let deadline = Instant::now() + GROUP_WAIT;
     loop {
         let attempt = async {
-            let (link, line) = context.best(group).map_err(refused)?;
+            let (link, connection) = context.best(group).map_err(refused)?;
             let ((), stream) =
-                call_group(context, (group, &link), Ask::Sql { line: line.number }).await?;
+                call_group(context, (group, &link), Ask::Sql { line: connection.number }).await?;
             stream.allow_slow_reader();
-            Ok((Box::new(stream) as BoxStream, Some(line.life)))
+            Ok((Box::new(stream) as BoxStream, Some(connection.life)))
         };
         match timeout(SILENCE_MAX, attempt).await.map_err(silent).and_then(|opened| opened) {
             Err(Error::Refused(why)) if why != HELD && Instant::now() < deadline => {

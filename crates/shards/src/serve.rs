@@ -69,8 +69,8 @@ async fn answer(
 ) -> Result<(), Error> {
     let is_coordinator = caller(&context.state(), hash).is_some_and(|name| name == COORDINATOR);
     match ask {
-        Ask::Line => line(context, hash, stream).await,
-        Ask::Sql { line } => session(context, line, stream, admit).await,
+        Ask::Line => send_pulses(context, hash, stream).await,
+        Ask::Sql { line: connection } => session(context, connection, stream, admit).await,
         _ if !context.writes() => Err(refused("it has no writer now")),
         Ask::Facts => grant(stream, commands::facts(context).await?).await,
         Ask::Point { name, id } if is_coordinator => {
@@ -85,7 +85,7 @@ async fn answer(
 }
 
 /// Sends pulses while the caller asks. The sessions of a silent caller end, which frees their locks.
-async fn line(context: &Context, hash: &str, stream: &mut LinkStream) -> Result<(), Error> {
+async fn send_pulses(context: &Context, hash: &str, stream: &mut LinkStream) -> Result<(), Error> {
     let (_alive, life) = watch::channel(());
     let number = {
         let mut memory = context.memory();
@@ -115,17 +115,21 @@ async fn line(context: &Context, hash: &str, stream: &mut LinkStream) -> Result<
 
 async fn session(
     context: &Context,
-    line: u64,
+    connection: u64,
     stream: &mut LinkStream,
     admit: Admit,
 ) -> Result<(), Error> {
     if is_apart(&context.state()) {
         return Err(refused(HELD));
     }
-    let life =
-        context.memory().callers.get(&line).cloned().filter(|life| life.has_changed().is_ok());
+    let life = context
+        .memory()
+        .callers
+        .get(&connection)
+        .cloned()
+        .filter(|life| life.has_changed().is_ok());
     let (mut life, address) =
-        life.zip(stream.remote()).ok_or_else(|| refused("the line was interrupted"))?;
+        life.zip(stream.remote()).ok_or_else(|| refused("the connection was interrupted"))?;
     grant(stream, ()).await?;
     stream.allow_slow_reader();
     let (near, far) = tokio::io::duplex(RELAY_BYTES);

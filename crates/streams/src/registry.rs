@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
+use quorate_agent::records::{Job, RecordWork, keep_running};
 use quorate_agent::{Database, Node};
 use quorate_api::slots::SlotsReport;
 use quorate_api::streams::{StreamReport, StreamState};
+use quorate_core::Term;
 use quorate_core::streams::{Stage, Stream, Table};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -30,46 +33,10 @@ impl Feeds {
         self: Arc<Self>,
         deliver: fn(Arc<Feed>) -> F,
     ) {
-        let parts = &self.node.parts;
-        let Some(database) = &parts.database else { return };
-        quorate_tasks::spawn("stream-slots", sweep(Arc::clone(&self.node), Arc::clone(database)));
-        let (mut states, mut gates, mut ends) =
-            (parts.consensus.watch(), parts.gate.changes(), self.running.subscribe());
-        loop {
-            let state = parts.consensus.state();
-            for (name, stream) in &state.streams {
-                let is_new = !self.running.borrow().contains_key(name);
-                let Some(term) = self.node.serves(&state).filter(|_| is_new) else { continue };
-                let feed = Arc::new(Feed::new(
-                    Arc::clone(&self.node),
-                    Arc::clone(database),
-                    term,
-                    stream.clone(),
-                ));
-                self.running.send_modify(|all| drop(all.insert(name.clone(), Arc::clone(&feed))));
-                let (this, delivery) = (Arc::clone(&self), Box::pin(deliver(Arc::clone(&feed))));
-                quorate_tasks::spawn("stream", async move {
-                    let work = async {
-                        tokio::join!(
-                            keeper::keep(&feed),
-                            keeper::follow_confirmations(&feed),
-                            delivery
-                        )
-                    };
-                    tokio::select! {
-                        () = feed.over() => {}
-                        _ = Box::pin(work) => {}
-                    }
-                    this.running.send_modify(|all| drop(all.remove(&feed.stream.name)));
-                });
-            }
-            tokio::select! {
-                Ok(()) = states.changed() => {}
-                Ok(()) = gates.changed() => {}
-                Ok(()) = ends.changed() => {}
-                () = sleep(LOOK) => {}
-            }
-        }
+        let Some(database) = self.node.parts.database.clone() else { return };
+        let node = Arc::clone(&self.node);
+        quorate_tasks::spawn("stream-slots", sweep(Arc::clone(&node), Arc::clone(&database)));
+        keep_running(node, FeedWork { feeds: self, database, deliver }, Arc::default()).await;
     }
 
     /// The feed of a stream's present generation.
@@ -101,6 +68,60 @@ impl Feeds {
             report
         });
         each.collect()
+    }
+}
+
+struct FeedWork<F> {
+    feeds: Arc<Feeds>,
+    database: Arc<Database>,
+    deliver: fn(Arc<Feed>) -> F,
+}
+
+/// Shows a feed to consumers until it is dropped.
+struct Listed<'a>(&'a Feeds, &'a str);
+
+impl Drop for Listed<'_> {
+    fn drop(&mut self) {
+        self.0.running.send_modify(|all| drop(all.remove(self.1)));
+    }
+}
+
+impl<F: Future<Output = ()> + Send + 'static> RecordWork for FeedWork<F> {
+    type Key = String;
+    /// A feed ends by itself with its stream's generation.
+    type Plan = Term;
+    type Memory = ();
+    const RETRY: Duration = LOOK;
+
+    fn plans(&self) -> BTreeMap<String, Term> {
+        let node = &self.feeds.node;
+        let state = node.parts.consensus.state();
+        let Some(term) = node.serves(&state) else { return BTreeMap::new() };
+        state.streams.keys().map(|name| (name.clone(), term)).collect()
+    }
+
+    async fn attempt(
+        &self,
+        name: &String,
+        term: &Term,
+        _: &Job<()>,
+    ) -> Result<(), quorate_sql::Error> {
+        let node = Arc::clone(&self.feeds.node);
+        let Some(stream) = node.parts.consensus.state().streams.get(name).cloned() else {
+            return Ok(());
+        };
+        let feed = Arc::new(Feed::new(node, Arc::clone(&self.database), *term, stream));
+        self.feeds.running.send_modify(|all| drop(all.insert(name.clone(), Arc::clone(&feed))));
+        let _listed = Listed(&self.feeds, name);
+        let delivery = Box::pin((self.deliver)(Arc::clone(&feed)));
+        let work = async {
+            tokio::join!(keeper::keep(&feed), keeper::follow_confirmations(&feed), delivery)
+        };
+        tokio::select! {
+            () = feed.over() => {}
+            _ = Box::pin(work) => {}
+        }
+        Ok(())
     }
 }
 

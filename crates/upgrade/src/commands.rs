@@ -1,14 +1,13 @@
 //! An operator's requests, on the writer's node. They only change the record.
 
-use quorate_api::upgrade::{
-    BeginUpgradeRequest, UpgradeReport, UpgradeStage, UpgradeStep, UpgradeStepRequest,
-};
+use quorate_api::upgrade::{BeginUpgradeRequest, UpgradeReport, UpgradeStage, UpgradeStepRequest};
 use quorate_core::state::State;
 use quorate_core::upgrade::{SwitchRequest, Upgrade};
 use quorate_postgres::limits::VERSION_MAX;
 use quorate_sql::Error;
 
 use crate::context::{UpgradeProgress, put};
+use crate::rules;
 use quorate_agent::node::Node;
 
 /// The upgrade as this node sees it.
@@ -96,51 +95,12 @@ pub async fn begin(
 /// [`Error::Refused`].
 pub async fn advance(node: &Node, ask: &UpgradeStepRequest) -> Result<u64, Error> {
     let state = node.parts.consensus.state();
-    let refuse = |why: &str| Err(Error::Refused(why.to_owned()));
-    let Some(mut next) = state.upgrade.clone() else {
-        return refuse("no upgrade is under way: run `quorate upgrade prepare`");
-    };
-    let (revision, (serves, other)) = (next.revision, next.majors());
-    let text = match (ask.step, next.is_switched()) {
-        (UpgradeStep::Finish, false) => {
-            return refuse(
-                "the old version serves: switch first, or run `quorate upgrade abandon`",
-            );
-        }
-        (UpgradeStep::Abandon, true) if next.lost(&state.authority).is_some() => {
-            return refuse(
-                "the new version serves, and there is no way back: run `quorate upgrade finish`",
-            );
-        }
-        (UpgradeStep::Abandon, true) => {
-            return refuse(
-                "the new version serves: go back first, or run `quorate upgrade finish`",
-            );
-        }
-        (UpgradeStep::Switch, true) | (UpgradeStep::Back, false) => {
-            return refuse(&format!("PostgreSQL {serves} serves already"));
-        }
-        (UpgradeStep::Finish | UpgradeStep::Abandon, _) => {
-            (next.is_ending, next.request) = (true, None);
-            "an operator ended the upgrade".to_owned()
-        }
-        _ if state.holds_for_upgrade() => return Ok(revision),
-        (UpgradeStep::Switch | UpgradeStep::Back, _) => {
-            if let Some(why) =
-                next.lost(&state.authority).or(quorate_core::upgrade::obstacles(&state).pop())
-            {
-                return refuse(&format!(
-                    "PostgreSQL {other} cannot take over: {why}. See `quorate upgrade status`"
-                ));
-            } else if !next.is_compared || next.is_ending || next.is_interrupted(&state.authority) {
-                return refuse(&format!(
-                    "PostgreSQL {other} is not ready: try again when `quorate upgrade status` says so"
-                ));
-            }
-            (next.request, next.refusal) =
-                (Some(SwitchRequest { term: state.authority.term, alone: ask.alone }), None);
-            format!("an operator asked for the switch to PostgreSQL {other}")
-        }
-    };
-    put(node, Some(revision), Some(next), text).await.map(|()| revision + 1)
+    let none = "no upgrade is under way: run `quorate upgrade prepare`";
+    let record = state.upgrade.as_ref().ok_or_else(|| Error::Refused(none.to_owned()))?;
+    let obstacles = quorate_core::upgrade::obstacles(&state);
+    match rules::after_step(record, &state.authority, ask, &obstacles).map_err(Error::Refused)? {
+        Some((next, text)) => put(node, Some(record.revision), Some(next), text).await?,
+        None => return Ok(record.revision),
+    }
+    Ok(record.revision + 1)
 }

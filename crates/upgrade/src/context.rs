@@ -93,7 +93,10 @@ impl<'a> Context<'a> {
 
     /// Records that the spare can never take over.
     pub(crate) async fn record_failure(&self, why: &str) -> Result<(), Error> {
-        let fail = |it: &mut Upgrade| (it.failure, it.request) = (Some(why.to_owned()), None);
+        let fail = |record: &mut Upgrade| {
+            record.failure = Some(why.to_owned());
+            record.request = None;
+        };
         self.change(format!("{} cannot take over: {why}", self.spare.server.name), fail).await
     }
 }

@@ -2,18 +2,18 @@
 
 use std::convert::Infallible;
 
-use quorate_core::because::list;
 use quorate_core::upgrade::Upgrade;
 use quorate_core::{Lsn, Term};
 use quorate_link::clock;
-use quorate_sql::{Error, Session};
+use quorate_sql::Error;
 use quorate_subscription::compare;
 use quorate_subscription::subscription::{Has, Watch, failure};
 use tokio::time::{sleep, timeout};
 
 use crate::context::Context;
-use crate::limits::{CATALOGS_EVERY, READY_LAG_BYTES, UPGRADE_LOOK};
+use crate::limits::{CATALOGS_EVERY, UPGRADE_LOOK};
 use crate::pairs::{self, Pair};
+use crate::rules::{self, Ends, Next, Spare};
 use crate::{build, hold, switch};
 
 /// Works until the term ends or something fails. Clients are not held afterwards.
@@ -56,20 +56,27 @@ async fn work(context: &Context<'_>, term: Term) -> Result<Infallible, Error> {
                 change = switch::check_definitions(&record, &pairs).await.err().or(change);
             }
         }
-        let (lag, failing) = look(context, &pairs, &mut watches).await?;
-        if record.request.is_some_and(|request| request.term == term) {
-            failing.map_or(Ok(()), |why| Err(Error::Refused(why)))?;
-            return Box::pin(switch::streamed(context, &server, &pairs, term)).await;
-        }
-        let problem = failing.or(change.as_ref().map(ToString::to_string));
-        let is_close = problem.is_none() && lag < READY_LAG_BYTES;
+        let (lag_bytes, failure) = look(context, &pairs, &mut watches).await?;
+        let missed_change = change.as_ref().map(ToString::to_string);
+        let problem = failure.clone().or(missed_change.clone());
+        let late = switch::late(context, &server, Lsn(1)).await?;
+        let next = rules::next(&record, term, &Spare { lag_bytes, failure, missed_change, late });
+        let is_ready = next == Next::Ready;
+        let step = match next {
+            Next::Switch => {
+                return Box::pin(switch::streamed(context, &server, &pairs, term)).await;
+            }
+            Next::Refuse(why) => return Err(Error::Refused(why)),
+            Next::Compare => {
+                progress.problem(None);
+                verify(context, &pairs).await?;
+                continue;
+            }
+            Next::Wait(step) => step,
+            Next::Ready => None,
+        };
         progress.problem(problem);
-        if is_close && !record.is_compared {
-            verify(context, &pairs).await?;
-            continue;
-        }
-        let step = next_step(context, &server, lag).await?;
-        context.upgrade_progress.set_ready((is_close && step.is_none()).then_some(&record));
+        context.upgrade_progress.set_ready(is_ready.then_some(&record));
         progress.lock().step = step;
         let _ = timeout(UPGRADE_LOOK, node.state_is(|state| state.holds_for_upgrade())).await;
     }
@@ -95,22 +102,6 @@ async fn look(
     }
     context.progress.lock().lag_bytes = Some(lag);
     Ok((lag, problem))
-}
-
-/// What must happen before the spares can take over.
-async fn next_step(
-    context: &Context<'_>,
-    spare: &Session,
-    lag: u64,
-) -> Result<Option<String>, Error> {
-    if lag >= READY_LAG_BYTES {
-        return Ok(Some(format!(
-            "catching up: {} behind",
-            quorate_core::human_readable::bytes(lag)
-        )));
-    }
-    let late = switch::late(context, spare, Lsn(1)).await?;
-    Ok((!late.is_empty()).then(|| format!("waiting for its standbys on {}", list(late))))
 }
 
 async fn verify(context: &Context<'_>, pairs: &[Pair]) -> Result<(), Error> {
@@ -150,14 +141,18 @@ async fn fail(context: &Context<'_>, why: String) -> Error {
 
 /// Ends a build or a switch in the replicated state. Other work is only tried again.
 async fn give_up(context: &Context<'_>, term: Term, why: &str) -> Result<(), Error> {
-    let record = context.record()?;
-    if record.spare.is_none() || record.is_simple {
-        context.record_failure(why).await
-    } else if record.request.is_some_and(|request| request.term == term) {
-        let refuse = |it: &mut Upgrade| (it.refusal, it.request) = (Some(why.to_owned()), None);
-        context.change(format!("the switch of versions is given up: {why}"), refuse).await
-    } else {
-        context.progress.problem(Some(why.to_owned()));
-        Ok(())
+    match rules::after_failure(&context.record()?, term) {
+        Ends::Upgrade => context.record_failure(why).await,
+        Ends::Switch => {
+            let refuse = |record: &mut Upgrade| {
+                record.refusal = Some(why.to_owned());
+                record.request = None;
+            };
+            context.change(format!("the switch of versions is given up: {why}"), refuse).await
+        }
+        Ends::Nothing => {
+            context.progress.problem(Some(why.to_owned()));
+            Ok(())
+        }
     }
 }

@@ -1,4 +1,14 @@
-//! Keeps this node's spare server during a major upgrade. [`quorate_core::upgrade`] has the picture.
+//! `quorate upgrade`: keeps this node's spare server during a major upgrade.
+//!
+//! | other parts | have |
+//! |---|---|
+//! | [`quorate_core::upgrade`] | the picture, the record, and the change that begins the other version's term |
+//! | `quorate_subscription` | publications, slots, and the comparisons |
+//! | `quorate_agent::database` | the exchange of both directories before that term's election |
+//! | `quorate_postgres::spare` | the spare's directories, and `pg_upgrade` |
+//!
+//! The loop is not `quorate_agent::records`, because it must stop the spare and release clients after
+//! a cancellation.
 
 use std::sync::Arc;
 
@@ -28,6 +38,7 @@ mod limits;
 mod pairs;
 mod rehearsal;
 mod resume;
+mod rules;
 mod schema_guard;
 mod standby;
 mod switch;

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
 use maud::html;
 use quorate_agent::Node;
@@ -11,20 +12,18 @@ use quorate_api::copies::{
     Revision, StartCopy, StartCopyRequest,
 };
 use quorate_api::status::ClusterStatus;
-use quorate_copy::{Boards, commands};
+use quorate_copy::{CopyJobs, commands};
 use quorate_core::because::list;
 use quorate_core::finding::Finding;
-use quorate_sql::Error;
 
-use super::on_writer::on_writer;
 use super::{REPORT_EVERY, REPORT_WAIT};
-use crate::context::{Api, Panel, Reply, Routes, Subsystem};
+use crate::context::{Api, Panel, Reply, Routes, Subsystem, on_writer};
 use crate::exposition::{Out, gauge};
 use crate::markup::Head::Text;
 use crate::markup::{head, prose, wide};
 use crate::memo::Memo;
 use crate::random::random_hex;
-use crate::web::problem::unavailable;
+use crate::web::problem::{refused, unavailable};
 
 const AREA: &str = "copies";
 /// Random bytes in the names of a copy's objects, and in its password.
@@ -33,18 +32,18 @@ const PASSWORD_BYTES: usize = 24;
 
 pub(super) struct TableCopies {
     node: Arc<Node>,
-    boards: Arc<Boards>,
+    jobs: Arc<CopyJobs>,
     /// The writer's last reports.
     shown: Memo<Vec<CopyReport>>,
 }
 
 impl TableCopies {
     pub(super) fn new(node: &Arc<Node>) -> Self {
-        Self { node: Arc::clone(node), boards: Arc::default(), shown: Memo::default() }
+        Self { node: Arc::clone(node), jobs: Arc::default(), shown: Memo::default() }
     }
 
     fn reports(&self) -> Vec<CopyReport> {
-        commands::reports(&self.node.parts.consensus.state(), &self.boards)
+        commands::reports(&self.node.parts.consensus.state(), &self.jobs)
     }
 }
 
@@ -52,7 +51,7 @@ impl Subsystem for TableCopies {
     fn start(self: Arc<Self>) {
         quorate_tasks::spawn(
             "copies",
-            quorate_copy::run(Arc::clone(&self.node), Arc::clone(&self.boards)),
+            quorate_copy::run(Arc::clone(&self.node), Arc::clone(&self.jobs)),
         );
     }
 
@@ -70,7 +69,7 @@ impl Subsystem for TableCopies {
                 .about(name)
                 .remedy("Act soon, because the source keeps its WAL meanwhile")
         };
-        self.boards.problems().into_iter().map(stuck).collect()
+        self.jobs.problems().into_iter().map(stuck).collect()
     }
 
     fn metrics(&self, _: &ClusterStatus, out: &mut Out<'_>) -> fmt::Result {
@@ -118,8 +117,8 @@ async fn all(api: Api, (): ()) -> Reply<Copies> {
 async fn start(api: Api, ask: StartCopyRequest) -> Reply<StartCopy> {
     let random = |bytes| random_hex(bytes).map_err(|error| unavailable(error.to_string()));
     let secrets = (random(ID_BYTES)?, random(PASSWORD_BYTES)?);
-    on_writer::<StartCopy, _>(&api, &ask, |database| {
-        commands::start(&api.node, database, &ask, secrets)
+    on_writer::<StartCopy, _>(&api, &ask, |writer| {
+        commands::start(&api.node, writer.database, &ask, secrets).err_into()
     })
     .await
 }
@@ -130,11 +129,8 @@ async fn assign(api: Api, ask: CopyTaskRequest) -> Reply<AssignCopyTask> {
 }
 
 async fn comparison(api: Api, ask: CopyComparisonRequest) -> Reply<CopyComparison> {
-    let tables = api.subsystem::<TableCopies>()?.boards.compared(&ask.name, ask.revision);
-    let gone = || {
-        Error::Refused(
-            "the writer has no such comparison: run `quorate copy verify` again".to_owned(),
-        )
-    };
+    let jobs = &api.subsystem::<TableCopies>()?.jobs;
+    let tables = commands::comparison(jobs, &ask.name, ask.revision);
+    let gone = || refused("the writer has no such comparison: run `quorate copy verify` again");
     on_writer::<CopyComparison, _>(&api, &ask, |_| async { tables.ok_or_else(gone) }).await
 }

@@ -1,6 +1,5 @@
 //! Regions that all write.
 
-mod forward;
 pub(crate) mod metrics;
 pub(crate) mod page;
 pub(crate) mod routes;

@@ -21,8 +21,7 @@ use quorate_sql::Error;
 use serde::Deserialize;
 
 use super::REPORT_EVERY;
-use super::on_writer::on_writer;
-use crate::context::{Api, Panel, RemoteCall, Reply, Routes, Subsystem};
+use crate::context::{Api, Panel, RemoteCall, Reply, Routes, Subsystem, on_writer};
 use crate::exposition::{Out, gauge};
 use crate::markup::Head::Text;
 use crate::markup::{head, prose, wide};
@@ -147,7 +146,8 @@ async fn with_context<'a, E: Endpoint, F: Future<Output = Result<E::Response, Er
 ) -> Reply<E> {
     let context = api.subsystem::<Shards>()?.context.as_ref();
     let no_data = || Error::Refused("a witness has no PostgreSQL".to_owned());
-    on_writer::<E, _>(api, ask, |_| async move { work(context.ok_or_else(no_data)?).await }).await
+    on_writer::<E, _>(api, ask, |_| async move { Ok(work(context.ok_or_else(no_data)?).await?) })
+        .await
 }
 
 async fn groups(api: Api, (): ()) -> Reply<ShardGroups> {

@@ -14,13 +14,11 @@ use quorate_api::upgrade::{
 };
 use quorate_core::finding::Finding;
 use quorate_link::{Incoming, Kind};
-use quorate_sql::Error;
 use quorate_upgrade::{UpgradeProgress, check, commands};
 use tokio::net::UnixStream;
 
-use super::on_writer::on_writer;
 use super::{REPORT_EVERY, REPORT_WAIT};
-use crate::context::{Api, Panel, Reply, Routes, Subsystem, forward};
+use crate::context::{Api, LocalWriter, Panel, Reply, Routes, Subsystem, forward, on_writer};
 use crate::exposition::{Out, gauge};
 use crate::markup::prose;
 use crate::memo::Memo;
@@ -126,21 +124,22 @@ impl Subsystem for Upgrades {
 
 async fn status(api: Api, (): ()) -> Reply<UpgradeStatus> {
     let upgrade = api.subsystem::<Upgrades>()?.report();
-    let work = |database: &Database| {
+    let work = |LocalWriter { database, .. }| {
         std::future::ready(Ok(UpgradeState { major: database.options.install.major(), upgrade }))
     };
     on_writer::<UpgradeStatus, _>(&api, &(), work).await
 }
 
 async fn begin(api: Api, ask: BeginUpgradeRequest) -> Reply<BeginUpgrade> {
-    on_writer::<BeginUpgrade, _>(&api, &ask, |database| check_and_begin(&api, database, &ask)).await
+    on_writer::<BeginUpgrade, _>(&api, &ask, |writer| check_and_begin(&api, writer.database, &ask))
+        .await
 }
 
 async fn check_and_begin(
     api: &Api,
     database: &Database,
     ask: &BeginUpgradeRequest,
-) -> Result<Checked, Error> {
+) -> Reply<BeginUpgrade> {
     let (state, from) = (api.node.parts.consensus.state(), database.options.install.major());
     if commands::is_under_way(&state, from, ask)? && !ask.check {
         return Ok(Checked::default());

@@ -18,7 +18,7 @@ use quorate_core::state::{ArchiveChange, Change, folder_name};
 use quorate_core::{Because, NodeId};
 use tokio::time::timeout;
 
-use crate::context::{Api, Reply, Routes, forward, no_writer, propose, send};
+use crate::context::{Api, Reply, Routes, forward, on_writer, propose, send, writer_name};
 use crate::web::problem::{Problem, refused, unavailable};
 
 /// How long a node may take to prove that it can use the archive: a file system that is away may block for ever.
@@ -41,9 +41,10 @@ pub(crate) fn routes() -> Routes {
         .on::<ProbeArchive>(probe)
 }
 
+/// Witnesses need not reach the archive: they ask the writer.
 async fn list(api: Api, (): ()) -> Reply<Backups> {
     if api.node.parts.database.is_none() {
-        return send::<Backups>(&api, writer(&api)?, &()).await;
+        return send::<Backups>(&api, writer_name(&api)?, &()).await;
     }
     backup::report(&api.node).await.map_err(refused)
 }
@@ -74,17 +75,16 @@ async fn progress(api: Api, ask: NodeQuery) -> Reply<BackupProgress> {
 }
 
 async fn flush(api: Api, (): ()) -> Reply<FlushArchive> {
-    let writer = writer(&api)?;
-    if let Some(reply) = forward::<FlushArchive>(&api, Some(writer), &()).await {
-        return reply;
-    }
-    let end = backup::flush(&api.node).await.map_err(refused)?;
-    Ok(Flushed { node: writer, archived: end })
+    let work = |_| async {
+        let archived = backup::flush(&api.node).await.map_err(refused)?;
+        Ok(Flushed { node: api.node.parts.me, archived })
+    };
+    on_writer::<FlushArchive, _>(&api, &(), work).await
 }
 
 async fn keep(api: Api, ask: BackupKeepRequest) -> Reply<KeepBackup> {
     if api.node.parts.database.is_none() {
-        return send::<KeepBackup>(&api, writer(&api)?, &ask).await;
+        return send::<KeepBackup>(&api, writer_name(&api)?, &ask).await;
     }
     let BackupKeepRequest { backup, because, until } = ask;
     let kept = because.map(|because| Kept { because, since: wall_millis(), until });
@@ -93,18 +93,17 @@ async fn keep(api: Api, ask: BackupKeepRequest) -> Reply<KeepBackup> {
 }
 
 async fn point(api: Api, ask: RestorePointRequest) -> Reply<CreateRestorePoint> {
-    if let Some(reply) = forward::<CreateRestorePoint>(&api, Some(writer(&api)?), &ask).await {
-        return reply;
-    }
-    let position = backup::restore_point(&api.node, &ask.name).await.map_err(refused)?;
-    Ok(NewRestorePoint { name: ask.name, position })
+    let work = |_| async {
+        let position = backup::restore_point(&api.node, &ask.name).await.map_err(refused)?;
+        Ok(NewRestorePoint { name: ask.name.clone(), position })
+    };
+    on_writer::<CreateRestorePoint, _>(&api, &ask, work).await
 }
 
 async fn expire(api: Api, ask: ExpireRequest) -> Reply<ExpireBackups> {
-    if let Some(reply) = forward::<ExpireBackups>(&api, Some(writer(&api)?), &ask).await {
-        return reply;
-    }
-    backup::expire_for_operator(&api.node, ask.dry_run).await.map_err(refused)
+    let work =
+        |_| async { backup::expire_for_operator(&api.node, ask.dry_run).await.map_err(refused) };
+    on_writer::<ExpireBackups, _>(&api, &ask, work).await
 }
 
 async fn replace(api: Api, ask: ReplaceRequest) -> Reply<ReplaceDatabase> {
@@ -129,11 +128,6 @@ async fn new_folder(api: Api, (): ()) -> Reply<NewArchiveFolder> {
     let archive = path(&folder_name(&state.cluster_id, &suffix));
     propose(&api, Change::Archive { change: ArchiveChange::Move { suffix } }).await?;
     Ok(ArchiveMoved { archive, former: path(state.archive_folder()) })
-}
-
-/// Witnesses need not reach the archive: they ask the writer.
-fn writer(api: &Api) -> Result<NodeId, Problem> {
-    api.node.status().writer.ok_or_else(|| no_writer(api, "there is no writer now: try again"))
 }
 
 async fn probe(api: Api, ask: ArchiveProbeRequest) -> Reply<ProbeArchive> {

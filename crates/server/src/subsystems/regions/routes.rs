@@ -1,5 +1,6 @@
 //! Routes for regions.
 
+use futures_util::TryFutureExt;
 use quorate_agent::regions;
 use quorate_api::cluster::TOKEN_MINUTES_MAX;
 use quorate_api::regions::{
@@ -12,9 +13,17 @@ use quorate_api::regions::{
 };
 use quorate_core::document::Document;
 
-use super::forward::on_writer;
-use crate::context::{Api, Reply, Routes};
-use crate::web::problem::{Problem, refused};
+use crate::context::{Api, Reply, Routes, on_writer};
+use crate::web::problem::{Problem, refused, unavailable};
+
+impl From<quorate_regions::Error> for Problem {
+    fn from(error: quorate_regions::Error) -> Self {
+        match error.is_final() {
+            true => refused(error.to_string()),
+            false => unavailable(format!("{error}: try again")),
+        }
+    }
+}
 
 /// The routes.
 pub(crate) fn routes() -> Routes {
@@ -33,7 +42,7 @@ pub(crate) fn routes() -> Routes {
 }
 
 async fn status(api: Api, (): ()) -> Reply<Region> {
-    on_writer::<Region>(&api, &(), regions::report(&api.node)).await
+    on_writer::<Region, _>(&api, &(), |_| regions::report(&api.node).err_into()).await
 }
 
 async fn create(api: Api, ask: RegionCreateRequest) -> Reply<CreateRegion> {
@@ -41,7 +50,7 @@ async fn create(api: Api, ask: RegionCreateRequest) -> Reply<CreateRegion> {
         let restart = Box::pin(regions::create(&api.node, &ask)).await?;
         Ok(RegionEntered { region: ask.name.clone(), restart })
     };
-    on_writer::<CreateRegion>(&api, &ask, work).await
+    on_writer::<CreateRegion, _>(&api, &ask, |_| work).await
 }
 
 async fn token(api: Api, ask: RegionTokenRequest) -> Reply<RegionToken> {
@@ -50,7 +59,7 @@ async fn token(api: Api, ask: RegionTokenRequest) -> Reply<RegionToken> {
     }
     let work =
         async { Ok(RegionJoinToken { token: regions::token(&api.node, ask.minutes).await? }) };
-    on_writer::<RegionToken>(&api, &ask, work).await
+    on_writer::<RegionToken, _>(&api, &ask, |_| work).await
 }
 
 async fn join(api: Api, ask: RegionJoinRequest) -> Reply<JoinRegion> {
@@ -59,7 +68,7 @@ async fn join(api: Api, ask: RegionJoinRequest) -> Reply<JoinRegion> {
             Box::pin(regions::join(&api.node, &ask.name, &ask.address, &ask.token)).await?;
         Ok(RegionEntered { region: ask.name.clone(), restart: !has_joined })
     };
-    on_writer::<JoinRegion>(&api, &ask, work).await
+    on_writer::<JoinRegion, _>(&api, &ask, |_| work).await
 }
 
 async fn check(api: Api, ask: RegionCheckRequest) -> Reply<CheckRegionRules> {
@@ -67,7 +76,7 @@ async fn check(api: Api, ask: RegionCheckRequest) -> Reply<CheckRegionRules> {
         regions::check_tables(&api.node, &ask.database, &ask.tables).await?;
         Ok(RegionRulesChecked { fits: true })
     };
-    on_writer::<CheckRegionRules>(&api, &ask, work).await
+    on_writer::<CheckRegionRules, _>(&api, &ask, |_| work).await
 }
 
 /// Checks that changed rules of a new document fit their tables. Returns notes for the operator.
@@ -95,8 +104,8 @@ pub(crate) async fn check_tables(
 }
 
 async fn conflicts(api: Api, ask: ConflictFilter) -> Reply<RegionConflicts> {
-    let work = async { regions::admin(&api.node).await?.conflicts(&ask).await };
-    on_writer::<RegionConflicts>(&api, &ask, work).await
+    let work = async { Ok(regions::admin(&api.node).await?.conflicts(&ask).await?) };
+    on_writer::<RegionConflicts, _>(&api, &ask, |_| work).await
 }
 
 async fn resolve(api: Api, ask: RegionResolveRequest) -> Reply<ResolveRegionConflict> {
@@ -104,12 +113,12 @@ async fn resolve(api: Api, ask: RegionResolveRequest) -> Reply<ResolveRegionConf
         regions::resolve(&api.node, ask.id, ask.keep).await?;
         Ok(RegionResolved { id: ask.id })
     };
-    on_writer::<ResolveRegionConflict>(&api, &ask, work).await
+    on_writer::<ResolveRegionConflict, _>(&api, &ask, |_| work).await
 }
 
 async fn parked(api: Api, ask: RegionParkedRequest) -> Reply<ListParkedRows> {
-    let work = regions::parked(&api.node, ask.table.as_deref(), ask.retry);
-    on_writer::<ListParkedRows>(&api, &ask, work).await
+    let work = regions::parked(&api.node, ask.table.as_deref(), ask.retry).err_into();
+    on_writer::<ListParkedRows, _>(&api, &ask, |_| work).await
 }
 
 async fn discard(api: Api, ask: RegionDiscardRequest) -> Reply<DiscardParkedRow> {
@@ -117,14 +126,14 @@ async fn discard(api: Api, ask: RegionDiscardRequest) -> Reply<DiscardParkedRow>
         regions::discard(&api.node, &ask.table, &ask.key).await?;
         Ok(RegionDiscarded { discarded: true })
     };
-    on_writer::<DiscardParkedRow>(&api, &ask, work).await
+    on_writer::<DiscardParkedRow, _>(&api, &ask, |_| work).await
 }
 
 async fn compare(api: Api, (): ()) -> Reply<CompareRegions> {
     let work = async {
         Ok(RegionComparison { at: regions::admin(&api.node).await?.compare_now().await? })
     };
-    on_writer::<CompareRegions>(&api, &(), work).await
+    on_writer::<CompareRegions, _>(&api, &(), |_| work).await
 }
 
 async fn remove(api: Api, ask: RegionRemoveRequest) -> Reply<RemoveRegion> {
@@ -132,5 +141,5 @@ async fn remove(api: Api, ask: RegionRemoveRequest) -> Reply<RemoveRegion> {
         regions::admin(&api.node).await?.remove(&ask.name, &ask.heir).await?;
         Ok(RegionLeaving { region: ask.name.clone() })
     };
-    on_writer::<RemoveRegion>(&api, &ask, work).await
+    on_writer::<RemoveRegion, _>(&api, &ask, |_| work).await
 }

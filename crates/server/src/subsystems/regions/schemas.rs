@@ -1,5 +1,6 @@
 //! Routes for regions that exchange whole schemas.
 
+use futures_util::TryFutureExt;
 use quorate_agent::regions::{self, running};
 use quorate_api::regions::{
     AddRegionSchemas, CheckRegionSchemas, MoveRegionSchemas, RegionMigrate, RegionMigrationRequest,
@@ -8,8 +9,7 @@ use quorate_api::regions::{
 };
 use quorate_regions::Error;
 
-use super::forward::on_writer;
-use crate::context::{Api, Reply, Routes};
+use crate::context::{Api, Reply, Routes, on_writer};
 
 /// The routes.
 pub(super) fn routes() -> Routes {
@@ -23,25 +23,25 @@ pub(super) fn routes() -> Routes {
 }
 
 async fn check(api: Api, ask: RegionSchemasCheckRequest) -> Reply<CheckRegionSchemas> {
-    let work = Box::pin(regions::check_schemas(&api.node, &ask));
-    on_writer::<CheckRegionSchemas>(&api, &ask, work).await
+    let work = Box::pin(regions::check_schemas(&api.node, &ask)).err_into();
+    on_writer::<CheckRegionSchemas, _>(&api, &ask, |_| work).await
 }
 
 async fn add(api: Api, ask: RegionSchemasRequest) -> Reply<AddRegionSchemas> {
     let work = async {
         Ok(RegionSchemasChanged { changes: Box::pin(regions::add_schemas(&api.node, &ask)).await? })
     };
-    on_writer::<AddRegionSchemas>(&api, &ask, work).await
+    on_writer::<AddRegionSchemas, _>(&api, &ask, |_| work).await
 }
 
 async fn rule(api: Api, ask: RegionRuleRequest) -> Reply<SetRegionRule> {
     let work = async {
         match Box::pin(running(&api.node)?.set_rule(&ask)).await {
             Err(Error::NeedsMigration(_)) => Ok(RegionRuleSet { needs_migration: true }),
-            done => done.map(|()| RegionRuleSet { needs_migration: false }),
+            done => Ok(done.map(|()| RegionRuleSet { needs_migration: false })?),
         }
     };
-    on_writer::<SetRegionRule>(&api, &ask, work).await
+    on_writer::<SetRegionRule, _>(&api, &ask, |_| work).await
 }
 
 async fn move_duty(api: Api, ask: RegionMoveRequest) -> Reply<MoveRegionSchemas> {
@@ -50,17 +50,17 @@ async fn move_duty(api: Api, ask: RegionMoveRequest) -> Reply<MoveRegionSchemas>
             changes: Box::pin(running(&api.node)?.move_schemas(&ask.to)).await?,
         })
     };
-    on_writer::<MoveRegionSchemas>(&api, &ask, work).await
+    on_writer::<MoveRegionSchemas, _>(&api, &ask, |_| work).await
 }
 
 async fn migrate(api: Api, ask: RegionMigrationRequest) -> Reply<RegionMigrate> {
-    let work = async { Box::pin(running(&api.node)?.migrate(&ask.id, ask.step)).await };
-    on_writer::<RegionMigrate>(&api, &ask, work).await
+    let work = async { Ok(Box::pin(running(&api.node)?.migrate(&ask.id, ask.step)).await?) };
+    on_writer::<RegionMigrate, _>(&api, &ask, |_| work).await
 }
 
 async fn resume(api: Api, (): ()) -> Reply<ResumeRegionWrites> {
     let work = async {
         Ok(RegionSchemasChanged { changes: Box::pin(running(&api.node)?.resume()).await? })
     };
-    on_writer::<ResumeRegionWrites>(&api, &(), work).await
+    on_writer::<ResumeRegionWrites, _>(&api, &(), |_| work).await
 }

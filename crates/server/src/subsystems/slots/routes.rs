@@ -10,7 +10,7 @@ use quorate_api::slots::{
 };
 use quorate_core::NodeId;
 
-use crate::context::{Api, Reply, Routes, forward, no_writer, send};
+use crate::context::{Api, Reply, Routes, forward, no_writer, send, writer_name};
 use crate::web::problem::{Problem, refused};
 
 /// The routes.
@@ -24,7 +24,7 @@ pub(crate) fn routes() -> Routes {
 
 /// The named node, by default the writer.
 fn node_or_writer(api: &Api, node: Option<NodeId>) -> Result<NodeId, Problem> {
-    node.or_else(|| api.node.status().writer)
+    node.or_else(|| writer_name(api).ok())
         .ok_or_else(|| no_writer(api, "there is no writer now: try again, or name a node (--node)"))
 }
 

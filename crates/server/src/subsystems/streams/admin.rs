@@ -5,7 +5,7 @@ use quorate_api::streams::{
     DropStream, MoveStreamWebhook, MoveWebhookRequest, ParkedEventsRequest, ParkedStreamEvents,
     ResetStream, RotateStreamSecret, StreamName, Streams,
 };
-use quorate_api::{Empty, Endpoint};
+use quorate_api::Empty;
 use quorate_core::Secret;
 use quorate_core::Term;
 use quorate_core::compatibility::STREAM_EDITS_FORMAT;
@@ -14,11 +14,11 @@ use quorate_core::streams::{Stage, Stream, StreamChange, Table, Webhook};
 use quorate_streams::check::{check, check_added};
 use quorate_streams::{Error, parked, put};
 
-use super::forward::{Writer, writer};
 use super::{feeds, secrets, webhook};
-use crate::context::{Api, Reply, Routes, send};
+use crate::context::{Api, LocalWriter, Reply, Routes, on_writer};
 use crate::random::random_hex;
 use crate::web::problem::{Problem, refused, unavailable};
+use futures_util::TryFutureExt;
 
 pub(super) fn routes() -> Routes {
     Routes::default()
@@ -42,8 +42,7 @@ async fn create(api: Api, ask: CreateStreamRequest) -> Reply<CreateStream> {
     let stream =
         new_stream(ask, Term::default(), Vec::new()).map_err(|it| unavailable(it.to_string()))?;
     check_readers(&api, stream).map_err(refused)?;
-    on_writer::<CreateStream, _>(&api, ask, |term| async move {
-        let database = node.parts.database.as_ref().ok_or_else(Error::no_writer)?;
+    on_writer::<CreateStream, _>(&api, ask, |LocalWriter { term, database }| async move {
         let (mut checked, tables) = check(database, &node.parts.consensus.state(), ask).await?;
         checked
             .obstacles
@@ -107,10 +106,9 @@ fn new_stream(ask: &CreateStreamRequest, term: Term, tables: Vec<Table>) -> anyh
 }
 
 async fn add_tables(api: Api, ask: AddTablesRequest) -> Reply<AddStreamTables> {
-    let (api, node, ask) = (&api, &api.node, &ask);
+    let (api, ask) = (&api, &ask);
     check_writer_knows(api, "`quorate stream add`")?;
-    on_writer::<AddStreamTables, _>(api, ask, |term| async move {
-        let database = node.parts.database.as_ref().ok_or_else(Error::no_writer)?;
+    on_writer::<AddStreamTables, _>(api, ask, |LocalWriter { term, database }| async move {
         let before = feeds(api)?.get(&ask.name).await?.record()?;
         let (mut checked, tables) = check_added(database, &before, &ask.tables).await?;
         if ask.check || !checked.obstacles.is_empty() {
@@ -154,7 +152,10 @@ fn check_writer_knows(api: &Api, feature: &str) -> Result<(), Problem> {
 }
 
 async fn reset(api: Api, ask: StreamName) -> Reply<ResetStream> {
-    on_writer::<ResetStream, _>(&api, &ask, |term| reset_here(&api, term, &ask.name)).await
+    on_writer::<ResetStream, _>(&api, &ask, |writer| {
+        reset_here(&api, writer.term, &ask.name).err_into()
+    })
+    .await
 }
 
 pub(super) async fn reset_here(api: &Api, term: Term, name: &str) -> Result<Empty, Error> {
@@ -167,8 +168,8 @@ pub(super) async fn reset_here(api: &Api, term: Term, name: &str) -> Result<Empt
 
 async fn rotate(api: Api, ask: StreamName) -> Reply<RotateStreamSecret> {
     let renew = |stream: &mut Stream| secrets::renew(stream).map_err(Error::failed);
-    on_writer::<RotateStreamSecret, _>(&api, &ask, |term| {
-        change(&api, term, &ask.name, "has a new secret", renew)
+    on_writer::<RotateStreamSecret, _>(&api, &ask, |writer| {
+        change(&api, writer.term, &ask.name, "has a new secret", renew).err_into()
     })
     .await
 }
@@ -194,15 +195,15 @@ async fn move_webhook(api: Api, ask: MoveWebhookRequest) -> Reply<MoveStreamWebh
         check_readers(&api, stream.clone()).map_err(Error::Refused)?;
         Ok(Empty {})
     };
-    on_writer::<MoveStreamWebhook, _>(&api, &ask, |term| {
-        change(&api, term, &ask.name, "has a changed webhook", set)
+    on_writer::<MoveStreamWebhook, _>(&api, &ask, |writer| {
+        change(&api, writer.term, &ask.name, "has a changed webhook", set).err_into()
     })
     .await
 }
 
 async fn parked_events(api: Api, ask: ParkedEventsRequest) -> Reply<ParkedStreamEvents> {
     let work = |_| async {
-        parked::list(&*feeds(&api)?.get(&ask.name).await?, ask.after, ask.discard).await
+        Ok(parked::list(&*feeds(&api)?.get(&ask.name).await?, ask.after, ask.discard).await?)
     };
     on_writer::<ParkedStreamEvents, _>(&api, &ask, work).await
 }
@@ -212,8 +213,8 @@ async fn remove(api: Api, ask: StreamName) -> Reply<DropStream> {
         stream.stage = Stage::Dropping;
         Ok(Empty {})
     };
-    on_writer::<DropStream, _>(&api, &ask, |term| {
-        change(&api, term, &ask.name, "is being dropped", end)
+    on_writer::<DropStream, _>(&api, &ask, |writer| {
+        change(&api, writer.term, &ask.name, "is being dropped", end).err_into()
     })
     .await
 }
@@ -236,17 +237,11 @@ async fn change<T>(
     Ok(answer)
 }
 
-async fn on_writer<E: Endpoint, F: Future<Output = Result<E::Response, Error>>>(
-    api: &Api,
-    ask: &E::Request,
-    work: impl FnOnce(Term) -> F,
-) -> Reply<E> {
-    let problem = |error| match error {
-        Error::Stuck(_) | Error::Unavailable(_) => unavailable(error.to_string()),
-        other => refused(other.to_string()),
-    };
-    match writer(&api.node).map_err(problem)? {
-        Writer::Here(term) => Box::pin(work(term)).await.map_err(problem),
-        Writer::There(node, _) => send::<E>(api, node, ask).await,
+impl From<Error> for Problem {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Stuck(_) | Error::Unavailable(_) => unavailable(error.to_string()),
+            other => refused(other.to_string()),
+        }
     }
 }

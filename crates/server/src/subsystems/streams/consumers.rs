@@ -15,10 +15,11 @@ use quorate_api::streams::{CONSUMER_PATH, Confirmation, ReadQuery, resume_of};
 use quorate_streams::{Error, Reading};
 use tokio::time::timeout;
 
-use super::forward::{Writer, forward, writer};
+use super::forward::forward;
 use super::{admin, feeds, secrets};
-use crate::context::Api;
+use crate::context::{Api, Writer, find_writer};
 use crate::web;
+use crate::web::problem::Problem;
 
 /// Silence after which a consumer gets a sign of life.
 const PING_EVERY: Duration = Duration::from_secs(5);
@@ -57,9 +58,11 @@ async fn serve(act: Act, api: &Api, name: &str, request: Request) -> Result<Resp
         return Err(Error::Unauthorized(name.to_owned()));
     }
     // The writer's node checks the token, because another node's state may be outdated.
-    let term = match writer(&api.node)? {
-        Writer::Here(term) => term,
-        Writer::There(node, term) => return forward(&api.node, node, term, request).await,
+    let term = match find_writer(api) {
+        Ok(Writer::Here(writer)) => writer.term,
+        Ok(Writer::There(node)) => return forward(&api.node, node, request).await,
+        Err(Problem(StatusCode::CONFLICT, why)) => return Err(Error::Refused(why)),
+        Err(_) => return Err(Error::no_writer()),
     };
     let feed = feeds(api)?.get(name).await?;
     let record = feed.record()?;

@@ -11,7 +11,6 @@ use futures_util::{StreamExt, stream};
 use http_body_util::BodyExt;
 use hyper_util::rt::TokioIo;
 use quorate_agent::Node;
-use quorate_core::authority::Phase;
 use quorate_core::{NodeId, Term};
 use quorate_link::Kind;
 use quorate_streams::Error;
@@ -24,28 +23,12 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// Pause between two looks at the writer.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// The node that serves streams.
-pub(super) enum Writer {
-    Here(Term),
-    There(NodeId, Term),
-}
-
-pub(super) fn writer(node: &Node) -> Result<Writer, Error> {
-    let state = node.parts.consensus.state();
-    state.check_leads().map_err(Error::Refused)?;
-    match state.authority.writer.filter(|_| state.authority.phase == Phase::Serving) {
-        Some(writer) if writer != node.parts.me => Ok(Writer::There(writer, state.authority.term)),
-        Some(_) => node.serves(&state).map(Writer::Here).ok_or_else(Error::no_writer),
-        None => Err(Error::no_writer()),
-    }
-}
-
 pub(super) async fn forward(
     node: &Arc<Node>,
     to: NodeId,
-    term: Term,
     request: Request,
 ) -> Result<Response, Error> {
+    let term = node.parts.consensus.state().authority.term;
     let exchange = async {
         let link = node.parts.links.dial(to, Kind::Control).await?;
         let (mut sender, connection) =

@@ -20,6 +20,7 @@ HARMLESS = {
         "/api/openapi.json", "/api/status", "/api/events", "/api/review", "/api/lag", "/metrics",
         "/api/metrics", "/api/pools", "/api/alerts", "/api/alerts/rules", "/api/slots",
         "/api/slots/lag", "/api/drills", "/api/drill/plan", "/api/drill/progress",
+        "/api/combinations",
         "/api/upgrade", "/api/copies",
     ],
     "do not affect the health of the cluster": [

@@ -8,6 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use quorate_api::status::{ClusterStatus, Member};
 use quorate_consensus::Consensus;
 use quorate_core::candidates::candidates;
+use quorate_core::combinations::{self, Checked, Operation};
 use quorate_core::coordinator::ClusterView;
 use quorate_core::findings::{Knowledge, findings};
 use quorate_core::state::{Change, Command, NodeKind, State, WallMillis};
@@ -139,9 +140,10 @@ impl Node {
     }
 
     /// Proposes a change of the replicated state. Rejected while a member runs a release that
-    /// cannot read it.
+    /// cannot read it, and if it begins something that the cluster's other features rule out.
     pub async fn propose(&self, change: Change) -> Result<Answer, quorate_consensus::Error> {
-        if let Err(because) = self.check_readers(&change) {
+        let combines = combinations::check_proposal(&self.parts.consensus.state(), &change);
+        if let Err(because) = self.check_readers(&change).and(combines) {
             return Ok(Answer::Refused { because });
         }
         self.parts.consensus.propose(Command { at: wall_millis(), change }).await
@@ -181,6 +183,12 @@ impl Node {
         if has_stopped {
             std::future::pending().await
         }
+    }
+
+    /// What the features in the replicated state mean for an operation.
+    pub fn check_operation(&self, operation: Operation, database: Option<&str>) -> Checked {
+        let uses = combinations::in_use(&self.parts.consensus.state());
+        combinations::check(operation, database, &uses)
     }
 
     /// Checks that every member can read a change.

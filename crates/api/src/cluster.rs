@@ -1,5 +1,6 @@
 //! The cluster as a whole: its status, the writer, and the members.
 
+use quorate_core::combinations::{Checked, Operation};
 use quorate_core::state::{Event, WallMillis};
 use quorate_core::{NodeId, Term};
 use schemars::JsonSchema;
@@ -20,6 +21,11 @@ endpoints! {
     Status: Get "/api/status", () => ClusterStatus, errors [];
     /// The last 500 events, oldest first.
     Events: Get "/api/events", () => Vec<Event>, errors [];
+    /// What the cluster's other features mean for an operation. Changes nothing.
+    ///
+    /// The operation's own check also asks PostgreSQL, for example for its slots.
+    Combinations: Get "/api/combinations", CombinationsQuery => Checked, errors [],
+        example {"operation": "switchover"};
 }
 
 endpoints! {
@@ -139,6 +145,17 @@ pub struct FailoverRequest {
     pub to: Option<NodeId>,
     /// Bytes of the former writer's WAL that this election may lose.
     pub allow_loss: Option<u64>,
+}
+
+/// An operation to check.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CombinationsQuery {
+    /// The operation.
+    pub operation: Operation,
+    /// The database of a copy, a stream, a region or shards.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub database: Option<String>,
 }
 
 /// A change of writer that has begun.

@@ -1,6 +1,7 @@
 //! Copies of tables between this cluster and another PostgreSQL.
 
 use quorate_core::Secret;
+use quorate_core::combinations::Checked;
 use quorate_core::copies::{ChosenTable, Task};
 use quorate_core::human_readable::bytes;
 use schemars::JsonSchema;
@@ -46,16 +47,6 @@ pub struct StartCopyRequest {
     /// Only check.
     #[serde(default)]
     pub check: bool,
-}
-
-/// The result of a check.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Obstacles")]
-pub struct Checked {
-    /// Each obstacle, with its remedy. If there is one, nothing has changed.
-    pub obstacles: Vec<String>,
-    /// What else an operator must know.
-    pub notes: Vec<String>,
 }
 
 /// A task for a copy.

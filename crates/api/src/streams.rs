@@ -7,9 +7,9 @@ use quorate_core::streams::{Format, Gap};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::copies::Checked;
 use crate::endpoint::endpoints;
 use crate::{Empty, Tag};
+use quorate_core::combinations::Checked;
 
 /// The beginning of the consumers' paths, which take a stream's access token.
 pub const CONSUMER_PATH: &str = "/streams/";

@@ -6,8 +6,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Tag;
-use crate::copies::{Checked, ProgressReport, Revision};
+use crate::copies::{ProgressReport, Revision};
 use crate::endpoint::{BETWEEN_NODES, endpoints};
+use quorate_core::combinations::Checked;
 
 endpoints! {
     Tag { name: "upgrade", about: "Major upgrades of PostgreSQL." };

@@ -2,9 +2,10 @@
 
 use crate::obstacles;
 use quorate_api::copies::{
-    Checked, ComparedTable, CopyReport, CopyTaskRequest, ProgressReport, StartCopyRequest,
+    ComparedTable, CopyReport, CopyTaskRequest, ProgressReport, StartCopyRequest,
 };
 use quorate_core::Secret;
+use quorate_core::combinations::{Checked, Operation};
 use quorate_core::copies::{ChosenTable, Fingerprints, TableCopy, Task};
 use quorate_core::state::State;
 use quorate_sql::{Conninfo, Error, Session};
@@ -72,7 +73,7 @@ pub async fn start(
     obstacles::check_version(&other)?;
     let is_whole = ask.tables.is_empty();
     let here = here(database, if is_whole { "postgres" } else { &ask.database }).open().await?;
-    let (chosen, mut found) = resolve(&here, &ask.tables).await?;
+    let (chosen, found) = resolve(&here, &ask.tables).await?;
     let term = state.authority.term;
     if let Some(known) = state.copies.get(&ask.name) {
         let is_same = Conninfo::parse(&known.other.0)?.address() == login.address();
@@ -99,12 +100,6 @@ pub async fn start(
         }
         return Ok(Checked::default());
     }
-    if state.document().regions.database.as_ref() == Some(&ask.database) {
-        found.push(format!(
-            "regions exchange database {}, and would not obey a switch",
-            ask.database
-        ));
-    }
     let (mut checked, mut catalogs) = (Checked::default(), Fingerprints::new());
     if is_whole {
         catalogs = catalogs::of_database(&other).await?;
@@ -124,6 +119,7 @@ pub async fn start(
         .await?;
     }
     checked.obstacles.splice(..0, found);
+    checked.extend(node.check_operation(Operation::StartCopy, Some(&ask.database)));
     if checked.obstacles.is_empty() {
         let Checked { obstacles, notes } = if is_whole {
             let work = rehearsal::of_move_in(database, (&other, &here), &login, &ask.database);

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_api::copies::Checked;
 use quorate_core::because::list;
+use quorate_core::combinations::Checked;
 use quorate_core::copies::ChosenTable;
 
 use crate::boundary;

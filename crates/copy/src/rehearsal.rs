@@ -1,6 +1,6 @@
 //! Tries a copy's first steps where they change nothing, with the programs of the real copy.
 
-use quorate_api::copies::Checked;
+use quorate_core::combinations::Checked;
 use quorate_core::copies::ChosenTable;
 use quorate_postgres::Mode;
 use quorate_sql::{Conninfo, Error, Server, Session};

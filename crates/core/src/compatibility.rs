@@ -22,13 +22,13 @@ use crate::NodeId;
 use crate::alert::Rule;
 use crate::document::Document;
 use crate::drill::Drill;
-use crate::state::{Change, State};
+use crate::state::{Change, LeadChange, Source, State};
 use crate::status::NodeStatus;
 use crate::streams::Stream;
 use crate::tables::TablesChange;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 14;
+pub const FORMAT: u32 = 15;
 
 /// The first format whose streams have webhooks with headers, and whose writers add tables to them.
 pub const STREAM_EDITS_FORMAT: u32 = 13;
@@ -225,6 +225,26 @@ pub const FEATURES: &[Feature] = &[
         format: 14,
         name: "the newer settings of access rules, maps, LDAP and certificates in `gateway`",
         is_used: |change| documents(change).iter().any(|d| d.gateway.has_extended_logins()),
+    },
+    Feature {
+        format: 15,
+        name: "shards beside streams or copies of other databases",
+        is_used: |change| matches!(change, Change::PutShards { by_database: true, .. }),
+    },
+    Feature {
+        format: 15,
+        name: "`sslrootcert` for a server that the cluster follows",
+        is_used: |change| {
+            let source = match change {
+                Change::Adopt { state } => state.lead.other.as_ref(),
+                Change::Lead { change } => match &**change {
+                    LeadChange::Follow { source, .. } => Some(source),
+                    _ => None,
+                },
+                _ => None,
+            };
+            matches!(source, Some(Source::Server { login, .. }) if login.0.contains("sslrootcert"))
+        },
     },
     Feature {
         format: 6,

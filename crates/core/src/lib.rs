@@ -11,6 +11,7 @@ mod backup_id;
 pub mod because;
 pub mod calendar;
 pub mod candidates;
+pub mod combinations;
 pub mod commit_visibility;
 pub mod compatibility;
 pub mod contract;

@@ -12,7 +12,6 @@ use crate::Secret;
 use crate::document::{Document, Level, Timing};
 use crate::finding::Finding;
 use crate::gateway::{Consistency, PoolRule};
-use crate::state::State;
 
 /// The area of findings.
 pub const AREA: &str = "shards";
@@ -104,7 +103,7 @@ impl Shards {
     }
 }
 
-/// The key of a worker's token in [`State::tokens`]. No node can join with such a token.
+/// The key of a worker's token in [`crate::State::tokens`]. No node can join with such a token.
 pub fn worker_token(hash: &str) -> String {
     format!("worker:{hash}")
 }
@@ -153,27 +152,6 @@ pub fn add_defaults(parameters: &mut BTreeMap<String, String>) {
             parameters.insert(name.to_owned(), value.to_owned());
         }
     }
-}
-
-/// The uses of a cluster that keep it from being a group.
-pub fn obstacles(state: &State) -> Vec<String> {
-    let all = [
-        (
-            state.lead.other.is_some(),
-            "this cluster has a follower, which could not take its place as a group: run `quorate follow --forget`",
-        ),
-        (
-            state.document().regions.name.is_some(),
-            "this cluster is a region, and regions cannot exchange shards",
-        ),
-        (!state.streams.is_empty(), "a change stream would miss the rows in shards: drop it"),
-        (state.upgrade.is_some(), "a major upgrade is under way: finish or abandon it"),
-        (
-            !state.copies.is_empty(),
-            "a copy of tables is under way, and would miss the rows in shards: finish it",
-        ),
-    ];
-    all.into_iter().filter(|(applies, _)| *applies).map(|(_, why)| why.to_owned()).collect()
 }
 
 /// The settings and states that break Citus's guarantees, or its service.

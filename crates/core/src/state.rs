@@ -26,6 +26,7 @@ pub use source::{Folder, Partner, Places, Source};
 use crate::alert::{self, Alert, Alerts, Silence};
 use crate::authority::{Authority, Phase, Switchover};
 use crate::because::Because;
+use crate::combinations::{Operation, check_replicated};
 use crate::copies::TableCopy;
 use crate::document::Document;
 use crate::drill::{Drill, Record, Running};
@@ -223,7 +224,14 @@ pub enum Change {
     /// Removes a node that is in no commit rule any more.
     RemoveNode { name: NodeId },
     /// Replaces or removes the record of a sharded database, if it has the revision `expect`.
-    PutShards { expect: Option<u64>, shards: Option<Box<Shards>>, because: Because },
+    PutShards {
+        expect: Option<u64>,
+        shards: Option<Box<Shards>>,
+        /// Whether a new record may join streams and copies of other databases.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        by_database: bool,
+        because: Because,
+    },
     /// Adds a join token.
     AddToken { hash: String, expires: WallMillis },
     /// Begins a new term with an election.
@@ -370,8 +378,8 @@ impl State {
             Change::Admit { name, node, token_hash } => self.admit(at, *name, node, token_hash),
             Change::Leave { name } => self.leave(*name),
             Change::RemoveNode { name } => self.remove_node(at, *name),
-            Change::PutShards { expect, shards, because } => {
-                self.put_shards(at, *expect, shards.as_deref(), because)
+            Change::PutShards { expect, shards, by_database, because } => {
+                self.put_shards(at, *expect, shards.as_deref(), *by_database, because)
             }
             Change::AddToken { hash, expires } => self.add_token(at, hash, *expires),
             Change::Pause { paused, because } => {
@@ -456,18 +464,7 @@ impl State {
     /// Why not, and what to do.
     pub fn may_replace(&self, node: NodeId) -> Result<(), String> {
         self.check_leads()?;
-        if !self.document().regions.peers.is_empty() {
-            return Err(
-                "the other regions would keep the commits that this restore discards: use --into"
-                    .to_owned(),
-            );
-        }
-        if self.upgrade.is_some() || !self.copies.is_empty() {
-            return Err(
-                "an upgrade or a copy of tables is not finished: end it first, or use --into"
-                    .to_owned(),
-            );
-        }
+        check_replicated(self, Operation::RestoreInPlace, None, false)?;
         let is_member = self.data_nodes().any(|n| n == node) && !self.leaving.contains(&node);
         match is_member && self.document().node(node).may_write() {
             true => Ok(()),

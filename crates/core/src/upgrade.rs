@@ -21,7 +21,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::authority::{Authority, Phase};
 use crate::copies::Fingerprints;
-use crate::state::State;
 use crate::{Lsn, NodeId, Policy, Rule, Term};
 
 /// The name of an upgrade's publications, and the beginning of its slots' and subscriptions' names.
@@ -189,21 +188,4 @@ impl Authority {
     pub fn is_switching_version(&self) -> bool {
         self.version.is_some_and(|version| version.term == self.term)
     }
-}
-
-/// The uses of the cluster that a switch would break.
-pub fn obstacles(state: &State) -> Vec<String> {
-    let region = state.document().regions.name.map(|name| {
-        format!("this cluster is region {name}, and pg_upgrade discards the commit times that regions need: join a new cluster as a region instead")
-    });
-    let copies = state
-        .copies
-        .keys()
-        .map(|name| format!("copy {name} is not finished: run `quorate copy finish {name}`"));
-    let drill = state.drill.as_ref().map(|_| "a drill is running: wait for its end".to_owned());
-    let follower = state.lead.other.as_ref().map(|other| {
-        format!("{other} shares this cluster's WAL, which another version cannot replay: run `quorate follow --forget` in the cluster that leads, and create a new follower afterwards")
-    });
-    let citus = crate::shards::preloads_citus(&state.document().postgresql).then(|| "pg_upgrade would lose the metadata of Citus: move the data to new clusters with pg_dump".to_owned());
-    region.into_iter().chain(citus).chain(follower).chain(copies).chain(drill).collect()
 }

@@ -78,7 +78,7 @@ fn check_tablespaces(node: &ServerOptions) -> Result<(), Error> {
         None => Ok(()),
         Some(place) => Err(Error::Past {
             reason: format!("the data directory has a tablespace in {}", place.display()),
-            hint: "A restore in place supports no tablespaces: restore with --into, then use pg_dump.",
+            hint: "Quorate removes that directory afterwards: give the tablespace another place with --tablespace.",
         }),
     }
 }

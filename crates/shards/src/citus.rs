@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_api::shards::Readiness;
-use quorate_core::shards::{PRELOAD, names_citus, obstacles, setting};
+use quorate_core::shards::{PRELOAD, names_citus, setting};
 use quorate_postgres::group_sockets;
 use quorate_sql::{Error, Session};
 use serde::{Deserialize, Serialize};
@@ -34,7 +34,7 @@ pub(crate) async fn versions(db: &Session) -> Result<Versions, Error> {
 /// What any group needs.
 pub(crate) async fn readiness(context: &Context, server: &Session) -> Result<Readiness, Error> {
     let state = context.state();
-    let mut lacks = Readiness { obstacles: obstacles(&state), ..Readiness::default() };
+    let mut lacks = Readiness::default();
     if versions(server).await?.citus.is_none() {
         lacks.obstacles.push(format!(
             "PostgreSQL {} lacks Citus: install its package on every data node",

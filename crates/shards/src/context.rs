@@ -146,8 +146,16 @@ impl Context {
         shards: Option<Shards>,
         text: &str,
     ) -> Result<(), Error> {
-        let (shards, because) = (shards.map(Box::new), Because::new("op-shards", text));
-        self.node.commit(Change::PutShards { expect, shards, because }).await.map_err(refused)
+        self.node.commit(self.change(expect, shards, text)).await.map_err(refused)
+    }
+
+    /// The change that does so. It needs a newer format only beside a stream or a copy.
+    pub(crate) fn change(&self, expect: Option<u64>, shards: Option<Shards>, text: &str) -> Change {
+        let state = self.state();
+        let by_database =
+            expect.is_none() && !(state.streams.is_empty() && state.copies.is_empty());
+        let because = Because::new("op-shards", text);
+        Change::PutShards { expect, shards: shards.map(Box::new), by_database, because }
     }
 
     /// Stores a changed record, unless another change came first.

@@ -1,11 +1,12 @@
 //! Makes a cluster the coordinator or a worker. Each step can be repeated.
 
 use quorate_api::shards::{CreateShardsRequest, JoinShardsRequest, Readiness};
+use quorate_core::NodeId;
 use quorate_core::Secret;
 use quorate_core::because::list;
+use quorate_core::combinations::Operation;
 use quorate_core::shards::{COORDINATOR, Group, Roster, Shards, Stage, worker_token};
-use quorate_core::state::{Change, State};
-use quorate_core::{Because, NodeId};
+use quorate_core::state::State;
 use quorate_link::{Authority, LinkStream, Token};
 use quorate_logical::definitions::create_database;
 use quorate_postgres::{PORT, group_sockets};
@@ -52,7 +53,7 @@ pub async fn create(context: &Context, ask: &CreateShardsRequest) -> Result<Read
         Some(it) => return Err(refused(is_group(it))),
         None => {}
     }
-    let (server, mut lacks) = check_cluster(context).await?;
+    let (server, mut lacks) = check_cluster(context, name).await?;
     if !server.has_database(name).await? {
         lacks.obstacles.push(format!("there is no database {name}: create it first"));
         return Ok(lacks);
@@ -122,7 +123,7 @@ pub async fn join(context: &Context, ask: &JoinShardsRequest) -> Result<Readines
     );
     let (offer, _) = call::<Offer>(writer, &pass, inspect).await.map_err(failed)?;
 
-    let (server, mut lacks) = check_cluster(context).await?;
+    let (server, mut lacks) = check_cluster(context, &offer.database).await?;
     lacks.obstacles.extend(offer.obstacles.iter().cloned());
     lacks.obstacles.extend(
         state
@@ -159,10 +160,12 @@ pub async fn join(context: &Context, ask: &JoinShardsRequest) -> Result<Readines
     context.put(before.map(|it| it.revision), Some(shards), &text).await.map(|()| lacks)
 }
 
-async fn check_cluster(context: &Context) -> Result<(Session, Readiness), Error> {
+async fn check_cluster(context: &Context, database: &str) -> Result<(Session, Readiness), Error> {
     let server = context.open("postgres").await?;
     let mut lacks = citus::readiness(context, &server).await?;
-    let change = Change::PutShards { expect: None, shards: None, because: Because::default() };
+    let checked = context.node.check_operation(Operation::BecomeGroup, Some(database));
+    lacks.obstacles.extend(checked.obstacles);
+    let change = context.change(context.record().ok().map(|it| it.revision), None, "");
     lacks.obstacles.extend(context.node.check_readers(&change).err());
     Ok((server, lacks))
 }

@@ -1,9 +1,9 @@
 //! Finds every obstacle to a new stream or to further tables, and changes nothing.
 
 use quorate_agent::Database;
-use quorate_api::copies::Checked;
 use quorate_api::streams::{CreateStreamRequest, StreamTable};
 use quorate_core::because::list;
+use quorate_core::combinations::{self, Checked, Operation};
 use quorate_core::human_readable::bytes;
 use quorate_core::limits::{CARRY_MAJOR_MIN, SLOT_BUDGET_MIN, SLOT_WORDS_MAX};
 use quorate_core::state::State;
@@ -38,7 +38,9 @@ pub async fn check(
     state: &State,
     ask: &CreateStreamRequest,
 ) -> Result<(Checked, Vec<Table>), crate::Error> {
-    let mut checked = Checked { obstacles: of_request(state, ask), notes: Vec::new() };
+    let uses = combinations::in_use(state);
+    let mut checked = combinations::check(Operation::CreateStream, Some(&ask.database), &uses);
+    checked.obstacles.extend(of_request(state, ask));
     let db = match catalog::open(&local_server(database, &ask.database)).await {
         Ok(db) => db,
         Err(error) => {
@@ -182,7 +184,6 @@ fn of_request(state: &State, ask: &CreateStreamRequest) -> Vec<String> {
             state.streams.len() < STREAMS_MAX,
             format!("the cluster has {STREAMS_MAX} streams: drop one"),
         ),
-        (state.upgrade.is_none(), "a major upgrade is under way: finish or abandon it".to_owned()),
         (!ask.database.is_empty(), "name a database".to_owned()),
         ((1..=TABLES_MAX).contains(&ask.tables.len()), format!("name 1 to {TABLES_MAX} tables")),
         (

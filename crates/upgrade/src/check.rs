@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_api::copies::Checked;
 use quorate_api::upgrade::{BeginUpgradeRequest, HostNeeds};
 use quorate_core::because::list;
+use quorate_core::combinations::{self, Checked, Operation, Use};
 use quorate_core::observed;
 use quorate_core::upgrade::Upgrade;
 use quorate_postgres::version_check::{Needs, lacks, rejected_settings};
@@ -18,14 +18,12 @@ use quorate_agent::database::Database;
 use quorate_agent::node::Node;
 use quorate_agent::progress::failed;
 
-/// These can also arise between the preparation and the switch.
-const AT_SWITCH: &str = "
-    SELECT format('slot %1$s cannot continue on another version: let its consumer catch up, then run `quorate slots drop %1$s`', slot_name)
-    FROM pg_replication_slots WHERE NOT temporary AND slot_name !~ '^quorate_upgrade'
-    UNION ALL SELECT format('subscription %I would lose its position: drop it, and create it again afterwards', subname)
-    FROM pg_subscription WHERE subname !~ '^quorate_upgrade'
-    UNION ALL SELECT format('tablespace %I cannot be upgraded: move its objects to pg_default and drop it, or use `quorate copy`', spcname)
-    FROM pg_tablespace WHERE oid >= 16384";
+/// The uses that only PostgreSQL knows.
+const USES: [(Use, &str); 3] = [
+    (Use::Slot, "SELECT slot_name FROM pg_replication_slots WHERE NOT temporary"),
+    (Use::Subscription, "SELECT subname FROM pg_subscription"),
+    (Use::Tablespace, "SELECT spcname FROM pg_tablespace WHERE oid >= 16384"),
+];
 
 const JOBS: &str = "
     SELECT 'pg_cron could commit while clients are held: set cron.launch_active_jobs = off for the switch'
@@ -64,13 +62,9 @@ pub async fn on_writer(
     let admin = server.open().await?;
     let bytes = admin.value("SELECT sum(pg_database_size(oid)) FROM pg_database", &[]).await?;
     let mut needs = HostNeeds { major: ask.major, bytes, ..HostNeeds::default() };
-    let mut found = Checked {
-        obstacles: quorate_core::upgrade::obstacles(&node.parts.consensus.state()),
-        notes: Vec::from_iter(without_backup(node)),
-    };
-    found
-        .obstacles
-        .extend(admin.list::<String>(&format!("{AT_SWITCH} UNION ALL {OF_SERVER}"), &[]).await?);
+    let mut found = combines(node, &admin, Operation::BeginUpgrade).await?;
+    found.notes.extend(without_backup(node));
+    found.obstacles.extend(admin.list::<String>(OF_SERVER, &[]).await?);
     let jobs: Vec<String> = admin.list(JOBS, &[]).await?;
     if ask.simple {
         found.obstacles.extend(jobs)
@@ -201,7 +195,18 @@ pub async fn settings_of_spare(
 }
 
 /// Fails if the writer has something that a switch would break.
-pub(crate) async fn at_switch(writer: &Session) -> Result<(), Error> {
-    let found: Vec<String> = writer.list(&format!("{AT_SWITCH} UNION ALL {JOBS}"), &[]).await?;
-    if found.is_empty() { Ok(()) } else { Err(Error::Refused(found.join("; "))) }
+pub(crate) async fn at_switch(node: &Node, writer: &Session) -> Result<(), Error> {
+    let mut found = combines(node, writer, Operation::SwitchVersion).await?;
+    found.obstacles.extend(writer.list::<String>(JOBS, &[]).await?);
+    found.refusal().map_err(Error::Refused)
+}
+
+async fn combines(node: &Node, writer: &Session, operation: Operation) -> Result<Checked, Error> {
+    let mut reported = Vec::new();
+    for (kind, query) in USES {
+        let names: Vec<String> = writer.list(query, &[]).await?;
+        reported.extend(names.into_iter().map(|name| (kind, name)));
+    }
+    let uses = combinations::in_use_with(&node.parts.consensus.state(), reported);
+    Ok(combinations::check(operation, None, &uses))
 }

@@ -1,6 +1,7 @@
 //! An operator's requests, on the writer's node. They only change the record.
 
 use quorate_api::upgrade::{BeginUpgradeRequest, UpgradeReport, UpgradeStage, UpgradeStepRequest};
+use quorate_core::combinations::Operation;
 use quorate_core::state::State;
 use quorate_core::upgrade::{SwitchRequest, Upgrade};
 use quorate_postgres::limits::VERSION_MAX;
@@ -76,9 +77,6 @@ pub async fn begin(
     let Some(term) = node.serves(state) else {
         return Err(Error::Refused("the writer has changed: repeat the command".to_owned()));
     };
-    if let Some(why) = quorate_core::upgrade::obstacles(state).pop() {
-        return Err(Error::Refused(why));
-    }
     let request = ask.simple.then_some(SwitchRequest { term, alone: ask.alone });
     let upgrade = Upgrade {
         is_simple: ask.simple,
@@ -97,7 +95,7 @@ pub async fn advance(node: &Node, ask: &UpgradeStepRequest) -> Result<u64, Error
     let state = node.parts.consensus.state();
     let none = "no upgrade is under way: run `quorate upgrade prepare`";
     let record = state.upgrade.as_ref().ok_or_else(|| Error::Refused(none.to_owned()))?;
-    let obstacles = quorate_core::upgrade::obstacles(&state);
+    let obstacles = node.check_operation(Operation::SwitchVersion, None).obstacles;
     match rules::after_step(record, &state.authority, ask, &obstacles).map_err(Error::Refused)? {
         Some((next, text)) => put(node, Some(record.revision), Some(next), text).await?,
         None => return Ok(record.revision),

@@ -5,7 +5,7 @@
 //!      └──────────────────── comparison of definitions ───────────┘
 //! ```
 
-use quorate_api::copies::Checked;
+use quorate_core::combinations::Checked;
 use quorate_postgres::{Dump, Mode, spare};
 use quorate_sql::{Error, Server, Session};
 use quorate_subscription::{definitions, rehearsal, schemas};

@@ -60,7 +60,7 @@ pub(crate) async fn streamed(
     check_definitions(&record, pairs).await?;
     check_catalogs(&record, pairs).await?;
     context.progress.step("writing a checkpoint");
-    check::at_switch(&writer).await?;
+    check::at_switch(context.node, &writer).await?;
     let parameters = context.database.spare_settings(None).parameters;
     check::settings_of_spare(context.database, &record, &parameters, &parameters).await?;
     flush_archive(context).await?;
@@ -77,7 +77,7 @@ pub(crate) async fn streamed(
 
     hold::begin(context, &writer, term).await?;
     let last_steps = async {
-        check::at_switch(&writer).await?;
+        check::at_switch(context.node, &writer).await?;
         if writer.value("EXISTS (SELECT FROM pg_prepared_xacts)", &[]).await? {
             return Err(Error::Refused(
                 "a transaction is prepared: try again when pg_prepared_xacts is empty".to_owned(),

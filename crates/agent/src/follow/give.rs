@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_core::because::list;
+use quorate_core::combinations::{self, Operation, Use};
 use quorate_core::follow::{Step, next_step};
 use quorate_core::human_readable::bytes;
 use quorate_core::limits::{HANDOVER_LAG, WAL_PAGE_BYTES};
@@ -68,17 +68,9 @@ pub(crate) async fn obstacles(node: &Node) -> Vec<String> {
         Some(0..=HANDOVER_LAG) => {}
         Some(_) => all.push(format!("the follower lacks more than {} of WAL", bytes(HANDOVER_LAG))),
     }
-    if !slots.is_empty() {
-        all.push(format!(
-            "replication slots do not move with the lead, so their consumers would miss changes: \
-             drop {} there with `quorate slots drop`",
-            list(&slots)
-        ));
-    }
+    let uses = combinations::in_use_with(&state, slots.into_iter().map(|name| (Use::Slot, name)));
+    all.extend(combinations::check(Operation::ChangeLead, None, &uses).obstacles);
     all.extend(of_subscriptions(admin).await);
-    if state.drill.is_some() {
-        all.push("a drill is running there".to_owned());
-    }
     if node.following.remote_status().is_none() {
         let why = node.following.failure().map(|why| why.to_string()).unwrap_or_default();
         all.push(format!("it cannot reach this cluster, so it could not follow: {why}"));

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use quorate_api::regions::{
     RegionCreateRequest, RegionSchemasCheckRequest, RegionSchemasChecked, RegionSchemasRequest,
 };
+use quorate_core::combinations::Operation;
 use quorate_core::compatibility::WHOLE_SCHEMAS_FORMAT;
 use quorate_core::document::Document;
 use quorate_core::region::{
@@ -238,6 +239,10 @@ fn candidate(node: &Node, name: &str, database: &str) -> Result<Home, Error> {
         return Err(Error::Refused(problem.to_string()));
     }
     check_kept(&before.regions, &document.regions).map_err(Error::Refused)?;
+    if before.regions.name.is_none() {
+        let checked = node.check_operation(Operation::BecomeRegion, Some(database));
+        checked.refusal().map_err(Error::Refused)?;
+    }
     let change = quorate_core::state::Change::SetDocument { expect_version: 0, document };
     node.check_readers(&change).map_err(Error::Refused)?;
     on_writer(node, name, database)

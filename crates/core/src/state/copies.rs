@@ -3,6 +3,7 @@
 use super::{Applied, State, WallMillis};
 use crate::Term;
 use crate::because::Because;
+use crate::combinations::{Operation, check_replicated};
 use crate::copies::TableCopy;
 use crate::limits::COPIES_MAX;
 
@@ -21,14 +22,8 @@ impl State {
             return Err(format!("copy {name} or the writer has changed meanwhile: try again"));
         } else if expect.is_none() && self.copies.len() >= COPIES_MAX {
             return Err(format!("the cluster has {COPIES_MAX} copies: finish one first"));
-        } else if expect.is_none() && self.upgrade.is_some() {
-            return Err("a major upgrade is under way: finish or abandon it first".to_owned());
-        }
-        if copy
-            .zip(self.shards.as_ref())
-            .is_some_and(|(copy, shards)| copy.database == shards.database)
-        {
-            return Err("a copy would miss the rows that are in shards".to_owned());
+        } else if expect.is_none() {
+            check_replicated(self, Operation::StartCopy, copy.map(|it| &*it.database), false)?;
         }
         self.note(at, "copy", because.clone());
         let revision = self.last_event();

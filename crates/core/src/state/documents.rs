@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::{Applied, DocumentVersion, State, WallMillis};
 use crate::NodeId;
 use crate::because::Because;
+use crate::combinations::{Operation, check_replicated};
 use crate::document::Document;
 use crate::limits::DOCUMENTS_MAX;
 
@@ -31,11 +32,9 @@ impl State {
         }
         self.check_stream_slots(document)?;
         crate::region::check_kept(&self.document().regions, &document.regions)?;
-        if document.regions.name.is_some() && self.shards.is_some() {
-            return Err("a cluster with shards cannot be a region".to_owned());
-        }
-        if document.regions.name.is_some() && self.lead.other.is_some() {
-            return Err("a cluster that follows, or has a follower, cannot be a region".to_owned());
+        if document.regions.name.is_some() {
+            let database = document.regions.database.as_deref();
+            check_replicated(self, Operation::BecomeRegion, database, false)?;
         }
         let version = expect + 1;
         self.documents.push_back(DocumentVersion { version, at, document: document.clone() });

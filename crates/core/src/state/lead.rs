@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Applied, Folder, Partner, Places, Source, State, WallMillis};
 use crate::authority::{Inheritance, Phase, Switchover};
+use crate::combinations::{Operation, check_replicated};
 use crate::limits::{FORCED_EPOCH_TERMS, FORCED_LEAD_TIMELINES, SERVER_LEAD_TIMELINES};
 use crate::{Because, Lsn, Rule, Term, TimelineId};
 
@@ -199,21 +200,7 @@ impl State {
         if !self.lead.leads() {
             return Err(format!("cluster {me} does not lead: follow the cluster that does"));
         }
-        if self.document().regions.name.is_some() {
-            return Err(format!(
-                "cluster {me} exchanges rows with other regions, and a follower could not continue that"
-            ));
-        }
-        if self.shards.is_some() {
-            return Err(format!(
-                "cluster {me} has shards, and a follower could not take its place among the groups"
-            ));
-        }
-        if self.upgrade.is_some() {
-            return Err(format!(
-                "cluster {me} is in a major upgrade: finish or abandon that first"
-            ));
-        }
+        check_replicated(self, Operation::Pair, None, false)?;
         match self.lead.partner().filter(|partner| Some(partner.id.as_str()) != id) {
             None => Ok(()),
             Some(Partner { id, .. }) => Err(format!(
@@ -317,11 +304,7 @@ impl State {
 
     fn plan_lead(&mut self, term: Term, number: u64) -> Result<String, String> {
         let partner = self.lead.partner().ok_or("no cluster follows this one")?;
-        if let Some(name) = self.copies.keys().next() {
-            return Err(format!(
-                "the other cluster could not continue copy {name}: finish it first"
-            ));
-        }
+        check_replicated(self, Operation::ChangeLead, None, false)?;
         let authority = &mut self.authority;
         if authority.term != term || authority.phase != Phase::Serving || number != self.lead.number
         {

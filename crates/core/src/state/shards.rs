@@ -2,7 +2,8 @@
 
 use super::{Applied, State, WallMillis};
 use crate::because::Because;
-use crate::shards::{GROUPS_MAX, Shards, obstacles, worker_token};
+use crate::combinations::{Operation, check_replicated};
+use crate::shards::{GROUPS_MAX, Shards, worker_token};
 
 impl State {
     /// Replaces or removes a record that still has the revision `expect`. Its groups' tokens expire.
@@ -11,14 +12,16 @@ impl State {
         at: WallMillis,
         expect: Option<u64>,
         shards: Option<&Shards>,
+        by_database: bool,
         because: &Because,
     ) -> Applied {
         if self.shards.as_ref().map(|it| it.revision) != expect {
             return Err("the groups have changed meanwhile: try again".to_owned());
         } else if shards.is_some_and(|it| it.roster.groups.len() > GROUPS_MAX) {
             return Err(format!("a database can have {} workers", GROUPS_MAX - 1));
-        } else if let Some(why) = obstacles(self).pop().filter(|_| expect.is_none()) {
-            return Err(why);
+        } else if expect.is_none() {
+            let database = shards.map(|it| &*it.database);
+            check_replicated(self, Operation::BecomeGroup, database, by_database)?;
         }
         for group in shards.iter().flat_map(|it| it.roster.groups.values()) {
             self.tokens.remove(&worker_token(&group.token_hash));

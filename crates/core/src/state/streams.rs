@@ -1,6 +1,7 @@
 //! Changes of the records of streams. A stream's slot is adopted for exactly as long as it is needed.
 
 use super::{Applied, State, WallMillis};
+use crate::combinations::{Operation, check_replicated};
 use crate::document::Document;
 use crate::streams::{PREFIX, STREAMS_MAX, Stream, StreamChange};
 
@@ -14,11 +15,8 @@ impl State {
             return Err(format!("stream {name} or the writer has changed meanwhile: try again"));
         } else if before.is_none() && self.streams.len() >= STREAMS_MAX {
             return Err(format!("the cluster has {STREAMS_MAX} streams: drop one first"));
-        } else if stream.generation == 0 && self.upgrade.is_some() {
-            return Err("a major upgrade is under way: finish or abandon it first".to_owned());
-        }
-        if self.shards.as_ref().is_some_and(|it| it.database == stream.database) {
-            return Err("a stream would miss the changes in the shards of other groups".to_owned());
+        } else if stream.generation == 0 {
+            check_replicated(self, Operation::CreateStream, Some(&stream.database), false)?;
         }
         stream.revision = self.last_event() + 1;
         if stream.generation == 0 {

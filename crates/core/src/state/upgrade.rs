@@ -3,7 +3,8 @@
 use super::{Applied, ArchiveChange, State, WallMillis};
 use crate::authority::Phase;
 use crate::because::{Because, list};
-use crate::upgrade::{Switch, Upgrade, obstacles};
+use crate::combinations::{Operation, check_replicated};
+use crate::upgrade::{Switch, Upgrade};
 
 const CHANGED: &str = "the upgrade has changed meanwhile: see `quorate upgrade status`";
 
@@ -41,9 +42,10 @@ impl State {
         let authority = &self.authority;
         let request = upgrade.pending(authority).filter(|_| authority.phase == Phase::Serving);
         let (request, spare) = request.zip(upgrade.spare).ok_or(CHANGED)?;
-        if let Some(why) = upgrade.broken(authority).or(obstacles(self).pop()) {
+        if let Some(why) = upgrade.broken(authority) {
             return Err(why);
         }
+        check_replicated(self, Operation::SwitchVersion, None, false)?;
         let late = &authority.cohort() - &switch.ready;
         if !request.alone && !late.is_empty() {
             return Err(format!("the other version lacks WAL on {}", list(late)));

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod authority;
+mod combinations;
 mod coordinator;
 mod disk;
 mod fixture;

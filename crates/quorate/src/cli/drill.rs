@@ -9,6 +9,7 @@ use quorate_api::drills::{
     AbortDrill, BeginDrill, ConductorRequest, DrillBegun, DrillPlanRequest, DrillProgress,
     DrillRequest, Drills, Plan, PlanDrill, Report,
 };
+use quorate_core::combinations::Operation;
 use quorate_core::drill::{Drill, Measures, Millis, Outcome, Record};
 use quorate_core::human_readable::{bytes, clock, table};
 use quorate_server::drill::page;
@@ -76,6 +77,9 @@ async fn run_all(global: &Global, args: &DrillArgs) -> Result<()> {
         bail!("no drill can run now: see the reasons above");
     }
     announce(global, &plans);
+    for plan in &plans {
+        operate::check_combinations(global, Operation::of_drill(plan.drill)).await?;
+    }
     if args.dry_run {
         return Ok(());
     }

@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use quorate_api::Endpoint;
-use quorate_api::copies::{Checked, ProgressReport};
+use quorate_api::copies::ProgressReport;
+use quorate_core::combinations::Checked;
 use quorate_core::human_readable::seconds;
 use quorate_core::visible;
 

@@ -5,14 +5,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use quorate_api::cluster::{
-    Events, Failover, FailoverRequest, Pause, Rebuild, RebuildRequest, Remove, RemoveRequest,
-    Restart, RestartRequest, Resume, Standalone, Status, Switchover, SwitchoverRequest, Token,
-    TokenRequest,
+    Combinations, CombinationsQuery, Events, Failover, FailoverRequest, Pause, Rebuild,
+    RebuildRequest, Remove, RemoveRequest, Restart, RestartRequest, Resume, Standalone, Status,
+    Switchover, SwitchoverRequest, Token, TokenRequest,
 };
 use quorate_api::status::{ClusterStatus, Member, serving};
 use quorate_core::NodeId;
+use quorate_core::combinations::Operation;
 use quorate_core::state::NodeKind;
 use quorate_core::status::Doing;
+use quorate_core::visible;
 use quorate_server::config::Config;
 use quorate_server::{hand_back, lock};
 use serde_json::{Value, json};
@@ -94,10 +96,24 @@ pub(super) async fn new_writer(
     }
 }
 
+/// Prints what the cluster's other features mean for an operation, and fails on an obstacle. A node
+/// that cannot tell, such as an older one, leaves that to the operation.
+pub(crate) async fn check_combinations(global: &Global, operation: Operation) -> Result<()> {
+    let query = CombinationsQuery { operation, database: None };
+    match api_client::call::<Combinations>(global, query).await {
+        Ok(checked) => {
+            checked.notes.iter().for_each(|note| eprintln!("note: {}", visible::lines(note)));
+            checked.refusal().map_err(|why| Failure::Refused(why).into())
+        }
+        Err(_) => Ok(()),
+    }
+}
+
 /// `quorate switchover`.
 pub(crate) async fn switchover(global: &Global, to: Option<NodeId>, wait: u64) -> Result<()> {
     slots::print_moved_slots(global, to).await;
     let since = newest_event(global).await?;
+    check_combinations(global, Operation::Switchover).await?;
     let term = api_client::call::<Switchover>(global, SwitchoverRequest { to }).await?.term.0;
     let (writer, term) = new_writer(global, term, since, wait).await?;
     if to.is_some_and(|t| t != writer) {
@@ -292,6 +308,9 @@ pub(crate) async fn standalone(global: &Global, yes: bool) -> Result<()> {
 
 /// `quorate token`.
 pub(crate) async fn token(global: &Global, minutes: u64, follower: bool) -> Result<()> {
+    if follower {
+        check_combinations(global, Operation::Pair).await?;
+    }
     let mut link = None;
     api_client::print::<Token>(global, TokenRequest { minutes, follower }, |made| {
         link = made.link;

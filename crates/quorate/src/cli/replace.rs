@@ -10,6 +10,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use quorate_api::backups::{ReplaceDatabase, ReplaceRequest};
 use quorate_api::status::ClusterStatus;
+use quorate_core::combinations::Operation;
 use quorate_core::document::Document;
 use quorate_core::human_readable::bytes;
 use quorate_core::limits::REPLACE_TIMELINES;
@@ -41,6 +42,7 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
         bail!("--replace needs a local node: run the command on a node's host, without --url");
     }
     let status = operate::fetch_status(global).await?;
+    operate::check_combinations(global, Operation::RestoreInPlace).await.context(UNCHANGED)?;
     let document = config::current(global).await?.document;
     let node = quorate_server::database::server_options(&Config::load(global.dir())?)?;
     let source = Source::find(global, &args.archive, &args.recovery).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::Subcommand;
 use quorate_api::Endpoint;
-use quorate_api::copies::{Checked, ProgressReport};
+use quorate_api::copies::ProgressReport;
 use quorate_api::documents::{DocumentRequest, SetDocument};
 use quorate_api::shards::{
     CreateShards, CreateShardsRequest, GroupReport, JoinShards, JoinShardsRequest, LeaveShards,
@@ -13,6 +13,7 @@ use quorate_api::shards::{
     ShardsPoint, ShardsPointRequest, ShardsToken,
 };
 use quorate_core::Secret;
+use quorate_core::combinations::Checked;
 use quorate_core::human_readable::table;
 use quorate_core::shards::{COORDINATOR, Stage};
 

@@ -13,6 +13,7 @@ use quorate_agent::node::wall_millis;
 use quorate_api::drills::{Canary, CommitCanary, Plan};
 use quorate_api::status::{ClusterStatus, Member, is_heard, serving};
 use quorate_core::backup::drill::{self as rules, Findings};
+use quorate_core::combinations::Operation;
 use quorate_core::drill::{self, Check, Drill, Measures, Outcome, Record};
 use quorate_core::human_readable::bytes;
 use quorate_core::slots::DiskLevel;
@@ -222,6 +223,10 @@ pub(crate) async fn schedule(node: Arc<Node>, conductor: Arc<Conductor>) {
         }
         let (document, now) = (state.document(), wall_millis());
         if document.archive.to.is_none() || state.may_drill(now).is_err() {
+            continue;
+        }
+        // Nobody would read a note, so the schedule waits instead.
+        if !node.check_operation(Operation::RestoreDrill, None).notes.is_empty() {
             continue;
         }
         let status = node.status();

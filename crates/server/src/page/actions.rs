@@ -253,7 +253,7 @@ fn switchover(to: Option<NodeId>, picture: &Picture) -> Result<Consequence, Stri
     Ok(Consequence {
         action: Action::Switchover(Some(next)),
         question: format!("Switch over from {writer} to {next}?"),
-        points: vec![
+        points: [
             format!(
                 "{next} ({}) becomes the writer of a new term, and {writer} streams from {next}.",
                 candidate.because
@@ -265,7 +265,10 @@ fn switchover(to: Option<NodeId>, picture: &Picture) -> Result<Consequence, Stri
              SQLSTATE 40001."
                 .to_owned(),
             format!("{writer} stays the writer if {next} does not have all WAL in time."),
-        ],
+        ]
+        .into_iter()
+        .chain(picture.switchover_notes.iter().map(|note| format!("Note: {note}.")))
+        .collect(),
         button: format!("Switch over to {next}"),
         grave: false,
     })

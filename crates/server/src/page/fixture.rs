@@ -23,6 +23,7 @@ pub(crate) fn picture() -> Picture {
     Picture {
         document: Document::default(),
         events: events(3),
+        switchover_notes: Vec::new(),
         running: None,
         drills: vec![drill(2, Drill::Switchover, 130), drill(1, Drill::WriterCrash, 94)],
         review: review(),

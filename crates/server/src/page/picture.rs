@@ -9,6 +9,7 @@ use quorate_agent::node::wall_millis;
 use quorate_api::status::ClusterStatus;
 use quorate_api::traffic::Traffic;
 use quorate_core::NodeId;
+use quorate_core::combinations::Operation;
 use quorate_core::document::Document;
 use quorate_core::drill::{Record, Running};
 use quorate_core::lag::Point;
@@ -32,6 +33,8 @@ pub(crate) struct Picture {
     pub document: Document,
     /// Events, newest first.
     pub events: Vec<Event>,
+    /// What other features mean for a switchover.
+    pub switchover_notes: Vec<String>,
     /// The running drill.
     pub running: Option<Running>,
     /// Past drills, newest first.
@@ -131,6 +134,7 @@ impl Source for Local {
             panels,
             document,
             events: state.events.iter().rev().take(EVENTS_SHOWN_MAX).cloned().collect(),
+            switchover_notes: api.node.check_operation(Operation::Switchover, None).notes,
             running: state.drill.clone(),
             drills: state.drills.iter().rev().take(DRILLS_SHOWN_MAX).cloned().collect(),
         }

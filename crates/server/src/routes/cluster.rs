@@ -6,9 +6,10 @@ use axum::http::StatusCode;
 use quorate_agent::Order;
 use quorate_agent::node::wall_millis;
 use quorate_api::cluster::{
-    Automation, Events, Failover, FailoverRequest, FormerTerm, JoinToken, OnNode, Pause, Rebuild,
-    RebuildRequest, Remove, RemoveRequest, Restart, RestartRequest, Resume, Standalone, Status,
-    Switchover, SwitchoverRequest, TOKEN_MINUTES_MAX, Token, TokenRequest, WAIT_SECONDS_MAX,
+    Automation, Combinations, CombinationsQuery, Events, Failover, FailoverRequest, FormerTerm,
+    JoinToken, OnNode, Pause, Rebuild, RebuildRequest, Remove, RemoveRequest, Restart,
+    RestartRequest, Resume, Standalone, Status, Switchover, SwitchoverRequest, TOKEN_MINUTES_MAX,
+    Token, TokenRequest, WAIT_SECONDS_MAX,
 };
 use quorate_api::review::{Item, Review};
 use quorate_api::status::{ClusterStatus, writes};
@@ -40,6 +41,7 @@ pub(super) fn routes() -> Routes {
         .on::<Events>(events)
         .on::<Review>(review)
         .on::<Token>(token)
+        .on::<Combinations>(check_combinations)
         .on::<Switchover>(switchover)
         .on::<Failover>(failover)
         .on::<Pause>(pause)
@@ -101,6 +103,10 @@ async fn token(api: Api, ask: TokenRequest) -> Reply<Token> {
     propose(&api, Change::AddToken { hash, expires }).await?;
     let link = state.nodes.get(&api.node.parts.me).map(|n| n.link.clone());
     Ok(JoinToken { token: made.to_string(), expires, link })
+}
+
+async fn check_combinations(api: Api, ask: CombinationsQuery) -> Reply<Combinations> {
+    Ok(api.node.check_operation(ask.operation, ask.database.as_deref()))
 }
 
 fn check_target(api: &Api, to: Option<NodeId>) -> Result<(), Problem> {

@@ -11,6 +11,7 @@ use quorate_api::drills::{
     FaultEnded, FaultRequest, Plan, PlanDrill, Report, StageDrill, StageRequest, WAIT, WAIT_MAX,
 };
 use quorate_core::NodeId;
+use quorate_core::combinations::Operation;
 use quorate_core::drill::Drill;
 
 use crate::context::{Api, Reply, Routes, forward};
@@ -39,7 +40,9 @@ async fn list(api: Api, (): ()) -> Reply<Drills> {
 
 fn planned(api: &Api, drill: Drill) -> Result<Plan, Problem> {
     let document = api.node.parts.consensus.state().document();
-    plan::plan(drill, &api.node.status(), &document)
+    let combines = api.node.check_operation(Operation::of_drill(drill), None).refusal();
+    combines
+        .and_then(|()| plan::plan(drill, &api.node.status(), &document))
         .map_err(|why| refused(format!("the drill {drill} cannot run now: {why}")))
 }
 

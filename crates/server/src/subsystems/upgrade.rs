@@ -6,12 +6,13 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use maud::html;
 use quorate_agent::{Database, Node};
-use quorate_api::copies::{Checked, Revision};
+use quorate_api::copies::Revision;
 use quorate_api::status::ClusterStatus;
 use quorate_api::upgrade::{
     AdvanceUpgrade, BeginUpgrade, BeginUpgradeRequest, CheckUpgradeHost, HostNeeds, UpgradeReport,
     UpgradeStage, UpgradeState, UpgradeStatus, UpgradeStepRequest,
 };
+use quorate_core::combinations::Checked;
 use quorate_core::finding::Finding;
 use quorate_link::{Incoming, Kind};
 use quorate_upgrade::{UpgradeProgress, check, commands};

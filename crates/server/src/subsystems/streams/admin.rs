@@ -1,11 +1,11 @@
 //! The endpoints with which operators manage streams. The writer's node does the work.
 
+use quorate_api::Empty;
 use quorate_api::streams::{
     AddStreamTables, AddTablesRequest, CreateStream, CreateStreamRequest, CreatedStream,
     DropStream, MoveStreamWebhook, MoveWebhookRequest, ParkedEventsRequest, ParkedStreamEvents,
     ResetStream, RotateStreamSecret, StreamName, Streams,
 };
-use quorate_api::Empty;
 use quorate_core::Secret;
 use quorate_core::Term;
 use quorate_core::compatibility::STREAM_EDITS_FORMAT;

@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 
 use postgres_protocol::escape::escape_literal;
-
-use crate::fence;
 use quorate_sql::{Error, Session};
 use quorate_subscription::Table;
+
+use crate::fence;
 
 /// The trigger's arguments are the filter, and whether the table has this server's own rows too.
 const GUARD: &str = "
@@ -39,7 +39,8 @@ pub(crate) async fn guard(db: &Session, prefix: &str, tables: &[Table]) -> Resul
     let guarded = BTreeSet::from_iter(fence::tables(db, &name).await?);
     for table in tables.iter().filter(|table| !guarded.contains(&table.name)) {
         let Some(filter) = table.filter.as_deref().map(escape_literal) else { continue };
-        let (on, function) = (&table.name, fence::function(&name, GUARD));
+        let on = &table.name;
+        let function = fence::function(&name, GUARD);
         let mut sql = format!(
             "CREATE SCHEMA IF NOT EXISTS {name}; {function};
              CREATE TRIGGER {name}_truncate BEFORE TRUNCATE ON {on} EXECUTE FUNCTION {name}.fence();"

@@ -1,6 +1,7 @@
 //! An operator's requests, on the writer's node. They check, and change only the record.
 
-use crate::obstacles;
+use quorate_agent::database::Database;
+use quorate_agent::node::Node;
 use quorate_api::copies::{
     ComparedTable, CopyReport, CopyTaskRequest, ProgressReport, StartCopyRequest,
 };
@@ -12,9 +13,8 @@ use quorate_sql::{Conninfo, Error, Session};
 use quorate_subscription::catalogs;
 
 use crate::context::{CONNECTING, CopyJobs, here, put, tables};
+use crate::obstacles;
 use crate::rehearsal;
-use quorate_agent::database::Database;
-use quorate_agent::node::Node;
 
 const RESOLVE: &str = "
     SELECT c.oid::regclass::text FROM parse_ident($1) parts, pg_class c JOIN pg_namespace n ON n.oid = relnamespace
@@ -63,7 +63,8 @@ pub async fn start(
     ask: &StartCopyRequest,
     (id, password): (String, String),
 ) -> Result<Checked, Error> {
-    let (state, login) = (node.parts.consensus.state(), Conninfo::parse(&ask.other.0)?);
+    let state = node.parts.consensus.state();
+    let login = Conninfo::parse(&ask.other.0)?;
     if !quorate_core::slots::is_name(&ask.name.replace('-', "_")) {
         return Err(Error::Refused(
             "choose a --name of lower-case letters, digits, '-' and '_'".to_owned(),
@@ -100,7 +101,8 @@ pub async fn start(
         }
         return Ok(Checked::default());
     }
-    let (mut checked, mut catalogs) = (Checked::default(), Fingerprints::new());
+    let mut checked = Checked::default();
+    let mut catalogs = Fingerprints::new();
     if is_whole {
         catalogs = catalogs::of_database(&other).await?;
         checked = Box::pin(obstacles::of_move_in(
@@ -165,7 +167,8 @@ async fn resolve(
     here: &Session,
     given: &[ChosenTable],
 ) -> Result<(Vec<ChosenTable>, Vec<String>), Error> {
-    let (mut chosen, mut found) = (Vec::<ChosenTable>::new(), Vec::new());
+    let mut chosen = Vec::<ChosenTable>::new();
+    let mut found = Vec::new();
     for ChosenTable { name, filter } in given {
         match here.value::<Option<String>>(RESOLVE, &[name]).await? {
             Some(name) if chosen.iter().any(|it| it.name == name) => {

@@ -2,6 +2,10 @@
 
 use std::convert::Infallible;
 
+use quorate_agent::database::Database;
+use quorate_agent::node::Node;
+use quorate_agent::progress::Progress;
+use quorate_agent::records::{Job, Jobs};
 use quorate_api::copies::ComparedTable;
 use quorate_core::copies::{ChosenTable, TableCopy};
 use quorate_core::limits::COPY_SLOT_BYTES;
@@ -14,10 +18,6 @@ use quorate_subscription::{Table, definitions, publication};
 use tokio::time::sleep;
 
 use crate::limits::COPY_LOOK;
-use quorate_agent::database::Database;
-use quorate_agent::node::Node;
-use quorate_agent::progress::Progress;
-use quorate_agent::records::{Job, Jobs};
 
 /// The first step of each revision.
 pub(crate) const CONNECTING: &str = "connecting";
@@ -97,7 +97,8 @@ impl Context<'_> {
         if !side.server.is_local() {
             return Conninfo::parse(&self.copy.other.0);
         }
-        let (state, copy) = (self.node.parts.consensus.state(), self.copy);
+        let state = self.node.parts.consensus.state();
+        let copy = self.copy;
         let advertised =
             state.nodes.values().map(|node| &node.gateway).filter(|_| copy.gateways.is_empty());
         let login = Conninfo::default()

@@ -7,7 +7,6 @@
 use std::collections::BTreeSet;
 
 use postgres_protocol::escape::escape_literal;
-
 use quorate_sql::{Error, Session};
 use quorate_subscription::Table;
 

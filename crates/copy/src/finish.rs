@@ -2,12 +2,12 @@
 
 use std::convert::Infallible;
 
-use crate::{boundary, fence};
 use quorate_sql::Error;
 use quorate_subscription::subscription::{drop_slots, drop_subscriptions};
 use quorate_subscription::{definitions, publication};
 
 use crate::context::Context;
+use crate::{boundary, fence};
 
 /// After a switch, the side that no longer follows keeps its fence, so that a forgotten application
 /// cannot write there.
@@ -15,9 +15,11 @@ pub(crate) async fn finish(
     context: &Context<'_>,
     without_the_other: bool,
 ) -> Result<Infallible, Error> {
-    let (copy, prefix) = (context.copy, context.copy.prefix());
+    let copy = context.copy;
+    let prefix = context.copy.prefix();
     context.progress.step("removing the stream");
-    let (server, mut sides) = (context.here("postgres").await?, Vec::new());
+    let server = context.here("postgres").await?;
+    let mut sides = Vec::new();
     if server.has_database(&copy.database).await? {
         sides.push(context.here(&copy.database).await?);
     }

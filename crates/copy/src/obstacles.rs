@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::because::list;
 use quorate_core::combinations::Checked;
 use quorate_core::copies::ChosenTable;
-
-use crate::boundary;
 use quorate_sql::{Error, Session};
 use quorate_subscription::definitions::READS_PASSWORDS;
 use quorate_subscription::limits::OTHER_VERSION_MIN;
 use quorate_subscription::subscription::Subscription;
 use quorate_subscription::table::{CHOSEN, USERS, json};
 use quorate_subscription::{Table, applicable, catalogs, publication, sequences, timeouts};
+
+use crate::boundary;
 
 /// Hosting providers give the right to replicate through a role, such as `rds_replication`.
 const AS_SOURCE: &str = "
@@ -193,7 +193,8 @@ pub(crate) async fn of_copy_out(
     found.extend(other_encoding(here, target).await?);
     let mut notes: Vec<String> =
         here.list(&format!("{CHOSEN} {CROSSING}"), &[&json(chosen)]).await?;
-    let (mut created, present) = (Vec::new(), by_name(target).await?);
+    let mut created = Vec::new();
+    let present = by_name(target).await?;
     for table in tables {
         let name = &table.name;
         if let Some(why) = bad_filter(here, target.major, table).await? {

@@ -1,5 +1,6 @@
 //! Tries a copy's first steps where they change nothing, with the programs of the real copy.
 
+use quorate_agent::database::Database;
 use quorate_core::combinations::Checked;
 use quorate_core::copies::ChosenTable;
 use quorate_postgres::Mode;
@@ -7,7 +8,6 @@ use quorate_sql::{Conninfo, Error, Server, Session};
 use quorate_subscription::{definitions, rehearsal, schemas};
 
 use crate::start::dump;
-use quorate_agent::database::Database;
 
 /// Restores the other server's schema into an empty server like this cluster's.
 pub(crate) async fn of_move_in(

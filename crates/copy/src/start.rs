@@ -2,7 +2,8 @@
 
 use std::convert::Infallible;
 
-use crate::{boundary, fence};
+use quorate_agent::database::Database;
+use quorate_agent::progress::failed;
 use quorate_core::copies::TableCopy;
 use quorate_postgres::Dump;
 use quorate_sql::{Conninfo, Error};
@@ -13,12 +14,12 @@ use tokio::time::sleep;
 use crate::context::{Context, Sides, tables};
 use crate::limits::COPY_LOOK;
 use crate::upkeep;
-use quorate_agent::database::Database;
-use quorate_agent::progress::failed;
+use crate::{boundary, fence};
 
 pub(crate) async fn start(context: &Context<'_>) -> Result<Infallible, Error> {
     let Context { copy, progress, .. } = context;
-    let (other, prefix) = (context.other().await?, copy.prefix());
+    let other = context.other().await?;
+    let prefix = copy.prefix();
     if copy.is_whole() {
         progress.step("creating roles and the database");
         let server = context.here("postgres").await?;
@@ -26,7 +27,8 @@ pub(crate) async fn start(context: &Context<'_>) -> Result<Infallible, Error> {
         definitions::create_like(&other, &server, &copy.database).await?;
     }
     let sides = context.sides(context.here(&copy.database).await?, other);
-    let (Sides { source, target, .. }, stream) = (&sides, sides.subscription());
+    let Sides { source, target, .. } = &sides;
+    let stream = sides.subscription();
     let tables = tables(source, &copy.tables).await?;
     if !fence::exists(target, &prefix).await? {
         progress.step("copying the schema");
@@ -54,7 +56,8 @@ pub(crate) async fn start(context: &Context<'_>) -> Result<Infallible, Error> {
         if look.copying == 0 && look.lag_bytes.is_some() {
             break;
         }
-        let (all, rows) = (tables.len() as u64, look.rows);
+        let all = tables.len() as u64;
+        let rows = look.rows;
         progress.step(format!(
             "copying rows: {} of {all} tables are done, and {rows} further rows",
             all.saturating_sub(look.copying)
@@ -73,7 +76,8 @@ async fn copy_schema(
     context: &Context<'_>,
     Sides { source, target, .. }: &Sides,
 ) -> Result<(), Error> {
-    let (copy, is_whole) = (context.copy, context.copy.is_whole());
+    let copy = context.copy;
+    let is_whole = context.copy.is_whole();
     let only = &if is_whole {
         Vec::new()
     } else {

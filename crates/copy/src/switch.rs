@@ -2,7 +2,6 @@
 
 use std::convert::Infallible;
 
-use crate::{boundary, fence, obstacles};
 use quorate_api::copies::ComparedTable;
 use quorate_core::copies::{Fingerprints, SwitchOptions, TableCopy, changed};
 use quorate_link::clock;
@@ -18,6 +17,7 @@ use crate::context::{Context, Sides, refuse_all, tables};
 use crate::limits::{COPY_LOOK, COPY_PAUSE_MAX};
 use crate::rules::{self, Found};
 use crate::upkeep;
+use crate::{boundary, fence, obstacles};
 
 pub(crate) async fn verify(context: &Context<'_>, repairs: bool) -> Result<Infallible, Error> {
     let (sides, tables) = sync_all_tables(context).await?;
@@ -27,8 +27,9 @@ pub(crate) async fn verify(context: &Context<'_>, repairs: bool) -> Result<Infal
     })
     .await?;
     let sum = |of: fn(&ComparedTable) -> u64| results.iter().map(of).sum::<u64>();
-    let (rows, differing, repaired) =
-        (sum(|it| it.rows), sum(|it| it.differing), sum(|it| it.repaired));
+    let rows = sum(|it| it.rows);
+    let differing = sum(|it| it.differing);
+    let repaired = sum(|it| it.repaired);
     context.job.memory().compared = Some((context.copy.revision, results));
     let text = format!("of {rows} compared rows, {repaired} were repaired and {differing} differ");
     Ok(context.put(Some(TableCopy { task: None, refusal, ..context.copy.clone() }), text).await)
@@ -39,7 +40,8 @@ pub(crate) async fn switch(
     options: SwitchOptions,
 ) -> Result<Infallible, Error> {
     let Context { copy, progress, .. } = *context;
-    let ((sides, tables), prefix) = (sync_all_tables(context).await?, copy.prefix());
+    let (sides, tables) = sync_all_tables(context).await?;
+    let prefix = copy.prefix();
     let Sides { source, target, .. } = &sides;
     let back = Subscription { source: target, target: source, name: &copy.stream(copy.round + 1) };
     // All that can fail or take time runs once while applications still write.
@@ -105,7 +107,8 @@ pub(crate) async fn switch(
 
 /// Adds the source's new tables to the stream, and waits until all tables follow.
 async fn sync_all_tables(context: &Context<'_>) -> Result<(Sides, Vec<Table>), Error> {
-    let (sides, prefix) = (upkeep::settle(context).await?, context.copy.prefix());
+    let sides = upkeep::settle(context).await?;
+    let prefix = context.copy.prefix();
     let tables = tables(&sides.source, &context.copy.tables).await?;
     refuse_all(&obstacles::of_shapes(&sides.target, &tables).await?)?;
     fence::build(&sides.target, &prefix, &tables).await?;
@@ -119,7 +122,8 @@ async fn sync_all_tables(context: &Context<'_>) -> Result<(Sides, Vec<Table>), E
         context.publish(&sides.source, &tables).await?;
     }
     context.progress.step("catching up");
-    let (mut watch, mut is_refreshed) = (Watch::default(), false);
+    let mut watch = Watch::default();
+    let mut is_refreshed = false;
     loop {
         match upkeep::look(context, &sides, &mut watch).await? {
             (_, Some(problem)) => return Err(Error::Refused(problem)),
@@ -170,9 +174,10 @@ async fn check_source(
     sides: &Sides,
     compared: &Fingerprints,
 ) -> Result<(), Error> {
-    let (copy, source) = (context.copy, &sides.source);
-    let (mut found, tables) =
-        (obstacles::left_behind(source, &copy.tables).await?, tables(source, &copy.tables).await?);
+    let copy = context.copy;
+    let source = &sides.source;
+    let mut found = obstacles::left_behind(source, &copy.tables).await?;
+    let tables = tables(source, &copy.tables).await?;
     for table in publication::unpublished(source, &copy.prefix(), &tables).await? {
         found.push(format!("table {} is new: try again", table.name));
     }

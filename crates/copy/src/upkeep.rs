@@ -2,7 +2,6 @@
 
 use std::convert::Infallible;
 
-use crate::{fence, obstacles};
 use quorate_core::because::list;
 use quorate_link::clock;
 use quorate_sql::{Error, Session};
@@ -14,11 +13,13 @@ use tokio::time::sleep;
 
 use crate::context::{Context, Sides, tables};
 use crate::limits::{CATALOGS_EVERY, COPY_LOOK};
+use crate::{fence, obstacles};
 
 /// Opens the side that takes writes, and leaves only the stream of this round. That completes a switch,
 /// or undoes one that was interrupted.
 pub(crate) async fn settle(context: &Context<'_>) -> Result<Sides, Error> {
-    let (copy, prefix) = (context.copy, context.copy.prefix());
+    let copy = context.copy;
+    let prefix = context.copy.prefix();
     let here = context.here(&copy.database).await?;
     if copy.writes_here() {
         open(context, &here).await?;
@@ -49,8 +50,11 @@ async fn open(context: &Context<'_>, source: &Session) -> Result<(), Error> {
 
 /// Watches until something fails.
 pub(crate) async fn watch(context: &Context<'_>) -> Result<Infallible, Error> {
-    let (sides, progress) = (settle(context).await?, context.progress);
-    let (mut watch, mut checked, mut drift) = (Watch::default(), None, None);
+    let sides = settle(context).await?;
+    let progress = context.progress;
+    let mut watch = Watch::default();
+    let mut checked = None;
+    let mut drift = None;
     loop {
         if context.copy.has_stream {
             let (_, problem) = look(context, &sides, &mut watch).await?;

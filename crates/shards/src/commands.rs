@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_agent::node::wall_millis;
 use quorate_api::cluster::JoinToken;
 use quorate_api::shards::{GroupFacts, GroupReport, RemoveWorkerRequest};
 use quorate_core::because::list;
@@ -17,7 +18,6 @@ use crate::call::{Ask, call_writer, silent};
 use crate::citus;
 use crate::context::{Context, refused};
 use crate::limits::{REPORT_WAIT, TOKEN_VALIDITY_MS};
-use quorate_agent::node::wall_millis;
 
 /// A reference table has a copy in every group.
 const SHARDS: &str = "
@@ -60,8 +60,10 @@ pub async fn reports(context: &Arc<Context>) -> Vec<GroupReport> {
 
 /// This writer's facts.
 pub(crate) async fn facts(context: &Context) -> Result<GroupFacts, Error> {
-    let (record, status) = (context.record()?, context.node.status());
-    let (db, stuck) = (context.open(&record.database).await?, context.memory().stuck.clone());
+    let record = context.record()?;
+    let status = context.node.status();
+    let db = context.open(&record.database).await?;
+    let stuck = context.memory().stuck.clone();
     let standbys =
         status.nodes.iter().filter(|(name, it)| **name != status.me && it.role != Role::Delayed);
     let lag_ms = standbys.filter_map(|(_, it)| it.lag).map(|lag| lag.replay_ms).max();
@@ -83,8 +85,8 @@ pub(crate) async fn facts(context: &Context) -> Result<GroupFacts, Error> {
 /// [`Error::Refused`].
 pub async fn token(context: &Context) -> Result<JoinToken, Error> {
     let own: Token = context.coordinator()?.key.0.parse().map_err(refused)?;
-    let (token, expires) =
-        (Token::generate(own.fingerprint).map_err(refused)?, wall_millis() + TOKEN_VALIDITY_MS);
+    let token = Token::generate(own.fingerprint).map_err(refused)?;
+    let expires = wall_millis() + TOKEN_VALIDITY_MS;
     context
         .node
         .commit(Change::AddToken { hash: worker_token(&token.secret_hash()), expires })
@@ -99,7 +101,8 @@ pub async fn token(context: &Context) -> Result<JoinToken, Error> {
 /// # Errors
 /// Any [`Error`].
 pub async fn remove(context: &Context, ask: &RemoveWorkerRequest) -> Result<(), Error> {
-    let (mut record, name) = (context.coordinator()?, &ask.name);
+    let mut record = context.coordinator()?;
+    let name = &ask.name;
     if record.is_held {
         return Err(refused(crate::relay::HELD));
     }

@@ -3,6 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quorate_agent::database::Database;
+use quorate_agent::node::Node;
+use quorate_agent::records::Jobs;
 use quorate_core::Because;
 use quorate_core::finding::Finding;
 use quorate_core::shards::Shards;
@@ -12,10 +15,6 @@ use quorate_replication::gate::Verdict;
 use quorate_sql::{Error, Server, Session};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-
-use quorate_agent::database::Database;
-use quorate_agent::node::Node;
-use quorate_agent::records::Jobs;
 
 /// A data node's part in a sharded database.
 pub struct Context {

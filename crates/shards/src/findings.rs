@@ -25,7 +25,8 @@ type Sighting = (Finding, Duration);
 
 /// Runs until the process ends.
 pub(crate) async fn run(context: Arc<Context>) {
-    let (mut since, mut session) = (BTreeMap::new(), None);
+    let mut since = BTreeMap::new();
+    let mut session = None;
     loop {
         sleep(LOOK_EVERY).await;
         let mut seen = of_groups(&context);
@@ -46,7 +47,8 @@ pub(crate) async fn run(context: Arc<Context>) {
 }
 
 fn of_groups(context: &Context) -> Vec<Sighting> {
-    let (state, me) = (context.state(), context.node.parts.me);
+    let state = context.state();
+    let me = context.node.parts.me;
     let Some(record) = &state.shards else { return Vec::new() };
     let mut all = Vec::new();
     for (group, _) in context.reachable().into_iter().filter(|(_, writes)| !writes) {
@@ -84,8 +86,10 @@ async fn of_server(
     context: &Context,
     kept: &mut Option<(Session, bool)>,
 ) -> Result<Vec<Sighting>, Error> {
-    let (state, me, writes, last) =
-        (context.state(), context.node.parts.me, context.writes(), kept.take());
+    let state = context.state();
+    let me = context.node.parts.me;
+    let writes = context.writes();
+    let last = kept.take();
     if !shards::preloads_citus(&state.document().postgresql) {
         return Ok(Vec::new());
     }
@@ -100,7 +104,8 @@ async fn of_server(
             context.open("postgres").await?
         }
     };
-    let (mut all, age) = (Vec::new(), format!("{} s", LEFT_OVER_AFTER.as_secs()));
+    let mut all = Vec::new();
+    let age = format!("{} s", LEFT_OVER_AFTER.as_secs());
     if let old @ 1.. = db.value::<u64>(PREPARED, &[&age]).await?
         && writes
     {

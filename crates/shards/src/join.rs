@@ -1,5 +1,6 @@
 //! Makes a cluster the coordinator or a worker. Each step can be repeated.
 
+use quorate_agent::node::wall_millis;
 use quorate_api::shards::{CreateShardsRequest, JoinShardsRequest, Readiness};
 use quorate_core::NodeId;
 use quorate_core::Secret;
@@ -17,7 +18,6 @@ use serde_json::Value;
 use crate::call::{Ask, call, grant};
 use crate::citus::{self, DATABASE_ID, Versions};
 use crate::context::{Context, links, refused};
-use quorate_agent::node::wall_millis;
 
 /// Shards sort and compare texts, so all groups need the same rules.
 const LOCALE: &str = "
@@ -47,7 +47,8 @@ struct Offer {
 /// # Errors
 /// Any [`Error`].
 pub async fn create(context: &Context, ask: &CreateShardsRequest) -> Result<Readiness, Error> {
-    let (state, name) = (context.state(), &ask.database);
+    let state = context.state();
+    let name = &ask.database;
     match &state.shards {
         Some(it) if it.is_coordinator() && it.database == *name => return Ok(Readiness::default()),
         Some(it) => return Err(refused(is_group(it))),
@@ -59,7 +60,8 @@ pub async fn create(context: &Context, ask: &CreateShardsRequest) -> Result<Read
         return Ok(lacks);
     }
     let db = citus::open(context, name).await?;
-    let (mut workers, id) = (citus::nodes(&db).await?, citus::mark(&db, DATABASE_ID).await?);
+    let mut workers = citus::nodes(&db).await?;
+    let id = citus::mark(&db, DATABASE_ID).await?;
     workers.retain(|_, group_id| *group_id != 0);
     if own_group_id(&db).await? != 0 {
         lacks
@@ -110,17 +112,16 @@ pub async fn create(context: &Context, ask: &CreateShardsRequest) -> Result<Read
 /// # Errors
 /// Any [`Error`].
 pub async fn join(context: &Context, ask: &JoinShardsRequest) -> Result<Readiness, Error> {
-    let (state, name) = (context.state(), ask.name.clone());
+    let state = context.state();
+    let name = ask.name.clone();
     let token: Token = ask.token.0.parse().map_err(refused)?;
     let failed = |why| refused(format!("cannot join the coordinator at {}: {why}", ask.address));
     let pass = Secret(token.to_string());
     let (link, _) = call::<String>((&ask.address, token.fingerprint), &pass, Ask::Writer)
         .await
         .map_err(failed)?;
-    let (writer, inspect) = (
-        (link.as_str(), token.fingerprint),
-        Ask::Inspect { name: name.clone(), cluster: state.cluster_id.clone() },
-    );
+    let writer = (link.as_str(), token.fingerprint);
+    let inspect = Ask::Inspect { name: name.clone(), cluster: state.cluster_id.clone() };
     let (offer, _) = call::<Offer>(writer, &pass, inspect).await.map_err(failed)?;
 
     let (server, mut lacks) = check_cluster(context, &offer.database).await?;
@@ -186,7 +187,8 @@ fn identity(state: &State) -> Result<(Secret, Group), Error> {
         .as_ref()
         .map_or_else(|| Token::generate(fingerprint), |it| it.key.0.parse())
         .map_err(refused)?;
-    let (cluster, key_hash) = (state.cluster_id.clone(), key.secret_hash());
+    let cluster = state.cluster_id.clone();
+    let key_hash = key.secret_hash();
     Ok((
         Secret(key.to_string()),
         Group { cluster, fingerprint, key_hash, links: links(state), ..Group::default() },
@@ -218,7 +220,8 @@ fn other_versions(own: &Versions, theirs: &Versions) -> Vec<String> {
 
 /// A new worker has no data, and one that returns has that of its group.
 async fn other_data(db: Option<&Session>, name: &str, offer: &Offer) -> Result<Vec<String>, Error> {
-    let (database, mut found) = (&offer.database, Vec::new());
+    let database = &offer.database;
+    let mut found = Vec::new();
     let taken = format!(
         "the coordinator has a worker {name}, whose shards this cluster lacks: choose another name, or restore its archive"
     );

@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use quorate_agent::node::Node;
+use quorate_agent::while_writer::{Turn, WriterWork, while_writer};
+use quorate_agent::writer_term::Reigning;
 use quorate_core::shards::{COORDINATOR, Stage};
 use quorate_postgres::{PORT, group_sockets};
 use quorate_sql::{Error, Session};
@@ -10,9 +13,6 @@ use tokio::time::sleep;
 use crate::citus;
 use crate::context::{Context, links};
 use crate::limits::{LOOK_EVERY, PULSE_EVERY};
-use quorate_agent::node::Node;
-use quorate_agent::while_writer::{Turn, WriterWork, while_writer};
-use quorate_agent::writer_term::Reigning;
 
 /// Runs until the process ends.
 pub(crate) async fn run(context: Arc<Context>) {

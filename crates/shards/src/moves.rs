@@ -7,13 +7,13 @@
 
 use std::io;
 
+use quorate_agent::node::Node;
 use quorate_core::Term;
 use quorate_link::clock;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, split};
 use tokio::sync::watch;
 
 use crate::limits::RELAY_BYTES;
-use quorate_agent::node::Node;
 
 /// Citus sends these on the sessions that it keeps until a move or split has ended: the first to the
 /// source, the second to the target. In a row's value, they only cost a connection.
@@ -50,11 +50,12 @@ impl Move {
 
 /// Copies between the caller and the gateway, until the session ends.
 pub(crate) async fn carry(node: &Node, caller: impl AsyncRead + AsyncWrite, gateway: DuplexStream) {
-    let ((mut from_caller, mut to_caller), (mut from_gateway, mut to_gateway)) =
-        (split(caller), split(gateway));
+    let (mut from_caller, mut to_caller) = split(caller);
+    let (mut from_gateway, mut to_gateway) = split(gateway);
     let (begun, mut seen) = watch::channel(None::<Move>);
     let statements = async {
-        let (mut chunk, mut search) = (Vec::with_capacity(RELAY_BYTES), Search::default());
+        let mut chunk = Vec::with_capacity(RELAY_BYTES);
+        let mut search = Search::default();
         while from_caller.read_buf(&mut chunk).await? > 0 {
             if begun.borrow().is_none() && search.finds(&chunk) {
                 begun.send_replace(Some(Move::begin(node)));

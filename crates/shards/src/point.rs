@@ -7,6 +7,8 @@
 
 use std::collections::BTreeMap;
 
+use quorate_agent::backup::NewPoint;
+use quorate_agent::node::wall_millis;
 use quorate_core::Lsn;
 use quorate_core::human_readable::clock;
 use quorate_core::shards::{COORDINATOR, Shards};
@@ -19,8 +21,6 @@ use crate::citus::{self, POINT};
 use crate::commands;
 use crate::context::{Context, refused};
 use crate::limits::POINT_PAUSE_MAX;
-use quorate_agent::backup::NewPoint;
-use quorate_agent::node::wall_millis;
 
 /// Creates the point, and returns its positions once all archives have it.
 ///
@@ -30,7 +30,8 @@ pub async fn create(context: &Context, name: &str) -> Result<BTreeMap<String, St
     let names = coordinator_first(&context.coordinator()?);
     let ask =
         Ask::Point { name: name.to_owned(), id: format!("{name} of {}", clock(wall_millis())) };
-    let (mut groups, mut obstacles) = (Vec::new(), Vec::new());
+    let mut groups = Vec::new();
+    let mut obstacles = Vec::new();
     for group in &names {
         match call_writer::<()>(context, group, ask.clone()).await {
             Ok(((), stream)) => groups.push((group, stream)),
@@ -81,7 +82,8 @@ pub(crate) async fn take_part(
         return Err(refused(crate::relay::HELD));
     }
     let point = NewPoint::check(&context.node, name).map_err(refused)?;
-    let (lock, db) = (context.open(&record.database).await?, context.open(&record.database).await?);
+    let lock = context.open(&record.database).await?;
+    let db = context.open(&record.database).await?;
     let most = POINT_PAUSE_MAX.as_millis();
     // Changes of the metadata, such as the end of a shard's move, commit in two phases too.
     let begin = format!(
@@ -117,12 +119,14 @@ async fn next_step(stream: &mut LinkStream) -> Result<(), Error> {
 /// # Errors
 /// [`Error::Refused`] with each group that is elsewhere.
 pub async fn resume(context: &std::sync::Arc<Context>, allows_loss: bool) -> Result<(), Error> {
-    let (mut record, reports) = (context.coordinator()?, commands::reports(context).await);
+    let mut record = context.coordinator()?;
+    let reports = commands::reports(context).await;
     if reports.iter().all(|it| it.facts.as_ref().is_some_and(|facts| !facts.held)) {
         return Ok(());
     }
     let db = context.open(&record.database).await?;
-    let (needed, point) = (citus::nodes(&db).await?, citus::mark(&db, POINT).await?);
+    let needed = citus::nodes(&db).await?;
+    let point = citus::mark(&db, POINT).await?;
     let mut obstacles = Vec::new();
     for name in needed.keys() {
         let why =

@@ -9,6 +9,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_agent::database::Part;
+use quorate_agent::records::{Job, RecordWork, keep_running};
 use quorate_core::Term;
 use quorate_core::state::State;
 use quorate_link::clock;
@@ -24,8 +26,6 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::call::{Ask, call_group, silent};
 use crate::context::{Context, Life, refused};
 use crate::limits::{GROUP_WAIT, LOOK_EVERY, PULSE_EVERY, RELAY_BYTES, SILENCE_MAX};
-use quorate_agent::database::Part;
-use quorate_agent::records::{Job, RecordWork, keep_running};
 
 /// The refusal of a group that was restored.
 pub(crate) const HELD: &str = "a restored group waits for `quorate shards resume`";
@@ -78,7 +78,8 @@ async fn accept(
         let (mut citus, _) = socket.accept().await.map_err(refused)?;
         let mut sessions = job.memory();
         while sessions.try_join_next().is_some() {}
-        let (context, group) = (Arc::clone(context), group.to_owned());
+        let context = Arc::clone(context);
+        let group = group.to_owned();
         sessions.spawn(async move {
             if let Err(why) = Box::pin(session(&context, &group, &mut citus)).await {
                 let _gone = timeout(
@@ -102,8 +103,8 @@ async fn reject(mut citus: UnixStream, why: String) -> io::Result<u64> {
 async fn session(context: &Context, group: &str, citus: &mut UnixStream) -> Result<(), Error> {
     let (gate, term) = permit(context, citus)?;
     let (far, life) = connect(context, group).await?;
-    let ((mut from_citus, mut to_citus), (mut from_far, mut to_far)) =
-        (citus.split(), tokio::io::split(far));
+    let (mut from_citus, mut to_citus) = citus.split();
+    let (mut from_far, mut to_far) = tokio::io::split(far);
     let statements = async {
         let mut chunk = Vec::with_capacity(RELAY_BYTES);
         while from_citus.read_buf(&mut chunk).await? > 0 && gate.passed(term, clock::now).await {
@@ -125,7 +126,8 @@ async fn session(context: &Context, group: &str, citus: &mut UnixStream) -> Resu
 
 /// The gate and the term within which a caller may send. A standby runs no recovery, and only reads.
 fn permit<'a>(context: &'a Context, citus: &UnixStream) -> Result<(&'a Gate, Term), Error> {
-    let (parts, database) = (&context.node.parts, &context.database);
+    let parts = &context.node.parts;
+    let database = &context.database;
     let caller = citus.peer_cred().ok().and_then(|it| it.pid());
     let server = database.server.status().borrow().clone();
     if !matches!((caller, server), (Some(caller), Status::Running { pid }) if group_sockets::is_child(caller, pid))

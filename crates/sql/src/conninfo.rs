@@ -189,7 +189,8 @@ fn from_pairs(mut rest: &str) -> Option<Conninfo> {
     while !rest.trim().is_empty() {
         let (key, after) = rest.split_once('=')?;
         let quoted = after.trim_start().strip_prefix('\'');
-        let (mut chars, mut value) = (quoted.unwrap_or(after.trim_start()).chars(), String::new());
+        let mut chars = quoted.unwrap_or(after.trim_start()).chars();
+        let mut value = String::new();
         loop {
             match (chars.next(), quoted.is_some()) {
                 (Some('\\'), _) => value.push(chars.next()?),
@@ -197,7 +198,8 @@ fn from_pairs(mut rest: &str) -> Option<Conninfo> {
                 (next, _) => value.push(next?),
             }
         }
-        (all, rest) = (all.with(key.trim(), &value), chars.as_str());
+        all = all.with(key.trim(), &value);
+        rest = chars.as_str();
     }
     Some(all)
 }

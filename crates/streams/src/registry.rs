@@ -59,7 +59,8 @@ impl Feeds {
         if state.streams.is_empty() || state.authority.writer != Some(self.node.parts.me) {
             return Vec::new();
         }
-        let (slots, running) = (self.node.slots.report(&self.node), self.running.borrow().clone());
+        let slots = self.node.slots.report(&self.node);
+        let running = self.running.borrow().clone();
         let each = state.streams.values().map(|stream| {
             let mut report = of_record(stream, &slots);
             if let Some(feed) = running.get(&stream.name) {
@@ -170,7 +171,8 @@ fn add_work(report: &mut StreamReport, feed: &Feed) {
     let stuck = board.stuck.as_ref().filter(|_| report.slot.is_some());
     let stuck = stuck.map(|(_, error)| error.to_string());
     report.problem = unreadable.or(stuck).or(lasting.map(|(_, text)| text.clone()));
-    (report.step, report.parked) = (board.step.clone(), board.parked);
+    report.step = board.step.clone();
+    report.parked = board.parked;
     report.missing = feed.catalog.missing();
 }
 
@@ -178,7 +180,8 @@ fn add_work(report: &mut StreamReport, feed: &Feed) {
 async fn sweep(node: Arc<Node>, database: Arc<Database>) {
     loop {
         sleep(LOOK).await;
-        let (state, carried) = (node.parts.consensus.state(), node.carry.notes());
+        let state = node.parts.consensus.state();
+        let carried = node.carry.notes();
         for standing in node.slots.report(&node).slots {
             let name = &standing.slot.name;
             if state.is_ended_stream_slot(name) && !carried.contains_key(name) {

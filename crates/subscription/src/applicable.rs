@@ -1,10 +1,10 @@
 //! Finds the definitions that would stop a subscription's worker, or make it apply a change wrongly.
 
+use quorate_sql::{Error, Session};
 use tokio_postgres::error::SqlState;
 
 use crate::table::{USERS, each, json};
 use crate::{Table, publication};
-use quorate_sql::{Error, Session};
 
 const TRIGGERS: &str = "
     SELECT format('trigger %I of table %s would also fire for each copied change: make it an ordinary one with ENABLE TRIGGER',
@@ -111,7 +111,8 @@ async fn without_equality(db: &Session, table: &Table) -> Option<String> {
     if table.key().next().is_some() {
         return None;
     }
-    let (name, columns) = (&table.name, each(table.stored(), |_, column| column.name.clone()));
+    let name = &table.name;
+    let columns = each(table.stored(), |_, column| column.name.clone());
     match db.run(&format!("SELECT DISTINCT {columns} FROM ONLY {name} LIMIT 0"), &[]).await {
         Err(Error::Sql { code: SqlState::UNDEFINED_FUNCTION, message, .. }) => Some(format!(
             "a subscription could not find the rows of table {name} ({message}): give it a primary key"

@@ -4,9 +4,9 @@
 //! catalogs are also hashed before it, and again in that pause.
 
 use quorate_core::copies::Fingerprints;
+use quorate_sql::{Error, Session};
 
 use crate::table::USERS;
-use quorate_sql::{Error, Session};
 
 /// Quorate itself changes replica identities and fences, and vacuum changes sizes.
 const DEFINITIONS: &str = "

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::copies::ComparedTable;
 use quorate_sql::limits::{LOCK_PAUSE, LOCK_WAITS_MS};
+use quorate_sql::{Error, Session};
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
@@ -23,7 +24,6 @@ use crate::limits::{
 };
 use crate::subscription::Subscription;
 use crate::table::{Column, each, json};
-use quorate_sql::{Error, Session};
 
 /// The values of a key as text. A table without a key has the row's hash instead.
 type Key = Vec<String>;
@@ -45,8 +45,10 @@ pub async fn compare(
     repairs: bool,
     progress: impl Fn(String),
 ) -> Result<Vec<ComparedTable>, Error> {
-    let (source, target) = (stream.source.server.open().await?, stream.target.server.open().await?);
-    let (comparer, mut results) = (Comparer { stream, source, target }, Vec::new());
+    let source = stream.source.server.open().await?;
+    let target = stream.target.server.open().await?;
+    let comparer = Comparer { stream, source, target };
+    let mut results = Vec::new();
     for (at, table) in tables.iter().enumerate() {
         progress(format!("comparing {} ({} of {})", table.name, at + 1, tables.len()));
         results.push(Box::pin(comparer.table(table, repairs)).await?);
@@ -88,7 +90,8 @@ impl Comparer<'_> {
         let (ours, theirs) = self.both::<(u64, u64, String)>(&bucket_sums(table)).await?;
         let differing =
             ours.symmetric_difference(&theirs).map(|(bucket, count, _)| (*bucket, *count));
-        let (mut buckets, mut searched) = (Vec::new(), 0);
+        let mut buckets = Vec::new();
+        let mut searched = 0;
         for (bucket, count) in differing.collect::<BTreeMap<_, _>>() {
             if searched < SEARCHED_ROWS_MAX {
                 buckets.push(bucket);
@@ -124,8 +127,8 @@ impl Comparer<'_> {
             None => (hash(table), "(given.value ->> 0)::bigint".to_owned()),
         };
         let given = "FROM json_array_elements($1::json) given";
-        let (rows, keys) =
-            (format!("{} AND ({key}) IN (SELECT {values} {given})", table.rows()), json(keys));
+        let rows = format!("{} AND ({key}) IN (SELECT {values} {given})", table.rows());
+        let keys = json(keys);
         self.align_snapshots(table).await?;
         let read = format!("SELECT to_json(ARRAY[{}]) FROM {rows}", each(table.stored(), text));
         let right: Vec<Vec<Option<String>>> = self.source.list(&read, &[&keys]).await?;
@@ -146,7 +149,8 @@ impl Comparer<'_> {
     /// Begins a transaction on each side, in which the table has the same commits. The source holds the
     /// table's writes until it returns to the savepoint `locked`.
     async fn align_snapshots(&self, table: &Table) -> Result<(), Error> {
-        let (name, most) = (&table.name, LOCK_HELD_MAX.as_millis());
+        let name = &table.name;
+        let most = LOCK_HELD_MAX.as_millis();
         // This lock stays, because TRUNCATE also empties a table for older snapshots.
         let begin =
             format!("BEGIN ISOLATION LEVEL REPEATABLE READ; LOCK ONLY {name} IN ACCESS SHARE MODE");
@@ -187,7 +191,9 @@ impl Comparer<'_> {
 
 /// The query for each bucket of a table, with the number of its rows and the sum of their hashes.
 pub(crate) fn bucket_sums(table: &Table) -> String {
-    let (hash, rows, mask) = (hash(table), table.rows(), BUCKETS - 1);
+    let hash = hash(table);
+    let rows = table.rows();
+    let mask = BUCKETS - 1;
     format!(
         "SELECT json_build_array(hash & {mask}, count(*), sum(hash)::text)
          FROM (SELECT {hash} AS hash FROM {rows} OFFSET 0) hashed GROUP BY hash & {mask}"
@@ -196,7 +202,9 @@ pub(crate) fn bucket_sums(table: &Table) -> String {
 
 /// The rows of some buckets, as what follows `FROM`.
 pub(crate) fn in_buckets(table: &Table, buckets: &[u64]) -> String {
-    let (hash, rows, mask) = (hash(table), table.rows(), BUCKETS - 1);
+    let hash = hash(table);
+    let rows = table.rows();
+    let mask = BUCKETS - 1;
     format!("{rows} AND {hash} & {mask} IN (SELECT unnest(ARRAY{buckets:?}))")
 }
 

@@ -4,11 +4,11 @@ use postgres_protocol::escape::{escape_identifier, escape_literal};
 use postgres_protocol::password::scram_sha_256;
 use quorate_core::copies::ChosenTable;
 use quorate_logical::definitions::{create_database, without_psql};
+use quorate_sql::{Conninfo, Error, Session};
 use serde_json::Value;
 
 use crate::table::{CHOSEN, json};
 use crate::{Table, sequences};
-use quorate_sql::{Conninfo, Error, Session};
 
 /// A moved role is no superuser here, and does not replicate.
 const ROLES: &str = "

@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use postgres_protocol::escape::escape_literal;
+use quorate_sql::{Error, Session};
 
 use crate::Table;
 use crate::table::json;
-use quorate_sql::{Error, Session};
 
 const PUBLISHED: &str = "
     SELECT prrelid::regclass::text FROM pg_publication p JOIN pg_publication_rel ON prpubid = p.oid WHERE pubname = $1";

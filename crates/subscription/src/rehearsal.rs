@@ -2,12 +2,12 @@
 
 use quorate_core::copies::ChosenTable;
 use quorate_logical::definitions::without_psql;
+use quorate_sql::{Conninfo, Error, Server, Session};
 
 use crate::limits::REHEARSED_REFRESH_MAX;
 use crate::schemas::{self, at_most};
 use crate::table::json;
 use crate::{definitions, sequences};
-use quorate_sql::{Conninfo, Error, Server, Session};
 
 /// What `pg_restore` writes before each object.
 const HEADER: &str = "\n--\n-- Name: ";
@@ -47,8 +47,10 @@ pub async fn load(target: &Session, script: &str) -> Result<Vec<String>, Error> 
 /// # Errors
 /// [`Error::Connection`].
 pub async fn rejected_objects(server: &Server, script: &str) -> Result<Vec<String>, Error> {
-    let (session, script) = (server.open().await?, without_psql(script));
-    let (mut entries, mut found) = (script.split(HEADER), Vec::new());
+    let session = server.open().await?;
+    let script = without_psql(script);
+    let mut entries = script.split(HEADER);
+    let mut found = Vec::new();
     session.batch(entries.next().unwrap_or_default()).await?;
     session.batch("SET synchronous_commit = off").await?;
     for entry in entries {
@@ -78,7 +80,8 @@ fn object_of(title: &str) -> String {
 /// # Errors
 /// Any [`Error`].
 pub async fn failing_views(source: &Session, target: &Session) -> Result<Vec<String>, Error> {
-    let (mut found, most) = (Vec::new(), REHEARSED_REFRESH_MAX.as_millis());
+    let mut found = Vec::new();
+    let most = REHEARSED_REFRESH_MAX.as_millis();
     for view in definitions::filled_views(source).await? {
         let sql = format!("SET LOCAL statement_timeout = {most}; REFRESH MATERIALIZED VIEW {view}");
         match target.batch(&sql).await {

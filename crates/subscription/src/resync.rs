@@ -5,14 +5,15 @@
 
 use std::collections::BTreeSet;
 
-use crate::Table;
-use crate::compare::{bucket_sums, hash, in_buckets};
-use crate::subscription::Subscription;
-use crate::table::each;
 use postgres_protocol::escape::escape_literal;
 use quorate_logical::Connection;
 use quorate_sql::{Error, Server, Session};
 use tokio_postgres::config::Host;
+
+use crate::Table;
+use crate::compare::{bucket_sums, hash, in_buckets};
+use crate::subscription::Subscription;
+use crate::table::each;
 
 /// Creates the stream's slot, and corrects the target's rows. Returns how many it has deleted and
 /// inserted. Both sessions are superusers' on this node, and the target has no subscription.
@@ -26,7 +27,8 @@ pub async fn begin_anew(
 ) -> Result<u64, Error> {
     progress("creating a slot, which waits for running transactions".to_owned());
     let source = open_at_new_slot(&stream.source.server, stream.name).await?;
-    let (target, mut corrected) = (stream.target.server.open().await?, 0);
+    let target = stream.target.server.open().await?;
+    let mut corrected = 0;
     source.batch("SAVEPOINT unlocked").await?;
     for (at, table) in tables.iter().enumerate() {
         progress(format!("correcting rows: {} ({} of {})", table.name, at + 1, tables.len()));
@@ -47,7 +49,9 @@ async fn correct(source: &Session, target: &Session, table: &Table) -> Result<u6
     if buckets.is_empty() {
         return Ok(0);
     }
-    let (name, hash, rows) = (&table.name, hash(table), in_buckets(table, &buckets));
+    let name = &table.name;
+    let hash = hash(table);
+    let rows = in_buckets(table, &buckets);
     let columns = each(table.stored(), |_, column| column.name.clone());
     let begin = format!(
         "BEGIN; CREATE TEMP TABLE right_rows ON COMMIT DROP AS SELECT {columns} FROM {name} WITH NO DATA"

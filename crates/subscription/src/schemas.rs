@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 
 use quorate_core::copies::ChosenTable;
 use quorate_logical::inventory::{self, Difference, How, Inventory};
+use quorate_sql::{Error, Session};
 
 use crate::limits::DIFFERENCES_SHOWN;
 use crate::sequences;
 use crate::table::{CHOSEN, json};
-use quorate_sql::{Error, Session};
 
 /// The kinds of objects that a copy of chosen tables needs to be equal. It promises no foreign keys,
 /// triggers and policies, and the other server may need other indexes.

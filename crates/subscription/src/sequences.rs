@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use postgres_protocol::escape::escape_literal;
 use quorate_core::because;
 use quorate_core::copies::ChosenTable;
+use quorate_sql::{Error, Session};
 
 use crate::limits::SEQUENCES_AT_ONCE;
 use crate::table::{CHOSEN, USERS, json};
-use quorate_sql::{Error, Session};
 
 /// The chosen sequences, and those that a chosen table owns or uses in a default.
 const USED: &str = "
@@ -109,7 +109,8 @@ pub async fn colliding(
     target: &Session,
     chosen: &[ChosenTable],
 ) -> Result<Option<String>, Error> {
-    let (sql, mut names) = (format!("{CHOSEN} {OF_FILTERED_KEYS}"), Vec::new());
+    let sql = format!("{CHOSEN} {OF_FILTERED_KEYS}");
+    let mut names = Vec::new();
     for (name, least, most) in source.list::<(String, i64, i64)>(&sql, &[&json(chosen)]).await? {
         if target.value(OVERLAPS, &[&name, &least.to_string(), &most.to_string()]).await? {
             names.push(name);

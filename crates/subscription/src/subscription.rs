@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use postgres_protocol::escape::escape_literal;
 use quorate_core::Lsn;
+use quorate_sql::{Conninfo, Error, Session};
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use crate::limits::{CATCH_UP_LOOK, LOG_TAIL_BYTES, WORKER_WAIT};
 use crate::timeouts;
-use quorate_sql::{Conninfo, Error, Session};
 
 const SUBSCRIPTIONS: &str =
     "pg_subscription s JOIN pg_database d ON d.oid = subdbid AND datname = current_database()";
@@ -96,7 +96,8 @@ impl Subscription<'_> {
         if self.exists().await? {
             return Ok(());
         }
-        let (name, target) = (self.name, self.target);
+        let name = self.name;
+        let target = self.target;
         // The source discards what the target confirms, so that must survive the target's failover.
         let has_standbys: bool =
             target.value("current_setting('synchronous_standby_names') <> ''", &[]).await?;
@@ -282,7 +283,8 @@ pub async fn create_slot(source: &Session, name: &str) -> Result<(), Error> {
 /// Any [`Error`].
 pub async fn drop_slots(db: &Session, prefix: &str, kept: &[&str]) -> Result<(), Error> {
     let ours = "FROM pg_replication_slots WHERE starts_with(slot_name, $1) AND slot_name <> ALL (string_to_array($2, ' '))";
-    let (kept, deadline) = (kept.join(" "), Instant::now() + WORKER_WAIT);
+    let kept = kept.join(" ");
+    let deadline = Instant::now() + WORKER_WAIT;
     let end_readers = format!("SELECT count(pg_terminate_backend(active_pid)) > 0 {ours}");
     while db.value(&end_readers, &[prefix, &kept]).await? && Instant::now() < deadline {
         sleep(CATCH_UP_LOOK).await;
@@ -319,7 +321,8 @@ pub fn failure(target: &Session, log_file: &Path) -> String {
         return format!("{server} does not apply the changes: its log file has the reason");
     }
     let tail = || {
-        let (mut file, mut bytes) = (std::fs::File::open(log_file).ok()?, Vec::new());
+        let mut file = std::fs::File::open(log_file).ok()?;
+        let mut bytes = Vec::new();
         file.seek(SeekFrom::Start(file.metadata().ok()?.len().saturating_sub(LOG_TAIL_BYTES)))
             .ok()?;
         file.take(LOG_TAIL_BYTES).read_to_end(&mut bytes).ok()?;
@@ -364,7 +367,8 @@ mod tests {
 
     #[test]
     fn a_stream_fails_until_its_worker_stays() {
-        let (mut watch, begun) = (Watch::default(), Instant::now());
+        let mut watch = Watch::default();
+        let begun = Instant::now();
         let looks = [(0, 3, false), (1, 4, false), (2, 4, true), (20, 4, false), (40, 4, false)];
         let seen = looks.map(|(second, errors, has_worker)| {
             watch.see(

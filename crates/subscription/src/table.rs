@@ -1,9 +1,8 @@
 //! The tables that a stream carries. A partitioned table counts as its partitions.
 
 use quorate_core::copies::ChosenTable;
-use serde::Deserialize;
-
 use quorate_sql::{Error, Session};
+use serde::Deserialize;
 
 /// Whether the schema `n` is a user's. Quorate's own tables belong to one cluster.
 pub const USERS: &str =

@@ -3,6 +3,8 @@
 //! The slots exist before the copy begins. The copy's promotion then gives the exact position from which
 //! each subscription continues.
 
+use quorate_agent::progress::failed;
+use quorate_agent::spare::Spare;
 use quorate_core::copies::Fingerprints;
 use quorate_core::upgrade::PREFIX;
 use quorate_core::{Lsn, Term, TimelineId};
@@ -16,8 +18,6 @@ use tokio::time::sleep;
 use crate::context::Context;
 use crate::limits::{CALM_POLL, SPARE_REPLAY_WAIT};
 use crate::{hold, pairs};
-use quorate_agent::progress::failed;
-use quorate_agent::spare::Spare;
 
 /// `pg_upgrade` needs the same first superuser.
 const SUPERUSER: &str = "SELECT rolname FROM pg_roles WHERE oid = 10";
@@ -112,7 +112,8 @@ async fn copy(
 }
 
 async fn replay(writer: &Session, copy: &Spare) -> Result<(), Error> {
-    let (end, begun) = (quorate_subscription::subscription::mark(writer).await?, clock::now());
+    let end = quorate_subscription::subscription::mark(writer).await?;
+    let begun = clock::now();
     while copy.admin.probe().await.map_err(failed)?.replayed < Some(end) {
         if clock::now().since(begun) > SPARE_REPLAY_WAIT {
             return Err(Error::Refused(

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use quorate_agent::database::Database;
+use quorate_agent::node::Node;
+use quorate_agent::progress::failed;
 use quorate_api::upgrade::{BeginUpgradeRequest, HostNeeds};
 use quorate_core::because::list;
 use quorate_core::combinations::{self, Checked, Operation, Use};
@@ -14,9 +17,6 @@ use quorate_subscription::{Table, applicable, catalogs};
 
 use crate::limits::UPGRADE_STREAMS_MAX;
 use crate::pairs::databases;
-use quorate_agent::database::Database;
-use quorate_agent::node::Node;
-use quorate_agent::progress::failed;
 
 /// The uses that only PostgreSQL knows.
 const USES: [(Use, &str); 3] = [
@@ -102,7 +102,8 @@ fn without_backup(node: &Node) -> Option<String> {
 }
 
 async fn of_database(db: &Session, tables: &[Table], is_simple: bool) -> Result<Checked, Error> {
-    let (mut obstacles, mut notes) = (Vec::new(), Vec::new());
+    let mut obstacles = Vec::new();
+    let mut notes = Vec::new();
     // Version 16 has changed the format of aclitem.
     let unstable = format!(
         "reg(collation|config|dictionary|namespace|oper|operator|proc|procedure){}",

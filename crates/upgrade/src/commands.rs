@@ -1,5 +1,6 @@
 //! An operator's requests, on the writer's node. They only change the record.
 
+use quorate_agent::node::Node;
 use quorate_api::upgrade::{BeginUpgradeRequest, UpgradeReport, UpgradeStage, UpgradeStepRequest};
 use quorate_core::combinations::Operation;
 use quorate_core::state::State;
@@ -9,7 +10,6 @@ use quorate_sql::Error;
 
 use crate::context::{UpgradeProgress, put};
 use crate::rules;
-use quorate_agent::node::Node;
 
 /// The upgrade as this node sees it.
 pub fn report(state: &State, upgrade_progress: &UpgradeProgress) -> Option<UpgradeReport> {

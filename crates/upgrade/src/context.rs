@@ -2,15 +2,14 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use quorate_core::state::Change;
-use quorate_core::upgrade::Upgrade;
-use quorate_core::{Because, Moment, Term};
-use quorate_sql::{Error, Server};
-
 use quorate_agent::database::Database;
 use quorate_agent::node::Node;
 use quorate_agent::progress::{Progress, failed};
 use quorate_agent::spare::Spare;
+use quorate_core::state::Change;
+use quorate_core::upgrade::Upgrade;
+use quorate_core::{Because, Moment, Term};
+use quorate_sql::{Error, Server};
 
 /// This node's work for an upgrade, as others see it.
 #[derive(Debug, Default)]

@@ -46,7 +46,8 @@ async fn work(context: &Context<'_>, term: Term) -> Result<Infallible, Error> {
     }
     let pairs = pairs::connect(context, Has::All).await?;
     let mut watches: Vec<_> = pairs.iter().map(|_| Watch::default()).collect();
-    let (mut checked, mut change) = (None, None);
+    let mut checked = None;
+    let mut change = None;
     loop {
         let record = context.record()?;
         if checked.is_none_or(|at| clock::now().since(at) > CATALOGS_EVERY) {
@@ -88,7 +89,8 @@ async fn look(
     pairs: &[Pair],
     watches: &mut [Watch],
 ) -> Result<(u64, Option<String>), Error> {
-    let (mut lag, mut problem) = (0, None);
+    let mut lag = 0;
+    let mut problem = None;
     for (pair, watch) in pairs.iter().zip(watches) {
         let Some(stream) = pair.subscription() else { continue };
         let look = stream.look(watch).await?;

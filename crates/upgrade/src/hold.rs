@@ -1,5 +1,7 @@
 //! Holds the clients for a switch of versions, as a switchover does.
 
+use quorate_agent::node::Order;
+use quorate_agent::writer_term::calm;
 use quorate_core::Term;
 use quorate_link::clock;
 use quorate_sql::{Error, Session};
@@ -8,8 +10,6 @@ use tokio::time::{sleep, timeout};
 
 use crate::context::Context;
 use crate::limits::{CALM_POLL, CALM_WAIT, HOLD_WAIT, NEXT_VERSION_WAIT};
-use quorate_agent::node::Order;
-use quorate_agent::writer_term::calm;
 
 const END_CLIENTS: &str = "
     SELECT count(pg_terminate_backend(pid)) > 0 FROM pg_stat_activity
@@ -21,7 +21,8 @@ pub(crate) async fn begin(
     writer: &Session,
     term: Term,
 ) -> Result<(), Error> {
-    let (node, begun) = (context.node, clock::now());
+    let node = context.node;
+    let begun = clock::now();
     context.progress.step("holding clients");
     *context.held.lock().await = Some((term, begun));
     context.progress.lock().pause_ms = None;
@@ -43,7 +44,8 @@ pub(crate) async fn begin(
 /// Lets clients continue, or measures their wait for the next term. The request for the switch must
 /// have left the replicated state: until then, a proposal of the switch can still take effect.
 pub(crate) async fn end(context: &Context<'_>) {
-    let (node, mut held) = (context.node, context.held.lock().await);
+    let node = context.node;
+    let mut held = context.held.lock().await;
     let Some((term, since)) = *held else { return };
     let (done, resumed) = oneshot::channel();
     if node.orders.send(Order::Resume(term, done)).await.is_ok() {
@@ -55,6 +57,6 @@ pub(crate) async fn end(context: &Context<'_>) {
     let is_open = async { gate.wait_for(|_| node.parts.gate.term().is_some()).await.is_ok() };
     let is_open = timeout(NEXT_VERSION_WAIT, is_open).await == Ok(true);
     let mut report = context.progress.lock();
-    (report.step, report.pause_ms) =
-        (None, is_open.then(|| clock::now().since(since).as_millis() as u64));
+    report.step = None;
+    report.pause_ms = is_open.then(|| clock::now().since(since).as_millis() as u64);
 }

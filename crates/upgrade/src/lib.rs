@@ -12,6 +12,9 @@
 
 use std::sync::Arc;
 
+use quorate_agent::database::Database;
+use quorate_agent::node::Node;
+use quorate_agent::progress::failed;
 use quorate_core::Term;
 use quorate_core::node::Data;
 use quorate_core::state::State;
@@ -24,9 +27,6 @@ use tokio::time::{sleep, timeout};
 pub use self::context::UpgradeProgress;
 use self::context::{Context, put};
 use crate::limits::UPGRADE_LOOK;
-use quorate_agent::database::Database;
-use quorate_agent::node::Node;
-use quorate_agent::progress::failed;
 
 mod build;
 pub mod check;
@@ -77,7 +77,8 @@ fn followed(state: &State) -> Option<&Upgrade> {
 
 /// What tells one stream from the next, and one writer's attempt to begin it anew from the next.
 fn stream_of(state: &State) -> Option<(u64, u32, Term, Option<Term>)> {
-    let (upgrade, authority) = (followed(state)?, &state.authority);
+    let upgrade = followed(state)?;
+    let authority = &state.authority;
     let interruption = upgrade.is_interrupted(authority).then_some(authority.term);
     Some((upgrade.id, upgrade.round, upgrade.since, interruption))
 }

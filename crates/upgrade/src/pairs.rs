@@ -47,7 +47,8 @@ pub(crate) fn is_plain_template(name: &str, tables: &[Table]) -> bool {
 /// Connects to the spare's databases on both servers. A database that the spare lacks shows in the
 /// catalogs' hashes.
 pub(crate) async fn open(context: &Context<'_>) -> Result<Vec<Pair>, Error> {
-    let (spare, mut pairs) = (context.spare.server.open().await?, Vec::new());
+    let spare = context.spare.server.open().await?;
+    let mut pairs = Vec::new();
     for (name, oid) in databases(&spare).await? {
         let source = context.own.database(&name).open().await?;
         let target = spare.server.database(&name).open().await?;

@@ -5,15 +5,15 @@
 //!      └──────────────────── comparison of definitions ───────────┘
 //! ```
 
+use quorate_agent::database::Database;
+use quorate_agent::progress::failed;
+use quorate_agent::spare::Spare;
 use quorate_core::combinations::Checked;
 use quorate_postgres::{Dump, Mode, spare};
 use quorate_sql::{Error, Server, Session};
 use quorate_subscription::{definitions, rehearsal, schemas};
 
 use crate::pairs::databases;
-use quorate_agent::database::Database;
-use quorate_agent::progress::failed;
-use quorate_agent::spare::Spare;
 
 /// From this version on, `REFRESH` ignores the session's `search_path`.
 const SAFE_REFRESH_VERSION: u32 = 17;
@@ -21,8 +21,8 @@ const SAFE_REFRESH_VERSION: u32 = 17;
 /// The obstacles that the upgrade to a version would meet.
 pub(crate) async fn rehearse(database: &Database, major: u32) -> Result<Checked, Error> {
     let writer = Server::local("the writer", database.admin.superuser_login("postgres"));
-    let (writer, old) =
-        (writer.open().await?, quorate_agent::rehearsal::empty_server(database).await?);
+    let writer = writer.open().await?;
+    let old = quorate_agent::rehearsal::empty_server(database).await?;
     let obstacles = Box::pin(restore(database, &writer, &old)).await?;
     if !obstacles.is_empty() {
         old.process.stop(Mode::Immediate).await;
@@ -40,7 +40,8 @@ pub(crate) async fn rehearse(database: &Database, major: u32) -> Result<Checked,
 
 /// Gives the empty server all roles and schemas. Returns the objects that it rejects.
 async fn restore(database: &Database, writer: &Session, old: &Spare) -> Result<Vec<String>, Error> {
-    let (server, mut found) = (old.server.open().await?, Vec::new());
+    let server = old.server.open().await?;
+    let mut found = Vec::new();
     rehearsal::copy_roles(writer, &server).await?;
     for (name, _) in databases(writer).await? {
         definitions::create_like(&writer.server.database(&name).open().await?, &server, &name)

@@ -5,6 +5,7 @@
 //!
 //! Nothing depends on a step before the record names this node, so a crash only repeats the work.
 
+use quorate_agent::progress::failed;
 use quorate_core::upgrade::{PREFIX, Upgrade};
 use quorate_core::{Term, TimelineId};
 use quorate_sql::Error;
@@ -14,7 +15,6 @@ use quorate_subscription::subscription::{drop_slots, drop_subscriptions};
 use crate::context::Context;
 use crate::limits::SPARE_REPLAY_WAIT;
 use crate::pairs;
-use quorate_agent::progress::failed;
 
 /// Tries once, if this node is the writer.
 pub(crate) async fn attempt(context: &Context<'_>) {
@@ -28,7 +28,8 @@ pub(crate) async fn attempt(context: &Context<'_>) {
 
 async fn resume(context: &Context<'_>, term: Term, timeline: TimelineId) -> Result<(), Error> {
     let Context { node, spare, progress, .. } = context;
-    let (me, writer) = (node.parts.me, context.own.open().await?);
+    let me = node.parts.me;
+    let writer = context.own.open().await?;
     // A writer of an earlier release gives the upgrade up, and allows schema changes.
     if !crate::schema_guard::is_guarded(&writer).await? {
         return context.record_failure("the writer has changed, which ends the stream").await;
@@ -56,8 +57,11 @@ async fn resume(context: &Context<'_>, term: Term, timeline: TimelineId) -> Resu
         spare.server.name
     );
     let lead = |it: &mut Upgrade| {
-        (it.head, it.since) = (me, term);
-        (it.is_compared, it.request, it.refusal) = (false, None, None);
+        it.head = me;
+        it.since = term;
+        it.is_compared = false;
+        it.request = None;
+        it.refusal = None;
     };
     context.change(text, lead).await
 }

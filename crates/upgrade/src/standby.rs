@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 
+use quorate_agent::progress::failed;
 use quorate_core::NodeId;
 use quorate_link::{Kind, Links, clock};
 use quorate_postgres::Mode;
@@ -13,7 +14,6 @@ use tokio::time::sleep;
 
 use crate::context::Context;
 use crate::limits::{SPARE_DIVERGED_LOOK, SPARE_STALLED_MAX, UPGRADE_LOOK};
-use quorate_agent::progress::failed;
 
 /// The time of a message counts only while replay is not behind.
 const ADVANCE: &str = "
@@ -40,8 +40,8 @@ pub(crate) async fn follow(context: &Context<'_>) -> Result<Infallible, Error> {
     {
         sleep(UPGRADE_LOOK).await;
     }
-    let (dir, owner) =
-        (&spare.options.relay_dir, spare.options.run_as.as_ref().map(|user| (user.uid, user.gid)));
+    let dir = &spare.options.relay_dir;
+    let owner = spare.options.run_as.as_ref().map(|user| (user.uid, user.gid));
     let relay = RelaySocket::bind(&RelayOptions { dir: dir.clone(), owner })
         .map_err(|e| Error::Refused(e.to_string()))?;
     relay.set_target(Some(Arc::new(Head(node.parts.links.clone(), context.upgrade.head))));
@@ -62,7 +62,8 @@ pub(crate) async fn follow(context: &Context<'_>) -> Result<Infallible, Error> {
 async fn stream(context: &Context<'_>) -> Result<(), Error> {
     let Context { node, spare, .. } = context;
     spare.start(context.database, Some((&spare.options.relay_dir, node.parts.me.as_str()))).await?;
-    let (session, mut seen) = (spare.server.open().await?, (String::new(), clock::now()));
+    let session = spare.server.open().await?;
+    let mut seen = (String::new(), clock::now());
     let mut looked = seen.1;
     context.progress.problem(None);
     while clock::now().since(seen.1) < SPARE_STALLED_MAX {

@@ -32,8 +32,8 @@ pub(crate) async fn simple(context: &Context<'_>, spare: &Session) -> Result<Inf
         return Err(Error::Refused(differences));
     }
     context.progress.step("the standbys copy the new version");
-    let (mut copied, is_copying) =
-        (clock::now(), "EXISTS (SELECT FROM pg_stat_progress_basebackup)");
+    let mut copied = clock::now();
+    let is_copying = "EXISTS (SELECT FROM pg_stat_progress_basebackup)";
     while !is_alone(context)
         && !late(context, spare, Lsn(1)).await?.is_empty()
         && clock::now().since(copied) < SPARE_REPLAY_WAIT
@@ -54,7 +54,8 @@ pub(crate) async fn streamed(
     pairs: &[Pair],
     term: Term,
 ) -> Result<Infallible, Error> {
-    let (record, writer) = (context.record()?, context.own.open().await?);
+    let record = context.record()?;
+    let writer = context.own.open().await?;
     // All that can fail or take time runs once while clients still work.
     context.progress.step("comparing definitions");
     check_definitions(&record, pairs).await?;
@@ -179,7 +180,8 @@ async fn standbys(
     spare: &Session,
     within: Duration,
 ) -> Result<(Lsn, BTreeSet<NodeId>), Error> {
-    let (end, begun) = (mark(spare).await?, clock::now());
+    let end = mark(spare).await?;
+    let begun = clock::now();
     let within = if is_alone(context) { UPGRADE_LOOK } else { within };
     loop {
         let cohort = context.node.parts.consensus.state().authority.cohort();

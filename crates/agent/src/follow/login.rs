@@ -144,7 +144,8 @@ impl Drop for Session {
         if self.greeting.is_empty() {
             return;
         }
-        let (mut io, mut out) = (self.take_io(), BytesMut::new());
+        let mut io = self.take_io();
+        let mut out = BytesMut::new();
         frontend::terminate(&mut out);
         tokio::spawn(async move {
             timeout(ANSWER_WAIT, async { io.write_all(&out).await.and(io.shutdown().await) }).await
@@ -188,7 +189,8 @@ impl Session {
     }
 
     async fn until_ready(&mut self) -> io::Result<Vec<Message>> {
-        let (mut all, mut bytes) = (Vec::<Message>::new(), 0);
+        let mut all = Vec::<Message>::new();
+        let mut bytes = 0;
         while all.last().is_none_or(|last| last.tag != READY) {
             let message = self.message().await?;
             bytes += size_of::<Message>() + message.body.len();

@@ -22,7 +22,8 @@ type Connection = (LinkStream, String);
 
 /// Runs until the process ends.
 pub(super) async fn run(node: Arc<Node>) {
-    let (mut states, mut connection) = (node.parts.consensus.watch(), None);
+    let mut states = node.parts.consensus.watch();
+    let mut connection = None;
     let mut pair = None;
     loop {
         let state = Arc::clone(&states.borrow_and_update());
@@ -63,7 +64,8 @@ async fn exchange_statuses(
     partner: &Partner,
     connection: Option<Connection>,
 ) -> Result<Option<Connection>, CallError> {
-    let (asked, ask) = (clock::now(), Ask::Look(Box::new(own_status(node))));
+    let asked = clock::now();
+    let ask = Ask::Look(Box::new(own_status(node)));
     let (reply, connection) = match connection {
         Some((mut stream, address)) => {
             (exchange(&mut stream, partner, ask).await?, (stream, address))
@@ -118,13 +120,16 @@ async fn ask_all(
 ) -> Result<(Reply, Connection), CallError> {
     let mut calls = JoinSet::new();
     for link in &partner.places.links {
-        let (address, partner, ask) = (node.following.route(link), partner.clone(), ask.clone());
+        let address = node.following.route(link);
+        let partner = partner.clone();
+        let ask = ask.clone();
         calls.spawn(async move {
             let (reply, stream) = call(&address, &partner, ask).await?;
             Ok::<_, CallError>((reply, (stream, address)))
         });
     }
-    let (mut last, mut failures) = (None, Vec::new());
+    let mut last = None;
+    let mut failures = Vec::new();
     while let Some(Ok(answer)) = calls.join_next().await {
         match answer {
             Ok(answer) if matches!(&answer.0, Reply::Status(o) if is_informed(o)) => {
@@ -141,12 +146,13 @@ async fn ask_all(
 
 /// This cluster as this node sees it.
 pub(super) fn own_status(node: &Node) -> RemoteStatus {
-    let (state, nodes) = (node.parts.consensus.state(), heard(node));
+    let state = node.parts.consensus.state();
+    let nodes = heard(node);
     let is_leased = node.with_view(|view| observed::writer_word(view).is_some_and(|w| w.leased));
     let writer = state.authority.writer.filter(|_| is_leased).and_then(|name| {
         let (term, end, at) = node.parts.health.log_end(name)?;
-        let (link, age_ms) =
-            (state.nodes.get(&name)?.link.clone(), clock::now().since(at).as_millis() as u64);
+        let link = state.nodes.get(&name)?.link.clone();
+        let age_ms = clock::now().since(at).as_millis() as u64;
         (term == state.authority.term).then_some(WriterEnd { link, end, age_ms })
     });
     let servers = nodes.iter().filter_map(|status| status.server.as_ref());

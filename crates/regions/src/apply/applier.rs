@@ -272,7 +272,9 @@ impl<'a> Applier<'a> {
             for step in self.relations.steps(message, &version)? {
                 match step {
                     Step::Change(table, change)
-                        if fast::suits(&table) && (!table.is_keyless() || change.old.is_none()) =>
+                        if fast::suits(&table)
+                            && !table.columns.is_empty()
+                            && (!table.is_keyless() || change.old.is_none()) =>
                     {
                         piece.push(&table, change)
                     }

@@ -253,7 +253,9 @@ impl Applier<'_> {
         is_joining: bool,
     ) -> Result<(), Error> {
         let piece = std::mem::take(piece);
-        if piece.rows() < ARRAY_ROWS_MIN || !self.try_piece(&piece, at).await? {
+        // A table without columns gives no arrays.
+        let has_arrays = piece.changes().all(|(table, _)| !table.columns.is_empty());
+        if piece.rows() < ARRAY_ROWS_MIN || !has_arrays || !self.try_piece(&piece, at).await? {
             for (table, change) in piece.changes() {
                 let done = match table.is_keyless() {
                     true => self.insert_keyless(table, change).await,
@@ -266,10 +268,13 @@ impl Applier<'_> {
     }
 
     async fn insert_keyless(&mut self, table: &Table, change: &Change) -> Result<(), Error> {
+        let columns = match table.columns.is_empty() {
+            true => String::new(),
+            false => format!("({})", table.each(|_, column| column.sql())),
+        };
         let sql = format!(
-            "INSERT INTO {} ({}) OVERRIDING SYSTEM VALUE SELECT {} WHERE {}",
+            "INSERT INTO {} {columns} OVERRIDING SYSTEM VALUE SELECT {} WHERE {}",
             table.sql,
-            table.each(|_, column| column.sql()),
             table.each(|n, column| format!("${n}::{}", column.type_name)),
             table.is_unchanged()
         );

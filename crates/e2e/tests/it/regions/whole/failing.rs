@@ -142,6 +142,13 @@ fn rules_roles_and_publications_of_users_leave_the_regions_equal() -> Result<()>
             AND relreplident <> 'f' AND pg_get_replica_identity_index(c.oid) IS NULL";
     regions.wait_for(unidentified, "0")?;
 
+    scenario.step("rows without columns, alone and in bulk");
+    us.run("CREATE TABLE bare ()")?;
+    us.run("INSERT INTO bare DEFAULT VALUES")?;
+    us.run("INSERT INTO bare SELECT FROM generate_series(1, 500)")?;
+    eu.wait_for("SELECT count(*) FROM bare", "501")?;
+    eu.command(&["compare"])?;
+
     scenario.step("a rule that would swallow the rows of other regions");
     us.run("CREATE RULE divert AS ON INSERT TO free DO INSTEAD NOTHING")?;
     for mode in ["ALWAYS", "REPLICA"] {

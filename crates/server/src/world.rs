@@ -4,6 +4,7 @@
 mod fate;
 mod follower;
 mod reach;
+mod replicas;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -18,12 +19,12 @@ use quorate_core::coordinator::Peer;
 use quorate_core::document::Document;
 use quorate_core::lag::Ends;
 use quorate_core::slots::DiskLevel;
-use quorate_core::status::{Doing, Lag};
+use quorate_core::status::Lag;
 use quorate_core::{Lsn, Moment, NodeId, State, Term};
 use quorate_gateway::nodes::remote;
 use quorate_gateway::{
-    Alive, Bound, BoxStream, Broken, Distance, Fate, Found, Local, Made, Replica, Role, Token,
-    Transaction, View, Writer,
+    Alive, Bound, BoxStream, Distance, Fate, Found, Local, Made, Role, Token, Transaction, View,
+    Writer,
 };
 use quorate_link::{Kind, clock};
 use quorate_replication::Level;
@@ -37,10 +38,8 @@ use reach::Reach;
 
 /// How often the view is updated without a notification, because WAL positions move all the time.
 const VIEW_EVERY: Duration = Duration::from_millis(100);
-/// Silence after which a standby gets no new reads: six heartbeats.
-const READS_SILENCE: Duration = Duration::from_millis(1500);
 /// Silence after which running reads move to another server, if no part of their result has
-/// arrived. Longer than [`READS_SILENCE`], because a long read must start again.
+/// arrived. Longer than the silence that stops new reads, because a long read must start again.
 const ANSWER_SILENCE: Duration = Duration::from_secs(3);
 /// Pause between two checks of a transaction that is still running.
 const FATE_POLL: Duration = Duration::from_millis(5);
@@ -273,82 +272,6 @@ impl Cluster {
         let now = clock::now();
         let peers = self.node.parts.health.peers().into_iter();
         peers.filter(|(_, peer)| silence(peer, now) >= ANSWER_SILENCE).map(|(n, _)| n).collect()
-    }
-
-    fn replicas(&self, state: &State, document: &Document) -> Vec<Replica> {
-        let parts = &self.node.parts;
-        let authority = &state.authority;
-        let now = clock::now();
-        let peers = parts.health.peers();
-        let mut marks = self.marks.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((term, end, at)) = authority.writer.and_then(|w| parts.health.log_end(w))
-            && term == authority.term
-        {
-            if marks.term != term {
-                *marks = WalEnds { term, ends: Ends::default() };
-            }
-            marks.ends.note(end, at);
-        }
-        let report = authority.writer.and_then(|w| peers.get(&w)?.status.as_ref()?.writer.as_ref());
-        let lags = report.filter(|w| w.term == authority.term).map(|w| &w.lags);
-        let mut replicas = Vec::new();
-        for (node, peer) in &peers {
-            // Without this check, the last report of a lost host would count forever.
-            if silence(peer, now) >= READS_SILENCE {
-                continue;
-            }
-            let Some(status) = &peer.status else { continue };
-            let Some(server) = &status.server else { continue };
-            let here = *node == parts.me;
-            let admitted =
-                || parts.database.as_ref().is_some_and(|d| d.is_admitted(authority.term));
-            // A standby must be admitted in this term before it serves reads: only then is it
-            // certain that its WAL is part of the writer's history (R4).
-            let open = match here {
-                true => parts.reads.term().is_some() && admitted(),
-                false => server.reads,
-            };
-            // A follower that has lost its source still serves the reads that accept its lag.
-            let is_cut = status.doing == Doing::Detached && state.lead.source().is_some();
-            let follows =
-                (status.doing == Doing::Following || is_cut) && status.term == authority.term;
-            if !open || !server.in_recovery || !follows {
-                continue;
-            }
-            let spec = document.node(*node);
-            if !spec.role.serves() {
-                continue;
-            }
-            let age = match state.lead.leads() {
-                true => marks.ends.age(server.replayed, now),
-                false => self.node.following.lag(authority.term, server.replayed),
-            };
-            let lag = lags.and_then(|l| l.get(node)).filter(|lag| lag.broken_ms.is_some());
-            let distance = self.distance(state, *node);
-            replicas.push(Replica {
-                node: *node,
-                here,
-                replayed: server.replayed,
-                term: status.term,
-                incarnation: server.started_us,
-                behind_ms: age.map_or(u64::MAX, |age| age.as_millis() as u64 + 1),
-                distance,
-                role: spec.role,
-                weight: spec.weight,
-                broken: lag.map(|lag| {
-                    let contract = spec.contract();
-                    let (action, limits) = (contract.action, contract.words());
-                    Broken { action, late_ms: lag.replay_ms, limits }
-                }),
-            });
-        }
-        // A promotion ends the reads on the next writer, so new reads go to other replicas, if
-        // there are any.
-        let next = authority.switchover.as_ref().and_then(|plan| plan.target);
-        if replicas.iter().any(|r| Some(r.node) != next && r.role.serves_anybody()) {
-            replicas.retain(|r| Some(r.node) != next);
-        }
-        replicas
     }
 
     /// Repeats a query to the local server after errors, while this node stays the writer of this

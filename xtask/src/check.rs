@@ -26,12 +26,19 @@ const IMPURE: [&str; 9] = [
 ];
 /// Most lines of a source file, without its unit tests and comments.
 const LINES_MAX: usize = 520;
-/// Libraries that only certain crates may use.
-const OWNERS: [(&str, &[&str]); 4] = [
+/// Libraries and crates that only certain crates may use. Features stand above the agent, side by side.
+const OWNERS: [(&str, &[&str]); 11] = [
     ("fjall", &["tables"]),
     ("openraft", &["consensus"]),
     ("redb", &["consensus"]),
     ("rcgen", &["link"]),
+    ("quorate-agent", &["copy", "quorate", "server", "shards", "streams", "upgrade"]),
+    ("quorate-copy", &["server"]),
+    ("quorate-server", &["quorate"]),
+    ("quorate-shards", &["server"]),
+    ("quorate-streams", &["server"]),
+    ("quorate-subscription", &["copy", "upgrade"]),
+    ("quorate-upgrade", &["server"]),
 ];
 
 /// Runs every check; changes nothing.
@@ -69,7 +76,7 @@ fn tidy(root: &Path) -> Result<Vec<String>> {
         let manifest = fs::read_to_string(dir.join("Cargo.toml"))?;
         let manifest = manifest.split("[dev-dependencies]").next().unwrap_or_default();
         for (library, owners) in OWNERS {
-            let used = manifest.lines().any(|l| l.starts_with(&format!("{library}.")));
+            let used = manifest.lines().any(|line| line.split(['.', ' ']).next() == Some(library));
             if used && !owners.contains(&name.as_str()) {
                 problems.push(format!("crates/{name}: only {owners:?} may use {library}"));
             }

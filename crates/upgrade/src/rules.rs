@@ -129,11 +129,16 @@ pub(crate) fn after_step(
 
 #[cfg(test)]
 mod tests {
-    use quorate_fixture::{good, node};
+    use quorate_core::authority::Reign;
+    use quorate_core::{Lsn, Position, TimelineId};
 
     use super::*;
 
     const TERM: Term = Term(3);
+
+    fn node(name: &str) -> NodeId {
+        NodeId::new(name).unwrap()
+    }
 
     fn compared() -> Upgrade {
         Upgrade { spare: Some(1), is_compared: true, ..Upgrade::new((15, 18), node("n1"), TERM) }
@@ -193,10 +198,17 @@ mod tests {
 
     /// The event or the refusal of a step, in a cluster whose writer has begun the upgrade.
     fn answer(step: UpgradeStep, record: Upgrade, obstacles: &[String]) -> String {
-        let authority = good().authority;
-        let head = authority.writer.unwrap();
-        let request = record.request.map(|it| SwitchRequest { term: authority.term, ..it });
-        let record = Upgrade { head, since: authority.term, request, ..record };
+        let reign = Reign {
+            term: TERM,
+            node: record.head,
+            timeline: TimelineId(1),
+            elected_at: Position { wal_term: TERM, lsn: Lsn(1) },
+            fork: None,
+            next_xid: None,
+            lost_bytes: 0,
+            lossy: false,
+        };
+        let authority = Authority { term: TERM, reigns: vec![reign], ..Authority::default() };
         let ask = UpgradeStepRequest { step, alone: false };
         match after_step(&record, &authority, &ask, obstacles) {
             Ok(Some((_, event))) => event,

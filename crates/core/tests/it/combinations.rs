@@ -89,7 +89,12 @@ fn stream(name: &str, database: &str) -> Stream {
         messages: Vec::new(),
         has_snapshots: true,
         format: Default::default(),
-        budget: SlotSpec { owner: "a team".to_owned(), max_bytes: 1 << 30, ..SlotSpec::default() },
+        budget: SlotSpec {
+            owner: "a team".to_owned(),
+            consumer: "a program".to_owned(),
+            max_bytes: 1 << 30,
+            ..SlotSpec::default()
+        },
         token_hash: Secret::default(),
         webhook: None,
         stage: Stage::Preparing(TERM),
@@ -340,7 +345,10 @@ fn a_slot_of_a_stream_or_a_copy_is_named_as_that() {
     add(&mut state, Use::Copy, SHOP);
     let slots = [state.streams["old"].slot(), state.copies["old"].stream(0), "cdc".to_owned()];
     let uses = in_use_with(&state, slots.map(|name| (Use::Slot, name)));
-    expect![[r#""#]].assert_eq(&check(Operation::ChangeLead, None, &uses).obstacles.join("\n"));
+    expect![[r#"
+        copy old of database shop is not finished, and the lead cannot change until a copy is finished: run `quorate copy finish old`
+        database shop has the stream old, and the lead cannot change while a consumer needs a slot, because slots do not move with it: run `quorate stream drop old`
+        the writer has the slot cdc, and the lead cannot change while a consumer needs a slot, because slots do not move with it: let its consumer catch up, then run `quorate slots drop cdc`"#]].assert_eq(&check(Operation::ChangeLead, None, &uses).obstacles.join("\n"));
 }
 
 const INTRODUCTION: &str = "# Which features combine

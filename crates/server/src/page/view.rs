@@ -54,7 +54,8 @@ impl Viewer {
 
 /// All sections but the charts, the actions and the login. [`views`] gives each its address.
 pub(super) fn sections(picture: &Picture) -> Vec<Section> {
-    let Picture { status, document, events, running, drills, review, traffic, panels } = picture;
+    let Picture { status, document, events, running, drills, review, traffic, panels, .. } =
+        picture;
     let traffic = traffic.as_ref();
     let mut all = vec![
         Section::new("now", "Now", now(&verdict(picture))),

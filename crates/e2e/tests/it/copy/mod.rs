@@ -35,7 +35,7 @@ const REMEDIES: &str = "
     ALTER TABLE odd ADD PRIMARY KEY (n), VALIDATE CONSTRAINT late";
 
 /// A server with the database `shop`, which belongs to `shop`, who is no superuser.
-fn plain(cluster: &Cluster) -> Result<PlainServer> {
+pub(crate) fn plain(cluster: &Cluster) -> Result<PlainServer> {
     let initdb = ["--encoding=UTF8".to_owned(), "--locale=C".to_owned()];
     let settings = ["wal_level=logical".to_owned(), "wal_retrieve_retry_interval=200ms".to_owned()];
     let server = PlainServer::start(
@@ -52,11 +52,11 @@ fn in_shop(server: &PlainServer, sql: &str) -> Result<String> {
     server.sql(&["\\connect shop shop", sql])
 }
 
-fn conninfo(server: &PlainServer, user: &str) -> String {
+pub(crate) fn conninfo(server: &PlainServer, user: &str) -> String {
     format!("host={} dbname=shop user={user} password=s3cret", server.socket_dir().display())
 }
 
-fn copy(cluster: &Cluster, args: &[&str]) -> Result<Value> {
+pub(crate) fn copy(cluster: &Cluster, args: &[&str]) -> Result<Value> {
     let node = cluster.nodes_up().last().map(|node| node.name()).unwrap_or_default();
     cluster.command(node, &[&["copy"], args].concat()).or_else(|e| cluster.explain(e))
 }

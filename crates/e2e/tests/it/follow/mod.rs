@@ -1,6 +1,7 @@
 //! A cluster that follows another cluster, an archive or a foreign server, and takes the lead.
 
 mod archive;
+mod combined;
 mod lost;
 mod planned;
 mod refusals;

@@ -2,20 +2,21 @@
 //! `QUORATE_E2E_SCALE` sets pgbench's scale (default 2).
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use quorate_e2e::binary::Binary;
 use quorate_e2e::wire::Session;
 use quorate_e2e::workload::Login;
-use quorate_e2e::{Cluster, Scenario, limits, local};
+use quorate_e2e::{Builder, Cluster, Scenario, limits, local};
 use serde_json::Value;
 
 use crate::backups::{archive, forget, now, restore, write};
 use crate::common::{flows, patient, settle};
 use crate::moves::Bench;
 
+mod combined;
 mod kills;
 mod refusals;
 mod released;
@@ -37,11 +38,14 @@ pub(crate) fn upgradable(nodes: usize) -> Result<Option<(Cluster, String)>> {
 
 /// The same with another program.
 fn upgradable_with(binary: Binary, nodes: usize) -> Result<Option<(Cluster, String)>> {
+    upgradable_from(Cluster::of(nodes).binary(binary), nodes)
+}
+
+fn upgradable_from(mut builder: Builder, nodes: usize) -> Result<Option<(Cluster, String)>> {
     let Some(bin) = std::env::var_os("QUORATE_E2E_POSTGRES_NEW").map(PathBuf::from) else {
         println!("NOT RUN: this test needs a newer PostgreSQL");
         return Ok(None);
     };
-    let mut builder = Cluster::of(nodes).binary(binary);
     if let Some(old) = std::env::var_os("QUORATE_E2E_POSTGRES_OLD").map(PathBuf::from) {
         builder = (1..=nodes).fold(builder, |it, n| it.postgres_bin(&format!("n{n}"), &old));
     }
@@ -49,6 +53,12 @@ fn upgradable_with(binary: Binary, nodes: usize) -> Result<Option<(Cluster, Stri
         builder = builder.below(&std::env::temp_dir());
     }
     let cluster = builder.start()?;
+    use_new_programs(&cluster, &bin)?;
+    let old = session(&cluster, "n1", "postgres")?.value(MAJOR)?;
+    Ok((old != "18").then_some((cluster, old)))
+}
+
+fn use_new_programs(cluster: &Cluster, bin: &Path) -> Result<()> {
     for node in cluster.nodes() {
         let file = node.dir().join("quorate.toml");
         let text = std::fs::read_to_string(&file)?;
@@ -57,8 +67,7 @@ fn upgradable_with(binary: Binary, nodes: usize) -> Result<Option<(Cluster, Stri
             text.replace("[postgres]\n", &format!("[postgres]\nupgrade_bin = {bin:?}\n")),
         )?;
     }
-    let old = session(&cluster, "n1", "postgres")?.value(MAJOR)?;
-    Ok((old != "18").then_some((cluster, old)))
+    Ok(())
 }
 
 pub(crate) fn upgrade(cluster: &Cluster, args: &[&str]) -> Result<Value> {

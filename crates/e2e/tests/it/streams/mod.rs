@@ -1,6 +1,7 @@
 //! Change streams, as their consumers see them.
 
 mod alterations;
+mod combined;
 mod edits;
 mod events;
 mod failovers;

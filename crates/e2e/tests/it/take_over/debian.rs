@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use quorate_e2e::{Cluster, postgres};
 
 /// Runs a command to its end. Returns its output.
-pub(super) fn output(command: &mut Command) -> Result<String> {
+pub(crate) fn output(command: &mut Command) -> Result<String> {
     let done = command.stdout(Stdio::piped()).stderr(Stdio::piped()).output()?;
     let said = String::from_utf8_lossy(&done.stdout).trim().to_owned();
     ensure!(done.status.success(), "{command:?}: {said} {}", String::from_utf8_lossy(&done.stderr));
@@ -16,7 +16,7 @@ pub(super) fn output(command: &mut Command) -> Result<String> {
 }
 
 /// Creates a directory of PostgreSQL's user.
-pub(super) fn users_dir(dir: &Path) -> Result<()> {
+pub(crate) fn users_dir(dir: &Path) -> Result<()> {
     std::fs::create_dir_all(dir)?;
     std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o777))?;
     output(postgres::as_postgres(Path::new("touch"))?.arg(dir.join("owner")))?;

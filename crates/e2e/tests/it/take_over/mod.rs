@@ -1,6 +1,6 @@
 //! Quorate takes over servers that it did not create, and hands them back.
 
-mod debian;
+pub(crate) mod debian;
 mod dropped;
 pub(crate) mod patroni;
 mod socket;

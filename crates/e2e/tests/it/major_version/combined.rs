@@ -1,0 +1,95 @@
+//! Major upgrades beside other features.
+
+use std::path::PathBuf;
+
+use anyhow::{Result, ensure};
+use quorate_e2e::tables::Application;
+use quorate_e2e::{Cluster, Scenario, limits, postgres, workload};
+use serde_json::json;
+
+use super::{MAJOR, check_ended, session, upgradable_from, upgrade, use_new_programs};
+use crate::backups::write;
+use crate::common::ask;
+use crate::take_over::debian::{output, users_dir};
+
+#[test]
+#[ignore = "long, 1 min"]
+fn quorum_tables_stay_and_other_features_wait() -> Result<()> {
+    let scenario = Scenario::new("a cluster with a quorum table changes its version");
+    let Some((cluster, _)) = upgradable_from(Cluster::of(1).tables(), 1)? else { return Ok(()) };
+    let app = Application::start(&cluster)?;
+    let at = cluster.tables_at("n1")?;
+    app.create(at, "orders", &[])?;
+    app.fill(&[at], "orders", &[1, 2], |key| format!("item {key}"))?;
+    write(&cluster, "CREATE DATABASE shop")?;
+    write(&cluster, "CREATE TABLE t (id int PRIMARY KEY)")?;
+
+    scenario.step("a stream is an obstacle, with its own remedy");
+    let create =
+        ["stream", "create", "s", "--database", "postgres", "--owner", "o", "--tables", "t"];
+    cluster.command("n1", &create)?;
+    let refusal = format!("{:#}", upgrade(&cluster, &["prepare", "18"]).map(drop).unwrap_err());
+    ensure!(refusal.contains("run `quorate stream drop s`"), "{refusal}");
+    ensure!(!refusal.contains("quorate slots drop"), "{refusal}");
+    cluster.command("n1", &["stream", "drop", "s", "--yes"])?;
+    upgrade(&cluster, &["prepare", "18"])?;
+
+    scenario.step("no region and no drill begins meanwhile");
+    let unfinished = ["the upgrade to PostgreSQL 18 is not finished"];
+    cluster.refuses("n1", &["region", "create", "us", "--database", "shop"], &unfinished)?;
+    let schemas = "SELECT count(*) FROM pg_namespace WHERE nspname = 'quorate'";
+    ensure!(session(&cluster, "n1", "shop")?.value(schemas)? == "0", "the database has changed");
+    cluster.refuses("n1", &["drill", "writer-crash", "--yes"], &unfinished)?;
+    let checked = ask(&cluster, "n1", "/api/combinations?operation=switchover").unwrap_or_default();
+    ensure!(checked["notes"][0].is_string() && checked["obstacles"] == json!([]), "{checked}");
+
+    upgrade(&cluster, &["switch"])?;
+    app.fill(&[at], "orders", &[3], |key| format!("item {key}"))?;
+    upgrade(&cluster, &["finish", "--yes"])?;
+    let page = app.ask(at, "Scan", &json!({ "TableName": "orders" }))?;
+    ensure!(page["Count"] == 3, "{page}");
+    check_ended(&cluster, "18")
+}
+
+#[test]
+#[ignore = "long, 1 min"]
+fn a_server_that_was_taken_over_changes_its_version_in_its_directory() -> Result<()> {
+    let _scenario = Scenario::new("Quorate takes over a plain server, and upgrades it");
+    let (Some(old), Some(new)) = (
+        std::env::var_os("QUORATE_E2E_POSTGRES_OLD").map(PathBuf::from),
+        std::env::var_os("QUORATE_E2E_POSTGRES_NEW").map(PathBuf::from),
+    ) else {
+        println!("NOT RUN: this test needs two versions of PostgreSQL");
+        return Ok(());
+    };
+    let mut cluster = Cluster::of(1).postgres_bin("n1", &old).without_nodes()?;
+    let home = cluster.dir().join("old");
+    let data = home.join("data");
+    let gateway = cluster.node("n1")?.gateway();
+    users_dir(&home)?;
+    let tool = |name| postgres::as_postgres(&old.join(name));
+    output(tool("initdb")?.args(["-N", "-U", "postgres", "--locale=C", "-E", "UTF8"]).arg(&data))?;
+    let file = data.join("postgresql.conf");
+    let settings = format!("port = {}\nunix_socket_directories = {home:?}\n", gateway.port());
+    std::fs::write(&file, std::fs::read_to_string(&file)? + &settings.replace('"', "'"))?;
+    output(tool("pg_ctl")?.args(["start", "-w", "-l"]).arg(home.join("log")).arg("-D").arg(&data))?;
+    let taken = workload::prepare(cluster.login(), gateway).and_then(|()| {
+        workload::sql_through(cluster.login(), gateway, "CREATE TABLE t AS SELECT 7 AS n")?;
+        cluster.take_over("n1", &data)
+    });
+    if taken.is_err() {
+        output(tool("pg_ctl")?.args(["stop", "-m", "immediate", "-D"]).arg(&data))?;
+    }
+    taken?;
+    cluster.wait_writer_within(limits::START)?;
+    use_new_programs(&cluster, &new)?;
+    for step in [&["prepare", "18"][..], &["switch"], &["finish", "--yes"]] {
+        upgrade(&cluster, step)?;
+    }
+    ensure!(
+        session(&cluster, "n1", "postgres")?.value(&format!("{MAJOR} || ' ' || n FROM t"))?
+            == "18 7"
+    );
+    ensure!(std::fs::read_to_string(data.join("PG_VERSION"))?.trim() == "18");
+    check_ended(&cluster, "18")
+}

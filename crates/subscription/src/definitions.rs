@@ -139,8 +139,8 @@ pub fn travels(entry: &str, is_whole: bool) -> bool {
         && (is_whole || !LEFT_OUT.iter().any(|kind| entry.starts_with(kind)))
 }
 
-/// Runs a dump of definitions for these relations, and creates the fence in the same transaction. So a
-/// target with a fence has its schema.
+/// Runs the statements `first` and a dump of definitions for these relations, in one transaction. So a
+/// target that has the objects of `first` has its schema.
 ///
 /// # Errors
 /// Any [`Error`].

@@ -31,7 +31,7 @@ pub async fn copy_roles(from: &Session, to: &Session) -> Result<(), Error> {
 /// # Errors
 /// [`Error::Connection`].
 pub async fn load(target: &Session, script: &str) -> Result<Vec<String>, Error> {
-    let whole = match definitions::load(target, "quorate_copy_trial", script, &[]).await {
+    let whole = match definitions::load(target, "", script, &[]).await {
         Err(error @ Error::Sql { .. }) => error,
         other => return other.map(|()| Vec::new()),
     };

@@ -41,8 +41,9 @@ fn tablespaces_reach_the_follower_and_other_features_name_their_remedy() -> Resu
     ensure!(shop.value("SELECT to_regnamespace('quorate') IS NULL")? == "t");
 
     scenario.step("a stream keeps the lead where it is");
+    sql(&east, "CREATE TABLE t (id int PRIMARY KEY)")?;
     let create = ["stream", "create", "s", "--database", "postgres", "--owner", "o"];
-    run(&east, &[&create[..], &["--tables", "workload"]].concat())?;
+    run(&east, &[&create[..], &["--tables", "t"]].concat())?;
     refused(run(&west, &["lead", "--wait", "0"]), "run `quorate stream drop s`")?;
     refused(run(&west, &["copy", "status"]), "so it has no writer")?;
     run(&east, &["stream", "drop", "s", "--yes"])?;

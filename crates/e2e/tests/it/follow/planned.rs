@@ -40,7 +40,7 @@ fn a_follower_reads_rejects_writes_and_leads() -> Result<()> {
     refused(run(&west, &["failover"]), "this cluster follows")?;
     refused(run(&west, &SEIZE), "answers and works")?;
     sql(&east, "SELECT pg_create_physical_replication_slot('orders')")?;
-    refused(run(&west, &["lead", "--wait", "2"]), "drop orders there")?;
+    refused(run(&west, &["lead", "--wait", "2"]), "run `quorate slots drop orders`")?;
     sql(&east, "SELECT pg_drop_replication_slot('orders')")?;
     run(&west, &["drill", "lead", "--yes"]).or_else(|e| west.explain(e))?;
     insert(&east, 3)?;

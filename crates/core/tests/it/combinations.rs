@@ -380,8 +380,12 @@ fn the_manual_has_the_table() {
     let mut reasons = String::new();
     for (operation, command) in OPERATIONS {
         write!(table, "| `{command}` |").unwrap();
-        for (kind, name, _) in USES {
+        for (kind, name, beginner) in USES {
+            let is_repeated = beginner == Some(operation)
+                || (operation, kind) == (Operation::RestoreDrill, Use::Drill);
+            let is_single = is_repeated && !matches!(kind, Use::Copy | Use::Stream);
             let (word, scope, why) = match verdict(operation, kind) {
+                Verdict::Works if is_single => ("only one", Scope::Cluster, None),
                 Verdict::Works => ("yes", Scope::Cluster, None),
                 Verdict::Note(scope, why) => ("note", scope, Some(why)),
                 Verdict::Refused(scope, why) => ("**no**", scope, Some(why)),

@@ -97,3 +97,29 @@ fn patronis_database_moves_to_new_hosts_under_load() -> Result<()> {
     ensure!(sql(&new, "SHOW work_mem")? == "7MB");
     settle(&scenario, &new, workload)
 }
+
+#[test]
+#[ignore = "long"]
+fn a_servers_certificate_is_checked_against_the_named_ca() -> Result<()> {
+    let _scenario =
+        Scenario::new("a follower with sslmode=verify-full logs in only at the right server");
+    let server = Cluster::of(1).start()?;
+    let mut follower = Cluster::of(1).without_nodes()?;
+    let port = server.node("n1")?.gateway().port();
+    let ca_file = server.dir().join("roots.pem");
+    let source = format!(
+        "host=127.0.0.1 port={port} user={} sslmode=verify-full sslrootcert={}",
+        server.login().user,
+        ca_file.display()
+    );
+    let password = ("PGPASSWORD", server.login().password.as_str());
+    let stranger = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
+    std::fs::write(&ca_file, stranger.cert.pem())?;
+    refused(init(&mut follower, &["--follow", &source], password), "invalid peer certificate")?;
+    let printed = std::process::Command::new(server.binary().path())
+        .args(["ca", "--dir"])
+        .arg(server.node("n1")?.dir())
+        .output()?;
+    std::fs::write(&ca_file, printed.stdout)?;
+    start_follower(&mut follower, &source, password)
+}

@@ -56,6 +56,24 @@ fn empty_peers_form_one_cluster_only_when_all_agree() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
+fn only_the_founder_needs_the_first_document() -> Result<()> {
+    let _scenario = Scenario::new(
+        "a first document that names an archive ends the node that would create the cluster, and \
+         no node that joins",
+    );
+    let mut hosts = Hosts::on_loopback()?;
+    hosts.write("later.toml", "[archive]\nto = \"/mnt/backups\"\n")?;
+    let later = [("QUORATE_DOCUMENT", "../later.toml")];
+    (0..3).try_for_each(|host| hosts.start_with(host, &later))?;
+    ensure!(hosts.wait_ended(0)? == Some(1) && hosts.is_untouched(0), "n1 has used the document");
+    hosts.wait_log(0, "quorate: --document: a first cluster document can name no archive")?;
+    hosts.start(0)?;
+    hosts.wait_whole()?;
+    hosts.check_logs(1)
+}
+
+#[test]
+#[ignore = "long"]
 fn no_second_cluster_follows_a_lone_founder_or_a_silent_member() -> Result<()> {
     let scenario = Scenario::new(
         "a founder that nobody has joined accepts no client, so the peers may begin again if it is \

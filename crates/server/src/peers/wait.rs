@@ -50,10 +50,17 @@ pub(super) async fn become_node(
     peers: BTreeSet<String>,
 ) -> Result<()> {
     let mut config = options.config()?;
-    let (document, password) = (options.first_document()?, options.password()?);
-    check_postgres(&config, &document)?;
     let name = config.file.name;
-    let may_write = !config.file.witness && document.node(name).may_write();
+    if !config.file.witness {
+        server_options(&config)?;
+    }
+    // Only the node that creates the cluster needs these files, so only that node fails.
+    let first = first_settings(options, &config);
+    if let Err(error) = &first {
+        tracing::info!("this node can join a cluster, but not create one: {error:#}");
+    }
+    let is_barred = first.as_ref().is_ok_and(|(document, _)| !document.node(name).may_write());
+    let may_write = !config.file.witness && !is_barred;
     let me = Empty { process: random_hex(NONCE_BYTES)?, name, may_write, peers };
     let finds_address = options.advertise.is_none() && !config.dir.join(config::FILE).exists();
     let mut link = open_link_port(&config, secret, &me).await?;
@@ -69,6 +76,7 @@ pub(super) async fn become_node(
             Step::Fail(why) => return Err(Refused(why).into()),
             Step::Wait(why) => why,
             Step::Create => {
+                let (document, password) = first?;
                 // From here on, this node must not report that it is empty.
                 link.shutdown().await;
                 let cluster = Unfinished::begin(&config)?.create(document, password).await?;
@@ -95,17 +103,17 @@ pub(super) async fn become_node(
     Ok(())
 }
 
-/// Fails early if this host cannot run PostgreSQL, or if the document has a forbidden setting.
-fn check_postgres(config: &Config, document: &Document) -> Result<()> {
-    if config.file.witness {
-        return Ok(());
+/// A new cluster's document and password. Fails if the document has a forbidden setting.
+fn first_settings(options: &Options, config: &Config) -> Result<(Document, Option<String>)> {
+    let document = options.first_document()?;
+    if !config.file.witness {
+        let server = server_options(config)?;
+        for (name, value) in &document.postgresql {
+            let checked = quorate_postgres::check_setting(&server, name, value);
+            checked.map_err(|e| with_hint(&e, e.hint())).context("--document")?;
+        }
     }
-    let server = server_options(config)?;
-    for (name, value) in &document.postgresql {
-        let checked = quorate_postgres::check_setting(&server, name, value);
-        checked.map_err(|e| with_hint(&e, e.hint())).context("--document")?;
-    }
-    Ok(())
+    Ok((document, options.password()?))
 }
 
 async fn gather(secret: &Secret, peers: &BTreeSet<String>) -> Reports {

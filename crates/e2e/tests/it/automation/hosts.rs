@@ -204,7 +204,7 @@ impl Hosts {
         process::below(&self.home(host)).into_iter().find(is_first).context("no process 1")
     }
 
-    fn wait_ended(&mut self, host: usize) -> Result<Option<i32>> {
+    pub(super) fn wait_ended(&mut self, host: usize) -> Result<Option<i32>> {
         let mut child = self.children[host].take().context("the host does not run")?;
         Ok(self.wait_until("the process ends", |_| child.try_wait().ok()?)?.code())
     }
@@ -431,7 +431,7 @@ impl Hosts {
     }
 
     /// Overwrites a file in place, so that the hosts' mounts of it show the new text.
-    fn write(&self, name: &str, text: &str) -> Result<()> {
+    pub(super) fn write(&self, name: &str, text: &str) -> Result<()> {
         fs::write(self.path(name), text)?;
         Ok(fs::set_permissions(self.path(name), Permissions::from_mode(0o644))?)
     }

@@ -1,5 +1,5 @@
-//! Takes a backup of the local server: on request, by schedule, in a new folder, with new keys, or
-//! after the archive lost WAL that older backups need.
+//! Takes a backup of the local server: on request, by schedule, in a new folder, with new keys,
+//! after the cluster has taken the lead, or after the archive lost WAL that older backups need.
 //!
 //! A backup counts only with its record. The record is written last, when the archive has all WAL
 //! that the backup needs.
@@ -8,9 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_backup::{CopyOptions, FullFolders, Retry, Store, periodic_listing};
+use quorate_core::authority::Inheritance;
 use quorate_core::backup::{
-    BackupId, BackupRecord, BackupSpec, Gap, INCREMENTAL_SINCE, Kind, Listing, Restorable,
-    choose_parent, has_other_keys, restorable, restorable_backups,
+    BackupId, BackupRecord, BackupSpec, Coverage, Gap, INCREMENTAL_SINCE, Kind, Listing,
+    Restorable, choose_parent, has_other_keys, restorable, restorable_backups,
 };
 use quorate_core::human_readable::{bytes, seconds};
 use quorate_core::state::{Change, State};
@@ -34,6 +35,7 @@ use crate::slots::record;
 use crate::wal_feed::Copy;
 
 const NEW_KEYS: &str = "archive.encrypt_to has changed since the newest full backup";
+const NEW_LEAD: &str = "this cluster has taken the lead, and no backup leads to its present WAL";
 
 /// A backup that can be restored.
 struct Taken {
@@ -301,6 +303,8 @@ struct Memory {
     to: Option<String>,
     folder: String,
     keys: Vec<String>,
+    /// The WAL with which the cluster last took the lead.
+    inherited: Option<Inheritance>,
     /// The last gap that a backup follows.
     covered: Option<Gap>,
     /// The term in which the archive was searched for a gap that an earlier writer left.
@@ -321,8 +325,10 @@ pub(super) async fn run(node: Arc<Node>) {
         let to = state.document().archive.to;
         let folder = state.archive_folder().to_owned();
         let keys = state.document().archive.encrypt_to;
-        if memory.to != to || memory.folder != folder || memory.keys != keys {
-            memory = Memory { to: to.clone(), folder, keys, ..Memory::default() };
+        let inherited = state.authority.inherited;
+        let is_same_archive = memory.to == to && memory.folder == folder && memory.keys == keys;
+        if !is_same_archive || memory.inherited != inherited {
+            memory = Memory { to: to.clone(), folder, keys, inherited, ..Memory::default() };
         }
         let is_ours = || chosen(&node, &[]).is_ok_and(|(name, _)| name == node.parts.me);
         let rests = memory.tried.is_some_and(|at| clock::now().since(at) < BACKUP_RETRY);
@@ -387,6 +393,16 @@ impl Memory {
         let listing = own_listing(node, &store(node).await?).await?;
         if state.archive.moved.is_some() && restorable_backups(&listing).is_empty() {
             return Ok(Some("the archive's new folder has no backup yet".to_owned()));
+        }
+        if state.authority.inherited.is_some() {
+            // Until this reign's WAL arrives, the folder shows the history of an earlier lead.
+            let present = state.authority.reign().map(|reign| reign.timeline);
+            if present.is_none_or(|timeline| listing.wal.newest(timeline).is_none()) {
+                return Ok(None);
+            }
+            if Coverage::of(&listing, wall_millis()).since.is_none() {
+                return Ok(Some(NEW_LEAD.to_owned()));
+            }
         }
         let usable = restorable_backups(&listing);
         let newest = listing.backups.iter().rfind(|b| usable.contains(&b.id) && has_begun(&b.id));

@@ -140,7 +140,7 @@ fn claim_of(store: &dyn Store, timeline: TimelineId) -> Result<Option<Claim>, Er
 }
 
 /// `None` for a missing or damaged file, which must not stop archiving.
-fn readable<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
+pub(crate) fn readable<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
     match read {
         Err(Error::Store(StoreError::NotFound { .. }) | Error::Damaged { .. }) => Ok(None),
         read => read.map(Some),

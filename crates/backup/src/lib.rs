@@ -33,6 +33,7 @@ mod follower;
 mod full_folders;
 mod head;
 mod listing;
+mod succession;
 
 mod archiver;
 mod pg_wal;
@@ -77,6 +78,7 @@ pub use quorate_core::backup::{History, RestorePoint};
 pub use quorate_wire::Retry;
 pub use readme::readme;
 pub use store::{Found, Store, Upload, end_probe, folders, open, probe};
+pub use succession::{outline, related};
 pub use tip::settle;
 pub use unpack::{Unpack, room_to_unpack, unpack};
 pub use verify::{Verified, verify};

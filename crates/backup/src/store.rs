@@ -186,7 +186,11 @@ pub fn folders(to: &str, access: &Access) -> Result<Option<Vec<String>>, StoreEr
     Ok(Some(archives))
 }
 
-fn open_folder(to: &str, cluster: &str, access: &Access) -> Result<Arc<dyn Store>, StoreError> {
+pub(crate) fn open_folder(
+    to: &str,
+    cluster: &str,
+    access: &Access,
+) -> Result<Arc<dyn Store>, StoreError> {
     let unusable = |problem: String| StoreError::Unusable { to: to.to_owned(), problem };
     let store: Arc<dyn Store> = match location(to).map_err(unusable)? {
         Location::Directory(path) => Arc::new(Directory::new(path, cluster)),

@@ -21,6 +21,7 @@ mod record;
 mod restore;
 mod retention;
 mod spec;
+mod succession;
 #[cfg(test)]
 mod tests;
 mod time;
@@ -46,6 +47,7 @@ pub use restore::{
 pub use retention::{Removal, retain};
 pub(crate) use spec::validate;
 pub use spec::{Archived, BackupSpec, DrillSchedule};
+pub use succession::{Ending, Outline, newest_of_all};
 pub use time::{parse as parse_time, utc};
 pub use tip::{maybe_in_flight, missing_at_tip, settled};
 pub use wal::{Gap, Lineage, Wal};

@@ -11,12 +11,14 @@ use quorate_api::status::ClusterStatus;
 use quorate_backup::{Access, Catalog, Complete, ENV_FILE, Error, Follow, Store};
 use quorate_core::TimelineId;
 use quorate_core::backup::location;
-use quorate_core::human_readable::{clock, table};
+use quorate_core::visible;
 use quorate_server::config::with_hint;
 use quorate_wal::Time;
 
-use super::api_client::Failure;
+pub(super) use self::succession::{Located, Superseded, locate};
 use super::{Global, api_client, config, operate};
+
+mod succession;
 
 /// Which archive a command reads.
 #[derive(Debug, Clone, clap::Args)]
@@ -38,6 +40,8 @@ pub(super) struct Opened {
     pub(super) catalog: Catalog,
     /// The place that has the cluster's folder, as `archive.to` names it.
     pub(super) to: String,
+    /// The folder's name there.
+    pub(super) folder: String,
 }
 
 /// How this host reaches archives.
@@ -53,60 +57,52 @@ pub(super) async fn open(
     timeline: Option<TimelineId>,
 ) -> Result<Opened> {
     let access = access(global, args.key_file.clone());
-    let mut opened = match &args.archive {
+    let opened = match &args.archive {
         Some(archive) => {
-            let (to, folder) = locate(archive, &access).await?;
+            let Located { to, folder, superseded, notes, .. } = locate(archive, &access).await?;
+            for note in notes.into_iter().chain(superseded.map(|it| it.sentence)) {
+                eprintln!("note: {}", visible::lines(&note));
+            }
             read(to, &folder, &access).await?
         }
         None => of_cluster(global, &access, timeline.is_none()).await?,
     };
-    let Some(timeline) = timeline else { return Ok(opened) };
-    let Catalog { listing, complete, .. } = &opened.catalog;
-    if listing.wal.newest(timeline).is_none() {
-        bail!("the archive has no WAL of timeline {timeline}: see `quorate backup list`");
-    }
-    let complete = complete.filter(|_| listing.lineage.timeline == timeline);
-    opened = opened.following(Follow::Operator(timeline)).await?;
-    opened.catalog.complete = complete.or(opened.catalog.complete);
-    Ok(opened)
+    opened.on_timeline(timeline).await
 }
 
 impl Opened {
+    /// Follows the history that an operator has named, if any.
+    pub(super) async fn on_timeline(self, timeline: Option<TimelineId>) -> Result<Self> {
+        let Some(timeline) = timeline else { return Ok(self) };
+        let Catalog { listing, complete, .. } = &self.catalog;
+        if listing.wal.newest(timeline).is_none() {
+            bail!("the archive has no WAL of timeline {timeline}: see `quorate backup list`");
+        }
+        let complete = complete.filter(|_| listing.lineage.timeline == timeline);
+        let mut opened = self.following(Follow::Operator(timeline)).await?;
+        opened.catalog.complete = complete.or(opened.catalog.complete);
+        Ok(opened)
+    }
+
     /// Follows another history.
     pub(super) async fn following(self, follow: Follow) -> Result<Self> {
-        let Self { store, catalog, to } = self;
+        let Self { store, catalog, to, folder } = self;
         let catalog = apart(&store, move |store| catalog.following(&**store, follow)).await?;
-        Ok(Self { store, catalog, to })
+        Ok(Self { store, catalog, to, folder })
     }
 }
 
-async fn read(to: String, folder: &str, access: &Access) -> Result<Opened> {
+/// Opens one folder, and follows its newest history.
+pub(super) async fn read(to: String, folder: &str, access: &Access) -> Result<Opened> {
     let store = quorate_backup::open(&to, folder, access).map_err(|e| failed(e.into()))?;
     let catalog = apart(&store, |store| quorate_backup::catalog(&**store)).await?;
-    Ok(Opened { store, catalog, to })
+    Ok(Opened { store, catalog, to, folder: folder.to_owned() })
 }
 
 /// How long a network file system may show a directory as it was before: NFS, up to a minute.
 const STALE_MAX: Duration = Duration::from_secs(70);
 /// Pause between two looks.
 const STALE_LOOK: Duration = Duration::from_secs(1);
-
-/// The place and the folder of the one archive at or below a location.
-pub(super) async fn locate(archive: &Path, access: &Access) -> Result<(String, String)> {
-    let (named, access) = (normal(archive)?, access.clone());
-    let find = move || {
-        let folders = quorate_backup::folders(&named, &access).map_err(|e| failed(e.into()))?;
-        match folders.as_deref() {
-            None => parts(&named),
-            Some([]) => bail!(
-                "{named} has no archive: name the value of archive.to, or a cluster's folder there"
-            ),
-            Some([folder]) => Ok((named, folder.clone())),
-            Some(folders) => Err(Failure::Refused(choices(&named, folders, &access)).into()),
-        }
-    };
-    tokio::task::spawn_blocking(find).await?
-}
 
 /// A location as `archive.to` has it: a URL or an absolute path, without a slash at its end.
 pub(super) fn normal(archive: &Path) -> Result<String> {
@@ -130,24 +126,6 @@ fn parts(archive: &str) -> Result<(String, String)> {
     Ok((if to.is_empty() { "/" } else { to }.to_owned(), folder.to_owned()))
 }
 
-/// Lists the clusters that archive in one place.
-fn choices(to: &str, folders: &[String], access: &Access) -> String {
-    let row = |folder: &String| {
-        let store = quorate_backup::open(to, folder, access).ok();
-        let head = store.as_ref().and_then(|store| quorate_backup::head(&**store).ok()?);
-        let backups = store.and_then(|store| store.names("backup").ok()).unwrap_or_default();
-        vec![
-            format!("{to}/{folder}"),
-            head.as_ref().map_or("not known".to_owned(), |head| clock(head.at)),
-            head.map_or("not known".to_owned(), |head| head.writer.to_string()),
-            backups.last().map_or("none", |id| id.trim_end_matches('/')).to_owned(),
-        ]
-    };
-    let head = ["ARCHIVE", "LAST WRITTEN", "BY", "NEWEST BACKUP"].map(str::to_owned).to_vec();
-    let rows: Vec<_> = [head].into_iter().chain(folders.iter().map(row)).collect();
-    format!("{to} holds several clusters. Name one of these:\n{}", table(&rows).trim_end())
-}
-
 /// The archive of this host's cluster, with all that was committed until now.
 async fn of_cluster(global: &Global, access: &Access, needs_own: bool) -> Result<Opened> {
     let hint = "without a running node, name the archive, such as --archive /mnt/backups";
@@ -164,7 +142,8 @@ async fn of_cluster(global: &Global, access: &Access, needs_own: bool) -> Result
         bail!("{why}. To read that folder all the same, name it with --archive");
     }
     loop {
-        let Opened { store, catalog, to } = read(to.clone(), folder(&status), access).await?;
+        let Opened { store, catalog, to, folder } =
+            read(to.clone(), folder_of(&status), access).await?;
         let authority = status.authority.clone();
         let mut catalog = apart(&store, move |s| catalog.of_cluster(&**s, &authority)).await?;
         let own = catalog.listing.lineage.timeline;
@@ -182,12 +161,12 @@ async fn of_cluster(global: &Global, access: &Access, needs_own: bool) -> Result
             );
         }
         catalog.complete = complete.or(catalog.complete);
-        return Ok(Opened { store, catalog, to });
+        return Ok(Opened { store, catalog, to, folder });
     }
 }
 
 /// The name of a cluster's folder below `archive.to`.
-fn folder(status: &ClusterStatus) -> &str {
+fn folder_of(status: &ClusterStatus) -> &str {
     let folder = status.backups.as_ref().and_then(|standing| standing.folder.as_ref());
     folder.unwrap_or(&status.cluster_id)
 }

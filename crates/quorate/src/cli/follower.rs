@@ -137,7 +137,7 @@ async fn of_archive(
     let listing = &opened.catalog.listing;
     let options = programs(&first_backup(listing).map_err(Failure::Refused)?.postgresql, file)?;
     let (document, notes) = document::restore(&opened, &options, file.name, args).await?;
-    let (to, name) = archive::locate(Path::new(from), &archive::access(global, None)).await?;
+    let (to, name) = (opened.to.clone(), opened.folder.clone());
     let contact = Contact::Ready(Source::Archive(Folder { to, name }));
     Ok(Leader { contact, system_id: listing.record.system_id, document, notes })
 }

@@ -22,7 +22,7 @@ use serde_json::json;
 use super::api_client::{self, Failure};
 use super::restore::server::{self, Unmapped};
 use super::restore::source::{Destination, Shown, Source, say};
-use super::restore::{RestoreArgs, hinted};
+use super::restore::{Recovery, RestoreArgs, hinted};
 use super::{Global, config, operate};
 
 const UNCHANGED: &str = "the cluster's data is unchanged";
@@ -45,7 +45,9 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
     operate::check_combinations(global, Operation::RestoreInPlace).await.context(UNCHANGED)?;
     let document = config::current(global).await?.document;
     let node = quorate_server::database::server_options(&Config::load(global.dir())?)?;
-    let source = Source::find(global, &args.archive, &args.recovery).await;
+    // No other folder than the named one may replace the cluster's data.
+    let recovery = Recovery { this_folder: true, ..args.recovery.clone() };
+    let source = Source::find(global, &args.archive, &recovery).await;
     let mut source = source.context(UNCHANGED)?;
     check(&status, &document, &node, &source)?;
     let (dir, restored) = (replacement::directory(&node), replacement::server(&node));

@@ -13,6 +13,7 @@ use source::{Destination, Source};
 
 use super::{Global, archive, moment, replace};
 
+mod folders;
 pub(super) mod server;
 pub(super) mod source;
 
@@ -38,6 +39,10 @@ pub struct Recovery {
     /// Begin with this backup. Default: the last intact backup before the moment.
     #[arg(long, value_name = "ID")]
     pub backup: Option<BackupId>,
+    /// Restore from the named folder of an archive, even if a change of the lead or a major upgrade
+    /// has superseded it. The later commits are then missing.
+    #[arg(long)]
+    pub this_folder: bool,
     /// Change a setting of PostgreSQL, for a host that lacks a library or memory. Repeatable.
     #[arg(long, value_name = "NAME=VALUE", value_parser = setting)]
     pub set: Vec<(String, String)>,

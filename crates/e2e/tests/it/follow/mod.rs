@@ -8,6 +8,7 @@ mod refusals;
 mod released;
 mod server;
 mod subscribed;
+mod succession;
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate_e2e::binary::Binary;

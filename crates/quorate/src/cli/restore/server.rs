@@ -80,7 +80,7 @@ pub(super) fn claim(options: &ServerOptions, into: &Path, size: u64) -> Result<F
 }
 
 /// The directories of a plan's tablespaces by OID, unless they lie beside the data directory.
-pub(super) fn tablespaces(
+pub(in crate::cli) fn tablespaces(
     plan: &Plan,
     mappings: &[(String, PathBuf)],
     unmapped: Unmapped,

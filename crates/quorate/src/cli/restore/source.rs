@@ -18,7 +18,7 @@ use quorate_wal::{Goal, Time};
 use serde_json::{Value, json};
 
 use super::server::{self, Unmapped};
-use super::{Recovery, hinted};
+use super::{Recovery, folders, hinted};
 use crate::cli::api_client::Failure;
 use crate::cli::archive::{self, ArchiveArgs, Opened};
 use crate::cli::backup::show;
@@ -82,13 +82,15 @@ pub(in crate::cli) async fn plan(
 }
 
 /// Adds to a refusal that the cluster has archived elsewhere before, such as before a major upgrade.
-fn with_earlier_folders(error: anyhow::Error, archive: &Opened) -> anyhow::Error {
-    let folder = &archive.catalog.listing.record.cluster;
+pub(super) fn with_earlier_folders(error: anyhow::Error, to: &str, folder: &str) -> anyhow::Error {
     match error.downcast_ref() {
-        Some(Failure::Refused(why)) if quorate_core::state::cluster_of(folder) != folder => Failure::Refused(format!(
-            "{why}\nMoments from before a major upgrade or `quorate recover` are in an earlier folder: \
-             `--archive {}` lists the folders", archive.to
-        )).into(),
+        Some(Failure::Refused(why)) if quorate_core::state::cluster_of(folder) != folder => {
+            Failure::Refused(format!(
+                "{why}\nMoments from before a major upgrade or `quorate recover` are in an earlier \
+                 folder: use `--archive {to}`"
+            ))
+            .into()
+        }
         _ => error,
     }
 }
@@ -114,10 +116,18 @@ impl Source {
         {
             tokio::time::sleep(Duration::from_millis(ahead + 1)).await;
         }
-        let archive = archive::open(global, archive, recovery.timeline.map(TimelineId)).await?;
-        let plan = plan(global, &archive, request)
-            .await
-            .map_err(|error| with_earlier_folders(error, &archive))?;
+        let (archive, plan) = match &archive.archive {
+            Some(location) => {
+                let access = archive::access(global, archive.key_file.clone());
+                Box::pin(folders::find(global, (location, &access), recovery)).await?
+            }
+            None => {
+                let own = archive::open(global, archive, recovery.timeline.map(TimelineId)).await?;
+                let planned = plan(global, &own, request).await;
+                let plan = planned.map_err(|e| with_earlier_folders(e, &own.to, &own.folder))?;
+                (own, plan)
+            }
+        };
         Ok(Self { archive, plan, recovery: recovery.clone(), target })
     }
 

@@ -172,7 +172,7 @@ pub fn verdict(operation: Operation, existing: Use) -> Verdict {
             Drill => Refused(Cluster, "a drill needs the version with which it began"),
             Slot => Refused(Cluster, "a slot cannot continue on another major version"),
             Subscription => Refused(Cluster, "a subscription would lose its position"),
-            Tablespace => Refused(Cluster, "Quorate upgrades no tablespaces"),
+            Tablespace => Works,
             Upgrade => Works,
         },
         Operation::StartCopy => match existing {

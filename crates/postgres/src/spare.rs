@@ -6,6 +6,9 @@
 //! ```
 //!
 //! `pg_upgrade` runs on a copy, so the files of a server that serves are never linked or changed.
+//! The module `places` keeps the versions apart in tablespaces.
+
+pub(crate) mod places;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,9 +22,12 @@ use crate::install::major_of;
 use crate::limits::{UPGRADE_REPORT_LINES, VERSION_MAX, VERSION_MIN};
 use crate::staging::{Staging, is_empty};
 use crate::{
-    Error, Install, ServerOptions, Settings, conf, controldata, kill_leftovers, timelines, tool,
-    wal_directory,
+    Error, Install, ServerOptions, Settings, conf, controldata, kill_leftovers, tablespaces,
+    timelines, tool, wal_directory,
 };
+
+/// What a spare's name has between the name of the node's data directory and the version.
+const SUFFIX: &str = ".quorate-pg";
 
 /// Settings that keep a spare from acting as the cluster's server, beside [`crate::SPARE_MEMORY`].
 pub(crate) const APART: [(&str, &str); 11] = [
@@ -63,7 +69,13 @@ pub fn socket(node: &ServerOptions) -> PathBuf {
 }
 
 fn directory(node: &ServerOptions, major: u32) -> PathBuf {
-    with_suffix(&node.data_dir, &format!(".quorate-pg{major}"))
+    with_suffix(&node.data_dir, &format!("{SUFFIX}{major}"))
+}
+
+/// The data directory of a spare's node, and the spare's version. `None` for another kind of server.
+pub(crate) fn node_data(spare: &ServerOptions) -> Option<(PathBuf, u32)> {
+    let (name, major) = spare.data_dir.file_name()?.to_str()?.rsplit_once(SUFFIX)?;
+    Some((spare.data_dir.with_file_name(name), major.parse().ok()?))
 }
 
 /// Whether the node's programs or its data are not of this version.
@@ -97,8 +109,18 @@ pub async fn exchange(
         discard(&aside).await?;
         fs::rename(data, aside.data_dir).map_err(Error::io("move away", data))?;
     }
-    if is_empty(data)? && spare.data_dir.exists() {
-        fs::rename(&spare.data_dir, data).map_err(Error::io("rename into", data))?;
+    // Tablespaces move only while the node has no data, so a start after a crash continues here.
+    if is_empty(data)? {
+        data.parent().map_or(Ok(()), sync_dir)?;
+        let mut former = leftovers(node);
+        former.retain(|other| other.data_dir != spare.data_dir);
+        for other in &former {
+            places::park(other).await?;
+        }
+        if spare.data_dir.exists() {
+            places::hand_over(&spare, node, &former).await?;
+            fs::rename(&spare.data_dir, data).map_err(Error::io("rename into", data))?;
+        }
     }
     data.parent().map_or(Ok(()), sync_dir)?;
     node.install.switch_to(&spare.install);
@@ -122,21 +144,40 @@ pub fn leftovers(node: &ServerOptions) -> Vec<ServerOptions> {
 /// a spare.
 ///
 /// # Errors
-/// [`Error::Leftover`], [`Error::Io`].
+/// [`Error::Leftover`], [`Error::Tool`], [`Error::Io`].
 pub async fn discard(spare: &ServerOptions) -> Result<(), Error> {
-    let (spare, lost) = (spare.clone(), Error::io("remove", &spare.data_dir));
-    let remove = move || {
+    let locations = blocking(spare, |spare| {
         let (data, doomed) = (&spare.data_dir, with_suffix(&spare.data_dir, ".removing"));
-        kill_leftovers(&spare)?;
-        Staging::clear(data, "cloning")?;
-        remove_tree(&doomed)?;
+        kill_leftovers(spare)?;
+        let begun = tablespaces::noted(&Staging::old_notes(data, "cloning"));
+        let locations = [begun, places::locations(&doomed), places::locations(data)].concat();
         if data.exists() {
+            remove_tree(&doomed)?;
             fs::rename(data, &doomed).map_err(Error::io("move away", data))?;
         }
-        wal_directory::remove_of(&spare, &doomed);
+        Ok(locations)
+    });
+    let locations = locations.await?;
+    if let Some((node_data, major)) = node_data(spare) {
+        let version = Some(major).filter(|_| major_of(&node_data) != Some(major));
+        places::remove(spare, version, &locations, &tablespaces::links(&node_data)).await?;
+    }
+    // These directories go last, because they lead the next attempt to the tablespaces.
+    let removed = blocking(spare, |spare| {
+        let doomed = with_suffix(&spare.data_dir, ".removing");
+        Staging::clear(&spare.data_dir, "cloning")?;
+        wal_directory::remove_of(spare, &doomed);
         remove_tree(&doomed)
-    };
-    tokio::task::spawn_blocking(remove).await.map_err(|e| lost(e.into()))?
+    });
+    removed.await
+}
+
+async fn blocking<T: Send + 'static>(
+    spare: &ServerOptions,
+    work: fn(&ServerOptions) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let (spare, lost) = (spare.clone(), Error::io("remove", &spare.data_dir));
+    tokio::task::spawn_blocking(move || work(&spare)).await.map_err(|e| lost(e.into()))?
 }
 
 /// Turns a copy that was shut down as a primary into a data directory of a newer version, by links.
@@ -197,6 +238,8 @@ pub async fn upgrade(
         };
         return Err(Error::Past { reason, hint });
     }
+    // `pg_upgrade` has put the new version's folders into the directories of the copy.
+    places::park(new).await?;
     discard(old).await?;
     set_up(new, &new.data_dir).await?;
     wal_directory::place(new, &new.data_dir)

@@ -92,7 +92,7 @@ pub fn base(place: &Path) -> &Path {
 
 /// Prefix of the names of this server's directories. It derives from the data directory, which no
 /// other server of the host has.
-fn own(options: &ServerOptions) -> String {
+pub(crate) fn own(options: &ServerOptions) -> String {
     // FNV-1a: the same in every release.
     let bytes = options.data_dir.as_os_str().as_bytes().iter();
     let hash = bytes.fold(0x811c_9dc5_u32, |h, b| (h ^ u32::from(*b)).wrapping_mul(0x0100_0193));
@@ -171,14 +171,17 @@ pub(crate) fn note(file: &Path, places: &[Place]) -> Result<(), Error> {
     make(file, None, |file| std::io::Write::write_all(file, &text.join(&0)))
 }
 
+/// The directories that [`note`] has recorded.
+pub(crate) fn noted(file: &Path) -> Vec<PathBuf> {
+    let noted = read(file).unwrap_or_default();
+    let paths = noted.split(|byte| *byte == 0).filter(|at| !at.is_empty());
+    paths.map(|at| PathBuf::from(OsString::from_vec(at.to_vec()))).collect()
+}
+
 /// Removes the directories that an interrupted attempt recorded.
 pub(crate) async fn clear(options: &ServerOptions, file: &Path) {
-    let Ok(noted) = read(file) else { return };
-    let used = links(&options.data_dir);
-    let begun =
-        noted.split(|byte| *byte == 0).map(|at| PathBuf::from(OsString::from_vec(at.to_vec())));
-    let own = own(options);
-    let begun = begun.filter(|at| is_named(at, &own) && !used.contains(at));
+    let (used, own) = (links(&options.data_dir), own(options));
+    let begun = noted(file).into_iter().filter(|at| is_named(at, &own) && !used.contains(at));
     remove_all(options, begun.collect()).await;
 }
 
@@ -218,7 +221,7 @@ pub(crate) async fn hold(options: &ServerOptions, places: &[Place]) {
 }
 
 /// The paths in a directory whose names have this prefix.
-fn entries(place: &Path, prefix: &str) -> Vec<PathBuf> {
+pub(crate) fn entries(place: &Path, prefix: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(place).into_iter().flatten().flatten();
     entries.map(|entry| entry.path()).filter(|path| is_named(path, prefix)).collect()
 }
@@ -240,7 +243,7 @@ async fn remove_all(options: &ServerOptions, places: Vec<PathBuf>) {
 }
 
 /// Runs a program of the system as the server's user.
-async fn run<'a>(
+pub(crate) async fn run<'a>(
     options: &ServerOptions,
     program: &'static str,
     arguments: impl IntoIterator<Item = &'a OsStr>,

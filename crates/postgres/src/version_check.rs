@@ -1,12 +1,14 @@
 //! Finds what an installed PostgreSQL lacks to take over another version's databases.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
 use quorate_core::human_readable::bytes;
 
 use crate::disk_reserve::room_at;
 use crate::limits::SPARE_ROOM_BYTES;
+use crate::spare::{node_data, places};
 use crate::{Error, ServerOptions, tool};
 
 /// What the databases need.
@@ -27,7 +29,7 @@ pub struct Needs<'a> {
 /// # Errors
 /// [`Error::Tool`], [`Error::Io`].
 pub async fn lacks(spare: &ServerOptions, needs: &Needs<'_>) -> Result<Vec<String>, Error> {
-    let (major, home) = (spare.install.major(), spare.data_dir.parent().unwrap_or(&spare.data_dir));
+    let major = spare.install.major();
     let absent = |kind: &str, name: &str| {
         format!("PostgreSQL {major} lacks the {kind} {name}: install its package")
     };
@@ -57,15 +59,40 @@ pub async fn lacks(spare: &ServerOptions, needs: &Needs<'_>) -> Result<Vec<Strin
             "PostgreSQL {major} rejects the setting {name}: remove it from [postgresql]"
         ));
     }
-    let (wanted, free) = (needs.bytes.saturating_add(SPARE_ROOM_BYTES), room_at(home)?.free);
+    let (spare, total, lost) = (spare.clone(), needs.bytes, Error::io("read", &spare.data_dir));
+    let of_disks = tokio::task::spawn_blocking(move || lacks_of_disks(&spare, total));
+    found.extend(of_disks.await.map_err(|e| lost(e.into()))??);
+    Ok(found)
+}
+
+/// The obstacles among the node's tablespaces, and the disks without room for a second copy of
+/// `total` bytes. Blocks.
+fn lacks_of_disks(spare: &ServerOptions, total: u64) -> Result<Vec<String>, Error> {
+    let Some((data, _)) = node_data(spare) else { return Ok(Vec::new()) };
+    let mut found = places::obstacles(&data);
     // An earlier attempt has taken that room already.
-    if free < wanted && !spare.data_dir.exists() {
-        found.push(format!(
-            "a second copy needs {}, but {} has {} free: add space",
-            bytes(wanted),
-            home.display(),
-            bytes(free)
-        ));
+    if spare.data_dir.exists() {
+        return Ok(found);
+    }
+    let sizes = places::sizes(&data);
+    let rest = total.saturating_sub(sizes.iter().map(|(_, size)| size).sum());
+    let home = (data.parent().unwrap_or(&data).to_owned(), rest.saturating_add(SPARE_ROOM_BYTES));
+    let mut disks = BTreeMap::new();
+    for (place, size) in [home].into_iter().chain(sizes) {
+        let disk = place.metadata().map_err(Error::io("read", &place))?.dev();
+        let (_, wanted) = disks.entry(disk).or_insert((place, 0_u64));
+        *wanted = wanted.saturating_add(size);
+    }
+    for (place, wanted) in disks.into_values() {
+        let free = room_at(&place)?.free;
+        if free < wanted {
+            found.push(format!(
+                "a second copy needs {}, but {} has {} free: add space",
+                bytes(wanted),
+                place.display(),
+                bytes(free)
+            ));
+        }
     }
     Ok(found)
 }
@@ -94,4 +121,30 @@ async fn directory(server: &ServerOptions, which: &str) -> Result<PathBuf, Error
     let mut command = tool::command(server, "pg_config");
     command.arg(which).current_dir("/");
     tool::run(command, None, |_| {}).await?.success("pg_config").map(PathBuf::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::{Install, home};
+
+    #[test]
+    fn a_tablespace_needs_room_on_its_own_disk() {
+        const HUGE: u64 = 1 << 50;
+        let (dir, place) =
+            (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
+        let node = home(Install::imagined(), None, dir.path());
+        fs::create_dir_all(node.data_dir.join("pg_tblspc")).unwrap();
+        fs::write(node.data_dir.join("PG_VERSION"), "15").unwrap();
+        std::os::unix::fs::symlink(place.path(), node.data_dir.join("pg_tblspc/7")).unwrap();
+        fs::create_dir(place.path().join("PG_15_1")).unwrap();
+        fs::File::create(place.path().join("PG_15_1/rows")).unwrap().set_len(HUGE).unwrap();
+        let spare = ServerOptions { data_dir: dir.path().join("data.quorate-pg18"), ..node };
+        let found = lacks_of_disks(&spare, HUGE).unwrap();
+        let wanted = format!("needs {}, but {} has", bytes(HUGE), place.path().display());
+        assert!(found.iter().any(|lack| lack.contains(&wanted)), "{found:?}");
+        assert_eq!(found.iter().filter(|lack| lack.contains(&bytes(HUGE))).count(), 1);
+    }
 }

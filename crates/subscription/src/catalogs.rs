@@ -43,6 +43,12 @@ const DATABASES: &str = "
     SELECT sum(hashtextextended((oid, datname, datdba, datacl, datallowconn, datconnlimit)::text COLLATE \"C\", 0))::text
     FROM pg_database";
 
+/// Locations differ between nodes and versions.
+const TABLESPACES: &str = "
+    SELECT sum(hashtextextended(part COLLATE \"C\", 0))::text FROM (
+        SELECT t::text FROM pg_tablespace t
+        UNION ALL SELECT (datname, dattablespace)::text FROM pg_database WHERE dattablespace >= 16384) parts (part)";
+
 /// The hash of a database's definitions.
 ///
 /// # Errors
@@ -64,7 +70,8 @@ pub async fn of_database(db: &Session) -> Result<Fingerprints, Error> {
 pub async fn of_server(db: &Session) -> Result<Fingerprints, Error> {
     db.value(
         &format!(
-            "json_build_object('a role or its settings', ({ROLES}), 'a database', ({DATABASES}))"
+            "json_build_object('a role or its settings', ({ROLES}), 'a database', ({DATABASES}), \
+             'a tablespace', ({TABLESPACES}))"
         ),
         &[],
     )

@@ -22,6 +22,9 @@ use crate::{hold, pairs};
 /// `pg_upgrade` needs the same first superuser.
 const SUPERUSER: &str = "SELECT rolname FROM pg_roles WHERE oid = 10";
 
+/// The copy would replay a new tablespace into the writer's own directory. The lock blocks no reader.
+const LOCK_TABLESPACES: &str = "BEGIN; LOCK TABLE pg_tablespace IN SHARE MODE";
+
 /// Builds the spare anew, and records it. A simple upgrade holds clients from `pg_upgrade` on.
 pub(crate) async fn build(context: &Context<'_>, term: Term) -> Result<(), Error> {
     let Context { database, progress, spare: new, .. } = context;
@@ -94,6 +97,8 @@ async fn copy(
     term: Term,
 ) -> Result<Lsn, Error> {
     let from = &context.database.options.run_dir;
+    let lock = context.own.open().await?;
+    lock.batch(LOCK_TABLESPACES).await?;
     old.copy(from, context.progress).await?;
     context.progress.step("replaying WAL in the copy");
     // Under the name `quorate`, it would confirm the writer's commits.
@@ -105,6 +110,7 @@ async fn copy(
     }
     let timeline = TimelineId(context.node.parts.consensus.state().authority.timeline_max.0 + 1);
     let promoted = old.admin.promote(timeline, SPARE_REPLAY_WAIT).await.map_err(failed)?;
+    lock.batch("COMMIT").await?;
     old.prepare_for_pg_upgrade().await?;
     old.admin.checkpoint().await.map_err(failed)?;
     old.process.stop(Mode::Fast).await;

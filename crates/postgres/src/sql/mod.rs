@@ -263,13 +263,16 @@ impl Admin {
         need(&row, 0, "the end of the WAL")
     }
 
-    /// The number of clients with an open statement or transaction, without Quorate's own.
+    /// The number of clients with an open statement or transaction, without Quorate's own. Its
+    /// superuser's sessions count, unless they only hold a lock.
     ///
     /// # Errors
     /// [`Error::Connect`], [`Error::Sql`].
     pub async fn busy_backends(&self) -> Result<u64, Error> {
         let sql = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend' \
-                   AND usename IS DISTINCT FROM 'quorate' AND state IS DISTINCT FROM 'idle'";
+                   AND usename IS DISTINCT FROM 'quorate' AND state IS DISTINCT FROM 'idle' \
+                   AND (application_name, state, backend_xid IS NULL) \
+                   IS DISTINCT FROM ('quorate agent', 'idle in transaction', true)";
         need(&self.questions.row("count its busy sessions", sql).await?, 0, "a count")
     }
 

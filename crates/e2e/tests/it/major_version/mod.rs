@@ -20,6 +20,7 @@ mod combined;
 mod kills;
 mod refusals;
 mod released;
+mod tablespaces;
 mod way_back;
 
 const MAJOR: &str = "SELECT current_setting('server_version_num')::int / 10000";
@@ -61,7 +62,9 @@ fn upgradable_from(mut builder: Builder, nodes: usize) -> Result<Option<(Cluster
 fn use_new_programs(cluster: &Cluster, bin: &Path) -> Result<()> {
     for node in cluster.nodes() {
         let file = node.dir().join("quorate.toml");
-        let text = std::fs::read_to_string(&file)?;
+        // A node may join later.
+        let text = std::fs::read_to_string(&file).ok().filter(|it| !it.contains("upgrade_bin"));
+        let Some(text) = text else { continue };
         std::fs::write(
             file,
             text.replace("[postgres]\n", &format!("[postgres]\nupgrade_bin = {bin:?}\n")),

@@ -7,6 +7,8 @@
 //!                     └─ wait ──┴─ anything else
 //! ```
 //!
+//! The creating node may get its database from an [`Origin`]. It is silent meanwhile.
+//!
 //! The secret only earns an ordinary join token, so the replicated state has nothing new.
 //!
 //! Invariants: a silent peer never counts as empty. A new cluster serves no client until all peers
@@ -17,6 +19,7 @@ mod decide;
 mod directory;
 mod exchange;
 mod forming;
+mod founding;
 mod limits;
 mod options;
 mod pid_one;
@@ -29,6 +32,7 @@ pub(crate) use admit::{Admission, answer};
 use anyhow::Result;
 pub(crate) use exchange::Question;
 pub(crate) use forming::Forming;
+pub use founding::{Founding, Origin};
 pub use options::Options;
 pub(crate) use pid_one::supervise_if_first;
 use quorate_link::Identity;
@@ -39,13 +43,17 @@ use crate::config::{Config, with_hint};
 
 /// Makes the directory hold a node, however long that takes. Returns what the running node needs to
 /// admit its peers.
-pub(crate) async fn prepare(options: &Options) -> Result<Arc<Admission>> {
+pub(crate) async fn prepare(
+    options: &Options,
+    origin: Option<Origin<'_>>,
+) -> Result<Arc<Admission>> {
     let secret = Secret::read(&options.secret_file)?;
     let peers = options.addresses()?;
     let count = peers.len();
+    Box::pin(directory::complete_founding(options)).await?;
     match directory::holds_node(&options.dir)? {
         true => directory::update(options)?,
-        false => Box::pin(wait::become_node(options, &secret, peers)).await?,
+        false => Box::pin(wait::become_node(options, &secret, peers, origin)).await?,
     }
     let identity = Identity::load(&Config::load(&options.dir)?.identity_dir());
     let ca = identity.map_err(|e| with_hint(&e, e.hint()))?.authority_fingerprint()?;

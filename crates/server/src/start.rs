@@ -56,10 +56,10 @@ pub async fn run(dir: &Path) -> Result<()> {
 }
 
 /// `quorate start`.
-pub async fn start(options: &peers::Options) -> Result<()> {
+pub async fn start(options: &peers::Options, origin: Option<peers::Origin<'_>>) -> Result<()> {
     peers::supervise_if_first().await?;
     start_log();
-    let admission = peers::prepare(options).await?;
+    let admission = peers::prepare(options, origin).await?;
     run_node(&options.dir, Some(admission)).await
 }
 

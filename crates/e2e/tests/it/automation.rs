@@ -1,6 +1,7 @@
 //! `quorate start`: the same command on every host creates, joins, resumes and replaces.
 
 mod hosts;
+mod origins;
 
 use std::process::Command;
 use std::time::{Duration, Instant};

@@ -40,45 +40,36 @@ enum Contact {
     Ready(Source),
 }
 
+/// A cluster that passed all checks. Nothing has changed yet.
+pub(super) struct Plan {
+    authority: Authority,
+    leader: Leader,
+}
+
+/// A cluster that its source has accepted.
+pub(super) struct Paired {
+    pub(super) authority: Authority,
+    pub(super) document: Document,
+    /// The changes that the cluster has from its beginning.
+    pub(super) changes: Vec<Change>,
+    /// The source, for people.
+    pub(super) follows: String,
+    pub(super) notes: Vec<String>,
+}
+
 pub(super) async fn init(
     global: &Global,
     from: &str,
     args: &FromArchive,
     mut file: ConfigFile,
 ) -> Result<()> {
-    let (dir, authority, name) = (std::path::absolute(global.dir())?, new_authority()?, file.name);
+    let (dir, name) = (std::path::absolute(global.dir())?, file.name);
     check_new(&dir, None)?;
-    let is_server = ["postgres://", "postgresql://"].iter().any(|scheme| from.starts_with(scheme));
-    let is_archive = !is_server
-        && (from.starts_with(['/', '.'])
-            || from.split('=').next().is_some_and(|start| start.contains("://")));
-    let Leader { contact, system_id, mut document, mut notes } = match from {
-        _ if is_archive => of_archive(global, from, args, &mut file).await?,
-        _ if is_server || from.contains('=') => server::inspect(from, &mut file).await?,
-        _ => of_cluster(from, &authority, &mut file).await?,
-    };
-    notes.extend(adapt(&mut document, &file, args)?);
-    let id = authority.cluster_id();
-    probe(global, (&document, id, name), false).await?;
+    let plan = plan(global, from, args, &mut file, token).await?;
     passable_dir(&dir)?;
-    let (source, number) = match contact {
-        Contact::Ready(source) => (source, 0),
-        Contact::Unpaired(token) => {
-            let node = Config { dir: dir.clone(), file: file.clone() }.node();
-            let places =
-                Places { links: vec![node.link], gateways: vec![node.gateway], archive: None };
-            let paired = pair(from, &token, &authority, places).await;
-            let (partner, number) = paired.map_err(|why| cannot_follow(from, &why))?;
-            (Source::Cluster(partner), number)
-        }
-    };
-    probe(global, (&document, id, name), true).await?;
-    notes.push(match &document.archive.to {
-        Some(to) => format!("once it leads, the cluster archives to {to}/{id}"),
-        None => "the cluster has no archive for the time when it leads: set archive.to".to_owned(),
-    });
-    let (config, follows) = (Config::create(&dir, file)?, source.to_string());
-    let changes = [Change::SystemId { system_id }, LeadChange::Follow { source, number }.into()];
+    let Paired { authority, document, changes, follows, notes } =
+        plan.pair(global, from, &file).await?;
+    let (config, id) = (Config::create(&dir, file)?, authority.cluster_id());
     found(&config, &authority, document, changes).await?;
     let dir = global.dir().display();
     let mut lines =
@@ -92,6 +83,64 @@ pub(super) async fn init(
     Ok(())
 }
 
+/// Examines the source, and names the programs for its version in `file`.
+pub(super) async fn plan(
+    global: &Global,
+    from: &str,
+    args: &FromArchive,
+    file: &mut ConfigFile,
+    token: impl FnOnce() -> Result<Token>,
+) -> Result<Plan> {
+    let authority = new_authority()?;
+    let is_server = ["postgres://", "postgresql://"].iter().any(|scheme| from.starts_with(scheme));
+    let is_archive = !is_server
+        && (from.starts_with(['/', '.'])
+            || from.split('=').next().is_some_and(|start| start.contains("://")));
+    let mut leader = match from {
+        _ if is_archive => of_archive(global, from, args, file).await?,
+        _ if is_server || from.contains('=') => server::inspect(from, file).await?,
+        _ => of_cluster(from, &authority, file, token).await?,
+    };
+    leader.notes.extend(adapt(&mut leader.document, file, args)?);
+    probe(global, (&leader.document, authority.cluster_id(), file.name), false).await?;
+    Ok(Plan { authority, leader })
+}
+
+impl Plan {
+    /// Becomes the source's follower, which uses up the token.
+    pub(super) async fn pair(
+        self,
+        global: &Global,
+        from: &str,
+        file: &ConfigFile,
+    ) -> Result<Paired> {
+        let Self { authority, leader: Leader { contact, system_id, document, mut notes } } = self;
+        let (source, number) = match contact {
+            Contact::Ready(source) => (source, 0),
+            Contact::Unpaired(token) => {
+                let node = Config { dir: global.dir().to_owned(), file: file.clone() }.node();
+                let places =
+                    Places { links: vec![node.link], gateways: vec![node.gateway], archive: None };
+                let paired = pair(from, &token, &authority, places).await;
+                let (partner, number) = paired.map_err(|why| cannot_follow(from, &why))?;
+                (Source::Cluster(partner), number)
+            }
+        };
+        let id = authority.cluster_id();
+        probe(global, (&document, id, file.name), true).await?;
+        notes.push(match &document.archive.to {
+            Some(to) => format!("once it leads, the cluster archives to {to}/{id}"),
+            None => {
+                "the cluster has no archive for the time when it leads: set archive.to".to_owned()
+            }
+        });
+        let follows = source.to_string();
+        let changes =
+            [Change::SystemId { system_id }, LeadChange::Follow { source, number }.into()];
+        Ok(Paired { authority, document, changes: changes.into(), follows, notes })
+    }
+}
+
 /// The token from `QUORATE_TOKEN`, or else from standard input.
 pub(super) fn token() -> Result<Token> {
     let text =
@@ -103,7 +152,12 @@ fn cannot_follow(address: &str, why: &str) -> Failure {
     Failure::Refused(format!("cannot follow the cluster at {address}: {why}"))
 }
 
-async fn of_cluster(address: &str, own: &Authority, file: &mut ConfigFile) -> Result<Leader> {
+async fn of_cluster(
+    address: &str,
+    own: &Authority,
+    file: &mut ConfigFile,
+    token: impl FnOnce() -> Result<Token>,
+) -> Result<Leader> {
     let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     anyhow::ensure!(
         has_port,

@@ -4,6 +4,7 @@
 //! cluster or its archive. The node exists only once its data is restored: after a failure, the same
 //! command can be repeated.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -11,7 +12,8 @@ use anyhow::{Result, bail};
 use liveness::Watch;
 use quorate_core::document::Document;
 use quorate_core::state::Change;
-use quorate_core::{Because, NodeId};
+use quorate_core::{Because, NodeId, TimelineId};
+use quorate_link::Authority;
 use quorate_postgres::{Admin, ServerOptions, discard_restore, replacement};
 use quorate_server::config::{Config, ConfigFile, FILE, passable_dir};
 use serde_json::json;
@@ -51,7 +53,7 @@ pub struct FromArchive {
 }
 
 /// What the archive does not have.
-const MISSING: &str = "\
+pub(super) const MISSING: &str = "\
 These do not come back:
   the CA           applications that verify gateways need the new certificate: quorate ca
   nodes' files     quorate.toml (ports, TLS, alert receivers), archive.env, ALTER SYSTEM
@@ -60,6 +62,29 @@ These do not come back:
   other data       the rows of unlogged tables
 Subscriptions in the restored databases continue when the node runs, but their publishers
 do not send again what the former cluster had confirmed: compare those tables.";
+
+/// A restore that is planned. Nothing has changed yet.
+pub(super) struct Restoration {
+    source: Source,
+    watch: Watch,
+}
+
+/// A database that is sealed beside the node's data directory, and the cluster that is to serve it.
+pub(super) struct Restored {
+    pub(super) authority: Authority,
+    pub(super) document: Document,
+    /// The changes that the cluster has from its beginning.
+    pub(super) changes: Vec<Change>,
+    /// How the document differs from the former cluster's.
+    pub(super) notes: Vec<String>,
+    /// Which quorum tables come back.
+    pub(super) table_notes: Vec<String>,
+    node: ServerOptions,
+    timeline: TimelineId,
+    shown: Shown,
+    /// The folder that the database comes from.
+    former: String,
+}
 
 /// Runs `quorate init --from-archive`. `password` replaces the superuser's.
 pub(super) async fn init(
@@ -70,76 +95,107 @@ pub(super) async fn init(
 ) -> Result<()> {
     let (from, dir) = (&args.source, std::path::absolute(global.dir())?);
     check_new(&dir, password.as_deref())?;
-    let archive =
-        ArchiveArgs { archive: from.from_archive.clone(), key_file: from.key_file.clone() };
-    let mut source = Source::find(global, &archive, &from.recovery).await?;
-    let mut watch = Watch::new(&source.archive, from.yes);
-    if watch.before(global).await? {
-        // The archive has grown meanwhile.
-        source = Source::find(global, &archive, &from.recovery).await?;
-    }
-    let bin = file.postgres.bin.as_deref();
-    let programs = server::server(None, bin, &source.plan.backup, &dir)?.install;
-    if bin.is_some()
-        || quorate_postgres::Install::find(None).ok().map(|it| it.bin_dir())
-            != Some(programs.bin_dir())
-    {
-        file.postgres.bin = Some(programs.bin_dir());
-    }
+    let restoration = Restoration::find(global, from, &mut file).await?;
     passable_dir(&dir)?;
     let _lock = quorate_server::lock::take(&dir)?;
-    let node = quorate_server::database::server_options(&Config {
-        dir: dir.canonicalize()?,
-        file: file.clone(),
-    })?;
-    let (document, notes) = document::restore(&source.archive, &node, file.name, from).await?;
-    let (tables, table_notes) = for_new_cluster(
-        &source.archive,
-        from.key_file.as_deref(),
-        source.plan.backup.id,
-        file.name,
-    )
-    .await?;
-    let authority = new_authority()?;
-    let cluster_id = authority.cluster_id().to_owned();
-    let new_archive = (&document, cluster_id.as_str(), file.name);
-    probe(global, new_archive, false).await?;
-
-    let (restored, into) = (replacement::server(&node), replacement::directory(&node));
-    discard_restore(&restored, &into).await.map_err(hinted)?;
-    let destination = Destination {
-        options: restored.clone(),
-        timeline: None,
-        settings: Vec::new(),
-        unmapped: Unmapped::Former,
-    };
-    let shown = source.restore(global, &destination).await?;
-    let sealed = async {
-        watch.after().await?;
-        probe(global, new_archive, true).await?;
-        seal(&node, &shown, password.as_deref()).await
-    };
-    if let Err(error) = sealed.await {
-        discard_restore(&restored, &into).await.map_err(hinted)?;
-        server::clear(&shown.tablespaces);
-        return Err(error);
-    }
+    let restored = Box::pin(restoration.restore(global, from, &file, password.as_deref())).await?;
+    replacement::install(&restored.node, restored.timeline).map_err(hinted)?;
     let config = Config::create(&dir, file)?;
     if let Some(password) = &password {
         private_file(&config.password_file(), &format!("{password}\n"))?;
     }
-    found(&config, &authority, document.clone(), origin(&source, &shown).into_iter().chain(tables))
-        .await?;
-    let created = Created {
-        config,
-        cluster_id,
-        document,
-        notes,
-        table_notes,
-        has_password: password.is_some(),
-    };
-    created.report(global, &source, &shown);
+    let Restored { authority, document, changes, .. } = &restored;
+    found(&config, authority, document.clone(), changes.clone()).await?;
+    restored.report(global, &config, password.is_some());
     Ok(())
+}
+
+impl Restoration {
+    /// Finds the moment in the archive, and names the programs for its version in `file`.
+    pub(super) async fn find(
+        global: &Global,
+        from: &FromArchive,
+        file: &mut ConfigFile,
+    ) -> Result<Self> {
+        let archive =
+            ArchiveArgs { archive: from.from_archive.clone(), key_file: from.key_file.clone() };
+        let mut source = Source::find(global, &archive, &from.recovery).await?;
+        let mut watch = Watch::new(&source.archive, from.yes);
+        if watch.before(global).await? {
+            // The archive has grown meanwhile.
+            source = Source::find(global, &archive, &from.recovery).await?;
+        }
+        let bin = file.postgres.bin.as_deref();
+        let programs = server::server(None, bin, &source.plan.backup, global.dir())?.install;
+        if bin.is_some()
+            || quorate_postgres::Install::find(None).ok().map(|it| it.bin_dir())
+                != Some(programs.bin_dir())
+        {
+            file.postgres.bin = Some(programs.bin_dir());
+        }
+        Ok(Self { source, watch })
+    }
+
+    /// The empty directories that the restore will fill with tablespaces, by OID.
+    pub(super) fn tablespaces(&self, from: &FromArchive) -> Result<BTreeMap<String, PathBuf>> {
+        server::tablespaces(&self.source.plan, &from.recovery.tablespace, Unmapped::Former)
+    }
+
+    /// Restores into the node's directory, which the caller has locked.
+    pub(super) async fn restore(
+        self,
+        global: &Global,
+        from: &FromArchive,
+        file: &ConfigFile,
+        password: Option<&str>,
+    ) -> Result<Restored> {
+        let Self { mut source, mut watch } = self;
+        let config = Config { dir: global.dir().canonicalize()?, file: file.clone() };
+        let node = quorate_server::database::server_options(&config)?;
+        let (document, notes) = document::restore(&source.archive, &node, file.name, from).await?;
+        let (key_file, backup) = (from.key_file.as_deref(), source.plan.backup.id);
+        let (tables, table_notes) =
+            for_new_cluster(&source.archive, key_file, backup, file.name).await?;
+        let authority = new_authority()?;
+        let new_archive = (&document, authority.cluster_id(), file.name);
+        probe(global, new_archive, false).await?;
+
+        let (restored, into) = (replacement::server(&node), replacement::directory(&node));
+        discard_restore(&restored, &into).await.map_err(hinted)?;
+        let destination = Destination {
+            options: restored.clone(),
+            timeline: None,
+            settings: Vec::new(),
+            unmapped: Unmapped::Former,
+        };
+        let shown = source.restore(global, &destination).await?;
+        let sealed = async {
+            watch.after().await?;
+            probe(global, new_archive, true).await?;
+            seal(&node, &shown, password).await
+        };
+        let timeline = match sealed.await {
+            Ok(timeline) => timeline,
+            Err(error) => {
+                discard_restore(&restored, &into).await.map_err(hinted)?;
+                server::clear(&shown.tablespaces);
+                return Err(error);
+            }
+        };
+        let changes = origin(&source, &shown).into_iter().chain(tables).collect();
+        let former = source.archive.store.place("");
+        Ok(Restored {
+            authority,
+            document,
+            changes,
+            notes,
+            table_notes,
+            node,
+            timeline,
+            shown,
+            former,
+        })
+    }
 }
 
 pub(super) fn check_new(dir: &Path, password: Option<&str>) -> Result<()> {
@@ -182,8 +238,8 @@ pub(super) async fn probe(
     })
 }
 
-/// Turns the restored server into the node's data directory.
-async fn seal(node: &ServerOptions, shown: &Shown, password: Option<&str>) -> Result<()> {
+/// Turns the restored server's files into those of a node. Returns their timeline.
+async fn seal(node: &ServerOptions, shown: &Shown, password: Option<&str>) -> Result<TimelineId> {
     let admin = Admin::new(Arc::new(shown.past.options.clone()));
     admin.forget_term().await.map_err(hinted)?;
     if let Some(password) = password {
@@ -191,8 +247,7 @@ async fn seal(node: &ServerOptions, shown: &Shown, password: Option<&str>) -> Re
         let verifier = postgres_protocol::password::scram_sha_256(password.as_bytes());
         admin.set_superuser_password(&verifier).await.map_err(hinted)?;
     }
-    let timeline = replacement::seal(node).await.map_err(hinted)?;
-    replacement::install(node, timeline).map_err(hinted)
+    replacement::seal(node).await.map_err(hinted)
 }
 
 /// The changes that tell the new cluster where its database comes from.
@@ -205,22 +260,10 @@ fn origin(source: &Source, shown: &Shown) -> [Change; 2] {
     ]
 }
 
-/// A node that was made from an archive.
-struct Created {
-    config: Config,
-    cluster_id: String,
-    document: Document,
-    /// How the document differs from the former cluster's.
-    notes: Vec<String>,
-    /// Which quorum tables come back.
-    table_notes: Vec<String>,
-    has_password: bool,
-}
-
-impl Created {
-    fn report(&self, global: &Global, source: &Source, shown: &Shown) {
-        let Self { config, cluster_id, document, notes, .. } = self;
-        let (name, dir, former) = (config.file.name, &config.dir, source.archive.store.place(""));
+impl Restored {
+    fn report(&self, global: &Global, config: &Config, has_password: bool) {
+        let Self { document, notes, shown, former, .. } = self;
+        let (name, dir, cluster_id) = (config.file.name, &config.dir, self.authority.cluster_id());
         let archive = document.archive.to.as_ref().map(|to| format!("{to}/{cluster_id}"));
         if global.json {
             let restored = shown.json();
@@ -234,7 +277,7 @@ impl Created {
         let mut lines =
             vec![format!("created cluster {cluster_id} with node {name} in {}", dir.display())];
         lines.extend(notes.iter().chain(&self.table_notes).map(|note| format!("note: {note}")));
-        lines.push(match self.has_password {
+        lines.push(match has_password {
             true => format!("the superuser's password is in {}", config.password_file().display()),
             false => "all roles have their former passwords".to_owned(),
         });

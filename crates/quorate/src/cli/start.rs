@@ -9,8 +9,11 @@ use clap::builder::BoolishValueParser;
 use quorate_core::NodeId;
 use quorate_server::peers::{Options, Refused};
 
+use self::origin::{OriginArgs, origin};
 use super::Global;
 use super::api_client::Failure;
+
+mod origin;
 
 /// `quorate start`.
 #[derive(Debug, Clone, Args)]
@@ -29,10 +32,12 @@ pub struct StartArgs {
     /// File with the secret that all peers share: at least 32 random characters.
     #[arg(long, env = "QUORATE_SECRET_FILE", value_name = "FILE")]
     secret_file: PathBuf,
-    /// File with the first cluster document. An existing cluster keeps its own.
+    /// File with the first cluster document. An existing cluster keeps its own, and --follow and
+    /// --from-archive take the source's.
     #[arg(long, env = "QUORATE_DOCUMENT", value_name = "FILE")]
     document: Option<PathBuf>,
-    /// File with a new cluster's password for the superuser `postgres`. Default: a random password.
+    /// File with a new cluster's password for the superuser `postgres`. Default: a random password,
+    /// or with --from-archive the former one. A follower has its leader's.
     #[arg(long, env = "QUORATE_SUPERUSER_PASSWORD_FILE", value_name = "FILE")]
     superuser_password_file: Option<PathBuf>,
     /// Name of the node: lower-case letters, digits, '-', '_'. Default: the host's name.
@@ -70,16 +75,21 @@ pub struct StartArgs {
     /// Directory on a disk of its own for PostgreSQL's WAL. Default: within the data directory.
     #[arg(long, env = "QUORATE_WAL_DIR", value_name = "DIR")]
     wal_dir: Option<PathBuf>,
+    #[command(flatten, next_help_heading = "From an existing database")]
+    origin: OriginArgs,
 }
 
 /// `quorate start`.
 pub(crate) async fn start(global: &Global, args: StartArgs) -> Result<()> {
+    // A chart or a unit may name these files for every cluster.
+    let password_file = args.superuser_password_file.filter(|_| args.origin.follow.is_none());
+    let origin = origin(global, args.origin);
     let options = Options {
         dir: global.dir().to_owned(),
         peers: args.peers,
         secret_file: args.secret_file,
-        document: args.document,
-        superuser_password_file: args.superuser_password_file,
+        document: args.document.filter(|_| origin.is_none()),
+        superuser_password_file: password_file,
         name: args.name,
         advertise: args.advertise,
         zone: args.zone,
@@ -92,7 +102,7 @@ pub(crate) async fn start(global: &Global, args: StartArgs) -> Result<()> {
         postgres_bin: args.postgres_bin,
         wal_dir: args.wal_dir,
     };
-    let ended = Box::pin(quorate_server::start::start(&options)).await;
+    let ended = Box::pin(quorate_server::start::start(&options, origin)).await;
     ended.map_err(|error| match error.downcast() {
         Ok(Refused(why)) => Failure::Refused(why).into(),
         Err(error) => error,

@@ -174,7 +174,9 @@ pub(super) fn next_admit(&Name { name, kind, state, silence, in_raft }: &Name<'_
         ));
     }
     let authority = &state.authority;
-    if authority.writer == Some(name) || authority.phase != Phase::Serving {
+    let needs_election = authority.writer == Some(name) || authority.phase != Phase::Serving;
+    // A cluster that follows elects nobody, and its leader has every commit.
+    if needs_election && state.lead.source().is_none() {
         return Admit::Wait(format!(
             "the cluster must elect a writer without the former {name}: see `quorate status`"
         ));

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::decide::{Empty, Report, Reports, Step, next_step};
 use super::directory::Unfinished;
 use super::exchange::{self, Answer, Applicant, Ask, Question, Reply};
+use super::founding::Origin;
 use super::limits::{
     ANSWER_WAIT, JOIN_RETRY, NONCE_BYTES, PORT_RELEASE_LOOK, PORT_RELEASE_WAIT, QUESTIONS_MAX,
     REASON_LOGGED_EVERY, REPORT_WAIT, ROUND_PAUSE,
@@ -48,6 +49,7 @@ pub(super) async fn become_node(
     options: &Options,
     secret: &Secret,
     peers: BTreeSet<String>,
+    origin: Option<Origin<'_>>,
 ) -> Result<()> {
     let mut config = options.config()?;
     let name = config.file.name;
@@ -79,14 +81,18 @@ pub(super) async fn become_node(
                 let (document, password) = first?;
                 // From here on, this node must not report that it is empty.
                 link.shutdown().await;
-                let cluster = Unfinished::begin(&config)?.create(document, password).await?;
+                let unfinished = Unfinished::begin(&config).await?;
+                let cluster = match origin {
+                    Some(origin) => Box::pin(unfinished.create_from(origin, password)).await?,
+                    None => Box::pin(unfinished.create(document, password)).await?,
+                };
                 tracing::info!(%cluster, node = %name, "all peers are empty: created the cluster");
                 break;
             }
             Step::Join(members) => match apply(secret, &config, &me, &members).await? {
                 Ok((identity, forming)) => {
                     link.shutdown().await;
-                    Unfinished::begin(&config)?.finish(&identity, forming)?;
+                    Unfinished::begin(&config).await?.finish(&identity, forming)?;
                     tracing::info!(cluster = %identity.cluster_id, node = %name, "joined the cluster");
                     break;
                 }

@@ -372,6 +372,11 @@ impl Hosts {
         (0..3).map(|host| self.log(host).matches(text).count()).sum()
     }
 
+    /// Runs a command on a host. Returns its JSON.
+    pub(super) fn command(&self, host: usize, args: &[&str]) -> Result<Value> {
+        self.binary.json(&self.home(host).join("node"), args)
+    }
+
     pub(super) fn status(&self, host: usize) -> Result<Value> {
         Ok(serde_json::from_str(&get_within(self.web(host), "/api/status", limits::PAGE)?)?)
     }

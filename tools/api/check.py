@@ -27,6 +27,7 @@ HARMLESS = {
         "/api/token", "/api/alerts/silence", "/api/alerts/unsilence", "/api/slots/drop",
         "/api/slots/ack", "/api/validate", "/api/drill/canary", "/api/tables", "/api/tables/on",
         "/api/tables/off", "/api/tables/key/create", "/api/tables/key/revoke", "/api/upgrade/host",
+        "/api/upgrade/hosts",
         "/api/tables/default",
     ],
     "do nothing without an archive": [
@@ -50,6 +51,7 @@ HARMLESS = {
     ],
     "do nothing unless a cluster follows": [
         "/api/lead", "/api/lead/return", "/api/follow", "/api/follow/forget", "/api/follow/copy",
+        "/api/follow/remove",
     ],
     "do nothing without shards": [
         "/api/shards", "/api/shards/token", "/api/shards/remove", "/api/shards/leave",
@@ -99,6 +101,7 @@ NEVER_SUCCEED = [
     *HARMLESS["do nothing without an upgrade or a copy"],
     *HARMLESS["do nothing unless the cluster is a region"],
     "/api/lead/return", "/api/follow", "/api/follow/forget", "/api/follow/copy",
+    "/api/follow/remove",
     "/api/slots/lag", "/api/slots/drop", "/api/slots/ack", "/api/drill/abort", "/api/drill/fault",
     "/api/drill/stage",
 ]

@@ -36,7 +36,7 @@ const OWNERS: [(&str, &[&str]); 11] = [
     ("quorate-copy", &["server"]),
     ("quorate-server", &["quorate"]),
     ("quorate-shards", &["server"]),
-    ("quorate-streams", &["server"]),
+    ("quorate-streams", &["server", "upgrade"]),
     ("quorate-subscription", &["copy", "upgrade"]),
     ("quorate-upgrade", &["server"]),
 ];

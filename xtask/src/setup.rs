@@ -188,6 +188,11 @@ pub fn version_before(newer: u32) -> Result<Option<String>> {
     installed.filter(|_| debian_version(newer).is_none()).map(conda_version).transpose()
 }
 
+/// The programs of an older version from the same source as those of `newer`, for the same reason.
+pub fn version_that_fits(major: u32, newer: u32) -> Result<String> {
+    debian_version(newer).and(debian_version(major)).map_or_else(|| conda_version(major), Ok)
+}
+
 fn debian_version(major: u32) -> Option<String> {
     let bin = format!("/usr/lib/postgresql/{major}/bin");
     Path::new(&bin).join("initdb").exists().then_some(bin)

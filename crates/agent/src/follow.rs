@@ -5,8 +5,8 @@
 //!        └─▶ archive ───────────────▶ feed, while the link is down
 //! ```
 //!
-//! `watch` exchanges both clusters' records, so that each learns who leads. The decisions are in
-//! `quorate_core::follow`.
+//! `watch` exchanges a status with each other cluster, so that all learn who leads. `mirror` takes the
+//! leader's document, streams and slots. The decisions are in `quorate_core::follow`.
 
 pub mod archive;
 pub mod call;
@@ -18,8 +18,11 @@ pub(crate) mod give;
 mod knowledge;
 mod limits;
 pub mod login;
+pub mod mirror;
 mod notice;
 mod serve;
+mod slots;
+mod status;
 mod watch;
 
 use std::sync::Arc;
@@ -27,15 +30,15 @@ use std::sync::Arc;
 pub use copy::own_copy;
 pub(crate) use copy::{clone, copy_target};
 pub(crate) use feed::FromSource;
-pub use knowledge::{Following, TakeLead};
-pub use serve::serve;
+pub use knowledge::{Following, Services};
+pub use serve::{is_older, serve};
 pub use watch::look_now;
 
 use crate::node::Node;
 
 /// Starts the background tasks.
-pub fn start(node: &Arc<Node>, take_lead: TakeLead) {
-    let _ = node.following.take_lead.set(take_lead);
+pub fn start(node: &Arc<Node>) {
     quorate_tasks::spawn("follow-watch", watch::run(Arc::clone(node)));
     quorate_tasks::spawn("follow-notice", notice::run(Arc::clone(node)));
+    quorate_tasks::spawn("follow-mirror", mirror::run(Arc::clone(node)));
 }

@@ -352,7 +352,8 @@ impl Memory {
             reign: self.reign.as_ref().map(|r| &r.own),
             writer_open: word.is_some(),
             writer_serving: word.as_ref().is_some_and(|w| w.serving)
-                || node.following.source_serves(state),
+                || node.following.source_serves(state)
+                    && !node.with_view(quorate_core::follow::waits_to_copy),
             writer_waits: self.writer_waits.is_some_and(|at| clock::now().since(at) > REJOIN_WAIT),
             lease_clear: node.parts.health.lease_clear(term) && node.following.may_serve(state),
             upstream,

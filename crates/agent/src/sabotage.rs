@@ -44,6 +44,12 @@ pub fn carries(notes: &mut BTreeMap<String, CarryNote>, remembered: &mut BTreeMa
     }
 }
 
+/// Whether a stream leaves out an insert after a switch of versions. It does so once.
+pub fn drops_change() -> bool {
+    static IS_DONE: std::sync::atomic::AtomicBool = std::sync::atomic::AtomicBool::new(false);
+    is("switch-change") && !IS_DONE.swap(true, std::sync::atomic::Ordering::Relaxed)
+}
+
 /// Panics as soon as the node's directory has the file `kill-coordinator`.
 pub fn kill_coordinator(node: &crate::Node) {
     let is_asked = || node.parts.archive_env.with_file_name("kill-coordinator").exists();

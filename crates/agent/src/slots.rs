@@ -380,6 +380,7 @@ impl Looker {
             term,
             reigns: &state.authority.reigns,
             replaced: state.authority.replacement.map(|replacement| replacement.term),
+            inherited: state.authority.inherited.map(|wal| wal.term),
             specs,
             records: &state.slots,
             slots,

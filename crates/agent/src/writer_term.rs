@@ -312,7 +312,9 @@ async fn drain_for_follower(
     (term, timeline): (Term, TimelineId),
     over: &Over,
 ) -> Result<Lsn, String> {
-    let obstacles = give::obstacles(node).await;
+    let state = node.parts.consensus.state();
+    let follower = state.lead.partner().ok_or("no cluster follows this one")?;
+    let obstacles = give::obstacles(node, follower).await;
     if !obstacles.is_empty() {
         return Err(obstacles.join("; "));
     }
@@ -324,7 +326,7 @@ async fn drain_for_follower(
         }
         withhold_commits(node, over)
     };
-    give::last_wal(node, last_commit).await
+    give::last_wal(node, follower, last_commit).await
 }
 
 /// Lets no later commit return. The gate stops only clients: a subscription would go on, and confirm

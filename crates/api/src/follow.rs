@@ -21,6 +21,8 @@ endpoints! {
     Follow: Post "/api/follow", FollowRequest => Empty, example {};
     /// Remove the cluster that follows this one.
     ForgetFollower: Post "/api/follow/forget", () => Empty;
+    /// Remove one of several clusters that follow this one.
+    RemoveFollower: Post "/api/follow/remove", FollowerName => Empty, example {"cluster": "77aa10f2c3d4e5f6"};
 }
 
 endpoints! {
@@ -84,4 +86,12 @@ pub struct FollowRequest {
     pub server: Option<String>,
     /// The cluster's token for a follower, or the server's password.
     pub token: Option<String>,
+}
+
+/// One of a leader's followers.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct FollowerName {
+    /// Its ID.
+    pub cluster: String,
 }

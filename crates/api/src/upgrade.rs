@@ -25,6 +25,9 @@ endpoints! {
     /// List what this host lacks for an upgrade.
     CheckUpgradeHost: Post "/api/upgrade/host", HostNeeds => Vec<String>,
         example {"major": 18, "bytes": 1000, "libraries": [], "extensions": ["citext"]};
+    /// The same for all data nodes of this cluster, which follows the caller's.
+    CheckUpgradeHosts: Post "/api/upgrade/hosts", HostNeeds => Vec<String>,
+        example {"major": 18, "bytes": 1000, "libraries": [], "extensions": ["citext"]};
 }
 
 /// A new upgrade.
@@ -45,6 +48,9 @@ pub struct BeginUpgradeRequest {
     /// Do not run `pg_upgrade` on a copy of the schemas first.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_rehearsal: bool,
+    /// With `simple`: as in the step `switch`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_gaps: bool,
 }
 
 /// The next step of an upgrade.
@@ -56,6 +62,9 @@ pub struct UpgradeStepRequest {
     /// Switch even if standbys lack the other version's data.
     #[serde(default)]
     pub alone: bool,
+    /// Switch even if a stream or a slot cannot continue there. It ends with a gap.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_gaps: bool,
 }
 
 /// A step that an operator decides.

@@ -78,7 +78,7 @@ pub use quorate_core::backup::{History, RestorePoint};
 pub use quorate_wire::Retry;
 pub use readme::readme;
 pub use store::{Found, Store, Upload, end_probe, folders, open, probe};
-pub use succession::{outline, related};
+pub use succession::{outline, related, upgrades};
 pub use tip::settle;
 pub use unpack::{Unpack, room_to_unpack, unpack};
 pub use verify::{Verified, verify};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_core::backup::{ArchiveRecord, Outline};
-use quorate_core::state::cluster_of;
+use quorate_core::state::{cluster_of, is_of_upgrade};
 
 use crate::folder::readable;
 use crate::listing::json;
@@ -50,4 +50,18 @@ pub fn related(to: &str, first: &Outline, access: &Access) -> Result<Vec<Outline
             read => found.push(read?),
         }
     }
+}
+
+/// The folders that a folder's cluster has begun since by switches of its major version, oldest first.
+///
+/// # Errors
+/// As for [`outline`].
+pub fn upgrades(to: &str, folder: &str, access: &Access) -> Result<Vec<Outline>, Error> {
+    let is_candidate = |name: &str| name != folder && is_of_upgrade(name);
+    let names = open_folder(to, "", access)?.names("")?;
+    if !names.iter().filter_map(|name| name.strip_suffix('/')).any(is_candidate) {
+        return Ok(Vec::new());
+    }
+    let first = outline(to, folder, access)?;
+    Ok(first.upgrades(&related(to, &first, access)?).cloned().collect())
 }

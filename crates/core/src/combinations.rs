@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::drill::Drill;
 use crate::shards::preloads_citus;
+use crate::slots::SlotRecord;
 use crate::state::{Change, LeadChange, State};
 
 /// Something that a cluster has or does.
@@ -36,7 +37,7 @@ pub enum Use {
     Citus,
     /// A drill is running.
     Drill,
-    /// Another program's replication slot. Only PostgreSQL knows this and the next two.
+    /// A replication slot that is physical, or that nobody has adopted. Only PostgreSQL knows this and the next two.
     Slot,
     /// A user's subscription.
     Subscription,
@@ -121,16 +122,16 @@ pub struct Checked {
     pub notes: Vec<String>,
 }
 
-const FOLLOWER_VERSION: &str = "a follower cannot replay the WAL of another major version";
+const FOLLOWER_VERSION: &str = "after each switch of versions, a follower copies the data again";
 const FOLLOWER_REGION: &str = "a follower could not continue the exchange with other regions";
 const FOLLOWER_SHARDS: &str = "a follower could not take its leader's place among the groups";
 const LEAD_COPY: &str = "the lead cannot change until a copy is finished";
-const LEAD_SLOT: &str =
-    "the lead cannot change while a consumer needs a slot, because slots do not move with it";
+const LEAD_STREAM: &str = "the lead can change with a stream only from PostgreSQL 16 on";
+const ONLY_ADOPTED: &str = "only adopted logical slots can continue elsewhere";
 const UPGRADE_COPY: &str = "a copy cannot continue on another major version";
-const UPGRADE_STREAM: &str = "a stream cannot continue on another major version";
-const UPGRADE_REGION: &str = "pg_upgrade discards the commit times that regions need";
-const UPGRADE_CITUS: &str = "pg_upgrade would lose the metadata of Citus";
+const UPGRADE_REGION: &str = "a region can change its version only with --simple";
+const UPGRADE_STREAM: &str = "a switch of versions needs a stream's consumer connected and current";
+const UPGRADE_CITUS: &str = "with Citus, the version changes only with --simple, in each group, while applications are stopped";
 const COPY_REGION: &str = "the other regions would not obey a copy's switch";
 const COPY_SHARDS: &str = "a copy would miss the rows that are in shards";
 const STREAM_SHARDS: &str = "a stream would miss the changes that are in shards";
@@ -146,34 +147,32 @@ pub fn verdict(operation: Operation, existing: Use) -> Verdict {
     use Verdict::{Note, Refused, Works};
     match operation {
         Operation::Pair => match existing {
-            Upgrade => Refused(Cluster, FOLLOWER_VERSION),
+            Upgrade => Note(Active, FOLLOWER_VERSION),
             Region => Refused(Cluster, FOLLOWER_REGION),
             Shards => Refused(Cluster, FOLLOWER_SHARDS),
             Copy => Note(Cluster, LEAD_COPY),
-            Stream => Note(Active, LEAD_SLOT),
+            Stream => Note(Active, LEAD_STREAM),
             Follower | Citus | Drill | Slot | Subscription | Tablespace => Works,
         },
         Operation::ChangeLead => match existing {
-            Upgrade => Refused(Cluster, FOLLOWER_VERSION),
+            Upgrade => Refused(Cluster, "only the leader's nodes have the other version's data"),
             Region => Refused(Cluster, FOLLOWER_REGION),
             Shards => Refused(Cluster, FOLLOWER_SHARDS),
             Copy => Refused(Cluster, LEAD_COPY),
-            Stream => Refused(Active, LEAD_SLOT),
-            Slot => Refused(Cluster, LEAD_SLOT),
+            Slot => Refused(Cluster, ONLY_ADOPTED),
             Drill => Refused(Cluster, "a drill needs the cluster to lead"),
-            Follower | Citus | Subscription | Tablespace => Works,
+            Follower | Stream | Citus | Subscription | Tablespace => Works,
         },
         Operation::BeginUpgrade | Operation::SwitchVersion => match existing {
-            Follower => Refused(Cluster, FOLLOWER_VERSION),
+            Follower => Note(Cluster, FOLLOWER_VERSION),
             Copy => Refused(Cluster, UPGRADE_COPY),
-            Stream => Refused(Active, UPGRADE_STREAM),
-            Region => Refused(Cluster, UPGRADE_REGION),
-            Shards | Citus => Refused(Cluster, UPGRADE_CITUS),
+            Stream => Note(Active, UPGRADE_STREAM),
+            Region => Note(Cluster, UPGRADE_REGION),
+            Subscription => Note(Cluster, "a subscription pauses during a switch of versions"),
+            Shards | Citus => Note(Cluster, UPGRADE_CITUS),
             Drill => Refused(Cluster, "a drill needs the version with which it began"),
-            Slot => Refused(Cluster, "a slot cannot continue on another major version"),
-            Subscription => Refused(Cluster, "a subscription would lose its position"),
-            Tablespace => Works,
-            Upgrade => Works,
+            Slot => Refused(Cluster, ONLY_ADOPTED),
+            Upgrade | Tablespace => Works,
         },
         Operation::StartCopy => match existing {
             Upgrade => Refused(Cluster, UPGRADE_COPY),
@@ -183,21 +182,21 @@ pub fn verdict(operation: Operation, existing: Use) -> Verdict {
             Copy | Stream | Citus | Drill | Slot | Subscription | Tablespace => Works,
         },
         Operation::CreateStream => match existing {
-            Upgrade => Refused(Cluster, UPGRADE_STREAM),
+            Upgrade => Note(Active, UPGRADE_STREAM),
             Shards => Refused(SameDatabase, STREAM_SHARDS),
-            Follower => Note(Cluster, LEAD_SLOT),
+            Follower => Note(Cluster, LEAD_STREAM),
             Copy | Stream | Region | Citus | Drill | Slot | Subscription | Tablespace => Works,
         },
         Operation::BecomeRegion => match existing {
             Follower => Refused(Cluster, FOLLOWER_REGION),
-            Upgrade => Refused(Cluster, UPGRADE_REGION),
+            Upgrade => Refused(Cluster, "the other version would lack the region's objects"),
             Copy => Refused(SameDatabase, COPY_REGION),
             Shards => Refused(Cluster, REGION_SHARDS),
             Stream | Region | Citus | Drill | Slot | Subscription | Tablespace => Works,
         },
         Operation::BecomeGroup => match existing {
             Follower => Refused(Cluster, FOLLOWER_SHARDS),
-            Upgrade => Refused(Cluster, UPGRADE_CITUS),
+            Upgrade => Refused(Cluster, "the other version would lack the metadata of Citus"),
             Copy => Refused(SameDatabase, COPY_SHARDS),
             Stream => Refused(SameDatabase, STREAM_SHARDS),
             Region => Refused(Cluster, REGION_SHARDS),
@@ -302,13 +301,14 @@ pub fn in_use(state: &State) -> Vec<InUse> {
 }
 
 /// The same, and the slots, subscriptions and tablespaces that PostgreSQL reports. Those that belong
-/// to a stream, a copy or an upgrade count as that.
+/// to a stream, a copy or an upgrade count as that, and an adopted logical slot combines with everything.
 pub fn in_use_with(state: &State, reported: impl IntoIterator<Item = (Use, String)>) -> Vec<InUse> {
     let is_own = |kind, name: &str| {
         kind != Use::Tablespace
             && (name.starts_with(crate::upgrade::PREFIX)
                 || state.copies.values().any(|copy| name.starts_with(&copy.prefix()))
-                || state.streams.values().any(|stream| stream.has_slot() && stream.slot() == name))
+                || state.streams.values().any(|stream| stream.has_slot() && stream.slot() == name)
+                || kind == Use::Slot && state.slots.get(name).is_some_and(SlotRecord::is_whole))
     };
     let of_users = reported.into_iter().filter(|(kind, name)| !is_own(*kind, name));
     let of_users =
@@ -342,18 +342,24 @@ pub fn check_proposal(state: &State, change: &Change) -> Result<(), String> {
     check(operation, database, &in_use(state)).refusal()
 }
 
-/// The part of the table that `State::apply` enforces. `by_database` lifts the refusal of shards beside
-/// the streams and copies of other databases.
+/// The part of the table that `State::apply` enforces. `is_marked`: the change has a newer format, which
+/// lifts some of the refusals.
 pub(crate) fn check_replicated(
     state: &State,
     operation: Operation,
     database: Option<&str>,
-    by_database: bool,
+    is_marked: bool,
 ) -> Result<(), String> {
     let refusal = |existing: &InUse| {
         let (_, scope) = replicated(operation).iter().find(|(kind, _)| *kind == existing.kind)?;
-        let is_lifted = by_database && matches!(existing.kind, Use::Stream | Use::Copy);
-        let scope = if is_lifted { Scope::SameDatabase } else { *scope };
+        let scope = match (is_marked, operation, existing.kind) {
+            (true, Operation::BecomeGroup, Use::Stream | Use::Copy) => Scope::SameDatabase,
+            (true, Operation::Pair | Operation::CreateStream, Use::Upgrade) => return None,
+            (true, Operation::SwitchVersion, Use::Follower | Use::Region | Use::Citus) => {
+                return None;
+            }
+            _ => *scope,
+        };
         let why = match verdict(operation, existing.kind) {
             Verdict::Refused(_, why) => why,
             Verdict::Works | Verdict::Note(..) => "an older Quorate has proposed this change",
@@ -368,7 +374,7 @@ pub(crate) fn check_replicated(
 fn operation_of<'a>(state: &State, change: &'a Change) -> Option<(Operation, Option<&'a str>)> {
     Some(match change {
         Change::Lead { change } => match **change {
-            LeadChange::Pair { .. } => (Operation::Pair, None),
+            LeadChange::Pair { .. } | LeadChange::Add { .. } => (Operation::Pair, None),
             LeadChange::Plan { .. } => (Operation::ChangeLead, None),
             _ => return None,
         },
@@ -453,7 +459,6 @@ impl InUse {
 
     fn remedy(&self, operation: Operation) -> String {
         let name = &self.name;
-        let upgrades = matches!(operation, Operation::BeginUpgrade | Operation::SwitchVersion);
         let restores = operation == Operation::RestoreInPlace;
         let remedy = match self.kind {
             Use::Follower => "run `quorate follow --forget` in the cluster that leads".to_owned(),
@@ -461,16 +466,14 @@ impl InUse {
             Use::Copy => format!("run `quorate copy finish {name}`"),
             Use::Stream => format!("run `quorate stream drop {name}`"),
             Use::Region if restores => return "use --into".to_owned(),
-            Use::Region if upgrades => "join a new cluster as a region instead".to_owned(),
-            Use::Shards | Use::Citus if upgrades => {
-                "move the data to new clusters with pg_dump".to_owned()
-            }
             Use::Region if operation == Operation::Pair => "add another region instead".to_owned(),
             Use::Region | Use::Shards | Use::Citus => {
                 "see docs/reference/combinations.md".to_owned()
             }
             Use::Drill => "wait for its end, or run `quorate drill abort`".to_owned(),
-            Use::Slot => format!("let its consumer catch up, then run `quorate slots drop {name}`"),
+            Use::Slot => format!(
+                "run `quorate slots adopt {name}` if it is a logical one, or else `quorate slots drop {name}`"
+            ),
             Use::Subscription => "drop it, and create it again afterwards".to_owned(),
             Use::Tablespace => {
                 "move its objects to pg_default and drop it, or use `quorate copy`".to_owned()

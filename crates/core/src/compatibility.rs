@@ -22,13 +22,19 @@ use crate::NodeId;
 use crate::alert::Rule;
 use crate::document::Document;
 use crate::drill::Drill;
+use crate::slots::GapCause;
 use crate::state::{Change, LeadChange, Source, State};
 use crate::status::NodeStatus;
 use crate::streams::Stream;
 use crate::tables::TablesChange;
+use crate::upgrade::Upgrade;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 15;
+pub const FORMAT: u32 = 16;
+
+/// The first format whose followers mirror their leader's records, and whose upgrades take slots,
+/// subscriptions, followers and regions along.
+pub const TOGETHER_FORMAT: u32 = 16;
 
 /// The first format whose streams have webhooks with headers, and whose writers add tables to them.
 pub const STREAM_EDITS_FORMAT: u32 = 13;
@@ -247,6 +253,33 @@ pub const FEATURES: &[Feature] = &[
         },
     },
     Feature {
+        format: TOGETHER_FORMAT,
+        name: "a leader's settings and streams in its follower, and several followers",
+        is_used: |change| match change {
+            Change::Adopt { state } => state.lead.is_extended(),
+            Change::Lead { change } => matches!(
+                **change,
+                LeadChange::Add { .. }
+                    | LeadChange::Remove { .. }
+                    | LeadChange::Mirror(_)
+                    | LeadChange::SettleVersion { .. }
+                    | LeadChange::Plan { to: Some(_), .. }
+            ),
+            _ => false,
+        },
+    },
+    Feature {
+        format: TOGETHER_FORMAT,
+        name: "an upgrade with slots, subscriptions, followers or regions",
+        is_used: |change| match change {
+            Change::Adopt { state } => has_taken_slots_along(state),
+            Change::PutUpgrade { upgrade: Some(upgrade), .. } => upgrade.is_extended(),
+            Change::SwitchVersion { switch } => switch.consumers.is_some(),
+            Change::Stream { change } => change.in_upgrade,
+            _ => false,
+        },
+    },
+    Feature {
         format: 6,
         name: "the consistency level `fresh`",
         is_used: |change| documents(change).iter().any(|d| d.gateway.uses_fresh()),
@@ -275,6 +308,13 @@ fn rules(change: &Change) -> Vec<Rule> {
 
 fn upgrades_or_copies(state: &State) -> bool {
     state.upgrade.is_some() || state.authority.version.is_some() || !state.copies.is_empty()
+}
+
+fn has_taken_slots_along(state: &State) -> bool {
+    let mut gaps = state.slots.values().filter_map(|record| record.gap.as_ref());
+    state.upgrade.as_ref().is_some_and(Upgrade::is_extended)
+        || state.streams.values().any(|stream| !stream.breaks.is_empty())
+        || gaps.any(|gap| gap.cause == GapCause::Upgrade)
 }
 
 /// The drills that a change names.
@@ -342,6 +382,8 @@ pub fn in_use(state: &State) -> u32 {
     let least = if state.shards.is_some() { SHARDS_FORMAT } else { least };
     let has_headers = state.streams.values().any(Stream::has_headers);
     let least = if has_headers { STREAM_EDITS_FORMAT } else { least };
+    let is_together = state.lead.is_extended() || has_taken_slots_along(state);
+    let least = if is_together { TOGETHER_FORMAT } else { least };
     needed(&change, FEATURES).map_or(1, |feature| feature.format).max(least)
 }
 
@@ -523,7 +565,13 @@ mod tests {
         assert_eq!(serde_json::json!(stream.webhook), old["webhook"]);
         let format = |stream: &Stream| {
             let (stream, term, because) = (stream.clone(), Default::default(), Because::default());
-            let change = crate::streams::StreamChange { term, stream, removes: false, because };
+            let change = crate::streams::StreamChange {
+                term,
+                stream,
+                removes: false,
+                in_upgrade: false,
+                because,
+            };
             needed(&Change::Stream { change: Box::new(change) }, FEATURES).map(|it| it.format)
         };
         assert_eq!(format(&stream), Some(10));

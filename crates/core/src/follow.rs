@@ -12,6 +12,7 @@ pub use status::{FollowStatus, Way};
 
 use crate::coordinator::ClusterView;
 use crate::role::Role;
+use crate::status::Doing;
 use crate::{NodeId, observed, upstream};
 
 /// The rule ID of a node that gets its WAL from an archive, and so cannot stream it to others.
@@ -32,4 +33,18 @@ pub fn head(view: &ClusterView<'_>) -> Option<NodeId> {
         });
         streams && observed::is_heard(view, *node) && document.node(*node).role == Role::Ha
     })
+}
+
+/// Whether this node must wait before it copies the leader's new major version. One node at a time
+/// gives the cluster its first copy soonest.
+pub fn waits_to_copy(view: &ClusterView<'_>) -> bool {
+    let authority = &view.state.authority;
+    let is_busy = |node: NodeId| {
+        let status = view.status(node).filter(|_| observed::is_heard(view, node));
+        status.is_some_and(|it| {
+            it.term < authority.term || it.doing == Doing::Cloning || it.because.rule == "R23"
+        })
+    };
+    authority.is_switching_version()
+        && view.state.data_nodes().take_while(|node| *node < view.me).any(is_busy)
 }

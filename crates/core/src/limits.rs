@@ -395,3 +395,13 @@ pub const HANDOVER_LAG: u64 = 16 * 1024 * 1024;
 pub const FOLLOWER_LATE_MS: u64 = 2 * HEAD_EVERY_MS;
 /// Most positions of the leader that a follower remembers for its replication lag.
 pub const LEADER_ENDS_MAX: usize = 1024;
+/// Followers with a link. Each node asks each other cluster for its status four times a second.
+pub const FOLLOWERS_MAX: usize = 4;
+/// Generations of streams that a forced change of the lead skips: more than the former leader can
+/// have used unseen.
+pub const FORCED_LEAD_GENERATIONS: u64 = 1_000_000;
+/// Positions that a stream skips at a forced change of the lead, for each timeline so far. The former
+/// leader may have given out any of them.
+pub const FORCED_LEAD_BYTES: u64 = 1 << 36;
+/// Forced changes of the lead that one generation of a stream survives.
+pub const STREAM_BREAKS_MAX: usize = 8;

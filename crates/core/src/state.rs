@@ -5,8 +5,11 @@ mod copies;
 mod documents;
 mod drills;
 mod epoch;
+pub mod follower_document;
 mod lead;
 mod members;
+mod mirror;
+mod partners;
 mod shards;
 mod slots;
 mod source;
@@ -17,8 +20,11 @@ mod validations;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-pub use archive::{ArchiveChange, ArchiveState, Left, Moved, cluster_of, folder_name};
+pub use archive::{
+    ArchiveChange, ArchiveState, Left, Moved, cluster_of, folder_name, is_of_upgrade,
+};
 pub use lead::{Claim, Handover, Lead, LeadChange, Stance, follower_token};
+pub use mirror::{FormerVersion, Mirror, Mirrored, Records};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use source::{Folder, Partner, Places, Source};

@@ -3,6 +3,9 @@
 //! A stream lives in generations. Each has one slot, from its creation to a gap or a reset. Resume
 //! tokens name their generation, so no consumer continues across a gap unnoticed.
 
+mod breaks;
+
+pub use breaks::{Breaks, Unplaced};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +25,7 @@ pub struct Stream {
     pub name: String,
     /// The number of the event that changed this record last. Zero in a proposal: a new stream.
     pub revision: u64,
-    /// The number of the event that began this generation. Zero in a proposal: begin one.
+    /// Above that of all earlier generations, also in other clusters. Zero in a proposal: begin one.
     pub generation: u64,
     /// A random number that tells its resume tokens from those of other streams.
     pub id: u32,
@@ -44,6 +47,9 @@ pub struct Stream {
     pub webhook: Option<Webhook>,
     /// The progress of this generation.
     pub stage: Stage,
+    /// Where this generation's positions part from those of the WAL.
+    #[serde(default, skip_serializing_if = "Breaks::is_empty")]
+    pub breaks: Breaks,
 }
 
 /// A table of a stream. The stream follows the name, also to a new table.
@@ -123,6 +129,9 @@ pub struct StreamChange {
     pub stream: Stream,
     /// Remove the record instead.
     pub removes: bool,
+    /// Whether a new generation may begin during a major upgrade.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_upgrade: bool,
     /// The event.
     pub because: Because,
 }

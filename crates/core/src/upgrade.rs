@@ -14,7 +14,7 @@
 //!
 //! After a change of writer, the new writer's node becomes the head, and begins the stream anew.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -72,6 +72,10 @@ pub struct Upgrade {
     pub failure: Option<String>,
     /// Whether the writer is removing the upgrade's objects.
     pub is_ending: bool,
+    /// The users' subscriptions that a switch has disabled, each with its database. The writer enables
+    /// them when no switch is under way.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub paused: BTreeSet<(String, String)>,
 }
 
 /// An operator's request for a switch.
@@ -81,6 +85,10 @@ pub struct SwitchRequest {
     pub term: Term,
     /// Whether to switch before the standbys have their spares.
     pub alone: bool,
+    /// Whether a slot that cannot continue on the other version ends with a gap, instead of preventing
+    /// the switch.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accepts_gaps: bool,
 }
 
 /// The facts with which the head ends its term.
@@ -96,6 +104,20 @@ pub struct Switch {
     pub catalogs: Fingerprints,
     /// Random digits for the archive's next folder.
     pub folder_suffix: String,
+    /// Set if the cluster has slots, followers or regions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consumers: Option<Consumers>,
+}
+
+/// How the consumers of slots continue after a switch.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Consumers {
+    /// They have confirmed this position of the former version, after which it has no change.
+    pub confirmed: Lsn,
+    /// They have seen no position beyond this one.
+    pub end: Lsn,
+    /// Where each slot begins on the other version. All other slots have a gap.
+    pub slots: BTreeMap<String, Lsn>,
 }
 
 impl Upgrade {
@@ -117,7 +139,13 @@ impl Upgrade {
             refusal: None,
             failure: None,
             is_ending: false,
+            paused: BTreeSet::new(),
         }
+    }
+
+    /// Whether it has what release 0.3.0 lacks.
+    pub fn is_extended(&self) -> bool {
+        !self.paused.is_empty() || self.request.is_some_and(|it| it.accepts_gaps)
     }
 
     /// Whether the new version serves.
@@ -182,6 +210,7 @@ impl Authority {
         (self.phase, self.preferred, self.planned) = (Phase::Electing, Some(head), false);
         // Every candidate has all commits, whatever the former version's WAL was.
         (self.last_seen, self.allow_loss, self.replacement) = (Some(Lsn(0)), None, None);
+        self.inherited = None;
     }
 
     /// Whether a switch of versions began the present term.

@@ -32,6 +32,8 @@ pub struct ControlData {
     pub wal_log_hints: bool,
     /// Bytes of one WAL segment.
     pub segment_bytes: u64,
+    /// The first transaction whose commit time is known, if `track_commit_timestamp` is on.
+    pub oldest_commit_time: Option<u32>,
     /// The writer's values of parameters for which a standby needs at least the same value.
     pub least: BTreeMap<&'static str, u64>,
 }
@@ -165,6 +167,9 @@ fn parse(text: &str) -> Result<ControlData, Error> {
         checksum_version: field(text, "Data page checksum version")?,
         wal_log_hints: field::<String>(text, "wal_log_hints setting")? == "on",
         segment_bytes: field(text, "Bytes per WAL segment")?,
+        oldest_commit_time: field(text, "Latest checkpoint's oldestCommitTsXid")
+            .ok()
+            .filter(|id| *id != 0),
         least: LEAST.into_iter().filter_map(|name| Some((name, setting(text, name)?))).collect(),
     })
 }

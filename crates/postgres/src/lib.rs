@@ -15,6 +15,7 @@ pub mod replacement;
 pub mod spare;
 pub mod version_check;
 
+mod after_upgrade;
 mod error;
 mod install;
 mod options;

@@ -523,6 +523,10 @@ fn spawn(options: &ServerOptions, how: Start) -> Result<Child, Error> {
         Start::Spare(upstream) => {
             let apart = crate::spare::APART.into_iter().chain(crate::SPARE_MEMORY);
             fixed.extend(apart.map(|(name, value)| (name, value.to_owned())));
+            if upstream.is_some() {
+                // After its promotion, a copy would read from the publishers of the users' subscriptions.
+                fixed.push(("max_logical_replication_workers", "0".to_owned()));
+            }
             fixed.push(("primary_conninfo", upstream.unwrap_or_default()));
         }
     }

@@ -238,6 +238,7 @@ pub async fn upgrade(
         };
         return Err(Error::Past { reason, hint });
     }
+    crate::after_upgrade::complete((old, new), &control).await?;
     // `pg_upgrade` has put the new version's folders into the directories of the copy.
     places::park(new).await?;
     discard(old).await?;

@@ -10,7 +10,7 @@ pub(crate) mod cluster;
 mod documents;
 pub(crate) mod drills;
 mod scrape;
-mod settings;
+pub(crate) mod settings;
 mod validation;
 
 use axum::Router;

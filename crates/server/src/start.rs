@@ -105,6 +105,7 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     if let Ok(logins) = api.subsystem::<crate::subsystems::logins::Logins>() {
         logins.watch(tls_findings, Arc::clone(&world.directories));
     }
+    crate::subsystems::serve_partners(&api);
     let api = routes::router(api, crate::subsystems::routes(), page);
     let cancel = gateway.cancel_client();
     let sessions = Arc::new(Sessions::new(world, SESSIONS_MAX, cancel));

@@ -22,7 +22,7 @@ use quorate_agent::subscriptions::Subscriptions;
 use quorate_gateway::TlsSource;
 
 use crate::config::Config;
-use crate::context::{Routes, Subsystem, Subsystems};
+use crate::context::{Api, Routes, Subsystem, Subsystems};
 
 /// Pause between two collections of the subsystems' findings.
 const FINDINGS_EVERY: Duration = Duration::from_millis(500);
@@ -67,6 +67,14 @@ fn entry<S: Subsystem>(new: fn(&Arc<Node>, &Config, &Arc<TlsSource>) -> S) -> En
 /// The routes of all subsystems.
 pub(crate) fn routes() -> Routes {
     all().into_iter().map(|entry| entry.routes).fold(Routes::default(), Routes::merge)
+}
+
+/// Lets the clusters that lead or follow this one read its streams, and ask about its hosts.
+pub(crate) fn serve_partners(api: &Api) {
+    follow::services::offer(
+        api,
+        streams::routes_of_partners().merge(upgrade::routes_of_partners()),
+    );
 }
 
 /// Starts all subsystems, and passes their findings to this node's heartbeats.

@@ -194,6 +194,13 @@ impl Changes {
 
     fn row(&mut self, op: Op, table: u32, [key, old, mut new]: [Option<Row<'_>>; 3]) {
         self.root = None;
+        #[cfg(feature = "sabotage")]
+        if op == Op::Insert
+            && !self.feed.stream.breaks.is_empty()
+            && quorate_agent::sabotage::drops_change()
+        {
+            return;
+        }
         let Some(shape) = self.shapes.get(&table) else { return };
         if let (Some(new), Some(old)) = (&mut new, old.as_ref().or(key.as_ref())) {
             for (new, old) in new.iter_mut().zip(old) {

@@ -6,7 +6,7 @@ use std::io::Write;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use quorate_core::Lsn;
-use quorate_core::streams::{Format, Stream};
+use quorate_core::streams::{Breaks, Format, Stream};
 use quorate_logical::pgoutput::{Begin, Value};
 use serde_json::json;
 
@@ -40,6 +40,8 @@ pub(crate) struct Events {
     /// The wall clock in milliseconds, for Debezium's `ts_ms`.
     pub(crate) now: u64,
     format: Format,
+    /// Every position in an event passes through these.
+    breaks: Breaks,
     /// The fields of Debezium's `source` that never change.
     origin: String,
     /// The fields that all events of the transaction or snapshot share, in both formats.
@@ -60,6 +62,7 @@ impl Events {
             out: Vec::new(),
             now: 0,
             format,
+            breaks: stream.breaks.clone(),
             origin: format!(r#""connector":"postgresql","name":{name},"db":{database}"#),
             shared: Vec::new(),
             source: String::new(),
@@ -85,11 +88,13 @@ impl Events {
         self.schemas.retain(|index, _| tables.iter().all(|(it, _)| it != index));
         let labels: Vec<_> = tables.iter().map(|(_, label)| label).collect();
         self.note("snapshot", &json!({ "tables": labels }));
+        let at = self.breaks.show(at);
         self.source =
             format!(r#""snapshot":"true","txId":null,"lsn":{},"ts_ms":{}"#, at.0, self.now);
     }
 
-    pub(crate) fn begin(&mut self, Begin { commit: Lsn(lsn), at, id }: Begin) {
+    pub(crate) fn begin(&mut self, Begin { commit, at, id }: Begin) {
+        let Lsn(lsn) = self.breaks.show(commit);
         let time = jiff::Timestamp::from_microsecond(at).unwrap_or_default();
         let (high, low) = (lsn >> 32, lsn as u32);
         let _infallible = write!(
@@ -136,6 +141,7 @@ impl Events {
         };
         self.put(&[&format!(r#","prefix":{},"{field}":{content}"#, json!(prefix))]);
         if self.shared.is_empty() {
+            let end = self.breaks.show(end);
             // The next commit may begin at this position, but counts from 1.
             self.put(&[&format!(r#","lsn":"{end}","seq":0"#)]);
         }
@@ -223,6 +229,7 @@ impl Events {
     }
 
     fn close_with(&mut self, token: Token) {
+        let token = Token { position: self.breaks.show(token.position), ..token };
         let _infallible = writeln!(self.out, r#","resume":"{token}"}}"#);
     }
 

@@ -7,7 +7,7 @@ use std::time::Instant;
 use quorate_agent::{Database, Node};
 use quorate_core::slots::Slot;
 use quorate_core::state::{Change, State};
-use quorate_core::streams::{Gap, Stage, Stream, StreamChange};
+use quorate_core::streams::{Gap, Stage, Stream, StreamChange, Unplaced};
 use quorate_core::{Because, Lsn, Term};
 use quorate_logical::Connection;
 use quorate_sql::{Server, Session};
@@ -18,6 +18,9 @@ use crate::Error;
 use crate::catalog::Catalog;
 use crate::limits::{LOCK_WAIT_MS, OPEN_WAIT};
 use crate::token::{Tables, Token};
+
+/// Why a consumer cannot continue after a forced change of the lead.
+const AHEAD: &str = "its consumer has read commits that a forced change of the lead has lost";
 
 /// Settings of replication connections, which override those of the database.
 const SETTINGS: [(&str, &str); 11] = [
@@ -83,7 +86,8 @@ pub async fn put(
     event: &str,
 ) -> Result<(), Error> {
     let because = Because::new("op-stream", format!("stream {} {event}", stream.name));
-    let change = Box::new(StreamChange { term, stream, removes, because });
+    let in_upgrade = stream.generation == 0 && node.parts.consensus.state().upgrade.is_some();
+    let change = Box::new(StreamChange { term, stream, removes, in_upgrade, because });
     Box::pin(node.commit(Change::Stream { change })).await.map_err(Error::Unavailable)
 }
 
@@ -219,7 +223,18 @@ impl Feed {
 
     /// Reads a consumer's token.
     pub(crate) async fn token(&self, text: &str) -> Result<Token, Error> {
-        let token = Token::parse(text, self.stream.id, self.stream.generation)?;
+        let shown = Token::parse(text, self.stream.id, self.stream.generation)?;
+        let token = match self.stream.breaks.place(shown.position) {
+            Ok(position) => Token { position, ..shown },
+            Err(Unplaced::Lost(after)) if self.board().confirmed <= after => {
+                return Err(self.end_with_gap(AHEAD.to_owned()).await?);
+            }
+            Err(Unplaced::Lost(_)) => return Err(Error::Expired(AHEAD.to_owned())),
+            Err(Unplaced::OtherVersion) => {
+                let why = "a consumer confirmed later changes before the major version changed";
+                return Err(Error::Expired(why.to_owned()));
+            }
+        };
         if token.position <= self.released() || token.position <= self.flushed().await? {
             return Ok(token);
         }

@@ -173,6 +173,12 @@ fn reason(feed: &Feed, state: &State, cause: GapCause) -> &'static str {
     match cause {
         GapCause::Budget => "it exceeded its WAL budget, so Quorate dropped its slot",
         GapCause::Person => "an operator dropped its slot",
+        GapCause::Upgrade => {
+            "it could not continue on another major version, as an operator accepted"
+        }
+        GapCause::ForcedLead => {
+            "a forced change of the lead has lost commits that its consumer had read"
+        }
         _ if state.authority.replacement.is_some_and(|it| it.term == feed.term) => {
             "a restore replaced the cluster's data"
         }

@@ -25,6 +25,7 @@ mod feed;
 mod keeper;
 mod layout;
 pub mod limits;
+mod other_version;
 mod outlet;
 pub mod parked;
 mod pump;
@@ -36,5 +37,6 @@ mod token;
 
 pub use error::Error;
 pub use feed::{Feed, put};
+pub use other_version::carry_over;
 pub use reader::Reading;
 pub use registry::Feeds;

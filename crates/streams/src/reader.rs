@@ -121,14 +121,22 @@ async fn start(feed: &Feed, after: Option<&str>) -> Result<(Token, bool), Error>
     let position = feed.raise_confirmed(slot.max(loaded.unwrap_or_default()));
     let confirmed =
         Token { stream: record.id, generation: record.generation, position, stale: Tables::NONE };
+    let has_position =
+        after.map_or(!record.has_snapshots, |it| it == CONFIRMED && loaded.is_some());
+    if has_position && record.breaks.has_loss_after(position) {
+        let why = "a forced change of the lead has lost commits, and only a resume token could show \
+                   that its consumer has read none of them";
+        return Err(feed.end_with_gap(why.to_owned()).await?);
+    }
     match after {
         None => Ok((confirmed, record.has_snapshots)),
         Some(CONFIRMED) => Ok((confirmed, loaded.is_none())),
         Some(text) => match feed.token(text).await? {
             token if token.position >= position => Ok((token, false)),
             token => Err(Error::Expired(format!(
-                "it is at {}, but a consumer has confirmed the changes up to {position}",
-                token.position
+                "it is at {}, but a consumer has confirmed the changes up to {}",
+                record.breaks.show(token.position),
+                record.breaks.show(position)
             ))),
         },
     }

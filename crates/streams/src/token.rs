@@ -1,5 +1,6 @@
 //! Resume tokens. They name no node and no timeline: a generation ends as soon as a change of writer
-//! may have lost WAL that a consumer has read. This module is pure.
+//! may have lost WAL that a consumer has read. Their text has the position that the stream's
+//! [breaks](quorate_core::streams::Breaks) show. This module is pure.
 
 use std::fmt;
 

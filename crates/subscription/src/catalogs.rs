@@ -29,15 +29,21 @@ const DEFINITIONS: &str = "
         UNION ALL SELECT (extname, extversion)::text FROM pg_extension)
     SELECT coalesce(sum(hashtextextended(part COLLATE \"C\", 0)), 0)::text FROM parts";
 
+/// A membership that was revoked and granted again has a new OID, and the same effect.
+const MEMBERSHIP: &str = "(to_jsonb(m) - 'oid')";
+
 /// Passwords are carried at the switch. Quorate keeps its own role's rights, and gives a subscription's
 /// owner a setting.
-const ROLES: &str = "
-    SELECT sum(hashtextextended(part COLLATE \"C\", 0))::text FROM (
-        SELECT r::text FROM pg_roles r WHERE rolname <> 'quorate'
-        UNION ALL SELECT m::text FROM pg_auth_members m WHERE member::regrole::text <> 'quorate'
-        UNION ALL SELECT s::text FROM pg_db_role_setting s
-            WHERE (pg_get_userbyid(setrole), setconfig) <> (current_user, '{transaction_timeout=0}') OR setdatabase = 0
-        UNION ALL SELECT p::text FROM pg_parameter_acl p) parts (part)";
+fn roles(membership: &str) -> String {
+    format!(
+        "SELECT sum(hashtextextended(part COLLATE \"C\", 0))::text FROM (
+            SELECT r::text FROM pg_roles r WHERE rolname <> 'quorate'
+            UNION ALL SELECT {membership}::text FROM pg_auth_members m WHERE member::regrole::text <> 'quorate'
+            UNION ALL SELECT s::text FROM pg_db_role_setting s
+                WHERE (pg_get_userbyid(setrole), setconfig) <> (current_user, '{{transaction_timeout=0}}') OR setdatabase = 0
+            UNION ALL SELECT p::text FROM pg_parameter_acl p) parts (part)"
+    )
+}
 
 const DATABASES: &str = "
     SELECT sum(hashtextextended((oid, datname, datdba, datacl, datallowconn, datconnlimit)::text COLLATE \"C\", 0))::text
@@ -68,14 +74,23 @@ pub async fn of_database(db: &Session) -> Result<Fingerprints, Error> {
 /// # Errors
 /// Any [`Error`].
 pub async fn of_server(db: &Session) -> Result<Fingerprints, Error> {
+    let roles = roles(MEMBERSHIP);
     db.value(
         &format!(
-            "json_build_object('a role or its settings', ({ROLES}), 'a database', ({DATABASES}), \
-             'a tablespace', ({TABLESPACES}))"
+            "json_build_object('a role, its memberships or its settings', ({roles}), \
+             'a database', ({DATABASES}), 'a tablespace', ({TABLESPACES}))"
         ),
         &[],
     )
     .await
+}
+
+/// The hash of the roles as release 0.3.0 records it, for an upgrade that it has begun.
+///
+/// # Errors
+/// Any [`Error`].
+pub async fn of_roles_with_oids(db: &Session) -> Result<Fingerprints, Error> {
+    db.value(&format!("json_build_object('a role or its settings', ({}))", roles("m")), &[]).await
 }
 
 /// Whether a database has large objects.

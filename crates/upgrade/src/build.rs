@@ -17,13 +17,16 @@ use tokio::time::sleep;
 
 use crate::context::Context;
 use crate::limits::{CALM_POLL, SPARE_REPLAY_WAIT};
-use crate::{hold, pairs};
+use crate::{citus, hold, pairs};
 
 /// `pg_upgrade` needs the same first superuser.
 const SUPERUSER: &str = "SELECT rolname FROM pg_roles WHERE oid = 10";
 
 /// The copy would replay a new tablespace into the writer's own directory. The lock blocks no reader.
 const LOCK_TABLESPACES: &str = "BEGIN; LOCK TABLE pg_tablespace IN SHARE MODE";
+
+const PREPARED: &str = "pg_upgrade cannot keep prepared transactions: stop the applications, wait \
+                        until pg_prepared_xacts is empty, and try again";
 
 /// Builds the spare anew, and records it. A simple upgrade holds clients from `pg_upgrade` on.
 pub(crate) async fn build(context: &Context<'_>, term: Term) -> Result<(), Error> {
@@ -60,6 +63,7 @@ pub(crate) async fn build(context: &Context<'_>, term: Term) -> Result<(), Error
         pairs::connect(context, Has::UpTo(end)).await?;
     }
     spare::analyze(&new.options, &superuser).await.map_err(failed)?;
+    citus::restore(&new.server).await?;
     let id = new.admin.probe().await.map_err(failed)?.system_id;
     let text =
         format!("{} has converted a copy of the data to {}", context.upgrade.head, new.server.name);
@@ -106,12 +110,17 @@ async fn copy(
     if context.upgrade.is_simple {
         replay(writer, old).await?;
         hold::begin(context, writer, term).await?;
+        if writer.value("EXISTS (SELECT FROM pg_prepared_xacts)", &[]).await? {
+            return Err(Error::Refused(PREPARED.to_owned()));
+        }
         replay(writer, old).await?;
     }
     let timeline = TimelineId(context.node.parts.consensus.state().authority.timeline_max.0 + 1);
     let promoted = old.admin.promote(timeline, SPARE_REPLAY_WAIT).await.map_err(failed)?;
     lock.batch("COMMIT").await?;
     old.prepare_for_pg_upgrade().await?;
+    citus::save(&old.server).await?;
+    crate::subscriptions::disable_in_copy(&old.server).await?;
     old.admin.checkpoint().await.map_err(failed)?;
     old.process.stop(Mode::Fast).await;
     Ok(promoted.fork_lsn)

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_agent::database::Database;
+use quorate_agent::follow::is_older;
 use quorate_agent::node::Node;
 use quorate_agent::progress::failed;
 use quorate_api::upgrade::{BeginUpgradeRequest, HostNeeds};
@@ -17,6 +18,7 @@ use quorate_subscription::{Table, applicable, catalogs};
 
 use crate::limits::UPGRADE_STREAMS_MAX;
 use crate::pairs::databases;
+use crate::{citus, consumers, subscriptions};
 
 /// The uses that only PostgreSQL knows.
 const USES: [(Use, &str); 3] = [
@@ -35,12 +37,12 @@ const OF_SERVER: &str = "
     UNION ALL SELECT format('pg_upgrade must log in as role %1$I: run ALTER ROLE %1$I LOGIN', rolname)
     FROM pg_roles WHERE oid = 10 AND NOT rolcanlogin";
 
-/// The columns whose types match `$1`.
+/// The columns whose types match `$1`. `pg_upgrade` skips `pg_catalog`, where Citus has such columns.
 const COLUMNS: &str = "
     SELECT format('column %s.%I has the type %s', attrelid::regclass, attname, atttypid::regtype)
     FROM pg_attribute JOIN pg_class c ON c.oid = attrelid JOIN pg_type t ON t.oid = atttypid
     WHERE attrelid >= 16384 AND relkind IN ('r', 'm') AND relpersistence <> 't' AND attnum > 0 AND t.oid < 16384
-        AND typname ~ ('^_?(' || $1 || ')$')";
+        AND relnamespace <> 'pg_catalog'::regnamespace AND typname ~ ('^_?(' || $1 || ')$')";
 
 const RELATIONS: &str = "
     SELECT string_agg(oid::regclass::text, ', ') FROM pg_class WHERE concat(relkind, relpersistence) = $1";
@@ -71,6 +73,19 @@ pub async fn on_writer(
     } else {
         found.notes.extend(jobs)
     }
+    let state = node.parts.consensus.state();
+    needs.libraries.extend(consumers::plugins(&state, &admin).await?);
+    let of_consumers = consumers::obstacles(&state, &admin).await?;
+    if ask.simple && !ask.accept_gaps {
+        found.obstacles.extend(of_consumers);
+    } else {
+        found.notes.extend(of_consumers);
+    }
+    if state.document().regions.name.is_some() && !ask.simple {
+        let why =
+            "a stream would give the rows of this region new commit times: use `switch --simple`";
+        found.obstacles.push(why.to_owned());
+    }
     let mut streams = 0;
     for (name, _) in databases(&admin).await? {
         let db = server.database(&name).open().await?;
@@ -78,7 +93,8 @@ pub async fn on_writer(
         needs.extensions.extend(db.list::<String>("SELECT extname FROM pg_extension", &[]).await?);
         let tables = Table::list(&db, &[]).await?;
         streams += usize::from(!tables.is_empty());
-        let Checked { obstacles, notes } = of_database(&db, &tables, ask.simple).await?;
+        let Checked { mut obstacles, notes } = of_database(&db, &tables, ask.simple).await?;
+        obstacles.extend(citus::obstacles(&db, ask.simple).await?);
         found.obstacles.extend(obstacles.iter().map(|why| format!("database {name}: {why}")));
         found.notes.extend(notes.iter().map(|note| format!("database {name}: {note}")));
     }
@@ -102,7 +118,7 @@ fn without_backup(node: &Node) -> Option<String> {
 }
 
 async fn of_database(db: &Session, tables: &[Table], is_simple: bool) -> Result<Checked, Error> {
-    let mut obstacles = Vec::new();
+    let mut obstacles = subscriptions::obstacles(db).await?;
     let mut notes = Vec::new();
     // Version 16 has changed the format of aclitem.
     let unstable = format!(
@@ -199,6 +215,9 @@ pub async fn settings_of_spare(
 pub(crate) async fn at_switch(node: &Node, writer: &Session) -> Result<(), Error> {
     let mut found = combines(node, writer, Operation::SwitchVersion).await?;
     found.obstacles.extend(writer.list::<String>(JOBS, &[]).await?);
+    for follower in node.parts.consensus.state().lead.partners().filter(|it| is_older(node, it)) {
+        found.obstacles.push(format!("upgrade Quorate in cluster {} first", follower.id));
+    }
     found.refusal().map_err(Error::Refused)
 }
 

@@ -77,10 +77,15 @@ pub async fn begin(
     let Some(term) = node.serves(state) else {
         return Err(Error::Refused("the writer has changed: repeat the command".to_owned()));
     };
-    let request = ask.simple.then_some(SwitchRequest { term, alone: ask.alone });
+    let request = ask.simple.then_some(SwitchRequest {
+        term,
+        alone: ask.alone,
+        accepts_gaps: ask.accept_gaps,
+    });
     let upgrade = Upgrade {
         is_simple: ask.simple,
         request,
+        paused: state.upgrade.as_ref().map(|it| it.paused.clone()).unwrap_or_default(),
         ..Upgrade::new((from, ask.major), node.parts.me, term)
     };
     let text = format!("an operator began the upgrade from PostgreSQL {from} to {}", ask.major);

@@ -11,6 +11,8 @@ use quorate_core::upgrade::Upgrade;
 use quorate_core::{Because, Moment, Term};
 use quorate_sql::{Error, Server};
 
+use crate::consumers::Drained;
+
 /// This node's work for an upgrade, as others see it.
 #[derive(Debug, Default)]
 pub struct UpgradeProgress {
@@ -18,6 +20,8 @@ pub struct UpgradeProgress {
     pub steps: Progress,
     /// The ID and the round of the upgrade whose spares can take over.
     ready: Mutex<Option<(u64, u32)>>,
+    /// Locked while the users' subscriptions are paused or enabled.
+    pub(crate) subscriptions: tokio::sync::Mutex<()>,
 }
 
 /// One node in one round of an upgrade.
@@ -33,6 +37,8 @@ pub(crate) struct Context<'a> {
     pub(crate) spare: Spare,
     /// The term in which this node holds clients, and since when.
     pub(crate) held: tokio::sync::Mutex<Option<(Term, Moment)>>,
+    /// The slots that can continue, while clients are held.
+    pub(crate) drained: tokio::sync::Mutex<Drained>,
 }
 
 impl UpgradeProgress {
@@ -69,6 +75,7 @@ impl<'a> Context<'a> {
             own,
             spare,
             held: Default::default(),
+            drained: Default::default(),
         })
     }
 

@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::context::Context;
 use crate::limits::{CALM_POLL, CALM_WAIT, HOLD_WAIT, NEXT_VERSION_WAIT};
+use crate::{consumers, subscriptions};
 
 const END_CLIENTS: &str = "
     SELECT count(pg_terminate_backend(pid)) > 0 FROM pg_stat_activity
@@ -22,6 +23,7 @@ pub(crate) async fn begin(
     term: Term,
 ) -> Result<(), Error> {
     let node = context.node;
+    subscriptions::pause(context, writer).await?;
     let begun = clock::now();
     context.progress.step("holding clients");
     *context.held.lock().await = Some((term, begun));
@@ -29,15 +31,19 @@ pub(crate) async fn begin(
     node.parts.gate.drain(true);
     node.wake.notify_one();
     let _longer_ones_fail = timeout(CALM_WAIT, calm(context.database)).await;
+    let drained = consumers::drain(context, writer).await?;
     node.parts.gate.close();
+    let closed = clock::now();
     while writer.value(END_CLIENTS, &[]).await? {
-        if clock::now().since(begun) > CALM_WAIT + HOLD_WAIT {
+        if clock::now().since(closed) > HOLD_WAIT {
             return Err(Error::Refused(
                 "a session on the writer does not end: see pg_stat_activity".to_owned(),
             ));
         }
         sleep(CALM_POLL).await;
     }
+    drained.check(writer).await?;
+    *context.drained.lock().await = drained;
     Ok(())
 }
 

@@ -20,7 +20,7 @@ use quorate_core::node::Data;
 use quorate_core::state::State;
 use quorate_core::upgrade::{PREFIX, Upgrade};
 use quorate_postgres::Mode;
-use quorate_sql::{Error, Server};
+use quorate_sql::{Error, Server, Session};
 use quorate_subscription::{publication, subscription};
 use tokio::time::{sleep, timeout};
 
@@ -30,7 +30,9 @@ use crate::limits::UPGRADE_LOOK;
 
 mod build;
 pub mod check;
+mod citus;
 pub mod commands;
+mod consumers;
 mod context;
 mod head;
 mod hold;
@@ -41,12 +43,20 @@ mod resume;
 mod rules;
 mod schema_guard;
 mod standby;
+mod subscriptions;
 mod switch;
 
 /// Runs until the process ends.
 pub async fn run(node: Arc<Node>, upgrade_progress: Arc<UpgradeProgress>) {
     let Some(database) = node.parts.database.clone() else { return };
+    let resume = subscriptions::resume(
+        Arc::clone(&node),
+        Arc::clone(&database),
+        Arc::clone(&upgrade_progress),
+    );
+    quorate_tasks::spawn("upgrade-subscriptions", resume);
     let mut cleaned = None;
+    let mut inspected = None;
     loop {
         let mut changes = node.parts.consensus.watch();
         let state = Arc::clone(&changes.borrow_and_update());
@@ -65,6 +75,11 @@ pub async fn run(node: Arc<Node>, upgrade_progress: Arc<UpgradeProgress>) {
                 }
             };
             upgrade_progress.steps.problem(done.err().map(|error| error.to_string()));
+        }
+        let term = node.serves(&state).filter(|_| state.authority.inherited.is_some());
+        let is_due = term.is_some() && term != inspected && state.upgrade.is_none();
+        if is_due && Box::pin(end_inherited(&node, &database)).await.is_ok() {
+            inspected = term;
         }
         let _ = timeout(UPGRADE_LOOK, changes.changed()).await;
     }
@@ -152,19 +167,37 @@ async fn clean_up(
     if node.serves(state).is_none() {
         return Ok(());
     }
-    for (name, _) in pairs::databases(&admin).await? {
-        let db = server.database(&name).open().await?;
-        subscription::drop_subscriptions(&db, PREFIX, &[]).await?;
-        publication::withdraw(&db, PREFIX, crate::schema_guard::is_guarded(&db).await?).await?;
-        crate::schema_guard::guard(&db, false).await?;
-    }
+    remove_objects(&server, &admin).await?;
     *cleaned = Some(upgrade.revision);
-    if upgrade.is_ending {
+    if upgrade.is_ending && upgrade.paused.is_empty() {
         let (serves, other) = upgrade.majors();
         let text = format!(
             "the cluster stays with PostgreSQL {serves}, and removes its data of version {other}"
         );
         put(node, Some(upgrade.revision), None, text).await?;
+    }
+    Ok(())
+}
+
+/// Ends the upgrade of a former leader, whose guard would reject schema changes here for ever.
+async fn end_inherited(node: &Node, database: &Database) -> Result<(), Error> {
+    let server = Server::local("PostgreSQL", database.admin.superuser_login("postgres"));
+    let admin = server.open().await?;
+    if schema_guard::is_guarded(&admin).await? && node.parts.consensus.state().upgrade.is_none() {
+        remove_objects(&server, &admin).await?;
+    }
+    Ok(())
+}
+
+/// The database `postgres` comes last, so that its guard shows an interrupted removal.
+async fn remove_objects(server: &Server, admin: &Session) -> Result<(), Error> {
+    let mut databases = pairs::databases(admin).await?;
+    databases.sort_by_key(|(name, _)| name == "postgres");
+    for (name, _) in databases {
+        let db = server.database(&name).open().await?;
+        subscription::drop_subscriptions(&db, PREFIX, &[]).await?;
+        publication::withdraw(&db, PREFIX, schema_guard::is_guarded(&db).await?).await?;
+        schema_guard::guard(&db, false).await?;
     }
     Ok(())
 }

@@ -21,3 +21,7 @@ pub(crate) const SPARE_REPLAY_WAIT: Duration = Duration::from_secs(120);
 pub(crate) const SPARE_DIVERGED_LOOK: Duration = Duration::from_secs(3);
 /// Time without progress after which a standby copies its spare again.
 pub(crate) const SPARE_STALLED_MAX: Duration = Duration::from_secs(60);
+/// Longest time for which clients are held until the consumers of slots have confirmed everything.
+pub(crate) const CONSUMERS_WAIT: Duration = Duration::from_secs(4);
+/// Pause between two looks at those slots, and at the workers of subscriptions.
+pub(crate) const CONSUMERS_POLL: Duration = Duration::from_millis(20);

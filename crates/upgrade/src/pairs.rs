@@ -3,7 +3,7 @@
 use quorate_core::copies::Fingerprints;
 use quorate_core::upgrade::PREFIX;
 use quorate_sql::{Conninfo, Error, Session};
-use quorate_subscription::subscription::{Has, Subscription, drop_slots, drop_subscriptions};
+use quorate_subscription::subscription::{Has, Subscription, drop_subscriptions};
 use quorate_subscription::{Table, catalogs, schemas};
 
 use crate::context::Context;
@@ -64,7 +64,7 @@ pub(crate) async fn open(context: &Context<'_>) -> Result<Vec<Pair>, Error> {
 /// The same, and gives each its subscription of this round. Removes the streams of other rounds.
 pub(crate) async fn connect(context: &Context<'_>, has: Has) -> Result<Vec<Pair>, Error> {
     let spare = context.spare.server.open().await?;
-    drop_slots(&spare, PREFIX, &[]).await?;
+    crate::consumers::drop_leftovers(&spare).await?;
     let login = Conninfo::default()
         .with("host", &context.database.options.run_dir.to_string_lossy())
         .with("port", &quorate_postgres::PORT.to_string())

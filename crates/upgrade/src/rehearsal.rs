@@ -13,6 +13,7 @@ use quorate_postgres::{Dump, Mode, spare};
 use quorate_sql::{Error, Server, Session};
 use quorate_subscription::{definitions, rehearsal, schemas};
 
+use crate::citus;
 use crate::pairs::databases;
 
 /// From this version on, `REFRESH` ignores the session's `search_path`.
@@ -43,10 +44,12 @@ async fn restore(database: &Database, writer: &Session, old: &Spare) -> Result<V
     let server = old.server.open().await?;
     let mut found = Vec::new();
     rehearsal::copy_roles(writer, &server).await?;
+    // The dump has that schema too, because a region's tables depend on its functions.
+    server.batch("DROP SCHEMA IF EXISTS quorate CASCADE").await?;
     for (name, _) in databases(writer).await? {
         definitions::create_like(&writer.server.database(&name).open().await?, &server, &name)
             .await?;
-        let dump = Dump { database: &name, without: &["quorate".to_owned()], ..Dump::default() };
+        let dump = Dump { database: &name, ..Dump::default() };
         let script = database.admin.dump_schemas(dump, |entry| !entry.contains(" quorate_upgrade"));
         let script = Box::pin(script).await.map_err(failed)?;
         let rejected = rehearsal::rejected_objects(&old.server.database(&name), &script).await?;
@@ -67,13 +70,15 @@ async fn convert(database: &Database, old: Spare, new: &Spare) -> Result<(), Err
     let login = old.admin.superuser_login("postgres");
     let superuser = login.get_user().unwrap_or_default();
     old.prepare_for_pg_upgrade().await?;
+    citus::save(&old.server).await?;
     old.process.stop(Mode::Fast).await;
     let settings = database.spare_settings(None);
     spare::upgrade((&old.options, &new.options), superuser, &settings, |_| {})
         .await
         .map_err(failed)?;
     new.start(database, None).await?;
-    spare::analyze(&new.options, superuser).await.map_err(failed)
+    spare::analyze(&new.options, superuser).await.map_err(failed)?;
+    citus::restore(&new.server).await
 }
 
 async fn compare(writer: &Session, new: &Spare) -> Result<Checked, Error> {

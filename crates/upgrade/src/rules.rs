@@ -119,7 +119,11 @@ pub(crate) fn after_step(
             )
         }
         (UpgradeStep::Switch | UpgradeStep::Back, _) => {
-            let request = Some(SwitchRequest { term: authority.term, alone: ask.alone });
+            let request = Some(SwitchRequest {
+                term: authority.term,
+                alone: ask.alone,
+                accepts_gaps: ask.accept_gaps,
+            });
             let text = format!("an operator asked for the switch to PostgreSQL {other}");
             return Ok(Some((Upgrade { request, refusal: None, ..record.clone() }, text)));
         }
@@ -145,7 +149,10 @@ mod tests {
     }
 
     fn requested(term: Term) -> Upgrade {
-        Upgrade { request: Some(SwitchRequest { term, alone: false }), ..compared() }
+        Upgrade {
+            request: Some(SwitchRequest { term, alone: false, accepts_gaps: false }),
+            ..compared()
+        }
     }
 
     fn failing() -> Spare {
@@ -209,7 +216,7 @@ mod tests {
             lossy: false,
         };
         let authority = Authority { term: TERM, reigns: vec![reign], ..Authority::default() };
-        let ask = UpgradeStepRequest { step, alone: false };
+        let ask = UpgradeStepRequest { step, alone: false, accept_gaps: false };
         match after_step(&record, &authority, &ask, obstacles) {
             Ok(Some((_, event))) => event,
             Ok(None) => "under way".to_owned(),

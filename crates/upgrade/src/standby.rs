@@ -63,6 +63,7 @@ async fn stream(context: &Context<'_>) -> Result<(), Error> {
     let Context { node, spare, .. } = context;
     spare.start(context.database, Some((&spare.options.relay_dir, node.parts.me.as_str()))).await?;
     let session = spare.server.open().await?;
+    crate::consumers::drop_leftovers(&session).await?;
     let mut seen = (String::new(), clock::now());
     let mut looked = seen.1;
     context.progress.problem(None);

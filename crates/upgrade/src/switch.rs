@@ -6,9 +6,10 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use quorate_core::because::list;
+use quorate_core::combinations::Checked;
 use quorate_core::copies::{Fingerprints, changed};
 use quorate_core::state::Change;
-use quorate_core::upgrade::{Switch, Upgrade};
+use quorate_core::upgrade::{Consumers, Switch, Upgrade};
 use quorate_core::{Lsn, NodeId, Term};
 use quorate_link::clock;
 use quorate_sql::{Error, Session};
@@ -20,7 +21,7 @@ use tokio::time::{sleep, timeout};
 use crate::context::Context;
 use crate::limits::{CALM_POLL, HOLD_WAIT, SPARE_REPLAY_WAIT, SPARE_STALLED_MAX, UPGRADE_LOOK};
 use crate::pairs::{self, Pair, fingerprints, stream_name};
-use crate::{check, hold};
+use crate::{check, consumers, hold, subscriptions};
 
 const HAVE_REPLAYED: &str = "
     SELECT application_name FROM pg_stat_replication WHERE least(flush_lsn, replay_lsn) >= $1::pg_lsn";
@@ -31,6 +32,9 @@ pub(crate) async fn simple(context: &Context<'_>, spare: &Session) -> Result<Inf
     if let Some(differences) = pairs::differences(&pairs::open(context).await?).await? {
         return Err(Error::Refused(differences));
     }
+    let writer = context.own.open().await?;
+    check::at_switch(context.node, &writer).await?;
+    let consumers = carry_over(context, &writer, spare).await?;
     context.progress.step("the standbys copy the new version");
     let mut copied = clock::now();
     let is_copying = "EXISTS (SELECT FROM pg_stat_progress_basebackup)";
@@ -43,7 +47,7 @@ pub(crate) async fn simple(context: &Context<'_>, spare: &Session) -> Result<Inf
         }
         sleep(UPGRADE_LOOK / 5).await;
     }
-    let switch = seal(context, spare, Fingerprints::new()).await?;
+    let switch = seal(context, spare, Fingerprints::new(), consumers).await?;
     propose(context, switch).await
 }
 
@@ -62,6 +66,15 @@ pub(crate) async fn streamed(
     check_catalogs(&record, pairs).await?;
     context.progress.step("writing a checkpoint");
     check::at_switch(context.node, &writer).await?;
+    if !record.request.is_some_and(|request| request.accepts_gaps) {
+        let obstacles =
+            consumers::obstacles(&context.node.parts.consensus.state(), &writer).await?;
+        Checked { obstacles, notes: Vec::new() }.refusal().map_err(Error::Refused)?;
+    }
+    for pair in pairs {
+        let state = context.node.parts.consensus.state();
+        consumers::drop_publications(&state, &pair.name, &context.spare.server).await?;
+    }
     let parameters = context.database.spare_settings(None).parameters;
     check::settings_of_spare(context.database, &record, &parameters, &parameters).await?;
     flush_archive(context).await?;
@@ -89,13 +102,24 @@ pub(crate) async fn streamed(
         for pair in pairs {
             turn_around(pair, record.round + 1).await?;
         }
-        seal(context, spare, catalogs).await
+        let consumers = carry_over(context, &writer, spare).await?;
+        seal(context, spare, catalogs, consumers).await
     };
     let too_long = |_| {
         Error::Refused(format!("the last steps took over {} s: try again", HOLD_WAIT.as_secs()))
     };
     let switch = timeout(HOLD_WAIT, Box::pin(last_steps)).await.map_err(too_long)??;
     propose(context, switch).await
+}
+
+/// Gives a spare with all rows the positions of subscriptions, and the slots.
+async fn carry_over(
+    context: &Context<'_>,
+    writer: &Session,
+    spare: &Session,
+) -> Result<Option<Consumers>, Error> {
+    Box::pin(subscriptions::carry_over(context, writer, spare)).await?;
+    Box::pin(context.drained.lock().await.carry_over(context, writer)).await
 }
 
 /// Gives the spare a database's last changes, and the slot for the way back.
@@ -125,7 +149,10 @@ fn way_out(record: &Upgrade) -> &'static str {
 
 /// Fails if the writer has something that no stream has carried. This is quick, and names no object.
 pub(crate) async fn check_catalogs(record: &Upgrade, pairs: &[Pair]) -> Result<(), Error> {
-    let now = fingerprints(pairs.iter().map(|pair| &pair.source).collect()).await?;
+    let mut now = fingerprints(pairs.iter().map(|pair| &pair.source).collect()).await?;
+    if let Some(pair) = pairs.first() {
+        now.extend(catalogs::of_roles_with_oids(&pair.source).await?);
+    }
     let mut found: Vec<_> = changed(&record.catalogs, &now).into_iter().cloned().collect();
     for pair in pairs {
         if catalogs::has_large_objects(&pair.source).await? {
@@ -148,12 +175,14 @@ async fn seal(
     context: &Context<'_>,
     spare: &Session,
     catalogs: Fingerprints,
+    consumers: Option<Consumers>,
 ) -> Result<Switch, Error> {
     let ((lsn, ready), ()) =
         tokio::try_join!(standbys(context, spare, HOLD_WAIT / 2), flush_archive(context))?;
     let folder_suffix =
         format!("pg{}-{:08x}", spare.major, RandomState::new().hash_one(lsn) as u32);
-    Ok(Switch { revision: context.record()?.revision, lsn, ready, catalogs, folder_suffix })
+    let revision = context.record()?.revision;
+    Ok(Switch { revision, lsn, ready, catalogs, folder_suffix, consumers })
 }
 
 async fn propose(context: &Context<'_>, switch: Switch) -> Result<Infallible, Error> {

@@ -9,7 +9,7 @@ use anyhow::{Result, bail, ensure};
 
 use crate::upgrade::{Release, release};
 
-const WORDS: &str = "long, alone, faketime, aws, patroni, slapd, balancers, stores, optimized, release VERSION, N min";
+const WORDS: &str = "long, alone, faketime, aws, patroni, slapd, pg16, balancers, stores, optimized, release VERSION, N min";
 
 /// When and how a test runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -32,6 +32,8 @@ pub enum Need {
     Patroni,
     /// OpenLDAP's server.
     Slapd,
+    /// PostgreSQL 16, the oldest version whose standbys keep logical slots.
+    Postgres16,
     /// HAProxy and keepalived.
     Balancers,
     /// Object stores, and the program `age`.
@@ -64,6 +66,7 @@ impl Mark {
                 ("aws", "") => Need::Aws,
                 ("patroni", "") => Need::Patroni,
                 ("slapd", "") => Need::Slapd,
+                ("pg16", "") => Need::Postgres16,
                 ("balancers", "") => Need::Balancers,
                 ("stores", "") => Need::Stores,
                 ("optimized", "") => Need::Optimized,

@@ -142,6 +142,7 @@ impl Group {
             | Need::Aws
             | Need::Patroni
             | Need::Slapd
+            | Need::Postgres16
             | Need::Balancers
             | Need::Stores => INSTALLATION,
         });

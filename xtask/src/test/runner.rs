@@ -14,7 +14,7 @@ use super::times::{self, Times};
 use super::{e2e, patience, plan};
 use crate::setup::{
     NEWER, dynamodb_programs, install, object_stores, on_path, other_version, target,
-    version_before,
+    version_before, version_that_fits,
 };
 use crate::upgrade::released;
 
@@ -170,6 +170,7 @@ fn provide(need: Need) -> Result<Variables> {
         Need::Faketime => install_missing("faketime").map(|()| Vec::new()),
         Need::Patroni => Ok(vec![("QUORATE_TEST_PATRONI", crate::setup::patroni()?)]),
         Need::Slapd => crate::setup::slapd().map(|()| Vec::new()),
+        Need::Postgres16 => Ok(vec![("QUORATE_E2E_POSTGRES_16", version_that_fits(16, NEWER)?)]),
         Need::Balancers => {
             ["haproxy", "keepalived"].into_iter().try_for_each(install_missing).map(|()| Vec::new())
         }

@@ -1,5 +1,6 @@
 //! The settings of the server: at its start, and changes while it runs.
 
+use std::collections::BTreeMap;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -89,7 +90,7 @@ impl Database {
     /// The settings of a spare, at least as high as its control file demands.
     pub fn spare_settings(&self, control: Option<&ControlData>) -> Settings {
         let mut settings = Settings {
-            parameters: self.cluster.borrow().document().postgresql,
+            parameters: parameters(&self.cluster.borrow().document()),
             ..Settings::default()
         };
         for (name, least) in control.map(|control| lowered(&settings, control)).unwrap_or_default()
@@ -247,21 +248,27 @@ fn lowered(settings: &Settings, control: &ControlData) -> Vec<(&'static str, u64
         .collect()
 }
 
+/// The document's parameters, and those that its features need, for every server of the cluster.
+fn parameters(document: &Document) -> BTreeMap<String, String> {
+    let mut parameters = document.postgresql.clone();
+    quorate_core::shards::add_defaults(&mut parameters);
+    if document.regions.name.is_some() {
+        parameters.retain(|name, _| !name.eq_ignore_ascii_case(COMMIT_TIMESTAMPS));
+        parameters.insert(COMMIT_TIMESTAMPS.to_owned(), "on".to_owned());
+    }
+    parameters
+}
+
 /// The settings that the cluster document asks for.
 fn settings(document: &Document, node: NodeId, part: Part) -> Settings {
     let spec = document.node(node);
     let preset = spec.preset();
-    let mut parameters = document.postgresql.clone();
-    quorate_core::shards::add_defaults(&mut parameters);
+    let mut parameters = parameters(document);
     // A node with an explicit 0 has no limit, whatever the setting for all servers.
     let chosen = preset.statement_timeout_ms > 0 || spec.statement_timeout_ms.is_some();
     if part == Part::Standby && chosen {
         parameters.retain(|name, _| !is_timeout(name));
         parameters.insert(TIMEOUT.to_owned(), format!("{}ms", preset.statement_timeout_ms));
-    }
-    if document.regions.name.is_some() {
-        parameters.retain(|name, _| !name.eq_ignore_ascii_case(COMMIT_TIMESTAMPS));
-        parameters.insert(COMMIT_TIMESTAMPS.to_owned(), "on".to_owned());
     }
     Settings {
         synchronous_commit: match document.level {

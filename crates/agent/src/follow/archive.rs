@@ -12,7 +12,7 @@ use quorate_link::clock;
 use quorate_postgres::{ServerOptions, StagedWal};
 use tokio::time::timeout;
 
-use super::limits::{ANSWER_WAIT, ARCHIVE_EVERY, ARCHIVE_WAIT};
+use super::limits::{ANSWER_WAIT, ARCHIVE_EVERY, ARCHIVE_WAIT, NOTICE_EVERY};
 use crate::backup::{Failure, apart};
 use crate::database::Database;
 use crate::node::{Node, wall_millis};
@@ -24,6 +24,8 @@ pub(super) struct Reader {
     full: FullFolders,
     /// The time for the next listing, once all WAL is placed.
     due: Moment,
+    /// The time for the next look for a folder of another major version.
+    upgrade_due: Moment,
 }
 
 /// The result of one look.
@@ -66,6 +68,19 @@ pub async fn head(node: &Node, folder: &Folder) -> Option<Head> {
     with_store(node, folder, |store| quorate_backup::head(&*store)).await.ok()?
 }
 
+/// The folders that a folder's cluster has begun since by switches of its major version, oldest first.
+/// None are known if the credentials are good for that folder only.
+pub async fn upgrades(node: &Node, folder: &Folder) -> Vec<Folder> {
+    let (first, access) = (folder.clone(), access(node));
+    let found = timeout(ANSWER_WAIT, apart(move || Ok(later_versions(&first, &access)))).await;
+    found.ok().and_then(Result::ok).unwrap_or_default()
+}
+
+fn later_versions(Folder { to, name }: &Folder, access: &Access) -> Vec<Folder> {
+    let found = quorate_backup::upgrades(to, name, access).unwrap_or_default();
+    found.into_iter().map(|it| Folder { to: to.clone(), name: it.folder }).collect()
+}
+
 /// The claim in a folder's `superseded.json`, if it can be read.
 pub async fn notice(node: &Node, folder: &Folder) -> Option<Claim> {
     timeout(ANSWER_WAIT, with_store(node, folder, |store| quorate_backup::superseded(&*store)))
@@ -103,10 +118,15 @@ pub(super) async fn place(
             Some(open) => open,
             None => {
                 let store = quorate_backup::open(&at.to, &at.name, &access)?;
-                Reader { folder: at, store, full: FullFolders::default(), due: Moment::default() }
+                let (full, now) = (FullFolders::default(), Moment::default());
+                Reader { folder: at, store, full, due: now, upgrade_due: now }
             }
         };
-        let fetched = open.fetch(&options, &state, &own, has);
+        let fetched =
+            open.fetch(&options, &state, &own, has).and_then(|fetched| match fetched.staged {
+                Some(_) => Ok(fetched),
+                None => open.check_version(&access).map(|()| fetched),
+            });
         *reader = fetched.is_ok().then_some(open);
         Ok(fetched)
     });
@@ -129,6 +149,19 @@ pub(super) async fn place(
 }
 
 impl Reader {
+    /// Fails if the folder has ended with a switch of the leader's major version.
+    fn check_version(&mut self, access: &Access) -> Result<(), String> {
+        if clock::now() < self.upgrade_due {
+            return Ok(());
+        }
+        self.upgrade_due = clock::now() + NOTICE_EVERY;
+        let Some(newest) = later_versions(&self.folder, access).pop() else { return Ok(()) };
+        Err(format!(
+            "the leader has changed its major version, and its later commits are in {newest}: \
+             connect this cluster with `quorate follow HOST:6433`, or make a new follower of that folder"
+        ))
+    }
+
     /// `has` is the end of the local bytes, which may lie after the last whole record. No file is
     /// replaced by one that has less.
     fn fetch(

@@ -2,12 +2,13 @@
 //!
 //! The caller proves itself with the pair's secret.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::follow::LeadAnswer;
 use quorate_core::Secret;
 use quorate_core::document::Document;
-use quorate_core::state::{Claim, Handover, Partner, Places, Stance};
+use quorate_core::slots::SlotsSummary;
+use quorate_core::state::{Claim, Handover, Partner, Places, Records, Stance, WallMillis};
 use quorate_core::{Lsn, Report};
 use quorate_link::remote::{self, CallError, Limits, Remote};
 use quorate_link::{LinkStream, Token};
@@ -35,15 +36,29 @@ pub enum Ask {
     /// The other's [`RemoteStatus`] for its own. The stream stays open for more.
     Look(Box<RemoteStatus>),
     /// WAL after `end`; see [`wal_feed::Hello::Follow`].
-    Wal { number: u64, end: Report, needs: Option<Lsn> },
+    Wal {
+        number: u64,
+        end: Report,
+        needs: Option<Lsn>,
+        #[serde(default)]
+        system_id: Option<u64>,
+    },
     /// A tunnel for `pg_basebackup` or `pg_rewind`.
-    Copy { number: u64 },
+    Copy {
+        number: u64,
+        #[serde(default)]
+        system_id: Option<u64>,
+    },
     /// The writer's obstacles to a handover.
     Obstacles,
     /// That the other cluster, a follower, tries once to take the lead: the second half of a drill.
     TakeBack,
     /// The lead.
     Give { number: u64, given: Option<Handover> },
+    /// The leader's records, as a majority has them.
+    Records,
+    /// A stream for HTTP requests to the few routes that other clusters may use.
+    Http,
 }
 
 /// The answer to an [`Ask`].
@@ -63,8 +78,21 @@ pub enum Reply {
     Given(Handover),
     /// To `TakeBack`.
     Tried(LeadAnswer),
+    /// To `Records`. `None`: the cluster does not lead.
+    Records(Option<Box<LeadersRecords>>),
+    /// To `Http`.
+    Http,
     /// To any, with the reason.
     Refused(String),
+}
+
+/// A leader's records, with the facts that are not part of their digest.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct LeadersRecords {
+    pub(super) records: Records,
+    pub(super) digest: u32,
+    pub(super) generations: u64,
+    pub(super) major: Option<u32>,
 }
 
 /// What a follower must know before it begins.
@@ -106,6 +134,32 @@ pub struct RemoteStatus {
     /// Hashes of the parts of its document that applications notice. Release 0.3.0 sends none.
     #[serde(default)]
     pub document: BTreeMap<String, u32>,
+    /// PostgreSQL's system identifier. Positions of another one belong to another major version.
+    #[serde(default)]
+    pub system_id: Option<u64>,
+    /// The records that travel. Release 0.3.0 sends none.
+    #[serde(default)]
+    pub mirror: Option<MirrorStatus>,
+}
+
+/// A cluster's side of the records that travel.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MirrorStatus {
+    /// The digest of the records that a leader has for the caller, or that a follower has taken.
+    pub digest: Option<u32>,
+    /// As a leader: the writer's slots that are known to be complete.
+    pub slots: Option<SlotsSummary>,
+    /// As a follower: the slots that could continue on each of its possible writers.
+    pub ready: BTreeSet<String>,
+    /// As a follower: why each other slot could not.
+    pub unready: BTreeMap<String, String>,
+    /// As a follower: whether a node waits for the list of running transactions, to create a slot.
+    pub is_making: bool,
+    /// As a follower: its overrides.
+    pub overrides: BTreeSet<String>,
+    /// As a follower: the end of its data, while it copies another major version.
+    pub protected_until: Option<WallMillis>,
 }
 
 /// A writer and its WAL.
@@ -137,6 +191,17 @@ pub async fn call(
     let request = Call { key: partner.secret.clone(), follow: ask };
     let (reply, stream) = remote::call(to, &request, limits).await?;
     Ok((unless_refused(reply)?, stream))
+}
+
+/// Opens a stream for HTTP requests to a node of another cluster.
+///
+/// # Errors
+/// As for [`call`].
+pub async fn open_http(address: &str, partner: &Partner) -> Result<LinkStream, CallError> {
+    match call(address, partner, Ask::Http).await? {
+        (Reply::Http, stream) => Ok(stream),
+        _ => Err(unexpected()),
+    }
 }
 
 /// Sends a further request on the stream of a call.

@@ -23,6 +23,7 @@ struct FromCluster {
     writer: Option<String>,
     partner: Partner,
     number: u64,
+    system_id: Option<u64>,
 }
 
 impl Target for FromCluster {
@@ -31,7 +32,8 @@ impl Target for FromCluster {
         Box::pin(async move {
             let no_writer = "the other cluster's writer does not serve now";
             let Some(writer) = &self.writer else { return Ok(foreign::refusal(no_writer)) };
-            Ok(match call(writer, &self.partner, Ask::Copy { number: self.number }).await {
+            let ask = Ask::Copy { number: self.number, system_id: self.system_id };
+            Ok(match call(writer, &self.partner, ask).await {
                 Ok((Reply::Tunnel(Answer::Welcome { .. }), stream)) => Box::new(stream),
                 Ok(_) => foreign::refusal(no_writer),
                 Err(why) => foreign::refusal(&why.to_string()),
@@ -42,11 +44,12 @@ impl Target for FromCluster {
 
 /// The target for copies, while this cluster follows another one.
 pub(crate) fn copy_target(node: &Node) -> Option<Arc<dyn Target>> {
-    let lead = &node.parts.consensus.state().lead;
-    let partner = lead.source().and(lead.partner())?.clone();
-    let writer = node.following.remote_status().and_then(|(remote, _)| remote.writer);
+    let state = node.parts.consensus.state();
+    let partner = state.lead.source().and(state.lead.partner())?.clone();
+    let writer = node.following.remote_status(&partner).and_then(|(remote, _)| remote.writer);
     let writer = writer.map(|writer| node.following.route(&writer.link));
-    Some(Arc::new(FromCluster { writer, partner, number: lead.number }))
+    let (number, system_id) = (state.lead.number, state.system_id);
+    Some(Arc::new(FromCluster { writer, partner, number, system_id }))
 }
 
 /// Replaces the data directory by a copy from the source.

@@ -1,5 +1,5 @@
-//! Compares the documents of a leader and its follower. Neither gets the other's changes, so a change
-//! of the lead could bring back a role that was barred.
+//! Compares the documents of a leader and its follower while one has nodes of release 0.3.0. The
+//! follower gets no changes then, so a change of the lead could bring back a role that was barred.
 
 use std::collections::BTreeMap;
 

@@ -6,7 +6,7 @@
 use std::io;
 use std::sync::{Arc, PoisonError};
 
-use quorate_core::state::{Folder, Partner, Source};
+use quorate_core::state::{Folder, Partner, Source, State};
 use quorate_core::{Lsn, Report, TimelineId};
 use quorate_replication::{BoxFuture, BoxStream, Ceiling, Target};
 use tokio::time::sleep;
@@ -69,9 +69,7 @@ impl FromSource {
         let source = state.lead.source().ok_or("the cluster no longer follows")?;
         let answered = match source {
             Source::Archive(folder) => return self.place(folder, end, needs).await,
-            Source::Cluster(partner) => {
-                self.ask_cluster(partner, state.lead.number, end, needs).await
-            }
+            Source::Cluster(partner) => self.ask_cluster(partner, &state, end, needs).await,
             Source::Server { .. } => {
                 let (news, term) = (self.local.news.clone(), self.local.term);
                 let gone = move || drop(news.try_send(FeedNews::LogGone { term }));
@@ -101,15 +99,17 @@ impl FromSource {
     async fn ask_cluster(
         &self,
         partner: &Partner,
-        number: u64,
+        state: &State,
         end: &Report,
         needs: Option<Lsn>,
     ) -> Result<(Answer, BoxStream), String> {
         let following = &self.node.following;
         let silent = || {
-            following.failure().map_or("it has not answered yet".to_owned(), |why| why.to_string())
+            following
+                .failure(partner)
+                .map_or("it has not answered yet".to_owned(), |why| why.to_string())
         };
-        let (remote, _) = following.remote_status().ok_or_else(silent)?;
+        let (remote, _) = following.remote_status(partner).ok_or_else(silent)?;
         let links = match (remote.writer, remote.given) {
             (Some(writer), _) => vec![writer.link],
             (None, Some(given)) if end.lsn < given.wal.end => partner.places.links.clone(),
@@ -117,7 +117,8 @@ impl FromSource {
         };
         let mut why = "it has no writer now".to_owned();
         for link in links {
-            let ask = Ask::Wal { number, end: end.clone(), needs };
+            let (number, system_id) = (state.lead.number, state.system_id);
+            let ask = Ask::Wal { number, end: end.clone(), needs, system_id };
             why = match call(&following.route(&link), partner, ask).await {
                 Ok((Reply::Tunnel(Answer::NotServing { because }), _)) => because,
                 Err(error) => error.to_string(),

@@ -6,24 +6,27 @@ use quorate_core::combinations::{self, Operation, Use};
 use quorate_core::follow::{Step, next_step};
 use quorate_core::human_readable::bytes;
 use quorate_core::limits::{HANDOVER_LAG, WAL_PAGE_BYTES};
-use quorate_core::state::{Handover, State};
+use quorate_core::state::{Handover, Partner, State};
 use quorate_core::{Answer, Lsn};
 use quorate_postgres::Admin;
 use tokio::time::{sleep, timeout};
 
 use super::limits::{CATCH_UP_POLL, CATCH_UP_WAIT, GIVE_WAIT, LAST_UPLOAD_WAIT};
+use super::{mirror, slots};
 use crate::node::Node;
+use crate::slots::sync::keep_own_slots;
 use crate::subscriptions::obstacles_to_handover;
 
 /// Hands the lead over, or repeats the handover that is open.
 pub(super) async fn give(
     node: &Node,
+    asker: &Partner,
     number: u64,
     given: Option<Handover>,
 ) -> Result<Handover, String> {
     let failed = |e: quorate_consensus::Error| e.to_string();
     let before = node.parts.consensus.read().await.map_err(failed)?;
-    let change = match next_step(&before, number, given) {
+    let change = match next_step(&before, &asker.id, number, given) {
         Step::Answer(handover) => return Ok(handover),
         Step::Refuse(why) => return Err(why.to_owned()),
         Step::Propose(change) => *change,
@@ -36,7 +39,7 @@ pub(super) async fn give(
     let ended = states.wait_for(|now: &Arc<State>| now.authority.switchover.is_none());
     let is_late = timeout(GIVE_WAIT, ended).await.is_err();
     let after = node.parts.consensus.state();
-    match next_step(&after, number, given) {
+    match next_step(&after, &asker.id, number, given) {
         Step::Answer(handover) => Ok(handover),
         _ if is_late => Err("its writer has not finished the handover yet".to_owned()),
         Step::Propose(_) | Step::Refuse(_) => {
@@ -48,12 +51,12 @@ pub(super) async fn give(
 }
 
 /// On the writer: everything that keeps it from handing over.
-pub(crate) async fn obstacles(node: &Node) -> Vec<String> {
+pub(crate) async fn obstacles(node: &Node, to: &Partner) -> Vec<String> {
     let state = node.parts.consensus.state();
     let (Some(database), Some(_)) = (&node.parts.database, node.serves(&state)) else {
         return vec!["its writer does not serve now".to_owned()];
     };
-    let (admin, name) = (&database.admin, node.following.name());
+    let (admin, name) = (&database.admin, to.standby_name());
     let facts = async {
         let (slots, end) = (admin.lasting_slots().await?, admin.current_flush_lsn().await?);
         Ok::<_, quorate_postgres::Error>((slots, end, admin.flushed_by(name.as_str()).await?))
@@ -68,14 +71,26 @@ pub(crate) async fn obstacles(node: &Node) -> Vec<String> {
         Some(0..=HANDOVER_LAG) => {}
         Some(_) => all.push(format!("the follower lacks more than {} of WAL", bytes(HANDOVER_LAG))),
     }
-    let uses = combinations::in_use_with(&state, slots.into_iter().map(|name| (Use::Slot, name)));
-    all.extend(combinations::check(Operation::ChangeLead, None, &uses).obstacles);
+    all.extend(of_features(&state, slots));
     all.extend(of_subscriptions(admin).await);
-    if node.following.remote_status().is_none() {
-        let why = node.following.failure().map(|why| why.to_string()).unwrap_or_default();
+    let Some((remote, _)) = node.following.remote_status(to) else {
+        let why = node.following.failure(to).map(|why| why.to_string()).unwrap_or_default();
         all.push(format!("it cannot reach this cluster, so it could not follow: {why}"));
+        return all;
+    };
+    all.extend(slots::obstacles(node, &state, to, database.options.install.major()));
+    // Without those, a follower with older nodes may still lead, with its own document.
+    let needs_records = !state.streams.is_empty() || !state.lead.further.is_empty();
+    let digest = state.records_for(to).as_ref().map(mirror::digest);
+    if needs_records && remote.mirror.and_then(|it| it.digest) != digest {
+        all.push("the follower lacks its present records: see `quorate status` there".to_owned());
     }
     all
+}
+
+fn of_features(state: &State, slots: Vec<String>) -> Vec<String> {
+    let uses = combinations::in_use_with(state, slots.into_iter().map(|name| (Use::Slot, name)));
+    combinations::check(Operation::ChangeLead, None, &uses).obstacles
 }
 
 async fn of_subscriptions(admin: &Admin) -> Vec<String> {
@@ -96,17 +111,22 @@ async fn of_subscriptions(admin: &Admin) -> Vec<String> {
 /// lets no later one return.
 pub(crate) async fn last_wal(
     node: &Node,
+    to: &Partner,
     last_commit: impl Future<Output = Result<(), String>>,
 ) -> Result<Lsn, String> {
-    let admin = &node.parts.database.as_ref().ok_or("no data directory")?.admin;
-    let name = node.following.name();
+    let database = node.parts.database.as_ref().ok_or("no data directory")?;
+    let (admin, name) = (&database.admin, to.standby_name());
     let caught_up = async {
         last_commit.await?;
         // A client may have created or changed one before the gate closed.
-        let hasty = of_subscriptions(admin).await;
+        let mut hasty = of_subscriptions(admin).await;
+        let (state, major) = (node.parts.consensus.state(), database.options.install.major());
+        hasty.extend(of_features(&state, admin.lasting_slots().await.map_err(|e| e.to_string())?));
+        hasty.extend(slots::obstacles(node, &state, to, major));
         if !hasty.is_empty() {
             return Err(hasty.join("; "));
         }
+        keep_own_slots(node, database, &state).await?;
         let mut end = Lsn(0);
         // A flush up to a page's end may lie within a record, which no standby can replay.
         while end.0.is_multiple_of(WAL_PAGE_BYTES) {

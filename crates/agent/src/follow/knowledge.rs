@@ -1,16 +1,17 @@
 //! What this node knows about the other side.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use quorate_api::follow::LeadAnswer;
-use quorate_core::follow::{FROM_ARCHIVE, FollowStatus, LeaderEnds, Way};
-use quorate_core::state::{Claim, Source, Stance, State};
+use quorate_core::document::Document;
+use quorate_core::follow::{FROM_ARCHIVE, LeaderEnds};
+use quorate_core::state::{Claim, Partner, Source, State};
 use quorate_core::status::{Doing, Lag, NodeStatus};
-use quorate_core::{Because, Lsn, Moment, NodeId, Term, TimelineId, observed};
-use quorate_link::clock;
+use quorate_core::{Because, Lsn, Moment, Term, TimelineId, observed};
 use quorate_link::remote::CallError;
+use quorate_link::{LinkStream, clock};
 use quorate_replication::BoxFuture;
 
 use super::archive::Reader;
@@ -18,39 +19,55 @@ use super::call::RemoteStatus;
 use super::limits::{ANSWER_FRESH, ARCHIVE_AFTER, START_WAIT};
 use crate::node::Node;
 
-/// One attempt of a planned `quorate lead`.
-pub type TakeLead = fn(Arc<Node>) -> BoxFuture<'static, Result<LeadAnswer, String>>;
+/// What the layer above this crate does for other clusters.
+pub trait Services: Send + Sync {
+    /// Makes one attempt of a planned `quorate lead`.
+    fn take_lead(&self) -> BoxFuture<'_, Result<LeadAnswer, String>>;
 
-/// This node's part in a pair of clusters.
+    /// Serves another cluster's HTTP requests.
+    fn serve_http(&self, stream: LinkStream) -> BoxFuture<'_, ()>;
+
+    /// Why PostgreSQL would not start here with the next document's settings, if it would not. The
+    /// error says why that is unknown.
+    fn objection<'a>(
+        &'a self,
+        now: &'a Document,
+        next: &'a Document,
+    ) -> BoxFuture<'a, Result<Option<String>, String>>;
+}
+
+/// This node's part among clusters that lead and follow.
 pub struct Following {
     known: Mutex<Known>,
     began: Moment,
     routes: OnceLock<BTreeMap<String, String>>,
-    pub(super) take_lead: OnceLock<TakeLead>,
+    services: OnceLock<Box<dyn Services>>,
     /// Locked while a thread reads the leader's archive, even after its caller has given up.
     pub(super) reader: Arc<tokio::sync::Mutex<Option<Reader>>>,
 }
 
 #[derive(Default)]
 pub(super) struct Known {
-    /// The other cluster's last answer, with the address and the time.
-    pub(super) remote: Option<(RemoteStatus, String, Moment)>,
+    /// Each other cluster's last answer, with the address and the time.
+    pub(super) remotes: BTreeMap<String, (RemoteStatus, String, Moment)>,
     /// When the source last had a writer.
     pub(super) served: Option<Moment>,
     /// The leader's newest timeline.
     timeline: Option<TimelineId>,
     /// When this cluster last led.
     pub(super) led: Option<Moment>,
-    /// Why the other side does not answer, and since when.
-    pub(super) unreachable: Option<(CallError, Moment)>,
+    /// Why other clusters do not answer, and since when. A foreign server has an empty ID.
+    pub(super) unreachable: BTreeMap<String, (CallError, Moment)>,
+    /// Why this node cannot take the leader's records, and since when.
+    pub(super) unmirrored: Option<(String, Moment)>,
     /// Why this node gets no WAL.
     pub(super) refusal: Option<String>,
     /// While WAL comes from the archive: the end of the placed WAL.
     pub(super) placed: Option<Lsn>,
     /// The newest claim of another cluster.
     pub(super) claim: Option<Claim>,
-    /// Whether this process has tried once to reach the other cluster.
-    pub(super) has_looked: bool,
+    /// The clusters that this process has tried to reach.
+    pub(super) looked: BTreeSet<String>,
     /// Whether it has tried once to read `superseded.json`.
     pub(super) has_read_notice: bool,
     /// Why it cannot write that file into the former leader's archive.
@@ -74,24 +91,29 @@ impl Known {
         }
     }
 
-    /// Records the result of an attempt to reach the other side.
-    pub(super) fn reached(&mut self, failure: Option<CallError>) {
-        let since = self.unreachable.as_ref().map_or_else(clock::now, |(_, since)| *since);
-        self.unreachable = failure.map(|why| (why, since));
+    /// Records the result of an attempt to reach another side.
+    pub(super) fn reached(&mut self, id: &str, failure: Option<CallError>) {
+        let since = self.unreachable.remove(id).map_or_else(clock::now, |(_, since)| since);
+        self.unreachable.extend(failure.map(|why| (id.to_owned(), (why, since))));
+        self.looked.insert(id.to_owned());
     }
 }
 
 impl Default for Following {
     fn default() -> Self {
-        let (known, routes, take_lead, reader) = Default::default();
-        Self { known, began: clock::now(), routes, take_lead, reader }
+        let (known, routes, services, reader) = Default::default();
+        Self { known, began: clock::now(), routes, services, reader }
     }
 }
 
 impl Following {
-    /// The name of the other cluster's nodes in `pg_stat_replication` and in messages about WAL.
-    pub(crate) fn name(&self) -> NodeId {
-        NodeId::new("quorate-follower").expect("a valid name")
+    /// Sets the services, once the node has them.
+    pub fn set_services(&self, services: Box<dyn Services>) {
+        let _ = self.services.set(services);
+    }
+
+    pub(super) fn services(&self) -> Result<&dyn Services, String> {
+        self.services.get().map(Box::as_ref).ok_or_else(|| "the node is starting".to_owned())
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Known> {
@@ -108,15 +130,15 @@ impl Following {
         self.routes.get().and_then(|all| all.get(link)).map_or(link, String::as_str).to_owned()
     }
 
-    /// The other cluster's present status, and the address of the node that gave it.
-    pub fn remote_status(&self) -> Option<(RemoteStatus, String)> {
-        let (remote, address, at) = self.lock().remote.clone()?;
+    /// Another cluster's present status, and the address of the node that gave it.
+    pub fn remote_status(&self, of: &Partner) -> Option<(RemoteStatus, String)> {
+        let (remote, address, at) = self.lock().remotes.get(&of.id)?.clone();
         (clock::now().since(at) < ANSWER_FRESH).then_some((remote, address))
     }
 
-    /// Why the last attempt to reach the other side has failed.
-    pub fn failure(&self) -> Option<CallError> {
-        self.lock().unreachable.as_ref().map(|(why, _)| why.clone())
+    /// Why the last attempt to reach another cluster has failed.
+    pub fn failure(&self, of: &Partner) -> Option<CallError> {
+        self.lock().unreachable.get(&of.id).map(|(why, _)| why.clone())
     }
 
     /// Whether the source can provide a copy now.
@@ -136,8 +158,9 @@ impl Following {
     /// Whether a writer here may begin to serve. A region that returns asks first who leads.
     pub(crate) fn may_serve(&self, state: &State) -> bool {
         let known = self.lock();
-        let has_asked = known.has_looked && known.has_read_notice
-            || clock::now().since(self.began) > START_WAIT;
+        let has_looked = state.lead.partners().all(|it| known.looked.contains(&it.id));
+        let has_asked =
+            has_looked && known.has_read_notice || clock::now().since(self.began) > START_WAIT;
         let is_superseded = known.claim.as_ref().is_some_and(|claim| state.yields_to(claim));
         !is_superseded && (has_asked || state.lead.partner().is_none())
     }
@@ -181,43 +204,6 @@ impl Following {
         } else if status.progress.is_none() && status.doing == Doing::Recovering {
             status.progress.clone_from(&known.refusal);
         }
-    }
-
-    /// The relation to the other side. `None`: there is none.
-    pub fn status(&self, node: &Node, state: &State) -> Option<FollowStatus> {
-        let lead = &state.lead;
-        let (other, gateways) = match (&lead.superseded_by, &lead.other, &lead.untold) {
-            (Some(claim), ..) => (format!("cluster {}", claim.cluster), claim.gateways.clone()),
-            (_, Some(other), _) => (other.to_string(), other.gateways().to_vec()),
-            (.., Some((_, Some(folder)))) => (format!("the cluster of {folder}"), Vec::new()),
-            _ => return None,
-        };
-        let (remote, nodes) = (self.remote_status().map(|(remote, _)| remote), heard(node));
-        let fed = nodes.iter().filter(|s| s.doing == Doing::Following && !lead.leads());
-        let from_archive = fed.map(|status| status.because.rule == FROM_ARCHIVE).min();
-        let lag_ms = match lead.stance {
-            Stance::Leads => remote.as_ref().and_then(|remote| remote.lag_ms),
-            Stance::Follows | Stance::Superseded => self.best_lag_ms(state, &nodes),
-        };
-        let offered = remote.as_ref().and_then(|remote| remote.given);
-        let differing = remote.as_ref().map(|it| super::documents::differing(state, &it.document));
-        let known = self.lock();
-        let lasting =
-            known.unreachable.clone().filter(|(_, at)| clock::now().since(*at) > ANSWER_FRESH);
-        Some(FollowStatus {
-            stance: lead.stance,
-            other,
-            other_stance: remote.map(|remote| remote.stance),
-            gateways,
-            way: from_archive.map(|is| if is { Way::Archive } else { Way::Stream }),
-            lag_ms,
-            unreachable: lasting.map(|(why, _)| why.to_string()),
-            handover_open: lead.given.is_some() || offered.is_some_and(|h| h.number > lead.number),
-            other_may_write: lead.untold.is_some(),
-            unposted: known.unposted.clone().filter(|_| lead.untold.is_some()),
-            rehearsed: lead.rehearsed,
-            differing: differing.unwrap_or_default(),
-        })
     }
 
     /// The lag of the best node whose WAL the source has accepted.

@@ -38,3 +38,8 @@ pub(super) const MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub(super) const TUNNEL_BYTES: usize = 256 * 1024;
 /// Most streams of the other cluster at once: a few for each of its nodes.
 pub(super) const STREAMS_MAX: usize = 128;
+/// Pause after the leader's records could not be taken.
+pub(super) const MIRROR_RETRY: Duration = Duration::from_secs(2);
+
+/// How often a former leader looks in its memory for a claim that it must leave in its archive.
+pub(super) const CLAIM_POLL: Duration = Duration::from_millis(200);

@@ -1,12 +1,13 @@
 //! `superseded.json`: how a former leader learns of the new one, if only its archive reaches both.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use quorate_core::state::{Claim, LeadChange, State};
+use quorate_core::state::{Claim, Folder, LeadChange, State};
 use tokio::time::{sleep, timeout};
 
-use super::archive::with_store;
-use super::limits::NOTICE_EVERY;
+use super::archive::{upgrades, with_store};
+use super::limits::{CLAIM_POLL, NOTICE_EVERY};
 use super::watch::yield_to_claim;
 use crate::node::Node;
 
@@ -17,24 +18,45 @@ pub(super) async fn run(node: Arc<Node>) {
         let state = Arc::clone(&states.borrow_and_update());
         let writes = state.authority.writer == Some(node.parts.me);
         let is_first = !node.following.lock().has_read_notice;
-        if state.lead.leads()
-            && (writes || is_first)
-            && node.parts.database.is_some()
-            && let Some(folder) = state.places().archive
-            && let Ok(Some(claim)) =
-                with_store(&node, &folder, |s| quorate_backup::superseded(&*s)).await
-        {
-            yield_to_claim(&node, &claim).await;
+        if state.lead.leads() && (writes || is_first) && node.parts.database.is_some() {
+            read(&node, &state).await;
         }
         node.following.lock().has_read_notice = !state.cluster_id.is_empty();
         post(&node, &state, &mut posted).await;
-        point_to_leader(&node, &state, &mut posted).await;
+        let pause = point_to_leader(&node, &state, &mut posted).await;
         let is_news =
             |now: &Arc<State>| (&now.cluster_id, &now.lead) != (&state.cluster_id, &state.lead);
-        if timeout(NOTICE_EVERY, states.wait_for(is_news)).await.is_ok_and(|news| news.is_err()) {
+        if timeout(pause, states.wait_for(is_news)).await.is_ok_and(|news| news.is_err()) {
             sleep(NOTICE_EVERY).await;
         }
     }
+}
+
+/// Yields to a claim in this cluster's archive. A follower that has missed a switch of the major
+/// version may know only the folder from before it.
+async fn read(node: &Node, state: &State) {
+    let Some(current) = state.places().archive else { return };
+    let named = |name: &str| Folder { name: name.to_owned(), ..current.clone() };
+    let former = state.archive.before_upgrade().map(named);
+    for folder in [current].into_iter().chain(former) {
+        let found = with_store(node, &folder, |store| quorate_backup::superseded(&*store)).await;
+        if let Ok(Some(claim)) = found {
+            yield_to_claim(node, &claim).await;
+        }
+    }
+}
+
+/// Leaves a claim in a folder, and in those that its cluster has begun since by major upgrades.
+async fn supersede(node: &Node, known: &Folder, claim: &Claim) -> Result<(), String> {
+    let write = async |folder: &Folder| {
+        let claim = claim.clone();
+        with_store(node, folder, move |store| quorate_backup::supersede(&*store, &claim)).await
+    };
+    write(known).await?;
+    for folder in upgrades(node, known).await {
+        write(&folder).await?;
+    }
+    Ok(())
 }
 
 /// Leaves this cluster's claim in the former leader's archive, once.
@@ -43,8 +65,7 @@ async fn post(node: &Node, state: &State, posted: &mut Option<Claim>) {
         return;
     };
     if posted.as_ref() != Some(claim) {
-        let own = claim.clone();
-        let written = with_store(node, folder, move |s| quorate_backup::supersede(&*s, &own)).await;
+        let written = supersede(node, folder, claim).await;
         *posted = written.is_ok().then(|| claim.clone());
         node.following.lock().unposted = written.err();
     }
@@ -55,13 +76,16 @@ async fn post(node: &Node, state: &State, posted: &mut Option<Claim>) {
 }
 
 /// After a planned change, leaves the leader's claim in this cluster's own archive, once. A cluster
-/// that follows only that archive would otherwise take it for current.
-async fn point_to_leader(node: &Node, state: &State, posted: &mut Option<Claim>) {
+/// that follows only that archive would otherwise take it for current, and so would a restore.
+/// Returns when to look again.
+async fn point_to_leader(node: &Node, state: &State, posted: &mut Option<Claim>) -> Duration {
     let has_led = state.lead.source().is_some() && state.lead.rehearsed.is_some();
     let folder = state.places().archive.filter(|_| has_led && node.parts.database.is_some());
-    let theirs = node.following.remote_status().and_then(|(remote, _)| remote.claim);
+    let theirs = state.lead.partner().and_then(|leader| node.following.remote_status(leader));
+    let theirs = theirs.and_then(|(remote, _)| remote.claim);
     let is_new = |claim: &Claim| posted.as_ref().is_none_or(|old| old.number != claim.number);
-    let Some((folder, claim)) = folder.zip(theirs.filter(is_new)) else { return };
+    let Some(folder) = folder else { return NOTICE_EVERY };
+    let Some(claim) = theirs.filter(is_new) else { return CLAIM_POLL };
     let written = with_store(node, &folder, move |store| {
         if quorate_backup::superseded(&*store)?.is_none_or(|old| old.timeline < claim.timeline) {
             quorate_backup::supersede(&*store, &claim)?;
@@ -69,4 +93,5 @@ async fn point_to_leader(node: &Node, state: &State, posted: &mut Option<Claim>)
         Ok(claim)
     });
     *posted = written.await.ok();
+    NOTICE_EVERY
 }

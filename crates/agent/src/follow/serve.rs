@@ -1,4 +1,4 @@
-//! Answers the other cluster of a pair, and a cluster that wants to follow.
+//! Answers the other clusters with a link, and a cluster that wants to follow.
 
 use std::sync::Arc;
 
@@ -12,9 +12,9 @@ use subtle::ConstantTimeEq;
 use tokio::sync::{Semaphore, watch};
 
 use super::call::{Ask, Call, FORGOTTEN, Offer, Reply};
-use super::give;
 use super::limits::{ANSWER_WAIT, MESSAGE_BYTES_MAX, STREAMS_MAX};
 use super::watch::{own_status, record_remote_status};
+use super::{give, mirror};
 use crate::node::{Node, wall_millis};
 use crate::wal_feed::{Answer, Lineage};
 use crate::wal_tunnel::judge;
@@ -45,7 +45,7 @@ pub async fn serve(node: Arc<Node>, Call { key, follow: ask }: Call, mut stream:
 }
 
 fn partner(state: &State, key: &Secret) -> Option<Partner> {
-    state.lead.partner().filter(|p| p.secret.0.as_bytes().ct_eq(key.0.as_bytes()).into()).cloned()
+    state.lead.partners().find(|p| p.secret.0.as_bytes().ct_eq(key.0.as_bytes()).into()).cloned()
 }
 
 async fn send(stream: &mut LinkStream, reply: Result<Reply, String>) -> Option<()> {
@@ -62,21 +62,33 @@ async fn converse(
     mut stream: LinkStream,
 ) -> Option<()> {
     loop {
+        let caller = partner(&node.parts.consensus.state(), key)?;
         let reply = match ask {
             Ask::Look(theirs) => {
-                record_remote_status(node, &partner(&node.parts.consensus.state(), key)?, &theirs)
-                    .await;
-                Ok(Reply::Status(Box::new(own_status(node))))
+                record_remote_status(node, &caller, &theirs).await;
+                Ok(Reply::Status(Box::new(own_status(node, &caller))))
             }
-            Ask::TakeBack => {
-                node.following.take_lead.get()?(Arc::clone(node)).await.map(Reply::Tried)
+            Ask::TakeBack => node.following.services().ok()?.take_lead().await.map(Reply::Tried),
+            Ask::Obstacles => Ok(Reply::Obstacles(give::obstacles(node, &caller).await)),
+            Ask::Give { number, given } => {
+                give::give(node, &caller, number, given).await.map(Reply::Given)
             }
-            Ask::Obstacles => Ok(Reply::Obstacles(give::obstacles(node).await)),
-            Ask::Give { number, given } => give::give(node, number, given).await.map(Reply::Given),
-            Ask::Wal { number, end, needs } => {
-                return tunnel(node, number, (Some(&end), needs), stream).await;
+            Ask::Records => mirror::give(node, &caller).await,
+            Ask::Http => {
+                let services = node.following.services().ok()?;
+                send(&mut stream, Ok(Reply::Http)).await?;
+                stream.allow_slow_reader();
+                services.serve_http(stream).await;
+                return Some(());
             }
-            Ask::Copy { number } => return tunnel(node, number, (None, None), stream).await,
+            Ask::Wal { number, end, needs, system_id } => {
+                let caller = Caller { partner: &caller, number, system_id };
+                return tunnel(node, caller, (Some(&end), needs), stream).await;
+            }
+            Ask::Copy { number, system_id } => {
+                let caller = Caller { partner: &caller, number, system_id };
+                return tunnel(node, caller, (None, None), stream).await;
+            }
             Ask::Inspect { .. } | Ask::Pair(_) => return None,
         };
         send(&mut stream, reply).await?;
@@ -98,12 +110,19 @@ async fn offer(
     if id == state.cluster_id {
         return Err("a cluster cannot follow itself: name a node of the other one".to_owned());
     }
+    if state.lead.partners().any(|it| it.id != id && is_older(node, it)) {
+        return Err("its present follower runs an older Quorate: upgrade that first".to_owned());
+    }
     let server =
         state.authority.writer.and_then(|w| node.parts.health.peers().remove(&w)?.status?.server);
     let (server, system_id) =
         server.zip(state.system_id).ok_or("it has no writer now: try again")?;
     if let Some(partner) = pair.cloned() {
-        let paired = node.propose(LeadChange::Pair { partner, token_hash }.into()).await;
+        let change = match state.needs_addition(id) {
+            true => LeadChange::Add { partner, token_hash },
+            false => LeadChange::Pair { partner, token_hash },
+        };
+        let paired = node.propose(change.into()).await;
         if let Applied::Refused { because } = paired.map_err(|e| format!("{e}. {}", e.hint()))? {
             return Err(because);
         }
@@ -118,20 +137,34 @@ async fn offer(
     })))
 }
 
+/// Whether a cluster answers as release 0.3.0 does.
+pub fn is_older(node: &Node, other: &Partner) -> bool {
+    node.following.remote_status(other).is_some_and(|(remote, _)| remote.mirror.is_none())
+}
+
+/// A follower that asks for data, and what its own record says.
+struct Caller<'a> {
+    partner: &'a Partner,
+    number: u64,
+    system_id: Option<u64>,
+}
+
 /// Sends WAL after `end`, or without it a copy of the database.
 async fn tunnel(
     node: &Node,
-    number: u64,
+    Caller { partner, number, system_id }: Caller<'_>,
     (end, needs): (Option<&Report>, Option<Lsn>),
     mut stream: LinkStream,
 ) -> Option<()> {
-    let (state, peer) = (node.parts.consensus.state(), node.following.name());
+    let (state, peer) = (node.parts.consensus.state(), partner.standby_name());
     let (term, database) = (state.authority.term, node.parts.database.as_ref()?);
     let (_open, never) = watch::channel(false);
     // A former writer would call the follower's newer WAL diverged, and rewind it to its own.
     let is_leased = node.parts.health.lease_until().is_some_and(|until| until > clock::now());
     let is_writer = node.serves(&state).is_some() && is_leased && state.lead.number >= number;
-    let (answer, served) = if is_writer {
+    let (answer, served) = if system_id.is_some_and(|id| Some(id) != state.system_id) {
+        (Answer::NotServing { because: "it has switched its major version".to_owned() }, None)
+    } else if is_writer {
         let (answer, admitted) = judge(node, peer, (end, needs), term).await;
         let follower = Purpose::Follower(Arc::clone(&node.parts.aggregator));
         let purpose = if end.is_some() { follower } else { Purpose::Clone };

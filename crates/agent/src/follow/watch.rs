@@ -1,20 +1,22 @@
-//! Keeps looking at the other side: who leads, and how far the leader's WAL goes.
+//! Keeps looking at the other sides: who leads, and how far the leader's WAL goes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::observed;
-use quorate_core::state::{Claim, LeadChange, Partner, Source, State};
+use quorate_core::state::{Claim, LeadChange, Partner, Source, Stance, State};
+use quorate_core::status::NodeStatus;
+use quorate_core::{Secret, observed};
 use quorate_link::remote::CallError;
 use quorate_link::{LinkStream, clock};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::call::{Ask, RemoteStatus, Reply, WriterEnd, call, exchange, unexpected};
+use super::call::{Ask, MirrorStatus, RemoteStatus, Reply, WriterEnd, call, exchange, unexpected};
 use super::knowledge::heard;
 use super::limits::{ANSWER_FRESH, ANSWER_WAIT, LOOK_EVERY, SERVER_LOOK_EVERY};
 use super::login::Login;
-use super::{documents, foreign};
+use super::{documents, foreign, mirror, slots};
 use crate::node::Node;
 
 /// An open stream to the other cluster, and its address.
@@ -22,38 +24,55 @@ type Connection = (LinkStream, String);
 
 /// Runs until the process ends.
 pub(super) async fn run(node: Arc<Node>) {
-    let mut states = node.parts.consensus.watch();
-    let mut connection = None;
-    let mut pair = None;
+    let secrets = |state: &State| -> BTreeMap<String, Secret> {
+        state.lead.partners().map(|it| (it.id.clone(), it.secret.clone())).collect()
+    };
     loop {
-        let state = Arc::clone(&states.borrow_and_update());
-        let secret = state.lead.partner().map(|partner| partner.secret.clone());
-        if pair != secret {
-            pair = secret;
-            connection = None;
-            node.following.lock().remote = None;
+        let state = node.parts.consensus.state();
+        let (partners, other) = (secrets(&state), state.lead.other.clone());
+        {
+            let mut known = node.following.lock();
+            known.remotes.retain(|id, _| partners.contains_key(id));
+            known.unreachable.retain(|id, _| partners.contains_key(id));
         }
-        match &state.lead.other {
-            Some(Source::Cluster(partner)) => {
-                let looked =
-                    Box::pin(exchange_statuses(&node, &state, partner, connection.take())).await;
-                node.following.lock().reached(looked.as_ref().err().cloned());
-                node.following.lock().has_looked = true;
-                connection = looked.ok().flatten();
-                sleep(LOOK_EVERY).await;
-            }
-            Some(source @ Source::Server { .. }) => {
-                let looked = look_at_server(&node, &state, source).await;
-                node.following.lock().reached(looked.err().map(CallError::Unreachable));
-                sleep(SERVER_LOOK_EVERY).await;
-            }
-            Some(Source::Archive(_)) | None => {
-                node.following.lock().reached(None);
-                if states.changed().await.is_err() {
-                    return std::future::pending().await;
-                }
-            }
+        let mut looks = JoinSet::new();
+        for id in partners.keys().cloned() {
+            looks.spawn(watch_cluster(Arc::clone(&node), id));
         }
+        if let Some(source @ Source::Server { .. }) = other.clone() {
+            looks.spawn(watch_server(Arc::clone(&node), source));
+        }
+        let has_changed = |now: &State| {
+            secrets(now) != partners || partners.is_empty() && now.lead.other != other
+        };
+        tokio::select! {
+            () = node.state_is(has_changed) => {}
+            Some(Err(ended)) = looks.join_next() => if let Ok(panic) = ended.try_into_panic() {
+                std::panic::resume_unwind(panic);
+            },
+        }
+    }
+}
+
+async fn watch_cluster(node: Arc<Node>, id: String) {
+    let mut connection = None;
+    loop {
+        let state = node.parts.consensus.state();
+        if let Some(partner) = state.lead.partner_named(&id) {
+            let looked =
+                Box::pin(exchange_statuses(&node, &state, partner, connection.take())).await;
+            node.following.lock().reached(&id, looked.as_ref().err().cloned());
+            connection = looked.ok().flatten();
+        }
+        sleep(LOOK_EVERY).await;
+    }
+}
+
+async fn watch_server(node: Arc<Node>, source: Source) {
+    loop {
+        let looked = Box::pin(look_at_server(&node, &node.parts.consensus.state(), &source)).await;
+        node.following.lock().reached("", looked.err().map(CallError::Unreachable));
+        sleep(SERVER_LOOK_EVERY).await;
     }
 }
 
@@ -65,20 +84,22 @@ async fn exchange_statuses(
     connection: Option<Connection>,
 ) -> Result<Option<Connection>, CallError> {
     let asked = clock::now();
-    let ask = Ask::Look(Box::new(own_status(node)));
+    let ask = Ask::Look(Box::new(own_status(node, partner)));
     let (reply, connection) = match connection {
         Some((mut stream, address)) => {
             (exchange(&mut stream, partner, ask).await?, (stream, address))
         }
         None => ask_all(node, partner, ask)
             .await
-            .inspect_err(|_| node.following.lock().remote = None)?,
+            .inspect_err(|_| drop(node.following.lock().remotes.remove(&partner.id)))?,
     };
     let Reply::Status(theirs) = reply else { return Err(unexpected()) };
     let stays = {
         let mut known = node.following.lock();
-        if let Some(writer) = theirs.writer.as_ref().filter(|_| theirs.number >= state.lead.number)
-        {
+        let is_source = state.lead.partner().is_some_and(|it| it.id == partner.id)
+            && theirs.number >= state.lead.number
+            && theirs.system_id.is_none_or(|id| Some(id) == state.system_id);
+        if let Some(writer) = theirs.writer.as_ref().filter(|_| is_source) {
             known.see_timeline(theirs.claim.as_ref().map(|claim| claim.timeline));
             known
                 .ends(state.authority.term)
@@ -88,7 +109,8 @@ async fn exchange_statuses(
             // The time without a writer begins with a handover at the earliest.
             known.led = Some(asked);
         }
-        known.remote = Some(((*theirs).clone(), connection.1.clone(), clock::now()));
+        let answer = ((*theirs).clone(), connection.1.clone(), clock::now());
+        known.remotes.insert(partner.id.clone(), answer);
         is_informed(&theirs)
             || known.served.max(known.led).is_some_and(|at| asked.since(at) < ANSWER_FRESH)
                 && theirs.places.is_some()
@@ -102,7 +124,7 @@ async fn exchange_statuses(
 /// # Errors
 /// [`CallError::UnknownCaller`], or why no node answers.
 pub async fn look_now(node: &Node, partner: &Partner) -> Result<RemoteStatus, CallError> {
-    match ask_all(node, partner, Ask::Look(Box::new(own_status(node)))).await?.0 {
+    match ask_all(node, partner, Ask::Look(Box::new(own_status(node, partner)))).await?.0 {
         Reply::Status(theirs) => Ok(*theirs),
         _ => Err(unexpected()),
     }
@@ -144,8 +166,8 @@ async fn ask_all(
     last.ok_or_else(|| failures.into_iter().min().unwrap_or_else(none))
 }
 
-/// This cluster as this node sees it.
-pub(super) fn own_status(node: &Node) -> RemoteStatus {
+/// This cluster as this node describes it to another one.
+pub(super) fn own_status(node: &Node, to: &Partner) -> RemoteStatus {
     let state = node.parts.consensus.state();
     let nodes = heard(node);
     let is_leased = node.with_view(|view| observed::writer_word(view).is_some_and(|w| w.leased));
@@ -166,7 +188,23 @@ pub(super) fn own_status(node: &Node) -> RemoteStatus {
         needs: servers.filter(|server| server.reads).map(|server| server.flushed).min(),
         lag_ms: node.following.best_lag_ms(&state, &nodes),
         document: documents::hashes(&state),
+        system_id: state.system_id,
+        mirror: Some(mirror_status(&state, &nodes, to)),
     }
+}
+
+fn mirror_status(state: &State, nodes: &[NodeStatus], to: &Partner) -> MirrorStatus {
+    let mut status = MirrorStatus::default();
+    if state.lead.leads() {
+        status.digest = state.records_for(to).as_ref().map(mirror::digest);
+        status.slots = slots::of_writer(state, nodes);
+    } else if let (Stance::Follows, Some(mirror)) = (state.lead.stance, &state.lead.mirror) {
+        status.digest = mirror.digest;
+        status.overrides = mirror.overrides.clone();
+        status.protected_until = mirror.former.map(|it| it.at);
+        slots::add_progress(state, nodes, &mut status);
+    }
+    status
 }
 
 /// Records what is new in the other cluster's status. The next exchange repeats a failed proposal.
@@ -177,8 +215,9 @@ pub(super) async fn record_remote_status(node: &Node, partner: &Partner, theirs:
     let state = node.parts.consensus.state();
     let moved = theirs.places.clone().filter(|places| *places != partner.places);
     let moved = moved.map(|places| LeadChange::Moved { cluster: partner.id.clone(), places });
-    let is_told =
-        state.lead.untold.as_ref().is_some_and(|(claim, _)| claim.number <= theirs.number);
+    let is_former_leader = state.lead.partner().is_some_and(|it| it.id == partner.id);
+    let is_told = is_former_leader
+        && state.lead.untold.as_ref().is_some_and(|(claim, _)| claim.number <= theirs.number);
     let told = is_told.then_some(LeadChange::Told { number: theirs.number });
     for change in moved.into_iter().chain(told).filter(|_| node.parts.consensus.is_leader()) {
         let _ = timeout(ANSWER_WAIT, node.propose(change.into())).await;

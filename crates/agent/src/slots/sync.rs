@@ -18,8 +18,8 @@ use quorate_core::because::Because;
 use quorate_core::document::Document;
 use quorate_core::node::Server as ServerFact;
 use quorate_core::slots::{
-    Carried, CarryNote, CarryStage, CarryStep, CarryView, DiskLevel, Origin, SlotsSummary,
-    carries_nothing, plan,
+    Carried, CarryNote, CarryStage, CarryStep, CarryView, DiskLevel, Origin, Slot, SlotRecord,
+    SlotsSummary, carries_nothing, plan,
 };
 use quorate_core::state::{Change, State};
 use quorate_core::{Lsn, Moment, NodeId, Term};
@@ -133,8 +133,33 @@ fn heard(node: &Node) -> impl Iterator<Item = (NodeId, Option<BTreeMap<String, C
     })
 }
 
+/// On a writer that hands the lead over, and lets no consumer read any more: turns its slots into
+/// carried ones. They are complete, so this node can be the writer again without new ones.
+pub(crate) async fn keep_own_slots(
+    node: &Node,
+    database: &Database,
+    state: &State,
+) -> Result<(), String> {
+    if state.slots.is_empty() {
+        return Ok(());
+    }
+    let mut slots = database.admin.all_slots().await.map_err(|e| e.to_string())?.slots;
+    slots.retain(|it| state.slots.get(&it.name).is_some_and(SlotRecord::is_whole));
+    let term = state.authority.term;
+    let note = |it: &Slot| {
+        Some((it.name.clone(), CarryNote { term, origin: Origin::of(it)?, ready: true }))
+    };
+    let confirmed = slots.iter().filter_map(|it| Some((it.name.clone(), it.confirmed?))).collect();
+    node.slots.remember_word(term, &SlotsSummary { confirmed, ..SlotsSummary::default() });
+    let saved = node.carry.change(|notes| notes.extend(slots.iter().filter_map(note)));
+    saved.map_err(|error| format!("cannot save the state of its slots: {error}"))
+}
+
 /// The writer's last summary of its slots. A summary from another term is ignored.
 fn writer_slots(node: &Node, state: &State) -> Option<SlotsSummary> {
+    if !state.lead.leads() {
+        return node.following.leaders_slots(state);
+    }
     let writer = state.authority.writer?;
     let status = node.parts.health.status_of(writer)?.writer?;
     (status.term == state.authority.term).then_some(status.slots)
@@ -404,8 +429,9 @@ impl Carrier {
             carried.values().any(|c| c.stage == CarryStage::Making)
         };
         let me = self.node.parts.me;
-        let wanted =
-            heard(&self.node).any(|(name, carried)| name != me && carried.is_some_and(makes));
+        let wanted = heard(&self.node)
+            .any(|(name, carried)| name != me && carried.is_some_and(makes))
+            || self.node.following.is_making_slots(state);
         if wanted
             && let Ok(Err(e)) = timeout(CARRY_HELP_WAIT, self.database.admin.log_running()).await
         {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_core::authority::Phase;
 use quorate_core::limits::SLOTS_EVERY;
 use quorate_core::node::Server as ServerFact;
 use quorate_core::slots::{CopyEnd, DiskLevel, KeepView, Keeper, LogBounds};
@@ -30,6 +31,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let mut archive_seen = None;
     let mut written = None;
     let mut way = Way::default();
+    let mut version = None;
     loop {
         tokio::time::sleep(SLOTS_EVERY).await;
         let writes = match database.fact() {
@@ -39,6 +41,14 @@ pub(crate) async fn run(node: Arc<Node>) {
         };
         if std::mem::replace(&mut written, writes) != writes {
             archive_seen = None;
+        }
+        let authority = &node.parts.consensus.state().authority;
+        // Positions in one major version's WAL mean nothing in the other's.
+        if authority.is_switching_version() && authority.phase != Phase::Serving {
+            continue;
+        }
+        if std::mem::replace(&mut version, authority.version) != authority.version {
+            keeper = Keeper::new(u64::from(database.kept_log()) * MEGABYTE);
         }
         way.lead(&node, &database);
         if std::mem::take(&mut released) {
@@ -148,11 +158,13 @@ fn copies(node: &Node, state: &State) -> BTreeMap<NodeId, CopyEnd> {
         (flushed.0 > 0).then_some(CopyEnd::At(flushed))
     };
     let others = state.data_nodes().filter(|of| *of != node.parts.me);
-    let follower = state.lead.partner().filter(|_| state.lead.leads()).map(|_| {
-        let needs = node.following.remote_status().and_then(|(outlook, _)| outlook.needs);
-        (node.following.name(), needs.map_or(CopyEnd::Unheard, CopyEnd::At))
+    let followers = state.lead.partners().filter(|_| state.lead.leads()).map(|follower| {
+        let remote = node.following.remote_status(follower).map(|(remote, _)| remote);
+        let remote = remote.filter(|it| it.system_id.is_none_or(|id| Some(id) == state.system_id));
+        let needs = remote.and_then(|it| it.needs);
+        (follower.standby_name(), needs.map_or(CopyEnd::Unheard, CopyEnd::At))
     });
-    others.map(|of| (of, end(of).unwrap_or(CopyEnd::Unheard))).chain(follower).collect()
+    others.map(|of| (of, end(of).unwrap_or(CopyEnd::Unheard))).chain(followers).collect()
 }
 
 /// How far the archive is, as the writer reports; `None` while the cluster has none.

@@ -13,7 +13,7 @@ use super::BackupId;
 use crate::TimelineId;
 use crate::because::list;
 use crate::limits::BACKUP_CLOCKS_APART_MS;
-use crate::state::{Claim, WallMillis, cluster_of};
+use crate::state::{Claim, WallMillis, cluster_of, is_of_upgrade};
 
 /// What a folder shows of its place in a succession.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -58,14 +58,27 @@ impl Outline {
 
     /// Why the folder is superseded. `None`: nothing in these folders shows that.
     pub fn ending(&self, all: &[Self]) -> Option<Ending> {
-        let later = self.later(self.cluster(), all);
-        let upgraded = later.filter(|next| next.is_of_upgrade() && self.ended_before(next));
-        if let Some(next) = upgraded.min_by_key(|next| next.timeline) {
-            return Some(Ending::Upgrade(next.folder.clone()));
-        }
         // A cluster that takes the lead back begins a timeline above the claim's.
-        let claim = self.claim.as_ref().filter(|claim| claim.timeline >= self.timeline)?;
-        (claim.cluster != self.cluster()).then(|| Ending::Lead(claim.cluster.clone()))
+        let claim = self.claim.as_ref().filter(|claim| claim.timeline >= self.timeline);
+        let claim = claim.filter(|claim| claim.cluster != self.cluster());
+        // A follower that has missed the upgrade may have forced the lead with the former version.
+        let is_newer = |next: &&Self| claim.is_none_or(|claim| claim.timeline < next.timeline);
+        match self.upgrade(all).filter(is_newer) {
+            Some(next) => Some(Ending::Upgrade(next.folder.clone())),
+            None => claim.map(|claim| Ending::Lead(claim.cluster.clone())),
+        }
+    }
+
+    /// The folders that this one's cluster has begun by switches of its major version, oldest first.
+    pub fn upgrades<'a>(&self, all: &'a [Self]) -> impl Iterator<Item = &'a Self> {
+        std::iter::successors(self.upgrade(all), |folder| folder.upgrade(all))
+    }
+
+    fn upgrade<'a>(&self, all: &'a [Self]) -> Option<&'a Self> {
+        let later = self.later(self.cluster(), all);
+        let upgraded =
+            later.filter(|next| is_of_upgrade(&next.given_name) && self.ended_before(next));
+        upgraded.min_by_key(|next| next.timeline)
     }
 
     /// The folder with the database's newest commits, which may be this one.
@@ -95,10 +108,6 @@ impl Outline {
     /// A cluster's folders that have a later timeline than this one.
     fn later<'a>(&self, cluster: &str, all: &'a [Self]) -> impl Iterator<Item = &'a Self> {
         all.iter().filter(move |it| it.cluster() == cluster && it.timeline > self.timeline)
-    }
-
-    fn is_of_upgrade(&self) -> bool {
-        self.given_name.split_once('-').is_some_and(|(_, suffix)| suffix.starts_with("pg"))
     }
 
     /// False if both folders were in use at once, and so belong to two copies of a cluster.
@@ -164,6 +173,19 @@ mod tests {
         assert_eq!(newest_of_all(&back), back.first());
         let unarchived = [lost(folder("a", 2, (0, 1)), "b", 2), b];
         assert_eq!(newest(&unarchived), "no folder there has the later WAL of cluster a");
+    }
+
+    #[test]
+    fn a_lead_that_was_forced_with_the_former_version_supersedes_the_upgrade() {
+        let all = [
+            lost(folder("a", 2, (0, 1)), "b", 202),
+            lost(folder("a-pg18-01", 3, (1, 2)), "b", 202),
+            lost(folder("a-pg16-02", 4, (2, 3)), "b", 202),
+            folder("b", 203, (3, 4)),
+        ];
+        assert_eq!(all[0].ending(&all), Some(Ending::Lead("b".to_owned())));
+        assert_eq!(newest_of_all(&all), all.last());
+        assert!(all[0].upgrades(&all).eq(&all[1..3]));
     }
 
     #[test]

@@ -40,11 +40,16 @@ pub enum Step {
     Refuse(&'static str),
 }
 
-/// Decides about a request for the lead. `number` and `given` are from the asking cluster's record.
-pub fn next_step(state: &State, number: u64, given: Option<Handover>) -> Step {
+/// Decides about a request for the lead. `number` and `given` are from the record of the `asker`.
+pub fn next_step(state: &State, asker: &str, number: u64, given: Option<Handover>) -> Step {
     let (lead, term) = (&state.lead, state.authority.term);
+    let is_other_side = lead.partner().is_some_and(|it| it.id == asker);
     match (lead.stance, lead.given, given) {
-        (Stance::Leads, ..) => Step::Propose(Box::new(LeadChange::Plan { term, number })),
+        (Stance::Leads, ..) => {
+            let to = (!lead.further.is_empty()).then(|| asker.to_owned());
+            Step::Propose(Box::new(LeadChange::Plan { term, number, to }))
+        }
+        _ if !is_other_side => Step::Refuse("it has left the lead to a third cluster"),
         (Stance::Follows, Some(own), _) if own.number > number => Step::Answer(own),
         (Stance::Follows, _, Some(handover)) => {
             Step::Propose(Box::new(LeadChange::Return { handover }))

@@ -5,10 +5,15 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::because::list;
 use crate::finding::Finding;
 use crate::human_readable::{clock, seconds};
 use crate::limits::FOLLOWER_LATE_MS;
 use crate::state::{Stance, WallMillis};
+
+/// The settings that decide who may log in.
+const LOGIN_SETTINGS: [&str; 5] =
+    ["gateway.access", "gateway.client_ca", "gateway.client_crl", "gateway.ldap", "gateway.maps"];
 
 /// This cluster's relation to the other side, as one node sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -38,6 +43,18 @@ pub struct FollowStatus {
     /// The parts in which the two cluster documents differ, such as `access rules`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub differing: Vec<String>,
+    /// The settings in which the follower does not follow the leader, such as `postgresql.work_mem`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub overrides: Vec<String>,
+    /// Why this follower lacks the leader's present document, streams and slots.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unmirrored: Option<String>,
+    /// While the follower copies the leader's new major version: its data ends before this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protected_until: Option<WallMillis>,
+    /// A leader's further followers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub further: Vec<FollowStatus>,
 }
 
 /// How a follower gets WAL.
@@ -52,16 +69,32 @@ pub enum Way {
 }
 
 impl FollowStatus {
-    /// A sentence about [`Self::differing`], unless that is empty.
+    /// A sentence about the settings that a change of the lead would change, if there are any.
     pub fn difference(&self) -> Option<String> {
-        let (other, parts) = (&self.other, crate::because::list(&self.differing));
+        let other = &self.other;
+        if !self.overrides.is_empty() {
+            let follower = if self.stance == Stance::Leads { other } else { "this cluster" };
+            let settings = list(&self.overrides);
+            return Some(format!("{follower} overrides the leader's settings {settings}"));
+        }
+        let parts = list(&self.differing);
         (!self.differing.is_empty()).then(|| {
             format!("the {parts} differ from those of {other}, and each cluster keeps its own")
         })
     }
 
-    /// The relation in one line.
+    /// The relations to this side and to each further follower.
+    pub fn all(&self) -> impl Iterator<Item = &Self> {
+        [self].into_iter().chain(&self.further)
+    }
+
+    /// All relations in one line.
     pub fn line(&self) -> String {
+        let further = self.further.iter().map(|it| it.own_line().replacen("leads", "", 1));
+        self.own_line() + &further.collect::<String>()
+    }
+
+    fn own_line(&self) -> String {
         let (other, lag) = (&self.other, self.lag_words());
         match (self.stance, self.other_stance, self.way) {
             (Stance::Superseded, ..) => format!("is SUPERSEDED by {other}"),
@@ -96,6 +129,14 @@ impl FollowStatus {
 
     /// All problems.
     pub fn findings(&self) -> Vec<Finding> {
+        let of_further = |it: &Self| {
+            let other = it.other.clone();
+            it.own_findings().into_iter().map(move |finding| finding.about(&other))
+        };
+        self.own_findings().into_iter().chain(self.further.iter().flat_map(of_further)).collect()
+    }
+
+    fn own_findings(&self) -> Vec<Finding> {
         let other = &self.other;
         let finding =
             |id, sentence: String, remedy| Finding::new("follow", id, sentence).remedy(remedy);
@@ -139,18 +180,48 @@ impl FollowStatus {
             ));
         }
         if let Some(sentence) = self.difference() {
-            let remedy = "Compare `quorate config show` of both clusters, unless that is intended";
+            let remedy = "Unless that is intended, give the follower the leader's values with `quorate config edit`";
             let differs = finding("documents-differ", sentence, remedy);
             all.push(differs.severity(crate::finding::Severity::Info));
         }
-        if self.other_stance == Some(Stance::Superseded) {
+        let is_of_logins = |path: &&String| LOGIN_SETTINGS.contains(&path.as_str());
+        let of_logins: Vec<_> = self.overrides.iter().filter(is_of_logins).collect();
+        if !of_logins.is_empty() {
+            let follower = if self.stance == Stance::Leads { other } else { "this cluster" };
+            let sentence = format!(
+                "{follower} has its own {}, so it may admit a client that the leader bars",
+                list(of_logins)
+            );
+            let remedy = "Give the leader rules that fit all clusters, and then the follower the \
+                          same values with `quorate config edit`";
+            all.push(finding("follower-own-access", sentence, remedy));
+        }
+        if let Some(why) = &self.unmirrored {
+            let sentence =
+                format!("this cluster cannot take the settings and streams of {other}: {why}");
+            all.push(finding(
+                "follower-unmirrored",
+                sentence,
+                "Remove the cause: Quorate tries again",
+            ));
+        }
+        let follower = if self.stance == Stance::Leads { other } else { "this cluster" };
+        if let Some(at) = self.protected_until {
+            let sentence = format!(
+                "{follower} is copying the leader's new major version, and until then has no commit \
+                 from after {}",
+                clock(at)
+            );
+            let remedy = "`quorate status` in the follower shows the progress";
+            all.push(finding("follower-copies-version", sentence, remedy));
+        } else if self.other_stance == Some(Stance::Superseded) {
             let sentence = format!("{other} has fenced itself, and neither leads nor follows");
             all.push(finding("follower-fenced", sentence, "Run `quorate follow` there"));
         } else if !self.is_current()
             && (self.stance == Stance::Follows || self.other_stance.is_some())
         {
             let sentence = format!(
-                "the follower may lack more than the last {} s of commits",
+                "{follower} may lack more than the last {} s of commits",
                 FOLLOWER_LATE_MS / 1000
             );
             all.push(finding(

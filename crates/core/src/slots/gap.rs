@@ -66,6 +66,10 @@ pub enum Cause {
     Budget,
     /// An operator dropped the slot.
     Person,
+    /// A cluster took the lead without the last commits of the former leader.
+    ForcedLead,
+    /// Another major version took over, and the slot could not continue there.
+    Upgrade,
 }
 
 /// A change of a slot's record.
@@ -101,6 +105,8 @@ pub struct GapView<'a> {
     pub reigns: &'a [Reign],
     /// The term that the last restore in place began. No older slot has survived it.
     pub replaced: Option<Term>,
+    /// The last term before the cluster took the lead from another one.
+    pub inherited: Option<Term>,
     /// Adopted slots in the cluster document.
     pub specs: &'a BTreeMap<String, SlotSpec>,
     /// Their records.
@@ -128,7 +134,7 @@ pub fn ending<'a>(records: &BTreeMap<String, SlotRecord>, slots: &'a [Slot]) -> 
     let ends = |slot: &&Slot| {
         let gap = records.get(&slot.name).and_then(|r| r.gap.as_ref());
         gap.is_some_and(|gap| {
-            matches!(gap.cause, Cause::Budget | Cause::Person | Cause::Unready)
+            matches!(gap.cause, Cause::Budget | Cause::Person | Cause::Unready | Cause::ForcedLead)
                 && slot.restart < gap.resumes
         })
     };
@@ -150,7 +156,7 @@ fn of_one(view: &GapView<'_>, name: &str, spec: &SlotSpec) -> Option<Step> {
     };
     let seen = |slot: &Slot| see(slot, None);
     let note = view.notes.get(name);
-    let note = note.filter(|n| n.stands(view.me, view.reigns, Some(view.term)));
+    let note = note.filter(|n| n.stands(view.me, (view.reigns, view.inherited), Some(view.term)));
     match (record, slot) {
         (None, None) => None,
         // The former writer's slot was dropped. `sync::plan` drops this carried one.
@@ -203,7 +209,9 @@ fn carried(view: &GapView<'_>, name: &str, spec: &SlotSpec, record: &SlotRecord)
 /// Whether this node has been the only writer since the record was made.
 fn stayed(view: &GapView<'_>, record: &SlotRecord) -> bool {
     let later = view.reigns.iter().filter(|r| r.term > record.term);
+    // A node of another cluster may have the same name.
     record.node == view.me
+        && Some(record.term) > view.inherited
         && !is_replaced(view, record)
         && later.map(|r| r.node).all(|node| node == view.me)
 }
@@ -237,7 +245,7 @@ fn lost(
              synchronized the slot to {me}, but {why}",
             record.node
         ),
-        Cause::Moved | Cause::Budget | Cause::Person => {
+        Cause::Moved | Cause::Budget | Cause::Person | Cause::ForcedLead | Cause::Upgrade => {
             format!("slot {name} was lost in the change of writer from {} to {me}", record.node)
         }
     };
@@ -277,7 +285,27 @@ fn lacks(spec: &SlotSpec, confirmed: Option<Lsn>, resumes: Option<Lsn>) -> Strin
     format!("{lacks}. Copy the tables again, then run `quorate slots ack`")
 }
 
+impl SlotRecord {
+    /// Whether its consumer has lost nothing so far.
+    pub fn is_whole(&self) -> bool {
+        self.gap.is_none() && self.since.is_none()
+    }
+}
+
 impl Gap {
+    /// The gap of a slot that a change of the whole cluster ends. `what` continues "slot NAME".
+    pub(crate) fn of_cluster(name: &str, what: &str, cause: Cause, resumes: Lsn) -> Self {
+        let text = format!(
+            "slot {name} {what}. Copy the tables again, then run `quorate slots ack {name}`"
+        );
+        Self {
+            cause,
+            confirmed: None,
+            resumes: Some(resumes),
+            because: Because::new("slot-10", text),
+        }
+    }
+
     /// The gap of a slot that is dropped on purpose, by its policy or by an operator.
     ///
     /// `before` is an earlier gap, which the new one includes.
@@ -292,7 +320,12 @@ impl Gap {
         let (kept, budget) = (bytes(retained), bytes(spec.max_bytes));
         let (rule, who) = match cause {
             Cause::Person => ("op-slots", "an operator drops the slot".to_owned()),
-            Cause::Budget | Cause::Moved | Cause::LeftBehind | Cause::Unready => {
+            Cause::Budget
+            | Cause::Moved
+            | Cause::LeftBehind
+            | Cause::Unready
+            | Cause::ForcedLead
+            | Cause::Upgrade => {
                 ("slot-05", "Quorate drops the slot under the policy `auto`".to_owned())
             }
         };
@@ -360,6 +393,7 @@ mod tests {
         let specs = BTreeMap::from([("cdc".to_owned(), spec())]);
         let records = record.map(|r| ("cdc".to_owned(), r)).into_iter().collect();
         let steps = look(&GapView {
+            inherited: None,
             me: node("n2"),
             term: Term(5),
             reigns: &reigns,
@@ -403,6 +437,7 @@ mod tests {
     #[test]
     fn a_slot_that_a_restore_in_place_removed_from_the_same_writer_is_a_gap() {
         let steps = look(&GapView {
+            inherited: None,
             me: node("n2"),
             term: Term(5),
             reigns: &reigns(&[(4, "n2", 50), (5, "n2", 40)]),

@@ -68,9 +68,18 @@ pub struct Note {
 impl Note {
     /// Whether the note is still valid: another node was the writer when the slot was created, and
     /// this node has not been the writer since, except in the term `now`.
-    pub fn stands(&self, me: NodeId, reigns: &[Reign], now: Option<Term>) -> bool {
+    ///
+    /// The reigns begin after the term `inherited`. A note from before a change of the lead stands,
+    /// because a writer deletes its notes before it lets any consumer read.
+    pub fn stands(
+        &self,
+        me: NodeId,
+        (reigns, inherited): (&[Reign], Option<Term>),
+        now: Option<Term>,
+    ) -> bool {
         // If the reign is not recorded any more, its writer may have been this node.
-        let others = reigns.iter().any(|r| r.term == self.term && r.node != me);
+        let others = Some(self.term) <= inherited
+            || reigns.iter().any(|r| r.term == self.term && r.node != me);
         let since = reigns.iter().filter(|r| r.term > self.term && r.node == me);
         others && since.map(|r| Some(r.term)).all(|term| term == now)
     }
@@ -168,7 +177,8 @@ pub struct CarryView<'a> {
     pub specs: &'a BTreeMap<String, SlotSpec>,
     /// Their records in the replicated state.
     pub records: &'a BTreeMap<String, SlotRecord>,
-    /// The last report of this term's writer.
+    /// The last report of this term's writer. In a cluster that follows, that of the leader's, which
+    /// has left out the slots that it has not checked for gaps.
     pub word: Option<&'a SlotsSummary>,
     /// The slots of this server.
     pub slots: &'a [Slot],
@@ -184,6 +194,22 @@ pub struct CarryView<'a> {
     pub full: bool,
     /// End of the replayed WAL.
     pub replayed: Lsn,
+}
+
+impl CarryView<'_> {
+    /// Only a cluster that does not lead has no commit rule.
+    fn follows_cluster(&self) -> bool {
+        self.authority.rules.is_empty() && self.authority.writer.is_none()
+    }
+
+    fn stands(&self, note: &Note, now: Option<Term>) -> bool {
+        let authority = self.authority;
+        let inherited = match self.follows_cluster() {
+            true => Some(authority.term),
+            false => authority.inherited.map(|wal| wal.term),
+        };
+        note.stands(self.me, (&authority.reigns, inherited), now)
+    }
 }
 
 /// An action on a carried slot.
@@ -226,6 +252,10 @@ pub fn plan(view: &CarryView<'_>) -> (Vec<CarryStep>, BTreeMap<String, Carried>)
 
 /// Actions on the new writer, where a carried slot becomes the consumer's slot or is dropped.
 fn of_writer(view: &CarryView<'_>) -> Vec<CarryStep> {
+    // This node is about to be a standby with the consumers' own slots.
+    if view.authority.switchover.as_ref().is_some_and(|plan| plan.to_follower) {
+        return Vec::new();
+    }
     let reign = view.authority.reign();
     let step = |(name, note): (&String, &Note)| match view.records.get(name) {
         // `gap::look` has not checked this slot yet.
@@ -235,7 +265,7 @@ fn of_writer(view: &CarryView<'_>) -> Vec<CarryStep> {
         None => {
             let ours = view.slots.iter().find(|s| s.name == *name);
             let old = ours.is_some_and(|s| s.restart < reign.and_then(|r| r.fork));
-            let stands = note.stands(view.me, &view.authority.reigns, Some(view.authority.term));
+            let stands = view.stands(note, Some(view.authority.term));
             Some(match old && stands {
                 true => ends(name, "the former writer had no slot of this name any more"),
                 false => CarryStep::Forget { name: name.clone() },
@@ -264,11 +294,14 @@ fn of_standby(
 ) -> (Option<CarryStep>, Option<Carried>) {
     let slot = view.slots.iter().find(|s| s.name == name);
     let note = view.notes.get(name);
-    let stands = note.filter(|n| n.stands(view.me, &view.authority.reigns, None));
-    // This node drops unneeded slots only if it created them.
-    let over = |why: &str| match (slot, stands) {
-        (Some(_), Some(_)) => Some(ends(name, why)),
-        (_, _) => note.map(|_| CarryStep::Forget { name: name.to_owned() }),
+    let stands = note.filter(|n| view.stands(n, None));
+    // This node drops unneeded slots only if it created them, or had them as a leader's writer.
+    let is_leaders = view.follows_cluster()
+        && view.specs.contains_key(name)
+        && slot.is_some_and(|it| it.kind == Kind::Logical && it.active_pid.is_none());
+    let over = |why: &str| match slot.is_some() && (stands.is_some() || is_leaders) {
+        true => Some(ends(name, why)),
+        false => note.map(|_| CarryStep::Forget { name: name.to_owned() }),
     };
     let Some(spec) = view.specs.get(name) else {
         return (over("the slot is not adopted any more"), None);
@@ -284,6 +317,7 @@ fn of_standby(
     // Do nothing before the writer reports a complete slot. Until then, the slot here may be the
     // better one.
     let agreed = record.term == view.authority.term && Some(record.node) == view.authority.writer;
+    let agreed = agreed || view.follows_cluster();
     let origin = word.carry.get(name).filter(|_| agreed && record.since.is_none());
     let Some(origin) = origin else { return (None, None) };
     if let Some(why) = view.refusal {

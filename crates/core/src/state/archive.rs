@@ -67,7 +67,18 @@ pub fn cluster_of(folder: &str) -> &str {
     folder.split_once('-').map_or(folder, |(cluster_id, _)| cluster_id)
 }
 
+/// Whether a switch of the major version has given a folder its name.
+pub fn is_of_upgrade(folder: &str) -> bool {
+    folder.split_once('-').is_some_and(|(_, suffix)| suffix.starts_with("pg"))
+}
+
 impl ArchiveState {
+    /// The folder from before a switch of the major version, if that was the last move. After any other
+    /// move, the former folder may be another copy's.
+    pub fn before_upgrade(&self) -> Option<&str> {
+        self.moved.as_ref().filter(|moved| is_of_upgrade(&moved.folder)).map(|it| &*it.former)
+    }
+
     /// Whether nodes of older releases can do without it.
     pub fn is_unused(&self) -> bool {
         *self == Self::default()

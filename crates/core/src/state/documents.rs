@@ -36,6 +36,7 @@ impl State {
             let database = document.regions.database.as_deref();
             check_replicated(self, Operation::BecomeRegion, database, false)?;
         }
+        self.override_settings(document)?;
         let version = expect + 1;
         self.documents.push_back(DocumentVersion { version, at, document: document.clone() });
         if self.documents.len() > DOCUMENTS_MAX {

@@ -1,4 +1,4 @@
-//! Which of two clusters leads (rule R20).
+//! Which cluster leads (rule R20).
 //!
 //! ```text
 //! leader:   Plan ─▶ the writer drains and resigns ─▶ Give ──┐ handover, number n + 1
@@ -7,17 +7,17 @@
 //! ```
 //!
 //! Each change of the lead has a number. A cluster records a handover in the same step in which it
-//! stops leading. The other one takes it or returns it, never both, because either raises its own
-//! number. One cluster leads at the even numbers and the other at the odd ones, so they never tie,
-//! even after `Seize`.
+//! stops leading, and gives it to one follower only. That one takes it or returns it, never both,
+//! because either raises its own number. Two clusters alone never tie, even after `Seize`, because one
+//! leads at the even numbers and the other at the odd ones. Among more, the greater ID wins a tie.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Applied, Folder, Partner, Places, Source, State, WallMillis};
+use super::{Applied, Folder, Mirror, Mirrored, Partner, Places, Source, State, WallMillis};
 use crate::authority::{Inheritance, Phase, Switchover};
 use crate::combinations::{Operation, check_replicated};
-use crate::limits::{FORCED_EPOCH_TERMS, FORCED_LEAD_TIMELINES, SERVER_LEAD_TIMELINES};
+use crate::limits::{FORCED_EPOCH_TERMS, SERVER_LEAD_TIMELINES};
 use crate::{Because, Lsn, Rule, Term, TimelineId};
 
 /// A cluster's part.
@@ -52,6 +52,12 @@ pub struct Lead {
     pub untold: Option<(Claim, Option<Folder>)>,
     /// When the lead last changed as planned.
     pub rehearsed: Option<WallMillis>,
+    /// The clusters with a link beside `other`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub further: Vec<Partner>,
+    /// Set once the cluster has taken a leader's records.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<Mirror>,
 }
 
 /// A cluster's permission for the other one to lead.
@@ -82,14 +88,27 @@ pub struct Claim {
 pub enum LeadChange {
     /// Accepts a follower with a token, which then expires.
     Pair { partner: Partner, token_hash: String },
+    /// The same beside other followers, or during a major upgrade.
+    Add { partner: Partner, token_hash: String },
     /// Ends the pair, in the cluster that leads.
     Forget,
+    /// Removes one of several followers.
+    Remove { cluster: String },
+    /// Takes the leader's records.
+    Mirror(Box<Mirrored>),
+    /// Records that a node has copied the leader's new major version, or else returns to the former.
+    SettleVersion { term: Term, is_copied: bool },
     /// Begins to follow. Only a new cluster, or one that does not lead, can.
     Follow { source: Source, number: u64 },
     /// Records the other cluster's addresses.
     Moved { cluster: String, places: Places },
-    /// Asks the writer to drain for a handover.
-    Plan { term: Term, number: u64 },
+    /// Asks the writer to drain for a handover. `to` chooses among several followers.
+    Plan {
+        term: Term,
+        number: u64,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        to: Option<String>,
+    },
     /// Stops leading, after the writer has resigned with all commits before `end`.
     Give { term: Term, end: Lsn },
     /// Leads with the other cluster's permission.
@@ -126,12 +145,17 @@ impl Lead {
         self.stance == Stance::Leads
     }
 
+    /// Whether it has what release 0.3.0 lacks.
+    pub fn is_extended(&self) -> bool {
+        self.mirror.is_some() || !self.further.is_empty()
+    }
+
     /// The source, while the cluster follows it.
     pub fn source(&self) -> Option<&Source> {
         self.other.as_ref().filter(|_| self.stance == Stance::Follows)
     }
 
-    /// The other cluster of a pair, whichever leads.
+    /// The cluster that this one follows, or has dealt with last.
     pub fn partner(&self) -> Option<&Partner> {
         match self.other.as_ref()? {
             Source::Cluster(partner) => Some(partner),
@@ -184,30 +208,14 @@ impl State {
     /// this one, so its timeline decides.
     pub fn yields_to(&self, claim: &Claim) -> bool {
         let lead = &self.lead;
-        if lead.partner().is_some_and(|partner| partner.id == claim.cluster) {
-            return claim.number > lead.number
-                || claim.number == lead.number && lead.given.is_some();
+        if lead.partner_named(&claim.cluster).is_none() {
+            return lead.leads() && claim.timeline > self.authority.timeline_max;
         }
-        lead.leads() && claim.timeline > self.authority.timeline_max
-    }
-
-    /// Checks that the cluster with this ID, or a new one, may begin to follow.
-    ///
-    /// # Errors
-    /// The obstacle, and what to do.
-    pub fn may_pair(&self, id: Option<&str>) -> Applied {
-        let me = &self.cluster_id;
-        if !self.lead.leads() {
-            return Err(format!("cluster {me} does not lead: follow the cluster that does"));
-        }
-        check_replicated(self, Operation::Pair, None, false)?;
-        match self.lead.partner().filter(|partner| Some(partner.id.as_str()) != id) {
-            None => Ok(()),
-            Some(Partner { id, .. }) => Err(format!(
-                "cluster {me} can have one follower, and has {id}. If that is gone for good, run \
-                 `quorate follow --forget` in cluster {me}"
-            )),
-        }
+        let rival =
+            if lead.leads() { Some(&self.cluster_id) } else { lead.partner().map(|it| &it.id) };
+        let wins_tie = !lead.further.is_empty() && Some(&claim.cluster) > rival;
+        claim.number > lead.number
+            || claim.number == lead.number && (lead.given.is_some() || wins_tie)
     }
 
     /// Checks a follower's token.
@@ -225,32 +233,51 @@ impl State {
     }
 
     pub(super) fn change_lead(&mut self, at: WallMillis, change: &LeadChange) -> Applied {
+        // A node that was away must still learn which of its data directories is the current one.
+        let version = self.authority.version.filter(|_| self.lead.mirror.is_some());
+        self.apply_to_lead(at, change)?;
+        self.authority.version = self.authority.version.or(version);
+        Ok(())
+    }
+
+    fn apply_to_lead(&mut self, at: WallMillis, change: &LeadChange) -> Applied {
+        let joined =
+            |it: &Partner| ("follower-joined", format!("cluster {} follows this one", it.id));
         let (kind, text) = match change {
             LeadChange::Pair { partner, token_hash } => {
-                self.check_follower_token(at, token_hash)?;
-                self.may_pair(Some(&partner.id))?;
-                self.tokens.remove(&follower_token(token_hash));
-                self.lead.other = Some(Source::Cluster(partner.clone()));
-                ("follower-joined", format!("cluster {} follows this one", partner.id))
+                self.pair(at, partner, token_hash)?;
+                joined(partner)
             }
-            LeadChange::Forget => ("follower-removed", self.forget_follower()?),
+            LeadChange::Add { partner, token_hash } => {
+                self.add_partner(at, partner, token_hash)?;
+                joined(partner)
+            }
+            LeadChange::Forget => ("follower-removed", self.forget_follower(None)?),
+            LeadChange::Remove { cluster } => {
+                ("follower-removed", self.forget_follower(Some(cluster))?)
+            }
+            LeadChange::Mirror(change) => return self.mirror(at, change),
+            LeadChange::SettleVersion { term, is_copied } => {
+                return self.settle_version(at, *term, *is_copied);
+            }
             LeadChange::Follow { source, number } => ("follows", self.follow(source, *number)?),
             LeadChange::Moved { cluster, places } => {
-                if let Some(Source::Cluster(partner)) = &mut self.lead.other
-                    && partner.id == *cluster
-                {
+                if let Some(partner) = self.lead.partner_mut(cluster) {
                     partner.places = places.clone();
                 }
                 return Ok(());
             }
-            LeadChange::Plan { term, number } => ("lead-planned", self.plan_lead(*term, *number)?),
+            LeadChange::Plan { term, number, to } => {
+                ("lead-planned", self.plan_lead(*term, *number, to.as_deref())?)
+            }
             LeadChange::Give { term, end } => ("lead-given", self.give_lead(*term, *end)?),
             LeadChange::Take { handover: handover @ Handover { wal, number }, rule } => {
                 self.check_handover(handover)?;
                 // A handover that came back proves nothing about the other cluster.
                 let is_rehearsal = self.lead.given.is_none_or(|given| given.wal != *wal);
                 self.lead.rehearsed = is_rehearsal.then_some(at).or(self.lead.rehearsed);
-                self.take_lead(*number, *wal, wal.timeline, rule)?;
+                let inherited = self.take_lead(*number, *wal, wal.timeline, rule)?;
+                self.inherit_slots(at, inherited, false);
                 ("lead-taken", format!("this cluster leads, with all WAL up to {}", wal.end))
             }
             LeadChange::Return { handover } => {
@@ -261,7 +288,8 @@ impl State {
                 ("lead-given", "this cluster has returned the lead without writing".to_owned())
             }
             LeadChange::Seize { term, wal, rule, is_whole, because } => {
-                self.seize_lead(*term, *wal, rule, *is_whole)?;
+                let inherited = self.seize_lead(*term, *wal, rule, *is_whole)?;
+                self.inherit_slots(at, inherited, true);
                 ("lead-taken", because.sentence.clone())
             }
             LeadChange::Yield { claim } => self.yield_lead(at, claim)?,
@@ -274,19 +302,6 @@ impl State {
         Ok(())
     }
 
-    fn forget_follower(&mut self) -> Result<String, String> {
-        if let Some(why) = self.lead.why_no_writer() {
-            return Err(format!("{why}: only the cluster that leads can forget the other"));
-        }
-        if self.authority.switchover.is_some() {
-            return Err("a switchover is under way: try again".to_owned());
-        }
-        let untold = self.lead.untold.take().map(|_| "the former leader".to_owned());
-        let other = self.lead.other.take().map(|other| other.to_string()).or(untold);
-        self.lead.rehearsed = None;
-        Ok(format!("an operator removed {}", other.ok_or("no cluster follows this one")?))
-    }
-
     fn follow(&mut self, source: &Source, number: u64) -> Result<String, String> {
         if self.lead.leads() && self.authority.term > Term(1) || self.authority.writer.is_some() {
             return Err("this cluster leads: run `quorate lead` in the other one".to_owned());
@@ -297,13 +312,25 @@ impl State {
         }
         let (other, rehearsed) =
             (Some(source.clone()), self.lead.rehearsed.filter(|_| is_same_pair));
-        self.lead = Lead { stance: Stance::Follows, number, other, rehearsed, ..Lead::default() };
+        let Lead { further, mirror, .. } = std::mem::take(&mut self.lead);
+        let further = if is_same_pair { further } else { Vec::new() };
+        let stance = Stance::Follows;
+        self.lead = Lead { stance, number, other, rehearsed, further, mirror, ..Lead::default() };
         self.authority.abdicate();
         Ok(format!("this cluster follows {source}"))
     }
 
-    fn plan_lead(&mut self, term: Term, number: u64) -> Result<String, String> {
-        let partner = self.lead.partner().ok_or("no cluster follows this one")?;
+    fn plan_lead(&mut self, term: Term, number: u64, to: Option<&str>) -> Result<String, String> {
+        if to.is_some_and(|id| self.lead.turn_to(id)) {
+            if self.authority.switchover.is_some() {
+                return Err("a switchover, or a handover to another follower, is under way".into());
+            }
+            if self.lead.untold.is_some() {
+                return Err("its former leader may still take writes: see `quorate status`".into());
+            }
+        }
+        let is_named = |it: &&Partner| to.map_or(self.lead.further.is_empty(), |id| id == it.id);
+        let partner = self.lead.partner().filter(is_named).ok_or("no cluster follows this one")?;
         check_replicated(self, Operation::ChangeLead, None, false)?;
         let authority = &mut self.authority;
         if authority.term != term || authority.phase != Phase::Serving || number != self.lead.number
@@ -341,36 +368,36 @@ impl State {
         wal: Inheritance,
         above: TimelineId,
         rule: &Rule,
-    ) -> Applied {
+    ) -> Result<Inheritance, String> {
         self.check_rule(rule)?;
         self.authority.inherit(wal, above, rule.clone());
         let other = self.lead.partner().cloned().map(Source::Cluster);
-        self.lead = Lead { number, other, rehearsed: self.lead.rehearsed, ..Lead::default() };
+        let Lead { rehearsed, further, mirror, .. } = std::mem::take(&mut self.lead);
+        self.lead = Lead { number, other, rehearsed, further, mirror, ..Lead::default() };
         // The cluster's own folder may end with WAL that a rewind has removed since.
         self.archive.accepted = Some(TimelineId(self.authority.timeline_max.0.saturating_add(1)));
-        Ok(())
+        Ok(self.authority.inherited.unwrap_or(wal))
     }
 
-    fn seize_lead(&mut self, term: Term, wal: Inheritance, rule: &Rule, is_whole: bool) -> Applied {
+    fn seize_lead(
+        &mut self,
+        term: Term,
+        wal: Inheritance,
+        rule: &Rule,
+        is_whole: bool,
+    ) -> Result<Inheritance, String> {
         if self.lead.leads() || term != self.authority.term {
             return Err("the lead has changed meanwhile".to_owned());
         }
         let number = self.lead.number + 1;
         let folder = self.lead.other.as_ref().and_then(Source::archive).cloned();
         let can_tell = folder.is_some() || self.lead.partner().is_some();
-        let skipped = match is_whole {
-            true => SERVER_LEAD_TIMELINES,
-            // Operators may seize the lead in both clusters, from the same timeline.
-            false => {
-                FORCED_LEAD_TIMELINES
-                    + u32::from(number.is_multiple_of(2)) * FORCED_LEAD_TIMELINES / 2
-            }
-        };
+        let skipped = if is_whole { SERVER_LEAD_TIMELINES } else { self.forced_timelines(number) };
         let above = self.authority.timeline_max.max(wal.timeline).0.saturating_add(skipped);
         let term = Term(wal.term.0.saturating_add(if is_whole { 0 } else { FORCED_EPOCH_TERMS }));
-        self.take_lead(number, Inheritance { term, ..wal }, TimelineId(above), rule)?;
+        let wal = self.take_lead(number, Inheritance { term, ..wal }, TimelineId(above), rule)?;
         self.lead.untold = self.claim().filter(|_| can_tell).map(|claim| (claim, folder));
-        Ok(())
+        Ok(wal)
     }
 
     fn yield_lead(
@@ -382,6 +409,7 @@ impl State {
             return Err("the cluster knows this change of the lead, or a later one".to_owned());
         }
         let lead = &mut self.lead;
+        let is_other_source = lead.turn_to(&claim.cluster);
         let is_partner = lead.partner().is_some_and(|partner| partner.id == claim.cluster);
         lead.number = if is_partner { claim.number } else { lead.number + 1 };
         if lead.given.take().is_some() && !lead.is_returned {
@@ -389,6 +417,10 @@ impl State {
         }
         self.authority.timeline_max = self.authority.timeline_max.max(claim.timeline);
         if lead.stance == Stance::Follows {
+            // A new term ends the streams from the former leader.
+            if is_other_source {
+                self.authority.abdicate();
+            }
             return Ok(("follows", format!("cluster {} leads", claim.cluster)));
         }
         (lead.stance, lead.superseded_by, lead.untold) =

@@ -29,7 +29,11 @@ impl State {
             SlotChange::Lost { name, term, node, gap } => {
                 self.check_slot(name, *term, Some(*node))?;
                 let kind = match gap.cause {
-                    GapCause::Moved | GapCause::LeftBehind | GapCause::Unready => "slot-lost",
+                    GapCause::Moved
+                    | GapCause::LeftBehind
+                    | GapCause::Unready
+                    | GapCause::ForcedLead
+                    | GapCause::Upgrade => "slot-lost",
                     GapCause::Budget | GapCause::Person => "slot-dropped",
                 };
                 let record = SlotRecord {

@@ -4,7 +4,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Secret;
+use crate::{NodeId, Secret};
+
+/// Hexadecimal digits in the secret of a pair.
+const SECRET_DIGITS: usize = 64;
+
 /// The other side. A cluster stays recorded after a change of the lead, because it follows then.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -55,6 +59,35 @@ pub struct Folder {
     pub to: String,
     /// The folder's name.
     pub name: String,
+}
+
+/// Digits of a cluster's ID that tell its followers apart. A node's name has no room for all.
+const ID_DIGITS_IN_NAME: usize = 8;
+
+impl Partner {
+    /// The name of a follower's nodes in `pg_stat_replication` and in messages about WAL.
+    #[expect(clippy::missing_panics_doc, reason = "the last name is a valid one")]
+    pub fn standby_name(&self) -> NodeId {
+        let id = self.id.get(..ID_DIGITS_IN_NAME).unwrap_or_default();
+        let name = NodeId::new(&format!("quorate-follower-{id}"));
+        name.or_else(|_| NodeId::new("quorate-follower")).expect("a valid name")
+    }
+
+    /// This cluster, as the leader describes it to another follower.
+    ///
+    /// Two followers share the exclusive or of their secrets with the leader. That stays the same when
+    /// one of the others leads, and introduces them again.
+    pub(super) fn introduced_to(&self, other: &Self) -> Self {
+        let digit = |(a, b): (char, char)| char::from_digit(a.to_digit(16)? ^ b.to_digit(16)?, 16);
+        let secret = self.secret.0.chars().zip(other.secret.0.chars()).filter_map(digit).collect();
+        Self { secret: Secret(secret), ..self.clone() }
+    }
+
+    /// Whether its secret can be combined with another.
+    pub(super) fn has_plain_secret(&self) -> bool {
+        self.secret.0.len() == SECRET_DIGITS
+            && self.secret.0.bytes().all(|it| it.is_ascii_hexdigit())
+    }
 }
 
 impl Source {

@@ -3,7 +3,7 @@
 use super::{Applied, State, WallMillis};
 use crate::combinations::{Operation, check_replicated};
 use crate::document::Document;
-use crate::streams::{PREFIX, STREAMS_MAX, Stream, StreamChange};
+use crate::streams::{Breaks, PREFIX, STREAMS_MAX, Stream, StreamChange};
 
 impl State {
     pub(super) fn change_stream(&mut self, at: WallMillis, change: &StreamChange) -> Applied {
@@ -16,11 +16,17 @@ impl State {
         } else if before.is_none() && self.streams.len() >= STREAMS_MAX {
             return Err(format!("the cluster has {STREAMS_MAX} streams: drop one first"));
         } else if stream.generation == 0 {
-            check_replicated(self, Operation::CreateStream, Some(&stream.database), false)?;
+            check_replicated(
+                self,
+                Operation::CreateStream,
+                Some(&stream.database),
+                change.in_upgrade,
+            )?;
         }
         stream.revision = self.last_event() + 1;
         if stream.generation == 0 {
-            stream.generation = stream.revision;
+            stream.generation = self.last_generation() + 1;
+            stream.breaks = Breaks::default();
         }
         let mut document = self.document();
         if let Some(budget) = before.and_then(|it| document.slots.remove(&it.slot())) {
@@ -58,11 +64,17 @@ impl State {
         ))
     }
 
+    /// No stream has had a later generation, in this cluster or in one that has led before it.
+    pub fn last_generation(&self) -> u64 {
+        self.lead.mirror.as_ref().map_or(0, |it| it.generations) + self.last_event()
+    }
+
     /// Whether a slot belongs to a generation that has ended. An outdated state does not say so of
     /// a later generation's slot.
     pub fn is_ended_stream_slot(&self, slot: &str) -> bool {
         let generation = slot.strip_prefix(PREFIX).and_then(|rest| rest.rsplit_once('_'));
-        generation.is_some_and(|(_, it)| it.parse().is_ok_and(|it: u64| it <= self.last_event()))
+        generation
+            .is_some_and(|(_, it)| it.parse().is_ok_and(|it: u64| it <= self.last_generation()))
             && !self.streams.values().any(|it| it.has_slot() && it.slot() == slot)
     }
 }

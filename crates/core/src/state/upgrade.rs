@@ -1,10 +1,13 @@
 //! Changes of the record of a major upgrade.
 
 use super::{Applied, ArchiveChange, State, WallMillis};
+use crate::Lsn;
 use crate::authority::Phase;
 use crate::because::{Because, list};
 use crate::combinations::{Operation, check_replicated};
-use crate::upgrade::{Switch, Upgrade};
+use crate::slots::{Gap, GapCause};
+use crate::streams::Stage;
+use crate::upgrade::{Consumers, Switch, Upgrade};
 
 const CHANGED: &str = "the upgrade has changed meanwhile: see `quorate upgrade status`";
 
@@ -45,7 +48,7 @@ impl State {
         if let Some(why) = upgrade.broken(authority) {
             return Err(why);
         }
-        check_replicated(self, Operation::SwitchVersion, None, false)?;
+        check_replicated(self, Operation::SwitchVersion, None, switch.consumers.is_some())?;
         let late = &authority.cohort() - &switch.ready;
         if !request.alone && !late.is_empty() {
             return Err(format!("the other version lacks WAL on {}", list(late)));
@@ -57,6 +60,9 @@ impl State {
         let text =
             format!("PostgreSQL {major} has all commits of PostgreSQL {former}, and takes over");
         self.note(at, "hand-over", Because::new("R23", text));
+        if let Some(consumers) = &switch.consumers {
+            self.continue_slots(at, consumers, (major, switch.lsn));
+        }
         self.upgrade = Some(Upgrade {
             revision: self.last_event(),
             since: self.authority.term,
@@ -67,6 +73,33 @@ impl State {
             ..upgrade
         });
         Ok(())
+    }
+
+    /// Gives the records of slots and streams the positions of the version that serves from `lsn` on.
+    fn continue_slots(&mut self, at: WallMillis, consumers: &Consumers, (major, lsn): (u32, Lsn)) {
+        for stream in self.streams.values_mut() {
+            let Some(&begins) = consumers.slots.get(&stream.slot()) else { continue };
+            stream.breaks.change_version(consumers.confirmed, consumers.end, begins);
+            if let Stage::Open { loaded: Some(loaded) } = &mut stream.stage {
+                *loaded = begins;
+            }
+        }
+        // A slot that its consumer has yet to create again has nothing to lose.
+        self.slots.retain(|_, record| record.since.is_none());
+        let mut events = Vec::new();
+        for (name, record) in &mut self.slots {
+            record.confirmed = consumers.slots.get(name).copied();
+            if let Some(gap) = &mut record.gap {
+                gap.resumes = Some(lsn);
+            } else if record.confirmed.is_none() {
+                let what =
+                    format!("ends at the switch to PostgreSQL {major}, as an operator accepted");
+                let gap = Gap::of_cluster(name, &what, GapCause::Upgrade, lsn);
+                events.push(gap.because.clone());
+                record.gap = Some(gap);
+            }
+        }
+        events.into_iter().for_each(|because| self.note(at, "slot-lost", because));
     }
 }
 
@@ -100,7 +133,7 @@ mod tests {
         };
         let mut authority = Authority { term: Term(1), rules: vec![rule], ..Authority::default() };
         elect(&mut authority, "n1");
-        let request = Some(SwitchRequest { term: Term(1), alone });
+        let request = Some(SwitchRequest { term: Term(1), alone, accepts_gaps: false });
         let upgrade =
             Upgrade { spare: Some(18), request, ..Upgrade::new((15, 18), node("n1"), Term(1)) };
         State { authority, system_id: Some(15), upgrade: Some(upgrade), ..State::default() }
@@ -109,6 +142,7 @@ mod tests {
     fn switches(state: &mut State, ready: &[&str]) -> bool {
         let ready = ready.iter().map(|name| node(name)).collect();
         let switch = Switch {
+            consumers: None,
             revision: 0,
             lsn: Lsn(90),
             ready,

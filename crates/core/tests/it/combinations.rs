@@ -98,6 +98,7 @@ fn stream(name: &str, database: &str) -> Stream {
         token_hash: Secret::default(),
         webhook: None,
         stage: Stage::Preparing(TERM),
+        breaks: Default::default(),
     }
 }
 
@@ -121,7 +122,8 @@ fn ready_for(operation: Operation) -> State {
         add(&mut state, Use::Follower, SHOP);
     } else if operation == Operation::SwitchVersion {
         add(&mut state, Use::Upgrade, SHOP);
-        state.upgrade.as_mut().unwrap().request = Some(SwitchRequest { term: TERM, alone: true });
+        state.upgrade.as_mut().unwrap().request =
+            Some(SwitchRequest { term: TERM, alone: true, accepts_gaps: false });
     }
     state
 }
@@ -161,8 +163,11 @@ fn change(state: &State, operation: Operation, database: &str) -> Change {
     let because = Because::default();
     let drill = |drill| Change::BeginDrill { drill, conductor: node("b"), until: 1 };
     match operation {
-        Operation::Pair => LeadChange::Pair { partner: partner(), token_hash: "t".into() }.into(),
-        Operation::ChangeLead => LeadChange::Plan { term: TERM, number: 0 }.into(),
+        Operation::Pair => {
+            let partner = Partner { secret: Secret("a".repeat(64)), ..partner() };
+            LeadChange::Add { partner, token_hash: "t".into() }.into()
+        }
+        Operation::ChangeLead => LeadChange::Plan { term: TERM, number: 0, to: None }.into(),
         Operation::BeginUpgrade => {
             let expect = state.upgrade.as_ref().map(|it| it.revision);
             Change::PutUpgrade { expect, upgrade: Some(Box::new(upgrade())), because }
@@ -174,6 +179,7 @@ fn change(state: &State, operation: Operation, database: &str) -> Change {
                 ready: Default::default(),
                 catalogs: Default::default(),
                 folder_suffix: "pg18-0a0a0a0a".to_owned(),
+                consumers: Some(Default::default()),
             },
         },
         Operation::StartCopy => {
@@ -182,7 +188,8 @@ fn change(state: &State, operation: Operation, database: &str) -> Change {
         }
         Operation::CreateStream => {
             let stream = stream("new", database);
-            let change = StreamChange { term: TERM, stream, removes: false, because };
+            let change =
+                StreamChange { term: TERM, stream, removes: false, in_upgrade: true, because };
             Change::Stream { change: Box::new(change) }
         }
         Operation::BecomeRegion => {
@@ -256,12 +263,12 @@ fn a_check_and_the_proposal_after_it_agree_in_each_cell() {
     });
     expect![[r#"
                           foll upgr copy stre regi shar Citu dril slot subs tabl
-        token --follower  .    no   note note no   no   .    .    .    .    .
-        lead              .    no   no   no   no   no   .    no   no   .    .
-        upgrade prepare   no   .    no   no   no   no   no   no   no   no   no
-        upgrade switch    no   .    no   no   no   no   no   no   no   no   no
+        token --follower  .    note note note no   no   .    .    .    .    .
+        lead              .    no   no   .    no   no   .    no   no   .    .
+        upgrade prepare   note .    no   note note note note no   no   note .
+        upgrade switch    note .    no   note note note note no   no   note .
         copy start        note no   .    .    db   db   .    .    .    .    .
-        stream create     note no   .    .    .    db   .    .    .    .    .
+        stream create     note note .    .    .    db   .    .    .    .    .
         region create     no   no   db   .    .    no   .    .    .    .    .
         shards create     no   no   db   db   no   .    .    .    .    .    .
         restore --replace .    no   no   note no   note .    .    .    .    .
@@ -291,8 +298,14 @@ drill restore     .    .    .    .    .    .    .    .    .    .    .
 ";
     let cells = matrix(|mut state, operation, _| {
         let mut change = change(&state, operation, SHOP);
-        if let Change::PutShards { by_database, .. } = &mut change {
-            *by_database = false;
+        match &mut change {
+            Change::PutShards { by_database, .. } => *by_database = false,
+            Change::SwitchVersion { switch } => switch.consumers = None,
+            Change::Stream { change } => change.in_upgrade = false,
+            Change::Lead { change } if operation == Operation::Pair => {
+                **change = LeadChange::Pair { partner: partner(), token_hash: "t".into() };
+            }
+            _ => {}
         }
         if applies(&mut state, change) { "." } else { "no" }
     });
@@ -311,7 +324,15 @@ fn both_orders_of_a_pair_agree() {
                     begins(&mut state, order[1].0, order[1].1)
                 };
                 let order = [(first, SHOP), (second, database)];
-                assert_eq!(both_begin(order), both_begin([order[1], order[0]]), "{order:?}");
+                let both_orders = [both_begin(order), both_begin([order[1], order[0]])];
+                // An upgrade takes a region or shards along, but keeps the schema as it is.
+                let is_taken_along =
+                    |it| matches!(it, Operation::BecomeRegion | Operation::BecomeGroup);
+                if is_taken_along(first) && second == Operation::BeginUpgrade {
+                    assert_eq!(both_orders, [true, false]);
+                } else if first != Operation::BeginUpgrade || !is_taken_along(second) {
+                    assert_eq!(both_orders[0], both_orders[1], "{order:?}");
+                }
             }
         }
     }
@@ -347,8 +368,7 @@ fn a_slot_of_a_stream_or_a_copy_is_named_as_that() {
     let uses = in_use_with(&state, slots.map(|name| (Use::Slot, name)));
     expect![[r#"
         copy old of database shop is not finished, and the lead cannot change until a copy is finished: run `quorate copy finish old`
-        database shop has the stream old, and the lead cannot change while a consumer needs a slot, because slots do not move with it: run `quorate stream drop old`
-        the writer has the slot cdc, and the lead cannot change while a consumer needs a slot, because slots do not move with it: let its consumer catch up, then run `quorate slots drop cdc`"#]].assert_eq(&check(Operation::ChangeLead, None, &uses).obstacles.join("\n"));
+        the writer has the slot cdc, and only adopted logical slots can continue elsewhere: run `quorate slots adopt cdc` if it is a logical one, or else `quorate slots drop cdc`"#]].assert_eq(&check(Operation::ChangeLead, None, &uses).obstacles.join("\n"));
 }
 
 const INTRODUCTION: &str = "# Which features combine
@@ -361,10 +381,10 @@ The rows are commands, and the columns are what the cluster already has. \
 const LEGEND: &str = "
 - A row stands for its kin too: `upgrade switch` for `upgrade back`, `stream create` for `stream reset`, \
 and `create` for `join`.
-- *Citus* means that PostgreSQL loads it. A *slot* is another program's, and a *subscription* is your own.
+- *Citus* means that PostgreSQL loads it. A *slot* is physical, or nobody has adopted it, and a *subscription* is your own.
 - *Active* leaves out a region without other regions, a stream with a gap, and an upgrade that cannot switch any more.
-- Backups, replicas and quorum tables combine with everything. The scheduled restore drill waits while it has a note.
-- A change of writer keeps streams and [adopted slots](../guides/slots.md) only from PostgreSQL 16 on.
+- Backups, replicas, adopted logical slots and quorum tables combine with everything. The scheduled restore drill waits while it has a note.
+- A change of writer or of the lead keeps streams and [adopted slots](../guides/slots.md) only from PostgreSQL 16 on.
 - Scripts can ask `GET /api/combinations?operation=start_copy&database=shop`.
 
 ## The reasons
@@ -383,7 +403,7 @@ fn the_manual_has_the_table() {
         for (kind, name, beginner) in USES {
             let is_repeated = beginner == Some(operation)
                 || (operation, kind) == (Operation::RestoreDrill, Use::Drill);
-            let is_single = is_repeated && !matches!(kind, Use::Copy | Use::Stream);
+            let is_single = is_repeated && !matches!(kind, Use::Copy | Use::Stream | Use::Follower);
             let (word, scope, why) = match verdict(operation, kind) {
                 Verdict::Works if is_single => ("only one", Scope::Cluster, None),
                 Verdict::Works => ("yes", Scope::Cluster, None),

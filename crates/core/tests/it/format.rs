@@ -24,7 +24,7 @@ const FORMAT_1: &str = include_str!("format/1.json");
 ///   it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
-const NEWER: [(&str, &str); 91] = [
+const NEWER: [(&str, &str); 93] = [
     ("access::AccessRule", "client_certificate"),
     ("access::AccessRule", "client_name"),
     ("access::AccessRule", "database_is"),
@@ -82,6 +82,8 @@ const NEWER: [(&str, &str); 91] = [
     ("gateway::Gateway", "ldap"),
     ("gateway::Gateway", "maps"),
     ("gateway::Gateway", "tls_min_version"),
+    ("slots::GapCause", "forced_lead"),
+    ("slots::GapCause", "upgrade"),
     ("state::Change", "archive"),
     ("state::Change", "lead"),
     ("state::Change", "put_copy"),

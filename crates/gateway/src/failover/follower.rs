@@ -20,6 +20,12 @@ pub(crate) fn no_replica(view: &View) -> Option<Report> {
     Some(Report::fatal("57P03", "this cluster does not lead, and serves no reads now").hint(hint))
 }
 
+/// The error for a replication connection. libpq then tries its next host.
+pub(crate) fn no_replication(view: &View) -> Option<Report> {
+    let message = "this cluster does not lead, and serves no replication connections";
+    Some(Report::fatal("57P03", message).hint(view.follows.as_deref()?))
+}
+
 /// The error for a read that no node is recent enough for.
 pub(crate) fn too_late() -> Report {
     Report::error("57P03", "this cluster may be too far behind its leader for this read")

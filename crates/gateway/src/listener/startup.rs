@@ -351,6 +351,9 @@ async fn admit(
     {
         return Err(report.into());
     }
+    if let Some(report) = kind.and_then(|_| follower::no_replication(&worker.view())) {
+        return Err(report.into());
+    }
     let full = || {
         Report::fatal("53300", "too many clients on this node")
             .hint("Raise gateway.clients_max, or connect to another node.")

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, anyhow};
 use quorate_agent::follow::archive::first_backup;
 use quorate_agent::follow::call::{Ask, pair, with_token};
 use quorate_core::document::Document;
-use quorate_core::state::{Change, Folder, LeadChange, Places, Source};
+use quorate_core::state::{Change, Folder, LeadChange, Mirrored, Places, Records, Source};
 use quorate_link::{Authority, Token};
 use quorate_postgres::{Install, ServerOptions, User};
 use quorate_server::config::{Config, ConfigFile, passable_dir};
@@ -44,6 +44,8 @@ enum Contact {
 pub(super) struct Plan {
     authority: Authority,
     leader: Leader,
+    /// The leader's document, before it was adapted to this cluster.
+    leaders: Document,
 }
 
 /// A cluster that its source has accepted.
@@ -101,9 +103,10 @@ pub(super) async fn plan(
         _ if is_server || from.contains('=') => server::inspect(from, file).await?,
         _ => of_cluster(from, &authority, file, token).await?,
     };
+    let leaders = Document { slots: Default::default(), ..leader.document.clone() };
     leader.notes.extend(adapt(&mut leader.document, file, args)?);
     probe(global, (&leader.document, authority.cluster_id(), file.name), false).await?;
-    Ok(Plan { authority, leader })
+    Ok(Plan { authority, leader, leaders })
 }
 
 impl Plan {
@@ -114,7 +117,8 @@ impl Plan {
         from: &str,
         file: &ConfigFile,
     ) -> Result<Paired> {
-        let Self { authority, leader: Leader { contact, system_id, document, mut notes } } = self;
+        let Self { authority, leader, leaders } = self;
+        let Leader { contact, system_id, document, mut notes } = leader;
         let (source, number) = match contact {
             Contact::Ready(source) => (source, 0),
             Contact::Unpaired(token) => {
@@ -135,10 +139,27 @@ impl Plan {
             }
         });
         let follows = source.to_string();
-        let changes =
-            [Change::SystemId { system_id }, LeadChange::Follow { source, number }.into()];
-        Ok(Paired { authority, document, changes: changes.into(), follows, notes })
+        let changes = first_changes(system_id, (source, number), leaders);
+        Ok(Paired { authority, document, changes, follows, notes })
     }
+}
+
+/// The mirror begins here, so that a change in the leader before the first start is no override.
+fn first_changes(
+    system_id: u64,
+    (source, number): (Source, u64),
+    leaders: Document,
+) -> Vec<Change> {
+    let mirror = match &source {
+        Source::Cluster(leader) => {
+            let cluster = leader.id.clone();
+            let records = Records { cluster, number, document: leaders, ..Records::default() };
+            Some(LeadChange::Mirror(Box::new(Mirrored { records, ..Mirrored::default() })))
+        }
+        Source::Server { .. } | Source::Archive(_) => None,
+    };
+    let of_lead = [LeadChange::Follow { source, number }].into_iter().chain(mirror);
+    [Change::SystemId { system_id }].into_iter().chain(of_lead.map(Change::from)).collect()
 }
 
 /// The token from `QUORATE_TOKEN`, or else from standard input.
@@ -168,7 +189,7 @@ async fn of_cluster(
         with_token(address, &token, inspect).await.map_err(|why| cannot_follow(address, &why))?;
     programs(&offer.version, file)?;
     let notes = vec![
-        "the cluster document is a copy of the leader's: make later changes in both clusters"
+        "the cluster document follows the leader's, apart from nodes, the commit rule and archive.to"
             .to_owned(),
     ];
     Ok(Leader {

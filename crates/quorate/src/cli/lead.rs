@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use quorate_api::follow::{
-    Follow, FollowRequest, ForgetFollower, Lead, LeadAnswer, LeadOutcome, LeadRequest, ReturnLead,
+    Follow, FollowRequest, FollowerName, ForgetFollower, Lead, LeadAnswer, LeadOutcome,
+    LeadRequest, RemoveFollower, ReturnLead,
 };
 use quorate_api::status::{ClusterStatus, writes};
 use quorate_core::follow::FollowStatus;
@@ -44,10 +45,10 @@ pub struct LeadArgs {
 pub struct FollowArgs {
     /// The link port of a node of the leader, if both clusters are no pair yet: host:6433. Asks for
     /// the token of `quorate token --follower`, or reads QUORATE_TOKEN. Or a new connection string for
-    /// a foreign source, whose password may be in PGPASSWORD.
+    /// a foreign source, whose password may be in PGPASSWORD. With --forget, the ID of one of several followers.
     address: Option<String>,
     /// In the cluster that leads: remove a follower that is gone for good.
-    #[arg(long, conflicts_with = "address")]
+    #[arg(long)]
     forget: bool,
     /// Do not ask for confirmation.
     #[arg(long)]
@@ -105,7 +106,7 @@ pub(super) async fn lead(global: &Global, args: &LeadArgs) -> Result<()> {
         if let Some(writer) = writes(&status) {
             if status.backups.is_some() {
                 eprintln!(
-                    "note: no backup covers this cluster's commits yet: run `quorate backup`"
+                    "note: this cluster takes a backup now. Until it ends, none covers the new commits"
                 );
             }
             break (writer, status.term);
@@ -124,8 +125,13 @@ pub(super) async fn follow(global: &Global, args: FollowArgs) -> Result<()> {
             "The other cluster will get no more WAL by link, and can no longer be fenced by this one.",
             args.yes,
         )?;
-        let text = |_| "no cluster follows this one now".to_owned();
-        return api_client::print::<ForgetFollower>(global, (), text).await;
+        let Some(cluster) = args.address else {
+            let text = |_| "no cluster follows this one now".to_owned();
+            return api_client::print::<ForgetFollower>(global, (), text).await;
+        };
+        let text = format!("cluster {cluster} no longer follows this one");
+        return api_client::print::<RemoveFollower>(global, FollowerName { cluster }, |_| text)
+            .await;
     }
     if args.address.as_ref().is_some_and(|text| text.contains(['=', '/'])) {
         let (server, token) = (args.address, std::env::var("PGPASSWORD").ok());

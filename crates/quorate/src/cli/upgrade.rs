@@ -46,12 +46,18 @@ pub enum UpgradeCommand {
         /// Do not wait for standbys. Commits are on one node until they have copied the new version.
         #[arg(long)]
         alone: bool,
+        /// Switch even if a stream or a slot cannot continue on that version. It ends with a gap.
+        #[arg(long)]
+        accept_gaps: bool,
     },
     /// Let the old version serve again, with all commits since the switch.
     Back {
         /// Do not wait for standbys. Commits are on one node until they have copied the old version.
         #[arg(long)]
         alone: bool,
+        /// Switch even if a stream or a slot cannot continue on that version. It ends with a gap.
+        #[arg(long)]
+        accept_gaps: bool,
     },
     /// Stay with the new version: remove the old one's data, and allow schema changes.
     Finish {
@@ -60,29 +66,50 @@ pub enum UpgradeCommand {
         yes: bool,
     },
     /// Stay with the old version: remove the new one's data, and allow schema changes.
-    Abandon,
+    Abandon {
+        /// Has no effect: this command does not ask for confirmation.
+        #[arg(long, hide = true)]
+        yes: bool,
+    },
 }
 
 /// Runs `quorate upgrade`.
 pub(super) async fn upgrade(global: &Global, command: UpgradeCommand) -> Result<()> {
     let state = call::<UpgradeStatus>(global, ()).await?;
-    let (step, alone) = match command {
+    let (step, alone, accept_gaps) = match command {
         UpgradeCommand::Status => return show(global, &state),
         UpgradeCommand::Prepare { major, check, no_rehearsal } => {
-            let ask =
-                BeginUpgradeRequest { major, simple: false, alone: false, check, no_rehearsal };
+            let ask = BeginUpgradeRequest {
+                major,
+                simple: false,
+                alone: false,
+                check,
+                no_rehearsal,
+                accept_gaps: false,
+            };
             return begin(global, ask).await;
         }
         UpgradeCommand::Switch { simple: Some(major), .. } if major == state.major => {
             return show(global, &state);
         }
-        UpgradeCommand::Switch { simple: Some(major), check, alone, no_rehearsal } => {
-            let ask = BeginUpgradeRequest { major, simple: true, alone, check, no_rehearsal };
+        UpgradeCommand::Switch { simple: Some(major), check, alone, no_rehearsal, accept_gaps } => {
+            let ask = BeginUpgradeRequest {
+                major,
+                simple: true,
+                alone,
+                check,
+                no_rehearsal,
+                accept_gaps,
+            };
             return begin(global, ask).await;
         }
-        UpgradeCommand::Switch { alone, .. } => (UpgradeStep::Switch, alone),
-        UpgradeCommand::Back { alone } => (UpgradeStep::Back, alone),
-        UpgradeCommand::Finish { .. } | UpgradeCommand::Abandon if state.upgrade.is_none() => {
+        UpgradeCommand::Switch { alone, accept_gaps, .. } => {
+            (UpgradeStep::Switch, alone, accept_gaps)
+        }
+        UpgradeCommand::Back { alone, accept_gaps } => (UpgradeStep::Back, alone, accept_gaps),
+        UpgradeCommand::Finish { .. } | UpgradeCommand::Abandon { .. }
+            if state.upgrade.is_none() =>
+        {
             return show(global, &state);
         }
         UpgradeCommand::Finish { yes } => {
@@ -94,15 +121,16 @@ pub(super) async fn upgrade(global: &Global, command: UpgradeCommand) -> Result<
             }
             return end(global, UpgradeStep::Finish).await;
         }
-        UpgradeCommand::Abandon => return end(global, UpgradeStep::Abandon).await,
+        UpgradeCommand::Abandon { .. } => return end(global, UpgradeStep::Abandon).await,
     };
     let to_new = step == UpgradeStep::Switch;
     if state.upgrade.as_ref().is_some_and(|it| it.switched == to_new) {
         eprintln!("note: PostgreSQL {} serves already, so nothing was changed", state.major);
         return show(global, &state);
     }
-    let revision =
-        call::<AdvanceUpgrade>(global, UpgradeStepRequest { step, alone }).await?.revision;
+    let revision = call::<AdvanceUpgrade>(global, UpgradeStepRequest { step, alone, accept_gaps })
+        .await?
+        .revision;
     switched(global, revision, to_new).await
 }
 
@@ -166,7 +194,8 @@ async fn switched(global: &Global, revision: u64, to_new: bool) -> Result<()> {
 }
 
 async fn end(global: &Global, step: UpgradeStep) -> Result<()> {
-    call::<AdvanceUpgrade>(global, UpgradeStepRequest { step, alone: false }).await?;
+    call::<AdvanceUpgrade>(global, UpgradeStepRequest { step, alone: false, accept_gaps: false })
+        .await?;
     show(global, &wait_while(global, |it| it.stage == UpgradeStage::Ending).await?)
 }
 

@@ -15,7 +15,7 @@ use crate::home::Admin;
 /// The version that this program uses. Quorate 0.2.0 stores none, which counts as version 0.
 const VERSION: i32 = 3;
 /// The revision of that version. Quorate 0.3.0 stores none, and ignores it.
-const REVISION: i32 = 2;
+const REVISION: i32 = 3;
 
 /// The objects that version 2 adds or replaces.
 const VERSION_2: [&str; 9] = [
@@ -56,7 +56,7 @@ const VERSION_3: [&str; 21] = [
 ];
 
 /// The objects that have changed since Quorate 0.3.0.
-const REVISED: [&str; 10] = [
+const REVISED: [&str; 11] = [
     include_str!("keys.sql"),
     include_str!("misfits.sql"),
     include_str!("steps.sql"),
@@ -65,6 +65,7 @@ const REVISED: [&str; 10] = [
     include_str!("capture.sql"),
     include_str!("replay.sql"),
     include_str!("revision.sql"),
+    include_str!("column_type.sql"),
     REPLICA_IDENTITIES,
     RENEW_TABLES,
 ];

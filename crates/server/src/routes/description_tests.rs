@@ -56,7 +56,10 @@ fn add_lines(description: &Value, schema: &Value, at: &str, lines: &mut BTreeSet
     lines.extend(words.map(|word| format!("{at}={word}")));
     for (name, field) in entries(&schema["properties"]) {
         lines.insert(format!("{at}.{name}"));
-        add_lines(description, field, &format!("{at}.{name}"), lines);
+        // A type may hold a list of its own kind.
+        if !at.ends_with(&format!(".{name}[]")) {
+            add_lines(description, field, &format!("{at}.{name}"), lines);
+        }
     }
     let inner = choices(schema).map(|choice| (choice, ""));
     let inner = inner.chain(values(schema).map(|values| (values, ".*")));

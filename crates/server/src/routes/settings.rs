@@ -19,7 +19,7 @@ use crate::web::problem::{Problem, refused, unavailable};
 ///
 /// # Errors
 /// The reason why PostgreSQL rejects a setting.
-pub(super) async fn check(
+pub(crate) async fn check(
     api: &Api,
     now: &Document,
     new: &Document,

@@ -6,6 +6,7 @@ pub(crate) mod metrics;
 pub(crate) mod page;
 mod routes;
 mod seize;
+pub(crate) mod services;
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -37,11 +38,7 @@ impl Follow {
 
 impl Subsystem for Follow {
     fn start(self: Arc<Self>) {
-        quorate_agent::follow::start(&self.0, |node| {
-            Box::pin(async move {
-                lead::attempt(&node, Default::default()).await.map_err(|problem| problem.1)
-            })
-        });
+        quorate_agent::follow::start(&self.0);
     }
 
     fn routes() -> Routes {

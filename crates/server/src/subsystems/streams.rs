@@ -109,6 +109,11 @@ impl Subsystem for ChangeStreams {
     }
 }
 
+/// Consumers may connect to a follower's nodes, which pass their requests on.
+pub(super) fn routes_of_partners() -> Routes {
+    Routes::default().undescribed(consumers::routes())
+}
+
 fn findings(report: &StreamReport) -> Vec<Finding> {
     let StreamReport { name, owner, parked, .. } = report;
     let new = |id, what: String| {

@@ -2,30 +2,38 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
+use anyhow::Context;
 use futures_util::future::BoxFuture;
 use maud::html;
+use quorate_agent::follow::call::open_http;
 use quorate_agent::{Database, Node};
 use quorate_api::copies::Revision;
 use quorate_api::status::ClusterStatus;
 use quorate_api::upgrade::{
-    AdvanceUpgrade, BeginUpgrade, BeginUpgradeRequest, CheckUpgradeHost, HostNeeds, UpgradeReport,
-    UpgradeStage, UpgradeState, UpgradeStatus, UpgradeStepRequest,
+    AdvanceUpgrade, BeginUpgrade, BeginUpgradeRequest, CheckUpgradeHost, CheckUpgradeHosts,
+    HostNeeds, UpgradeReport, UpgradeStage, UpgradeState, UpgradeStatus, UpgradeStepRequest,
 };
 use quorate_core::combinations::Checked;
 use quorate_core::finding::Finding;
+use quorate_core::state::Partner;
 use quorate_link::{Incoming, Kind};
 use quorate_upgrade::{UpgradeProgress, check, commands};
 use tokio::net::UnixStream;
+use tokio::time::timeout;
 
 use super::{REPORT_EVERY, REPORT_WAIT};
 use crate::context::{Api, LocalWriter, Panel, Reply, Routes, Subsystem, forward, on_writer};
 use crate::exposition::{Out, gauge};
 use crate::markup::prose;
 use crate::memo::Memo;
+use crate::web::client;
 use crate::web::problem::refused;
 
 const AREA: &str = "upgrade";
+/// Longest time in which a follower checks all its hosts.
+const FOLLOWER_CHECK_WAIT: Duration = Duration::from_secs(120);
 
 pub(super) struct Upgrades {
     node: Arc<Node>,
@@ -58,6 +66,7 @@ impl Subsystem for Upgrades {
             .on::<BeginUpgrade>(begin)
             .on::<AdvanceUpgrade>(advance)
             .on::<CheckUpgradeHost>(check_host)
+            .merge(routes_of_partners())
     }
 
     fn findings(&self) -> Vec<Finding> {
@@ -147,15 +156,18 @@ async fn check_and_begin(
     }
     let (mut checked, needs) = Box::pin(check::on_writer(&api.node, database, ask)).await?;
     let own_lacks = check::on_host(database, &needs).await;
-    for name in state.data_nodes() {
-        let lacks = match forward::<CheckUpgradeHost>(api, Some(name), &needs).await {
-            None => own_lacks.clone(),
-            Some(Ok(lacks)) => lacks,
-            Some(Err(problem)) => {
-                vec![format!("{}. Start, upgrade or remove this node", problem.sentence())]
-            }
-        };
-        checked.obstacles.extend(lacks.iter().map(|why| format!("{name}: {why}")));
+    checked.obstacles.extend(lacks_of_hosts(api, &needs, Some(&own_lacks)).await);
+    for follower in state.lead.partners() {
+        let lacks = Box::pin(lacks_of_follower(&api.node, follower, &needs)).await;
+        let lacks = lacks.unwrap_or_else(|why| {
+            vec![format!(
+                "cannot check its hosts ({why:#}). Let it answer, upgrade its Quorate, or run \
+                 `quorate follow --forget {}`",
+                follower.id
+            )]
+        });
+        let id = &follower.id;
+        checked.obstacles.extend(lacks.iter().map(|why| format!("follower {id}: {why}")));
     }
     if !own_lacks.is_empty() {
         let note = format!("pg_upgrade is rehearsed only when {} lacks nothing", api.node.parts.me);
@@ -184,4 +196,45 @@ async fn check_host(api: Api, needs: HostNeeds) -> Reply<CheckUpgradeHost> {
     let database =
         api.node.parts.database.as_ref().ok_or_else(|| refused("a witness has no PostgreSQL"))?;
     Ok(check::on_host(database, &needs).await)
+}
+
+/// A leader asks its followers what their hosts lack.
+pub(super) fn routes_of_partners() -> Routes {
+    Routes::default().on::<CheckUpgradeHosts>(check_hosts)
+}
+
+async fn check_hosts(api: Api, needs: HostNeeds) -> Reply<CheckUpgradeHosts> {
+    let own_lacks = check_host(api.clone(), needs.clone()).await.ok();
+    let mut lacks = lacks_of_hosts(&api, &needs, own_lacks.as_ref()).await;
+    if api.node.parts.consensus.state().lead.mirror.is_none() {
+        lacks.push("it would not learn of the switch: see `quorate status` there".to_owned());
+    }
+    Ok(lacks)
+}
+
+async fn lacks_of_hosts(api: &Api, needs: &HostNeeds, own: Option<&Vec<String>>) -> Vec<String> {
+    let mut all = Vec::new();
+    for name in api.node.parts.consensus.state().data_nodes() {
+        let lacks = match forward::<CheckUpgradeHost>(api, Some(name), needs).await {
+            None => own.cloned().unwrap_or_default(),
+            Some(Ok(lacks)) => lacks,
+            Some(Err(problem)) => {
+                vec![format!("{}. Start, upgrade or remove this node", problem.sentence())]
+            }
+        };
+        all.extend(lacks.iter().map(|why| format!("{name}: {why}")));
+    }
+    all
+}
+
+async fn lacks_of_follower(
+    node: &Node,
+    follower: &Partner,
+    needs: &HostNeeds,
+) -> anyhow::Result<Vec<String>> {
+    let (_, address) = node.following.remote_status(follower).context("it does not answer")?;
+    let stream = open_http(&address, follower).await?;
+    let asked = client::ask(stream, client::Ask::of::<CheckUpgradeHosts>(needs)?);
+    let answer = timeout(FOLLOWER_CHECK_WAIT, asked).await.context("it answers too slowly")??;
+    client::read::<CheckUpgradeHosts>(&answer.map_err(|problem| anyhow::anyhow!(problem.1))?)
 }

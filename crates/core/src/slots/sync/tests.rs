@@ -281,6 +281,7 @@ fn judged(
 ) -> Result<String, String> {
     let term = reigns.last().unwrap().term;
     let steps = look(&GapView {
+        inherited: None,
         me: node("n2"),
         term,
         reigns: &reigns,
@@ -303,6 +304,7 @@ fn a_carried_slot_whose_original_was_dropped_is_not_continued() {
     let reigns = vec![reign(5, "n1", 30), reign(6, "n2", 180)];
     let found = |slot: Slot| {
         look(&GapView {
+            inherited: None,
             me: node("n2"),
             term: Term(6),
             reigns: &reigns,
@@ -434,6 +436,7 @@ impl World {
         let term = self.reigns.last().unwrap().term.0 + 1;
         self.reigns.push(reign(term, NAMES[new], self.end));
         let steps = look(&GapView {
+            inherited: None,
             me: node(NAMES[new]),
             term: Term(term),
             reigns: &self.reigns,

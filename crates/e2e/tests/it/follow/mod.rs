@@ -2,22 +2,29 @@
 
 mod archive;
 mod combined;
+mod consumers;
+mod documents;
 mod lost;
 mod planned;
 mod refusals;
 mod released;
 mod server;
+mod several;
 mod subscribed;
 mod succession;
+mod upgraded;
+
+use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate_e2e::binary::Binary;
 use quorate_e2e::cable::{Cable, Mode};
 use quorate_e2e::workload::{TABLE, sql_through};
-use quorate_e2e::{Cluster, Workload, limits};
+use quorate_e2e::{Builder, Cluster, Workload, limits};
 use serde_json::Value;
 
 use crate::common::{ask, patient};
+use crate::major_version::running;
 
 /// Lets the checks on private sockets read all tables.
 const READABLE: &str = "GRANT SELECT ON ALL TABLES IN SCHEMA public TO PUBLIC";
@@ -38,7 +45,17 @@ impl Pair {
 
     /// The same with another program.
     fn running(binary: &Binary, nodes: usize) -> Result<Self> {
-        let builder = || Cluster::of(nodes).binary(binary.clone()).without_cables();
+        Self::built([nodes; 2].map(|nodes| Cluster::of(nodes).binary(binary.clone())))
+    }
+
+    /// The same with other programs of PostgreSQL, connected.
+    fn with_programs(bin: &Path, [east, west]: [usize; 2]) -> Result<Self> {
+        let mut pair = Self::built([running(bin, east), running(bin, west)])?;
+        start_follower_with(bin, &pair.east, &mut pair.west)?;
+        Ok(pair)
+    }
+
+    fn built([east, west]: [Builder; 2]) -> Result<Self> {
         let mut line = Vec::new();
         let mut routes_to = |cluster: &Cluster| {
             let mut text = "[follow_routes]\n".to_owned();
@@ -49,8 +66,8 @@ impl Pair {
             }
             anyhow::Ok(text)
         };
-        let mut west = builder().without_nodes()?;
-        let east = builder().config(&routes_to(&west)?).start()?;
+        let mut west = west.without_cables().without_nodes()?;
+        let east = east.without_cables().config(&routes_to(&west)?).start()?;
         west.set_config(&routes_to(&east)?);
         Ok(Self { east, west, line })
     }
@@ -88,7 +105,20 @@ fn init(cluster: &mut Cluster, args: &[&str], (key, value): (&str, &str)) -> Res
 }
 
 fn start_follower(cluster: &mut Cluster, source: &str, secret: (&str, &str)) -> Result<()> {
-    let bin = quorate_e2e::postgres::bin_dir()?;
+    start_nodes(&quorate_e2e::postgres::bin_dir()?, cluster, source, secret)
+}
+
+fn start_follower_with(bin: &Path, leader: &Cluster, follower: &mut Cluster) -> Result<()> {
+    let (token, link) = invitation(leader)?;
+    start_nodes(bin, follower, &link, ("QUORATE_TOKEN", &token))
+}
+
+fn start_nodes(
+    bin: &Path,
+    cluster: &mut Cluster,
+    source: &str,
+    secret: (&str, &str),
+) -> Result<()> {
     init(cluster, &["--follow", source, "--postgres-bin", &bin.to_string_lossy()], secret)?;
     follows(cluster)?;
     for name in cluster.others("n1") {
@@ -155,6 +185,13 @@ fn refused<T: std::fmt::Debug>(result: Result<T>, words: &str) -> Result<()> {
         Err(error) => ensure!(format!("{error:?}").contains(words), "no {words:?} in: {error:?}"),
     }
     Ok(())
+}
+
+fn wait_finding(cluster: &Cluster, id: &str, words: &str) -> Result<()> {
+    wait_status(cluster, &format!("the finding {id} has {words:?}"), |status| {
+        let mut all = status["findings"].as_array().into_iter().flatten();
+        all.any(|it| it["id"] == id && it.to_string().contains(words))
+    })
 }
 
 fn logged(cluster: &Cluster, words: &str) -> usize {

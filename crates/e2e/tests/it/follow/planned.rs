@@ -40,7 +40,7 @@ fn a_follower_reads_rejects_writes_and_leads() -> Result<()> {
     refused(run(&west, &["failover"]), "this cluster follows")?;
     refused(run(&west, &SEIZE), "answers and works")?;
     sql(&east, "SELECT pg_create_physical_replication_slot('orders')")?;
-    refused(run(&west, &["lead", "--wait", "2"]), "run `quorate slots drop orders`")?;
+    refused(run(&west, &["lead", "--wait", "2"]), "or else `quorate slots drop orders`")?;
     sql(&east, "SELECT pg_drop_replication_slot('orders')")?;
     run(&west, &["drill", "lead", "--yes"]).or_else(|e| west.explain(e))?;
     insert(&east, 3)?;
@@ -203,7 +203,7 @@ fn the_follower_survives_each_node_and_the_leaders_failover() -> Result<()> {
         Scenario::new("WAL crosses the line once, whichever node is lost, and two nodes can lead");
     let Pair { mut east, mut west, line: _line } = Pair::apart(3)?.connect()?;
     let streams =
-        "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'quorate-follower'";
+        "SELECT count(*) FROM pg_stat_replication WHERE application_name ~ '^quorate-follower'";
     east.wait_until(limits::REJOIN, "only the head streams", || {
         sql(&east, streams).ok().filter(|n| n == "1")
     })?;

@@ -10,6 +10,7 @@ use serde_json::json;
 use super::{MAJOR, check_ended, session, upgradable_from, upgrade, use_new_programs};
 use crate::backups::write;
 use crate::common::ask;
+use crate::streams::readers::{Reader, create_stream};
 use crate::take_over::debian::{output, users_dir};
 
 #[test]
@@ -24,15 +25,12 @@ fn quorum_tables_stay_and_other_features_wait() -> Result<()> {
     write(&cluster, "CREATE DATABASE shop")?;
     write(&cluster, "CREATE TABLE t (id int PRIMARY KEY)")?;
 
-    scenario.step("a stream is an obstacle, with its own remedy");
-    let create =
-        ["stream", "create", "s", "--database", "postgres", "--owner", "o", "--tables", "t"];
-    cluster.command("n1", &create)?;
-    let refusal = format!("{:#}", upgrade(&cluster, &["prepare", "18"]).map(drop).unwrap_err());
-    ensure!(refusal.contains("run `quorate stream drop s`"), "{refusal}");
-    ensure!(!refusal.contains("quorate slots drop"), "{refusal}");
-    cluster.command("n1", &["stream", "drop", "s", "--yes"])?;
+    scenario.step("a stream can begin during the upgrade");
     upgrade(&cluster, &["prepare", "18"])?;
+    write(&cluster, "INSERT INTO t VALUES (1)")?;
+    create_stream(&cluster, "s", "t")?;
+    let mut reader = Reader::start(&cluster, "n1", "s", &cluster.dir().join("events"))?;
+    reader.check(&cluster, &["t"])?;
 
     scenario.step("no region and no drill begins meanwhile");
     let unfinished = ["the upgrade to PostgreSQL 18 is not finished"];
@@ -44,6 +42,9 @@ fn quorum_tables_stay_and_other_features_wait() -> Result<()> {
     ensure!(checked["notes"][0].is_string() && checked["obstacles"] == json!([]), "{checked}");
 
     upgrade(&cluster, &["switch"])?;
+    write(&cluster, "INSERT INTO t VALUES (2)")?;
+    reader.check(&cluster, &["t"])?;
+    cluster.command("n1", &["stream", "drop", "s", "--yes"])?;
     app.fill(&[at], "orders", &[3], |key| format!("item {key}"))?;
     upgrade(&cluster, &["finish", "--yes"])?;
     let page = app.ask(at, "Scan", &json!({ "TableName": "orders" }))?;

@@ -17,13 +17,14 @@ use crate::common::{flows, patient, settle};
 use crate::moves::Bench;
 
 mod combined;
+mod consumers;
 mod kills;
 mod refusals;
 mod released;
 mod tablespaces;
 mod way_back;
 
-const MAJOR: &str = "SELECT current_setting('server_version_num')::int / 10000";
+pub(crate) const MAJOR: &str = "SELECT current_setting('server_version_num')::int / 10000";
 const BALANCED: &str = "
     SELECT count(DISTINCT total) FROM (SELECT sum(abalance) FROM pgbench_accounts UNION ALL SELECT sum(bbalance) FROM pgbench_branches
         UNION ALL SELECT sum(delta) FROM pgbench_history) totals (total)";
@@ -59,7 +60,22 @@ fn upgradable_from(mut builder: Builder, nodes: usize) -> Result<Option<(Cluster
     Ok((old != "18").then_some((cluster, old)))
 }
 
-fn use_new_programs(cluster: &Cluster, bin: &Path) -> Result<()> {
+/// The programs of PostgreSQL 16 and 18, for a test with the mark `pg16`.
+pub(crate) fn sixteen_and_eighteen() -> Option<(PathBuf, PathBuf)> {
+    let named = |variable| std::env::var_os(variable).map(PathBuf::from);
+    let both = named("QUORATE_E2E_POSTGRES_16").zip(named("QUORATE_E2E_POSTGRES_NEW"));
+    if both.is_none() {
+        println!("NOT RUN: this test needs PostgreSQL 16 and 18");
+    }
+    both
+}
+
+/// A cluster whose nodes all use these programs.
+pub(crate) fn running(bin: &Path, nodes: usize) -> Builder {
+    (1..=nodes).fold(Cluster::of(nodes), |it, n| it.postgres_bin(&format!("n{n}"), bin))
+}
+
+pub(crate) fn use_new_programs(cluster: &Cluster, bin: &Path) -> Result<()> {
     for node in cluster.nodes() {
         let file = node.dir().join("quorate.toml");
         // A node may join later.
@@ -100,7 +116,7 @@ fn wait_ready(cluster: &Cluster) -> Result<Value> {
 }
 
 /// Checks that every node runs this version, and has nothing left of the upgrade.
-fn check_ended(cluster: &Cluster, major: &str) -> Result<()> {
+pub(crate) fn check_ended(cluster: &Cluster, major: &str) -> Result<()> {
     cluster.wait_healthy()?;
     for node in cluster.nodes() {
         ensure!(

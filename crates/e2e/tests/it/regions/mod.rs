@@ -21,6 +21,7 @@ mod rules;
 mod schema;
 mod tap;
 mod types;
+mod upgraded;
 mod versions;
 mod whole;
 

@@ -10,6 +10,7 @@ use quorate_e2e::{Cluster, Scenario, limits};
 
 use super::transfers::{Transfers, check};
 use super::{back_up, refused, restore, shows};
+use crate::major_version::{MAJOR, upgrade, use_new_programs};
 
 /// A coordinator and two workers.
 fn groups(bin: &std::path::Path, nodes: usize) -> Result<Vec<Cluster>> {
@@ -202,5 +203,50 @@ fn a_worker_joins_all_groups_restore_and_a_worker_leaves() -> Result<()> {
     ensure!(status.as_array().map(Vec::len) == Some(3), "{status}");
     drop(all.remove(1));
     ensure!(check(&all[0], &before)? == restored);
+    Ok(())
+}
+
+#[test]
+#[ignore = "long, alone"]
+fn all_groups_change_their_major_version() -> Result<()> {
+    let (Some(new), Some(old)) = (citus_bin()?, std::env::var_os("QUORATE_E2E_CITUS_OLD_BIN"))
+    else {
+        println!(
+            "NOT RUN: this test needs QUORATE_E2E_CITUS_OLD_BIN, an older PostgreSQL with Citus"
+        );
+        return Ok(());
+    };
+    let scenario = Scenario::new("the sum and all transfers stay, and shards move as before");
+    let all = groups(old.as_ref(), 2)?;
+    let transfers = Transfers::start(&all[0])?;
+    transfers.flow(&all[0])?;
+    all.iter().try_for_each(|group| use_new_programs(group, &new))?;
+    let check = ["upgrade", "prepare", "18", "--check", "--no-rehearsal"];
+    all[0].refuses("n1", &check, &["no stream carries the metadata of Citus"])?;
+    transfers.paused(|| {
+        admin(&all[2])?.simple("BEGIN; PREPARE TRANSACTION 'left'")?.ok()?;
+        let switch = ["upgrade", "switch", "--simple", "18", "--no-rehearsal"];
+        all[2].refuses("n1", &switch, &["cannot keep prepared transactions"])?;
+        admin(&all[2])?.simple("ROLLBACK PREPARED 'left'")?.ok()?;
+        for (at, group) in all.iter().enumerate().rev() {
+            upgrade(group, &["switch", "--simple", "18"])?;
+            upgrade(group, &["finish", "--yes"])?;
+            let major = admin(group)?.simple(MAJOR)?.ok()?.rows();
+            ensure!(major == [[Some("18".to_owned())]], "{major:?}");
+            scenario.step(format!("group {at} runs 18"));
+        }
+        Ok(())
+    })?;
+    transfers.flow(&all[0])?;
+    all[1].command_until_done("n1", &["switchover"])?;
+    transfers.flow(&all[0])?;
+    let one_move =
+        "SELECT citus_move_shard_placement(shardid, source.nodeid, target.nodeid, 'block_writes')
+        FROM pg_dist_placement JOIN pg_dist_node source USING (groupid), pg_dist_node target
+        WHERE shardid = get_shard_id_for_distribution_column('accounts', 1)
+            AND target.groupid NOT IN (0, source.groupid)";
+    admin(&all[0])?.simple(one_move)?.ok()?;
+    transfers.flow(&all[0])?;
+    scenario.step(transfers.settle(&all[0])?);
     Ok(())
 }

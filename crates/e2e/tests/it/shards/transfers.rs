@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, RwLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -27,6 +27,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 struct Book {
     next: AtomicU64,
     is_over: AtomicBool,
+    /// Each transfer holds it for reading.
+    pause: RwLock<()>,
     acknowledged: Mutex<BTreeSet<u64>>,
     /// Those whose error promised that nothing was committed.
     failed: Mutex<BTreeSet<u64>>,
@@ -70,6 +72,12 @@ impl Transfers {
         })
     }
 
+    /// No transfer runs during the work.
+    pub(super) fn paused<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _paused = self.0.pause.write().expect("no client panics");
+        work()
+    }
+
     /// Stops the clients, and checks all their transfers.
     pub(super) fn settle(mut self, coordinator: &Cluster) -> Result<String> {
         self.0.is_over.store(true, Ordering::Relaxed);
@@ -97,6 +105,7 @@ impl Drop for Transfers {
 fn transfer(book: &Book, gateway: SocketAddr) -> Result<()> {
     let mut session = Session::open(gateway, &teller())?;
     while !book.is_over.load(Ordering::Relaxed) {
+        let _running = book.pause.read().expect("no test panics");
         let id = book.next.fetch_add(1, Ordering::Relaxed);
         book.failed.lock().expect("no client panics").insert(id);
         // A transaction ID on the coordinator says nothing about a commit on one worker.

@@ -7,6 +7,7 @@ mod events;
 mod failovers;
 pub(crate) mod follower;
 mod isolation;
+pub(crate) mod readers;
 mod released;
 mod replica;
 mod schemas;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use quorate_agent::Node;
 use quorate_agent::follow::call::{self, Ask, call, unexpected};
 use quorate_agent::follow::login::Login;
-use quorate_agent::follow::{archive, foreign};
+use quorate_agent::follow::{archive, foreign, mirror};
 use quorate_api::follow::{Lead, LeadAnswer, LeadOutcome, LeadRequest};
 use quorate_core::Because;
 use quorate_core::state::{LeadChange, Partner, Source, Stance, State};
@@ -70,21 +70,22 @@ async fn from_cluster(
     let (other, following) = (format!("cluster {}", partner.id), &me.following);
     let copies = copies::gather(me, state).await;
     let mut obstacles: Vec<String> = copies::rule(state, &copies).err().into_iter().collect();
-    let Some((remote, address)) = following.remote_status() else {
-        obstacles.push(match following.failure() {
+    let Some((remote, address)) = following.remote_status(partner) else {
+        obstacles.push(match following.failure(partner) {
             Some(CallError::UnknownCaller(why)) => format!("{other} runs, but {why}"),
             Some(why) => format!("cannot reach {other}: {why}. {IF_GONE}"),
             None => format!("cannot reach {other}: no answer yet. {IF_GONE}"),
         });
         return waiting(obstacles);
     };
+    let has_records = remote.mirror.is_some() && state.lead.mirror.is_some();
     match (remote.stance, remote.writer) {
         // The handover is open, and nobody writes until it is finished.
         (Stance::Follows, _) => {}
         (_, None) => obstacles.push(format!("{other} has no writer now. {IF_GONE}")),
         (_, Some(writer)) => {
             obstacles.extend(unsettled(me));
-            obstacles.extend(third_claim(me, state, partner).await);
+            obstacles.extend(third_claim(me, state).await);
             obstacles.extend(copies::stalled(me, state, writer.end).await.iter().map(|node| {
                 format!("{node} is behind with its replay: end long queries there, and see `quorate status`")
             }));
@@ -120,8 +121,13 @@ async fn from_cluster(
     };
     let end = handover.wal.end;
     tracing::info!(%end, "{other} has handed the lead over");
-    let rule = match copies::held(me, state, &handover.wal).await {
-        Ok(rule) => rule,
+    // The leader may have changed them until it stopped.
+    let records = async {
+        let taken = if has_records { mirror::take(me, partner, &address).await } else { Ok(()) };
+        taken.map_err(|why| format!("this cluster lacks its last records ({why})"))
+    };
+    let rule = match tokio::try_join!(copies::held(me, state, &handover.wal), Box::pin(records)) {
+        Ok((rule, ())) => rule,
         Err(why) if remote.stance == Stance::Leads && is_returned(&address, partner).await => {
             return waiting([format!("{why}, so {other} has the lead again")]);
         }
@@ -144,10 +150,10 @@ async fn is_returned(address: &str, partner: &Partner) -> bool {
 }
 
 /// A note in this cluster's archive that would fence it as soon as it leads.
-async fn third_claim(me: &Node, state: &State, partner: &Partner) -> Option<String> {
+async fn third_claim(me: &Node, state: &State) -> Option<String> {
     let folder = state.places().archive?;
     let claim = archive::notice(me, &folder).await?;
-    (claim.cluster != partner.id && claim.timeline > state.authority.timeline_max).then(|| {
+    (state.lead.partner_named(&claim.cluster).is_none() && claim.timeline > state.authority.timeline_max).then(|| {
         format!("cluster {} has forced the lead, and may take writes too: stop it, then delete {folder}/superseded.json", claim.cluster)
     })
 }

@@ -17,8 +17,8 @@ pub(crate) fn encode(status: &ClusterStatus, out: &mut Out<'_>) -> fmt::Result {
         ),
         (
             "quorate_follower_lag_seconds",
-            "The follower has every commit that is older than this.",
-            follow.lag_ms.map(seconds),
+            "Each follower that answers has every commit that is older than this.",
+            follow.all().filter_map(|it| it.lag_ms).max().map(seconds),
         ),
         (
             "quorate_lead_rehearsed_timestamp_seconds",

@@ -11,8 +11,8 @@ pub(crate) fn panel(follow: &FollowStatus) -> Panel {
     let line = format!("This cluster {}", follow.line());
     let details = html! {
         p { (line) "." }
-        @if !follow.gateways.is_empty() {
-            p { "Applications reach the other side at " (follow.gateways.join(", ")) "." }
+        @for side in follow.all().filter(|it| !it.gateways.is_empty()) {
+            p { "Applications reach " (side.other) " at " (side.gateways.join(", ")) "." }
         }
         p { "Last planned change of the lead: "
             @match follow.rehearsed { Some(at) => (moment(at)), None => "none" } ". "

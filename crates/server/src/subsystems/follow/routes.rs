@@ -5,7 +5,8 @@ use quorate_agent::follow::foreign;
 use quorate_agent::follow::login::Login;
 use quorate_api::Empty;
 use quorate_api::follow::{
-    Follow, FollowRequest, FollowerCopy, ForgetFollower, Lead, LeadRequest, ReturnLead,
+    Follow, FollowRequest, FollowerCopy, FollowerName, ForgetFollower, Lead, LeadRequest,
+    RemoveFollower, ReturnLead,
 };
 use quorate_core::Secret;
 use quorate_core::state::{LeadChange, Partner, Source, State};
@@ -21,6 +22,7 @@ pub(super) fn routes() -> Routes {
         .on::<ReturnLead>(give_back)
         .on::<Follow>(follow)
         .on::<ForgetFollower>(forget)
+        .on::<RemoveFollower>(remove)
         .on::<FollowerCopy>(copy)
 }
 
@@ -33,7 +35,7 @@ async fn lead(api: Api, ask: LeadRequest) -> Reply<Lead> {
 async fn give_back(api: Api, (): ()) -> Reply<ReturnLead> {
     let state = current(&api.node).await?;
     let partner = state.lead.partner().ok_or_else(|| refused("no cluster follows this one"))?;
-    let Some((_, address)) = api.node.following.remote_status() else {
+    let Some((_, address)) = api.node.following.remote_status(partner) else {
         return waiting([format!("cannot reach cluster {}", partner.id)]);
     };
     match call(&address, partner, Ask::TakeBack)
@@ -52,6 +54,10 @@ async fn copy(api: Api, (): ()) -> Reply<FollowerCopy> {
 
 async fn forget(api: Api, (): ()) -> Reply<ForgetFollower> {
     propose(&api, LeadChange::Forget.into()).await.map(|()| Empty {})
+}
+
+async fn remove(api: Api, FollowerName { cluster }: FollowerName) -> Reply<RemoveFollower> {
+    propose(&api, LeadChange::Remove { cluster }.into()).await.map(|()| Empty {})
 }
 
 async fn follow(api: Api, ask: FollowRequest) -> Reply<Follow> {

@@ -4,21 +4,24 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quorate_agent::Node;
 use quorate_agent::follow::login::Login;
 use quorate_agent::follow::{archive, foreign};
 use quorate_api::follow::{Lead, LeadAnswer, LeadOutcome, Loss};
 use quorate_core::backup::Lineage;
+use quorate_core::because::list;
 use quorate_core::follow::Copy;
 use quorate_core::human_readable::{bytes, clock};
 use quorate_core::limits::HEAD_EVERY_MS;
-use quorate_core::state::{LeadChange, Source, Stance, State};
+use quorate_core::state::{Folder, FormerVersion, LeadChange, Source, Stance, State};
+use quorate_core::status::Doing;
 use quorate_core::{Because, Lsn};
 use quorate_link::remote::CallError;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::copies::{self, Copies};
-use super::lead::waiting;
+use super::lead::{answer, waiting};
 use crate::context::{Reply, propose_on};
 use crate::web::problem::{Problem, refused};
 
@@ -43,9 +46,22 @@ pub(super) fn cannot_fence(source: &Source) -> String {
 
 pub(super) async fn attempt(me: &Arc<Node>, state: &State, dry_run: bool) -> Reply<Lead> {
     check_absent(me, state).await?;
+    let rivals = Box::pin(check_further(me, state)).await?;
+    if let Some(former) = state.lead.mirror.as_ref().and_then(|it| it.former)
+        && has_no_data(me, state)
+    {
+        return return_to(me, state, former, dry_run).await;
+    }
     let (archived, note) = survey_archive(me, state).await;
+    let known_folder = state.lead.source().and_then(Source::archive);
+    let upgraded = match known_folder {
+        Some(folder) => archive::upgrades(me, folder).await.pop(),
+        None => None,
+    };
     if let Some((lineage, _)) = &archived {
-        check_third(me, state, lineage).await?;
+        for folder in known_folder.into_iter().chain(&upgraded) {
+            check_third(me, state, folder, lineage).await?;
+        }
     }
     // A folder may end with a history that its cluster has given up.
     let archive_end = |copy: &Copy| {
@@ -77,7 +93,17 @@ pub(super) async fn attempt(me: &Arc<Node>, state: &State, dry_run: bool) -> Rep
     });
     let mut sentences = vec![loss_words(&loss)];
     sentences.extend(fork);
+    sentences.extend(upgraded.map(|folder| {
+        format!(
+            "the leader has CHANGED ITS MAJOR VERSION since, and this cluster lacks ALL later commits. \
+             `quorate init --from-archive {folder}` gives the leader's data"
+        )
+    }));
     sentences.extend(note);
+    sentences.extend(rivals.into_iter().filter(|(_, end)| *end > best.wal.end).map(|(id, end)| {
+        format!("cluster {id} has the WAL up to {end}: force the lead there to lose less")
+    }));
+    sentences.extend(of_slots(state));
     sentences.extend(of_subscriptions(me).await);
     sentences.extend(state.lead.superseded_by.as_ref().map(|claim| {
         format!("ALL commits of cluster {} since it took the lead are missing", claim.cluster)
@@ -104,6 +130,58 @@ pub(super) async fn attempt(me: &Arc<Node>, state: &State, dry_run: bool) -> Rep
     }
     let outcome = if dry_run { LeadOutcome::Ready } else { LeadOutcome::Taken };
     Ok(LeadAnswer { outcome, sentences, loss: Some(loss) })
+}
+
+/// Whether every node still waits for its copy of the leader's new major version.
+fn has_no_data(me: &Arc<Node>, state: &State) -> bool {
+    let status = me.status();
+    let mut heard = state.data_nodes().filter_map(|node| status.hears(node)?.status.as_ref());
+    heard.all(|it| it.server.is_none() && matches!(it.doing, Doing::Detached | Doing::Cloning))
+}
+
+/// Lets the nodes use the data that they have put aside. The next attempt takes the lead with it.
+async fn return_to(me: &Node, state: &State, former: FormerVersion, dry_run: bool) -> Reply<Lead> {
+    let sentence = format!(
+        "no node has copied the leader's new major version. This cluster would lead with its data of \
+         PostgreSQL {}, and lack ALL commits since the switch at about {}",
+        former.major,
+        clock(former.at)
+    );
+    if dry_run {
+        return answer(LeadOutcome::Ready, [sentence]);
+    }
+    let term = state.authority.term;
+    propose_on(me, LeadChange::SettleVersion { term, is_copied: false }.into()).await?;
+    waiting([sentence])
+}
+
+fn of_slots(state: &State) -> Option<String> {
+    let is_of_stream = |name: &str| state.streams.values().any(|it| it.slot() == name);
+    let ending = state.slots.iter().filter(|(name, it)| it.is_whole() && !is_of_stream(name));
+    let names: Vec<_> = ending.map(|(name, _)| name).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "these slots end with a gap, because their consumers may have read missing commits: {}",
+            list(names)
+        )
+    })
+}
+
+/// Refuses if another follower has taken the lead. Returns how far the others' WAL goes at least.
+async fn check_further(me: &Arc<Node>, state: &State) -> Result<Vec<(String, Lsn)>, Problem> {
+    let looks = state.lead.further.iter().map(|it| quorate_agent::follow::look_now(me, it));
+    let mut ends = Vec::new();
+    for (other, theirs) in state.lead.further.iter().zip(join_all(looks).await) {
+        let (id, Ok(theirs)) = (&other.id, theirs) else { continue };
+        if theirs.stance == Stance::Leads {
+            return Err(refused(format!(
+                "cluster {id} answers and leads: this cluster will follow it, and can then use `quorate lead`"
+            )));
+        }
+        let end = theirs.needs.filter(|_| theirs.system_id == state.system_id);
+        ends.extend(end.map(|end| (id.clone(), end)));
+    }
+    Ok(ends)
 }
 
 /// A warning, unless the local server is known to have no subscription.
@@ -157,8 +235,12 @@ async fn check_absent(me: &Arc<Node>, state: &State) -> Result<(), Problem> {
 }
 
 /// Refuses if a third cluster leads, because nothing would fence that one.
-async fn check_third(me: &Node, state: &State, archived: &Lineage) -> Result<(), Problem> {
-    let Some(folder) = state.lead.source().and_then(Source::archive) else { return Ok(()) };
+async fn check_third(
+    me: &Node,
+    state: &State,
+    folder: &Folder,
+    archived: &Lineage,
+) -> Result<(), Problem> {
     match archive::outdated(archive::notice(me, folder).await, &state.cluster_id, archived.timeline)
     {
         Some(why) => Err(refused(format!(
@@ -183,6 +265,13 @@ async fn survey_archive(me: &Arc<Node>, state: &State) -> (Option<(Lineage, Lsn)
     let surveyed = timeout(ARCHIVE_WAIT, archive::survey(me, folder)).await;
     match surveyed.unwrap_or_else(|_| Err("it does not answer".to_owned())) {
         Err(why) => (None, Some(format!("the archive {folder} may have more WAL: {why}"))),
+        Ok(listing) if Some(listing.record.system_id) != state.system_id => {
+            let note = format!(
+                "the archive {folder} has the leader's commits on another major version, and this \
+                 cluster lacks them ALL. `quorate init --from-archive` gives the leader's data"
+            );
+            (None, Some(note))
+        }
         Ok(listing) => {
             let end = listing.wal.end(&listing.lineage);
             let head = timeout(ARCHIVE_WAIT, archive::head(me, folder)).await.ok().flatten();

@@ -65,7 +65,8 @@ async fn create(api: Api, ask: CreateStreamRequest) -> Reply<CreateStream> {
 /// Checks that all nodes can store this record.
 fn check_readers(api: &Api, stream: Stream) -> Result<(), String> {
     let (term, because) = Default::default();
-    let change = Box::new(StreamChange { term, stream, removes: false, because });
+    let in_upgrade = api.node.parts.consensus.state().upgrade.is_some();
+    let change = Box::new(StreamChange { term, stream, removes: false, in_upgrade, because });
     api.node.check_readers(&quorate_core::state::Change::Stream { change })
 }
 
@@ -85,6 +86,7 @@ fn new_stream(ask: &CreateStreamRequest, term: Term, tables: Vec<Table>) -> anyh
     } = ask.clone();
     let consumer = format!("the consumer of stream {name}");
     Ok(Stream {
+        breaks: Default::default(),
         name,
         revision: 0,
         generation: 0,

@@ -15,7 +15,7 @@ use quorate_api::streams::{CONSUMER_PATH, Confirmation, ReadQuery, resume_of};
 use quorate_streams::{Error, Reading};
 use tokio::time::timeout;
 
-use super::forward::forward;
+use super::forward::{forward, to_leader};
 use super::{admin, feeds, secrets};
 use crate::context::{Api, Writer, find_writer};
 use crate::web;
@@ -61,7 +61,7 @@ async fn serve(act: Act, api: &Api, name: &str, request: Request) -> Result<Resp
     let term = match find_writer(api) {
         Ok(Writer::Here(writer)) => writer.term,
         Ok(Writer::There(node)) => return forward(&api.node, node, request).await,
-        Err(Problem(StatusCode::CONFLICT, why)) => return Err(Error::Refused(why)),
+        Err(Problem(StatusCode::CONFLICT, why)) => return to_leader(&api.node, why, request).await,
         Err(_) => return Err(Error::no_writer()),
     };
     let feed = feeds(api)?.get(name).await?;

@@ -1,0 +1,100 @@
+//! The leader's logical slots in a follower, whose nodes carry them as standbys do.
+
+use std::collections::BTreeMap;
+
+use quorate_core::limits::CARRY_MAJOR_MIN;
+use quorate_core::slots::{CarryStage, SlotsSummary};
+use quorate_core::state::{Partner, Stance, State};
+use quorate_core::status::NodeStatus;
+
+use super::Following;
+use super::call::MirrorStatus;
+use crate::node::Node;
+
+impl Following {
+    /// In a follower: the positions of the leader's consumers.
+    pub(crate) fn leaders_slots(&self, state: &State) -> Option<SlotsSummary> {
+        let (remote, _) = self.remote_status(state.lead.source().and(state.lead.partner())?)?;
+        let is_current = remote.stance == Stance::Leads
+            && remote.number >= state.lead.number
+            && remote.system_id == state.system_id;
+        remote.mirror.filter(|_| is_current)?.slots
+    }
+
+    /// In a leader: whether a follower's node is creating a slot.
+    pub(crate) fn is_making_slots(&self, state: &State) -> bool {
+        let mut remotes = state.lead.partners().filter_map(|it| self.remote_status(it)?.0.mirror);
+        remotes.any(|it| it.is_making)
+    }
+}
+
+/// The writer's slots that it has checked for gaps in its term.
+pub(super) fn of_writer(state: &State, nodes: &[NodeStatus]) -> Option<SlotsSummary> {
+    let authority = &state.authority;
+    let writer = nodes.iter().find(|it| Some(it.node) == authority.writer)?.writer.as_ref();
+    let SlotsSummary { confirmed, mut carry, .. } =
+        writer.filter(|it| it.term == authority.term)?.slots.clone();
+    carry.retain(|name, _| {
+        state.slots.get(name).is_some_and(|it| it.term == authority.term && it.is_whole())
+    });
+    Some(SlotsSummary { confirmed, carry, ..SlotsSummary::default() })
+}
+
+/// Adds a follower's progress with each slot. Any node whose copies count may win its first election.
+pub(super) fn add_progress(state: &State, nodes: &[NodeStatus], status: &mut MirrorStatus) {
+    let document = state.document();
+    let counts = |it: &&NodeStatus| {
+        state.data_nodes().any(|name| name == it.node)
+            && document.node(it.node).counts(document.timing)
+    };
+    let all = || nodes.iter().flat_map(|it| it.carries.values());
+    status.is_making = all().any(|it| it.stage == CarryStage::Making);
+    for name in state.slots.keys() {
+        let why_not = |node: &NodeStatus| {
+            let why = match node.carries.get(name).filter(|_| node.term == state.authority.term) {
+                Some(it) if it.stage == CarryStage::Ready => return None,
+                Some(it) if it.stage == CarryStage::Made => {
+                    "it waits for the consumer to confirm a current position"
+                }
+                Some(it) if it.stage == CarryStage::Missing => &it.why,
+                Some(_) | None => "it is creating the slot",
+            };
+            Some(format!("{}: {why}", node.node))
+        };
+        match nodes.iter().filter(counts).find_map(why_not) {
+            Some(why) => drop(status.unready.insert(name.clone(), why)),
+            None => drop(status.ready.insert(name.clone())),
+        }
+    }
+}
+
+/// On the leader's writer: why its consumers could not continue in this follower.
+pub(super) fn obstacles(node: &Node, state: &State, follower: &Partner, major: u32) -> Vec<String> {
+    let theirs = node.following.remote_status(follower).and_then(|(remote, _)| remote.mirror);
+    let streams: BTreeMap<_, _> = state.streams.values().map(|it| (it.slot(), &it.name)).collect();
+    let specs = state.document().slots;
+    let obstacle = |name: &String| {
+        let (what, remedy) = match streams.get(name) {
+            Some(stream) => (format!("stream {stream}"), format!("quorate stream drop {stream}")),
+            None => (format!("slot {name}"), format!("quorate slots drop {name}")),
+        };
+        let why = match &theirs {
+            _ if major < CARRY_MAJOR_MIN => {
+                format!(
+                    "that needs PostgreSQL {CARRY_MAJOR_MIN} or later. Upgrade, or run `{remedy}`"
+                )
+            }
+            _ if specs.get(name).is_some_and(|it| !it.is_carried()) => {
+                format!("its `carry` is false. Change that, or run `{remedy}`")
+            }
+            None => "upgrade Quorate there".to_owned(),
+            Some(theirs) if theirs.ready.contains(name) => return None,
+            Some(theirs) => {
+                theirs.unready.get(name).map_or("it has just begun", |it| it).to_owned()
+            }
+        };
+        Some(format!("{what} cannot continue in the follower: {why}"))
+    };
+    let whole = state.slots.iter().filter(|(_, record)| record.is_whole());
+    whole.filter_map(|(name, _)| obstacle(name)).collect()
+}

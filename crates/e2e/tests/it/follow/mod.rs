@@ -4,6 +4,7 @@ mod archive;
 mod combined;
 mod consumers;
 mod documents;
+mod life;
 mod lost;
 mod planned;
 mod refusals;

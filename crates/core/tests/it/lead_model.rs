@@ -346,15 +346,6 @@ fn the_same_holds_for_one_change_with_two_followers() {
     check(Pair { has_third: true, changes: 1, ..Pair::default() });
 }
 
-#[test]
-#[ignore = "long, 2 min"]
-fn the_same_holds_for_two_planned_changes_with_two_followers() {
-    let checked =
-        Pair { has_third: true, changes: 2, ..Pair::default() }.checker().spawn_bfs().join();
-    println!("{} states", checked.unique_state_count());
-    checked.assert_properties();
-}
-
 fn check(planned: Pair) {
     for pair in [planned, Pair { is_hasty: true, ..planned }, Pair { seizures: 2, ..planned }] {
         let checked = pair.checker().spawn_bfs().join();

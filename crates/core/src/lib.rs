@@ -42,6 +42,7 @@ pub mod silent_server;
 pub mod slots;
 pub mod state;
 pub mod status;
+mod stream_breaks;
 pub mod streams;
 pub mod symptoms;
 pub mod tables;

@@ -3,9 +3,7 @@
 //! A stream lives in generations. Each has one slot, from its creation to a gap or a reset. Resume
 //! tokens name their generation, so no consumer continues across a gap unnoticed.
 
-mod breaks;
-
-pub use breaks::{Breaks, Unplaced};
+pub use crate::stream_breaks::{Breaks, Unplaced};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

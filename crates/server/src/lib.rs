@@ -29,6 +29,7 @@ mod probes;
 pub mod random;
 pub mod reachable;
 mod routes;
+mod settings_check;
 pub mod start;
 mod subsystems;
 mod superseded;

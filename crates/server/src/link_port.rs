@@ -152,7 +152,7 @@ fn serve_stream(
         }
         Kind::Control => {
             let api = api.clone();
-            tokio::spawn(crate::routes::serve_stream(api, incoming.stream));
+            tokio::spawn(crate::web::link::serve_stream(api, incoming.stream));
         }
         Kind::Join => {}
         _ => drop(subsystems.iter().try_fold(incoming, |stream, s| s.serve_stream(stream))),

@@ -10,14 +10,10 @@ pub(crate) mod cluster;
 mod documents;
 pub(crate) mod drills;
 mod scrape;
-pub(crate) mod settings;
 mod validation;
 
 use axum::Router;
 use axum::http::{Method, StatusCode, Uri};
-use hyper_util::rt::TokioIo;
-use hyper_util::service::TowerToHyperService;
-use quorate_link::LinkStream;
 
 use crate::context::{Api, Routes};
 use crate::web::problem::Problem;
@@ -41,17 +37,6 @@ fn endpoints(of_subsystems: Routes) -> Routes {
         .merge(validation::routes())
         .merge(of_subsystems)
         .merge(drills::routes())
-}
-
-/// Serves the routes on one stream.
-pub(crate) async fn serve_stream(router: Router, stream: LinkStream) {
-    let service = TowerToHyperService::new(router);
-    let served = hyper::server::conn::http1::Builder::new()
-        .serve_connection(TokioIo::new(stream), service)
-        .await;
-    if let Err(e) = served {
-        tracing::debug!(error = %e, "a control stream ended");
-    }
 }
 
 async fn not_found(uri: Uri) -> Problem {

@@ -4,6 +4,7 @@ pub mod client;
 pub mod connection;
 pub mod extract;
 mod limits;
+pub(crate) mod link;
 pub(crate) mod outbound;
 pub mod problem;
 

@@ -14,8 +14,8 @@ use quorate_core::{Because, NodeId};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::settings;
 use crate::context::{Api, Reply, Routes, propose};
+use crate::settings_check;
 use crate::web::extract::read;
 use crate::web::problem::{Problem, refused};
 
@@ -85,7 +85,7 @@ async fn set_document(api: Api, ask: DocumentRequest) -> Reply<SetDocument> {
         return Err(refused(list.join("\n")));
     }
     let before = state.document();
-    notes.extend(settings::check(&api, &before, &document).await?);
+    notes.extend(settings_check::check(&api, &before, &document).await?);
     notes.extend(new_roles(state.data_nodes(), &before, &document));
     notes.extend(tier::overrides(&before, &document));
     let expect_version = ask.expect_version;

@@ -1,3 +1,4 @@
+use hyper_util::service::TowerToHyperService;
 use std::time::Duration;
 
 use axum::body::{Body as Bytes, to_bytes};

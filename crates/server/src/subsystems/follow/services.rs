@@ -9,7 +9,8 @@ use quorate_link::LinkStream;
 
 use super::lead;
 use crate::context::{Api, Routes};
-use crate::routes::{serve_stream, settings};
+use crate::settings_check;
+use crate::web::link::serve_stream;
 
 struct OfNode {
     api: Api,
@@ -39,7 +40,7 @@ impl Services for OfNode {
         next: &'a Document,
     ) -> BoxFuture<'a, Result<Option<String>, String>> {
         Box::pin(async {
-            match settings::check(&self.api, now, next).await {
+            match settings_check::check(&self.api, now, next).await {
                 Ok(_) => Ok(None),
                 Err(problem) if problem.0 == StatusCode::CONFLICT && self.has_database() => {
                     Ok(Some(problem.1))

@@ -4,6 +4,7 @@
 //! A standby cannot have WAL beyond both its checked start and the WAL sent on this link. Feedback
 //! that claims more proves that its WAL has diverged, and ends the link (R4).
 
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,6 +27,8 @@ use crate::{limits, local_connection};
 
 /// First byte of a command.
 const QUERY: u8 = b'Q';
+const SENDING: &str = "sending WAL to a standby";
+const HEARING: &str = "reading a standby's feedback";
 
 /// One tunnel to serve.
 #[derive(Debug)]
@@ -133,8 +136,10 @@ pub async fn serve_wal<S: Stream>(mut stream: S, serve: Serve) -> Result<Ended, 
     };
 
     let ended = tokio::select! {
-        ended = forward(from_server, to_peer, &sent, &purpose) => ended?,
-        ended = backward(from_peer, early, to_server, guard.as_ref(), &purpose, &sent) => ended?,
+        ended = forward(from_server, to_peer, &sent, &purpose) => ended.or_else(peer_left)?,
+        ended = backward(from_peer, early, to_server, guard.as_ref(), &purpose, &sent) => {
+            ended.or_else(peer_left)?
+        }
         () = over => Ended::Superseded,
         _ = closed.wait_for(|&closed| closed) => Ended::Closed,
     };
@@ -146,6 +151,18 @@ pub async fn serve_wal<S: Stream>(mut stream: S, serve: Serve) -> Result<Ended, 
         );
     }
     Ok(ended)
+}
+
+/// A standby that closes its tunnel while WAL is on its way causes an error in either direction.
+fn peer_left(error: Error) -> Result<Ended, Error> {
+    match &error {
+        Error::Io { doing: SENDING | HEARING, source }
+            if matches!(source.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset) =>
+        {
+            Ok(Ended::Peer)
+        }
+        _ => Err(error),
+    }
 }
 
 enum Admitted {
@@ -274,8 +291,8 @@ async fn forward(
 }
 
 async fn send(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Result<(), Error> {
-    to.write_all(bytes).await.map_err(Error::io("sending WAL to a standby"))?;
-    to.flush().await.map_err(Error::io("sending WAL to a standby"))
+    to.write_all(bytes).await.map_err(Error::io(SENDING))?;
+    to.flush().await.map_err(Error::io(SENDING))
 }
 
 /// The wall clock as PostgreSQL writes it: microseconds since 2000-01-01 UTC.
@@ -329,8 +346,7 @@ async fn backward(
         to.write_all(&chunk).await.map_err(Error::io("passing a standby's feedback"))?;
         to.flush().await.map_err(Error::io("passing a standby's feedback"))?;
         chunk.clear();
-        if from.read_buf(&mut chunk).await.map_err(Error::io("reading a standby's feedback"))? == 0
-        {
+        if from.read_buf(&mut chunk).await.map_err(Error::io(HEARING))? == 0 {
             return Ok(Ended::Peer);
         }
     }

@@ -18,6 +18,7 @@ pub mod aggregator;
 pub mod ceiling;
 pub mod commits;
 pub mod error;
+mod feedback;
 pub mod gate;
 pub mod limits;
 pub mod local_connection;

@@ -8,6 +8,10 @@ pub const WAL_CHUNK: usize = 128 * 1024;
 /// Bytes read at once from a standby; feedback is small.
 pub const FEEDBACK_CHUNK: usize = 8 * 1024;
 
+/// Longest time for which a standby's positions are kept from its WAL sender, and so from
+/// `pg_stat_replication`.
+pub const FEEDBACK_BATCH: Duration = Duration::from_millis(20);
+
 /// How much of a standby's command is read: the slot's name in it has at most 63 bytes.
 pub const COMMAND_BYTES_MAX: usize = 256;
 

@@ -20,6 +20,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, timeout};
 
+use crate::feedback::Feedback;
 use crate::relay_socket::start_replication;
 use crate::stream::Stream;
 use crate::{Aggregator, Error, Level, LinkGuard, Positions, QUORATE_USER, VIRTUAL_STANDBY};
@@ -306,7 +307,7 @@ fn postgres_clock() -> i64 {
 async fn backward(
     mut from: impl AsyncRead + Unpin,
     early: BytesMut,
-    mut to: impl AsyncWrite + Unpin,
+    to: impl AsyncWrite + Unpin,
     link: Option<&LinkGuard>,
     purpose: &Purpose,
     sent: &AtomicU64,
@@ -315,8 +316,11 @@ async fn backward(
     let mut shared = Lsn(0);
     let mut chunk = early;
     chunk.reserve(limits::FEEDBACK_CHUNK);
+    let mut to = Feedback::new(to);
     loop {
         let mut rest = &chunk[..];
+        // Whether the chunk has only whole reports that ask for no answer, and the last of them.
+        let (mut only_reports, mut last) = (splitter.at_boundary(), None);
         // Without a link, no feedback counts, and messages may have any length.
         while let Some(link) = link
             && let Some(event) = advance(&mut splitter, &mut rest)?
@@ -325,10 +329,10 @@ async fn backward(
             if part.tag == QUERY {
                 shared = shared_by(part.seen, purpose).unwrap_or(shared);
             }
-            if part.tag != COPY_DATA || !part.is_whole() {
-                continue;
-            }
-            let Some(update) = StatusUpdate::parse(part.seen)? else { continue };
+            let is_data = part.tag == COPY_DATA && part.is_whole();
+            last = if is_data { StatusUpdate::parse(part.seen)? } else { None };
+            only_reports &= last.is_some_and(|update| !update.reply);
+            let Some(update) = last else { continue };
             let StatusUpdate { write, flush, apply, .. } = update;
             let claimed = write.max(flush);
             let possible = Lsn(sent.load(Ordering::Relaxed));
@@ -343,10 +347,21 @@ async fn backward(
                 return Ok(Ended::Superseded);
             }
         }
-        to.write_all(&chunk).await.map_err(Error::io("passing a standby's feedback"))?;
-        to.flush().await.map_err(Error::io("passing a standby's feedback"))?;
+        match last.filter(|_| only_reports && splitter.at_boundary()) {
+            Some(update) => to.hold(update),
+            None => to.pass(&chunk).await?,
+        }
         chunk.clear();
-        if from.read_buf(&mut chunk).await.map_err(Error::io(HEARING))? == 0 {
+        let read = loop {
+            tokio::select! {
+                biased;
+                () = to.due() => to.pass(&[]).await?,
+                read = from.read_buf(&mut chunk) => break read.map_err(Error::io(HEARING))?,
+            }
+        };
+        if read == 0 {
+            // The slot of that standby gets its last position, if the server still listens.
+            let _ = to.pass(&[]).await;
             return Ok(Ended::Peer);
         }
     }

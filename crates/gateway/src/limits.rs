@@ -284,6 +284,9 @@ pub const LOOKUPS_MAX: usize = 8;
 /// How old a role's known rights and password may be, in milliseconds.
 pub const ROLE_AGE_MS: u64 = 1_000;
 
+/// Age up to which the gateway relies on the default isolation level that it has read.
+pub(crate) const ISOLATION_AGE_MS: u64 = 4000;
+
 /// How long a login waits for its role's rights and settings.
 pub const RIGHTS_WAIT: Duration = Duration::from_millis(500);
 

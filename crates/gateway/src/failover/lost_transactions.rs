@@ -121,14 +121,15 @@ fn recovers(verb: &Verb) -> bool {
 /// Besides, PostgreSQL never rejects a BEGIN, and some drivers would not end a block whose BEGIN
 /// has failed.
 pub(crate) fn turn_away(worker: &Worker, client: &mut Client, group: &Group, report: Report) {
-    if group.only_begins && group.whole {
-        let tag = if starts(client) { &b"START TRANSACTION\0"[..] } else { b"BEGIN\0" };
+    let is_in_block = client.deferred.take().is_some();
+    if group.only_begins && group.whole && !is_in_block {
+        let tag = begin_tag(client);
         let around = (Status::Idle, Status::InTransaction);
         // This cannot fail: the group was parsed before.
         if answer(worker, client, group, tag, around).unwrap_or(true) {
             client.lost = Some(Lost::Untold(report));
         }
-    } else if group.opens {
+    } else if group.opens || is_in_block {
         refuse(client, group, &report, Status::Failed);
         client.lost = Some(Lost::ServerDescription);
     } else {
@@ -136,16 +137,19 @@ pub(crate) fn turn_away(worker: &Worker, client: &mut Client, group: &Group, rep
     }
 }
 
-/// Whether the client wrote START TRANSACTION instead of BEGIN.
-fn starts(client: &Client) -> bool {
-    let Some((text, _)) = first_text(client) else { return false };
+/// The command tag for the client's next statement, which begins a block.
+pub(crate) fn begin_tag(client: &Client) -> &'static [u8] {
+    let (text, _) = first_text(client).unzip();
+    let text = text.unwrap_or_default();
     let all = statements(&text).unwrap_or_default();
-    let word = all.first().and_then(|one| one.pieces.first());
-    word.is_some_and(|(_, span)| span.of(&text).eq_ignore_ascii_case(b"start"))
+    match all.first().and_then(|one| one.pieces.first()) {
+        Some((_, word)) if word.of(&text).eq_ignore_ascii_case(b"start") => b"START TRANSACTION\0",
+        Some(_) | None => b"BEGIN\0",
+    }
 }
 
-/// Answers a group that only closes statements and portals, for a client that lost its block.
-fn closes(client: &mut Client, group: &Group, status: Status) {
+/// Answers a group that only closes statements and portals, for a block without a server.
+pub(crate) fn closes(client: &mut Client, group: &Group, status: Status) {
     let mut left = client.end.stash.split_to(group.len);
     while let Ok(Some(message)) = quorate_wire::frame::take(&mut left, limits::GROUP_MAX) {
         match message.tag {
@@ -186,7 +190,7 @@ impl Client {
 /// Answers, without a server, a group that only begins or ends a block: with this command tag, and
 /// this transaction status before and after. Returns whether the statement was executed, and not
 /// only prepared.
-fn answer(
+pub(crate) fn answer(
     worker: &Worker,
     client: &mut Client,
     group: &Group,

@@ -34,6 +34,8 @@ pub(crate) struct Rights {
     refusal: RefCell<Option<Report>>,
     /// The ID of the role, from the newest connection to the writer.
     role: RefCell<Option<Box<[u8]>>>,
+    /// When sessions were last seen to begin with the isolation level `READ COMMITTED`.
+    read_committed: Cell<Option<u64>>,
 }
 
 impl Rights {
@@ -67,9 +69,9 @@ pub(crate) fn learn_role(worker: &Worker, account: &Rc<Account>, role: &[u8]) {
 }
 
 /// Returns whether the role may connect; whether the database accepts connections; a hash of
-/// everything else that matters to new connections; the settings, of which the last counts; and the
-/// session's role. If that role was dropped or renamed, its connections do not suit the account any
-/// more.
+/// everything else that matters to new connections; the settings, of which the last counts; the
+/// session's role; and the isolation level with which sessions begin. If that role was dropped or
+/// renamed, its connections do not suit the account any more.
 const QUERY: &[u8] = b"SELECT \
 pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT'), d.datallowconn, \
 pg_catalog.md5(pg_catalog.concat_ws(' ', r.oid, d.datconnlimit, r.rolconnlimit, \
@@ -78,35 +80,55 @@ ORDER BY setdatabase, setrole) FROM pg_catalog.pg_db_role_setting \
 WHERE setdatabase IN (0, d.oid) AND setrole IN (0, r.oid)))), \
 (SELECT pg_catalog.string_agg(one, pg_catalog.chr(10) ORDER BY setrole <> 0, setdatabase <> 0) \
 FROM pg_catalog.pg_db_role_setting, pg_catalog.unnest(setconfig) AS one \
-WHERE setdatabase IN (0, d.oid) AND setrole IN (0, r.oid)), session_user \
+WHERE setdatabase IN (0, d.oid) AND setrole IN (0, r.oid)), session_user, \
+(SELECT reset_val FROM pg_catalog.pg_settings WHERE name = 'default_transaction_isolation') \
 FROM pg_catalog.pg_database d, pg_catalog.pg_roles r \
 WHERE d.datname = pg_catalog.current_database() AND r.rolname = session_user";
 
 /// Checks whether a client may log in, as PostgreSQL checks it for new connections.
 pub(crate) async fn look(worker: &Rc<Worker>, account: &Rc<Account>) -> Result<(), Report> {
-    let (rights, now) = (&account.rights, worker.now());
-    let known = rights.looked.get().is_some_and(|at| now < at + limits::ROLE_AGE_MS);
-    // During a pause, clients do not wait for this: they get the outcome after it.
-    let can_ask = !account.paused.get() && worker.view().writer.is_some();
-    if !known && can_ask {
-        if !rights.asking.replace(true) {
-            let (worker, account) = (Rc::clone(worker), Rc::clone(account));
-            tokio::task::spawn_local(async move {
-                let answer = ask(&worker, &account).await;
-                let rights = &account.rights;
-                if let Some(refusal) = answer {
-                    *rights.refusal.borrow_mut() = refusal;
-                }
-                rights.looked.set(Some(now));
-                rights.asking.set(false);
-                rights.answered.notify_waiters();
-            });
-        }
+    if refresh(worker, account, limits::ROLE_AGE_MS) {
         // All logins meanwhile wait for the same answer. If all connections are busy, it comes too
         // late for them and counts for later ones.
-        let _ = timeout(limits::RIGHTS_WAIT, rights.answered.notified()).await;
+        let _ = timeout(limits::RIGHTS_WAIT, account.rights.answered.notified()).await;
     }
-    rights.refusal.borrow().clone().map_or(Ok(()), Err)
+    account.rights.refusal.borrow().clone().map_or(Ok(()), Err)
+}
+
+/// Whether the account's sessions are known to begin with the isolation level `READ COMMITTED`. The
+/// server's own default may change at any time, so this keeps asking while it is needed.
+pub(crate) fn is_read_committed(worker: &Rc<Worker>, account: &Rc<Account>) -> bool {
+    refresh(worker, account, limits::ISOLATION_AGE_MS / 2);
+    account
+        .rights
+        .read_committed
+        .get()
+        .is_some_and(|at| worker.now() < at + limits::ISOLATION_AGE_MS)
+}
+
+/// Asks the writer in the background, unless it was asked within this time. Returns whether an answer
+/// is to come.
+fn refresh(worker: &Rc<Worker>, account: &Rc<Account>, age_ms: u64) -> bool {
+    let (rights, now) = (&account.rights, worker.now());
+    let known = rights.looked.get().is_some_and(|at| now < at + age_ms);
+    // During a pause, clients do not wait for this: they get the outcome after it.
+    if known || account.paused.get() || worker.view().writer.is_none() {
+        return false;
+    }
+    if !rights.asking.replace(true) {
+        let (worker, account) = (Rc::clone(worker), Rc::clone(account));
+        tokio::task::spawn_local(async move {
+            let answer = ask(&worker, &account).await;
+            let rights = &account.rights;
+            if let Some(refusal) = answer {
+                *rights.refusal.borrow_mut() = refusal;
+            }
+            rights.looked.set(Some(now));
+            rights.asking.set(false);
+            rights.answered.notify_waiters();
+        });
+    }
+    true
 }
 
 /// Asks the writer: the error for logins, or `Some(None)` if clients may log in. `None` when there
@@ -131,9 +153,13 @@ async fn ask(worker: &Rc<Worker>, account: &Rc<Account>) -> Option<Option<Report
         account.put(server);
         let set = answer.column(0, 2)?;
         let before = account.rights.set.replace(Some(set.into()));
-        if before.is_some_and(|before| *before != *set) {
+        let has_changed = before.is_some_and(|before| *before != *set);
+        if has_changed {
             account.renew(worker.now());
         }
+        // A connection from before a change still has the former default.
+        let is_read_committed = !has_changed && answer.column(0, 5) == Some(b"read committed");
+        account.rights.read_committed.set(is_read_committed.then(|| worker.now()));
         let set = settings(answer.column(0, 3).unwrap_or_default());
         account.begins_with(set, worker.now());
         return Some(refusal(&answer, &account.database));

@@ -46,7 +46,7 @@ pub(crate) enum Because {
     Refused,
     /// The session's transactions are serializable, which standbys do not support.
     Serializable,
-    /// At `fresh`: a transaction block, several statements, or a statement that is no query.
+    /// At `fresh`: several statements, or a statement that is no query.
     NotOneQuery,
     /// At `fresh`: the statement is very long, or was slow or had a large result on a replica.
     LargeOrSlow,
@@ -62,11 +62,13 @@ pub(crate) enum Because {
     VolatileCode,
     /// At `fresh`: DDL has committed, and the gateway has not read the new definitions yet.
     NewDefinitions,
+    /// At `fresh`: the query may read the clock, and a replica's may be behind the writer's.
+    Clock,
 }
 
 impl Because {
     /// All of them, for counters.
-    pub(crate) const ALL: [Because; 16] = [
+    pub(crate) const ALL: [Because; 17] = [
         Because::Writes,
         Because::Asked,
         Because::Strong,
@@ -83,6 +85,7 @@ impl Because {
         Because::LeastBusy,
         Because::VolatileCode,
         Because::NewDefinitions,
+        Because::Clock,
     ];
 
     /// As a label.
@@ -104,6 +107,7 @@ impl Because {
             Because::LeastBusy => "least_busy",
             Because::VolatileCode => "volatile_code",
             Because::NewDefinitions => "new_definitions",
+            Because::Clock => "clock",
         }
     }
 }

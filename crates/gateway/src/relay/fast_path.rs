@@ -1,4 +1,4 @@
-//! A fast path for single reads outside of a transaction block, whose answer mostly arrives in one
+//! A fast path for single reads outside of a server's transaction block, whose answer mostly arrives in one
 //! piece.
 //!
 //! It decides nothing differently from a [`Relay`](crate::relay::transaction::Relay). Everything
@@ -74,7 +74,8 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client, group: &Grou
             Err(after) => return Brief::Failed(after),
         },
     };
-    if !asks.suits(client, &mut server) {
+    let opens_block = client.deferred.is_some() && fresh::witness(client, &server).is_none();
+    if opens_block || !asks.suits(client, &mut server) {
         return Brief::GoesOn(Some(server.into()));
     }
     link(client, &server);
@@ -281,6 +282,9 @@ fn answered(
         server.end.stash.extend_from_slice(answer);
         return Poll::Ready(false);
     };
+    if let Some(block) = &mut client.deferred {
+        block.adopt(answer, false);
+    }
     // A client that is gone shows at the next read.
     let _ = pass_on(cx, worker, client, whole.without_position(answer), parsed);
     Poll::Ready(true)

@@ -17,6 +17,9 @@ use crate::session::directives::shows_token;
 use crate::session::prepared_statements::{Statement, Statements};
 use crate::transaction::statements as kinds;
 
+/// The body of an Execute message for the unnamed portal, without a limit of rows.
+const ALL_ROWS_OF_UNNAMED: &[u8] = &[0; 5];
+
 /// Messages up to a Sync, a Flush or a simple query, and what they do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Group {
@@ -50,6 +53,8 @@ pub(crate) struct Group {
     pub(crate) tells_nothing: bool,
     /// It executes several statements before it is answered.
     pub(crate) many: bool,
+    /// It names a portal, or may leave rows in one: a later group of its block may use that.
+    pub(crate) keeps_portal: bool,
     /// It is a function call of the protocol.
     pub(crate) is_call: bool,
     /// The client says goodbye (Terminate).
@@ -95,6 +100,7 @@ impl Group {
             ours: false,
             tells_nothing: false,
             many: false,
+            keeps_portal: false,
             is_call: false,
             leaves: false,
             texts: 0,
@@ -217,6 +223,7 @@ pub(crate) fn look(
     let mut parsed: Vec<&[u8]> = Vec::new();
     let mut closes = true;
     let mut executes = 0;
+    let mut is_bound = false;
     let mut prepares = true;
     let mut at = 0;
     loop {
@@ -258,7 +265,11 @@ pub(crate) fn look(
                 parsed.push(name);
                 peeked.statement = Some(statement);
             }
-            b'B' => bind(client, &parsed, body, (&mut group, peeked))?,
+            b'B' => {
+                bind(client, &parsed, body, (&mut group, peeked))?;
+                group.keeps_portal |= is_bound || body.first() != Some(&0);
+                is_bound = true;
+            }
             b'F' => {
                 group.access = Access::Write;
                 group.is_call = true;
@@ -268,7 +279,11 @@ pub(crate) fn look(
                 group.is_extended = true;
             }
             b'X' => group.leaves = true,
-            b'E' => executes += 1,
+            b'E' => {
+                executes += 1;
+                group.keeps_portal |= !is_bound || body != ALL_ROWS_OF_UNNAMED;
+                is_bound = false;
+            }
             b'D' | b'C' | b'H' | b'd' | b'c' | b'f' | b'p' => {}
             _ => return Err(Error::Invalid { what: "the message type" }),
         }
@@ -279,6 +294,7 @@ pub(crate) fn look(
             group.len = at;
             group.only_closes = closes;
             group.many |= executes > 1;
+            group.keeps_portal |= is_bound;
             group.recalls &= executes == 1 || tag == b'Q';
             group.only_prepares = prepares && !parsed.is_empty();
             // Later messages may belong to the same transaction, and may write.
@@ -362,7 +378,9 @@ pub(crate) fn prepared(
     let mut left = client.end.stash.split_to(group.len);
     while let Some(message) = frame::take(&mut left, limits::GROUP_MAX)? {
         if message.tag == b'S' {
-            server_lost::ready(client, Status::Idle);
+            let status =
+                if client.deferred.is_some() { Status::InTransaction } else { Status::Idle };
+            server_lost::ready(client, status);
             continue;
         }
         let (name, statement) = parse(client, statements, &message.body)?;

@@ -71,8 +71,8 @@ fn judge(client: &Client, source: &Source) -> Result<(), Because> {
     if !writer_only.knows(change) {
         return Err(Because::NewDefinitions);
     }
-    if writer_only.is_reached_by(client) {
-        return Err(Because::VolatileCode);
+    if let Some(because) = writer_only.obstacle(client) {
+        return Err(because);
     }
     client.judged_at.set(Some(change.lsn));
     Ok(())
@@ -85,9 +85,7 @@ pub(crate) fn lasting_obstacle(client: &Client, view: &View, group: &Group) -> O
         Some(Because::NotOneQuery)
     } else if group.len > limits::REPLAY_MAX {
         Some(Because::LargeOrSlow)
-    } else if skips_copies(client)
-        || view.region_database.as_deref() == Some(&client.account.database)
-    {
+    } else if has_async_commits(client, view) {
         Some(Because::AsyncCommits)
     } else if client.ahead.get().is_some() {
         // At a weaker level, the session may have seen commits beyond the floor.
@@ -95,6 +93,11 @@ pub(crate) fn lasting_obstacle(client: &Client, view: &View, group: &Group) -> O
     } else {
         client.fallback.get()
     }
+}
+
+/// Whether the settings let commits of the client's database bypass the floor.
+pub(crate) fn has_async_commits(client: &Client, view: &View) -> bool {
+    skips_copies(client) || view.region_database.as_deref() == Some(&client.account.database)
 }
 
 /// The writer, if it grants floors that cover this client's database.

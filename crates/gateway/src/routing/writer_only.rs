@@ -12,6 +12,9 @@
 //! ```
 //!
 //! After DDL, the writer answers while a replica's connection reads the definitions again.
+//!
+//! The clock counts as such code. With a replica's clock behind the writer's, `created_at <= now()`
+//! would miss the newest rows.
 
 mod names;
 
@@ -25,6 +28,7 @@ use tokio::time::{Instant, timeout};
 use self::names::{Definition, Kind, Names, Uses};
 use crate::floors::Source;
 use crate::limits;
+use crate::metrics::route::Because;
 use crate::pool::account::Account;
 use crate::pool::server::{Answer, Gone, Server};
 use crate::session::catalog_queries::{Bookmark, CALLS};
@@ -40,12 +44,19 @@ const FIRST_USER_OID: u32 = 16_384;
 #[derive(Default)]
 pub(crate) struct WriterOnly {
     /// The names, and the change of the catalogs for which they hold.
-    known: RefCell<Option<(Token, Names)>>,
+    known: RefCell<Option<(Token, Reach)>>,
     is_reading: Cell<bool>,
     /// No read of the definitions begins earlier.
     next_read: Cell<Option<Instant>>,
     /// Reads in a row that failed, or were outdated at their end.
     in_vain: Cell<u32>,
+}
+
+/// The names by which a query reaches such code.
+struct Reach {
+    all: Names,
+    /// Those that do not only reach the clock.
+    volatile: Names,
 }
 
 impl WriterOnly {
@@ -59,32 +70,43 @@ impl WriterOnly {
         !self.is_reading.get() && self.next_read.get().is_none_or(|at| Instant::now() >= at)
     }
 
-    /// Whether the client's next request may reach such code.
-    pub(crate) fn is_reached_by(&self, client: &Client) -> bool {
+    /// Why the client's next request needs the writer, if it may reach such code.
+    pub(crate) fn obstacle(&self, client: &Client) -> Option<Because> {
         let known = self.known.borrow();
-        let Some((_, names)) = known.as_ref() else { return true };
-        let mut messages = &client.end.stash[..];
-        let mut parsed = None;
-        loop {
-            let Some((tag, body)) = take(&mut messages) else { return true };
-            let mut parts = body.splitn(3, |byte| *byte == 0);
-            let (first, second) = (parts.next().unwrap_or_default(), parts.next());
-            let (text, types) = match (tag, second) {
-                (b'Q', _) => return names.are_in(first),
-                (b'S', _) => return false,
-                (b'P', Some(text)) => {
-                    parsed = Some(first);
-                    (text, parts.next().unwrap_or_default())
-                }
-                (b'B', Some(name)) if parsed != Some(name) => match client.known(name) {
-                    Some(statement) => (&*statement.text, &*statement.types),
-                    None => return true,
-                },
-                _ => continue,
-            };
-            if names.are_in(text) || names.has_checked_types() && has_user_type(types) {
-                return true;
+        let Some((_, reach)) = known.as_ref() else { return Some(Because::VolatileCode) };
+        if !is_reached(client, &reach.all, names::has_time_constant) {
+            return None;
+        }
+        let is_volatile = is_reached(client, &reach.volatile, |_| false);
+        Some(if is_volatile { Because::VolatileCode } else { Because::Clock })
+    }
+}
+
+/// Whether the client's next request has one of these names, or parameters for which `in_values` holds.
+fn is_reached(client: &Client, names: &Names, in_values: impl Fn(&[u8]) -> bool) -> bool {
+    let mut messages = &client.end.stash[..];
+    let mut parsed = None;
+    loop {
+        let Some((tag, body)) = take(&mut messages) else { return true };
+        let mut parts = body.splitn(3, |byte| *byte == 0);
+        let (first, second) = (parts.next().unwrap_or_default(), parts.next());
+        let rest = parts.next().unwrap_or_default();
+        let (text, types) = match (tag, second) {
+            (b'Q', _) => return names.are_in(first),
+            (b'S', _) => return false,
+            (b'P', Some(text)) => {
+                parsed = Some(first);
+                (text, rest)
             }
+            (b'B', _) if in_values(rest) => return true,
+            (b'B', Some(name)) if parsed != Some(name) => match client.known(name) {
+                Some(statement) => (&*statement.text, &*statement.types),
+                None => return true,
+            },
+            _ => continue,
+        };
+        if names.are_in(text) || names.has_checked_types() && has_user_type(types) {
+            return true;
         }
     }
 }
@@ -135,7 +157,12 @@ pub(crate) fn read(
         state.next_read.set(Some(Instant::now() + pause(began.elapsed(), in_vain)));
         state.is_reading.set(false);
         let Some(names) = names else { return };
-        if state.known.borrow().as_ref().is_some_and(|(_, before)| *before != names) {
+        if state
+            .known
+            .borrow()
+            .as_ref()
+            .is_some_and(|(_, before)| before.volatile != names.volatile)
+        {
             // The cache of functions is outdated, too.
             account.code_defined.set(Some(now));
         }
@@ -158,14 +185,21 @@ async fn is_unchanged(server: &Server, source: &Source, change: Token) -> bool {
     shown.ok().flatten().is_some_and(|shown| shown.catalog_changed == Some(change.lsn))
 }
 
-async fn names(server: &mut Server) -> Result<Names, Gone> {
+async fn names(server: &mut Server) -> Result<Reach, Gone> {
     let calls = ask(server, CALLS).await?;
     let query = Bookmark::first(&calls, None).fill(DEFINITIONS);
     let answer = ask(server, &format!("{query} LIMIT {}", limits::DEFINITIONS_MAX)).await?;
     let rows = (0..answer.rows.len()).map(|row| definition(&answer, row));
     let all: Option<Vec<_>> = rows.collect();
-    let all = all.filter(|all| all.len() < limits::DEFINITIONS_MAX);
-    Ok(all.map_or_else(Names::everything, |all| Names::of(&all)))
+    let Some(mut definitions) = all.filter(|all| all.len() < limits::DEFINITIONS_MAX) else {
+        return Ok(Reach { all: Names::everything(), volatile: Names::everything() });
+    };
+    for word in names::clock_words() {
+        definitions.push(word);
+    }
+    let all = Names::of(&definitions);
+    definitions.retain(|(_, _, uses)| !matches!(uses, Uses::Clock));
+    Ok(Reach { all, volatile: Names::of(&definitions) })
 }
 
 async fn ask(server: &mut Server, sql: &str) -> Result<Answer, Gone> {

@@ -168,6 +168,8 @@ pub(crate) struct Client {
     pub(crate) skipping: Option<Status>,
     /// Its transaction was lost with the server.
     pub(crate) lost: Option<Lost>,
+    /// It is in a transaction block that no server has begun yet.
+    pub(crate) deferred: Option<Box<DeferredBlock>>,
     /// Answers kept back while the request may still be repeated elsewhere.
     pub(crate) held: BytesMut,
     /// Cached findings about the current message group.
@@ -183,6 +185,14 @@ pub(crate) enum Lost {
     Untold(quorate_wire::backend::Report),
     /// The client got the error, and has yet to end the block.
     ServerDescription,
+}
+
+/// See [`deferred_block`](super::deferred_block).
+pub(crate) struct DeferredBlock {
+    /// The client's statement that began it.
+    pub(crate) begin: Vec<u8>,
+    /// A replica has answered a query of it.
+    pub(crate) has_read: bool,
 }
 
 impl Client {
@@ -239,6 +249,7 @@ impl Client {
             values: Values::default(),
             skipping: None,
             lost: None,
+            deferred: None,
             held: BytesMut::new(),
             peeked: Peeked::default(),
             replay: BytesMut::new(),

@@ -36,7 +36,7 @@ use crate::routing::{disk_full, fresh};
 use crate::session::abandoned::{finish, leave};
 use crate::session::client::{Client, State};
 use crate::session::settings::Unset;
-use crate::session::{cleanup, transaction_times};
+use crate::session::{cleanup, deferred_block, transaction_times};
 use crate::transaction::TransactionState;
 
 /// How a session ended.
@@ -54,7 +54,7 @@ pub(crate) enum End {
 pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client) -> End {
     loop {
         client.handle.state.set(State::Idle);
-        let group = match next(worker, client).await {
+        let mut group = match next(worker, client).await {
             Ok(Some(group)) => group,
             Ok(None) => return End::Left,
             Err(error) => return End::ServerDescription(Box::new(protocol(&error))),
@@ -65,6 +65,13 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client) -> End {
         let served = if client.lost.is_some() {
             Box::pin(after_loss(worker, client, &group)).await
         } else {
+            let is_concerned = group.begins || client.deferred.is_some();
+            match is_concerned.then(|| deferred_block::serve(worker, client, &group)) {
+                None => {}
+                Some(Ok(None)) => continue,
+                Some(Ok(Some(routed))) => group = routed,
+                Some(Err(error)) => return End::ServerDescription(Box::new(protocol(&error))),
+            }
             transaction_times::begins(client, worker.micros());
             client.fallback.set(None);
             match fast_path::serve(worker, client, &group).await {
@@ -279,7 +286,7 @@ async fn once(
             .map(|()| After::Done)
             .map_err(|e| End::ServerDescription(Box::new(protocol(&e))));
     }
-    let begun = match begun {
+    let mut begun = match begun {
         Some(begun) if !begun.ahead.is_empty() => begun,
         begun => {
             let at_hand = begun.map(|begun| begun.server);
@@ -289,11 +296,28 @@ async fn once(
             }
         }
     };
+    let opens = client.deferred.is_some() && fresh::witness(client, &begun.server).is_none();
+    if opens {
+        let opening = deferred_block::open(worker, client, (group, retries), &mut begun.server);
+        if let Err(after) = Box::pin(opening).await {
+            return Ok(after);
+        }
+    }
     link(client, &begun.server);
     let refused = refused || client.account.was_refused(group.fingerprint);
     let wrote = client.only_reads.is_none() && refused;
-    client.transaction = TransactionState::new(wrote, group.tells_nothing);
-    let after = linked(worker, client, begun, group, retries).await;
+    client.transaction = TransactionState::new(wrote, group.tells_nothing && !opens);
+    let opened = client.deferred.take_if(|_| opens);
+    if opens {
+        client.transaction.after_deferred_begin();
+    }
+    // No other server can repeat a group that runs within a block.
+    let group = Group { whole: group.whole && !opens, ..*group };
+    let after = linked(worker, client, begun, &group, retries).await;
+    if opens && after != Ok(After::Done) {
+        // The connection ended before the group was sent.
+        client.deferred = opened;
+    }
     *client.handle.linked.borrow_mut() = None;
     after
 }
@@ -510,6 +534,9 @@ pub(crate) async fn linked(
 /// the attempt back.
 async fn confirm(relay: &mut Relay<'_>, group: &Group, source: &Source) -> Result<(), Because> {
     let confirmed = fresh::confirm(relay.worker, relay.client, relay.server, source).await;
+    let adopt =
+        |()| deferred_block::adopt_held(relay.client).then_some(()).ok_or(Because::NotOneQuery);
+    let confirmed = confirmed.and_then(adopt);
     if confirmed.is_err() {
         relay.rewind();
         return confirmed;

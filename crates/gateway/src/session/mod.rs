@@ -7,6 +7,7 @@ pub(crate) mod cleanup;
 pub(crate) mod client;
 pub(crate) mod client_loop;
 pub(crate) mod commit_floor;
+pub(crate) mod deferred_block;
 pub(crate) mod described_types;
 pub(crate) mod directives;
 pub(crate) mod function_catalog;

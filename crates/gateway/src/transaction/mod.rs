@@ -171,6 +171,11 @@ impl TransactionState {
         state
     }
 
+    /// Records that the gateway has sent the client's earlier `BEGIN`.
+    pub(crate) fn after_deferred_begin(&mut self) {
+        self.progress = Progress::after_begin();
+    }
+
     /// Records a statement that is sent.
     #[inline]
     pub(crate) fn after(

@@ -40,6 +40,10 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
+    pub(super) fn after_begin() -> Self {
+        Self { phase: Phase::Open, has_begin: true, leaves_block_open: true, ..Self::default() }
+    }
+
     pub(super) fn after(&mut self, script: &Script) {
         self.has_begin |= self.phase == Phase::Idle && matches!(script.first, Verb::Begin(_));
         self.sends(script.ends.then_some(match script.first {

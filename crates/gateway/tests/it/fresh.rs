@@ -26,21 +26,22 @@ in_both_modes! {
     a_standby_runs_no_volatile_code_that_a_read_does_not_name
     a_read_is_judged_by_the_definitions_that_it_runs
     an_answer_counts_only_if_no_definition_changed_meanwhile
+    only_the_writer_reads_the_clock
 }
 
 const READ: &str = "SELECT v || ' ' || standby FROM counter, place";
 const SEGMENT_BYTES: u64 = 16 << 20;
 
 /// A writer whose commits are followed, and a standby. No heartbeat reports the standby's replay.
-struct Fresh {
-    door: Door,
+pub(crate) struct Fresh {
+    pub(crate) door: Door,
     aggregator: Arc<Aggregator>,
     subscribing: Arc<Mutex<Vec<String>>>,
     _tasks: JoinSet<()>,
 }
 
 impl Fresh {
-    async fn new(mode: Mode) -> Result<Self> {
+    pub(crate) async fn new(mode: Mode) -> Result<Self> {
         let door = Door::with_standby(mode).await?;
         let (aggregator, writer) = (Aggregator::new(), node("n1"));
         let rule = Rule { generation: 1, cohort: [writer].into(), policy: Policy::Copies(1) };
@@ -70,13 +71,13 @@ impl Fresh {
     }
 
     /// Commits on the writer, past the gateway.
-    async fn write(&self, sql: &str) -> Result<()> {
+    pub(crate) async fn write(&self, sql: &str) -> Result<()> {
         self.door.admin().await?.batch_execute(sql).await?;
         self.release().await
     }
 
     /// Waits until all WAL is released, and counts it as received by the standby.
-    async fn release(&self) -> Result<()> {
+    pub(crate) async fn release(&self) -> Result<()> {
         let end: Lsn = self.door.value("SELECT pg_current_wal_flush_lsn()").await?.parse()?;
         self.door.cluster.ceiling.admit(TERM, end);
         assert!(self.aggregator.wait_for(end, Level::Flush).await);
@@ -85,14 +86,14 @@ impl Fresh {
     }
 
     /// A client at `fresh` whose reads the standby has begun to answer.
-    async fn reader(&self) -> Result<Raw> {
+    pub(crate) async fn reader(&self) -> Result<Raw> {
         let mut raw = self.door.raw().await?;
         raw.ask("SET quorate.read_from = replica").await?.ok();
         goes(&mut raw, true).await;
         Ok(raw)
     }
 
-    async fn pause_replay(&self) -> Result<()> {
+    pub(crate) async fn pause_replay(&self) -> Result<()> {
         let standby = self.door.standby.as_ref().unwrap();
         standby.value("SELECT pg_wal_replay_pause()").await?;
         let state = async || standby.value("SELECT pg_get_wal_replay_pause_state()").await.ok();
@@ -102,7 +103,12 @@ impl Fresh {
 
     /// Repeats a read until the writer answers it for this reason, and checks each answer. On a busy
     /// host, another wait may run out first.
-    async fn goes_to_writer(&self, raw: &mut Raw, (sql, answer): (&str, &str), reason: &str) {
+    pub(crate) async fn goes_to_writer(
+        &self,
+        raw: &mut Raw,
+        (sql, answer): (&str, &str),
+        reason: &str,
+    ) {
         let count = async || mine(&self.door).await.to_writer[reason];
         let before = count().await;
         eventually(reason, async || {
@@ -438,5 +444,39 @@ async fn an_answer_counts_only_if_no_definition_changed_meanwhile(mode: Mode) ->
     fresh.pause_replay().await?;
     assert_eq!(raw.answer().await?.value(), "t");
     assert_eq!(door.value("SELECT count(*) FROM accesses").await?, "1");
+    Ok(())
+}
+
+async fn only_the_writer_reads_the_clock(mode: Mode) -> Result<()> {
+    let fresh = Fresh::new(mode).await?;
+    let definitions = "CREATE TABLE posts AS SELECT now() AS at, 1 AS age;
+        ALTER TABLE posts ALTER at SET DEFAULT now();
+        CREATE VIEW due AS SELECT * FROM posts WHERE at <= now();
+        CREATE VIEW recent AS SELECT * FROM posts WHERE at <= LOCALTIMESTAMP(6);
+        CREATE VIEW mine AS SELECT *, CURRENT_ROLE FROM posts;
+        CREATE FUNCTION cutoff() RETURNS timestamptz STABLE LANGUAGE sql AS 'SELECT CURRENT_TIMESTAMP'";
+    fresh.door.define(definitions).await?;
+    fresh.release().await?;
+    let mut raw = fresh.reader().await?;
+    for from in [
+        "posts WHERE at <= now()",
+        "posts WHERE at <= CURRENT_TIMESTAMP",
+        "posts WHERE at <= 'now'",
+        "posts WHERE at <= cutoff()",
+        "posts WHERE age(at) < '2 days'",
+        "due",
+        "recent",
+    ] {
+        let sql = format!("SELECT standby FROM place, {from}");
+        fresh.goes_to_writer(&mut raw, (&sql, "off"), "clock").await;
+    }
+    let before = "SELECT standby FROM place, mine WHERE age = 1 AND at <= $1";
+    raw.exchange(Say::new().parse("before", before).sync()).await?.ok();
+    eventually("a standby compares with a given time", async || {
+        let answer = raw.exchange(Say::new().run("before", &["infinity"])).await.unwrap();
+        (answer.value() == "on").then_some(())
+    })
+    .await;
+    assert_eq!(raw.exchange(Say::new().run("before", &["now"])).await?.value(), "off");
     Ok(())
 }

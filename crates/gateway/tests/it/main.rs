@@ -9,6 +9,7 @@ mod console;
 mod constants;
 mod cut;
 mod cut_off;
+mod deferred;
 mod definitions;
 mod door;
 mod elsewhere;

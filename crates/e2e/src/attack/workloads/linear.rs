@@ -1,4 +1,4 @@
-//! Registers that all clients write, read and swap at `strong` or `fresh`. Clients move on to new keys after a
+//! Registers that all clients write, read and swap at `strong` or `fresh`, also in blocks. Clients move on to new keys after a
 //! while, so that each key's history stays short enough for the check.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -39,15 +39,43 @@ impl Linear {
     fn read(&self, client: &mut Client, key: i64) -> Result<i64, String> {
         // Left to itself, a writer with so little to do would answer most reads.
         let from = if client.random.below(8) == 0 { "writer" } else { "replica" };
-        let Self { level, table, .. } = self;
-        let sql = format!(
-            "/* quorate: {level}, {from} */ SELECT v, standby FROM {table}, public.place WHERE k = {key}"
-        );
+        self.read_with(client, key, &format!("/* quorate: {}, {from} */", self.level))
+    }
+
+    fn read_with(&self, client: &mut Client, key: i64, comment: &str) -> Result<i64, String> {
+        let table = &self.table;
+        let sql = format!("{comment} SELECT v, standby FROM {table}, public.place WHERE k = {key}");
         let answer = client.ask(&sql).answer()?;
         let by_replica = answer.rows().first().is_some_and(|row| row[1].as_deref() == Some("t"));
         self.reads.fetch_add(1, Ordering::Relaxed);
         self.reads_on_replicas.fetch_add(by_replica.into(), Ordering::Relaxed);
         Ok(number(&answer.value()))
+    }
+
+    /// Reads twice in a block, and may then swap. Under `READ COMMITTED`, each statement is an
+    /// operation of its own, and the swap lasts until the commit.
+    fn act_in_block(&self, client: &mut Client, key: i64, to: i64) {
+        let mut swap = None;
+        let ended = client.block("BEGIN", |client| {
+            let mut from = 0;
+            for _ in 0..2 {
+                let span = Span::begin(client);
+                from = self.read_with(client, key, "")?;
+                let action = Action::Read { key, value: from };
+                self.recorder.note(client, span, action, Outcome::Ok, String::new());
+            }
+            if client.random.below(2) == 0 {
+                let span = Span::begin(client);
+                let sql =
+                    format!("UPDATE {} SET v = {to} WHERE k = {key} AND v = {from}", self.table);
+                let has_matched = client.ask(&sql).answer()?.tags() == ["UPDATE 1"];
+                swap = has_matched.then_some((span, Action::Swap { key, from, to }));
+            }
+            Ok(())
+        });
+        if let Some((span, action)) = swap {
+            self.recorder.note(client, span, action, ended.outcome, ended.note);
+        }
     }
 }
 
@@ -65,7 +93,10 @@ impl Workload for Linear {
     }
 
     fn greeting(&self) -> Vec<String> {
-        vec![format!("SET quorate.consistency = '{}'", self.level)]
+        let level = format!("SET quorate.consistency = '{}'", self.level);
+        // A comment would send a block to the writer.
+        let from = (self.level == "fresh").then(|| "SET quorate.read_from = 'replica'".to_owned());
+        [level].into_iter().chain(from).collect()
     }
 
     fn clients(&self) -> usize {
@@ -76,8 +107,11 @@ impl Workload for Linear {
         let value = self.next.fetch_add(1, Ordering::Relaxed);
         let key = (value / TURN * 2 + client.random.below(2) as i64) % KEYS;
         let table = &self.table;
+        let choice = client.random.below(5);
+        if choice == 4 {
+            return self.act_in_block(client, key, value);
+        }
         let span = Span::begin(client);
-        let choice = client.random.below(4);
         if choice < 2 {
             if let Ok(value) = self.read(client, key) {
                 let action = Action::Read { key, value };

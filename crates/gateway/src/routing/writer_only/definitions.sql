@@ -35,6 +35,9 @@ WITH routine AS MATERIALIZED (
   SELECT oprcode::oid, oprleft, oprright FROM operator WHERE kind = 's'
   UNION ALL SELECT castfunc, castsource, casttarget FROM pg_cast WHERE oid >= 16384
   UNION ALL SELECT amproc, amproclefttype, amprocrighttype FROM pg_amproc WHERE oid >= 16384
+), clock AS MATERIALIZED (
+  SELECT oid, proname FROM pg_proc WHERE oid < 16384 AND provolatile <> 'i' AND proname IN
+    ('now', 'transaction_timestamp', 'statement_timestamp', 'clock_timestamp', 'timeofday', 'age')
 ), uses (kind, name, used_kind, used) AS (
   SELECT 'f', proname, '!', NULL::text COLLATE "C" FROM routine
   WHERE NOT is_support
@@ -45,6 +48,10 @@ WITH routine AS MATERIALIZED (
   UNION SELECT 'n', relname, '!', NULL FROM pg_class WHERE relkind = 'S' AND relpersistence <> 't'
   UNION SELECT kind, name, '!', NULL FROM object
   WHERE CASE WHEN tree <> '' THEN tree ~ :writing OR tree ~ :recalling END
+  UNION SELECT 'f', proname, 'c', NULL FROM clock
+  -- The first nine kinds of SQLValueFunction are CURRENT_DATE to LOCALTIMESTAMP(n).
+  UNION SELECT kind, name, 'c', NULL FROM object WHERE CASE WHEN tree <> '' THEN tree ~
+    (SELECT 'SQLVALUEFUNCTION :op [0-8] |:funcid (' || string_agg(oid::text, '|') || ') ' FROM clock) END
   UNION SELECT 'f', proname, 't', prosrc FROM routine
   WHERE provolatile <> 'v' AND lanname IN ('sql', 'plpgsql')
   UNION SELECT 'a', proname, 'f', proname FROM routine WHERE takes_row

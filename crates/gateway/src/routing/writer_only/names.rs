@@ -39,6 +39,8 @@ pub(super) enum Kind {
 pub(super) enum Uses<'a> {
     /// Something that only the writer may run.
     Writer,
+    /// The server's clock.
+    Clock,
     /// The source of a function.
     Text(&'a [u8]),
     Other(Kind, &'a [u8]),
@@ -46,6 +48,21 @@ pub(super) enum Uses<'a> {
 
 /// A row of `definitions.sql`.
 pub(super) type Definition<'a> = (Kind, &'a [u8], Uses<'a>);
+
+/// Words that PostgreSQL reads as the present time or day in a constant or a parameter.
+const TIME_CONSTANTS: [&[u8]; 4] = [b"now", b"today", b"tomorrow", b"yesterday"];
+const TIME_KEYWORDS: [&[u8]; 5] =
+    [b"current_date", b"current_time", b"current_timestamp", b"localtime", b"localtimestamp"];
+
+/// The words that read the clock. `definitions.sql` lists the functions that do.
+pub(super) fn clock_words() -> impl Iterator<Item = Definition<'static>> {
+    TIME_CONSTANTS.into_iter().chain(TIME_KEYWORDS).map(|word| (Kind::Name, word, Uses::Clock))
+}
+
+/// Whether the values of a Bind message may have a word for the present time.
+pub(super) fn has_time_constant(values: &[u8]) -> bool {
+    any_mention(values, |word, _| TIME_CONSTANTS.contains(&word))
+}
 
 type Key = (Kind, Box<[u8]>);
 
@@ -82,6 +99,7 @@ impl<'a> Uses<'a> {
     pub(super) fn parse(letter: &[u8], text: &'a [u8]) -> Option<Self> {
         match letter {
             b"!" => Some(Self::Writer),
+            b"c" => Some(Self::Clock),
             b"t" => Some(Self::Text(text)),
             kind => Some(Self::Other(Kind::parse(kind)?, text)),
         }
@@ -101,7 +119,7 @@ impl Names {
         let (mut found, mut texts) = (Vec::new(), Vec::new());
         for (user, (_, _, uses)) in keys.iter().zip(definitions) {
             match *uses {
-                Uses::Writer => found.push(user),
+                Uses::Writer | Uses::Clock => found.push(user),
                 Uses::Other(kind, name) => users.entry(key(kind, name)).or_default().push(user),
                 Uses::Text(text) if hides_names(text) => found.push(user),
                 Uses::Text(text) => {

@@ -13,15 +13,21 @@ use super::rig::{Rig, Route};
 use super::{Options, flat, pgbench};
 use crate::table::{markdown, middle};
 
-const SCRIPTS: [(&str, &str); 2] = [
+const SCRIPTS: [(&str, &str); 3] = [
     (
         "read.sql",
         "SELECT sum(abalance) FROM pgbench_accounts WHERE aid BETWEEN :aid AND :aid + 499;",
+    ),
+    (
+        "block.sql",
+        "BEGIN;\nSELECT sum(abalance) FROM pgbench_accounts WHERE aid BETWEEN :aid AND :aid + 499;\nCOMMIT;",
     ),
     ("write.sql", "UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid = :aid;"),
 ];
 
 const READS: &[&str] = &["-M", "prepared", "-f", "read.sql"];
+/// pgbench blocks a whole thread while it prepares. If the pool is in blocks of that thread, it hangs.
+const BLOCKS: &[&str] = &["-M", "extended", "-f", "block.sql@95", "-f", "write.sql@5"];
 const FEW_WRITES: &[&str] = &["-M", "prepared", "-f", "read.sql@95", "-f", "write.sql@5"];
 const FEW_READS: &[&str] = &["-M", "prepared", "-f", "read.sql@5", "-f", "write.sql@95"];
 
@@ -30,9 +36,10 @@ const fn case(name: &'static str, args: &'static [&'static str], clients: usize)
 }
 
 /// Each case, whether the servers have a quota, and the target for `fresh` ÷ `strong`.
-const CASES: [(Case, bool, f64); 6] = [
+const CASES: [(Case, bool, f64); 7] = [
     (case("quota-reads", READS, 24), true, 2.5),
     (case("quota-5%-writes", FEW_WRITES, 24), true, 2.0),
+    (case("quota-blocks-5%-writes", BLOCKS, 24), true, 2.0),
     (case("free-reads", READS, 24), false, 0.9),
     (case("free-5%-writes", FEW_WRITES, 24), false, 0.9),
     (case("free-1-client", READS, 1), false, 0.9),

@@ -77,7 +77,7 @@ enum Command {
     },
     /// Check formatting, lints and the project's own rules. Changes nothing.
     Check,
-    /// Run a benchmark with real processes: failover, gateway, reads, commits, backup, regions, shards,
+    /// Run a benchmark with real processes: failover, gateway, reads, stack, backup, regions, shards,
     /// tables, demo, idle, cpu-load.
     Bench {
         /// Arguments for the benchmark; `--help` lists them.

@@ -3,7 +3,8 @@
 use anyhow::Result;
 
 use crate::setup::{
-    build, dynamodb_programs, fault_programs, install, on_path, pgbouncer, postgresql, run, target,
+    build, dynamodb_programs, fault_programs, haproxy, install, on_path, pgbouncer, postgresql,
+    run, target,
 };
 
 /// The command that builds and runs the benchmarks.
@@ -33,9 +34,12 @@ pub fn sim(args: &[String]) -> Result<()> {
 pub fn bench(args: &[String]) -> Result<()> {
     postgresql()?;
     let given = args.iter().any(|arg| arg == "--pgbouncer" || arg.starts_with("--pgbouncer="));
-    let has_peer = |bench: &String| ["gateway", "reads", "commits"].contains(&bench.as_str());
+    let has_peer = |bench: &String| ["gateway", "reads", "stack"].contains(&bench.as_str());
     if args.first().is_some_and(has_peer) && !given {
         pgbouncer()?;
+    }
+    if args.first().is_some_and(|bench| bench == "stack") {
+        haproxy()?;
     }
     if args.first().is_some_and(|bench| bench == "backup") && !on_path("pgbackrest") {
         install(&["pgbackrest"])?;

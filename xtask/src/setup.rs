@@ -62,6 +62,18 @@ pub fn pgbouncer() -> Result<()> {
     Ok(())
 }
 
+/// Installs Debian's HAProxy if there is none, for comparison in benchmarks. Stops its service.
+pub fn haproxy() -> Result<()> {
+    if Path::new("/usr/sbin/haproxy").exists() {
+        return Ok(());
+    }
+    install(&["haproxy"])?;
+    if Path::new("/run/systemd/system").exists() {
+        as_root(&["systemctl", "disable", "--now", "haproxy"])?;
+    }
+    Ok(())
+}
+
 /// Installs OpenLDAP's server if there is none. Keeps its service from starting, because that would
 /// listen on all addresses.
 pub fn slapd() -> Result<()> {

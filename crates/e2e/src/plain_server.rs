@@ -23,9 +23,7 @@ pub struct PlainServer {
 impl PlainServer {
     /// Creates `dir`, with the socket and `data` in it. Every role logs in without a password.
     pub fn start(bin: &Path, dir: &Path, initdb: &[String], settings: &[String]) -> Result<Self> {
-        fs::create_dir_all(dir)?;
-        fs::set_permissions(dir, fs::Permissions::from_mode(0o777))?;
-        let data = dir.join("data");
+        let data = data_in(dir)?;
         let mut create = postgres::as_postgres(&bin.join("initdb"))?;
         let status = create
             .args(["-N", "-A", "trust", "-U", "postgres"])
@@ -33,8 +31,20 @@ impl PlainServer {
             .arg(&data)
             .status()?;
         ensure!(status.success(), "initdb in {} ended with {status}", dir.display());
+        Self::run(bin, dir, settings)
+    }
+
+    /// Creates `dir` with a standby of this server. The settings must have `primary_conninfo`.
+    pub fn standby(&self, dir: &Path, settings: &[String]) -> Result<Self> {
+        let mut copy = self.client("pg_basebackup")?;
+        let status = copy.args(["-N", "-R", "-c", "fast", "-D"]).arg(data_in(dir)?).status()?;
+        ensure!(status.success(), "pg_basebackup into {} ended with {status}", dir.display());
+        Self::run(&self.bin, dir, settings)
+    }
+
+    fn run(bin: &Path, dir: &Path, settings: &[String]) -> Result<Self> {
         let mut server = postgres::as_postgres(&bin.join("postgres"))?;
-        server.args(["-h", "", "-D"]).arg(&data).arg("-k").arg(dir);
+        server.args(["-h", "", "-D"]).arg(dir.join("data")).arg("-k").arg(dir);
         server.args(settings.iter().map(|setting| format!("--{setting}")));
         let port = settings.iter().find_map(|setting| setting.strip_prefix("port="));
         let (port, postmaster) = (port.unwrap_or("5432").to_owned(), server.spawn()?);
@@ -68,6 +78,13 @@ impl PlainServer {
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         Ok(String::from_utf8(output.stdout)?.trim().to_owned())
     }
+}
+
+/// Creates a directory that PostgreSQL's user may write to. Returns the place for the data there.
+fn data_in(dir: &Path) -> Result<PathBuf> {
+    fs::create_dir_all(dir)?;
+    fs::set_permissions(dir, fs::Permissions::from_mode(0o777))?;
+    Ok(dir.join("data"))
 }
 
 impl Drop for PlainServer {

@@ -37,8 +37,8 @@ pub(crate) enum Bench {
     Gateway(gateway::Options),
     /// Reads on three nodes at `fresh`, compared with `strong`, with and without a CPU quota.
     Reads(gateway::Options),
-    /// TPC-B on disk, from PgBouncer with a plain PostgreSQL to Quorate, one difference at a time.
-    Commits(gateway::Options),
+    /// Three nodes on disk, compared with HAProxy, PgBouncer and three PostgreSQL servers.
+    Stack(gateway::stack::Options),
     /// The relay that `gateway` compares with: it forwards bytes to this socket.
     #[command(hide = true)]
     PassBytes { server: PathBuf },
@@ -116,7 +116,7 @@ fn main() -> Result<()> {
         Bench::Failover(options) => failover::run(&options),
         Bench::Gateway(options) => gateway::run(&options),
         Bench::Reads(options) => gateway::reads::run(&options),
-        Bench::Commits(options) => gateway::commits::run(&options),
+        Bench::Stack(options) => gateway::stack::run(&options),
         Bench::PassBytes { server } => gateway::bare::run(&server),
         Bench::Backup(options) => backup::run(&options),
         Bench::Lag(options) => lag::run(&options),

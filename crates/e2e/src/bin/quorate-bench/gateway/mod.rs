@@ -24,18 +24,21 @@ use crate::Build;
 
 pub(crate) mod bare;
 mod cases;
-pub(crate) mod commits;
 pub(crate) mod quota;
 pub(crate) mod reads;
 mod rig;
+pub(crate) mod stack;
 
 mod bulk;
 mod client;
 mod crowd;
 mod flat;
+mod haproxy;
 pub(crate) mod meter;
+mod peers;
 mod pgbench;
 mod pgbouncer;
+mod slow_flush;
 
 mod report;
 mod results;

@@ -26,12 +26,12 @@ pub(crate) struct PgBouncer {
 }
 
 impl PgBouncer {
-    /// Starts PgBouncer for the server with this private socket. It runs as the server's user,
+    /// Starts PgBouncer for the server with this private socket and port. It runs as the server's user,
     /// because it refuses to run as root and the socket is private.
     pub(crate) fn start(
         program: Option<&Path>,
         dir: &Path,
-        socket_dir: &Path,
+        socket: (&Path, u16),
         pool: u32,
         clients: usize,
     ) -> Result<Self> {
@@ -45,7 +45,7 @@ impl PgBouncer {
         let users = dir.join("pgbouncer.users");
         readable(&users, &format!("\"{USER}\" \"{PASSWORD}\"\n"))?;
         let ini = dir.join("pgbouncer.ini");
-        readable(&ini, &settings(&users, socket_dir, port, pool, clients))?;
+        readable(&ini, &settings(&users, socket, port, pool, clients))?;
         let log = std::fs::File::create(dir.join("pgbouncer.log"))?;
         let mut command = postgres::as_postgres(&program)?;
         command.arg(&ini).stdout(log.try_clone()?).stderr(log);
@@ -96,10 +96,11 @@ impl Drop for PgBouncer {
 
 /// The defaults, except for the settings that all compared proxies share, and without a log line
 /// for each login.
-fn settings(users: &Path, socket_dir: &Path, port: u16, pool: u32, clients: usize) -> String {
+fn settings(users: &Path, socket: (&Path, u16), port: u16, pool: u32, clients: usize) -> String {
+    let (socket_dir, server_port) = socket;
     format!(
         "[databases]\n\
-         {USER} = host={} port=5432 dbname={USER}\n\
+         {USER} = host={} port={server_port} dbname={USER}\n\
          [pgbouncer]\n\
          listen_addr = 127.0.0.1\n\
          listen_port = {port}\n\

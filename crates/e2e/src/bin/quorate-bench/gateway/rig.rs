@@ -125,7 +125,7 @@ impl Rig {
         let pgbouncer = PgBouncer::start(
             options.pgbouncer.as_deref(),
             cluster.dir(),
-            &socket_dir,
+            (&socket_dir, 5432),
             options.pool,
             // More than the number of clients, because several cases open them.
             options.idle_clients + 1000,
@@ -275,7 +275,14 @@ impl Rig {
         self.cluster.node(&self.writer).map(|n| n.socket_dir()).unwrap_or_default()
     }
 
-    fn gateway(&self) -> SocketAddr {
+    /// The gateway of a node that is not the writer.
+    pub(crate) fn other_gateway(&self) -> Result<SocketAddr> {
+        let other = self.cluster.nodes().iter().find(|node| node.name() != self.writer);
+        Ok(other.context("the cluster has one node")?.gateway())
+    }
+
+    /// The gateway of the writer's node.
+    pub(crate) fn gateway(&self) -> SocketAddr {
         let node = self.cluster.node(&self.writer).unwrap_or(&self.cluster.nodes()[0]);
         node.gateway()
     }

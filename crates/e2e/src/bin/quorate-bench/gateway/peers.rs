@@ -1,0 +1,115 @@
+//! What `cargo xtask bench stack` compares Quorate with.
+
+use std::net::{SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+use quorate_e2e::plain_server::PlainServer;
+
+use super::Options;
+use super::haproxy::HaProxy;
+use super::pgbouncer::PgBouncer;
+use super::rig::{Rig, TIDY, USER};
+
+/// The settings that the benchmark gives every server. The others are PostgreSQL's defaults.
+const COMMON: &str = "max_connections,shared_buffers,max_wal_size,checkpoint_timeout,autovacuum";
+const STANDBYS: [&str; 2] = ["a", "b"];
+
+/// A server without Quorate that has pgbench's tables.
+pub(crate) struct Primary {
+    server: PlainServer,
+    address: SocketAddr,
+}
+
+impl Primary {
+    /// Starts it in a new directory beside the rig's nodes.
+    pub(crate) fn start(rig: &Rig, options: &Options, bin: &Path, name: &str) -> Result<Self> {
+        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let mut settings = common_settings(rig)?;
+        settings.push("listen_addresses=127.0.0.1".to_owned());
+        settings.push(format!("port={}", address.port()));
+        let server = PlainServer::start(bin, &rig.dir().join(name), &[], &settings)?;
+        server.sql(&[
+            &format!("CREATE ROLE {USER} LOGIN"),
+            &format!("CREATE DATABASE {USER} OWNER {USER}"),
+        ])?;
+        let mut pgbench = server.client("pgbench")?;
+        pgbench.args(["-i", "-s", &options.scale.to_string(), "-U", USER, USER]);
+        let filled = pgbench.status()?;
+        ensure!(filled.success(), "pgbench -i ended with {filled}");
+        Ok(Self { server, address })
+    }
+
+    /// Where it listens.
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Its data directory.
+    pub(crate) fn data_dir(&self) -> PathBuf {
+        self.server.socket_dir().join("data")
+    }
+
+    /// Resets the tables before runs that write.
+    pub(crate) fn tidy(&self) -> Result<()> {
+        let connect = format!("\\c {USER}");
+        self.server.sql(&[&[connect.as_str()], &TIDY[..]].concat()).map(drop)
+    }
+}
+
+/// HAProxy, PgBouncer, and a primary whose commits wait for one of two standbys.
+pub(crate) struct Stack {
+    haproxy: HaProxy,
+    _pgbouncer: PgBouncer,
+    standbys: Vec<PlainServer>,
+    pub(crate) primary: Primary,
+}
+
+impl Stack {
+    /// Starts all parts.
+    pub(crate) fn start(rig: &Rig, options: &Options, bin: &Path) -> Result<Self> {
+        let primary = Primary::start(rig, options, bin, "primary")?;
+        let port = primary.address.port();
+        let standby = |name| {
+            let mut settings = common_settings(rig)?;
+            settings.push(format!(
+                "primary_conninfo=host=127.0.0.1 port={port} user=postgres application_name={name}"
+            ));
+            primary.server.standby(&rig.dir().join(name), &settings)
+        };
+        let standbys = STANDBYS.into_iter().map(standby).collect::<Result<_>>()?;
+        let rule = format!("ANY 1 ({})", STANDBYS.join(", "));
+        let set = format!("ALTER SYSTEM SET synchronous_standby_names = '{rule}'");
+        primary.server.sql(&[&set, "SELECT pg_reload_conf()"])?;
+        let dir = primary.server.socket_dir();
+        let pgbouncer =
+            PgBouncer::start(options.pgbouncer.as_deref(), dir, (dir, port), options.pool, 1000)?;
+        let haproxy = HaProxy::start(dir, pgbouncer.address())?;
+        Ok(Self { haproxy, _pgbouncer: pgbouncer, standbys, primary })
+    }
+
+    /// Where clients connect.
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.haproxy.address()
+    }
+
+    /// The data directories of all its servers.
+    pub(crate) fn data_dirs(&self) -> impl Iterator<Item = PathBuf> {
+        let standbys = self.standbys.iter().map(|server| server.socket_dir().join("data"));
+        standbys.chain([self.primary.data_dir()])
+    }
+
+    /// Fails unless both standbys stream, and commits wait for either.
+    pub(crate) fn check(&self) -> Result<()> {
+        let query = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'";
+        let found = self.primary.server.sql(&[query])?;
+        ensure!(found == STANDBYS.len().to_string(), "the stack has {found} synchronous standbys");
+        Ok(())
+    }
+}
+
+fn common_settings(rig: &Rig) -> Result<Vec<String>> {
+    let query =
+        format!("SELECT n || '=' || current_setting(n) FROM unnest('{{{COMMON}}}'::text[]) n");
+    Ok(rig.sql(&query)?.into_iter().flatten().flatten().collect())
+}

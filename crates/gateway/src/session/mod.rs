@@ -11,6 +11,7 @@ pub(crate) mod deferred_block;
 pub(crate) mod described_types;
 pub(crate) mod directives;
 pub(crate) mod function_catalog;
+mod next_group;
 mod prepare;
 pub(crate) mod prepared_statements;
 pub(crate) mod sequences;

@@ -1,0 +1,106 @@
+//! Waits for a client's next group of messages, between its transactions.
+
+use std::rc::Rc;
+use std::task::Poll;
+
+use quorate_wire::Error;
+use quorate_wire::frame::{HEADER, body_len};
+
+use crate::failover::server_lost;
+use crate::limits;
+use crate::listener::worker::Worker;
+use crate::net::buffered_socket::{Scratch, consume};
+use crate::relay::message_group::{Group, peek};
+use crate::session::client::Client;
+
+/// Waits for the next group of messages. Holds little memory while it waits.
+pub(super) async fn next(worker: &Rc<Worker>, client: &mut Client) -> Result<Option<Group>, Error> {
+    loop {
+        discard(client)?;
+        // A client that does not read its answers gets no more of them.
+        if client.end.out.len() >= limits::PENDING_MAX {
+            match heard(client).await {
+                Ok(true) => {}
+                Ok(false) => return Ok(Some(Group::nothing())),
+                Err(std::io::Error { .. }) => return Ok(None),
+            }
+        }
+        if client.skipping.is_none() && client.left == 0 && !client.end.stash.is_empty() {
+            let found = peek(client, &mut worker.statements.borrow_mut())?;
+            match found {
+                Some(group) if group.leaves => return Ok(None),
+                Some(group) => return Ok(Some(group)),
+                None => {}
+            }
+        }
+        let read = std::future::poll_fn(|cx| {
+            if client.handle.killed.get() {
+                return Poll::Ready(Ok(None));
+            }
+            if client.end.poll_drain(cx)?.is_pending() {
+                // Requests that are read meanwhile wait, too.
+            }
+            let mut scratch = Scratch::take();
+            match client.end.io.poll_read(cx, &mut scratch) {
+                Poll::Pending => {
+                    client.handle.task_waker.follow(cx.waker());
+                    Poll::Pending
+                }
+                Poll::Ready(Ok(n)) => {
+                    client.end.stash.extend_from_slice(&scratch[..n]);
+                    Poll::Ready(Ok(Some(n)))
+                }
+                Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
+            }
+        });
+        match read.await {
+            Ok(Some(n)) if n > 0 => {}
+            Ok(None) => return Ok(Some(Group::nothing())),
+            Ok(Some(_)) | Err(std::io::Error { .. }) => return Ok(None),
+        }
+    }
+}
+
+/// Waits until the client has taken everything that was sent to it; false if its session must end.
+async fn heard(client: &mut Client) -> std::io::Result<bool> {
+    std::future::poll_fn(|cx| {
+        if client.handle.killed.get() {
+            return Poll::Ready(Ok(false));
+        }
+        client.handle.task_waker.follow(cx.waker());
+        client.end.poll_drain(cx).map_ok(|()| true)
+    })
+    .await
+}
+
+/// Drops what PostgreSQL would ignore, too: after an error, everything up to the next Sync; and the
+/// rest of a COPY whose server was lost. Drops also the rest of a message that no server gets.
+fn discard(client: &mut Client) -> Result<(), Error> {
+    loop {
+        let n = client.left.min(client.end.stash.len());
+        consume(&mut client.end.stash, n);
+        client.left -= n;
+        let Some(header) = client.end.stash.first_chunk::<HEADER>().filter(|_| client.left == 0)
+        else {
+            break;
+        };
+        let (tag, len) = (header[0], body_len(header)?);
+        match (tag, client.skipping) {
+            (b'd' | b'c' | b'f', _) => {}
+            (_, None) => break,
+            // A Terminate is never ignored.
+            (b'X', _) => {
+                client.skipping = None;
+                break;
+            }
+            (b'S', Some(status)) => {
+                client.skipping = None;
+                server_lost::ready(client, status);
+            }
+            _ => {}
+        }
+        client.left = HEADER + len;
+    }
+    client.end.slim();
+    Ok(())
+}

@@ -69,16 +69,19 @@ pub async fn head(node: &Node, folder: &Folder) -> Option<Head> {
 }
 
 /// The folders that a folder's cluster has begun since by switches of its major version, oldest first.
-/// None are known if the credentials are good for that folder only.
-pub async fn upgrades(node: &Node, folder: &Folder) -> Vec<Folder> {
+///
+/// # Errors
+/// If they cannot be listed, as with credentials that are good for that folder only.
+pub async fn upgrades(node: &Node, folder: &Folder) -> Result<Vec<Folder>, String> {
     let (first, access) = (folder.clone(), access(node));
-    let found = timeout(ANSWER_WAIT, apart(move || Ok(later_versions(&first, &access)))).await;
-    found.ok().and_then(Result::ok).unwrap_or_default()
+    let found = timeout(ANSWER_WAIT, apart(move || later_versions(&first, &access))).await;
+    let found = found.map_or(Err("it does not answer".to_owned()), |it| it.map_err(String::from));
+    found.map_err(|why| format!("the folders beside {folder} cannot be read: {why}"))
 }
 
-fn later_versions(Folder { to, name }: &Folder, access: &Access) -> Vec<Folder> {
-    let found = quorate_backup::upgrades(to, name, access).unwrap_or_default();
-    found.into_iter().map(|it| Folder { to: to.clone(), name: it.folder }).collect()
+fn later_versions(Folder { to, name }: &Folder, access: &Access) -> Result<Vec<Folder>, Error> {
+    let found = quorate_backup::upgrades(to, name, access)?;
+    Ok(found.into_iter().map(|it| Folder { to: to.clone(), name: it.folder }).collect())
 }
 
 /// The claim in a folder's `superseded.json`, if it can be read.
@@ -155,7 +158,9 @@ impl Reader {
             return Ok(());
         }
         self.upgrade_due = clock::now() + NOTICE_EVERY;
-        let Some(newest) = later_versions(&self.folder, access).pop() else { return Ok(()) };
+        // Credentials for this folder alone are enough to follow it.
+        let mut later = later_versions(&self.folder, access).unwrap_or_default();
+        let Some(newest) = later.pop() else { return Ok(()) };
         Err(format!(
             "the leader has changed its major version, and its later commits are in {newest}: \
              connect this cluster with `quorate follow HOST:6433`, or make a new follower of that folder"

@@ -53,7 +53,7 @@ async fn supersede(node: &Node, known: &Folder, claim: &Claim) -> Result<(), Str
         with_store(node, folder, move |store| quorate_backup::supersede(&*store, &claim)).await
     };
     write(known).await?;
-    for folder in upgrades(node, known).await {
+    for folder in upgrades(node, known).await? {
         write(&folder).await?;
     }
     Ok(())

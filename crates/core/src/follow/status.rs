@@ -161,10 +161,9 @@ impl FollowStatus {
             );
         }
         if self.other_may_write {
-            let unposted = self
-                .unposted
-                .as_ref()
-                .map(|why| format!(". Its archive has no note of that: {why}"));
+            let unposted = self.unposted.as_ref().map(|why| {
+                format!(". The note of that may not reach it through its archive: {why}")
+            });
             let sentence = format!(
                 "{other} has not confirmed that this cluster leads, and may still take writes{}",
                 unposted.unwrap_or_default()

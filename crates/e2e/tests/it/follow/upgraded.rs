@@ -125,9 +125,18 @@ fn a_follower_that_has_missed_the_upgrade_fences_the_leader_through_the_archive(
     })?;
 
     scenario.step("the forced change names the newest folder, and supersedes all");
-    let answer = run(&west, &SEIZE).or_else(|e| west.explain(e))?;
+    let answer = run(&west, &["lead", "--without-the-other", "--dry-run"])?;
     let offer = format!("--from-archive {folder}-pg18-");
     ensure!(answer["sentences"].to_string().contains(&offer), "{answer}");
+
+    scenario.step("while the later folders cannot be read, it warns and keeps trying");
+    let unreadable = std::path::PathBuf::from(format!("{folder}-pg18-00000000"));
+    std::fs::create_dir(&unreadable)?;
+    std::fs::write(unreadable.join("archive.json"), "damaged")?;
+    let answer = run(&west, &SEIZE).or_else(|e| west.explain(e))?;
+    ensure!(answer["sentences"].to_string().contains("may not stop that leader"), "{answer}");
+    wait_status(&west, "it warns", |status| status.to_string().contains("may not reach it"))?;
+    std::fs::remove_dir_all(unreadable)?;
     wait_status(&east, "it finds the note", |status| status["follow"]["stance"] == "superseded")?;
     refused(insert(&east, 4), "has taken the lead")
 }

@@ -54,10 +54,11 @@ pub(super) async fn attempt(me: &Arc<Node>, state: &State, dry_run: bool) -> Rep
     }
     let (archived, note) = survey_archive(me, state).await;
     let known_folder = state.lead.source().and_then(Source::archive);
-    let upgraded = match known_folder {
-        Some(folder) => archive::upgrades(me, folder).await.pop(),
-        None => None,
+    let later = match known_folder {
+        Some(folder) => archive::upgrades(me, folder).await,
+        None => Ok(Vec::new()),
     };
+    let upgraded = later.as_ref().ok().and_then(|folders| folders.last()).cloned();
     if let Some((lineage, _)) = &archived {
         for folder in known_folder.into_iter().chain(&upgraded) {
             check_third(me, state, folder, lineage).await?;
@@ -97,6 +98,12 @@ pub(super) async fn attempt(me: &Arc<Node>, state: &State, dry_run: bool) -> Rep
         format!(
             "the leader has CHANGED ITS MAJOR VERSION since, and this cluster lacks ALL later commits. \
              `quorate init --from-archive {folder}` gives the leader's data"
+        )
+    }));
+    sentences.extend(later.err().map(|why| {
+        format!(
+            "{why}. If the leader has changed its major version, this cluster lacks ALL later commits, \
+             and the archive may not stop that leader"
         )
     }));
     sentences.extend(note);

@@ -71,8 +71,7 @@ fn infers(text: &[u8], types: &[u8]) -> bool {
 /// Whether a text has a constant that PostgreSQL computes when it prepares it: `'now'`, `'today'`
 /// and so on.
 fn has_time_constant(text: &[u8]) -> bool {
-    const WORDS: [&[u8]; 4] = [b"now", b"today", b"tomorrow", b"yesterday"];
-    let says = |text: &[u8]| WORDS.iter().any(|word| has_word(text, word));
+    let says = |text: &[u8]| sql::TIME_CONSTANTS.iter().any(|word| has_word(text, word));
     let is_said = |(piece, span): &(Piece, Span)| *piece == Piece::Literal && says(span.of(text));
     let statements = || sql::statements(text);
     says(text) && statements().is_none_or(|all| all.iter().flat_map(|s| &s.pieces).any(is_said))

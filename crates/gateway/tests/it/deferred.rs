@@ -155,13 +155,21 @@ async fn a_block_with_one_snapshot_stays_on_the_writer(mode: Mode) -> Result<()>
 
     // The server's default changes while the client stays connected.
     let (mut raw, admin) = (fresh.reader().await?, fresh.door.admin().await?);
+    begin_on_standby(&fresh, &mut raw, "BEGIN").await;
+    raw.ask("COMMIT").await?.ok();
     admin
         .batch_execute("ALTER SYSTEM SET default_transaction_isolation = 'repeatable read'")
         .await?;
     admin.batch_execute("SELECT pg_reload_conf()").await?;
-    eventually("blocks go to the writer", async || {
-        (place_after(&mut raw, &["BEGIN"]).await == "off" && raw.value(WHERE).await.ok()? == "on")
-            .then_some(())
+    // A single block also goes there while the gateway asks for the default again.
+    const IN_A_ROW: usize = 20;
+    eventually("blocks go to the writer, and other reads do not", async || {
+        for _ in 0..IN_A_ROW {
+            (place_after(&mut raw, &["BEGIN"]).await == "off").then_some(())?;
+            (raw.value(WHERE).await.ok()? == "on").then_some(())?;
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+        Some(())
     })
     .await;
     Ok(())

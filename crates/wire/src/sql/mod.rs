@@ -40,6 +40,9 @@ mod verb;
 mod walk;
 mod words;
 
+/// Words that PostgreSQL reads as the present time or day in a constant or a parameter.
+pub const TIME_CONSTANTS: [&[u8]; 4] = [b"now", b"today", b"tomorrow", b"yesterday"];
+
 /// Settings of the classification.
 #[derive(Clone, Copy)]
 pub struct Options<'a> {

@@ -9,6 +9,7 @@
 //! writer without need, but none goes to a replica by mistake.
 
 use foldhash::{HashMap, HashSet};
+use quorate_wire::sql::TIME_CONSTANTS;
 
 use crate::limits::NAME_MAX;
 
@@ -49,8 +50,6 @@ pub(super) enum Uses<'a> {
 /// A row of `definitions.sql`.
 pub(super) type Definition<'a> = (Kind, &'a [u8], Uses<'a>);
 
-/// Words that PostgreSQL reads as the present time or day in a constant or a parameter.
-const TIME_CONSTANTS: [&[u8]; 4] = [b"now", b"today", b"tomorrow", b"yesterday"];
 const TIME_KEYWORDS: [&[u8]; 5] =
     [b"current_date", b"current_time", b"current_timestamp", b"localtime", b"localtimestamp"];
 

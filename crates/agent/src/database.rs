@@ -30,11 +30,13 @@ mod log;
 mod marks;
 mod origin;
 mod settings;
+mod tail;
 mod version;
 pub(crate) mod wake_postmaster;
 pub(crate) mod wraparound;
 use marks::{ASKS, FED, MUTE, REWOUND, SPOILT};
 pub use settings::Part;
+pub use tail::Seam;
 pub use version::FindPrograms;
 
 /// The result of the last probe of the server.
@@ -90,6 +92,8 @@ pub struct Database {
     pub spare_turn: tokio::sync::Mutex<()>,
     /// Locked while a rehearsal has its servers.
     pub(crate) rehearsal_turn: tokio::sync::Mutex<()>,
+    /// Locked while the tail is written or read.
+    tail_turn: Arc<tokio::sync::Mutex<()>>,
     find_programs: FindPrograms,
     _claim: Claim,
 }
@@ -137,6 +141,7 @@ impl Database {
             foreign: OnceLock::new(),
             spare_turn: tokio::sync::Mutex::default(),
             rehearsal_turn: tokio::sync::Mutex::default(),
+            tail_turn: Arc::default(),
             find_programs,
             _claim: claim,
             options,
@@ -146,6 +151,11 @@ impl Database {
     /// The size of the server's WAL segments, once it has been started.
     pub fn segment_bytes(&self) -> Option<u64> {
         self.segment_bytes.get().copied()
+    }
+
+    /// Follows the cluster's state.
+    pub(crate) fn states(&self) -> watch::Receiver<Arc<State>> {
+        self.cluster.clone()
     }
 
     /// The results of all probes.
@@ -372,8 +382,13 @@ impl Database {
         quorate_postgres::log_end(&self.options, &control).await
     }
 
-    /// Ends the walreceiver, then reads where the WAL ends (R3). `feed` must be closed.
+    /// Ends the walreceiver, then reads where the WAL ends, with the tail (R3, R27). `feed` must be
+    /// closed.
     pub async fn freeze(&self, term: Term) -> Result<Report, Error> {
+        self.with_tail(self.frozen_end(term).await?).await
+    }
+
+    async fn frozen_end(&self, term: Term) -> Result<Report, Error> {
         if self.data() == Data::Mute {
             let (timeline, lsn) = self.mute_end().await?.ok_or_else(gone)?;
             let forks = quorate_postgres::history(&self.options, timeline)?;
@@ -395,6 +410,7 @@ impl Database {
         timeline: TimelineId,
         settings: &Settings,
     ) -> Result<Promoted, Error> {
+        quorate_postgres::absorb_tail(&self.options).await?;
         let (from, _) = self.mute_end().await?.ok_or_else(gone)?;
         // An incomplete record after this position need not be recovered.
         let end = quorate_postgres::read_control_data(&self.options).await?.min_recovery_end;

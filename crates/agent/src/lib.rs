@@ -22,6 +22,7 @@ pub mod lag;
 pub mod limits;
 mod new_data;
 pub mod node;
+mod overlap;
 pub mod perform;
 pub mod progress;
 pub mod promise;

@@ -189,3 +189,8 @@ pub const DISK_TICK_EVERY: Duration = Duration::from_millis(500);
 
 /// Time between two checks of how many transaction IDs are left.
 pub const WRAPAROUND_EVERY: Duration = Duration::from_secs(5);
+
+/// Pause before a standby asks for early WAL again.
+pub const TAIL_LINK_RETRY: Duration = Duration::from_millis(200);
+/// Pause after a standby could not open its tail, or the writer could not read early WAL.
+pub const OVERLAP_FAILED_RETRY: Duration = Duration::from_secs(10);

@@ -259,6 +259,7 @@ fn follow(node: &Arc<Node>, memory: &mut Memory, from: NodeId, term: Term) {
     let is_source = from == node.parts.me;
     let cascaded = !is_source && node.parts.consensus.state().authority.writer != Some(from);
     let target = Follow {
+        me: node.parts.me,
         from,
         cascaded,
         term,
@@ -470,19 +471,22 @@ async fn promote(
         Some(from) if database.lowers(&settings).await.unwrap_or(false) => Some(from),
         Some(_) | None => None,
     };
-    let promoted = match anew {
-        _ if database.data() == Data::Mute => {
+    let is_mute = database.data() == Data::Mute;
+    let replayed = if is_mute { Ok(()) } else { database.replay_tail(term).await };
+    let promoted = match (replayed, anew) {
+        (Err(error), _) => Err(error),
+        _ if is_mute => {
             tracing::info!(
                 "starting PostgreSQL as the primary: as a standby it accepts no connections \
                  without more WAL"
             );
             database.promote_mute(timeline, &settings).await
         }
-        Some(from) => {
+        (Ok(()), Some(from)) => {
             tracing::info!(%from, "restarting PostgreSQL to promote it with lower settings");
             database.promote_anew(from, timeline, &settings).await
         }
-        None => database.promote(timeline, settings).await,
+        (Ok(()), None) => database.promote(timeline, settings).await,
     };
     match promoted {
         Ok(promoted) => Outcome::Promoted { term, promoted },

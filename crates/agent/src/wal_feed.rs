@@ -1,6 +1,7 @@
 //! How a standby attaches to the writer. In the first messages on a WAL tunnel, the writer checks
 //! the standby's timeline history (rule R4). Nothing else passes before that, in either direction.
 
+use std::convert::Infallible;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -15,7 +16,7 @@ use quorate_replication::{BoxFuture, BoxStream, Ceiling, Target};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use crate::database::Database;
+use crate::database::{Database, Seam};
 use crate::limits::{ASTRAY_RETRY, HELLO_BYTES_MAX, START_ASKS, UPSTREAM_SILENT};
 use crate::node::Node;
 use crate::run::Memory;
@@ -42,6 +43,8 @@ pub enum Hello {
     Cascade { term: Term, end: Report },
     /// Copy the database from the writer of this term.
     Copy { term: Term },
+    /// Get early WAL from the writer of this term, beside the stream.
+    Tail { term: Term },
 }
 
 /// The answer to [`Hello`].
@@ -52,13 +55,28 @@ pub enum Answer {
     Welcome {
         /// The writer's timeline and its ancestors, in answers to [`Hello::Follow`].
         timelines: Vec<TimelineId>,
+        /// The caller must have the same bytes there, or else copy the database (R28).
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        seam: Option<Seam>,
     },
     /// The caller's WAL left the writer's history at this position: rewind first.
-    Diverged { fork: Lsn },
+    Diverged {
+        fork: Lsn,
+        /// A rewind cannot repair other bytes there (R28).
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        seam: Option<Seam>,
+    },
     /// The WAL that the caller needs next is no longer kept: copy the database.
     LogGone,
     /// The called node is not the writer of that term, or cannot send WAL now.
     NotServing { because: String },
+}
+
+impl Answer {
+    /// Accepts a caller without a comparison of WAL.
+    pub fn welcome(timelines: Vec<TimelineId>) -> Self {
+        Self::Welcome { timelines, seam: None }
+    }
 }
 
 /// An event that the WAL stream reports to the node's loop.
@@ -68,6 +86,8 @@ pub enum FeedNews {
     Diverged { term: Term, fork: Lsn },
     /// The writer of this term no longer has the WAL that this node needs.
     LogGone { term: Term },
+    /// The local WAL has other bytes than that of this term's writer, before `end`.
+    Differs { term: Term, end: Lsn },
     /// The local server asks the writer of this term for a timeline that the writer never had.
     Astray { term: Term, timeline: TimelineId },
     /// The standby from which this node wanted to stream refused.
@@ -76,6 +96,8 @@ pub enum FeedNews {
 
 /// Connects the local walreceiver to the writer, or to a standby that follows the writer.
 pub struct Follow {
+    /// This node.
+    pub me: NodeId,
     /// The node that sends the WAL.
     pub from: NodeId,
     /// Whether `from` is a standby.
@@ -101,15 +123,22 @@ impl Target for Follow {
         Box::pin(async move {
             let (end, needs) = self.own_end().await?;
             let incomplete = needs.is_some();
-            let end_lsn = end.lsn;
+            let own = end.clone();
             let hello = match self.cascaded {
                 false => Hello::Follow { term: self.term, end, incomplete, needs },
                 true => Hello::Cascade { term: self.term, end },
             };
             let (answer, stream) = greet(&self.links, self.from, &hello).await?;
-            self.accept(answer, end_lsn, incomplete).await?;
+            self.accept(answer, &own, incomplete).await?;
             Ok(Box::new(stream) as BoxStream)
         })
+    }
+
+    fn beside(&self) -> BoxFuture<'_, Infallible> {
+        match self.cascaded {
+            true => Box::pin(std::future::pending()),
+            false => Box::pin(crate::overlap::receive_early_wal(self)),
+        }
     }
 
     fn asked(&self, timeline: TimelineId, from: Lsn) -> BoxFuture<'_, io::Result<()>> {
@@ -142,18 +171,25 @@ impl Follow {
     pub(crate) async fn accept(
         &self,
         answer: Answer,
-        end_lsn: Lsn,
+        own: &Report,
         incomplete: bool,
     ) -> io::Result<()> {
+        if let Answer::Welcome { seam: Some(seam), .. } | Answer::Diverged { seam: Some(seam), .. } =
+            &answer
+            && self.database.differs_at(own, seam).await
+        {
+            let _ = self.news.send(FeedNews::Differs { term: self.term, end: seam.end }).await;
+            return Err(io::Error::other("local WAL has other bytes than the writer's WAL"));
+        }
         match answer {
-            Answer::Welcome { timelines } => {
+            Answer::Welcome { timelines, .. } => {
                 *self.timelines.lock().unwrap_or_else(PoisonError::into_inner) = timelines;
                 if !incomplete {
-                    self.database.admit(self.term, end_lsn);
+                    self.database.admit(self.term, own.lsn);
                 }
                 Ok(())
             }
-            Answer::Diverged { fork } => {
+            Answer::Diverged { fork, .. } => {
                 let _ = self.news.send(FeedNews::Diverged { term: self.term, fork }).await;
                 Err(io::Error::other(format!("local WAL diverged from the writer's WAL at {fork}")))
             }
@@ -209,7 +245,11 @@ impl Target for Copy {
     }
 }
 
-async fn greet(links: &Links, writer: NodeId, hello: &Hello) -> io::Result<(Answer, LinkStream)> {
+pub(crate) async fn greet(
+    links: &Links,
+    writer: NodeId,
+    hello: &Hello,
+) -> io::Result<(Answer, LinkStream)> {
     let mut stream = links.dial(writer, Kind::Wal).await.map_err(io::Error::other)?;
     frame::write_json(&mut stream, hello, HELLO_BYTES_MAX).await.map_err(io::Error::other)?;
     let answer = frame::read_json(&mut stream, HELLO_BYTES_MAX).await.map_err(io::Error::other)?;
@@ -265,6 +305,18 @@ impl Memory {
                          the data directory once the writer is ready"
                     );
                     self.feed = Feed::LogGone { term };
+                    self.stop_asking(node);
+                }
+            }
+            FeedNews::Differs { term, end } => {
+                if matches!(self.feed, Feed::Open { term: t, .. } if t == term) {
+                    tracing::warn!(
+                        %term, %end,
+                        "local WAL has other bytes than the writer's, as after the replay of a torn \
+                         record: this node copies the data directory once the writer is ready"
+                    );
+                    self.fork = Some(end);
+                    self.feed = Feed::Differs { term };
                     self.stop_asking(node);
                 }
             }

@@ -9,7 +9,7 @@ use quorate_replication::{Ended, Purpose, Serve, serve_wal};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::database::Database;
+use crate::database::{Database, Seam};
 use crate::limits::{CASCADE_LOOK, HELLO_BYTES_MAX, HELLO_WAIT};
 use crate::node::Node;
 use crate::wal_feed::{Answer, Hello, Lineage};
@@ -26,6 +26,7 @@ pub async fn serve(node: Arc<Node>, peer: NodeId, mut stream: LinkStream) {
         Hello::Follow { term, end, incomplete, needs } => (term, Some(end), incomplete, needs),
         Hello::Copy { term } => (term, None, false, None),
         Hello::Cascade { term, end } => return cascade(&node, peer, stream, term, &end).await,
+        Hello::Tail { term } => return crate::overlap::serve(&node, peer, term, stream).await,
     };
     let (answer, admitted) = judge(&node, peer, (end.as_ref(), needs), term).await;
     if frame::write_json(&mut stream, &answer, HELLO_BYTES_MAX).await.is_err() {
@@ -85,13 +86,13 @@ pub async fn serve(node: Arc<Node>, peer: NodeId, mut stream: LinkStream) {
 /// Sends the writer's WAL on to another standby. That standby's feedback does not count for
 /// commits.
 async fn cascade(node: &Node, peer: NodeId, mut stream: LinkStream, term: Term, end: &Report) {
-    let refused = admit_below(node, term, end).await.err();
-    let answer = match &refused {
-        None => Answer::Welcome { timelines: Vec::new() },
-        Some(because) => Answer::NotServing { because: because.clone() },
+    let admitted = admit_below(node, term, end).await;
+    let is_refused = admitted.is_err();
+    let answer = match admitted {
+        Ok(seam) => Answer::Welcome { timelines: Vec::new(), seam },
+        Err(because) => Answer::NotServing { because },
     };
-    if frame::write_json(&mut stream, &answer, HELLO_BYTES_MAX).await.is_err() || refused.is_some()
-    {
+    if frame::write_json(&mut stream, &answer, HELLO_BYTES_MAX).await.is_err() || is_refused {
         return;
     }
     let Some(database) = &node.parts.database else { return };
@@ -117,7 +118,7 @@ async fn cascade(node: &Node, peer: NodeId, mut stream: LinkStream, term: Term, 
 ///
 /// # Errors
 /// Why not. Only the writer itself can report that WAL has diverged (R4).
-async fn admit_below(node: &Node, term: Term, end: &Report) -> Result<(), String> {
+async fn admit_below(node: &Node, term: Term, end: &Report) -> Result<Option<Seam>, String> {
     let me = node.parts.me;
     if *node.follows.borrow() != Some(term) {
         return Err(format!("{me} does not stream from the writer of term {term}"));
@@ -144,7 +145,7 @@ async fn admit_below(node: &Node, term: Term, end: &Report) -> Result<(), String
         sleep(CASCADE_LOOK).await;
     };
     match database.has_log(end.lsn, own.timeline, &own.forks) {
-        true => Ok(()),
+        true => Ok(database.seam_to_send((own.timeline, &own.forks), end.lsn).await),
         false => Err(format!("{me} no longer has the WAL from {} on", end.lsn)),
     }
 }
@@ -180,8 +181,12 @@ pub(crate) async fn judge(
     let Some(reign) = reign.filter(|r| r.term == term) else {
         return refuse(format!("{} is not the writer of term {term}", node.parts.me));
     };
+    let seam = async |end| {
+        let history = (reign.lineage.timeline, &reign.lineage.forks[..]);
+        node.parts.database.as_ref()?.seam_to_send(history, end).await
+    };
     match end {
-        None => (Answer::Welcome { timelines: Vec::new() }, Some((reign, Lsn(0)))),
+        None => (Answer::welcome(Vec::new()), Some((reign, Lsn(0)))),
         Some(end) => match reign.lineage.admits(end) {
             Ok(()) => {
                 let from = needs.map_or(end.lsn, |needs| needs.min(end.lsn));
@@ -194,15 +199,15 @@ pub(crate) async fn judge(
                     );
                     return (Answer::LogGone, None);
                 }
-                let timelines = reign.lineage.timelines();
-                (Answer::Welcome { timelines }, Some((reign, end.lsn)))
+                let (timelines, seam) = (reign.lineage.timelines(), seam(end.lsn).await);
+                (Answer::Welcome { timelines, seam }, Some((reign, end.lsn)))
             }
             Err(fork) => {
                 tracing::warn!(
                     %peer, end = %end.lsn, %fork,
                     "rejected a diverged standby, which must rewind first"
                 );
-                (Answer::Diverged { fork }, None)
+                (Answer::Diverged { fork, seam: seam(fork).await }, None)
             }
         },
     }

@@ -4,6 +4,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_core::limits::WRONG_TAIL_WAIT;
 use quorate_core::node::OwnReign;
 use quorate_core::status::SurrenderReason;
 use quorate_core::{Lsn, Moment, NodeId, Rule, Term, TimelineId};
@@ -44,6 +45,7 @@ pub struct Reign {
     pub promoted: Promoted,
     closed: watch::Sender<bool>,
     standby: JoinHandle<()>,
+    early_reader: JoinHandle<()>,
     marker: Option<JoinHandle<()>>,
     drain: Option<Drain>,
     /// Why this node gave up the planned switchover, until the plan is deleted from the replicated
@@ -75,6 +77,7 @@ impl Drop for Reign {
     fn drop(&mut self) {
         self.closed.send_replace(true);
         self.standby.abort();
+        self.early_reader.abort();
         if let Some(task) = self.marker.take() {
             task.abort();
         }
@@ -108,11 +111,13 @@ impl Reign {
         parts.health.ask(Some(term));
         parts.heartbeats.kick();
         let own = OwnReign::begun(term, rule);
+        let early_reader = crate::overlap::read_early_wal(Arc::clone(node), term, promoted);
         Some(Self {
             own,
             promoted,
             closed,
             standby: quorate_tasks::spawn("aggregator", standby),
+            early_reader: quorate_tasks::spawn("early-wal", early_reader),
             marker: None,
             drain: None,
             gave_up: None,
@@ -219,9 +224,13 @@ async fn run_standby(
     tokio::join!(standby.scanning(Arc::clone(&commits)).run(), commits.confirm(look));
 }
 
-/// A fault of this node's disk or server, if another node would most likely do better.
+/// A fault of this node's disk or server, if another node would most likely do better. Or a wrong
+/// tail that only a new term makes harmless (R26).
 fn reason_to_resign(node: &Node) -> Option<SurrenderReason> {
     let database = node.parts.database.as_ref()?;
+    if node.parts.aggregator.obstacle().is_some_and(|(_, held)| held >= WRONG_TAIL_WAIT) {
+        return Some(SurrenderReason::WrongTail);
+    }
     let symptoms = node.parts.health.symptoms();
     // On an overloaded host, the probe of the disk may be waiting for a processor.
     let is_stuck = database.disk_stuck_for() >= DISK_STUCK_AFTER

@@ -30,7 +30,7 @@ use crate::tables::TablesChange;
 use crate::upgrade::Upgrade;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 16;
+pub const FORMAT: u32 = 17;
 
 /// The first format whose followers mirror their leader's records, and whose upgrades take slots,
 /// subscriptions, followers and regions along.
@@ -277,6 +277,14 @@ pub const FEATURES: &[Feature] = &[
             Change::SwitchVersion { switch } => switch.consumers.is_some(),
             Change::Stream { change } => change.in_upgrade,
             _ => false,
+        },
+    },
+    Feature {
+        format: 17,
+        name: "`overlap_flush` in the cluster document",
+        is_used: |change| match change {
+            Change::Adopt { state } if state.has_overlapped => true,
+            change => documents(change).iter().any(|d| d.overlap_flush),
         },
     },
     Feature {

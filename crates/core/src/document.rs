@@ -276,6 +276,10 @@ pub struct Document {
     /// host refuses connections because no Quorate runs there. Such failovers then take up to 1.5 s
     /// longer.
     pub strict_reads: bool,
+    /// Whether standbys store a commit while the writer still flushes it, so that it waits for one
+    /// flush instead of two. Changes live.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub overlap_flush: bool,
     /// Milliseconds without a heartbeat after which a node counts as lost.
     pub suspect_after_ms: u64,
     /// Targets for recovery, by which drills are judged. Not written while all are defaults.
@@ -328,6 +332,7 @@ impl Default for Document {
             semi_sync_timeout_ms: 10_000,
             max_lag_on_failover: 1024 * 1024,
             strict_reads: false,
+            overlap_flush: false,
             suspect_after_ms: 1000,
             targets: Targets::default(),
             postgresql: BTreeMap::new(),
@@ -371,6 +376,21 @@ impl Document {
         let spec = self.node(node);
         let answers_fresh = spec.role.serves_anybody() && self.gateway.uses_fresh();
         spec.feedback.unwrap_or(answers_fresh || spec.preset().feedback)
+    }
+
+    /// Whether the writer sends early WAL. That gains nothing if commits wait for no standby or for
+    /// its replay, or if PostgreSQL's writes reach the disk before they return.
+    pub fn overlaps(&self) -> bool {
+        let writes_through = |(name, value): (&String, &String)| {
+            let value = value.to_ascii_lowercase();
+            name.eq_ignore_ascii_case("wal_sync_method") && value.starts_with("open_")
+                || name.eq_ignore_ascii_case("debug_io_direct")
+                    && value.split(',').any(|kind| kind.trim() == "wal")
+        };
+        self.overlap_flush
+            && self.timing != Timing::Async
+            && self.level != Level::Applied
+            && !self.postgresql.iter().any(writes_through)
     }
 
     /// Checks everything that needs no server. Returns all problems at once.

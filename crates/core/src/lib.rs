@@ -33,6 +33,7 @@ pub mod lag;
 pub mod limits;
 pub mod node;
 pub mod observed;
+pub mod overlap;
 pub mod region;
 pub mod report;
 pub mod role;

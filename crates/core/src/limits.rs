@@ -405,3 +405,16 @@ pub const FORCED_LEAD_GENERATIONS: u64 = 1_000_000;
 pub const FORCED_LEAD_BYTES: u64 = 1 << 36;
 /// Forced changes of the lead that one generation of a stream survives.
 pub const STREAM_BREAKS_MAX: usize = 8;
+
+/// Size of a standby's tail, the file for early WAL.
+pub const TAIL_BYTES: u64 = 8 << 20;
+/// Bytes before each piece of early WAL, on the link and in the tail.
+pub const TAIL_FRAME_HEADER: u64 = 28;
+/// Most early WAL that waits for the writer's flush. Longer records wait for the WAL sender. Nodes
+/// compare this much WAL (R28), so a later release must not send more without a storage format.
+pub const UNCHECKED_WAL_MAX: u64 = 256 << 10;
+/// Most early WAL for which a standby has not answered. It then gets none until it has caught up.
+pub const TAIL_UNANSWERED_MAX: u64 = 2 << 20;
+/// How long a standby's wrong tail may hold commits back. The writer then resigns, because the WAL of
+/// a later term outranks that tail (R26).
+pub const WRONG_TAIL_WAIT: Duration = Duration::from_secs(3);

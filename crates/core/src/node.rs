@@ -4,9 +4,11 @@
 //! change. Actions are idempotent, and contain the term in which they were decided.
 
 mod follower;
+mod standby;
 mod writer_term;
 
 use serde::{Deserialize, Serialize};
+use standby::standby;
 pub use writer_term::OwnReign;
 use writer_term::reigning;
 
@@ -114,12 +116,24 @@ pub enum Feed {
         /// The writer's term.
         term: Term,
     },
+    /// The local WAL has other bytes than that of this term's writer, at the same position (R28).
+    Differs {
+        /// The writer's term.
+        term: Term,
+    },
     /// The local WAL fits, but PostgreSQL requests a timeline that the writer of this term never
     /// had. Only a restart makes PostgreSQL forget that timeline.
     Astray {
         /// The writer's term.
         term: Term,
     },
+}
+
+impl Feed {
+    /// Whether the writer of this term sends no WAL until the local data changes.
+    fn is_refused(self, term: Term) -> bool {
+        [Feed::Diverged { term }, Feed::LogGone { term }, Feed::Differs { term }].contains(&self)
+    }
 }
 
 /// All facts a node decides from.
@@ -471,8 +485,7 @@ fn following(view: &NodeView<'_>) -> Decision {
         };
         return idle(what, "rejoin", why);
     }
-    // The writer would reject this node again until the local WAL changes.
-    let refused = view.feed == (Feed::Diverged { term }) || view.feed == (Feed::LogGone { term });
+    let refused = view.feed.is_refused(term);
     match (&view.data, view.server) {
         (Data::Incomplete | Data::Mute, Server::Down) if !refused => act(
             vec![Action::CloseFeed, Action::Follow { from: writer, term }, Action::StartServer],
@@ -537,82 +550,5 @@ fn following(view: &NodeView<'_>) -> Decision {
             "restarting PostgreSQL, which does not answer",
         ),
         (Data::Ready, Server::Standby) => standby(view, writer),
-    }
-}
-
-fn standby(view: &NodeView<'_>, writer: NodeId) -> Decision {
-    let term = view.state.authority.term;
-    let upstream = view.upstream.unwrap_or(writer);
-    if view.restart {
-        let text = "restarting PostgreSQL, as requested";
-        return act(vec![Action::ShutServer], Doing::Recovering, "op-restart", text);
-    }
-    if view.starved {
-        let text = format!(
-            "replay has paused: restarting PostgreSQL with the higher settings of {writer}"
-        );
-        return act(vec![Action::ShutServer], Doing::Recovering, "rejoin", text);
-    }
-    match view.feed {
-        Feed::Open { from, term: t } if from == upstream && t == term => {
-            idle(Doing::Following, "following", format!("follows {upstream}"))
-        }
-        Feed::Diverged { term: t } if t == term && view.writer_serving => act(
-            vec![Action::CloseFeed, Action::Rewind { from: writer, term }],
-            Doing::Rewinding,
-            "R14",
-            format!("local WAL has diverged from that of {writer}: rewinding"),
-        ),
-        // The local data may be one of only two copies. It stays until the new copy is complete.
-        Feed::Diverged { term: t } if t == term && view.writer_waits => act(
-            vec![Action::CloseFeed, Action::Clone { from: writer, term }],
-            Doing::Cloning,
-            "rejoin",
-            format!(
-                "this node copies {writer}'s data directory, because {writer} has too few \
-                 standbys. The old data directory stays until the copy is complete"
-            ),
-        ),
-        Feed::Diverged { term: t } if t == term => {
-            let text = format!("local WAL has diverged: waiting until {writer} serves clients");
-            idle(Doing::Detached, "R14", text)
-        }
-        Feed::LogGone { term: t } if t == term && (view.writer_serving || view.writer_waits) => {
-            act(
-                vec![Action::CloseFeed, Action::Clone { from: writer, term }],
-                Doing::Cloning,
-                "rejoin",
-                format!(
-                    "{writer} lacks WAL that this node needs: this node copies the data directory \
-                     again"
-                ),
-            )
-        }
-        Feed::LogGone { term: t } if t == term => {
-            let text = format!(
-                "{writer} lacks WAL that this node needs: this node waits until {writer} serves \
-                 clients"
-            );
-            idle(Doing::Detached, "rejoin", text)
-        }
-        Feed::Astray { term: t } if t == term => act(
-            vec![Action::CloseFeed, Action::ShutServer],
-            Doing::Recovering,
-            "rejoin",
-            format!(
-                "PostgreSQL waits for a timeline that {writer} never had: this node restarts \
-                 PostgreSQL"
-            ),
-        ),
-        Feed::Closed
-        | Feed::Open { .. }
-        | Feed::Diverged { .. }
-        | Feed::LogGone { .. }
-        | Feed::Astray { .. } => act(
-            vec![Action::CloseFeed, Action::Follow { from: upstream, term }],
-            Doing::Detached,
-            "R4",
-            format!("requesting WAL from {upstream}"),
-        ),
     }
 }

@@ -191,6 +191,9 @@ pub struct State {
     /// Whether this cluster leads, and which other one follows or leads.
     #[serde(default, skip_serializing_if = "Lead::is_unused")]
     pub lead: Lead,
+    /// Whether `overlap_flush` was ever on. Nodes then compare their WAL after elections (R28).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_overlapped: bool,
 }
 
 /// The alerts that a silence covers, as text.
@@ -568,6 +571,7 @@ impl State {
         self.ca = ca.clone();
         self.nodes.insert(name, node.clone());
         self.documents.push_back(DocumentVersion { version: 1, at, document: document.clone() });
+        self.has_overlapped = document.overlap_flush;
         let cohort = [name].into();
         let rule = Rule { generation: 1, cohort, policy: Policy::Copies(1) };
         self.authority = Authority {

@@ -85,6 +85,8 @@ pub enum SurrenderReason {
     Restart,
     /// The promotion failed, or made another timeline than the elected one.
     BadPromotion,
+    /// A standby does not answer, and may hold wrong early WAL (R26).
+    WrongTail,
 }
 
 impl SurrenderReason {
@@ -98,6 +100,7 @@ impl SurrenderReason {
             Self::Switchover => "planned switchover",
             Self::Restart => "its PostgreSQL must restart",
             Self::BadPromotion => "its promotion failed",
+            Self::WrongTail => "a standby that does not answer may hold a torn WAL record",
         }
     }
 

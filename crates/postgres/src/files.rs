@@ -44,7 +44,8 @@ pub(crate) fn make(
         file.sync_all()?;
         fs::rename(&tmp, path)
     };
-    write().map_err(Error::io("write", path))
+    // On a full disk, the unfinished file would keep the last free space.
+    write().inspect_err(|_| drop(fs::remove_file(&tmp))).map_err(Error::io("write", path))
 }
 
 /// Removes what an interrupted [`make`] has left in a directory. Such a file may still belong to

@@ -40,8 +40,10 @@ mod own_archiving;
 mod process;
 mod redo;
 mod rewind_cost;
+mod segment_reader;
 mod skipped_timelines;
 mod sql;
+mod tail;
 
 mod activity;
 mod controldata;
@@ -93,6 +95,7 @@ pub use recovery::{
 };
 pub use redo::asks_from;
 pub use rewind_cost::{WriterSizes, copy_is_quicker};
+pub use segment_reader::{open_segment, read_seam};
 pub use settings_trial::Trial;
 pub use skipped_timelines::archive_skipped;
 pub use sql::{
@@ -101,6 +104,7 @@ pub use sql::{
 };
 pub use staged_wal::StagedWal;
 pub use tablespaces::base as tablespace_location;
+pub use tail::{Tail, TailWriter, absorb_tail, stopped_tail};
 pub use target::Target;
 pub use timelines::{
     Position, begin as begin_timeline, history, keep as keep_log, newest_timeline, position_at,

@@ -381,7 +381,7 @@ fn written(dir: &Path, from: Lsn, segment_bytes: u64) -> Result<Vec<String>, Err
 }
 
 /// A timeline and its ancestors, oldest first, each with the start and end of its own WAL.
-fn parts(
+pub(crate) fn parts(
     timeline: TimelineId,
     forks: &[(TimelineId, Lsn)],
 ) -> impl Iterator<Item = (TimelineId, Lsn, Lsn)> {
@@ -499,6 +499,16 @@ fn parse_segment_name(name: &str, segment_bytes: u64) -> Option<(u32, u64)> {
 fn segment_name(tli: TimelineId, number: u64, segment_bytes: u64) -> String {
     let row = (1 << 32) / segment_bytes;
     format!("{:08X}{:08X}{:08X}", tli.0, number / row, number % row)
+}
+
+/// The segment file of a timeline that has the byte at `at`.
+pub(crate) fn segment_path(
+    data_dir: &Path,
+    tli: TimelineId,
+    at: Lsn,
+    segment_bytes: u64,
+) -> PathBuf {
+    wal_dir(data_dir).join(segment_name(tli, at.0 / segment_bytes, segment_bytes))
 }
 
 /// A segment file's number since the start of the WAL.

@@ -140,7 +140,7 @@ fn copy(node: &ServerOptions, from: &Path, to: &Path) -> Result<(), Error> {
 fn copy_files(node: &ServerOptions, from: &Opened, to: &Opened) -> io::Result<()> {
     for entry in fs::read_dir(from.join(""))? {
         let name = entry?.file_name();
-        if is_wal(&name.to_string_lossy()) {
+        if is_wal(&name.to_string_lossy()) || name == crate::tail::NAME {
             let (path, owner) = (to.join(&name), node.run_as.as_ref());
             let mut file =
                 open_or_make(&path, OpenOptions::new().write(true), OFlags::empty(), owner)?;

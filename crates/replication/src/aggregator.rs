@@ -7,13 +7,17 @@
 //! the present rule. Within a term, released positions only grow.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate_core::lag::{Behind, Ends};
 use quorate_core::{Lsn, Moment, NodeId, Rule, Term};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
+
+mod early;
+use early::Early;
+pub use early::TailGuard;
 
 /// The positions of one copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -115,6 +119,10 @@ pub struct Aggregator {
     begun: Instant,
     released: watch::Sender<Quorum>,
     is_withheld: AtomicBool,
+    /// Ends the pauses of the standbys' streams.
+    needed: Notify,
+    /// The moment until which somebody may wait for replay on the standbys.
+    hurried: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -132,6 +140,7 @@ struct Inner {
     /// The highest safe positions of this term, kept through a fence.
     held: [Option<Lsn>; 3],
     next_token: u64,
+    early: Option<Early>,
 }
 
 #[derive(Debug)]
@@ -147,7 +156,14 @@ struct Link {
 impl Default for Aggregator {
     fn default() -> Self {
         let released = watch::Sender::new(Quorum::default());
-        Self { inner: Mutex::default(), begun: Instant::now(), released, is_withheld: false.into() }
+        Self {
+            inner: Mutex::default(),
+            begun: Instant::now(),
+            released,
+            is_withheld: false.into(),
+            needed: Notify::new(),
+            hurried: AtomicU64::new(0),
+        }
     }
 }
 
@@ -219,6 +235,8 @@ impl Aggregator {
         let token = inner.next_token;
         let (live, over) = oneshot::channel();
         let heard = Instant::now();
+        // Its data may be another copy by now.
+        inner.early.iter_mut().for_each(|early| early.unlink(node));
         inner.links.insert(node, Link { token, positions: None, heard, _live: live });
         self.release(&mut inner);
         Some(LinkGuard { aggregator: Arc::clone(self), node, token, over: Some(over) })
@@ -228,10 +246,14 @@ impl Aggregator {
     /// writer. Only the virtual standby of this term's server may call this.
     pub fn own_position(&self, lsn: Lsn) {
         let mut inner = self.lock();
+        self.raise_own(&mut inner, lsn);
+        self.release(&mut inner);
+    }
+
+    fn raise_own(&self, inner: &mut Inner, lsn: Lsn) {
         if inner.own < Some(lsn) {
             inner.own = Some(lsn);
             inner.ends.note(lsn, self.now());
-            self.release(&mut inner);
         }
     }
 
@@ -303,8 +325,7 @@ impl Aggregator {
 
     /// Computes and publishes, under the lock so that published positions keep their order.
     fn release(&self, inner: &mut Inner) {
-        let levels: [fn(&Positions) -> Lsn; 3] = [|p| p.write, |p| p.flush, |p| p.apply];
-        for (i, level) in levels.iter().enumerate() {
+        for (i, level) in [Level::Write, Level::Flush, Level::Apply].into_iter().enumerate() {
             inner.held[i] = inner.held[i].max(inner.safe(level));
         }
         let [write, flush, apply] = if inner.open { inner.held } else { [None; 3] };
@@ -319,13 +340,21 @@ impl Aggregator {
 }
 
 impl Inner {
-    fn safe(&self, level: impl Fn(&Positions) -> Lsn) -> Option<Lsn> {
-        let copies = self.links.iter().filter_map(|(&n, l)| Some((n, level(&l.positions?))));
+    fn safe(&self, level: Level) -> Option<Lsn> {
+        let overlap = self.early.as_ref().map(|early| &early.overlap);
+        let in_tail = |node| overlap.and_then(|it| it.holds(node)).unwrap_or_default();
+        let holds = |node, at: Positions| match level {
+            Level::Write => at.write.max(in_tail(node)),
+            Level::Flush => at.flush.max(in_tail(node)),
+            Level::Apply => at.apply,
+        };
+        let copies = self.links.iter().filter_map(|(&n, l)| Some((n, holds(n, l.positions?))));
         let mut reached: BTreeMap<NodeId, Lsn> = copies.filter(|(_, at)| at.0 > 0).collect();
         // The writer's own position comes from the local stream, never from a link.
         reached.remove(&self.writer);
         reached.extend(self.own.map(|own| (self.writer, own)));
-        self.rule.as_ref()?.safe_position(self.writer, &reached)
+        let safe = self.rule.as_ref()?.safe_position(self.writer, &reached)?;
+        Some(overlap.map_or(safe, |overlap| safe.min(overlap.limit())))
     }
 }
 
@@ -352,6 +381,7 @@ impl LinkGuard {
         let new = link.positions.unwrap_or_default().furthest(positions);
         if link.positions != Some(new) {
             link.positions = Some(new);
+            inner.early.iter_mut().for_each(|early| early.overlap.flushed(self.node, new.flush));
             self.aggregator.release(&mut inner);
         }
         true

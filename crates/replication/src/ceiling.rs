@@ -3,6 +3,7 @@
 //! The replay position is none: PostgreSQL shows a commit before it advances that position. So the
 //! node counts the WAL before it passes it to the walreceiver.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use quorate_core::{Lsn, Term};
@@ -12,12 +13,21 @@ use quorate_wire::{Event, Splitter};
 
 /// The end of the standby's WAL, and the term to whose history all of that WAL belongs.
 #[derive(Debug, Default)]
-pub struct Ceiling(Mutex<Option<(Term, Lsn)>>);
+pub struct Ceiling {
+    end: Mutex<Option<(Term, Lsn)>>,
+    was_asked: AtomicBool,
+}
 
 impl Ceiling {
     /// `None` until a writer has accepted the WAL of the running server.
     pub fn get(&self) -> Option<(Term, Lsn)> {
+        self.was_asked.store(true, Ordering::Relaxed);
         *self.lock()
+    }
+
+    /// Whether a read has asked for the ceiling since the last call.
+    pub(crate) fn was_asked(&self) -> bool {
+        self.was_asked.swap(false, Ordering::Relaxed)
     }
 
     /// Records that the writer of this term has accepted the local WAL, which ends at `end` (R4).
@@ -60,7 +70,7 @@ impl Ceiling {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<(Term, Lsn)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.end.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

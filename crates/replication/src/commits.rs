@@ -94,6 +94,7 @@ impl Commits {
         let floor = self.lock().as_ref()?.ledger.floor(released)?;
         // The read's ceiling will be at the floor or beyond.
         self.want(floor);
+        self.aggregator.hurry();
         // Without the lease, another writer may have acknowledged later commits (R13).
         let (gate, clock) = &self.lease;
         let has_lease = gate.check(self.term, clock()) == Verdict::Pass;
@@ -203,6 +204,9 @@ impl Commits {
                 return Some(invalid.to_string());
             }
             ledger.scanned_to(scanner.position());
+            if scanner.awaits_replay() {
+                self.aggregator.hurry();
+            }
             ledger.is_overfull().then(|| "PostgreSQL has long confirmed no commits".to_owned())
         });
         match problem {

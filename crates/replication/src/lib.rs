@@ -12,11 +12,15 @@
 //! computes this position from the feedback that passes through [`serve_wal`]. While this process
 //! is dead, hung or fenced, or too few copies exist, the commit waits inside PostgreSQL.
 //!
+//! With the overlapped flush, the [`EarlyReader`] also sends WAL that is not flushed yet, over a
+//! second link to each standby ([`send_early_wal`], [`store_early_wal`]).
+//!
 //! This crate knows neither TLS nor consensus: its callers pass streams, terms and rules.
 
 pub mod aggregator;
 pub mod ceiling;
 pub mod commits;
+mod early_reader;
 pub mod error;
 mod feedback;
 pub mod gate;
@@ -27,17 +31,22 @@ pub mod relay_socket;
 pub mod sabotage;
 pub mod serve;
 pub mod stream;
+mod tail_link;
 pub mod virtual_standby;
 
-pub use aggregator::{Aggregator, Heard, Lagging, Level, LinkGuard, Positions, Quorum, Snapshot};
+pub use aggregator::{
+    Aggregator, Heard, Lagging, Level, LinkGuard, Positions, Quorum, Snapshot, TailGuard,
+};
 pub use ceiling::Ceiling;
 pub use commits::{Commits, Shown};
+pub use early_reader::{EarlyReader, OpenSegment};
 pub use error::Error;
 pub use gate::{Gate, Verdict};
 pub use quorate_wire::Retry;
 pub use relay_socket::{RelayOptions, RelaySocket, Target};
 pub use serve::{Ended, Purpose, Serve, serve_wal};
 pub use stream::{BoxFuture, BoxStream, Stream};
+pub use tail_link::{Stored, TailStore, send_early_wal, store_early_wal};
 pub use virtual_standby::{StandbyState, VirtualStandby};
 
 /// The role that Quorate's own connections use. Applications must never log in as it.

@@ -66,3 +66,16 @@ pub const SNAPSHOT_PAUSE: Duration = Duration::from_millis(1);
 pub const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_millis(50);
 /// Most WAL that the virtual standby reads again, to find the commits that it has missed.
 pub const RESCAN_BYTES_MAX: u64 = 1 << 30;
+
+/// Bytes of the first read after a write to the WAL. Most writes are a page or two.
+pub const EARLY_READ_FIRST: usize = 16 * 1024;
+/// Reads after one write, before other tasks get the thread.
+pub const EARLY_READS_MAX: usize = 4;
+/// Most flushed WAL that the reader of early WAL sends to catch up. It skips more than that.
+pub const EARLY_BEHIND_MAX: u64 = 128 * 1024;
+/// How long WAL for a standby's PostgreSQL gathers while commits need only its tail.
+pub const STREAM_PAUSE: Duration = Duration::from_millis(10);
+/// No pause follows this much WAL: a longer batch would gain nothing.
+pub const STREAM_BATCH_BYTES: usize = 64 * 1024;
+/// How long streams do not pause after somebody has waited for replay.
+pub const HURRY_FOR: Duration = Duration::from_secs(1);

@@ -4,6 +4,7 @@
 //! Without a target, the socket holds connections open. PostgreSQL then waits instead of failing
 //! and retrying, and is connected as soon as a target is set.
 
+use std::convert::Infallible;
 use std::fs::OpenOptions;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, fchown, lchown};
@@ -31,6 +32,11 @@ pub trait Target: Send + Sync {
     /// The request is passed on afterwards, unless an error ends the tunnel.
     fn asked(&self, _timeline: TimelineId, _from: Lsn) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(std::future::ready(Ok(())))
+    }
+
+    /// Runs while a tunnel is open, and is dropped with it.
+    fn beside(&self) -> BoxFuture<'_, Infallible> {
+        Box::pin(std::future::pending())
     }
 
     /// Counts the WAL that passes, if the client is a walreceiver.
@@ -231,6 +237,7 @@ async fn relay(
                     () = bridge(&mut client, &early, tunnel, &*target) => {
                         rest.ended(generation, opened);
                     }
+                    never = target.beside() => match never {},
                 }
                 return;
             }

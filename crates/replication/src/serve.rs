@@ -137,7 +137,7 @@ pub async fn serve_wal<S: Stream>(mut stream: S, serve: Serve) -> Result<Ended, 
     };
 
     let ended = tokio::select! {
-        ended = forward(from_server, to_peer, &sent, &purpose) => ended.or_else(peer_left)?,
+        ended = forward(from_server, to_peer, &sent, peer, &purpose) => ended.or_else(peer_left)?,
         ended = backward(from_peer, early, to_server, guard.as_ref(), &purpose, &sent) => {
             ended.or_else(peer_left)?
         }
@@ -244,6 +244,7 @@ async fn forward(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
     sent: &AtomicU64,
+    peer: NodeId,
     purpose: &Purpose,
 ) -> Result<Ended, Error> {
     let asks = matches!(purpose, Purpose::Follow { .. });
@@ -288,6 +289,11 @@ async fn forward(
             return Ok(Ended::Superseded);
         }
         send(&mut to, &chunk[..n]).await?;
+        if let Purpose::Follow { aggregator, .. } = purpose
+            && n < limits::STREAM_BATCH_BYTES
+        {
+            aggregator.pause_stream(peer).await;
+        }
     }
 }
 

@@ -116,6 +116,7 @@ impl VirtualStandby {
                 // The stream may lack WAL that was flushed before. Without this position, an idle
                 // server's last commit would wait for the next one.
                 self.aggregator.own_position(flushed);
+                self.aggregator.deliver(from, &[]);
                 Ok(connection)
             }
             tag => Err(Error::Unexpected { doing: DOING, tag }),
@@ -218,7 +219,12 @@ impl VirtualStandby {
                 if let Some(commits) = &self.commits {
                     commits.scan(start, &seen[XLOG_HEADER..]);
                 }
-                self.aggregator.own_position(Lsn(start.0 + (len - XLOG_HEADER) as u64));
+                match seen.len() == len {
+                    true => self.aggregator.deliver(start, &seen[XLOG_HEADER..]),
+                    false => {
+                        self.aggregator.deliver(Lsn(start.0 + (len - XLOG_HEADER) as u64), &[])
+                    }
+                }
                 Ok(false)
             }
             FromServer::Keepalive { end, reply } => {

@@ -32,6 +32,9 @@ pub(crate) async fn of_running(node: &Node, dir: &Path, is_last: bool) -> Result
     // A shutdown ends the commits that wait, and no client may take that for a confirmation.
     node.parts.gate.close();
     database.retire().await;
+    if is_last {
+        quorate_postgres::absorb_tail(&database.options).await?;
+    }
     mark(&config, if is_last { PRIMARY } else { STANDBY })?;
     restore_files(&config, &database.options)?;
     // The service may not be allowed to write below /etc. The command then does this step.
@@ -60,6 +63,10 @@ pub async fn of_stopped(config: &Config) -> Result<Released> {
                 ),
             },
         };
+        if is_primary {
+            // After `quorate recover`, only the tail may have the last commits (R27).
+            quorate_postgres::absorb_tail(&options).await?;
+        }
         mark(config, if is_primary { PRIMARY } else { STANDBY })?;
     }
     let is_untouched =

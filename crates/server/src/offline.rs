@@ -74,7 +74,10 @@ pub async fn local_wal_end(config: &Config) -> String {
         Err(e) => return format!("an unknown position ({e})"),
     };
     match quorate_postgres::log_end(&options, &control).await {
-        Ok(Some((timeline, end))) => format!("{end} (timeline {timeline})"),
+        Ok(Some((timeline, end))) => match quorate_postgres::stopped_tail(&options).await {
+            Ok(tail) => format!("{} (timeline {timeline})", tail.map_or(end, |it| it.1.end())),
+            Err(_) => format!("{end} or later (timeline {timeline})"),
+        },
         Ok(None) | Err(_) => {
             let least = control.min_recovery_end.max(control.redo);
             format!("{least} or later (timeline {})", control.timeline)

@@ -9,6 +9,7 @@ mod cycle;
 mod feeds;
 mod handover;
 mod jobs;
+pub(crate) mod tails;
 mod writer_term;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -120,6 +121,7 @@ pub(crate) struct Aggregator {
     own: u64,
     links: BTreeMap<NodeId, Link>,
     pub(crate) held: u64,
+    early: Option<tails::Early>,
 }
 
 #[derive(Debug)]
@@ -298,6 +300,8 @@ impl World {
                 self.cycle(node);
             }
             AgentEvent::JobDone { job, end } => self.job_done(node, job, end),
+            AgentEvent::TailFlushed { stream, tail } => self.tail_flushed(node, stream, tail),
+            AgentEvent::PauseOver => self.feed_standbys(node),
             AgentEvent::FeedRetry { stream } => self.feed_retry(node, stream),
             AgentEvent::MarkerRetry { term } => self.write_marker(node, term),
             AgentEvent::DrainStep { term } => self.drain_step(node, term),
@@ -370,6 +374,8 @@ impl World {
                     None => self.send(to, from, Message::Closed { stream }),
                 }
             }
+            Message::Early { stream, tail } => self.receive_early(to, stream, tail),
+            Message::Stored { stream, run, end } => self.tail_stored(to, name, (stream, run), end),
             Message::Feedback { stream, flushed, applied } => {
                 if let Some(link) = agent.aggregator.links.get_mut(&name)
                     && link.stream == stream

@@ -7,6 +7,7 @@ use quorate_core::report::Report;
 use quorate_core::{Command, Lsn, Moment, Term, TimelineId};
 
 use crate::agent::JobEnd;
+use crate::agent::tails::Tail;
 use crate::fate::{Fate, Transaction};
 use crate::raft::{RaftMessage, Stored};
 use crate::wal::Point;
@@ -52,6 +53,16 @@ pub(crate) enum Message {
     Wal {
         stream: u64,
         end: Point,
+    },
+    Early {
+        stream: u64,
+        tail: Tail,
+    },
+    /// The answer to early WAL.
+    Stored {
+        stream: u64,
+        run: u64,
+        end: u64,
     },
     Feedback {
         stream: u64,
@@ -128,6 +139,8 @@ pub(crate) enum AgentEvent {
     Promised { term: Term },
     JobDone { job: u64, end: JobEnd },
     FeedRetry { stream: u64 },
+    TailFlushed { stream: u64, tail: Tail },
+    PauseOver,
     MarkerRetry { term: Term },
     DrainStep { term: Term },
     ProposalLate { proposal: u64 },

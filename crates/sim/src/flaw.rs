@@ -26,10 +26,16 @@ pub enum Flaw {
     EveryFork,
     /// A writer reports the outcome of a transaction before it serves clients.
     UnopenedAnswers,
+    /// R25: a commit is acknowledged before the writer has flushed it.
+    ReleasedUnflushed,
+    /// R27: a report leaves out the tail.
+    TailUnreported,
+    /// R27: the winner of an election does not replay its tail.
+    TailUnreplayed,
 }
 
 /// Every flaw with its name on the command line.
-pub const FLAWS: [(&str, Flaw); 9] = [
+pub const FLAWS: [(&str, Flaw); 12] = [
     ("no-cut", Flaw::NoCut),
     ("no-lineage", Flaw::NoLineage),
     ("no-marker", Flaw::NoMarker),
@@ -39,4 +45,7 @@ pub const FLAWS: [(&str, Flaw); 9] = [
     ("reused-ids", Flaw::ReusedIds),
     ("every-fork", Flaw::EveryFork),
     ("unopened-answers", Flaw::UnopenedAnswers),
+    ("released-unflushed", Flaw::ReleasedUnflushed),
+    ("tail-unreported", Flaw::TailUnreported),
+    ("tail-unreplayed", Flaw::TailUnreplayed),
 ];

@@ -92,7 +92,9 @@ impl Recipe {
         };
         let copies = random.between(2, u64::from(shape.data).min(3)) as u8;
         let strict_reads = random.chance(300);
-        let document = Document { timing, copies, strict_reads, ..Document::default() };
+        let overlap_flush = seed % 4 == 2;
+        let document =
+            Document { timing, copies, strict_reads, overlap_flush, ..Document::default() };
         let length = random.between(10 * SECOND, 45 * SECOND);
         let plan = plan(&mut random, shape, SECOND + CALM, length);
         Self { seed, shape, document, plan, flaw }

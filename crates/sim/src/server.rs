@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use quorate_core::report::Report;
 use quorate_core::{Lsn, Moment, Term, TimelineId};
 
+use crate::agent::tails::Tail;
 use crate::event::{AgentEvent, Event, ServerEvent};
 use crate::flaw::Flaw;
 use crate::wal::{Point, depth, lsn};
@@ -28,6 +29,7 @@ pub(crate) struct Data {
     pub(crate) spoilt: bool,
     /// After a rewind: the number of records that the server must have before it answers.
     pub(crate) rewound: Option<u64>,
+    pub(crate) tail: Option<Tail>,
 }
 
 impl Data {
@@ -151,6 +153,7 @@ impl World {
             return None;
         };
         self.flush_later(node, end);
+        self.send_early(node, end);
         Some(end)
     }
 
@@ -204,6 +207,7 @@ impl World {
         if !server.writes || server.stopped {
             return;
         }
+        let flushed = if self.flaw == Flaw::ReleasedUnflushed { safe } else { flushed };
         server.shown = server.shown.max(safe.min(flushed));
         let mut done = Vec::new();
         server.waiting.retain(|waiting| {
@@ -269,7 +273,8 @@ impl World {
     pub(crate) fn clone_to(&mut self, node: usize, from: usize) {
         let source = self.hosts[from].disk.data.clone();
         let end = source.end.map(|end| self.tree.prefix(end, source.flushed));
-        self.hosts[node].disk.data = Data { end, spoilt: false, rewound: None, ..source };
+        self.hosts[node].disk.data =
+            Data { end, spoilt: false, rewound: None, tail: None, ..source };
     }
 
     /// The end of the writer's flushed WAL, if it is after this position.

@@ -74,7 +74,9 @@ fn a_scenario_with_a_false_expectation_fails() {
 #[test]
 fn every_missing_rule_makes_a_check_fail() {
     let known = |flaw: Flaw| match flaw {
-        Flaw::None => unreachable!(),
+        Flaw::None | Flaw::ReleasedUnflushed | Flaw::TailUnreported | Flaw::TailUnreplayed => {
+            unreachable!()
+        }
         Flaw::NoLineage | Flaw::NoGate | Flaw::ReusedIds => 3,
         Flaw::EarlyAcknowledgement => 15,
         Flaw::EveryFork | Flaw::UnopenedAnswers => 237,
@@ -83,6 +85,9 @@ fn every_missing_rule_makes_a_check_fail() {
         Flaw::NoLeaseWait => 13343,
     };
     for (name, flaw) in FLAWS {
+        if OF_THE_OVERLAP.iter().any(|(of, _)| *of == flaw) {
+            continue;
+        }
         let first = known(flaw);
         let missed = (first..first + 40)
             .find(|seed| Recipe::of_seed(*seed, flaw).run(Trace::default()).failure.is_some());
@@ -91,6 +96,37 @@ fn every_missing_rule_makes_a_check_fail() {
         });
         let sound = Recipe::of_seed(seed, Flaw::None).run(Trace::default());
         assert_eq!(sound.failure, None, "{name}, seed {seed}");
+    }
+}
+
+/// The rules of the overlapped flush, with faults that need them. Random faults seldom meet the few
+/// milliseconds in which only a tail has a commit.
+const OF_THE_OVERLAP: [(Flaw, &str); 3] = [
+    (
+        Flaw::ReleasedUnflushed,
+        "lose n2\nstall disk n1\nwait 300 ms\nlose all\nstart n1\nstart n2\nwait 8 s",
+    ),
+    (
+        Flaw::TailUnreported,
+        "cut n1 -> n2\nstop postgres n3\nwait 300 ms\nlose n1\nwait 50 ms\ncontinue postgres n3\nwait 4 s",
+    ),
+    (Flaw::TailUnreplayed, "lose n1\nwait 4 s"),
+];
+
+#[test]
+fn the_overlapped_flush_needs_each_of_its_rules() {
+    for (flaw, faults) in OF_THE_OVERLAP {
+        let text =
+            format!("Tails.\n\ncluster 3\nset overlap_flush true\nwait 2 s\n{faults}\nheal\n");
+        let scenario: Scenario = text.parse().unwrap();
+        let failure = |seed, flaw| {
+            let recipe = Recipe { flaw, ..Recipe::of_scenario(&scenario, seed).unwrap() };
+            recipe.run(Trace::default()).failure
+        };
+        let seed = (1..200).find(|seed| failure(*seed, flaw).is_some());
+        let seed = seed.unwrap_or_else(|| panic!("without the rule ({flaw:?}) no check failed"));
+        println!("{flaw:?}, seed {seed}: {:?}", failure(seed, flaw));
+        assert_eq!(failure(seed, Flaw::None), None, "{flaw:?}, seed {seed}");
     }
 }
 

@@ -21,12 +21,14 @@ const LAST_OPERATION: u8 = 0x60;
 pub struct CommitScanner {
     reader: Reader,
     catalog_changed: Lsn,
+    awaits_replay: bool,
 }
 
 impl CommitScanner {
     /// Reports the commits that begin at `from` or later.
     pub fn new(from: Lsn, segment_bytes: u64) -> Self {
-        Self { reader: Reader::from_page(from, segment_bytes), catalog_changed: from }
+        let reader = Reader::from_page(from, segment_bytes);
+        Self { reader, catalog_changed: from, awaits_replay: false }
     }
 
     /// The position of the next byte to push. The first one is that of a page.
@@ -38,6 +40,11 @@ impl CommitScanner {
     /// position where the scan began.
     pub fn catalog_changed(&self) -> Lsn {
         self.catalog_changed
+    }
+
+    /// Whether the last bytes had a commit that waits for its replay on standbys.
+    pub fn awaits_replay(&self) -> bool {
+        self.awaits_replay
     }
 
     /// Reads the bytes that begin at `start`, and gives each complete commit record to `found`.
@@ -54,11 +61,13 @@ impl CommitScanner {
             return Err(Invalid { at: start, problem: "a gap before it" });
         }
         let mut unknown = Ok(());
+        self.awaits_replay = false;
         let _ = self.reader.push(bytes, &mut |record| match commit(&record) {
             Ok(commit) => {
                 if record.changes_catalog {
                     self.catalog_changed = self.catalog_changed.max(record.end);
                 }
+                self.awaits_replay |= record.awaits_replay;
                 commit.into_iter().for_each(&mut found);
                 ControlFlow::Continue(())
             }

@@ -171,11 +171,22 @@ pub(crate) fn decode(raw: &Raw<'_>) -> Option<Event> {
 /// definitions that other sessions must drop (`XACT_XINFO_HAS_INVALS`).
 pub(crate) fn changes_catalog(raw: &Raw<'_>) -> bool {
     const HAS_INVALIDATIONS: u32 = 1 << 3;
+    is_commit_with(raw, HAS_INVALIDATIONS)
+}
+
+/// Whether the record is a commit at `synchronous_commit = remote_apply`.
+pub(crate) fn awaits_replay(raw: &Raw<'_>) -> bool {
+    const APPLY_FEEDBACK: u32 = 1 << 29;
+    is_commit_with(raw, APPLY_FEEDBACK)
+}
+
+/// Whether the record is a commit whose `xinfo` has this flag, or cannot be read.
+fn is_commit_with(raw: &Raw<'_>, flag: u32) -> bool {
     let has_parts = raw.bytes.get(16).is_some_and(|info| info & FLAG != 0);
     let parts = || raw.layout()?.main.skip(8)?.u32();
     matches!(kind(raw.bytes), Some(COMMIT | COMMIT_PREPARED))
         && has_parts
-        && parts().is_none_or(|parts| parts & HAS_INVALIDATIONS != 0)
+        && parts().is_none_or(|parts| parts & flag != 0)
 }
 
 /// The parts of a record after its header.

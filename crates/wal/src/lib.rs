@@ -15,15 +15,18 @@
 //! matter for that, whose layout is that of `xlogrecord.h` and `xact.h` in PostgreSQL 15 to 18.
 
 mod commits;
+mod early;
 mod event;
 pub mod limits;
 mod reader;
 #[cfg(any(test, feature = "sample"))]
 pub mod sample;
 mod search;
+pub mod tail;
 mod time;
 
 pub use commits::CommitScanner;
+pub use early::{Advance, Boundary};
 pub use event::{Event, Outcome, Patch, Row, Transaction};
 pub use reader::{Invalid, Reader, Record};
 pub use search::{Dropping, Found, Goal, NewTablespace, Search, Searched, Stop};

@@ -42,6 +42,8 @@ pub struct Record {
     pub(crate) magic: u16,
     /// Whether it is a commit that may have changed the system catalogs.
     pub(crate) changes_catalog: bool,
+    /// Whether it is a commit that waits for its replay on standbys.
+    pub(crate) awaits_replay: bool,
 }
 
 /// Bytes that are no WAL. A server's own WAL ends this way; in an archive this is damage.
@@ -129,6 +131,12 @@ impl Reader {
     /// The same, but the first byte to push is that of the page of `from`.
     pub(crate) fn from_page(from: Lsn, segment_bytes: u64) -> Self {
         Self { at: from.0 - from.0 % WAL_PAGE_BYTES, ..Self::new(from, segment_bytes) }
+    }
+
+    /// The same, but the first byte to push follows the record that begins at `previous`.
+    pub(crate) fn after_record(previous: Lsn, end: Lsn, segment_bytes: u64) -> Self {
+        let last = Some(previous.0);
+        Self { at: end.0, inherited: Some(0), last, ..Self::new(end, segment_bytes) }
     }
 
     /// The position of the next byte to push.
@@ -258,6 +266,7 @@ impl Reader {
             magic,
             event: event::decode(&raw),
             changes_catalog: event::changes_catalog(&raw),
+            awaits_replay: event::awaits_replay(&raw),
         };
         self.record.read = 0;
         Ok(record)

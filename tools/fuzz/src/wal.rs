@@ -6,8 +6,10 @@
 
 use std::ops::ControlFlow;
 
+use quorate_core::TimelineId;
 use quorate_wal::sample::{SEGMENT, Sample};
-use quorate_wal::{CommitScanner, Event, Goal, Reader, Search, Time};
+use quorate_wal::tail::{self, Frame};
+use quorate_wal::{Boundary, CommitScanner, Event, Goal, Reader, Search, Time};
 
 use crate::knob;
 
@@ -38,6 +40,7 @@ pub fn check(mut data: &[u8]) {
     let records = wal.records();
     assert!(records.iter().skip(1).map(|record| (record.at, record.end)).eq(written));
     check_commits(&wal, &raw, portion);
+    check_early(&wal, &raw, portion);
     let goal = match choice % 4 {
         0 => Goal::Time(Time(946_684_800_000_000 + i64::from(choice))),
         1 => Goal::Transaction(u32::from(choice / 4)),
@@ -58,6 +61,24 @@ pub fn check(mut data: &[u8]) {
         }
     }
     assert_eq!(wal.records().len(), records.len(), "a relocation has broken the WAL");
+}
+
+/// The readers of early WAL and of tails survive any bytes, and stop at the ends of records and frames.
+fn check_early(wal: &Sample, raw: &[u8], portion: usize) {
+    let first = wal.records()[0].end.bytes_since(wal.begin()) as usize;
+    let boundary = Boundary::last_in(&raw[..first], wal.begin(), SEGMENT).expect("one record");
+    boundary.advance(&raw[first..]);
+    let end = boundary.advance(&wal.bytes()[first..]).to.at;
+    assert!(wal.records().iter().any(|record| record.end == end));
+    let (mut file, mut start) = (Vec::new(), boundary.at);
+    for wal in raw[first..].chunks(portion) {
+        let frame = Frame { run: 1, timeline: TimelineId(1), start, wal };
+        frame.put(&mut file);
+        start = frame.end();
+    }
+    file.extend(&raw[first..]);
+    assert!(tail::read(&file).map(|(_, wal)| wal).unwrap_or_default().starts_with(&raw[first..]));
+    tail::read(&raw[first..]);
 }
 
 /// The scanner survives any bytes. In valid WAL it finds every commit before the record at which it

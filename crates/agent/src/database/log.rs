@@ -25,13 +25,18 @@ impl Database {
         Ok(quorate_postgres::asks_from(&self.options, &control, end.lsn, history))
     }
 
+    /// The size of the server's WAL segments, also before its first start.
+    pub(super) async fn wal_segment_bytes(&self) -> Result<u64, Error> {
+        match self.segment_bytes() {
+            Some(bytes) => Ok(bytes),
+            None => Ok(quorate_postgres::read_control_data(&self.options).await?.segment_bytes),
+        }
+    }
+
     /// Prepares the first WAL file of a timeline that is about to arrive from `from` on. WAL that
     /// this node has acknowledged thereby stays readable, even if the server ends at any moment.
     pub async fn begin_timeline(&self, timeline: TimelineId, from: Lsn) -> Result<(), Error> {
-        let bytes = match self.segment_bytes.get() {
-            Some(bytes) => *bytes,
-            None => quorate_postgres::read_control_data(&self.options).await?.segment_bytes,
-        };
+        let bytes = self.wal_segment_bytes().await?;
         let options = self.options.clone();
         let begin = move || quorate_postgres::begin_timeline(&options, timeline, from, bytes);
         let begun = tokio::task::spawn_blocking(begin).await;

@@ -92,7 +92,7 @@ impl FromSource {
             return Ok(Some(ended));
         }
         self.node.following.lock().placed = None;
-        self.local.accept(answer, end.lsn, needs.is_some()).await.map_err(|e| e.to_string())?;
+        self.local.accept(answer, end, needs.is_some()).await.map_err(|e| e.to_string())?;
         Ok(Some(stream))
     }
 

@@ -115,10 +115,11 @@ pub(super) async fn stream(
     let Lineage { forks, .. } = Lineage::parse(timeline, &history)?;
     let answer = match report::on_history(own, timeline, &forks) {
         Ok(()) => Answer::Welcome {
+            seam: None,
             timelines: forks.iter().map(|fork| fork.0).chain([timeline]).collect(),
         },
         Err(_) if is_standby => return Err(format!("the standby {host} has another history")),
-        Err(fork) => Answer::Diverged { fork },
+        Err(fork) => Answer::Diverged { fork, seam: None },
     };
     let (near, mut far) = tokio::io::duplex(TUNNEL_BYTES);
     tokio::spawn(async move {

@@ -170,7 +170,7 @@ async fn tunnel(
         let purpose = if end.is_some() { follower } else { Purpose::Clone };
         (answer, admitted.map(|(reign, _)| (purpose, reign.closed)))
     } else if let Some(lineage) = rest_of_handover(node, &state, end).await {
-        (Answer::Welcome { timelines: lineage.timelines() }, Some((Purpose::Uncounted, never)))
+        (Answer::welcome(lineage.timelines()), Some((Purpose::Uncounted, never)))
     } else {
         (Answer::NotServing { because: "it has no writer that serves now".to_owned() }, None)
     };

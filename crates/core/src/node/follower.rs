@@ -31,7 +31,7 @@ pub(super) fn decide(view: &NodeView<'_>) -> Option<Decision> {
 fn follow(view: &NodeView<'_>, source: &Source) -> Decision {
     let (me, term) = (view.me, view.state.authority.term);
     let has_diverged = view.feed == Feed::Diverged { term };
-    let is_refused = has_diverged || view.feed == Feed::LogGone { term };
+    let is_refused = view.feed.is_refused(term);
     let is_ready = view.data == Data::Ready;
     if is_refused || !is_ready && !view.data.needs_log() {
         if !view.writer_serving {

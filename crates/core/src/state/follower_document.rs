@@ -10,7 +10,7 @@ use crate::document::Document;
 
 /// What describes a cluster's own nodes, its commit rule and its archive's place. `State::apply` uses
 /// this list, so a change for a setting that exists needs a storage format.
-const OWN: [&str; 19] = [
+const OWN: [&str; 20] = [
     "archive.to",
     "attested",
     "backup.from",
@@ -21,6 +21,7 @@ const OWN: [&str; 19] = [
     "min_copies",
     "min_copy_zones",
     "nodes",
+    "overlap_flush",
     "postgresql.archive_command",
     "postgresql.archive_library",
     "postgresql.archive_mode",

@@ -24,7 +24,7 @@ const FORMAT_1: &str = include_str!("format/1.json");
 ///   it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
-const NEWER: [(&str, &str); 93] = [
+const NEWER: [(&str, &str); 96] = [
     ("access::AccessRule", "client_certificate"),
     ("access::AccessRule", "client_name"),
     ("access::AccessRule", "database_is"),
@@ -68,6 +68,7 @@ const NEWER: [(&str, &str); 93] = [
     ("backup::Gap", "to"),
     ("document::Document", "archive"),
     ("document::Document", "backup"),
+    ("document::Document", "overlap_flush"),
     ("document::Document", "regions"),
     ("document::Document", "tier"),
     ("drill::Drill", "region-cut"),
@@ -95,6 +96,7 @@ const NEWER: [(&str, &str); 93] = [
     ("state::Change", "tables"),
     ("state::State", "archive"),
     ("state::State", "copies"),
+    ("state::State", "has_overlapped"),
     ("state::State", "lead"),
     ("state::State", "shards"),
     ("state::State", "streams"),
@@ -106,6 +108,7 @@ const NEWER: [(&str, &str); 93] = [
     ("status::NodeStatus", "format"),
     ("status::NodeStatus", "symptoms"),
     ("status::Surrender", "end"),
+    ("status::SurrenderReason", "wrong_tail"),
     ("status::Vitals", "altered"),
     ("status::Vitals", "failing_statements"),
     ("status::Vitals", "findings"),

@@ -51,6 +51,8 @@ pub struct Attack {
     pub keep: PathBuf,
     /// Whether PostgreSQL runs with `fsync = off`. A real loss of power must then break the attack.
     pub without_fsync: bool,
+    /// Settings of each cluster, with their values.
+    pub settings: Vec<(String, String)>,
 }
 
 /// A kind of cluster.
@@ -90,7 +92,10 @@ impl Attack {
             if number % ROUNDS == 0 {
                 drop(cluster.take());
                 let shape = self.shapes[number / ROUNDS % self.shapes.len()];
-                cluster = Some(self.cluster(shape, number / ROUNDS)?);
+                let new = cluster.insert(self.cluster(shape, number / ROUNDS)?);
+                for (setting, value) in &self.settings {
+                    new.command_until_done("n1", &["config", "set", setting, value])?;
+                }
             }
             let cluster = cluster.as_mut().context("a cluster was made")?;
             let plan = self.plan(number, left);

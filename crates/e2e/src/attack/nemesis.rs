@@ -471,15 +471,16 @@ impl Striker<'_> {
 
     fn rules(&mut self) -> Struck {
         let (writer, _) = self.standby()?;
-        for document in ["copies = 3\n", ""] {
-            self.say(format!("apply {:?}", document.trim()));
+        for copies in ["3", "2"] {
+            self.say(format!("set copies {copies}"));
             // Without a majority, no node accepts the document: try again.
             let deadline = Instant::now() + limits::RECOVER;
             let nodes = self.names();
-            while !nodes.iter().any(|n| self.cluster.apply(n, document).is_ok()) {
+            let set = ["config", "set", "copies", copies];
+            while !nodes.iter().any(|n| self.cluster.command(n, &set).is_ok()) {
                 anyhow::ensure!(Instant::now() < deadline, "no node accepts the document");
             }
-            if !document.is_empty() && self.random.below(2) == 0 {
+            if copies == "3" && self.random.below(2) == 0 {
                 self.say(format!("kill postmaster {writer}"));
                 let _ = self.cluster.kill_postmaster(&writer);
             }

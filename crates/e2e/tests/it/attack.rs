@@ -85,6 +85,7 @@ fn attack_on_real_disks(nemeses: &[Nemesis], seconds: u64, without_fsync: bool) 
         shapes: vec![Shape::Three],
         keep: keep.path().to_owned(),
         without_fsync,
+        settings: Vec::new(),
     };
     attack.run(&AtomicBool::new(false))
 }

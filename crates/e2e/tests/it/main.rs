@@ -38,6 +38,7 @@ mod major_version;
 mod moves;
 mod network;
 mod operations;
+mod overlap;
 mod plain;
 mod probes;
 mod random;

@@ -7,6 +7,7 @@ use quorate_core::node::Feed;
 use quorate_core::report::{Report, on_history};
 use quorate_core::{Lsn, Moment, NodeId, Term, TimelineId};
 
+use super::tails::STREAM_PAUSE;
 use super::{Link, Stream};
 use crate::event::{AgentEvent, Message, Unwelcome};
 use crate::flaw::Flaw;
@@ -69,6 +70,7 @@ impl World {
         let sent = records(end.lsn);
         let link = Link { stream, flushed: None, applied: 0, heard: now, sent, sent_at: now };
         agent.aggregator.links.insert(name, link);
+        agent.aggregator.link_tail(name);
         self.send(to, from, Message::Welcome { stream, timeline, forks });
         self.feed_standbys(to);
     }
@@ -161,6 +163,10 @@ impl World {
         for (name, stream, sent) in links {
             let Some(to) = self.index(name) else { continue };
             let Some(end) = self.log_between(node, sent) else { continue };
+            if self.agent(node).is_some_and(|agent| agent.aggregator.pauses(name, now)) {
+                self.agent_event(node, STREAM_PAUSE, AgentEvent::PauseOver);
+                continue;
+            }
             if let Some(agent) = self.agent(node)
                 && let Some(link) = agent.aggregator.links.get_mut(&name)
             {

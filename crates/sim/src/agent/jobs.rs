@@ -78,11 +78,10 @@ impl World {
                 let Some(server) = &self.hosts[node].server else {
                     return self.job_fails(node);
                 };
-                let data = &self.hosts[node].disk.data;
                 if server.stopped || server.writes {
                     return self.job_fails(node);
                 }
-                let report = data.report(term);
+                let report = self.report_with_tail(node, term);
                 if let Some(agent) = self.agent(node) {
                     agent.report = Some(report);
                 }
@@ -99,6 +98,7 @@ impl World {
                     self.surrender(node, term, SurrenderReason::BadPromotion);
                     return self.cycle(node);
                 }
+                self.replay_tail(node);
                 self.promoted(node, term, timeline);
             }
             JobEnd::Clone(from, term) => {

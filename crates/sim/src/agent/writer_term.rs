@@ -80,7 +80,7 @@ impl World {
     /// Confirms everything that a commit set holds, to PostgreSQL and for the marker.
     pub(crate) fn release_commits(&mut self, node: usize) {
         let flushed = self.hosts[node].disk.data.flushed;
-        let me = self.hosts[node].name;
+        let (me, flaw) = (self.hosts[node].name, self.flaw);
         let stands = self.hosts[node].is_frozen();
         let writes = self.hosts[node].server.as_ref().is_some_and(|s| s.writes && !s.stopped);
         let Some(agent) = self.agent(node) else { return };
@@ -89,12 +89,16 @@ impl World {
             return;
         }
         aggregator.own = aggregator.own.max(flushed);
+        let limit = aggregator.early_limit(flaw);
         let Some(rule) = &aggregator.rule else { return };
-        let mut reached: BTreeMap<NodeId, Lsn> =
-            aggregator.links.iter().filter_map(|(n, l)| Some((*n, lsn(l.flushed?)))).collect();
+        let mut reached: BTreeMap<NodeId, Lsn> = aggregator
+            .links
+            .iter()
+            .filter_map(|(n, l)| Some((*n, lsn(l.flushed?.max(aggregator.in_tail(*n))))))
+            .collect();
         reached.insert(me, lsn(aggregator.own));
         let safe = rule.safe_position(me, &reached).map_or(0, records);
-        aggregator.held = aggregator.held.max(safe);
+        aggregator.held = aggregator.held.max(safe.min(limit));
         let held = aggregator.held;
         let mut marked = false;
         if let Some(reign) = &mut agent.reign

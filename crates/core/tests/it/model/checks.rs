@@ -11,7 +11,8 @@ use super::told::verdict;
 use super::world::name;
 use super::{Flaw, Protocol, Rules, Scenario};
 
-const ALWAYS: [&str; 3] = [
+const ALWAYS: [&str; 4] = [
+    super::STANDBYS_ALIKE,
     Invariant::AcknowledgedKept.sentence(),
     Invariant::ShownKept.sentence(),
     Invariant::OneWriterPerTerm.sentence(),
@@ -47,6 +48,8 @@ fn scenario(title: &'static str, rules: Rules, terms: u8, writes: u8, crashes: u
         crashes,
         forgets: 0,
         unsent: 0,
+        overlaps: false,
+        tears: 0,
         before: Vec::new(),
     }
 }
@@ -339,4 +342,63 @@ fn rules_must_be_bound_to_terms() {
 #[ignore = "long, optimized"]
 fn copies_count_inside_the_cohort_only() {
     needed(Flaw::WriterOutside, scenario("drop the writer", WITHOUT_WRITER, 2, 1, 0));
+}
+
+fn overlapped(title: &'static str, terms: u8, writes: u8, crashes: u8, tears: u8) -> Scenario {
+    Scenario { overlaps: true, tears, ..scenario(title, FIXED, terms, writes, crashes) }
+}
+
+/// The tail of node 1 has a torn version of the first record.
+const TORN: &[Happening] = &[Write(0), ReadTorn(0), Store(1), Flush(0)];
+
+/// The first record is acknowledged, and only the writer and the tail of node 1 have it.
+const IN_A_TAIL: &[Happening] =
+    &[Write(0), ReadEarly(0), Store(1), Answer(1), Flush(0), Deliver(0)];
+
+#[test]
+#[ignore = "long, optimized"]
+fn the_overlapped_flush() {
+    holds(overlapped("overlap", 2, 1, 0, 0));
+    holds(after(&[TORN], overlapped("overlap, a torn record", 2, 1, 0, 1)));
+    // The writer's own report is enough, although tails are ahead of its disk.
+    let power_cut = [Write(0), ReadEarly(0), Store(1), Store(2), Answer(1), Crash(0), Restart(0)];
+    holds(after(&[&power_cut], overlapped("overlap, a power cut", 2, 1, 1, 0)));
+    holds(after(&[IN_A_TAIL], overlapped("overlap, a crash", 2, 1, 1, 0)));
+    let changing = Scenario { rules: SHRINK, ..overlapped("overlap, shrink", 2, 1, 0, 0) };
+    holds(after(&[IN_A_TAIL], changing));
+}
+
+#[test]
+#[ignore = "long, optimized"]
+fn early_wal_counts_only_once_it_is_compared() {
+    needed(Flaw::ReleasedUnflushed, overlapped("overlap", 2, 1, 1, 0));
+    needed(Flaw::WrongTailOnlyUncounted, after(&[TORN], overlapped("torn", 2, 1, 0, 1)));
+    needed(Flaw::SeamUnchecked, after(&[TORN], overlapped("torn", 2, 1, 0, 1)));
+}
+
+#[test]
+#[ignore = "long, optimized"]
+fn a_tail_is_part_of_the_wal_in_elections() {
+    for flaw in [Flaw::TailUnreported, Flaw::TailUnreplayed] {
+        needed(flaw, after(&[IN_A_TAIL], overlapped("in a tail", 2, 1, 0, 0)));
+    }
+    needed(Flaw::TailOverwritten, after(&[IN_A_TAIL], overlapped("in a tail", 2, 2, 0, 0)));
+    needed(Flaw::TailAfterPromise, overlapped("overlap", 2, 1, 0, 0));
+}
+
+/// The next writer fails before its standbys have its WAL.
+#[test]
+#[ignore = "long, optimized"]
+fn a_tail_outlives_the_next_term_up_to_its_fork() {
+    let before = [IN_A_TAIL, &election(&[0], 0), &[Learn(0), Step(0), Step(0)]];
+    needed(Flaw::TailDroppedAtFollow, after(&before, overlapped("followed", 3, 1, 0, 0)));
+    // Node 1 has three records in its tail. Node 2 wins with the first, and commits another.
+    let first = [Write(0), ReadEarly(0), Store(1), Store(2)];
+    let more = [Write(0), ReadEarly(0), Store(1), Write(0), ReadEarly(0), Store(1)];
+    let next = [Learn(2), Step(2), Step(2), Learn(1), Step(1), Step(1)];
+    let follow = [Learn(0), Step(0), Write(2), Flush(2), Deliver(2)];
+    let commit = [Replicate(0), Replicate(0), Replicate(0), Feedback(0)];
+    let cut = [Crash(0), Restart(0)];
+    let before = [&first[..], &more, &cut, &election(&[0, 2], 2), &next, &follow, &commit];
+    needed(Flaw::TailBeyondFork, after(&before, overlapped("beyond the fork", 3, 4, 1, 0)));
 }

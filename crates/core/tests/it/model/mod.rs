@@ -18,6 +18,7 @@
 
 mod checks;
 mod step;
+mod tails;
 mod told;
 mod world;
 
@@ -82,7 +83,28 @@ pub(crate) enum Flaw {
     WriterOutside,
     /// R7: copies count without regard to the zones of the rule.
     ZonesUncounted,
+    /// R25: a commit is released before the writer has flushed it.
+    ReleasedUnflushed,
+    /// R26: a standby with a wrong tail no longer counts, but the others release the commit.
+    WrongTailOnlyUncounted,
+    /// R27: a report leaves out the tail.
+    TailUnreported,
+    /// R27: the winner is promoted without its tail.
+    TailUnreplayed,
+    /// R27: a standby forgets its tail when it follows the next writer.
+    TailDroppedAtFollow,
+    /// R27: a new run overwrites WAL that only the tail has.
+    TailOverwritten,
+    /// R27: a tail counts beyond the fork of a later timeline.
+    TailBeyondFork,
+    /// R3: a node stores early WAL after its promise.
+    TailAfterPromise,
+    /// R28: positions alone decide whether a standby's WAL is the writer's.
+    SeamUnchecked,
 }
+
+/// A property of scenarios with the overlapped flush.
+const STANDBYS_ALIKE: &str = "a standby's WAL has the same bytes as its writer's";
 
 /// Commit rules: the numbers of the nodes, and the policy.
 pub(crate) type Rules = &'static [(&'static [usize], Policy)];
@@ -105,6 +127,10 @@ pub(crate) struct Scenario {
     pub(crate) forgets: u8,
     /// Number of records that the first writer has written, and no standby has.
     pub(crate) unsent: u8,
+    /// Whether writers send early WAL. Their records then need a flush, or a crash loses them.
+    pub(crate) overlaps: bool,
+    /// Number of records that may be read before they are complete.
+    pub(crate) tears: u8,
     /// Steps before the exploration begins.
     pub(crate) before: Vec<Happening>,
 }
@@ -122,6 +148,15 @@ pub(crate) enum Happening {
     Write(usize),
     Replicate(usize),
     Feedback(usize),
+    Flush(usize),
+    /// The writer's node gets the flushed WAL from its WAL sender.
+    Deliver(usize),
+    ReadEarly(usize),
+    ReadTorn(usize),
+    /// A standby stores an early record.
+    Store(usize),
+    /// The writer learns of that.
+    Answer(usize),
     Learn(usize),
     Step(usize),
     Crash(usize),
@@ -147,6 +182,9 @@ impl Model for Protocol {
     fn actions(&self, world: &World, actions: &mut Vec<Happening>) {
         for i in 0..self.scenario.nodes {
             self.node_actions(world, i, actions);
+            if world.overlaps {
+                tails::actions(world, i, actions);
+            }
         }
         let record = &world.record.value.authority;
         if world.term() < self.scenario.terms {
@@ -177,20 +215,26 @@ impl Model for Protocol {
             Happening::Write(i) => {
                 let node = &mut world.nodes[i];
                 node.wal.push((node.own.as_ref()?.term, world.next_id));
+                node.unflushed += u8::from(world.overlaps);
                 world.next_id += 1;
                 settle(&mut world, self.flaw, i);
             }
             Happening::Replicate(i) => replicate(&mut world, i)?,
-            Happening::Feedback(i) => {
-                let (writer, term, at) = world.nodes[i].feedback.take()?;
-                let writer = writer as usize;
-                if world.nodes[writer].reigns_in(term)
-                    && let Some(Some(link)) =
-                        world.nodes[writer].own.as_mut().map(|o| o.links[i].as_mut())
-                {
-                    *link = at.max(*link);
-                    settle(&mut world, self.flaw, writer);
-                }
+            Happening::Feedback(i) => feed_back(&mut world, self.flaw, i)?,
+            Happening::Flush(i) => {
+                let node = &mut world.nodes[i];
+                node.unflushed = node.unflushed.checked_sub(1)?;
+            }
+            Happening::Deliver(i) => {
+                tails::deliver(&mut world.nodes[i])?;
+                settle(&mut world, self.flaw, i);
+            }
+            Happening::ReadEarly(i) => tails::read(&mut world, self.flaw, i, false)?,
+            Happening::ReadTorn(i) => tails::read(&mut world, self.flaw, i, true)?,
+            Happening::Store(i) => tails::store(&mut world, self.flaw, i)?,
+            Happening::Answer(i) => {
+                let writer = tails::answer(&mut world, i)?;
+                settle(&mut world, self.flaw, writer);
             }
             Happening::Learn(i) => {
                 let record = world.record.clone();
@@ -240,6 +284,7 @@ impl Model for Protocol {
             always(Invariant::AcknowledgedKept, |_, w| w.survives(&w.acked)),
             always(Invariant::ShownKept, |_, w| w.survives(&w.shown)),
             always(Invariant::OneWriterPerTerm, |_, w| w.one_writer_per_term()),
+            Property::always(STANDBYS_ALIKE, |_, w| tails::standbys_are_alike(w)),
             Property::sometimes("a later term acknowledges", |_, w: &World| {
                 w.acked.iter().any(|a| a.1 > 1)
             }),
@@ -278,6 +323,12 @@ impl Scripted for Protocol {
                 let writer = world.nodes[i].feedback.map(|(writer, ..)| name(writer as usize));
                 format!("# {} learns the position of {}", writer.unwrap_or_default(), name(i))
             }
+            Happening::Flush(i) => format!("# {} flushes its next record", name(i)),
+            Happening::Deliver(i) => format!("# {} compares its flushed records", name(i)),
+            Happening::ReadEarly(i) => format!("# {} sends its next record early", name(i)),
+            Happening::ReadTorn(i) => format!("# {} sends its next record torn", name(i)),
+            Happening::Store(i) => format!("# {} stores a record in its tail", name(i)),
+            Happening::Answer(i) => format!("# the writer learns of the tail of {}", name(i)),
             Happening::Learn(i) => format!("# {} reads the record of term {term}", name(i)),
             Happening::Step(i) => {
                 let why = step(&mut world.clone(), self.flaw, i);
@@ -302,7 +353,10 @@ impl Protocol {
     pub(crate) fn new(scenario: Scenario, flaw: Flaw) -> Self {
         let (cohort, policy) = &scenario.rules[0];
         let first = rule(first_generation(&scenario), cohort, policy.clone());
-        let genesis = founded(scenario.nodes, &first);
+        let mut genesis = founded(scenario.nodes, &first);
+        if scenario.overlaps {
+            genesis.overlap(scenario.tears);
+        }
         Self { scenario, flaw, genesis }
     }
 
@@ -409,7 +463,10 @@ impl Protocol {
         node.process = Process::Down;
         node.feed = None;
         node.own = None;
+        node.wal = node.flushed().to_vec();
+        node.unflushed = 0;
         node.diverged = 0;
+        node.differs = 0;
         node.reported = 0;
         node.surrendered = 0;
         // After its restart, it reads the record from an old snapshot first.
@@ -441,6 +498,7 @@ impl Protocol {
             marked: Some(generation),
             open: false,
             links: vec![None; self.scenario.nodes],
+            early: None,
         });
         open(world, i);
     }
@@ -502,9 +560,24 @@ fn replicate(world: &mut World, i: usize) -> Option<()> {
     if !writer.reigns_in(term) || !writer.wal.starts_with(mine) {
         return None;
     }
-    let next = *writer.wal.get(mine.len())?;
+    let next = *writer.flushed().get(mine.len())?;
     let node = &mut world.nodes[i];
     node.wal.push(next);
     node.feedback = Some((from, term, node.wal.len() as u8));
+    Some(())
+}
+
+/// A standby's position arrives at its writer.
+fn feed_back(world: &mut World, flaw: Flaw, i: usize) -> Option<()> {
+    let (writer, term, at) = world.nodes[i].feedback.take()?;
+    let writer = writer as usize;
+    if world.nodes[writer].reigns_in(term)
+        && let Some(own) = world.nodes[writer].own.as_mut()
+        && let Some(link) = own.links[i].as_mut()
+    {
+        *link = at.max(*link);
+        own.early.iter_mut().for_each(|early| early.flushed(i, at));
+        settle(world, flaw, writer);
+    }
     Some(())
 }

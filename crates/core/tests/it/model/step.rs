@@ -10,6 +10,7 @@ use quorate_core::status::{Surrender, SurrenderReason};
 use quorate_core::{Because, Change, Lsn, Policy, Rule, State, Term, TimelineId};
 
 use super::Flaw;
+use super::tails::{self, Early};
 use super::world::{MARKER, Own, Process, World, index, name, shared_rule};
 
 /// Whether an action is only local. A step continues after such actions, because other nodes do not
@@ -129,6 +130,7 @@ fn feed(world: &World, i: usize) -> Feed {
             Feed::Open { from: name(from as usize), term: Term(u64::from(term)) }
         }
         _ if node.diverged > 0 => Feed::Diverged { term: Term(u64::from(node.diverged)) },
+        _ if node.differs > 0 => Feed::Differs { term: Term(u64::from(node.differs)) },
         _ => Feed::Closed,
     }
 }
@@ -141,10 +143,18 @@ fn perform(world: &mut World, flaw: Flaw, i: usize, action: &Action) {
         Action::Fence => node.own = None,
         Action::CloseFeed if flaw == Flaw::NoCut => {}
         Action::CloseFeed => node.feed = None,
-        Action::StartServer => node.process = Process::Standby,
+        Action::StartServer => {
+            node.process = Process::Standby;
+            // Recovery flushes the WAL that it replays.
+            node.unflushed = 0;
+        }
         Action::StopServer | Action::ShutServer => node.process = Process::Down,
         Action::Freeze { term } => freeze(world, flaw, i, small(term)),
-        Action::Promote { term, timeline } => promote(world, i, small(term), timeline.0),
+        Action::Promote { term, timeline } => {
+            tails::replay(node, flaw);
+            promote(world, i, small(term), timeline.0);
+        }
+        Action::Clone { from, .. } => clone(world, i, index(*from)),
         Action::Follow { from, term } => follow(world, flaw, i, index(*from), small(term)),
         Action::Rewind { from, .. } => {
             let from = index(*from);
@@ -169,7 +179,6 @@ fn perform(world: &mut World, flaw: Flaw, i: usize, action: &Action) {
         Action::Bootstrap
         | Action::Install { .. }
         | Action::ExchangeVersion { .. }
-        | Action::Clone { .. }
         | Action::Drain { .. } => {
             unreachable!("the model has no such action: {action:?}")
         }
@@ -180,7 +189,7 @@ fn freeze(world: &mut World, flaw: Flaw, i: usize, term: u8) {
     world.nodes[i].reported = term;
     let early = flaw == Flaw::ReportBeforeCut && world.reports.contains_key(&name(i));
     if world.term() == term && !early {
-        world.reports.insert(name(i), world.nodes[i].report(term));
+        world.reports.insert(name(i), tails::report(&world.nodes[i], flaw, term));
     }
 }
 
@@ -206,6 +215,11 @@ fn follow(world: &mut World, flaw: Flaw, i: usize, writer: usize, term: u8) {
         node.diverged = term;
         return;
     }
+    if world.overlaps && !from.wal.starts_with(&node.wal) && flaw != Flaw::SeamUnchecked {
+        node.diverged = 0;
+        node.differs = term;
+        return;
+    }
     node.feed = Some((writer as u8, term));
     node.diverged = 0;
     // The receiver copies the writer's history before it gets WAL of its timeline.
@@ -217,6 +231,17 @@ fn follow(world: &mut World, flaw: Flaw, i: usize, writer: usize, term: u8) {
     if let Some(link @ None) = link {
         *link = Some(0);
     }
+    tails::link(world, flaw, i, writer);
+}
+
+fn clone(world: &mut World, i: usize, writer: usize) {
+    let from = world.nodes[writer].clone();
+    let node = &mut world.nodes[i];
+    node.wal = from.flushed().to_vec();
+    node.line = from.line;
+    node.forks = from.forks;
+    node.tail = None;
+    node.differs = 0;
 }
 
 fn rewind(world: &mut World, i: usize, writer: usize) {
@@ -232,7 +257,8 @@ fn rewind(world: &mut World, i: usize, writer: usize) {
 fn begin_reign(world: &mut World, i: usize, term: u8, rule: &Rule) {
     let links = vec![None; world.nodes.len()];
     let rule = shared_rule(rule);
-    let own = Own { term, rule, mark: None, marked: None, open: false, links };
+    let early = world.overlaps.then(|| Early::new(&world.nodes[i], world.nodes.len()));
+    let own = Own { term, rule, mark: None, marked: None, open: false, links, early };
     world.nodes[i].own = Some(own);
 }
 
@@ -272,11 +298,12 @@ pub(crate) fn open(world: &mut World, i: usize) {
 pub(crate) fn settle(world: &mut World, flaw: Flaw, i: usize) {
     let node = &mut world.nodes[i];
     let Some(own) = node.own.as_mut() else { return };
+    let in_tail = |standby| own.early.as_ref().map_or(0, |early| early.holds(standby));
     let mut reached: BTreeMap<_, _> = own
         .links
         .iter()
         .enumerate()
-        .filter_map(|(f, at)| Some((name(f), Lsn(u64::from((*at)?)))))
+        .filter_map(|(f, at)| Some((name(f), Lsn(u64::from((*at)?.max(in_tail(f)))))))
         .collect();
     reached.insert(name(i), Lsn(node.wal.len() as u64));
     let mut rule = own.rule.value.clone();
@@ -293,6 +320,7 @@ pub(crate) fn settle(world: &mut World, flaw: Flaw, i: usize) {
         rule = wrong.into();
     }
     let safe = rule.safe_position(name(i), &reached).unwrap_or_default().0;
+    let safe = own.early.as_ref().map_or(safe, |early| safe.min(early.limit(flaw)));
     if let Some((generation, at)) = own.mark
         && own.rule.value.generation == generation
         && safe >= u64::from(at)

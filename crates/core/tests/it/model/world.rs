@@ -6,11 +6,15 @@ use std::sync::{Arc, LazyLock};
 
 use quorate_core::authority::Phase;
 use quorate_core::document::Document;
+use quorate_core::overlap::RunId;
 use quorate_core::report::on_history;
 use quorate_core::state::{CertificateAuthority, Node as Member, NodeKind};
 use quorate_core::{
     Answer, Because, Change, Command, Lsn, NodeId, Policy, Report, Rule, State, Term, TimelineId,
 };
+
+use super::Flaw;
+use super::tails::{self, Early, Tail};
 
 /// Node 0 is `n1`, as in every scenario.
 static NAMES: LazyLock<Vec<NodeId>> =
@@ -94,6 +98,7 @@ pub(crate) struct Own {
     pub(crate) open: bool,
     /// Flushed positions that accepted standbys reported.
     pub(crate) links: Vec<Option<u8>>,
+    pub(crate) early: Option<Early>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -120,9 +125,20 @@ pub(crate) struct Node {
     /// Feedback in transit: the writer, its term and the position. It survives the link.
     pub(crate) feedback: Option<(u8, u8, u8)>,
     pub(crate) own: Option<Own>,
+    /// The number of its last records that a crash loses.
+    pub(crate) unflushed: u8,
+    pub(crate) tail: Option<Tail>,
+    /// An answer to early WAL in transit: the writer, its term, the run and its end.
+    pub(crate) answer: Option<(u8, u8, RunId, u8)>,
+    /// The term whose writer has other records at the same positions.
+    pub(crate) differs: u8,
 }
 
 impl Node {
+    pub(crate) fn flushed(&self) -> &[Record] {
+        &self.wal[..self.wal.len() - self.unflushed as usize]
+    }
+
     /// The node's report after a freeze.
     pub(crate) fn report(&self, term: u8) -> Report {
         Report {
@@ -164,9 +180,24 @@ pub(crate) struct World {
     pub(crate) next_id: u8,
     pub(crate) crashes: u8,
     pub(crate) forgets: u8,
+    pub(crate) overlaps: bool,
+    /// Number of records that may still be torn.
+    pub(crate) tears: u8,
 }
 
 impl World {
+    /// Switches the overlapped flush on in a new cluster.
+    pub(crate) fn overlap(&mut self, tears: u8) {
+        self.overlaps = true;
+        self.tears = tears;
+        let mut early = Early::new(&self.nodes[0], self.nodes.len());
+        for standby in 1..self.nodes.len() {
+            early.flushed(standby, self.nodes[standby].wal.len() as u8);
+        }
+        self.nodes[0].own.as_mut().unwrap().early = Some(early);
+        (1..self.nodes.len()).for_each(|standby| tails::link(self, Flaw::None, standby, 0));
+    }
+
     pub(crate) fn term(&self) -> u8 {
         self.record.value.authority.term.0 as u8
     }
@@ -257,6 +288,8 @@ pub(crate) fn founded(count: usize, first: &Rule) -> World {
         next_id: 1,
         crashes: 0,
         forgets: 0,
+        overlaps: false,
+        tears: 0,
     };
     let generation = first.generation;
     world.nodes[0].feed = None;
@@ -268,6 +301,7 @@ pub(crate) fn founded(count: usize, first: &Rule) -> World {
         marked: Some(generation),
         open: true,
         links: (0..count).map(|i| (i != 0).then_some(2)).collect(),
+        early: None,
     });
     world
 }
@@ -288,5 +322,9 @@ fn follower(record: &Shared<State>) -> Node {
         diverged: 0,
         feedback: None,
         own: None,
+        unflushed: 0,
+        tail: None,
+        answer: None,
+        differs: 0,
     }
 }

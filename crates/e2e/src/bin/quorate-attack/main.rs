@@ -40,6 +40,9 @@ struct Options {
     /// Run PostgreSQL with `fsync = off`, to see that the attack notices lost rows.
     #[arg(long)]
     without_fsync: bool,
+    /// A setting of each cluster, such as `overlap_flush=true`. May be repeated.
+    #[arg(long, value_name = "SETTING=VALUE", value_parser = setting)]
+    set: Vec<(String, String)>,
     /// Check this history again, without an attack.
     #[arg(long, value_name = "FILE", exclusive = true)]
     judge: Option<PathBuf>,
@@ -75,6 +78,11 @@ fn main() -> Result<ExitCode> {
     Ok(code(verdict.is_good()))
 }
 
+fn setting(text: &str) -> Result<(String, String)> {
+    let (name, value) = text.split_once('=').context("use SETTING=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
+}
+
 fn code(good: bool) -> ExitCode {
     if good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
@@ -101,6 +109,7 @@ fn attack(options: &Options) -> Result<Attack> {
             Clusters::Both => vec![Shape::Three, Shape::Witness],
         },
         without_fsync: options.without_fsync,
+        settings: options.set.clone(),
         keep: options.keep.join(seed.to_string()),
     })
 }

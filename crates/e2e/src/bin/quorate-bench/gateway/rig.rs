@@ -108,14 +108,20 @@ pub(crate) struct Rig {
 impl Rig {
     /// Starts all parts, and fills the database.
     pub(crate) fn start(options: &Options) -> Result<Self> {
+        Self::start_with(options, &[])
+    }
+
+    /// The same, with these variables in each node's environment.
+    pub(crate) fn start_with(options: &Options, env: &[(&str, String)]) -> Result<Self> {
         let base = base(options)?;
         let mut builder =
             Cluster::of(1 + options.replicas).without_cables().reads_on_replicas().below(&base);
         builder = builder.binary(options.build.binary()?);
-        if let Some(bin) = &options.build.bin_dir {
-            for number in 1..=1 + options.replicas {
-                builder = builder.postgres_bin(&format!("n{number}"), bin);
+        for node in (1..=1 + options.replicas).map(|number| format!("n{number}")) {
+            if let Some(bin) = &options.build.bin_dir {
+                builder = builder.postgres_bin(&node, bin);
             }
+            builder = env.iter().fold(builder, |it, (key, value)| it.env(&node, key, value));
         }
         let mut cluster = builder.start()?;
         let document = document(options.pool, &options.set)?;
@@ -177,6 +183,11 @@ impl Rig {
     /// The data directories of all nodes.
     pub(crate) fn data_dirs(&self) -> Vec<PathBuf> {
         self.cluster.data_nodes_up().map(|node| node.data_dir()).collect()
+    }
+
+    /// The processes of all nodes.
+    pub(crate) fn node_pids(&self) -> Vec<Pid> {
+        self.cluster.data_nodes_up().filter_map(|node| node.pid()).collect()
     }
 
     /// The gateway's counters for the benchmark's role.

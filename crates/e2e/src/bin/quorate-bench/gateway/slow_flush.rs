@@ -1,6 +1,7 @@
 //! PostgreSQL's programs, with a chosen time added to each flush.
 //!
 //! Quorate gives PostgreSQL a clean environment, so a script in place of `postgres` loads the library.
+//! The nodes load it too, because they flush their tails.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{FileExt, PermissionsExt};
@@ -50,6 +51,11 @@ impl SlowFlush {
         self.dir.path().join("bin")
     }
 
+    /// The variable that makes another program's flushes as slow.
+    pub(crate) fn preload(&self) -> (&'static str, String) {
+        ("LD_PRELOAD", self.dir.path().join(LIBRARY).display().to_string())
+    }
+
     /// Changes the delay of all running servers.
     pub(crate) fn set(&self, delay: Duration) -> Result<()> {
         let micros = u32::try_from(delay.as_micros())?;
@@ -59,9 +65,13 @@ impl SlowFlush {
     /// Fails unless the server of this data directory has loaded the library.
     pub(crate) fn check_reaches(data: &Path) -> Result<()> {
         let lock = fs::read_to_string(data.join("postmaster.pid"))?;
-        let pid = lock.lines().next().unwrap_or_default();
+        Self::check_loaded(lock.lines().next().unwrap_or_default().parse()?)
+    }
+
+    /// Fails unless this process has loaded the library.
+    pub(crate) fn check_loaded(pid: i32) -> Result<()> {
         let maps = fs::read_to_string(format!("/proc/{pid}/maps"))?;
-        ensure!(maps.contains(LIBRARY), "the server in {} flushes at full speed", data.display());
+        ensure!(maps.contains(LIBRARY), "the process {pid} flushes at full speed");
         Ok(())
     }
 }

@@ -7,6 +7,8 @@
 //! writer    client ── the writer's node ───── PostgreSQL ══ one of two nodes
 //! another   client ── another node ══ the writer's node ── the same
 //! ```
+//!
+//! Cases that write take both ways through the nodes twice: without and with `overlap_flush`.
 
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
@@ -62,9 +64,24 @@ enum Way {
     Stack,
     Writer,
     Another,
+    WriterOverlapped,
+    AnotherOverlapped,
 }
 
-const WAYS: [Way; 4] = [Way::Alone, Way::Stack, Way::Writer, Way::Another];
+const WAYS: [Way; 6] = [
+    Way::Alone,
+    Way::Stack,
+    Way::Writer,
+    Way::Another,
+    Way::WriterOverlapped,
+    Way::AnotherOverlapped,
+];
+
+impl Way {
+    fn overlaps(self) -> bool {
+        matches!(self, Way::WriterOverlapped | Way::AnotherOverlapped)
+    }
+}
 
 /// One run.
 #[derive(Debug, Clone, Copy)]
@@ -106,7 +123,9 @@ pub(crate) fn run(Options { common, flush_ms }: &Options) -> Result<()> {
         "stack /s",
         "writer's gateway",
         "another's",
-        "context switches: stack, writer's, another's",
+        "overlapped: writer's",
+        "another's",
+        "context switches: stack, writer's, overlapped",
     ];
     println!("{}", markdown(&head, &rows));
     Ok(())
@@ -114,7 +133,7 @@ pub(crate) fn run(Options { common, flush_ms }: &Options) -> Result<()> {
 
 impl Contenders {
     fn start(options: &super::Options, programs: &SlowFlush) -> Result<Self> {
-        let rig = Rig::start(options)?;
+        let rig = Rig::start_with(options, &[programs.preload()])?;
         let script = rig.dir().join(INSERT_FILE);
         std::fs::write(&script, INSERT)?;
         std::fs::set_permissions(script, std::fs::Permissions::from_mode(0o644))?;
@@ -122,6 +141,9 @@ impl Contenders {
         let stack = Stack::start(&rig, options, &programs.bin_dir())?;
         for data in rig.data_dirs().into_iter().chain(stack.data_dirs()).chain([alone.data_dir()]) {
             SlowFlush::check_reaches(&data)?;
+        }
+        for pid in rig.node_pids() {
+            SlowFlush::check_loaded(pid.as_raw_pid())?;
         }
         Ok(Self { alone, stack, rig })
     }
@@ -132,7 +154,7 @@ impl Contenders {
         options: &super::Options,
         case: &Case,
         (programs, added_ms): (&SlowFlush, u64),
-    ) -> Result<[Vec<Sample>; 4]> {
+    ) -> Result<[Vec<Sample>; 6]> {
         let mut samples = WAYS.map(|_| Vec::new());
         let added = Duration::from_millis(added_ms);
         for round in 0..options.reps {
@@ -145,7 +167,9 @@ impl Contenders {
             if round % 2 == 1 {
                 order.reverse();
             }
-            for way in order {
+            for way in order.into_iter().filter(|way| case.writes || !way.overlaps()) {
+                let overlap = format!("overlap_flush={}", way.overlaps());
+                self.rig.select(&self.rig.route_with(options, "", overlap)?)?;
                 let sample = self.once(way, case, options.seconds());
                 let sample = sample.with_context(|| format!("{}, {way:?}", case.name))?;
                 eprintln!("{}, +{added_ms} ms, {way:?}: {:.0} /s", case.name, sample.tps);
@@ -168,8 +192,8 @@ impl Contenders {
         let (via, address) = match way {
             Way::Alone => (Via::Direct, self.alone.address()),
             Way::Stack => (Via::PgBouncer, self.stack.address()),
-            Way::Writer => (Via::Quorate, self.rig.gateway()),
-            Way::Another => (Via::Quorate, self.rig.other_gateway()?),
+            Way::Writer | Way::WriterOverlapped => (Via::Quorate, self.rig.gateway()),
+            Way::Another | Way::AnotherOverlapped => (Via::Quorate, self.rig.other_gateway()?),
         };
         let route = Route::to(&format!("{way:?}"), via, address);
         pgbench::run(&self.rig, &route, case, WARM_UP)?;
@@ -182,14 +206,18 @@ impl Contenders {
 }
 
 /// Each ratio is the median of the rounds' ratios, because the host's speed changes between rounds.
-fn row(case: &Case, added_ms: u64, samples: &[Vec<Sample>; 4]) -> Vec<String> {
+fn row(case: &Case, added_ms: u64, samples: &[Vec<Sample>; 6]) -> Vec<String> {
     let of = |way: Way| samples[way as usize].iter();
-    let rate = |way| format!("{:.0}", middle(of(way).map(|it| it.tps).collect()));
+    let figure = |values: Vec<f64>, digits: usize| match values.is_empty() {
+        true => "–".to_owned(),
+        false => format!("{:.digits$}", middle(values)),
+    };
+    let rate = |way| figure(of(way).map(|it| it.tps).collect(), 0);
     let ratio = |way| {
         let ratios = of(way).zip(of(Way::Stack)).map(|(ours, stack)| ours.tps / stack.tps);
-        format!("{:.2}", middle(ratios.collect()))
+        figure(ratios.collect(), 2)
     };
-    let switches = |way| format!("{:.0}", middle(of(way).map(|it| it.switches).collect()));
+    let switches = |way| figure(of(way).map(|it| it.switches).collect(), 0);
     vec![
         case.name.to_owned(),
         format!("{added_ms} ms"),
@@ -197,7 +225,9 @@ fn row(case: &Case, added_ms: u64, samples: &[Vec<Sample>; 4]) -> Vec<String> {
         rate(Way::Stack),
         ratio(Way::Writer),
         ratio(Way::Another),
-        [Way::Stack, Way::Writer, Way::Another].map(switches).join(", "),
+        ratio(Way::WriterOverlapped),
+        ratio(Way::AnotherOverlapped),
+        [Way::Stack, Way::Writer, Way::WriterOverlapped].map(switches).join(", "),
     ]
 }
 

@@ -1,0 +1,306 @@
+//! The overlapped flush: commits that only tails hold, and torn early WAL.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use quorate_e2e::binary::Binary;
+use quorate_e2e::process::signal_all;
+use quorate_e2e::wire::{Session, framed, text};
+use quorate_e2e::{Builder, Cluster, Scenario, check, limits, local};
+use rustix::process::{Pid, Signal};
+
+use crate::common::{flows, patient, settle};
+use crate::upgrade::install;
+
+const ON: &str = "overlap_flush = true";
+const LINKED: &str = "a standby stores commits while this writer flushes them";
+const DIFFERS: &str = "early WAL differs from the flushed WAL";
+const REPLAYED: &str = "replayed the WAL that only the tail had";
+const ROWS: usize = 30;
+/// Five bytes that CRC-32C cannot tell from zeros. The switch `tear` sends zeros in their place.
+const UNNOTICED: &str = "f176ec0501";
+
+/// Three nodes with tails, and a table.
+struct Overlapped {
+    cluster: Cluster,
+    writer: String,
+    session: Session,
+}
+
+impl Overlapped {
+    fn start(builder: Builder) -> Result<Self> {
+        let cluster = builder.start()?;
+        cluster.wait_healthy()?;
+        let writer = cluster.wait_writer()?;
+        cluster.apply(&writer, ON)?;
+        let node = cluster.node(&writer)?;
+        cluster.wait_until(limits::RECOVER, "both standbys have tails", || {
+            (node.log().matches(LINKED).count() >= 2).then_some(())
+        })?;
+        let mut session = Session::open(node.gateway(), cluster.login())?;
+        // In a new segment, because the end of one waits for the walreceivers.
+        local::query(&node.socket_dir(), "SELECT pg_switch_wal()")?;
+        session
+            .simple("CREATE TABLE t (id int, bytes bytea); GRANT SELECT ON t TO PUBLIC")?
+            .ok()?;
+        let mut this = Self { cluster, writer, session };
+        for _ in 0..3 {
+            this.insert(0, "")?;
+            check::copies_equal(&this.cluster)?;
+        }
+        Ok(this)
+    }
+
+    fn insert(&mut self, id: usize, hex: &str) -> Result<()> {
+        self.session.simple(&insert(id, hex))?.ok().map(drop)
+    }
+
+    /// Freezes these standbys' walreceivers. Their tails go on.
+    fn stop_walreceivers(&self, standbys: &[String]) -> Result<Vec<Pid>> {
+        let pids = standbys.iter().map(|node| self.cluster.walreceiver(node));
+        let pids = pids.collect::<Result<Vec<_>>>()?;
+        signal_all(&pids, Signal::STOP);
+        Ok(pids)
+    }
+
+    /// Commits rows that no standby's PostgreSQL has. Returns the frozen walreceivers.
+    fn commit_into_tails(&mut self) -> Result<Vec<Pid>> {
+        let pids = self.stop_walreceivers(&self.cluster.others(&self.writer))?;
+        (1..=ROWS).try_for_each(|id| self.insert(id, ""))?;
+        Ok(pids)
+    }
+
+    /// Destroys the writer. The walreceivers end without reading what waits in their sockets.
+    fn lose_writer(&mut self, walreceivers: &[Pid]) -> Result<String> {
+        self.cluster.host_gone(&self.writer)?;
+        signal_all(walreceivers, Signal::TERM);
+        signal_all(walreceivers, Signal::CONT);
+        self.cluster.wait_other_writer(&self.writer)
+    }
+
+    fn ask(&self, node: &str, sql: &str) -> Result<String> {
+        local::one(&self.cluster.node(node)?.socket_dir(), sql)
+    }
+
+    fn rows_on(&self, node: &str) -> Result<usize> {
+        Ok(self.ask(node, "SELECT count(*) FROM t WHERE id > 0")?.parse()?)
+    }
+
+    fn wait_logged(&self, node: &str, words: &str) -> Result<()> {
+        let node = self.cluster.node(node)?;
+        self.cluster.wait_until(limits::REJOIN, words, || node.log().contains(words).then_some(()))
+    }
+}
+
+fn insert(id: usize, hex: &str) -> String {
+    format!("INSERT INTO t VALUES ({id}, decode('{hex}', 'hex'))")
+}
+
+/// Three nodes with these switches. `None` without a build that has switches.
+fn sabotaged(switches: &str) -> Result<Option<Builder>> {
+    let Some(binary) = Binary::find_sabotaged()? else {
+        eprintln!("not run: QUORATE_SABOTAGE_BIN names no build with the feature `sabotage`");
+        return Ok(None);
+    };
+    let with = |builder: Builder, node| builder.env(node, "QUORATE_SABOTAGE", switches);
+    Ok(Some(["n1", "n2", "n3"].into_iter().fold(Cluster::of(3).binary(binary), with)))
+}
+
+#[test]
+fn commits_that_only_tails_hold_survive_the_writer() -> Result<()> {
+    let _scenario =
+        Scenario::new("the walreceivers hang, commits go on, and the writer is destroyed");
+    let mut it = Overlapped::start(Cluster::of(3))?;
+    let walreceivers = it.commit_into_tails()?;
+    let new = it.lose_writer(&walreceivers)?;
+    ensure!(it.rows_on(&new)? == ROWS, "{} rows of {ROWS}", it.rows_on(&new)?);
+    ensure!(it.cluster.node(&new)?.log().contains(REPLAYED), "the walreceiver had the rows");
+    it.cluster.restart(&it.writer)?;
+    check::copies_equal(&it.cluster)?;
+    let copied = it.cluster.nodes().iter().find(|node| node.log().contains("has other bytes"));
+    ensure!(copied.is_none(), "equal WAL was taken for different");
+    it.cluster.check_logs()
+}
+
+#[test]
+#[ignore = "long"]
+fn without_their_tails_standbys_lose_commits() -> Result<()> {
+    let Some(builder) = sabotaged("tail")? else { return Ok(()) };
+    let mut it = Overlapped::start(builder)?;
+    let walreceivers = it.commit_into_tails()?;
+    let new = it.lose_writer(&walreceivers)?;
+    ensure!(it.rows_on(&new)? < ROWS, "the test does not depend on tails");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn tails_survive_a_loss_of_power_and_a_recovery_by_hand() -> Result<()> {
+    let scenario = Scenario::new("all hosts lose their power with commits in the tails");
+    let mut it = Overlapped::start(Cluster::of(3))?;
+    it.commit_into_tails()?;
+    // Both tails, and not only the quicker one, have all rows by now.
+    std::thread::sleep(Duration::from_millis(500));
+    it.cluster.power_loss()?;
+    let [alone, single] = &it.cluster.others(&it.writer)[..] else { anyhow::bail!("two standbys") };
+    for node in [alone, single] {
+        it.cluster.command(node, &["recover", "--force-new-epoch", "--yes"])?;
+    }
+    scenario.step(format!("{alone} leaves Quorate without another start"));
+    it.cluster.command(alone, &["standalone", "--yes"])?;
+    let rows = it.cluster.by_itself(alone, "SELECT count(*) FROM t WHERE id > 0")?;
+    ensure!(rows == ROWS.to_string(), "{rows} rows of {ROWS} without Quorate");
+    scenario.step(format!("{single} starts as a cluster of its own"));
+    it.cluster.restart(single)?;
+    it.cluster.wait_writer_within(limits::START)?;
+    ensure!(it.rows_on(single)? == ROWS, "{} rows of {ROWS}", it.rows_on(single)?);
+    ensure!(it.cluster.node(single)?.log().contains(REPLAYED), "the walreceiver had the rows");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_torn_record_holds_its_commit_until_no_tail_can_bring_it_back() -> Result<()> {
+    let scenario = Scenario::new("standbys get a record with wrong bytes and the right checksum");
+    let Some(builder) = sabotaged("tear")? else { return Ok(()) };
+    let mut it = Overlapped::start(builder)?;
+    it.insert(1, UNNOTICED)?;
+    it.wait_logged(&it.writer, DIFFERS)?;
+    it.insert(0, "")?;
+    check::copies_equal(&it.cluster)?;
+    it.insert(0, "")?;
+    scenario.step("one standby's PostgreSQL does not get the right bytes");
+    let term = it.cluster.term();
+    let walreceivers = it.stop_walreceivers(&it.cluster.others(&it.writer)[..1])?;
+    let _ = it.insert(2, UNNOTICED);
+    it.wait_logged(&it.writer, "may hold a torn WAL record")?;
+    signal_all(&walreceivers, Signal::CONT);
+    let new = it.cluster.wait_writer_after(term)?;
+    let first = it.ask(&new, "SELECT encode(bytes, 'hex') FROM t WHERE id = 1")?;
+    ensure!(first == UNNOTICED, "the acknowledged row is {first}");
+    check::copies_equal(&it.cluster)
+}
+
+/// The writer is lost while only its own WAL has the right bytes of an unacknowledged commit.
+/// Returns whether all copies are equal after its return.
+fn copies_agree_after_a_torn_tail(builder: Builder) -> Result<bool> {
+    let mut it = Overlapped::start(builder)?;
+    let walreceivers = it.stop_walreceivers(&it.cluster.others(&it.writer))?;
+    it.session.send_bytes(&framed(b'Q', &text(&insert(1, UNNOTICED))))?;
+    it.wait_logged(&it.writer, DIFFERS)?;
+    let new = it.lose_writer(&walreceivers)?;
+    let torn = it.ask(&new, "SELECT encode(bytes, 'hex') FROM t WHERE id = 1")?;
+    ensure!(torn == "0000000000", "the new writer has {torn}");
+    it.cluster.restart(&it.writer)?;
+    it.cluster.wait_healthy()?;
+    let is_copied = it.cluster.node(&it.writer)?.log().contains("has other bytes");
+    Ok(check::copies_equal(&it.cluster).is_ok() && is_copied)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_node_with_other_bytes_than_the_new_writer_is_copied_again() -> Result<()> {
+    let (Some(whole), Some(unchecked)) = (sabotaged("tear")?, sabotaged("tear,seam")?) else {
+        return Ok(());
+    };
+    ensure!(copies_agree_after_a_torn_tail(whole)?, "the former writer kept its own row");
+    ensure!(!copies_agree_after_a_torn_tail(unchecked)?, "the test needs no comparison");
+    Ok(())
+}
+
+/// PostgreSQL tears these records by itself. Whether it does so within the time is up to the host.
+#[test]
+#[ignore = "long, alone"]
+fn records_that_postgresql_tears_never_reach_a_standby() -> Result<()> {
+    const LOAD: Duration = Duration::from_secs(20);
+    const CLIENTS: usize = 16;
+    let scenario =
+        Scenario::new("clients write records whose checksums also fit their torn versions");
+    let it = Overlapped::start(Cluster::of(3).without_cables())?;
+    let (gateway, login) = (it.cluster.node(&it.writer)?.gateway(), it.cluster.login());
+    let payload = format!("decode(repeat('{UNNOTICED}' || repeat('00', 27), 16), 'hex')");
+    let tearable =
+        format!("SELECT pg_logical_emit_message(false, 'p', {payload}) FROM generate_series(1, 3)");
+    let (begun, term) = (Instant::now(), it.cluster.term());
+    let load = |sql: &str| -> Result<()> {
+        let mut session = Session::open(gateway, login)?;
+        while begun.elapsed() < LOAD {
+            session.simple(sql)?.ok()?;
+        }
+        Ok(())
+    };
+    let commit = insert(1, UNNOTICED);
+    std::thread::scope(|scope| {
+        let mixed = [&tearable, &commit].into_iter().cycle().take(CLIENTS);
+        let loads: Vec<_> = mixed.map(|sql| scope.spawn(|| load(sql))).collect();
+        loads
+            .into_iter()
+            .try_for_each(|load| load.join().map_err(|_| anyhow::anyhow!("a client failed"))?)
+    })?;
+    let differences = it.cluster.node(&it.writer)?.log().matches(DIFFERS).count();
+    scenario.step(format!("{differences} torn records had the right checksum"));
+    check::copies_equal(&it.cluster)?;
+    ensure!(it.cluster.term() == term, "the writer resigned");
+    same_wal(&it)
+}
+
+/// Compares the segments that the writer and a standby both still have, before the present one.
+fn same_wal(it: &Overlapped) -> Result<()> {
+    let present = it.ask(&it.writer, "SELECT pg_walfile_name(pg_switch_wal())")?;
+    let wal = |node: &str| Ok::<_, anyhow::Error>(it.cluster.node(node)?.data_dir().join("pg_wal"));
+    let mut compared = 0;
+    for entry in std::fs::read_dir(wal(&it.writer)?)? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        if name.len() != present.len() || name >= present || name[..8] != present[..8] {
+            continue;
+        }
+        for standby in it.cluster.others(&it.writer) {
+            let read =
+                |node: &str| Ok::<_, anyhow::Error>(std::fs::read(wal(node)?.join(&name)).ok());
+            if let (Some(ours), Some(theirs)) = (read(&it.writer)?, read(&standby)?) {
+                ensure!(ours == theirs, "{standby} has another segment {name}");
+                compared += 1;
+            }
+        }
+    }
+    ensure!(compared > 0, "no segment was compared");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn the_overlap_is_switched_on_and_off_under_load() -> Result<()> {
+    let scenario = Scenario::new("the setting changes, and each time the writer dies right after");
+    let mut cluster = Cluster::of(3).start()?;
+    let workload = cluster.workload(patient(), &[]);
+    for documents in [&[ON][..], &["", ON, ""], &[ON]] {
+        cluster.wait_healthy()?;
+        let writer = cluster.wait_writer()?;
+        for document in documents {
+            cluster.apply(&writer, document)?;
+            flows(&cluster, &workload)?;
+        }
+        cluster.host_gone(&writer)?;
+        cluster.wait_other_writer(&writer)?;
+        cluster.restart(&writer)?;
+    }
+    ensure!(cluster.nodes().iter().any(|node| node.log().contains(LINKED)), "no tail was used");
+    settle(&scenario, &cluster, workload)
+}
+
+#[test]
+#[ignore = "long, release 0.3.0"]
+fn a_released_node_keeps_the_overlap_off() -> Result<()> {
+    let scenario = Scenario::new("the setting is refused until the last node is upgraded");
+    let Some(old) = Binary::find_released()? else {
+        scenario.step("SKIPPED: QUORATE_RELEASED_BIN does not name the released program");
+        return Ok(());
+    };
+    let mut cluster = Cluster::of(3).binary(old).start()?;
+    for node in ["n1", "n2"] {
+        install(&mut cluster, node, Binary::find()?)?;
+    }
+    cluster.refuses("n1", &["config", "set", "overlap_flush", "true"], &["overlap_flush", "n3"])?;
+    install(&mut cluster, "n3", Binary::find()?)?;
+    cluster.command_until_done("n1", &["config", "set", "overlap_flush", "true"]).map(drop)
+}

@@ -1,0 +1,196 @@
+//! A standby's tail: the file with WAL that arrived before the writer had flushed it (R27).
+//!
+//! It lies in `pg_wal`, so it is on the disk of the WAL, and a new copy of the data has none.
+//! PostgreSQL ignores it.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use quorate_core::limits::{TAIL_BYTES, WAL_PAGE_BYTES};
+use quorate_core::overlap::TailSpan;
+use quorate_core::{Lsn, Report, Term, TimelineId};
+use quorate_wal::tail::{self, Frame};
+use rustix::fs::OFlags;
+
+use crate::files::{make, open, remove, sync_dir};
+use crate::{Error, ServerOptions, controldata, timelines};
+
+/// The file's name.
+pub(crate) const NAME: &str = "quorate-tail";
+
+fn path(options: &ServerOptions) -> PathBuf {
+    options.data_dir.join("pg_wal").join(NAME)
+}
+
+fn open_to_write(path: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).custom_flags(OFlags::NOFOLLOW.bits().cast_signed()).open(path)
+}
+
+/// Stores the frames of one connection.
+#[derive(Debug)]
+pub struct TailWriter {
+    file: File,
+    /// The present run, and the end of its WAL.
+    run: Option<(u64, Lsn)>,
+    offset: u64,
+}
+
+impl TailWriter {
+    /// Opens the tail, and keeps its content. A new one is filled with zeros, so that later flushes
+    /// change no metadata.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub fn open(options: &ServerOptions) -> Result<Self, Error> {
+        let path = path(options);
+        if !path.try_exists().map_err(Error::io("open", &path))? {
+            // The kernel caches long writes in large pieces, each of which a flush would write whole.
+            let page = [0; WAL_PAGE_BYTES as usize];
+            let mut pages = (0..TAIL_BYTES).step_by(page.len());
+            let fill = |file: &mut File| pages.try_for_each(|at| file.write_all_at(&page, at));
+            make(&path, options.run_as.as_ref(), fill)?;
+        }
+        sync_dir(&options.data_dir.join("pg_wal"))?;
+        let file = open_to_write(&path).map_err(Error::io("open", &path))?;
+        Ok(Self { file, run: None, offset: 0 })
+    }
+
+    /// Writes and flushes the whole frames at the beginning of `bytes`. Returns their size, and the
+    /// run with its end.
+    ///
+    /// # Errors
+    /// Those of the disk, and for frames that do not continue their run.
+    pub fn store(&mut self, bytes: &[u8]) -> io::Result<(usize, Option<(u64, Lsn)>)> {
+        let (mut used, mut unwritten) = (0, 0);
+        while let Some(frame) = Frame::parse(&bytes[used..]).map_err(io::Error::other)? {
+            match self.run {
+                Some((run, end)) if run == frame.run && end != frame.start => {
+                    return Err(io::Error::other("early WAL has a gap"));
+                }
+                Some((run, _)) if run == frame.run => {}
+                // The writer begins a run only when PostgreSQL has all of the former one.
+                Some(_) | None => (self.offset, unwritten) = (0, used),
+            }
+            self.run = Some((frame.run, frame.end()));
+            used += frame.size();
+        }
+        let new = &bytes[unwritten..used];
+        if new.is_empty() {
+            return Ok((0, None));
+        }
+        if self.offset + new.len() as u64 > TAIL_BYTES {
+            return Err(io::Error::other("early WAL does not fit into the tail"));
+        }
+        self.file.write_all_at(new, self.offset)?;
+        self.file.sync_data()?;
+        self.offset += new.len() as u64;
+        Ok((used, self.run))
+    }
+}
+
+/// The part of a tail that continues a server's WAL.
+#[derive(Debug)]
+pub struct Tail {
+    span: TailSpan,
+    wal: Vec<u8>,
+}
+
+impl Tail {
+    /// Whether the server may have a tail.
+    pub fn exists(options: &ServerOptions) -> bool {
+        path(options).try_exists().unwrap_or(true)
+    }
+
+    /// Reads the tail of a server whose WAL ends at `own`. `None`: it adds nothing.
+    ///
+    /// # Errors
+    /// [`Error::Io`], [`Error::Unreadable`] for a damaged history file.
+    pub fn read(options: &ServerOptions, own: &Report) -> Result<Option<Self>, Error> {
+        let (path, mut content) = (path(options), Vec::new());
+        let file = match open(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            opened => opened.map_err(Error::io("open", &path))?,
+        };
+        // A process that was killed may have left frames that only the kernel has.
+        file.sync_data().map_err(Error::io("sync", &path))?;
+        file.take(TAIL_BYTES).read_to_end(&mut content).map_err(Error::io("read", &path))?;
+        let Some((span, wal)) = tail::read(&content) else { return Ok(None) };
+        let newest = timelines::newest(&options.data_dir)?;
+        let end = span.extends(own, newest, &timelines::forks(&options.data_dir, newest)?);
+        Ok(end.map(|end| Self { span: TailSpan { end, ..span }, wal }))
+    }
+
+    /// Where its WAL ends.
+    pub fn end(&self) -> Lsn {
+        self.span.end
+    }
+
+    /// Writes its WAL after `from` into the server's segment, and flushes it. No walreceiver may be
+    /// connected.
+    ///
+    /// # Errors
+    /// [`Error::Io`], [`Error::Unreadable`] if the WAL before the tail is missing.
+    pub fn place(
+        &self,
+        options: &ServerOptions,
+        from: Lsn,
+        segment_bytes: u64,
+    ) -> Result<(), Error> {
+        let TailSpan { timeline, start, end } = self.span;
+        let unreadable = || Error::Unreadable {
+            what: "the WAL that the tail continues",
+            value: format!("it ends at {from}, and the tail has {start} to {end}"),
+        };
+        let range = from.0.checked_sub(start.0).ok_or_else(unreadable)?..end.0 - start.0;
+        let wal = self.wal.get(range.start as usize..range.end as usize).ok_or_else(unreadable)?;
+        // The server reads a later timeline's file instead, if that forked in this segment.
+        let newest = timelines::newest(&options.data_dir)?;
+        let files = (timeline.0..=newest.0).map(TimelineId);
+        let files =
+            files.map(|it| timelines::segment_path(&options.data_dir, it, start, segment_bytes));
+        let first_page = start.0 - start.0 % segment_bytes;
+        let files: Vec<_> = files.filter(|path| timelines::has_content(path, first_page)).collect();
+        if files.is_empty() {
+            return Err(unreadable());
+        }
+        for path in files {
+            let write = |file: File| {
+                file.write_all_at(wal, from.0 % segment_bytes)?;
+                file.sync_data()
+            };
+            open_to_write(&path).and_then(write).map_err(Error::io("write", &path))?;
+        }
+        Ok(())
+    }
+}
+
+/// The end of a stopped server's WAL, and the tail that continues it.
+///
+/// # Errors
+/// Those of [`Tail::read`] and [`crate::log_end`].
+pub async fn stopped_tail(options: &ServerOptions) -> Result<Option<(Lsn, Tail)>, Error> {
+    if !Tail::exists(options) {
+        return Ok(None);
+    }
+    let control = controldata::read(options).await?;
+    let Some((timeline, lsn)) = controldata::log_end(options, &control).await? else {
+        let value = "pg_waldump cannot find its end".to_owned();
+        return Err(Error::Unreadable { what: "the WAL that the tail may continue", value });
+    };
+    let forks = timelines::forks(&options.data_dir, timeline)?;
+    let own = Report { term: Term::default(), timeline, lsn, forks };
+    Ok(Tail::read(options, &own)?.map(|tail| (lsn, tail)))
+}
+
+/// Moves the tail of a stopped server into its WAL, so that its next start replays it.
+///
+/// # Errors
+/// Those of [`stopped_tail`] and [`Tail::place`].
+pub async fn absorb_tail(options: &ServerOptions) -> Result<(), Error> {
+    if let Some((from, tail)) = stopped_tail(options).await? {
+        tail.place(options, from, controldata::read(options).await?.segment_bytes)?;
+    }
+    remove(&path(options)).map(drop)
+}

@@ -1,9 +1,14 @@
-//! Keeps PostgreSQL's log file from filling the disk.
+//! Keeps PostgreSQL's log file from filling the disk, and repeats it in Quorate's own log.
+
+mod echo;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Result;
 use quorate_agent::Node;
+
+use self::echo::Echo;
 
 /// Size in megabytes at which the log file is rotated, unless `postgres.log_max_mb` is set.
 const LOG_MAX_MB: u32 = 256;
@@ -11,6 +16,11 @@ const LOG_MAX_MB: u32 = 256;
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// Pause after a failure, most likely a full disk.
 const RETRY: Duration = Duration::from_secs(300);
+
+/// Repeats the file's new lines while the result lives, if the environment asks for that.
+pub(crate) fn echo(node: &Node) -> Result<Option<Echo>> {
+    node.parts.database.as_ref().map_or(Ok(None), |it| Echo::start(&it.options.log_file))
+}
 
 /// Runs until the process ends, unless the limit is zero.
 pub(crate) async fn rotate(node: Arc<Node>, max_mb: Option<u32>) {

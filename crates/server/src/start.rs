@@ -72,6 +72,7 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     superseded::check(&config)?;
     crate::take_over::complete(&config).await?;
     let (node, orders) = build_node(&config).await?;
+    let _echo = crate::postgres_log::echo(&node)?;
     let mut deaths = Deaths::fence(&node);
     let forming = admission.as_ref().map(|a| a.forming.watch(&node));
     let world = Cluster::follow(&node, forming);

@@ -2,10 +2,12 @@
 #
 #   mkdir -m 700 secrets
 #   openssl rand -hex 32 > secrets/cluster; openssl rand -hex 16 > secrets/password
+#   chmod 644 secrets/* document.toml
 #   docker compose up -d
 #   PGPASSWORD=$(cat secrets/password) psql "host=localhost,localhost,localhost port=6432,6442,6452 user=postgres"
 #
-# The containers' user must be able to read the two files, so their directory protects them.
+# The containers' user must be able to read those files, so only their directory protects the
+# secrets. For backups, set `archive.to` to /archive, which all nodes share.
 name: quorate
 
 x-node: &node
@@ -38,23 +40,24 @@ services:
   n1:
     <<: *node
     hostname: n1
-    volumes: [n1:/var/lib/quorate]
+    volumes: [n1:/var/lib/quorate, archive:/archive]
     ports: ["127.0.0.1:6432:6432", "127.0.0.1:6434:6434"]
   n2:
     <<: *node
     hostname: n2
-    volumes: [n2:/var/lib/quorate]
+    volumes: [n2:/var/lib/quorate, archive:/archive]
     ports: ["127.0.0.1:6442:6432", "127.0.0.1:6444:6434"]
   n3:
     <<: *node
     hostname: n3
-    volumes: [n3:/var/lib/quorate]
+    volumes: [n3:/var/lib/quorate, archive:/archive]
     ports: ["127.0.0.1:6452:6432", "127.0.0.1:6454:6434"]
 
 volumes:
   n1:
   n2:
   n3:
+  archive:
 
 secrets:
   cluster:

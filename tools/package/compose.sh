@@ -22,6 +22,7 @@ is_ready() { "${compose[@]}" exec -T "$1" bash -c "$health"; }
 
 mkdir -m 700 secrets
 openssl rand -hex 32 > secrets/cluster; openssl rand -hex 16 > secrets/password
+chmod 644 secrets/* document.toml
 health=$(sed -n 's/^ *- \(exec 3.*\)/\1/p' compose.yaml)
 "${compose[@]}" up -d
 within 120 sql 'CREATE TABLE kept AS SELECT 1 AS step'

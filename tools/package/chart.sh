@@ -1,59 +1,102 @@
 #!/usr/bin/env bash
-# Installs the chart on a real API server, which enforces the `restricted` standard for pods.
-# No kubelet runs, so no pod starts. Needs root, and etcd, kube-apiserver, kube-controller-manager,
-# kubectl and helm on PATH.
+# Installs the chart on a real API server, and checks what its values render. No kubelet runs, so no
+# pod starts: that is for pods.sh. Needs root, and etcd, kube-apiserver, kube-controller-manager,
+# kubectl and helm on PATH. FORMER names an earlier release's chart, which this one must upgrade.
 set -euo pipefail
 if [ "${1:-}" != inside ]; then
     exec unshare --net --pid --fork --kill-child --mount-proc "$0" inside
 fi
+source "$(dirname "$0")/kubernetes.sh"
 chart=$(realpath "$(dirname "$0")/../../packaging/chart")
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 cd "$work"
-fail() { echo "FAILED: $*" >&2; exit 1; }
-within() {
-    for _ in $(seq "$1"); do "${@:2}" >/dev/null 2>&1 && return; sleep 1; done
-    fail "${*:2}"
+given=(--set image=quorate:0.4.0 --set secret=db)
+
+# expect OBJECT PATH VALUE
+expect() {
+    local found
+    found=$(kubectl get "$1" -o "jsonpath={$2}")
+    [ "$found" = "$3" ] || fail "$1 has $2 = $found, not $3"
 }
 
-ip link set lo up
-openssl genrsa -out accounts.key 2048 2>/dev/null
-token=$(openssl rand -hex 16)
-echo "$token,admin,1,system:masters" > tokens
-etcd --data-dir etcd > etcd.log 2>&1 &
-kube-apiserver --etcd-servers http://127.0.0.1:2379 --cert-dir certs --token-auth-file tokens \
-    --bind-address 127.0.0.1 --advertise-address 192.0.2.1 --service-cluster-ip-range 10.96.0.0/24 \
-    --service-account-key-file accounts.key --service-account-signing-key-file accounts.key \
-    --service-account-issuer test > api.log 2>&1 &
-export KUBECONFIG=$work/config
-{
-    kubectl config set-cluster test --server https://127.0.0.1:6443 --insecure-skip-tls-verify
-    kubectl config set-credentials admin --token "$token"
-    kubectl config set-context test --cluster test --user admin --namespace shop
-    kubectl config use-context test
-} >/dev/null
-within 120 kubectl get --raw /readyz
-kube-controller-manager --kubeconfig "$KUBECONFIG" --leader-elect=false --secure-port 0 \
-    --controllers statefulset,serviceaccount,disruption > controllers.log 2>&1 &
+# expect_document TOML CONDITION: the first document parses, and meets a condition in Python.
+expect_document() {
+    printf '%s\n' "$1" > given.toml
+    helm upgrade db "$chart" --reuse-values --set-file document=given.toml >/dev/null
+    kubectl get configmap db-document -o 'jsonpath={.data.document\.toml}' |
+        python3 -c "import sys, tomllib; it = tomllib.load(sys.stdin.buffer); assert $2, it" ||
+        fail "the document for: $1"
+}
 
-kubectl create namespace shop
-kubectl label namespace shop pod-security.kubernetes.io/enforce=restricted
-within 60 kubectl get serviceaccount default
+start_control_plane statefulset,serviceaccount,disruption,job
 kubectl create secret generic db --from-literal cluster="$(openssl rand -hex 32)" --from-literal password=test
-given=(--set image=quorate:0.4.0 --set secret=db)
 helm lint --strict "$chart" "${given[@]}"
-helm install db "$chart" "${given[@]}" --set-string document=$'[postgresql]\nwork_mem = "8MB"'
+helm install db "$chart" "${given[@]}"
 within 60 kubectl get pod db-0 db-1 db-2
-kubectl get configmap db-document -o 'jsonpath={.data.document\.toml}' | grep -qx 'work_mem = "8MB"' ||
-    fail "the document lacks the setting"
-helm upgrade db "$chart" "${given[@]}" --set replicas=5 --set shareHosts=true \
-    --set 'env[0].name=QUORATE_ZONE,env[0].value=a' --set resources.limits.memory=1Gi >/dev/null
+within 60 kubectl wait --for create pod -l app.kubernetes.io/name=quorate-update
+expect pod/db-0 '.spec.containers[0].resources.limits.memory' 2Gi
+
+names='"db.shop" in it["gateway"]["certificate_names"]'
+expect_document $'[postgresql]\nwork_mem = "8MB"' "it['strict_reads'] and it['postgresql'] and $names"
+expect_document 'strict_reads = false' "not it['strict_reads']"
+expect_document $'[gateway] # mine\nhold_ms = 9000' "it['gateway']['hold_ms'] and $names"
+expect_document $'[[gateway.access]]\nmethod = "reject"' "it['gateway']['access'] and $names"
+expect_document $'[gateway]\ncertificate_names = ["a"]' "it['gateway']['certificate_names'] == ['a']"
+
+cat > all.yaml <<END
+replicas: 5
+shareHosts: true
+spreadZones: true
+resources: {limits: {memory: 1Gi}}
+env: [{name: QUORATE_ZONE, value: a}]
+envFrom: [{secretRef: {name: db}}]
+tlsSecret: certificate
+source: {archive: /archive, archiveKey: age, args: [--to, "730"]}
+service: {readOnlyPort: 5433, annotations: {a: b}}
+volumes: [{name: more, emptyDir: {}}]
+volumeMounts: [{name: more, mountPath: /archive}]
+sidecars:
+  - {name: side, image: side, securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}}
+serviceAccountName: default
+podLabels: {team: shop}
+platformAssignsUser: true
+END
+helm upgrade db "$chart" "${given[@]}" -f all.yaml >/dev/null
 within 60 kubectl get pod db-4
-peers=$(kubectl get pod db-4 -o 'jsonpath={.spec.containers[0].env[?(@.name=="QUORATE_PEERS")].value}')
-[ "$peers" = "$(seq -s , -f 'db-%g.db-peers.shop.svc.cluster.local' 0 4)" ] || fail "peers: $peers"
-for wrong in replicas=2 image= secret=; do
-    if helm template db "$chart" "${given[@]}" --set "$wrong" >/dev/null 2>&1; then fail "$wrong passes"; fi
+variable() { echo ".spec.containers[0].env[?(@.name==\"$1\")].value"; }
+expect pod/db-4 "$(variable QUORATE_PEERS)" "$(seq -s , -f 'db-%g.db-peers.shop.svc.cluster.local' 0 4)"
+expect pod/db-4 "$(variable QUORATE_KEY_FILE)" /etc/quorate/secret/age
+expect pod/db-4 '.spec.containers[0].args' '["start","--to","730"]'
+expect pod/db-4 '.spec.containers[0].resources.requests.memory' 1Gi
+expect pod/db-4 '.spec.containers[*].name' 'quorate side'
+expect pod/db-4 .spec.securityContext.runAsUser ''
+expect pod/db-4 .metadata.labels.team shop
+expect service/db .metadata.annotations.a b
+# Only the update's Job may replace a pod, and it cannot run here.
+expect pod/db-2 .metadata.labels.team ''
+
+for wrong in replicas=2 image= secret= replicaCount=3 persistence.size=1Gi storage.storageClass=a \
+    'maintenance={db0}' source.archive=a,source.follow=b node.name=a; do
+    if helm template db "$chart" "${given[@]}" --set "$wrong" >/dev/null 2>&1; then
+        fail "$wrong passes"
+    fi
 done
 helm uninstall db
 [ "$(kubectl get persistentvolumeclaims -o name | wc -l)" = 5 ] || fail "claims have gone"
+
+if [ -n "${FORMER:-}" ]; then
+    for server_side in true false; do
+        helm install old "$FORMER" "${given[@]}" --server-side=$server_side >/dev/null
+        if ! refusal=$(helm upgrade old "$chart" --reuse-values 2>&1); then
+            [ $server_side = true ] || fail "$refusal"
+            remedy=$(grep -o 'kubectl -n shop patch .*' <<< "$refusal") || fail "$refusal"
+            eval "$remedy"
+            helm upgrade old "$chart" --reuse-values >/dev/null
+        fi
+        expect statefulset/old .spec.updateStrategy.type OnDelete
+        expect statefulset/old '.spec.template.spec.containers[0].resources' '{}'
+        helm uninstall old
+    done
+fi
 echo "passed: $(kubectl version | grep Server)"

@@ -15,3 +15,14 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 {{- join "," $peers }}
 {{- end }}
+
+{{- /* Not a node's labels, which the Services and the disruption budget select. */ -}}
+{{- define "quorate.updateLabels" -}}
+app.kubernetes.io/name: quorate-update
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- /* Changes whenever the pods must be replaced. */ -}}
+{{- define "quorate.revision" -}}
+{{ list (include "quorate.pod" .) .Values.podLabels .Values.podAnnotations (include "quorate.node" .) | toJson | sha256sum | trunc 10 }}
+{{- end }}

@@ -4,11 +4,17 @@ kind: Service
 metadata:
   name: {{ .Release.Name | quote }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
+  {{- with .Values.service.annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
   type: {{ .Values.service.type }}
   selector: {{- include "quorate.labels" . | nindent 4 }}
   ports:
     - {name: postgresql, port: {{ .Values.service.port }}, targetPort: gateway}
+    {{- with int .Values.service.readOnlyPort }}
+    - {name: read-only, port: {{ . }}, targetPort: read-only}
+    {{- end }}
 ---
 # For the nodes. They must find each other before they are ready, or a stopped cluster would never
 # regain its majority.

@@ -4,6 +4,24 @@
 {{- if or (lt (int .Values.replicas) 1) (eq (int .Values.replicas) 2) (gt (int .Values.replicas) 16) }}
 {{- fail "set replicas to 1, or to 3 to 16: two nodes have no majority while either restarts" }}
 {{- end }}
+{{- if and (.Values.source).archive (.Values.source).follow }}
+{{- fail "set source.archive or source.follow, not both" }}
+{{- end }}
+{{- if and (.Values.source).followToken (not (.Values.source).follow) }}
+{{- fail "source.followToken needs source.follow: set that too" }}
+{{- end }}
+{{- range .Values.maintenance }}
+{{- if not (regexMatch (printf "^%s-[0-9]+$" $.Release.Name) .) }}
+{{- fail (printf "maintenance lists %s, which is no pod of this release: use names like %s-0" . $.Release.Name) }}
+{{- end }}
+{{- end }}
+{{- /* A server-side apply cannot remove the default that Kubernetes gave to `rollingUpdate`. */}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- if and .spec.updateStrategy.rollingUpdate (contains `"operation":"Apply"` (toJson .metadata.managedFields)) }}
+{{- $patch := `{"spec":{"updateStrategy":{"type":"OnDelete","rollingUpdate":null}}}` }}
+{{- fail (printf "Helm cannot change this release's update strategy. Run this, which restarts no pod, and upgrade again: kubectl -n %s patch statefulset %s -p '%s'" $.Release.Namespace $.Release.Name $patch) }}
+{{- end }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -14,93 +32,21 @@ spec:
   replicas: {{ .Values.replicas }}
   # No pod becomes ready alone.
   podManagementPolicy: Parallel
-  # Lets a restarted standby count for commits again before the next pod stops.
-  minReadySeconds: 10
+  # A rolling update would stop a pod while another is down. See update.yaml.
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
   selector:
     matchLabels: {{- include "quorate.labels" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "quorate.labels" . | nindent 8 }}
-      annotations: {{- toYaml .Values.podAnnotations | nindent 8 }}
-    spec:
-      automountServiceAccountToken: false
-      # A Service named quorate would get variables that begin with QUORATE_.
-      enableServiceLinks: false
-      # A writer switches over before it stops.
-      terminationGracePeriodSeconds: 90
-      imagePullSecrets: {{- toYaml .Values.imagePullSecrets | nindent 8 }}
-      nodeSelector: {{- toYaml .Values.nodeSelector | nindent 8 }}
-      tolerations: {{- toYaml .Values.tolerations | nindent 8 }}
-      {{- if not .Values.shareHosts }}
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {{- include "quorate.labels" . | nindent 18 }}
-      {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 999
-        runAsGroup: 999
-        fsGroup: 999
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
-      containers:
-        - name: quorate
-          image: {{ required "set image: build it from packaging/container" .Values.image | quote }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          env:
-            - name: QUORATE_NAME
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - {name: QUORATE_ADVERTISE, value: "$(QUORATE_NAME).{{ include "quorate.domain" . }}"}
-            - {name: QUORATE_PEERS, value: {{ include "quorate.peers" . | quote }}}
-            - {name: QUORATE_SECRET_FILE, value: /etc/quorate/secret/cluster}
-            - {name: QUORATE_SUPERUSER_PASSWORD_FILE, value: /etc/quorate/secret/password}
-            - {name: QUORATE_DOCUMENT, value: /etc/quorate/first/document.toml}
-            {{- with .Values.env }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
-          ports:
-            - {name: gateway, containerPort: 6432}
-            - {name: link, containerPort: 6433}
-            - {name: web, containerPort: 6434}
-          startupProbe:
-            httpGet: {path: {{ .Values.startupPath | quote }}, port: web}
-            periodSeconds: 2
-            # A week: a restart would help neither a long copy nor the wait for a majority.
-            failureThreshold: 302400
-          readinessProbe:
-            httpGet: {path: /ready, port: web}
-            periodSeconds: 2
-            timeoutSeconds: 2
-            failureThreshold: 2
-          livenessProbe:
-            httpGet: {path: /live, port: web}
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 6
-          resources: {{- toYaml .Values.resources | nindent 12 }}
-          volumeMounts:
-            - {name: data, mountPath: /var/lib/quorate}
-            - {name: secret, mountPath: /etc/quorate/secret, readOnly: true}
-            - {name: first, mountPath: /etc/quorate/first, readOnly: true}
-            - {name: shared-memory, mountPath: /dev/shm}
-            - {name: temporary, mountPath: /tmp}
-      volumes:
-        - name: secret
-          secret:
-            secretName: {{ required "set secret: a Secret with the keys cluster and password" .Values.secret | quote }}
-            defaultMode: 0440
-        - name: first
-          configMap: {name: {{ .Release.Name }}-document}
-        - name: shared-memory
-          emptyDir: {medium: Memory, sizeLimit: {{ .Values.sharedMemory | quote }}}
-        - name: temporary
-          emptyDir: {}
+      labels:
+        {{- include "quorate.labels" . | nindent 8 }}
+        {{- with .Values.podLabels }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+      annotations:
+        {{- $own := dict "quorate/revision" (include "quorate.revision" .) "kubectl.kubernetes.io/default-container" "quorate" }}
+        {{- merge $own (.Values.podAnnotations | default dict) | toYaml | nindent 8 }}
+    spec: {{- include "quorate.pod" . | nindent 6 }}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -1,0 +1,53 @@
+{{- /*
+`helm upgrade --reuse-values` leaves out the defaults of values that the former chart lacked. So
+the templates write `(.Values.source).archive`, which is empty if `source` is missing.
+*/ -}}
+
+{{- /* The first cluster document, with the chart's settings where it lacks them. */ -}}
+{{- define "quorate.document" -}}
+{{- $document := .Values.document | default "" }}
+{{- if not (regexMatch `(?m)^\s*strict_reads\s*=` $document) -}}
+# Another pod may get a writer's address, and refuse connections while the writer still lives.
+strict_reads = true
+{{ end }}
+{{- $short := printf "%s.%s" .Release.Name .Release.Namespace }}
+{{- $names := list .Release.Name $short (printf "%s.svc" $short) (printf "%s.svc.%s" $short .Values.clusterDomain) }}
+{{- $setting := printf "certificate_names = %s" (toJson $names) }}
+{{- $table := `(?m)^[ \t]*\[[ \t]*gateway[ \t]*\].*$` }}
+{{- if regexMatch `(?m)^\s*(gateway|(gateway\.)?certificate_names)\s*=` $document }}
+{{- $document }}
+{{- else if regexMatch $table $document }}
+{{- regexReplaceAllLiteral $table $document (printf "[gateway]\n%s" $setting) }}
+{{- else }}
+{{- printf "gateway.%s\n%s" $setting $document }}
+{{- end }}
+{{- end }}
+
+{{- /* quorate.toml without the node's name and address. */ -}}
+{{- define "quorate.node" -}}
+{{- $node := deepCopy (.Values.node | default dict) }}
+{{- if .Values.tlsSecret }}
+{{- $node = merge $node (dict "tls" (dict "certificate" "/etc/quorate/tls/tls.crt" "key" "/etc/quorate/tls/tls.key")) }}
+{{- end }}
+{{- if int .Values.service.readOnlyPort }}
+{{- $node = merge $node (dict "listen" (dict "read_only" "0.0.0.0:6435")) }}
+{{- end }}
+{{- /* Helm reads each number of a values file as a float. */ -}}
+{{- regexReplaceAll `(?m)^(\s*\w+ = \d+)\.0$` (toToml $node) "${1}" }}
+{{- end }}
+
+{{- /*
+The resources of a node. The default is not in values.yaml, where Helm would merge it with yours.
+A release that runs without resources keeps that, because its PostgreSQL may need more.
+*/ -}}
+{{- define "quorate.resources" -}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- if .Values.resources }}
+{{- toYaml .Values.resources }}
+{{- else if and $running (not (first $running.spec.template.spec.containers).resources) -}}
+{}
+{{- else -}}
+requests: {cpu: 500m, memory: 2Gi}
+limits: {memory: 2Gi}
+{{- end }}
+{{- end }}

@@ -13,7 +13,7 @@ use quorate_agent::{Database, Node, Order, Parts};
 use quorate_consensus::{Consensus, Options};
 use quorate_core::node::Promise;
 use quorate_core::state::{Change, NodeKind, State};
-use quorate_core::{Answer, NodeId, Term};
+use quorate_core::{NodeId, Term};
 use quorate_gateway::{Gate, Gateway, Sessions, TlsSource};
 use quorate_link::{Authority, Heartbeats, Identity, Links, clock};
 use quorate_postgres::Mode;
@@ -419,7 +419,9 @@ async fn hand_over(node: &Arc<Node>) {
         return;
     }
     let plan = Change::PlanSwitchover { term: status.term, target: None };
-    if !matches!(node.propose(plan).await, Ok(Answer::Done)) {
+    // This node's own state must have the plan, or the wait below would take it for cancelled.
+    if let Err(reason) = node.commit(plan).await {
+        tracing::warn!(%reason, "cannot switch over: this node stops as the writer");
         return;
     }
     let mut state = node.parts.consensus.watch();

@@ -1,6 +1,7 @@
 //! Routine work on hosts: new addresses, a disk for WAL, changed permissions, a growing log file.
 
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use quorate_e2e::{Cluster, Scenario, limits, local};
@@ -51,6 +52,26 @@ fn one_command_brings_back_a_cluster_whose_addresses_all_changed() -> Result<()>
     cluster.command(&asked, &command).or_else(|e| cluster.explain(e))?;
     cluster.wait_healthy()?;
     write(&cluster, "INSERT INTO precious VALUES (43)")
+}
+
+#[test]
+#[ignore = "long, alone"]
+fn a_writer_that_is_stopped_switches_over_first() -> Result<()> {
+    let _scenario = Scenario::new("the writer gets SIGTERM while another node is the coordinator");
+    let mut cluster = Cluster::of(3).start()?;
+    cluster.wait_healthy()?;
+    let status = cluster.wait_until(limits::RECOVER, "a standby's node coordinates", || {
+        let status = cluster.command("n1", &["status"]).ok()?;
+        (status["leader"].is_string() && status["leader"] != status["writer"]).then_some(status)
+    })?;
+    let former = status["writer"].as_str().context("no writer")?;
+    // The answer to the writer's plan can then arrive before its own state has the plan.
+    cluster.slow(former, Duration::from_millis(20));
+    cluster.stop_quorate(former)?;
+    let writer = cluster.wait_other_writer(former)?;
+    let authority = &cluster.command(&writer, &["status"])?["authority"];
+    ensure!(authority["planned"] == true, "the writer changed by a failover: {authority}");
+    Ok(())
 }
 
 #[test]

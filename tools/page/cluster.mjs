@@ -26,7 +26,7 @@ export class Cluster {
     for (const [i, name] of this.names.entries()) {
       const words = ["--dir", this.home(name), "--name", name, "--advertise", "127.0.0.1", "--zone", "abc"[i],
         "--gateway", this.address(name, 0), "--link", this.address(name, 1), "--web", this.address(name, 2)];
-      if (i === 0) await this.quorate("init", ...words);
+      if (i === 0) await this.quorate("init", "--small", ...words);
       else await this.quorate("join", this.address("n1", 1), "--token", await this.quorate("token", "--dir", this.home("n1")), ...words);
       this.start(name);
       await this.until(name, (status) => i > 0 || serving(status));

@@ -8,6 +8,7 @@ mod follow;
 mod hosts;
 mod read_level;
 mod region;
+mod sizing;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,6 +65,7 @@ pub fn review(facts: &Facts<'_>) -> Vec<Item> {
     slots(facts, &mut items);
     region::add(facts, &mut items);
     hosts::add(facts, &mut items);
+    sizing::add(facts, &mut items);
     add_attested(facts, &mut items);
     follow::add(facts, &mut items);
     if facts.status.leader.is_none() {

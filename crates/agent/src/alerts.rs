@@ -179,6 +179,7 @@ impl Host {
         Vitals {
             wall: Some(wall_millis()),
             breaches,
+            host: node.parts.database.as_ref().and_then(|database| database.host),
             refused_copies: refused.collect(),
             failing_statements: failing.unwrap_or_default(),
             ..known

@@ -9,6 +9,7 @@ use std::time::Duration;
 use quorate_core::commit_visibility::Shows;
 use quorate_core::node::{Data, Server as ServerFact};
 use quorate_core::report::Report;
+use quorate_core::sizing::Host;
 use quorate_core::state::State;
 use quorate_core::status::{Archive, Replay, ServerStatus};
 use quorate_core::{Lsn, Moment, Term, TimelineId};
@@ -56,6 +57,8 @@ pub struct Database {
     pub admin: Admin,
     /// Its directories, programs and user.
     pub options: Arc<ServerOptions>,
+    /// The resources of its host when this process began. `None`: unknown.
+    pub host: Option<Host>,
     /// Latency of its disk.
     pub disk: DiskProbe,
     /// Connects the local walreceiver to the writer.
@@ -118,6 +121,7 @@ impl Database {
         Ok(Arc::new(Self {
             server: Server::new(Arc::clone(&options))?,
             admin: Admin::new(Arc::clone(&options)),
+            host: quorate_postgres::host::measure(Some(&options)),
             disk,
             feed: relay(options.relay_dir.clone())?,
             copy: relay(copy_dir(&options))?,

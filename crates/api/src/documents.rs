@@ -62,6 +62,7 @@ pub struct DocumentRequest {
     /// The current version. If there is a newer one, the request is refused.
     pub expect_version: u64,
     /// The new document. A setting that it leaves out gets its tier's value, or else its default.
+    /// Only the section `defaults` stays as it is if it is left out.
     // Not a `Document`, which cannot show that a setting was left out.
     #[schemars(with = "Document")]
     pub document: Value,

@@ -48,6 +48,7 @@ pub use retention::{Removal, retain};
 pub(crate) use spec::validate;
 pub use spec::{Archived, BackupSpec, DrillSchedule};
 pub use succession::{Ending, Outline, newest_of_all};
+pub(crate) use time::minutes;
 pub use time::{parse as parse_time, utc};
 pub use tip::{maybe_in_flight, missing_at_tip, settled};
 pub use wal::{Gap, Lineage, Wal};

@@ -30,7 +30,7 @@ use crate::tables::TablesChange;
 use crate::upgrade::Upgrade;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 16;
+pub const FORMAT: u32 = 17;
 
 /// The first format whose followers mirror their leader's records, and whose upgrades take slots,
 /// subscriptions, followers and regions along.
@@ -280,6 +280,11 @@ pub const FEATURES: &[Feature] = &[
         },
     },
     Feature {
+        format: 17,
+        name: "`defaults` in the cluster document",
+        is_used: |change| documents(change).iter().any(|d| !d.defaults.is_empty()),
+    },
+    Feature {
         format: 6,
         name: "the consistency level `fresh`",
         is_used: |change| documents(change).iter().any(|d| d.gateway.uses_fresh()),
@@ -486,6 +491,13 @@ mod tests {
             needed(&Change::SetDocument { expect_version: 1, document }, FEATURES).map(|f| f.format)
         };
         assert_eq!((format("max_wal_senders"), format("max_connections")), (Some(5), None));
+    }
+
+    #[test]
+    fn defaults_need_format_17() {
+        let document = toml::from_str("[defaults]\nsized = true").unwrap();
+        let change = Change::SetDocument { expect_version: 1, document };
+        assert_eq!(needed(&change, FEATURES).map(|feature| feature.format), Some(17));
     }
 
     #[test]

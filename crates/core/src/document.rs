@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::backup::{self, ArchiveSpec, BackupSpec};
 use crate::because::list;
 use crate::contract::{Contract, ContractSpec};
+use crate::defaults::Defaults;
 use crate::drill::Targets;
 use crate::gateway::{Gateway, SynchronousCommit};
 use crate::region::{self, RegionsSpec};
@@ -281,6 +282,10 @@ pub struct Document {
     /// Targets for recovery, by which drills are judged. Not written while all are defaults.
     #[serde(skip_serializing_if = "Targets::is_default")]
     pub targets: Targets,
+    /// Values for what the other sections leave out, which a new cluster gets. A new document
+    /// without this section keeps the present one.
+    #[serde(skip_serializing_if = "Defaults::is_empty")]
+    pub defaults: Defaults,
     /// PostgreSQL settings for every node, checked against `pg_settings`.
     pub postgresql: BTreeMap<String, String>,
     /// Settings of single nodes.
@@ -330,6 +335,7 @@ impl Default for Document {
             strict_reads: false,
             suspect_after_ms: 1000,
             targets: Targets::default(),
+            defaults: Defaults::default(),
             postgresql: BTreeMap::new(),
             nodes: BTreeMap::new(),
             attested: BTreeMap::new(),
@@ -449,6 +455,7 @@ impl Document {
             }
             spec.validate(&format!("nodes.{name}"), &mut problems);
         }
+        self.defaults.validate(&mut problems);
         problems.extend(self.gateway.validate());
         slots::validate(&self.slots, &mut problems);
         self.disk.validate(&mut problems);

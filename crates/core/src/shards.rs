@@ -128,6 +128,9 @@ pub fn preloads_citus(parameters: &BTreeMap<String, String>) -> bool {
     setting(parameters, PRELOAD).is_some_and(names_citus)
 }
 
+/// `max_worker_processes` for Citus's daemons, the rebalancer, and the subscriptions of moves.
+pub(crate) const WORKERS: u32 = 24;
+
 /// Adds the settings that Citus needs, if it is loaded and users have not chosen them.
 pub fn add_defaults(parameters: &mut BTreeMap<String, String>) {
     if !preloads_citus(parameters) {
@@ -136,11 +139,11 @@ pub fn add_defaults(parameters: &mut BTreeMap<String, String>) {
     let connections =
         setting(parameters, "max_connections").and_then(|it| it.trim().parse::<u32>().ok());
     let prepared = connections.unwrap_or(100).saturating_mul(2).to_string();
+    let workers = WORKERS.to_string();
     for (name, value) in [
         // Citus would choose this too, but Quorate must know it to start a standby.
         ("max_prepared_transactions", prepared.as_str()),
-        // For its daemons, the rebalancer, and the subscriptions of moves.
-        ("max_worker_processes", "24"),
+        ("max_worker_processes", workers.as_str()),
         ("max_logical_replication_workers", "12"),
         // Prepared transactions of a lost writer keep their rows locked until then.
         ("citus.recover_2pc_interval", "2s"),

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::NodeId;
 use crate::finding::Finding;
 use crate::invariant::Invariant;
+use crate::sizing::Host;
 use crate::state::WallMillis;
 
 /// Facts about a node's host, and broken invariants that the node has seen.
@@ -30,8 +31,11 @@ pub struct Vitals {
     /// The host's load average over five minutes, in per cent of those processors.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load_percent: Option<u32>,
-    /// Memory of the host, in bytes.
+    /// Memory of the host in bytes, within its container's limit.
     pub memory: Option<u64>,
+    /// On a data node: the resources by which it sizes PostgreSQL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<Host>,
     /// Number of receivers for alerts in its `quorate.toml`.
     pub receivers: Option<u32>,
     /// Whether its wall clock is synchronized, as its kernel reports. `None`: unknown.
@@ -55,6 +59,15 @@ pub struct Vitals {
     /// Problems that only this node can see, such as those of its subsystems.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<Finding>,
+}
+
+impl Vitals {
+    /// The node's resources. Older releases report only memory and processors.
+    pub fn size(&self) -> Option<Host> {
+        let older =
+            || Some(Host { memory: self.memory?, cores: self.processors?, ..Host::default() });
+        self.host.or_else(older)
+    }
 }
 
 /// What clients notice of a node's TLS files.

@@ -169,7 +169,8 @@ impl Binary {
     fn command(&self, subcommand: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(&self.path);
         command.arg(subcommand).env_remove("QUORATE_SABOTAGE").stdin(Stdio::null());
-        command.envs(self.env.clone());
+        // Many nodes share the host. Released programs ignore the variable.
+        command.env("QUORATE_SMALL", "true").envs(self.env.clone());
         command
     }
 }

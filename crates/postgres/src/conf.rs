@@ -43,6 +43,8 @@ pub struct Settings {
     /// Whether the server reports its position to a sender of WAL or changes only when that asks
     /// for it. Reload.
     pub is_silent: bool,
+    /// Parameters that fit this host only. `parameters` override them.
+    pub sized: Vec<(&'static str, String)>,
     /// Parameters that the users chose, by PostgreSQL's names.
     pub parameters: BTreeMap<String, String>,
 }
@@ -95,6 +97,7 @@ impl Default for Settings {
             wal_keep_megabytes: 512,
             max_slot_wal_keep_megabytes: None,
             is_silent: false,
+            sized: Vec::new(),
             parameters: BTreeMap::new(),
         }
     }
@@ -116,6 +119,9 @@ const WRITTEN: &str = "# Written by Quorate";
 pub(crate) const CITUS_HOST: &str = "citus.local_hostname";
 
 const WAL_SENDERS: &str = "max_wal_senders";
+
+/// Ends each line whose value fits this host only.
+const SIZED: &str = " # sized for this host";
 
 const INCLUDE: &str = "include 'quorate.conf'";
 
@@ -172,6 +178,17 @@ pub(crate) fn write_access(options: &ServerOptions) -> Result<(), Error> {
         replace(&options.data_dir.join(name), text.as_bytes(), owner)?;
     }
     Ok(())
+}
+
+/// Removes the sized settings from a copy of a node's data directory. The copy runs beside that
+/// node's server, or on a host that may be smaller.
+pub(crate) fn remove_sized(options: &ServerOptions) -> Result<(), Error> {
+    let path = options.data_dir.join(FILE);
+    // The backup of another server has no such file.
+    let Ok(text) = read(&path) else { return Ok(()) };
+    let text = String::from_utf8_lossy(&text);
+    let kept = text.split_inclusive('\n').filter(|line| !line.trim_end().ends_with(SIZED));
+    replace(&path, kept.collect::<String>().as_bytes(), options.run_as.as_ref()).map(drop)
 }
 
 /// Whether a data directory has a file that [`write`] makes.
@@ -320,6 +337,9 @@ fn render(options: &ServerOptions, settings: &Settings) -> Result<String, Error>
         line(&mut text, CITUS_HOST, &options.run_dir.to_string_lossy());
     }
     // A user's own value comes later in the file.
+    for (name, value) in &settings.sized {
+        let _ = writeln!(text, "{name} = '{value}'{SIZED}");
+    }
     line(&mut text, WAL_SENDERS, &settings.max_wal_senders.to_string());
     for (name, value) in &settings.parameters {
         check_parameter(name, value, &owned)?;

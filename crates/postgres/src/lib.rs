@@ -9,6 +9,7 @@
 //! ```
 
 pub mod group_sockets;
+pub mod host;
 pub mod limits;
 pub mod rehearsal;
 pub mod replacement;

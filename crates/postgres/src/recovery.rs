@@ -291,6 +291,7 @@ pub(crate) fn configure(
     setup: &Setup<'_>,
     more: &[(&str, String)],
 ) -> Result<(), Error> {
+    conf::remove_sized(options)?;
     let sockets = format!("\"{}\"", options.run_dir.to_string_lossy());
     let timeline = setup.timeline.map_or("latest".to_owned(), |t| t.to_string());
     let last_record = setup.last_record.to_string();

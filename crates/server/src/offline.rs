@@ -6,7 +6,9 @@ use anyhow::{Result, bail};
 use quorate_agent::node::wall_millis;
 use quorate_agent::promise::PromiseFile;
 use quorate_consensus::{Consensus, Dial, Dialling, Options};
+use quorate_core::defaults::Defaults;
 use quorate_core::document::Document;
+use quorate_core::gateway::Gateway;
 use quorate_core::state::{CertificateAuthority, Change, Command, State};
 use quorate_core::{Answer, Because, NodeId, Term};
 use quorate_link::Authority;
@@ -22,6 +24,16 @@ impl Dial for NoPeers {
     fn dial(&self, _peer: NodeId) -> Dialling {
         Box::pin(async { Err(std::io::Error::other("offline")) })
     }
+}
+
+/// The document of a cluster that begins on this host with an empty database. A small one has no
+/// `[defaults]`.
+pub fn new_document(is_small: bool) -> Document {
+    let defaults = match is_small {
+        true => Defaults::default(),
+        false => Defaults::of_new_cluster(quorate_postgres::host::measure(None)),
+    };
+    Document { defaults, gateway: Gateway::of_new_cluster(), ..Document::default() }
 }
 
 /// Writes the consensus store and the promise of a cluster whose only member is this node.

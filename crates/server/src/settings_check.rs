@@ -9,7 +9,7 @@ use quorate_core::document::Document;
 use quorate_core::human_readable::bytes;
 use quorate_core::state::{DocumentVersion, State};
 use quorate_core::upgrade::Upgrade;
-use quorate_postgres::{Error, Setting, Settings, Status, Trial};
+use quorate_postgres::{Error, Setting, Settings, Status, Trial, host};
 use quorate_upgrade::check::settings_of_spare;
 
 use crate::context::Api;
@@ -27,7 +27,9 @@ pub(crate) async fn check(
     let known = &now.postgresql;
     let changed: BTreeMap<&String, &String> =
         new.postgresql.iter().filter(|(name, value)| known.get(*name) != Some(value)).collect();
-    if changed.is_empty() {
+    let of_server = |it: &Document| (it.defaults.sized, Vec::from_iter(it.defaults.shared()));
+    let is_resized = of_server(now) != of_server(new);
+    if changed.is_empty() && !is_resized {
         return Ok(Vec::new());
     }
     let Some(database) = &api.node.parts.database else {
@@ -52,6 +54,9 @@ pub(crate) async fn check(
     };
     let catalog = if runs { database.admin.settings_catalog().await.ok() } else { None };
     let mut notes = Vec::new();
+    if is_resized {
+        notes.push("[defaults] takes effect at a restart: run `quorate restart --rolling`".into());
+    }
     for (name, value) in &changed {
         let refuse = |e: Error| refused(format!("in [postgresql]: {}", message(&e)));
         quorate_postgres::check_setting(&database.options, name, value).map_err(refuse)?;
@@ -169,25 +174,5 @@ fn message(error: &Error) -> String {
 
 /// Memory and swap of this host, in bytes: the most that PostgreSQL can use.
 fn host_memory() -> Option<u64> {
-    total(&std::fs::read_to_string("/proc/meminfo").ok()?)
-}
-
-fn total(meminfo: &str) -> Option<u64> {
-    let kilobytes = |name: &str| {
-        let line = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
-        line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()
-    };
-    Some((kilobytes("MemTotal:")? + kilobytes("SwapTotal:").unwrap_or_default()) * 1024)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn swap_is_memory_that_a_server_can_take() {
-        let meminfo = "MemTotal:       1000 kB\nMemFree: 3 kB\nSwapTotal:        24 kB\n";
-        assert_eq!(total(meminfo), Some(1024 * 1024));
-        assert_eq!(total("MemFree: 3 kB\n"), None);
-    }
+    Some(host::memory()? + host::swap())
 }

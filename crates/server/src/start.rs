@@ -123,7 +123,7 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     spawn("coordinator", quorate_agent::coordinator::run(Arc::clone(&node)));
     node.vitals.set_machine(
         std::thread::available_parallelism().map_or(1, |n| n.get() as u32),
-        memory(),
+        quorate_postgres::host::memory(),
         config.file.notify.len() as u32,
     );
     spawn(
@@ -355,14 +355,6 @@ async fn renew(node: Arc<Node>, config: Config) {
         }
         tokio::time::sleep(RENEWAL_LOOK).await;
     }
-}
-
-/// Memory of this host, in bytes.
-fn memory() -> Option<u64> {
-    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
-    let line = text.lines().find_map(|l| l.strip_prefix("MemTotal:"))?;
-    let kilobytes: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
-    Some(kilobytes * 1024)
 }
 
 fn renew_once(node: &Node, config: &Config) -> Result<()> {

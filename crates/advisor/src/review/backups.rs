@@ -24,7 +24,7 @@ fn restored(facts: &Facts<'_>, standing: &Standing) -> Found {
     let Some(coverage) = standing.coverage else {
         return unknown(standing.reach(), "see `quorate backup list`");
     };
-    if let Some(missing) = coverage.missing(&facts.document.backup, facts.at) {
+    if let Some(missing) = coverage.missing(&facts.document.scheduled_backup(), facts.at) {
         return refuted(missing, todo(Rule::BackupMissing));
     }
     if let Some(behind) = finding(facts, Rule::ArchiveBehind) {

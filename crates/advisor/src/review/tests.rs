@@ -30,7 +30,8 @@ fn drill(drill: Drill, outcome: Outcome, days: u64) -> Record {
 
 fn careful() -> Document {
     let mut document: Document = toml::from_str(
-        "copy_zones = 2\n[targets]\nrecovery_ms = 9000\n[attested]\nbackups = \"nightly\"\n\
+        "copy_zones = 2\n[defaults]\nsized = true\n\
+         [targets]\nrecovery_ms = 9000\n[attested]\nbackups = \"nightly\"\n\
          reconnect = \"shop team\"\nidempotency = \"yes\"\nschema-changes = \"yes\"\n\
          disaster-drill = \"restored in May\"\n\
          [validation.orders]\ndatabase = \"shop\"\nrole = \"checker\"\n\
@@ -124,7 +125,7 @@ fn a_new_cluster_has_many_unknown_items() {
     let document = Document::default();
     let status = cluster(&document);
     let items = review(&facts(&status, &document));
-    assert_eq!(verdicts(&items, Verdict::Refuted), ["tls"]);
+    assert_eq!(verdicts(&items, Verdict::Refuted), ["tls", "sizing"]);
     let unknown = verdicts(&items, Verdict::Unknown);
     let expected =
         ["recovery-target", "targets", "fencing", "backups", "owners", "reconnect", "zones"];
@@ -259,7 +260,8 @@ fn what_is_wrong_is_refuted() {
             "capacity",
             "recovery-target",
             "tls",
-            "alerts"
+            "alerts",
+            "sizing"
         ]
     );
     let switchover = items.iter().find(|i| i.id == "switchover").unwrap();
@@ -297,6 +299,23 @@ fn settings_must_come_only_from_the_document() {
         server.pending_restart = vec!["shared_buffers".to_owned()];
     });
     assert_eq!(waits.0, Verdict::Refuted, "{}", waits.1);
+}
+
+#[test]
+fn memory_that_does_not_fit_the_hosts_gets_a_suggestion() {
+    let sizing = |text: &str| {
+        let document: Document = toml::from_str(text).unwrap();
+        let items = review(&facts(&cluster(&document), &document));
+        items.into_iter().find(|item| item.id == "sizing").unwrap()
+    };
+    let small = sizing("[postgresql]\nshared_buffers = '128MB'");
+    assert_eq!(small.evidence, "shared_buffers is 128.0 MB, and n1 has 32.0 GB of memory");
+    for part in ["set defaults.sized true", "unset postgresql.shared_buffers", "= 8192MB"] {
+        assert!(small.todo.contains(part), "{}", small.todo);
+    }
+    assert_eq!(sizing("[postgresql]\nshared_buffers = '6GB'").verdict, Verdict::Proved);
+    let large = "[defaults]\nsized = true\n[postgresql]\nshared_buffers = '30GB'";
+    assert_eq!(sizing(large).verdict, Verdict::Refuted);
 }
 
 #[test]

@@ -136,7 +136,7 @@ async fn take(
 ) -> Result<Taken, String> {
     let place = writable(node, BACKUP_FOLDER_WAIT).await?;
     let state = node.parts.consensus.state();
-    let spec = state.document().backup;
+    let spec = state.document().scheduled_backup();
     let keys = place.keys().to_vec();
     let store = apart(move || place.open()).await?;
     let (parent, why_full) = match wanted {
@@ -360,7 +360,7 @@ pub(super) async fn run(node: Arc<Node>) {
 impl Memory {
     /// Why a backup is due. Reads the archive only if the local state suggests that one is.
     async fn is_due(&mut self, node: &Node, state: &State) -> Result<Option<String>, String> {
-        let spec = state.document().backup;
+        let spec = state.document().scheduled_backup();
         let coverage = node.with_view(|view| observed::writer_word(view)?.coverage);
         let mut full = std::mem::take(&mut self.full);
         if coverage.is_some_and(|coverage| is_late(&spec, coverage.newest)) {

@@ -1,12 +1,10 @@
 //! The settings of the server: at its start, and changes while it runs.
 
-use std::collections::BTreeMap;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_core::NodeId;
 use quorate_core::document::Document;
-use quorate_core::region::COMMIT_TIMESTAMPS;
 use quorate_core::state::State;
 use quorate_core::status::Archive;
 use quorate_postgres::{
@@ -78,6 +76,8 @@ impl Database {
         let mut settings = settings(&state.document(), me, part);
         settings.hot_standby_feedback |= self.is_asked_for_feedback(state, me);
         settings.wal_keep_megabytes = self.kept_log();
+        let sized = self.host.iter().flat_map(|host| state.document().sized_for(host));
+        settings.sized = sized.map(|choice| (choice.name, choice.value)).collect();
         // Incremental backups need WAL summaries. Users may switch both off in `[postgresql]`.
         let has_summaries = self.options.install.major() >= quorate_core::backup::INCREMENTAL_SINCE;
         let is_chosen = settings.parameters.keys().any(|name| name.eq_ignore_ascii_case(SUMMARIES));
@@ -87,10 +87,11 @@ impl Database {
         settings
     }
 
-    /// The settings of a spare, at least as high as its control file demands.
+    /// The settings of a spare, at least as high as its control file demands. They are not sized,
+    /// because the node's own server has the host's memory.
     pub fn spare_settings(&self, control: Option<&ControlData>) -> Settings {
         let mut settings = Settings {
-            parameters: parameters(&self.cluster.borrow().document()),
+            parameters: self.cluster.borrow().document().parameters(),
             ..Settings::default()
         };
         for (name, least) in control.map(|control| lowered(&settings, control)).unwrap_or_default()
@@ -248,22 +249,11 @@ fn lowered(settings: &Settings, control: &ControlData) -> Vec<(&'static str, u64
         .collect()
 }
 
-/// The document's parameters, and those that its features need, for every server of the cluster.
-fn parameters(document: &Document) -> BTreeMap<String, String> {
-    let mut parameters = document.postgresql.clone();
-    quorate_core::shards::add_defaults(&mut parameters);
-    if document.regions.name.is_some() {
-        parameters.retain(|name, _| !name.eq_ignore_ascii_case(COMMIT_TIMESTAMPS));
-        parameters.insert(COMMIT_TIMESTAMPS.to_owned(), "on".to_owned());
-    }
-    parameters
-}
-
 /// The settings that the cluster document asks for.
 fn settings(document: &Document, node: NodeId, part: Part) -> Settings {
     let spec = document.node(node);
     let preset = spec.preset();
-    let mut parameters = parameters(document);
+    let mut parameters = document.parameters();
     // A node with an explicit 0 has no limit, whatever the setting for all servers.
     let chosen = preset.statement_timeout_ms > 0 || spec.statement_timeout_ms.is_some();
     if part == Part::Standby && chosen {

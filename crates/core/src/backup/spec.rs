@@ -15,7 +15,8 @@ const DAY_MS: u64 = 86_400_000;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct BackupSpec {
-    /// When a backup begins each day, in UTC: `HH:MM`. Unset: when an operator asks. Changes live.
+    /// When a backup begins each day, in UTC: `HH:MM`. Unset: `defaults.backup_at`, or else when
+    /// an operator asks. Changes live.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at: Option<String>,
     /// Any moment of so many days can be restored. Changes live.
@@ -90,6 +91,11 @@ impl BackupSpec {
     /// Whether all settings have their defaults.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Whether a backup began more than `keep_days` ago.
+    pub fn is_beyond_kept_days(&self, now: WallMillis, backup: BackupId) -> bool {
+        backup.unix_seconds() * 1000 + u64::from(self.keep_days) * DAY_MS < now
     }
 
     /// Whether the daily backup is due: `at` has passed, and none has begun since.

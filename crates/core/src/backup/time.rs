@@ -28,7 +28,7 @@ pub fn parse(text: &str) -> Option<WallMillis> {
 }
 
 /// Minutes since midnight of `02:30`.
-pub(super) fn minutes(text: &str) -> Option<u64> {
+pub(crate) fn minutes(text: &str) -> Option<u64> {
     let (hour, minute) = text.split_once(':')?;
     let (hour, minute) = (number(hour, 2)?, number(minute, 2)?);
     (hour < 24 && minute < 60).then_some(hour * 60 + minute)

@@ -7,7 +7,7 @@ use crate::alert::Rule;
 use crate::because::list;
 use crate::document::Document;
 use crate::drill::LastRestore;
-use crate::finding::Finding;
+use crate::finding::{Finding, Severity};
 use crate::human_readable::seconds;
 use crate::limits::ARCHIVE_LATE;
 use crate::status::NodeStatus;
@@ -36,11 +36,28 @@ pub(super) fn find(scene: &Scene<'_>, all: &mut Vec<Finding>) {
         all.push(of_rule(AREA, Rule::ArchiveConflict, sentence).critical());
     }
     all.extend(missing_backup(scene));
+    all.extend(unscheduled(scene));
+}
+
+/// An operator may start backups by a schedule of their own. So this is a warning only once the
+/// newest backup is older than all that the archive is meant to keep.
+fn unscheduled(scene: &Scene<'_>) -> Option<Finding> {
+    let spec = scene.document.scheduled_backup();
+    if spec.at.is_some() {
+        return None;
+    }
+    let newest = scene.writer.and_then(|(_, writer)| writer.coverage?.newest);
+    let is_old = newest.is_some_and(|newest| spec.is_beyond_kept_days(scene.knowledge.at, newest));
+    let sentence =
+        "the archive has no daily backup, so it grows, and restores take longer each day";
+    let finding = Finding::new(AREA, "backup-unscheduled", sentence)
+        .remedy("Run `quorate config set backup.at 02:30`, with a quiet time in UTC");
+    Some(finding.severity(if is_old { Severity::Warning } else { Severity::Info }))
 }
 
 fn missing_backup(scene: &Scene<'_>) -> Option<Finding> {
     let coverage = scene.writer?.1.coverage?;
-    let missing = coverage.missing(&scene.document.backup, scene.knowledge.at)?;
+    let missing = coverage.missing(&scene.document.scheduled_backup(), scene.knowledge.at)?;
     let is_running = scene.statuses().any(|(_, status)| status.copying.is_some());
     let finding = |sentence| of_rule(AREA, Rule::BackupMissing, sentence);
     match (coverage.since, is_running) {

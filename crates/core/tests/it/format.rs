@@ -24,7 +24,7 @@ const FORMAT_1: &str = include_str!("format/1.json");
 ///   it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
-const NEWER: [(&str, &str); 93] = [
+const NEWER: [(&str, &str); 95] = [
     ("access::AccessRule", "client_certificate"),
     ("access::AccessRule", "client_name"),
     ("access::AccessRule", "database_is"),
@@ -68,6 +68,7 @@ const NEWER: [(&str, &str); 93] = [
     ("backup::Gap", "to"),
     ("document::Document", "archive"),
     ("document::Document", "backup"),
+    ("document::Document", "defaults"),
     ("document::Document", "regions"),
     ("document::Document", "tier"),
     ("drill::Drill", "region-cut"),
@@ -109,6 +110,7 @@ const NEWER: [(&str, &str); 93] = [
     ("status::Vitals", "altered"),
     ("status::Vitals", "failing_statements"),
     ("status::Vitals", "findings"),
+    ("status::Vitals", "host"),
     ("status::Vitals", "load_percent"),
     ("status::Vitals", "missing_libraries"),
     ("status::Vitals", "refused_copies"),

@@ -53,6 +53,7 @@ mod sabotage;
 mod scenarios;
 mod seaweed;
 mod shards;
+mod sizing;
 mod slots;
 mod standbys;
 mod streams;

@@ -13,13 +13,13 @@ use quorate_agent::node::wall_millis;
 use quorate_core::NodeId;
 use quorate_core::compatibility::FORMAT;
 use quorate_core::document::Document;
-use quorate_core::gateway::Gateway;
 use quorate_core::state::Change;
 use quorate_link::{Authority, Identity, Token, dial_join, frame};
 use quorate_server::config::{
     Config, ConfigFile, Listen, Paths, PostgresFile, passable_dir, with_hint,
 };
 use quorate_server::join::{JoinAnswer, JoinRequest, join_bytes_max};
+use quorate_server::offline::new_document;
 use quorate_server::random::random_hex;
 use quorate_server::reachable::Answering;
 use serde_json::json;
@@ -152,10 +152,10 @@ pub(crate) async fn init(global: &Global, args: InitArgs) -> Result<()> {
     let (name, password) = (file.name, password.map_or_else(|| random_hex(16), Ok)?);
     let config = Config::create(global.dir(), file)?;
     private_file(&config.password_file(), &format!("{password}\n"))?;
-    let (timing, gateway) = (args.timing, Gateway::of_new_cluster());
+    let document = Document { timing: args.timing, ..new_document(args.small) };
     let authority = new_authority()?;
     let cluster_id = authority.cluster_id();
-    found(&config, &authority, Document { timing, gateway, ..Document::default() }, []).await?;
+    found(&config, &authority, document, []).await?;
     let text = format!(
         "created cluster {} with node {name} in {}\n\
          the superuser's password is in {}\n\

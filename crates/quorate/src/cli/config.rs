@@ -1,15 +1,18 @@
 //! `quorate config`: shows, changes, compares and rolls back the cluster document.
 
+mod origins;
+
 use std::collections::VecDeque;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 use clap::Subcommand;
+use quorate_api::cluster::Status;
 use quorate_api::documents::{DocumentRequest, Documents, DocumentsQuery, SetDocument};
 use quorate_api::tier;
 use quorate_core::document::{Document, Tier};
 use quorate_core::gateway::Gateway;
-use quorate_core::state::DocumentVersion;
+use quorate_core::state::{DocumentVersion, NodeKind};
 use quorate_core::visible;
 use quorate_server::text_file;
 use serde_json::json;
@@ -20,7 +23,7 @@ use super::{Global, config_keys};
 /// `quorate config …`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ConfigCommand {
-    /// Print the cluster document.
+    /// Print the cluster document, and where the values of its defaults come from.
     Show {
         /// Print this older version.
         #[arg(long)]
@@ -48,7 +51,7 @@ pub enum ConfigCommand {
         dry_run: bool,
     },
     /// Replace the whole cluster document with a file (`-`: standard input). Omitted settings
-    /// return to their defaults.
+    /// return to their defaults. An omitted section `defaults` stays as it is.
     Apply {
         /// The file.
         file: String,
@@ -75,8 +78,8 @@ pub(crate) async fn config(global: &Global, command: ConfigCommand) -> Result<()
             if text.trim().is_empty() {
                 return Err(Failure::Refused(EMPTY.to_owned()).into());
             }
-            let now = change(global, dry_run, |_| Ok(text.clone())).await?;
-            if let Some(note) = reset_note(&now, &text)? {
+            let now = change(global, dry_run, |now| with_defaults(now, &text)).await?;
+            if let Some(note) = reset_note(&now, &with_defaults(&now.document, &text)?)? {
                 eprintln!("note: {}", visible::line(&note));
             }
             Ok(())
@@ -177,8 +180,15 @@ async fn show_document(global: &Global, version: Option<u64>) -> Result<()> {
         Some(version) => find(global, version).await?,
         None => current(global).await?,
     };
+    // The hosts may have been others at the time of an older version.
+    let origins = match version.is_none() && !shown.document.defaults.is_empty() {
+        true => ask_origins(global, &shown.document).await?,
+        false => Vec::new(),
+    };
     if global.json {
-        println!("{}", serde_json::to_string_pretty(&shown)?);
+        let mut answer = json!(shown);
+        answer["origins"] = json!(origins);
+        println!("{}", serde_json::to_string_pretty(&answer)?);
     } else {
         println!(
             "# version {} of {}",
@@ -186,8 +196,26 @@ async fn show_document(global: &Global, version: Option<u64>) -> Result<()> {
             quorate_core::human_readable::clock(shown.at)
         );
         print!("{}", to_toml(&shown.document)?);
+        print!("{}", visible::lines(&origins::comments(&origins)));
     }
     Ok(())
+}
+
+async fn ask_origins(global: &Global, document: &Document) -> Result<Vec<origins::Origin>> {
+    let members = api_client::call::<Status>(global, ()).await?.nodes.into_iter();
+    let data = members.filter(|(_, member)| member.node.kind == NodeKind::Data);
+    let hosts = data.map(|(name, member)| (name, member.status.and_then(|it| it.vitals.host)));
+    Ok(origins::origins(document, &hosts.collect()))
+}
+
+/// The text, with the present `[defaults]` unless it has its own. A file that was written for any
+/// cluster must not shrink this one's servers, or end its backups.
+fn with_defaults(now: &Document, text: &str) -> Result<String> {
+    let is_left_out = text.parse::<toml::Table>().is_ok_and(|it| !it.contains_key("defaults"));
+    match is_left_out && !now.defaults.is_empty() {
+        true => Ok(format!("{text}\n[defaults]\n{}", toml::to_string(&now.defaults)?)),
+        false => Ok(text.to_owned()),
+    }
 }
 
 async fn history(global: &Global) -> Result<()> {
@@ -262,6 +290,9 @@ async fn apply(global: &Global, now: &DocumentVersion, text: &str, dry_run: bool
     // Serializing leaves out sections with only defaults. Without `consistency`, the node would
     // choose a value that depends on the current document.
     given["gateway"]["consistency"] = json!(document.gateway.consistency);
+    if document.defaults != now.document.defaults {
+        given["defaults"] = json!(document.defaults);
+    }
     let request = DocumentRequest { expect_version: now.version, document: given, dry_run };
     api_client::print::<SetDocument>(global, request, |accepted| {
         let notes: String = accepted.notes.iter().map(|note| format!("note: {note}\n")).collect();

@@ -117,7 +117,7 @@ impl Demo {
     /// Creates a cluster with this node as its first one.
     async fn init(&self, i: usize) -> Result<()> {
         let args = self.node_args(i);
-        let mut words: Vec<&str> = vec!["init"];
+        let mut words: Vec<&str> = vec!["init", "--small"];
         words.extend(args.iter().map(String::as_str));
         self.quorate(&words).await.map(drop)
     }

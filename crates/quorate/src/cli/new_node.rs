@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
+use clap::builder::BoolishValueParser;
 use quorate_core::NodeId;
 use quorate_core::document::Timing;
 
@@ -56,6 +57,10 @@ pub struct InitArgs {
     /// The timing of commits: quorum, sync, semi_sync or async.
     #[arg(long, value_parser = timing, default_value = "quorum", conflicts_with = "from_archive")]
     pub timing: Timing,
+    /// Let a new cluster keep PostgreSQL's small default settings, and schedule no backups. For
+    /// tests, and for several nodes on one host.
+    #[arg(long, env = "QUORATE_SMALL", value_parser = BoolishValueParser::new())]
+    pub small: bool,
     /// File with the password for the superuser `postgres`. Default: a random password, or with
     /// --from-archive the former one.
     #[arg(long, conflicts_with = "take_over")]

@@ -36,6 +36,10 @@ pub struct StartArgs {
     /// --from-archive take the source's.
     #[arg(long, env = "QUORATE_DOCUMENT", value_name = "FILE")]
     document: Option<PathBuf>,
+    /// Let a new cluster keep PostgreSQL's small default settings, and schedule no backups. For
+    /// tests, and for several nodes on one host.
+    #[arg(long, env = "QUORATE_SMALL", value_parser = BoolishValueParser::new())]
+    small: bool,
     /// File with a new cluster's password for the superuser `postgres`. Default: a random password,
     /// or with --from-archive the former one. A follower has its leader's.
     #[arg(long, env = "QUORATE_SUPERUSER_PASSWORD_FILE", value_name = "FILE")]
@@ -89,6 +93,7 @@ pub(crate) async fn start(global: &Global, args: StartArgs) -> Result<()> {
         peers: args.peers,
         secret_file: args.secret_file,
         document: args.document.filter(|_| origin.is_none()),
+        small: args.small,
         superuser_password_file: password_file,
         name: args.name,
         advertise: args.advertise,

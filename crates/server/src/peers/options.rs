@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 use quorate_core::NodeId;
 use quorate_core::document::Document;
-use quorate_core::gateway::Gateway;
 use quorate_core::limits::NODES_MAX;
 use serde_json::Value;
 
@@ -26,6 +25,8 @@ pub struct Options {
     pub secret_file: PathBuf,
     /// The file with the first cluster document.
     pub document: Option<PathBuf>,
+    /// Whether a new cluster gets no `[defaults]`.
+    pub small: bool,
     /// The file with the superuser's first password.
     pub superuser_password_file: Option<PathBuf>,
     pub name: Option<NodeId>,
@@ -110,9 +111,10 @@ impl Options {
 
     /// The first cluster document.
     pub(super) fn first_document(&self) -> Result<Document> {
+        let new = crate::offline::new_document(self.small);
         match &self.document {
-            Some(path) => read_document(path).context("--document"),
-            None => Ok(Document { gateway: Gateway::of_new_cluster(), ..Document::default() }),
+            Some(path) => read_document(path, new).context("--document"),
+            None => Ok(new),
         }
     }
 
@@ -147,11 +149,15 @@ pub(super) fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
 }
 
-fn read_document(path: &Path) -> Result<Document> {
+fn read_document(path: &Path, new: Document) -> Result<Document> {
     let text = text_file::read(path)?;
     let mut document = text_file::document(&text)?;
-    if toml::from_str::<Value>(&text)?.pointer("/gateway/consistency").is_none() {
-        document.gateway.consistency = Gateway::of_new_cluster().consistency;
+    let given = toml::from_str::<Value>(&text)?;
+    if given.pointer("/gateway/consistency").is_none() {
+        document.gateway.consistency = new.gateway.consistency;
+    }
+    if given.get("defaults").is_none() {
+        document.defaults = new.defaults;
     }
     let problems: Vec<String> = document.validate().iter().map(ToString::to_string).collect();
     ensure!(problems.is_empty(), "{}", problems.join("; "));

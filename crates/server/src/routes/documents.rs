@@ -70,8 +70,12 @@ fn read_document(mut given: Value) -> Result<Document, Problem> {
 
 async fn set_document(api: Api, ask: DocumentRequest) -> Reply<SetDocument> {
     let names_level = ask.document.pointer("/gateway/consistency").is_some();
+    let names_defaults = ask.document.get("defaults").is_some();
     let mut document = read_document(ask.document)?;
     let state = current_state(&api).await;
+    if !names_defaults {
+        document.defaults = state.document().defaults;
+    }
     if !names_level {
         document.gateway.consistency = state.document().gateway.consistency.when_left_out();
     }

@@ -65,3 +65,14 @@ fn a_failed_restore_drill_alerts_until_one_passes() {
     world.state.drills.push_back(restore_drill(Outcome::Passed));
     assert_eq!(world.names(), Vec::<String>::new());
 }
+
+#[test]
+fn an_archive_without_a_schedule_alerts_once_its_backup_is_old() {
+    const YEAR_SECONDS: u64 = 365 * 24 * 60 * 60;
+    let mut world = World::with_archive();
+    let newest = Some(BackupId::at(AT / 1000 - YEAR_SECONDS));
+    world.word().coverage = Some(Coverage { since: Some(1), newest, ..Coverage::default() });
+    let subjects =
+        |world: &World| world.found().into_keys().map(|it| it.subject).collect::<Vec<_>>();
+    assert_eq!(subjects(&world), ["backup-unscheduled"]);
+}

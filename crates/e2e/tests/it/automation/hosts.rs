@@ -164,7 +164,7 @@ impl Hosts {
         let log = File::options().create(true).append(true).open(self.log_file(host))?;
         command.current_dir(self.home(host)).env("QUORATE_DIR", "node");
         command.env("QUORATE_SECRET_FILE", "../secret").env("QUORATE_DOCUMENT", "../document.toml");
-        command.env("QUORATE_SUPERUSER_PASSWORD_FILE", "../password");
+        command.env("QUORATE_SUPERUSER_PASSWORD_FILE", "../password").env("QUORATE_SMALL", "true");
         command.env("QUORATE_POSTGRES_BIN", postgres::bin_dir()?).envs(more.iter().copied());
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         self.children[host] = Some(command.spawn()?);

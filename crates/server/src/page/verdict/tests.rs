@@ -138,6 +138,7 @@ fn each_finding_has_one_severity_in_the_api_the_page_metrics_and_alerts() {
         archive-conflict      critical  archive-conflict
         automation-paused     warning   automation-paused
         backup-missing        critical  backup-missing
+        backup-unscheduled    info      no alert
         certificate-expiry    warning   certificate-expiry/n2
         certificate-expiry    critical  certificate-expiry/n1
         clock                 warning   clock/n3

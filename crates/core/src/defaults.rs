@@ -1,0 +1,185 @@
+//! The section `defaults`: values for what the rest of the document leaves out.
+//!
+//! Only a new cluster gets them, so that an upgrade of Quorate changes no server.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::backup::{self, BackupSpec};
+use crate::document::{Document, Invalid};
+use crate::region::COMMIT_TIMESTAMPS;
+use crate::shards::{self, setting};
+use crate::sizing::{Choice, Host};
+
+/// When a new cluster's daily backup begins, in UTC. Tiers use the same time.
+const BACKUP_AT: &str = "02:30";
+/// PostgreSQL starts with any of these, beside the connections that Quorate reserves.
+const CONNECTIONS: RangeInclusive<u32> = 20..=10_000;
+/// From PostgreSQL's default, which upgrades and copies rely on.
+const WORKERS: RangeInclusive<u32> = 8..=1024;
+
+/// The section `[defaults]` of the cluster document. A new document without it keeps the present
+/// one.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct Defaults {
+    /// Whether each node sizes PostgreSQL's memory, WAL and parallel queries for its host.
+    /// `postgresql` overrides each value. Needs a restart of PostgreSQL.
+    pub sized: bool,
+    /// `max_connections` of all nodes, unless `postgresql` has it. Needs a restart of PostgreSQL.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_connections: Option<u32>,
+    /// The same for `max_worker_processes`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_worker_processes: Option<u32>,
+    /// `backup.at` of a cluster that has an archive and no schedule. Changes live.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_at: Option<String>,
+}
+
+impl Defaults {
+    /// The section of a cluster whose first node has this host. `None`: its size is unknown.
+    pub fn of_new_cluster(host: Option<Host>) -> Self {
+        Self {
+            sized: true,
+            max_connections: host.map(|it| it.connections()),
+            max_worker_processes: host.map(|it| it.workers()),
+            backup_at: Some(BACKUP_AT.to_owned()),
+        }
+    }
+
+    /// Whether the section can be left out of the stored document.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The settings that standbys must match, by PostgreSQL's names.
+    pub fn shared(&self) -> impl Iterator<Item = (&'static str, u32)> {
+        let all = [
+            ("max_connections", self.max_connections),
+            ("max_worker_processes", self.max_worker_processes),
+        ];
+        all.into_iter().filter_map(|(name, value)| Some((name, value?)))
+    }
+
+    pub(crate) fn validate(&self, problems: &mut Vec<Invalid>) {
+        let mut bad = |field: &str, problem: String| {
+            problems.push(Invalid { field: format!("defaults.{field}"), problem });
+        };
+        for (field, value, range) in [
+            ("max_connections", self.max_connections, CONNECTIONS),
+            ("max_worker_processes", self.max_worker_processes, WORKERS),
+        ] {
+            if value.is_some_and(|value| !range.contains(&value)) {
+                bad(field, format!("use {} to {}", range.start(), range.end()));
+            }
+        }
+        if self.backup_at.as_deref().is_some_and(|at| backup::minutes(at).is_none()) {
+            bad("backup_at", "use hours and minutes in UTC, such as 02:30".to_owned());
+        }
+    }
+}
+
+impl Document {
+    /// PostgreSQL's settings for every server of the cluster: those of `postgresql`, the defaults,
+    /// and those that the cluster's features need.
+    pub fn parameters(&self) -> BTreeMap<String, String> {
+        let mut parameters = self.postgresql.clone();
+        let is_open = |(name, _): &(&str, u32)| setting(&self.postgresql, name).is_none();
+        for (name, value) in self.defaults.shared().filter(is_open) {
+            let is_for_citus =
+                name == "max_worker_processes" && shards::preloads_citus(&self.postgresql);
+            let value = if is_for_citus { value.max(shards::WORKERS) } else { value };
+            parameters.insert(name.to_owned(), value.to_string());
+        }
+        shards::add_defaults(&mut parameters);
+        if self.regions.name.is_some() {
+            parameters.retain(|name, _| !name.eq_ignore_ascii_case(COMMIT_TIMESTAMPS));
+            parameters.insert(COMMIT_TIMESTAMPS.to_owned(), "on".to_owned());
+        }
+        parameters
+    }
+
+    /// The further settings of a node on this host.
+    pub fn sized_for(&self, host: &Host) -> Vec<Choice> {
+        let parameters = self.parameters();
+        let mut choices = host.choices(&parameters);
+        choices.retain(|it| self.defaults.sized && setting(&parameters, it.name).is_none());
+        choices
+    }
+
+    /// The section `backup`, with the default schedule if an archive has no other.
+    pub fn scheduled_backup(&self) -> BackupSpec {
+        let default = self.defaults.backup_at.clone().filter(|_| self.archive.to.is_some());
+        BackupSpec { at: self.backup.at.clone().or(default), ..self.backup.clone() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LARGE: Host = Host { memory: 8 << 30, cores: 4, wal_disk: None, dev_shm: None };
+    const SMALL: Host = Host { memory: 1 << 30, cores: 1, ..LARGE };
+
+    fn new(text: &str) -> Document {
+        let defaults = Defaults::of_new_cluster(Some(LARGE));
+        Document { defaults, ..toml::from_str(text).unwrap() }
+    }
+
+    fn sized(document: &Document, host: &Host, name: &str) -> Option<String> {
+        document.sized_for(host).into_iter().find(|it| it.name == name).map(|it| it.value)
+    }
+
+    #[test]
+    fn a_smaller_node_has_less_memory_for_the_same_connections() {
+        let document = new("");
+        assert_eq!(document.parameters()["max_connections"], "200");
+        assert_eq!(sized(&document, &LARGE, "shared_buffers").unwrap(), "2048MB");
+        assert_eq!(sized(&document, &SMALL, "shared_buffers").unwrap(), "256MB");
+        assert_eq!(sized(&document, &SMALL, "max_connections"), None);
+    }
+
+    #[test]
+    fn the_document_overrides_each_value() {
+        let document = new("[postgresql]\nShared_Buffers = '1GB'\nMAX_connections = '50'");
+        assert_eq!(sized(&document, &LARGE, "shared_buffers"), None);
+        assert_eq!(sized(&document, &LARGE, "work_mem").unwrap(), "40MB");
+        assert!(!document.parameters().contains_key("max_connections"));
+    }
+
+    #[test]
+    fn citus_gets_its_workers_and_twice_the_connections() {
+        let parameters = new("[postgresql]\nshared_preload_libraries = 'citus'").parameters();
+        assert_eq!(parameters["max_worker_processes"], "24");
+        assert_eq!(parameters["max_prepared_transactions"], "400");
+    }
+
+    #[test]
+    fn an_existing_cluster_gets_nothing() {
+        let document: Document = toml::from_str("[archive]\nto = '/b'").unwrap();
+        assert!(document.parameters().is_empty() && document.sized_for(&LARGE).is_empty());
+        assert_eq!(document.scheduled_backup().at, None);
+    }
+
+    #[test]
+    fn an_archive_of_a_new_cluster_has_a_schedule() {
+        let at = |text| new(text).scheduled_backup().at;
+        assert_eq!(at(""), None);
+        assert_eq!(at("[archive]\nto = '/b'").unwrap(), "02:30");
+        assert_eq!(at("[archive]\nto = '/b'\n[backup]\nat = '11:00'").unwrap(), "11:00");
+    }
+
+    #[test]
+    fn wrong_defaults_are_named() {
+        let text = "[defaults]\nmax_connections = 3\nmax_worker_processes = 0\nbackup_at = 'noon'";
+        let problems = toml::from_str::<Document>(text).unwrap().validate();
+        let fields: Vec<_> = problems.into_iter().map(|it| it.field).collect();
+        let expected = "defaults.max_connections defaults.max_worker_processes defaults.backup_at";
+        assert_eq!(fields.join(" "), expected);
+        assert_eq!(new("").validate(), []);
+    }
+}

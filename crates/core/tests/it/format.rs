@@ -24,7 +24,7 @@ const FORMAT_1: &str = include_str!("format/1.json");
 ///   it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
-const NEWER: [(&str, &str); 96] = [
+const NEWER: [(&str, &str); 98] = [
     ("access::AccessRule", "client_certificate"),
     ("access::AccessRule", "client_name"),
     ("access::AccessRule", "database_is"),
@@ -68,6 +68,7 @@ const NEWER: [(&str, &str); 96] = [
     ("backup::Gap", "to"),
     ("document::Document", "archive"),
     ("document::Document", "backup"),
+    ("document::Document", "defaults"),
     ("document::Document", "overlap_flush"),
     ("document::Document", "regions"),
     ("document::Document", "tier"),
@@ -112,6 +113,7 @@ const NEWER: [(&str, &str); 96] = [
     ("status::Vitals", "altered"),
     ("status::Vitals", "failing_statements"),
     ("status::Vitals", "findings"),
+    ("status::Vitals", "host"),
     ("status::Vitals", "load_percent"),
     ("status::Vitals", "missing_libraries"),
     ("status::Vitals", "refused_copies"),

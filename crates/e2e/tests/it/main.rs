@@ -54,6 +54,7 @@ mod sabotage;
 mod scenarios;
 mod seaweed;
 mod shards;
+mod sizing;
 mod slots;
 mod standbys;
 mod streams;

@@ -21,12 +21,14 @@ use crate::cluster::FileSystem;
 use crate::{Builder, Cluster, limits};
 
 pub mod client;
+mod features;
 pub mod nemesis;
 pub mod recorder;
 pub mod round;
 pub mod verdict;
 pub mod workloads;
 
+use features::Features;
 pub use nemesis::Nemesis;
 pub use round::{Outcome, Plan};
 pub use verdict::Verdict;
@@ -53,6 +55,8 @@ pub struct Attack {
     pub without_fsync: bool,
     /// Settings of each cluster, with their values.
     pub settings: Vec<(String, String)>,
+    /// Whether backups, a stream, a follower and a quorum table are in use, and checked.
+    pub with_features: bool,
 }
 
 /// A kind of cluster.
@@ -83,6 +87,7 @@ impl Attack {
         let clock = client::Clock::start();
         let mut verdict = Verdict::default();
         let mut cluster: Option<Cluster> = None;
+        let mut features: Option<Features> = None;
         let mut number = 0;
         while !stop.load(Ordering::Relaxed) {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -90,20 +95,24 @@ impl Attack {
                 break;
             }
             if number % ROUNDS == 0 {
-                drop(cluster.take());
+                drop((features.take(), cluster.take()));
                 let shape = self.shapes[number / ROUNDS % self.shapes.len()];
                 let new = cluster.insert(self.cluster(shape, number / ROUNDS)?);
                 for (setting, value) in &self.settings {
                     new.command_until_done("n1", &["config", "set", setting, value])?;
                 }
+                features = self.with_features.then(|| Features::start(new)).transpose()?;
             }
             let cluster = cluster.as_mut().context("a cluster was made")?;
             let plan = self.plan(number, left);
             let kinds: Vec<_> = plan.kinds.iter().map(Kind::to_string).collect();
             eprintln!("--- round {number}, seed {}: {}", plan.seed, kinds.join(" "));
-            let outcome = round::run(cluster, plan, clock, stop)
+            let mut outcome = round::run(cluster, plan, clock, stop)
                 .with_context(|| format!("round {number}"))
                 .or_else(|e| cluster.explain(e))?;
+            if let Some(features) = features.as_mut().filter(|_| !stop.load(Ordering::Relaxed)) {
+                outcome.trouble.extend(features.check(cluster));
+            }
             verdict.add(&outcome);
             if !outcome.is_good() {
                 keep(&self.keep.join(format!("round-{number}")), cluster, &outcome)?;
@@ -121,6 +130,9 @@ impl Attack {
         let mut builder = shape.builder();
         if self.without_fsync {
             builder = builder.without_fsync();
+        }
+        if self.with_features {
+            builder = builder.tables();
         }
         let mut file_systems = [FileSystem::Xfs, FileSystem::Ext4];
         file_systems.rotate_left(number.div_ceil(2) % 2);

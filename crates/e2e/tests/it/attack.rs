@@ -86,6 +86,7 @@ fn attack_on_real_disks(nemeses: &[Nemesis], seconds: u64, without_fsync: bool) 
         keep: keep.path().to_owned(),
         without_fsync,
         settings: Vec::new(),
+        with_features: false,
     };
     attack.run(&AtomicBool::new(false))
 }

@@ -43,6 +43,9 @@ struct Options {
     /// A setting of each cluster, such as `overlap_flush=true`. May be repeated.
     #[arg(long, value_name = "SETTING=VALUE", value_parser = setting)]
     set: Vec<(String, String)>,
+    /// Also use backups, a stream, a follower and a quorum table, and check them after each round.
+    #[arg(long)]
+    with_features: bool,
     /// Check this history again, without an attack.
     #[arg(long, value_name = "FILE", exclusive = true)]
     judge: Option<PathBuf>,
@@ -110,6 +113,7 @@ fn attack(options: &Options) -> Result<Attack> {
         },
         without_fsync: options.without_fsync,
         settings: options.set.clone(),
+        with_features: options.with_features,
         keep: options.keep.join(seed.to_string()),
     })
 }

@@ -154,6 +154,8 @@ impl VirtualStandby {
         let mut timer = pin!(sleep(repeat));
         buf.reserve(limits::WAL_CHUNK);
         loop {
+            #[cfg(feature = "sabotage")]
+            crate::sabotage::flush_slowly(&buf).await;
             let Some(is_asked) = self.take_all(&mut splitter, &mut buf)? else { return Ok(()) };
             let quorum = *released.borrow_and_update();
             let quorum = if self.aggregator.is_withheld() { Quorum::default() } else { quorum };

@@ -104,16 +104,23 @@ impl Database {
         let has_overlapped = self.cluster.borrow().has_overlapped;
         // Whoever has WAL of this timeline has compared what lies before it.
         let is_inherited = history.1.last().is_some_and(|(_, fork)| end <= *fork);
-        if has_overlapped && is_inherited { self.seam(history, end).await } else { None }
+        if !has_overlapped || !is_inherited {
+            return None;
+        }
+        let seam = self.seam(history, end).await;
+        if seam.is_none() {
+            tracing::warn!(%end, "cannot read the WAL to compare with a standby's (rule R28)");
+        }
+        seam
     }
 
-    /// Whether this node has other bytes at the sender's seam.
+    /// Whether this node has other bytes at the sender's seam, or cannot read its own.
     pub(crate) async fn differs_at(&self, own: &Report, theirs: &Seam) -> bool {
         #[cfg(feature = "sabotage")]
         if crate::sabotage::is("seam") {
             return false;
         }
-        self.seam((own.timeline, &own.forks), theirs.end).await.is_some_and(|ours| ours != *theirs)
+        self.seam((own.timeline, &own.forks), theirs.end).await.is_none_or(|ours| ours != *theirs)
     }
 
     async fn seam(

@@ -135,12 +135,18 @@ fn without_their_tails_standbys_lose_commits() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
-fn tails_survive_a_loss_of_power_and_a_recovery_by_hand() -> Result<()> {
-    let scenario = Scenario::new("all hosts lose their power with commits in the tails");
+fn tails_survive_the_end_of_all_processes_and_a_recovery_by_hand() -> Result<()> {
+    let scenario = Scenario::new("all processes are killed with commits in the tails");
     let mut it = Overlapped::start(Cluster::of(3))?;
     it.commit_into_tails()?;
-    // Both tails, and not only the quicker one, have all rows by now.
-    std::thread::sleep(Duration::from_millis(500));
+    // A commit waits only for the quicker tail.
+    it.session.simple("INSERT INTO t VALUES (0, 'the last row')")?.ok()?;
+    for standby in it.cluster.others(&it.writer) {
+        let tail = it.cluster.node(&standby)?.data_dir().join("pg_wal/quorate-tail");
+        it.cluster.wait_until(limits::RECOVER, "the tail has the last row", || {
+            String::from_utf8_lossy(&std::fs::read(&tail).ok()?).find("the last row")
+        })?;
+    }
     it.cluster.power_loss()?;
     let [alone, single] = &it.cluster.others(&it.writer)[..] else { anyhow::bail!("two standbys") };
     for node in [alone, single] {
@@ -182,7 +188,7 @@ fn a_torn_record_holds_its_commit_until_no_tail_can_bring_it_back() -> Result<()
 }
 
 /// The writer is lost while only its own WAL has the right bytes of an unacknowledged commit.
-/// Returns whether all copies are equal after its return.
+/// Returns whether it has the new writer's row after its return.
 fn copies_agree_after_a_torn_tail(builder: Builder) -> Result<bool> {
     let mut it = Overlapped::start(builder)?;
     let walreceivers = it.stop_walreceivers(&it.cluster.others(&it.writer))?;
@@ -193,8 +199,7 @@ fn copies_agree_after_a_torn_tail(builder: Builder) -> Result<bool> {
     ensure!(torn == "0000000000", "the new writer has {torn}");
     it.cluster.restart(&it.writer)?;
     it.cluster.wait_healthy()?;
-    let is_copied = it.cluster.node(&it.writer)?.log().contains("has other bytes");
-    Ok(check::copies_equal(&it.cluster).is_ok() && is_copied)
+    Ok(it.ask(&it.writer, "SELECT encode(bytes, 'hex') FROM t WHERE id = 1")? == torn)
 }
 
 #[test]

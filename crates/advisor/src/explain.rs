@@ -60,7 +60,7 @@ pub fn explain(status: &ClusterStatus, document: &Document) -> Explanation {
         writes: writes(status, document),
         copies: copies(status, document),
         reads: reads(status, document),
-        failure: failure(status),
+        failure: failure(status, document),
         backups: backups(status),
         region: status.region.as_ref().map(|it| region::explain(it, &document.regions)),
         follow: None,
@@ -307,7 +307,7 @@ fn is_withheld(member: &Member) -> bool {
         && member.lag.is_some_and(|lag| lag.broken_ms.is_some())
 }
 
-fn failure(status: &ClusterStatus) -> String {
+fn failure(status: &ClusterStatus, document: &Document) -> String {
     let Some(writer) = status.writer else {
         return format!("An election is under way: {}.", status.because.sentence);
     };
@@ -317,7 +317,7 @@ fn failure(status: &ClusterStatus) -> String {
              resume` turns automation on."
         );
     }
-    let lease = seconds(LeaseTiming::default().length);
+    let lease = seconds(LeaseTiming::of(document.suspect_after()).length);
     let others = status.candidates.iter().filter(|c| c.node != writer);
     match others.clone().find(|c| c.eligible) {
         Some(next) => {

@@ -60,7 +60,7 @@ fn choose_leader(node: &Node, led_by: Option<NodeId>) {
     let state = parts.consensus.state();
     let writer = state.authority.writer;
     let peers = parts.health.peers();
-    let suspect = Duration::from_millis(state.document().suspect_after_ms);
+    let suspect = state.document().suspect_after();
     let fresh = |p: &Peer| !p.gone && p.heard.is_some_and(|at| clock::now().since(at) < suspect);
     let hears_writer = |p: &Peer, w: NodeId| {
         fresh(p)

@@ -98,6 +98,11 @@ impl Health {
         self.table.lock().unwrap_or_else(PoisonError::into_inner).set_strict(strict);
     }
 
+    /// Sets `suspect_after_ms`; see [`Table::set_suspect_after`].
+    pub fn set_suspect_after(&self, suspect_after: std::time::Duration) {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner).set_suspect_after(suspect_after);
+    }
+
     /// Asks for leases in this term from now on, `None` for no leases.
     pub fn ask(&self, term: Option<Term>) {
         self.change(|t, now| ((), t.ask(term, now)));
@@ -147,11 +152,6 @@ impl Health {
     /// When the lease ends that this node has as the writer.
     pub fn lease_until(&self) -> Option<Moment> {
         self.look(Table::lease_until)
-    }
-
-    /// Length of a lease.
-    pub fn lease_length(&self) -> std::time::Duration {
-        self.look(|t, _| t.lease_length())
     }
 
     /// Checks the reports of all nodes against the safety rules.
@@ -219,6 +219,10 @@ impl Pulse for Health {
         self.change(|t, _| ((), t.refused(by)));
     }
 
+    fn interval(&self) -> Option<std::time::Duration> {
+        Some(self.look(|t, _| t.heartbeat_every()))
+    }
+
     fn patience(&self) -> std::time::Duration {
         self.look(|t, _| t.symptoms().patience())
     }
@@ -240,7 +244,8 @@ mod tests {
         let node = |name| NodeId::new(name).unwrap();
         let writer = WriterStatus { term: Term(5), serving: true, ..WriterStatus::default() };
         let status = NodeStatus { writer: Some(writer), ..NodeStatus::new(node("b")) };
-        let beat = Beat { status, lease: Some(Term(5)), voters: Default::default() };
+        let beat =
+            Beat { status, lease: Some(Term(5)), lease_ms: None, voters: Default::default() };
         let beat = serde_json::to_vec(&beat).unwrap();
         for (lease, breaks) in [(100, false), (101, true)] {
             let gate = Arc::new(Gate::new());

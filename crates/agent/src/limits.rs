@@ -8,6 +8,9 @@ pub use quorate_core::limits::{
     HEARTBEAT_EVERY, JOB_RETRY, MARKER_RETRY, PROBE_EVERY, REJOIN_WAIT, YIELD,
 };
 
+/// How often a new writer checks whether the former one's lease has ended. Clients wait meanwhile.
+pub const LEASE_LOOK: Duration = Duration::from_millis(20);
+
 /// How long a job waits for a probe of the server. An overloaded one needs many seconds.
 pub const PROBE_WAIT: Duration = Duration::from_secs(30);
 /// Time between two looks at the processes of a server whose answer is overdue.

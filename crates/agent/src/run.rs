@@ -15,7 +15,7 @@ use quorate_link::clock;
 use quorate_postgres::{Promoted, history as timeline_history};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::limits::{CONFIRM_RETRY, CYCLE, MESSAGES_MAX, REJOIN_WAIT, YIELD};
+use crate::limits::{CONFIRM_RETRY, CYCLE, LEASE_LOOK, MESSAGES_MAX, REJOIN_WAIT, YIELD};
 use crate::node::{Node, Order};
 use crate::perform::{self, Message, Outcome, Running, spawn_proposal};
 use crate::wal_feed::FeedNews;
@@ -108,6 +108,9 @@ pub async fn run(node: Arc<Node>, mut orders: mpsc::Receiver<Order>) -> std::io:
     }
     loop {
         let now = Arc::clone(&state.borrow_and_update());
+        let awaits_lease = |it: &Reign| !it.own.open && !node.parts.health.lease_clear(it.own.term);
+        let pause =
+            if memory.reign.as_ref().is_some_and(awaits_lease) { LEASE_LOOK } else { CYCLE };
         cycle(&node, &mut memory, &messages, &now).await;
         tokio::select! {
             _ = state.changed() => {}
@@ -117,7 +120,7 @@ pub async fn run(node: Arc<Node>, mut orders: mpsc::Receiver<Order>) -> std::io:
             Some(message) = inbox.recv() => memory.take(&node, message),
             Some(news) = feeds.recv() => memory.take_feed(&node, news),
             Some(order) = orders.recv() => memory.take_order(&node, order).await,
-            () = tokio::time::sleep(CYCLE) => {}
+            () = tokio::time::sleep(pause) => {}
         }
     }
 }
@@ -191,6 +194,7 @@ fn take_in(node: &Arc<Node>, memory: &mut Memory, messages: &mpsc::Sender<Messag
     parts.health.check_invariants(&state.authority);
     let document = state.document();
     parts.health.set_strict(document.strict_reads);
+    parts.health.set_suspect_after(document.suspect_after());
     // After a switch of versions, the other nodes learn only now that the lease is free.
     let is_switching =
         state.authority.is_switching_version() && state.authority.phase == Phase::Electing;

@@ -4,6 +4,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_core::authority::lease;
 use quorate_core::node::OwnReign;
 use quorate_core::status::SurrenderReason;
 use quorate_core::{Lsn, Moment, NodeId, Rule, Term, TimelineId};
@@ -117,7 +118,7 @@ impl Reign {
             drain: None,
             gave_up: None,
             handed_over: None,
-            leased_until: clock::now() + parts.health.lease_length(),
+            leased_until: clock::now() + lease::LENGTH_MAX,
         })
     }
 
@@ -134,8 +135,8 @@ impl Reign {
         {
             self.leased_until = self.leased_until.max(clock::now());
         }
-        let patience = health.lease_length() * quorate_core::limits::LEASELESS_STOP;
-        self.own.lease_lost = clock::now() > self.leased_until + patience;
+        self.own.lease_lost =
+            clock::now() > self.leased_until + quorate_core::limits::LEASELESS_STOP;
         self.own.stuck = reason_to_resign(node);
     }
 

@@ -88,7 +88,7 @@ impl ClusterView<'_> {
     }
 
     pub(crate) fn suspect_after(&self) -> Duration {
-        Duration::from_millis(self.state.document().suspect_after_ms)
+        self.state.document().suspect_after()
     }
 
     /// Whether the node's heartbeats reach this node.

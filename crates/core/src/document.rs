@@ -277,7 +277,8 @@ pub struct Document {
     /// host refuses connections because no Quorate runs there. Such failovers then take up to 1.5 s
     /// longer.
     pub strict_reads: bool,
-    /// Milliseconds without a heartbeat after which a node counts as lost.
+    /// Milliseconds without a heartbeat after which a node counts as lost. Below 1000, heartbeats
+    /// become more frequent and the writer's lease shorter. Changes live.
     pub suspect_after_ms: u64,
     /// Targets for recovery, by which drills are judged. Not written while all are defaults.
     #[serde(skip_serializing_if = "Targets::is_default")]
@@ -469,6 +470,11 @@ impl Document {
     /// sessions have by default.
     pub fn synchronous_commit_floor(&self) -> SynchronousCommit {
         self.gateway.synchronous_commit_floor.min(self.level.setting())
+    }
+
+    /// `suspect_after_ms` as a duration.
+    pub fn suspect_after(&self) -> Duration {
+        Duration::from_millis(self.suspect_after_ms)
     }
 
     /// The settings of a node, or the defaults.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::authority::lease::{self, LeaseTiming, Voters, VotersVersion};
 use crate::coordinator::Peer;
-use crate::limits::REPORT_OVERDUE;
+use crate::limits::{HEARTBEAT_EVERY, HEARTBEATS_UNTIL_SUSPECT, REPORT_OVERDUE};
 use crate::status::{Hearing, NodeStatus};
 use crate::symptoms::Symptoms;
 use crate::{Lsn, Moment, NodeId, Term};
@@ -22,6 +22,9 @@ pub struct Beat {
     pub status: NodeStatus,
     /// The term for which a writer requests a lease.
     pub lease: Option<Term>,
+    /// The length of that lease. `None`: the longest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_ms: Option<u64>,
     /// The last change of the voters that the sender knows.
     #[serde(default)]
     pub voters: VotersVersion,
@@ -34,6 +37,9 @@ pub struct BeatAnswer {
     pub term: Term,
     /// Whether the lease was granted.
     pub granted: bool,
+    /// The length that the voter holds, from the receipt of the heartbeat. `None`: the longest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_ms: Option<u64>,
     /// From a writer: where its WAL ends.
     #[serde(default)]
     pub log_end: Option<LogEnd>,
@@ -75,7 +81,9 @@ pub struct Effect {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Table {
     me: NodeId,
+    /// As the writer: the leases that this node requests.
     timing: LeaseTiming,
+    heartbeat_every: Duration,
     /// When this process began to listen. Leases that an earlier process granted are forgotten.
     started: Moment,
     /// When the leases end that an earlier process of this node may have granted.
@@ -95,7 +103,7 @@ pub struct Table {
     holds: BTreeMap<Term, (NodeId, Moment)>,
     /// As the writer: the term for which this node requests leases.
     asking: Option<Term>,
-    /// As the writer: when it sent the last request that each voter granted.
+    /// As the writer: until when it may use the lease of each voter.
     granted: BTreeMap<NodeId, Moment>,
     /// For each voter: the term that it knows, and the end of the leases that it granted before.
     clear_at: BTreeMap<NodeId, (Term, Moment)>,
@@ -109,12 +117,12 @@ impl Table {
     /// An empty table. `promised` is the term that this node has promised. It grants no leases for
     /// earlier terms.
     pub fn new(me: NodeId, promised: Term, now: Moment) -> Self {
-        let timing = LeaseTiming::default();
         Self {
             me,
-            timing,
+            timing: LeaseTiming::default(),
+            heartbeat_every: HEARTBEAT_EVERY,
             started: now,
-            forgotten: now + timing.length,
+            forgotten: now + lease::LENGTH_MAX,
             grants: false,
             members: BTreeSet::new(),
             peers: BTreeMap::new(),
@@ -159,6 +167,17 @@ impl Table {
     /// Sets `strict_reads`: if true, a refused connection does not release the other node's lease.
     pub fn set_strict(&mut self, strict: bool) {
         self.strict = strict;
+    }
+
+    /// Sets `suspect_after_ms`, which decides the pace of heartbeats and the leases to request.
+    pub fn set_suspect_after(&mut self, suspect_after: Duration) {
+        self.timing = LeaseTiming::of(suspect_after);
+        self.heartbeat_every = (suspect_after / HEARTBEATS_UNTIL_SUSPECT).min(HEARTBEAT_EVERY);
+    }
+
+    /// Time between two heartbeats of this node.
+    pub fn heartbeat_every(&self) -> Duration {
+        self.heartbeat_every
     }
 
     /// Begins to request leases for this term, or stops requesting any.
@@ -234,12 +253,7 @@ impl Table {
     /// The end of this writer's lease.
     pub fn lease_until(&self, now: Moment) -> Option<Moment> {
         self.asking?;
-        lease::deadline(&self.timing, self.me, now, &self.voters.names, &self.granted)
-    }
-
-    /// Length of a lease.
-    pub fn lease_length(&self) -> Duration {
-        self.timing.length
+        lease::deadline(self.me, now, &self.voters.names, &self.granted)
     }
 
     /// The command that gives the gate the present end of the lease.
@@ -253,13 +267,15 @@ impl Table {
     /// This node's next heartbeat. `None` before its status is set.
     pub fn beat(&self, now: Moment) -> Option<Beat> {
         let status = self.complete(self.status.clone()?, now);
-        Some(Beat { status, lease: self.asking, voters: self.voters.version })
+        let lease_ms = self.asking.and(self.timing.name());
+        Some(Beat { status, lease: self.asking, lease_ms, voters: self.voters.version })
     }
 
     /// Handles a heartbeat. `None`: a heartbeat that this version cannot read.
     pub fn heard(&mut self, from: NodeId, beat: Option<Beat>, now: Moment) -> (BeatAnswer, Effect) {
         let mut granted = false;
         let mut gate = GateWord::Keep;
+        let timing = LeaseTiming::named(beat.as_ref().and_then(|b| b.lease_ms));
         let asks = |b: &Beat| b.lease.filter(|_| b.voters >= self.voters.version);
         if let Some(term) = beat.as_ref().and_then(asks)
             && term >= self.term
@@ -268,10 +284,13 @@ impl Table {
             granted = true;
             gate = self.learn(term);
             self.holds.retain(|_, (_, until)| *until > now);
-            self.holds.insert(term, (from, now + self.timing.length));
+            // The writer may still use an earlier, longer lease.
+            let earlier = self.holds.get(&term).map_or(now, |(_, until)| *until);
+            self.holds.insert(term, (from, earlier.max(now + timing.length)));
         }
         let news = self.hear(from, now, beat.map(|b| b.status));
-        let answer = BeatAnswer { term: self.term, granted, log_end: self.own_log_end(now) };
+        let (lease_ms, log_end) = (timing.name(), self.own_log_end(now));
+        let answer = BeatAnswer { term: self.term, granted, lease_ms, log_end };
         (answer, Effect { gate, news })
     }
 
@@ -293,7 +312,7 @@ impl Table {
                 self.log_ends.insert(by, (term, flushed, sent_at - Duration::from_millis(age_ms)));
             }
             if answer.granted && self.asking.is_some_and(|term| term >= answer.term) {
-                self.granted.insert(by, sent_at);
+                self.granted.insert(by, sent_at + LeaseTiming::named(answer.lease_ms).usable());
                 gate = self.renewal(now);
             }
         }
@@ -588,6 +607,37 @@ mod tests {
         assert!(!b.lease_clear(Term(5), now), "a may still answer");
         beat(&mut c, &mut b, ms(21_800));
         assert!(b.lease_clear(Term(5), ms(21_802)));
+    }
+
+    /// `a` writes in term 4. `b` has granted it a lease for each `suspect_after_ms`, 100 ms apart.
+    fn granted(values: &[u64]) -> (Table, Table) {
+        let [mut a, mut b] = ["a", "b"].map(|name| table(name, 4, ms(0)));
+        join(&mut a, &ABC, 4, true, ms(0));
+        join(&mut b, &ABC, 4, true, ms(0));
+        let _ = a.ask(Some(Term(4)), ms(0));
+        for (at, value) in (10_000..).step_by(100).zip(values) {
+            a.set_suspect_after(Duration::from_millis(*value));
+            assert!(beat(&mut a, &mut b, ms(at)));
+        }
+        (a, b)
+    }
+
+    #[test]
+    fn a_voter_holds_the_requested_length_and_waits_out_a_longer_one() {
+        let held = |values| granted(values).1.held_below(Term(5));
+        assert_eq!(held(&[400]), ms(10_600));
+        assert_eq!(held(&[400, 1000]), ms(11_600));
+        assert_eq!(held(&[1000, 400]), ms(11_500));
+        assert_eq!(held(&[60_000]), ms(11_500));
+    }
+
+    #[test]
+    fn a_writer_uses_the_length_that_the_voter_answered() {
+        let (mut a, mut b) = granted(&[400]);
+        let (answer, _) = b.heard(a.me, a.beat(ms(10_100)), ms(10_100));
+        a.set_suspect_after(Duration::from_secs(1));
+        let _ = a.answered(b.me, ms(10_100), Some(answer), ms(10_101));
+        assert_eq!(a.lease_until(ms(10_101)), Some(ms(10_647)));
     }
 
     #[test]

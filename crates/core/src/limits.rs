@@ -67,8 +67,8 @@ pub const FLAP_MAX: usize = 6;
 pub const FLAP_WINDOW: Duration = Duration::from_secs(20);
 /// Time between failovers once [`FLAP_MAX`] is reached.
 pub const FLAP_DELAY: Duration = Duration::from_secs(5);
-/// Lengths of a lease that a writer may be without one before it gives up.
-pub const LEASELESS_STOP: u32 = 3;
+/// How long a writer may be without a lease before it gives up.
+pub const LEASELESS_STOP: Duration = Duration::from_millis(4500);
 /// Access rules in a cluster document. Each login checks them in order.
 pub const ACCESS_RULES_MAX: usize = 1000;
 /// Entries of all maps from system users and certificates to roles.
@@ -97,8 +97,10 @@ pub const COORDINATE_EVERY: Duration = Duration::from_millis(100);
 /// Longest time between two checks of another node whether it should coordinate. The consensus
 /// library watches the leader more closely.
 pub const ATTEND_EVERY: Duration = Duration::from_millis(400);
-/// Time between two heartbeats.
+/// Longest time between two heartbeats.
 pub const HEARTBEAT_EVERY: Duration = Duration::from_millis(250);
+/// Least heartbeats within `suspect_after_ms`, so that a late one costs no failover.
+pub const HEARTBEATS_UNTIL_SUSPECT: u32 = 4;
 /// Time between two queries of PostgreSQL's state.
 pub const PROBE_EVERY: Duration = Duration::from_millis(250);
 /// A server that neither answers nor does anything else for this long counts as hung.

@@ -265,7 +265,8 @@ impl World {
             AgentEvent::Beat => {
                 self.tick_disk(node);
                 self.beat(node);
-                self.agent_event(node, HEARTBEAT_EVERY, AgentEvent::Beat);
+                let every = self.agent(node).map_or(HEARTBEAT_EVERY, |a| a.table.heartbeat_every());
+                self.agent_event(node, every, AgentEvent::Beat);
             }
             AgentEvent::Probe => {
                 self.probe(node);

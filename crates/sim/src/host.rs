@@ -121,7 +121,7 @@ mod tests {
         assert_eq!(world.moment(0), Moment(2 * SECOND));
         let name = world.hosts[1].name;
         let mut heard = |life| {
-            let answer = BeatAnswer { term: Term(1), granted: true, log_end: None };
+            let answer = BeatAnswer { term: Term(1), granted: true, lease_ms: None, log_end: None };
             world.agent_hears(1, 0, Message::BeatAnswer { answer, sent: (life, before) });
             let now = world.moment(0);
             let peers = world.hosts[0].agent.as_ref().unwrap().table.peers(now);

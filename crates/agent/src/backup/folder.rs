@@ -9,6 +9,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use quorate_backup::{Claim, Store};
+use quorate_core::authority::lease;
 use quorate_core::backup::{ArchiveRecord, FolderStatus, Head, Lineage, Newcomer, Survey, Verdict};
 use quorate_core::state::{ArchiveChange, Change, Left, WallMillis};
 use quorate_core::{Moment, Term, observed};
@@ -50,7 +51,7 @@ pub(super) async fn admit(
     }
     let opened = place.clone();
     let store = apart(move || opened.open()).await?;
-    let began = wall_millis() + node.parts.health.lease_length().as_millis() as u64;
+    let began = wall_millis() + lease::LENGTH_MAX.as_millis() as u64;
     let mut this = Admission { record, lineage, began, seen: (None, clock::now()) };
     let mut is_first = true;
     loop {

@@ -3,6 +3,10 @@
 //! A voter that answers a writer's heartbeat grants a lease: until it ends, no later writer may
 //! serve clients. The voter may still help to elect one. Only reads depend on leases. Commits are
 //! safe without a clock (rules R2 to R5).
+//!
+//! The length follows `suspect_after_ms`, which nodes learn at different times. So no node relies on
+//! the setting: each request names a length, and each answer the length that the voter holds. A
+//! shorter lease never cuts an earlier one short, and none is longer than [`LENGTH_MAX`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,6 +14,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::{Moment, NodeId};
+
+/// The longest lease. A restarted voter waits this long, and older releases know no other length.
+pub const LENGTH_MAX: Duration = Duration::from_millis(1500);
 
 /// Length of leases, and the margins that clocks need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -24,17 +31,30 @@ pub struct LeaseTiming {
 
 impl Default for LeaseTiming {
     fn default() -> Self {
-        Self {
-            length: Duration::from_millis(1500),
-            drift_permille: 5,
-            margin: Duration::from_millis(50),
-        }
+        Self { length: LENGTH_MAX, drift_permille: 5, margin: Duration::from_millis(50) }
     }
 }
 
 impl LeaseTiming {
+    /// The timing for this `suspect_after_ms`. The lease ends about when an election would have a
+    /// result, so it rarely delays a failover.
+    pub fn of(suspect_after: Duration) -> Self {
+        Self { length: (suspect_after * 3 / 2).min(LENGTH_MAX), ..Self::default() }
+    }
+
+    /// The timing that a heartbeat or an answer names.
+    pub fn named(lease_ms: Option<u64>) -> Self {
+        let length = lease_ms.map_or(LENGTH_MAX, Duration::from_millis);
+        Self { length: length.min(LENGTH_MAX), ..Self::default() }
+    }
+
+    /// The length for a heartbeat or an answer. The longest is left out, as by older releases.
+    pub fn name(&self) -> Option<u64> {
+        (self.length < LENGTH_MAX).then_some(self.length.as_millis() as u64)
+    }
+
     /// The part of the lease that the writer may use on its own clock.
-    fn usable(&self) -> Duration {
+    pub fn usable(&self) -> Duration {
         let drift = self.length * self.drift_permille / 1000;
         self.length.saturating_sub(drift).saturating_sub(self.margin)
     }
@@ -74,22 +94,23 @@ pub struct VotersVersion {
 
 /// When the writer's lease ends. `None` without a majority of voters.
 ///
-/// `granted` has the time at which the writer *sent* the last heartbeat that each voter answered
-/// with a lease. A writer that votes grants itself a lease at `now`.
+/// `granted` has the end of each voter's lease, counted from when the writer *sent* its request. A
+/// writer that votes grants itself the longest lease at `now`: it closes its gate before it reports
+/// a later term.
 pub fn deadline(
-    timing: &LeaseTiming,
     me: NodeId,
     now: Moment,
     voters: &BTreeSet<NodeId>,
     granted: &BTreeMap<NodeId, Moment>,
 ) -> Option<Moment> {
-    let mut sent: Vec<Moment> = voters
+    let own = now + LeaseTiming::default().usable();
+    let mut ends: Vec<Moment> = voters
         .iter()
-        .filter_map(|v| if *v == me { Some(now) } else { granted.get(v).copied() })
+        .filter_map(|v| if *v == me { Some(own) } else { granted.get(v).copied() })
         .collect();
-    sent.sort_unstable_by(|a, b| b.cmp(a));
+    ends.sort_unstable_by(|a, b| b.cmp(a));
     let majority = voters.len() / 2 + 1;
-    sent.get(majority - 1).map(|oldest| *oldest + timing.usable())
+    ends.get(majority - 1).copied()
 }
 
 /// Whether the leases of earlier writers have ended. Then a majority of voters know the new term,
@@ -115,12 +136,12 @@ mod tests {
         let all: BTreeSet<_> = v.iter().copied().collect();
         let timing = LeaseTiming::default();
         let now = Moment(10_000_000_000);
-        assert_eq!(deadline(&timing, v[0], now, &all, &BTreeMap::new()), None);
-        let sent = Moment(9_000_000_000);
-        let got = deadline(&timing, v[0], now, &all, &BTreeMap::from([(v[1], sent)]));
-        assert_eq!(got, Some(sent + timing.usable()));
+        assert_eq!(deadline(v[0], now, &all, &BTreeMap::new()), None);
+        let end = Moment(9_000_000_000) + timing.usable();
+        let got = deadline(v[0], now, &all, &BTreeMap::from([(v[1], end)]));
+        assert_eq!(got, Some(end));
         let one: BTreeSet<_> = [v[0]].into();
-        assert!(deadline(&timing, v[0], now, &one, &BTreeMap::new()) > Some(now));
+        assert!(deadline(v[0], now, &one, &BTreeMap::new()) > Some(now));
     }
 
     proptest! {
@@ -136,8 +157,8 @@ mod tests {
             // The old writer v0 grants itself leases until it learns of the new term.
             let fenced_at = sent[0];
             let granted: BTreeMap<_, _> =
-                (1..n).filter(|&i| answered[i]).map(|i| (v[i], ms(sent[i]))).collect();
-            let old = deadline(&timing, v[0], ms(fenced_at), &all, &granted);
+                (1..n).filter(|&i| answered[i]).map(|i| (v[i], ms(sent[i]) + timing.usable())).collect();
+            let old = deadline(v[0], ms(fenced_at), &all, &granted);
             let clear_at: BTreeMap<_, _> = (0..n).map(|i| {
                 let receipt = if i == 0 { fenced_at } else { sent[i] + delay[i] };
                 (v[i], ms(receipt) + timing.length)

@@ -24,7 +24,7 @@ const FORMAT_1: &str = include_str!("format/1.json");
 ///   it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
-const NEWER: [(&str, &str); 95] = [
+const NEWER: [(&str, &str); 97] = [
     ("access::AccessRule", "client_certificate"),
     ("access::AccessRule", "client_name"),
     ("access::AccessRule", "database_is"),
@@ -83,6 +83,8 @@ const NEWER: [(&str, &str); 95] = [
     ("gateway::Gateway", "ldap"),
     ("gateway::Gateway", "maps"),
     ("gateway::Gateway", "tls_min_version"),
+    ("health::Beat", "lease_ms"),
+    ("health::BeatAnswer", "lease_ms"),
     ("slots::GapCause", "forced_lead"),
     ("slots::GapCause", "upgrade"),
     ("state::Change", "archive"),

@@ -4,7 +4,7 @@
 //! There are three or more nodes, whose clocks differ as much as the timing allows. Node 0 writes
 //! in term 1. The others may learn of term 2 at any time, and one of them serves as soon as its
 //! table says that older leases are over. Within a scenario's steps, the checker tries every order
-//! and time of requests, deliveries, restarts and changes of voters.
+//! and time of requests, deliveries, restarts, and changes of voters and of `suspect_after_ms`.
 //!
 //! The invariant ([`RULE`]): while a node serves in term 2, clients get nothing more from node 0.
 //! This includes bytes that it sends within the margin.
@@ -18,7 +18,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_core::authority::lease::{LeaseTiming, VOTERS_REST, Voters, VotersVersion};
+use quorate_core::authority::lease::{LENGTH_MAX, LeaseTiming, VOTERS_REST, Voters, VotersVersion};
 use quorate_core::health::{Beat, BeatAnswer, GateWord, Table};
 use quorate_core::invariant::Invariant;
 use quorate_core::status::{Doing, NodeStatus};
@@ -37,6 +37,10 @@ const OLD: Term = Term(1);
 const NEW: Term = Term(2);
 /// Time on all clocks at the start, after which leases of earlier processes are over.
 const BEGUN_MS: u64 = 1_000_000;
+
+/// The two values of `suspect_after_ms`, whose leases last 1500 and 600 ms.
+const LONG: Duration = Duration::from_millis(1000);
+const SHORT: Duration = Duration::from_millis(400);
 
 /// A rule that is missing, or an assumption that is wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +66,14 @@ enum Flaw {
     GrantsForgottenVoters,
     /// Voters change twice without a pause.
     HastyVoters,
+    /// A voter replaces a lease that it holds by a shorter one.
+    CutsLeaseShort,
+    /// The writer uses the length of its present setting, not that of the answer.
+    CountsPresentLength,
+    /// A voter holds the length of its own setting, not that of the request.
+    HoldsOwnLength,
+    /// A restarted voter waits only for leases of the shorter length.
+    ForgetsLongGrants,
 }
 
 #[derive(Clone, Debug)]
@@ -80,6 +92,10 @@ struct Scenario {
     /// Number of heartbeats from other nodes to the next writer.
     tells: u8,
     restarts: u8,
+    /// Number of changes of the old writer's `suspect_after_ms`.
+    retimes: u8,
+    /// A voter of an older release, which neither reads nor names lengths.
+    older: Option<usize>,
     strict: bool,
     /// Steps before the exploration begins.
     before: Vec<Happening>,
@@ -121,6 +137,14 @@ struct World {
     asks: u8,
     tells: u8,
     restarts: u8,
+    retimes: u8,
+}
+
+impl World {
+    /// Node 0's setting. It begins long, and alternates.
+    fn suspect_after(&self) -> Duration {
+        if self.retimes.is_multiple_of(2) { LONG } else { SHORT }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,6 +159,8 @@ enum Happening {
     Vote,
     Learn(usize),
     Restart(usize),
+    /// Node 0 learns the other value of `suspect_after_ms`.
+    Retime,
     Refused(usize),
     ReleaseOpen,
 }
@@ -222,10 +248,16 @@ impl Leases {
     fn deliver(&self, world: &mut World, which: usize) {
         let Message { from, to, sent, content } = world.in_transit.remove(which);
         let now = self.local(world, to);
+        let present = LeaseTiming::of(world.suspect_after()).name();
         let table = &mut world.nodes[to].table;
         let effect = match content {
-            Content::Beat(beat) => {
-                let (answer, effect) = table.heard(name(from), Some(*beat), now);
+            Content::Beat(mut beat) => {
+                let requested = beat.lease_ms;
+                self.distort(to, table, &mut beat);
+                let (mut answer, effect) = table.heard(name(from), Some(*beat), now);
+                if self.flaw == Flaw::HoldsOwnLength {
+                    answer.lease_ms = requested;
+                }
                 // Only answers to node 0 matter for leases.
                 if from == 0 {
                     let content = Content::Answer(answer, sent);
@@ -233,12 +265,33 @@ impl Leases {
                 }
                 effect
             }
-            Content::Answer(answer, asked) => {
+            Content::Answer(mut answer, asked) => {
+                if self.flaw == Flaw::CountsPresentLength {
+                    answer.lease_ms = present;
+                }
                 let asked = if self.flaw == Flaw::CountedFromAnswer { now } else { asked };
                 table.answered(name(from), asked, Some(answer), now)
             }
         };
         self.set_gate(world, to, effect.gate);
+    }
+
+    /// Makes a voter treat a request as an older release does, or as one with a flaw would.
+    fn distort(&self, voter: usize, table: &mut Table, beat: &mut Beat) {
+        if self.scenario.older == Some(voter) {
+            beat.lease_ms = None;
+        }
+        if self.flaw == Flaw::HoldsOwnLength {
+            beat.lease_ms = LeaseTiming::of(SHORT).name();
+        }
+        if self.flaw == Flaw::CutsLeaseShort
+            && beat.lease == Some(OLD)
+            && table.beat(STATUS_AT).is_some_and(|own| own.status.term == OLD)
+        {
+            table.set_strict(false);
+            let _ = table.refused(name(0));
+            table.set_strict(self.scenario.strict);
+        }
     }
 
     /// Whether a node may serve in the new term.
@@ -285,6 +338,9 @@ impl Model for Leases {
         actions.extend((0..world.in_transit.len()).map(Happening::Deliver));
         if world.asks < bounds.asks && world.nodes[0].table.asks(OLD) {
             actions.extend((1..bounds.nodes).map(Happening::Ask));
+        }
+        if world.retimes < bounds.retimes {
+            actions.push(Happening::Retime);
         }
         if world.record.0 == OLD {
             actions.push(Happening::Begin);
@@ -339,12 +395,18 @@ impl Model for Leases {
                 world.restarts += 1;
                 let now = self.local(&world, i);
                 let since = match self.flaw {
-                    Flaw::ForgetsGrants => now - LeaseTiming::default().length,
+                    Flaw::ForgetsGrants => now - LENGTH_MAX,
+                    Flaw::ForgetsLongGrants => now - (LENGTH_MAX - LeaseTiming::of(SHORT).length),
                     _ => now,
                 };
                 let promised = world.nodes[i].knows.0;
                 world.nodes[i].table = Table::new(name(i), promised, since);
                 self.learn(&mut world, i);
+            }
+            Happening::Retime => {
+                world.retimes += 1;
+                let suspect_after = world.suspect_after();
+                world.nodes[0].table.set_suspect_after(suspect_after);
             }
             Happening::Refused(i) => {
                 let effect = world.nodes[i].table.refused(name(0));
@@ -396,6 +458,7 @@ impl Scripted for Leases {
             asks: 0,
             tells: 0,
             restarts: 0,
+            retimes: 0,
         };
         for i in 0..self.scenario.nodes {
             self.learn(&mut world, i);
@@ -421,6 +484,7 @@ impl Scripted for Leases {
             Happening::Begin => "# the next term begins".to_owned(),
             Happening::Vote => "# the voters change".to_owned(),
             Happening::Learn(i) => format!("# {} reads the term and the voters", name(i)),
+            Happening::Retime => format!("# {} learns another suspect_after_ms", name(0)),
             Happening::Restart(i) => format!("kill {0}\nstart {0}", name(i)),
             Happening::Refused(i) => {
                 format!("# a device in front of {} refuses a connection of {}", name(0), name(i))
@@ -464,6 +528,8 @@ fn three(title: &'static str) -> Scenario {
         asks: 1,
         tells: 1,
         restarts: 0,
+        retimes: 0,
+        older: None,
         strict: true,
         before: Vec::new(),
     }
@@ -501,6 +567,36 @@ fn asked_twice() -> Scenario {
     Scenario { asks: 2, before: GRANTED.to_vec(), ..three("two requests") }
 }
 
+/// After these steps, the setting may change until it has done so twice.
+fn changing(title: &'static str, before: &[&[Happening]]) -> Scenario {
+    // A short lease of node 1 ends after 598.5 ms, and a long one within the next step.
+    let (steps, before) = (&[600, 900][..], before.concat());
+    Scenario { steps, until_ms: 1500, retimes: 2, before, ..three(title) }
+}
+
+/// Node 0 requests a short lease from node 1.
+const ASKS_SHORT: &[Happening] = &[Happening::Retime, Happening::Ask(1)];
+
+/// Node 0 has a long lease of node 1 already.
+fn shrinking() -> Scenario {
+    Scenario { retimes: 1, ..changing("the lease shrinks", &[&GRANTED[..3], ASKS_SHORT]) }
+}
+
+fn growing() -> Scenario {
+    changing("the lease grows", &[ASKS_SHORT])
+}
+
+/// Only node 0 still has the long setting.
+fn lagging() -> Scenario {
+    Scenario { retimes: 0, ..changing("the writer's setting is older", &[&GRANTED[..1]]) }
+}
+
+fn shrinking_with_restart() -> Scenario {
+    let shrunk = [Happening::Deliver(0), Happening::Begin, Happening::Restart(1)];
+    let scenario = changing("a voter restarts", &[&GRANTED[..3], ASKS_SHORT, &shrunk]);
+    Scenario { retimes: 1, ..scenario }
+}
+
 fn needed(flaw: Flaw, scenario: Scenario) {
     assert!(explore(scenario, flaw).is_some(), "{flaw:?} was not found");
 }
@@ -513,6 +609,27 @@ fn a_lease_ends_before_another_serves() {
     }
     let strict = Scenario { strict: true, ..lax() };
     assert_eq!(explore(strict, Flaw::RefusedByAnother), None);
+}
+
+#[test]
+#[ignore = "long, optimized"]
+fn a_lease_ends_before_another_serves_while_its_length_changes() {
+    let mixed = Scenario { title: "n2 runs an older release", older: Some(1), ..growing() };
+    // Steps to the last moments of a short lease, where drift and margin count.
+    let before = ASKS_SHORT.to_vec();
+    let short = Scenario { steps: &[1, 598], until_ms: 600, before, ..three("a short lease") };
+    for scenario in [shrinking(), growing(), lagging(), shrinking_with_restart(), mixed, short] {
+        assert_eq!(explore(scenario, Flaw::None), None);
+    }
+}
+
+#[test]
+#[ignore = "long, optimized"]
+fn a_lease_keeps_the_length_with_which_it_was_granted() {
+    needed(Flaw::CutsLeaseShort, shrinking());
+    needed(Flaw::CountsPresentLength, growing());
+    needed(Flaw::HoldsOwnLength, lagging());
+    needed(Flaw::ForgetsLongGrants, shrinking_with_restart());
 }
 
 #[test]

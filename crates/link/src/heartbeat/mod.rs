@@ -51,6 +51,11 @@ pub trait Pulse: Send + Sync + 'static {
     /// The peer's host refuses connections, or closes them before it sends anything: most likely,
     /// its process is gone. Called for every refused attempt.
     fn refused(&self, by: NodeId);
+    /// The time until the next heartbeat, if it is not the one of [`Heartbeats::start`]. The limits
+    /// of silence do not shrink with it.
+    fn interval(&self) -> Option<Duration> {
+        None
+    }
     /// Time to add to the limits of silence, while this host lacks processor time. A new connection
     /// would need even more of it.
     fn patience(&self) -> Duration {

@@ -210,7 +210,7 @@ impl Outgoing {
                     }
                     channel.send(in_flight.sent(now, self.links.disks().own_tick()), &beat)?;
                 }
-                next_beat = now + self.interval;
+                next_beat = now + self.pulse.interval().unwrap_or(self.interval);
             }
             channel.turn(&self.wake, next_beat.min(heard + silence), false)?;
         }

@@ -71,7 +71,9 @@ impl World {
         let members: BTreeSet<NodeId> = state.nodes.keys().copied().collect();
         let promised = matches!(agent.promise, Promise::Kept(_));
         let effect = agent.table.set_cluster(term, voters, &members, promised);
-        agent.table.set_strict(state.document().strict_reads);
+        let document = state.document();
+        agent.table.set_strict(document.strict_reads);
+        agent.table.set_suspect_after(document.suspect_after());
         let breach = agent.watch.record(&state.authority).cloned();
         if agent.surrender.as_ref().is_some_and(|s| s.term < term) {
             agent.surrender = None;
@@ -91,8 +93,7 @@ impl World {
             if let Some(until) = agent.table.lease_until(now) {
                 reign.leased_until = reign.leased_until.max(until);
             }
-            let patience = agent.table.lease_length() * limits::LEASELESS_STOP;
-            reign.own.lease_lost = now > reign.leased_until + patience;
+            reign.own.lease_lost = now > reign.leased_until + limits::LEASELESS_STOP;
             let healthy = agent.aggregator.links.keys().any(|n| {
                 let disk = agent.table.status_of(*n).and_then(|s| s.disk_ms);
                 disk.is_some_and(|ms| u128::from(ms) < DISK_HEALTHY.as_millis())

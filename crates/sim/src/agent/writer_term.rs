@@ -43,7 +43,7 @@ impl World {
             marker: None,
             drain: None,
             gave_up: None,
-            leased_until: now + agent.table.lease_length(),
+            leased_until: now + quorate_core::authority::lease::LENGTH_MAX,
         });
         self.effect(node, effect);
         self.beat(node);

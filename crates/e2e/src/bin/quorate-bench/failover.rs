@@ -199,7 +199,7 @@ fn judge(cluster: &Cluster, told: &Ledger, measured: &mut Measured) -> Result<()
 }
 
 /// Waits until the cluster is healthy and looks the same for a while; returns the writer.
-fn settled(cluster: &Cluster) -> Result<String> {
+pub(crate) fn settled(cluster: &Cluster) -> Result<String> {
     const CALM: Duration = Duration::from_secs(3);
     let mut since = Instant::now();
     let mut last = (0, None);

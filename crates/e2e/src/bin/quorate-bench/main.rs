@@ -17,6 +17,7 @@ mod load;
 mod regions;
 mod shards;
 mod streams;
+mod suspicion;
 mod table;
 mod tables;
 
@@ -33,6 +34,8 @@ struct Cli {
 pub(crate) enum Bench {
     /// Write gap and lost rows for each fault, time to the first row, idle cost.
     Failover(failover::Options),
+    /// For values of `suspect_after_ms`: the pause after a host is lost, and needless failovers.
+    Suspicion(suspicion::Options),
     /// Cost of the gateway, compared with PgBouncer and a direct connection to the same PostgreSQL.
     Gateway(gateway::Options),
     /// Reads on three nodes at `fresh`, compared with `strong`, with and without a CPU quota.
@@ -114,6 +117,7 @@ impl Build {
 fn main() -> Result<()> {
     match Cli::parse().bench {
         Bench::Failover(options) => failover::run(&options),
+        Bench::Suspicion(options) => suspicion::run(&options),
         Bench::Gateway(options) => gateway::run(&options),
         Bench::Reads(options) => gateway::reads::run(&options),
         Bench::Stack(options) => gateway::stack::run(&options),

@@ -281,7 +281,8 @@ pub struct Document {
     /// flush instead of two. Changes live.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub overlap_flush: bool,
-    /// Milliseconds without a heartbeat after which a node counts as lost.
+    /// Milliseconds without a heartbeat after which a node counts as lost. Below 1000, heartbeats
+    /// become more frequent and the writer's lease shorter. Changes live.
     pub suspect_after_ms: u64,
     /// Targets for recovery, by which drills are judged. Not written while all are defaults.
     #[serde(skip_serializing_if = "Targets::is_default")]
@@ -489,6 +490,11 @@ impl Document {
     /// sessions have by default.
     pub fn synchronous_commit_floor(&self) -> SynchronousCommit {
         self.gateway.synchronous_commit_floor.min(self.level.setting())
+    }
+
+    /// `suspect_after_ms` as a duration.
+    pub fn suspect_after(&self) -> Duration {
+        Duration::from_millis(self.suspect_after_ms)
     }
 
     /// The settings of a node, or the defaults.

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use quorate_e2e::cable::Affected;
-use quorate_e2e::wire::Session;
-use quorate_e2e::{Cluster, Scenario, limits, local};
+use quorate_e2e::wire::{self, Said, Session};
+use quorate_e2e::{Cluster, Scenario, limits, local, postgres};
 
 const COUNT: &str = "SELECT count(*) FROM seen";
 
@@ -20,6 +20,45 @@ fn session(cluster: &Cluster, through: &str) -> Result<Session> {
 fn write(session: &mut Session) -> Result<String> {
     session.simple("INSERT INTO seen VALUES (1)")?.ok()?;
     session.value("SHOW quorate.token")
+}
+
+/// PostgreSQL 18 keeps an implicit block open from an Execute to the next Sync.
+#[test]
+fn writes_commit_after_a_session_has_read_its_token() -> Result<()> {
+    const SHOW: &str = "SHOW quorate.token";
+    const INSERT: &str = "INSERT INTO seen VALUES (1)";
+    let bin = postgres::decoding_bin_dir()?.map_or_else(postgres::bin_dir, Ok)?;
+    let cluster = Cluster::of(1).postgres_bin("n1", &bin).start()?;
+    let (mut writes, mut other) = (session(&cluster, "n1")?, session(&cluster, "n1")?);
+    writes.simple("CREATE TABLE seen (i int)")?.ok()?;
+    let query = |sql| wire::framed(b'Q', &wire::text(sql));
+    writes
+        .simple(&format!("CREATE FUNCTION adds() RETURNS void LANGUAGE sql AS '{INSERT}'"))?
+        .ok()?;
+    let ways = [
+        vec![query(SHOW), query(INSERT)],
+        vec![query("SELECT current_setting('quorate.token'), adds()")],
+        vec![query("SHOW quorate.token; SELECT adds()")],
+        vec![query("BEGIN"), query(SHOW), query("COMMIT"), query(SHOW), query(INSERT)],
+        vec![[wire::closed("none"), query(SHOW)].concat(), query(INSERT)],
+        vec![[wire::parse("", "SELECT 1"), query(SHOW)].concat(), query(INSERT)],
+    ];
+    let mut rows = 0;
+    for (number, requests) in ways.iter().enumerate() {
+        for requests_per_write in [1, requests.len()] {
+            let mut last = None;
+            for chunk in requests.chunks(requests_per_write) {
+                writes.send_bytes(&chunk.concat())?;
+                for _ in chunk {
+                    last = writes.answer()?.ok()?.0.pop();
+                }
+            }
+            rows += 1;
+            ensure!(other.value(COUNT)? == rows.to_string(), "way {number} has not committed");
+            ensure!(last == Some(Said::Ready('I')), "way {number} ends with {last:?}");
+        }
+    }
+    Ok(())
 }
 
 #[test]

@@ -287,6 +287,13 @@ impl Exchange {
         self.left == 0 && !self.skipping && self.expect.iter().all(closes)
     }
 
+    /// As [`Self::owes_only_closes`], but also with Parse messages that were left out.
+    pub(crate) fn owes_only_sure_answers(&self) -> bool {
+        let is_sure =
+            |kind| matches!(kind, Kind::Close | Kind::Closed | Kind::Parsed | Kind::CopyEnd);
+        self.left == 0 && self.expect.iter().all(|e| is_sure(e.kind))
+    }
+
     /// Whether the client waits for an answer.
     pub(crate) fn owes_client(&self) -> bool {
         self.unsynced || self.left > 0 || self.expect.iter().any(|e| !e.ours)

@@ -179,10 +179,9 @@ impl Relay<'_> {
         }
     }
 
-    /// As many answers are outstanding as there may be. Without a Sync, the server may keep some
-    /// until a Flush asks for them.
+    /// Without a Sync, the server may keep outstanding answers until a Flush asks for them.
     #[cold]
-    fn ask_for_answers(&mut self) {
+    pub(crate) fn ask_for_answers(&mut self) {
         if self.server.exchange.lacks_sync() {
             put(&mut self.server.end.out, b'H', |_| {});
         }
@@ -254,14 +253,18 @@ impl Relay<'_> {
         }
     }
 
-    /// Whether a query waits, because the gateway first asks for the ID of its transaction.
+    /// Whether a query waits, because the gateway first sets the session's token, or asks for the
+    /// ID of its transaction.
     fn asks_before(&mut self, message: &Message<'_>) -> bool {
-        let in_block = self.server.exchange.status == Status::InTransaction;
-        if message.tag != b'Q' || !in_block || !self.client.transaction.looks_for_id() {
+        if message.tag != b'Q' {
             return false;
         }
         let script = self.script(message);
-        self.ask_before(&script)
+        if self.sends_token_before(&script, text(message.body)) {
+            return true;
+        }
+        let in_block = self.server.exchange.status == Status::InTransaction;
+        in_block && self.client.transaction.looks_for_id() && self.ask_before(&script)
     }
 
     fn message(&mut self, message: Message<'_>) -> Result<(), Error> {
@@ -282,6 +285,7 @@ impl Relay<'_> {
             b'D' => self.describe(message)?,
             b'C' => self.close(message)?,
             b'E' => {
+                self.executes = true;
                 self.client.transaction.after_execute(self.binds, message.body.first() != Some(&0));
                 let frees = self.frees.take();
                 let undo = frees.map_or(Undo::Nothing, |s| self.frees(&s.script, &s.text));
@@ -343,7 +347,7 @@ impl Relay<'_> {
         let deallocates = message.is_whole() && self.deallocates(&script, sql);
         let undo = if deallocates { self.frees(&script, sql) } else { Undo::Nothing };
         // If this fails, the server ignores the query too. So no other may be behind it.
-        self.barrier_due |= self.send_token(&script, sql);
+        self.barrier_due |= !self.has_sent_token && self.send_token(&script, sql);
         self.server.exchange.sent(Kind::Query, false, undo);
         self.ends_group();
         match deallocates {

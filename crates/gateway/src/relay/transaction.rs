@@ -92,6 +92,10 @@ pub(crate) struct Relay<'a> {
     pausing: bool,
     /// The current group has created a portal.
     pub(crate) binds: bool,
+    /// The current group has run a portal.
+    pub(crate) executes: bool,
+    /// The server has the session's token for the client's next simple query.
+    pub(crate) has_sent_token: bool,
     /// Bytes of the client that were handled.
     pub(crate) consumed: usize,
     /// The current statement may want copy data, so nothing may be sent behind it.
@@ -170,6 +174,8 @@ impl<'a> Relay<'a> {
             asked: false,
             pausing: false,
             binds: false,
+            executes: false,
+            has_sent_token: false,
             consumed: 0,
             copies: false,
             ahead: BytesMut::new(),
@@ -370,7 +376,7 @@ impl<'a> Relay<'a> {
         self.asked = true;
         self.looked_at = false;
         self.pausing = true;
-        self.binds = false;
+        (self.binds, self.executes, self.has_sent_token) = (false, false, false);
         self.barrier |= std::mem::take(&mut self.barrier_due);
     }
 

@@ -2,13 +2,14 @@
 //! `quorate.`.
 
 use quorate_core::gateway::{Consistency, ReadFrom};
-use quorate_wire::backend::Report;
-use quorate_wire::frame::{HEADER, body_len};
+use quorate_wire::backend::{Report, Status};
+use quorate_wire::frame::{HEADER, body_len, put};
 use quorate_wire::sql::{Script, Show, Verb, Why};
 
 use crate::listener::worker::Worker;
 use crate::read_options::{Directive, assignment, consistency, milliseconds};
 use crate::relay::message_group::{self, Group};
+use crate::relay::pending_answers::{Kind, Undo};
 use crate::relay::transaction::Relay;
 use crate::routing::monotonic_reads::{self, position};
 use crate::routing::read_route::goes_on;
@@ -46,6 +47,33 @@ impl Relay<'_> {
         self.runs(TOKEN, TOKEN);
         let told = [(TOKEN, Some(token.as_bytes()))];
         self.server.applied = self.server.applied.with(told);
+        true
+    }
+
+    /// Outside of a block, sets the token in a transaction of its own, before a simple query that
+    /// may read it. Returns whether the query must wait.
+    ///
+    /// From PostgreSQL 18 on, an Execute opens an implicit block that only a Sync ends. Without that
+    /// Sync, the server would answer this query and all later simple ones without committing them.
+    /// A client that has sent an Execute itself owes the Sync anyway.
+    pub(crate) fn sends_token_before(&mut self, script: &Script, sql: &[u8]) -> bool {
+        let exchange = &self.server.exchange;
+        if !shows_token(script, sql) || self.has_sent_token || self.executes || exchange.skips() {
+            return false;
+        }
+        // Whether a block is open shows only after the earlier answers.
+        if !exchange.owes_only_sure_answers() {
+            self.ask_for_answers();
+            return true;
+        }
+        if exchange.status != Status::Idle {
+            return false;
+        }
+        self.has_sent_token = self.send_token(script, sql);
+        self.server.exchange.sent(Kind::Sync, true, Undo::Nothing);
+        put(&mut self.server.end.out, b'S', |_| {});
+        // If the SET fails, the client gets the error for its query.
+        self.barrier = true;
         true
     }
 }

@@ -51,6 +51,9 @@ pub(crate) enum Objection {
     Wait(IpAddr),
     /// The disk is behind this one.
     Behind(Sighting),
+    /// The accepted process shows an old tick. Its handshake may have waited while this node hung,
+    /// so only that process can tell whether its machine was rolled back.
+    Late(Sighting),
 }
 
 impl std::fmt::Display for Objection {
@@ -60,6 +63,7 @@ impl std::fmt::Display for Objection {
             Self::Behind(Sighting { at, .. }) => {
                 write!(f, "runs on an outdated copy of the disk that the node has used at {at}")
             }
+            Self::Late(_) => write!(f, "sent a handshake that is older than its last heartbeat"),
         }
     }
 }
@@ -156,12 +160,11 @@ impl Disks {
         let run = shown.map(|mark| mark.run.id);
         match (known.register.meet(node, shown, now), known.sighting(node)) {
             (Verdict::Wait, Some(seen)) => Err(Objection::Wait(seen.at)),
+            (Verdict::Behind, Some(seen)) if run == Some(seen.mark.run.id) => {
+                Err(Objection::Late(seen))
+            }
             (Verdict::Behind, Some(seen)) => {
-                // A very late handshake of the accepted run looks the same, so only that run itself
-                // can tell whether it was rolled back.
-                if run != Some(seen.mark.run.id) {
-                    known.refused.insert(node, RefusedCopy { at, accepted_at: seen.at, when: now });
-                }
+                known.refused.insert(node, RefusedCopy { at, accepted_at: seen.at, when: now });
                 Err(Objection::Behind(seen))
             }
             (Verdict::Successor, _) => {
@@ -208,5 +211,24 @@ impl Disks {
 impl Known {
     fn sighting(&self, node: NodeId) -> Option<Sighting> {
         Some(Sighting { mark: self.register.seen(node)?.brief(), at: self.accepted.get(&node)?.0 })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_handshake_is_not_called_a_copy() {
+        let (disks, at) = (Disks::default(), IpAddr::from([10, 0, 0, 2]));
+        let (node, first) = (NodeId::new("n2").unwrap(), Mark::default().next_run(1, 1));
+        let pass = disks.meet(node, Some(&first), at).unwrap();
+        disks.tick(node, &pass, 100);
+        let objection = |mark| disks.meet(node, Some(mark), at).unwrap_err().to_string();
+        assert!(objection(&first).contains("older than its last heartbeat"));
+        assert!(disks.refused().is_empty());
+        let copy = first.next_run(2, 9);
+        assert!(objection(&copy).contains("outdated copy"));
+        assert_eq!(disks.refused().len(), 1);
     }
 }

@@ -54,7 +54,7 @@ pub enum Cause {
     /// The caller rejected this node's certificate.
     Distrusting,
     /// There was no handshake: a port scan, another protocol, another version, a cut network. Or
-    /// the caller has moved, and must wait a moment.
+    /// the caller has moved and must wait a moment, or its handshake came late.
     Noise,
 }
 
@@ -162,6 +162,9 @@ async fn handshake(links: &Links, tcp: TcpStream, from: SocketAddr) -> Result<Ar
                 let (greeting, cause) = match (objection, disks.own()) {
                     (Objection::Behind(seen), Some(server)) => {
                         (Greeting::Behind { server, seen }, Cause::Distrusted)
+                    }
+                    (Objection::Late(seen), Some(server)) => {
+                        (Greeting::Behind { server, seen }, Cause::Noise)
                     }
                     _ => (Greeting::Wait(because.clone()), Cause::Noise),
                 };

@@ -298,6 +298,21 @@ fn some_deed(
     }
 }
 
+/// Changes of `suspect_after_ms` every few seconds, so that nodes disagree about the lease's length.
+pub(crate) fn lease_changes(
+    random: &mut Random,
+    from: At,
+    length: At,
+) -> Vec<(At, ScenarioAction)> {
+    let (mut at, mut changes) = (from, Vec::new());
+    while at < from + length {
+        let value = ["300", "500", "1000"][random.below(3)];
+        changes.push((at, ScenarioAction::Set("suspect_after_ms".to_owned(), value.to_owned())));
+        at += random.between(200, 4000) * MS;
+    }
+    changes
+}
+
 fn set_copies(copies: u64) -> ScenarioAction {
     ScenarioAction::Set("copies".to_owned(), copies.to_string())
 }

@@ -11,7 +11,7 @@ use quorate_scenario::{Condition, Expectation, Scenario, ScenarioAction, Shape, 
 
 use crate::agent::{Agent, with};
 use crate::event::Event;
-use crate::faults::plan;
+use crate::faults::{lease_changes, plan};
 use crate::flaw::Flaw;
 use crate::host::Host;
 use crate::trace::Trace;
@@ -96,7 +96,11 @@ impl Recipe {
         let document =
             Document { timing, copies, strict_reads, overlap_flush, ..Document::default() };
         let length = random.between(10 * SECOND, 45 * SECOND);
-        let plan = plan(&mut random, shape, SECOND + CALM, length);
+        let mut plan = plan(&mut random, shape, SECOND + CALM, length);
+        if seed % 5 == 4 {
+            plan.extend(lease_changes(&mut random, SECOND + CALM, length));
+            plan.sort_by_key(|(at, _)| *at);
+        }
         Self { seed, shape, document, plan, flaw }
     }
 

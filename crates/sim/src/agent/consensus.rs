@@ -209,7 +209,7 @@ fn reluctant(me: NodeId, now: Moment, state: &State, peers: &BTreeMap<NodeId, Pe
     if writer == me {
         return true;
     }
-    let suspect = Duration::from_millis(state.document().suspect_after_ms);
+    let suspect = state.document().suspect_after();
     let fresh = |p: &Peer| !p.gone && p.heard.is_some_and(|at| now.since(at) < suspect);
     let hears = |p: &Peer| {
         fresh(p)

@@ -41,6 +41,9 @@ pub fn bench(args: &[String]) -> Result<()> {
     if args.first().is_some_and(|bench| bench == "stack") {
         haproxy()?;
     }
+    if args.first().is_some_and(|bench| bench == "failover" || bench == "suspicion") {
+        fault_programs()?;
+    }
     if args.first().is_some_and(|bench| bench == "backup") && !on_path("pgbackrest") {
         install(&["pgbackrest"])?;
     }

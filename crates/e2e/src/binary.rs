@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{Read, Write};
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -17,9 +18,18 @@ use crate::limits;
 pub struct Binary {
     path: PathBuf,
     env: Vec<(String, String)>,
+    namespace: Option<Namespace>,
 }
 
-/// Where a node listens, on 127.0.0.1.
+/// The network namespace of one node.
+#[derive(Debug, Clone)]
+pub(crate) struct Namespace {
+    /// The file on which it is mounted.
+    pub(crate) file: PathBuf,
+    pub(crate) address: Ipv4Addr,
+}
+
+/// Where a node listens, on 127.0.0.1 or in its namespace.
 #[derive(Debug, Clone, Copy)]
 pub struct Ports {
     /// Other nodes.
@@ -71,13 +81,22 @@ impl Binary {
     pub fn at(path: PathBuf) -> Result<Self> {
         let path = std::fs::canonicalize(&path)
             .with_context(|| format!("no quorate binary at {}", path.display()))?;
-        Ok(Self { path, env: Vec::new() })
+        Ok(Self { path, env: Vec::new(), namespace: None })
     }
 
     /// The same binary, whose commands get an environment variable.
     #[must_use]
     pub fn with_env(&self, key: &str, value: &str) -> Self {
-        Self { path: self.path.clone(), env: vec![(key.to_owned(), value.to_owned())] }
+        Self { env: vec![(key.to_owned(), value.to_owned())], ..self.clone() }
+    }
+
+    /// The same binary, whose commands run in a node's namespace if it has one.
+    pub(crate) fn within(&self, namespace: Option<&Namespace>) -> Self {
+        Self { namespace: namespace.cloned(), ..self.clone() }
+    }
+
+    fn address(&self) -> String {
+        self.namespace.as_ref().map_or(Ipv4Addr::LOCALHOST, |it| it.address).to_string()
     }
 
     /// Where it is.
@@ -88,16 +107,16 @@ impl Binary {
     /// Makes the first node.
     pub fn init(&self, dir: &Path, name: &str, ports: Ports, password_file: &Path) -> Result<()> {
         let mut command = self.command("init");
-        command.arg("--dir").arg(dir).arg("--name").arg(name).args(listen(ports));
-        command.args(["--advertise", "127.0.0.1"]);
+        command.arg("--dir").arg(dir).arg("--name").arg(name).args(self.listen(ports));
+        command.args(["--advertise", &self.address()]);
         command.arg("--superuser-password-file").arg(password_file);
         output(&mut command).map(drop)
     }
 
     /// Makes the first node from an archive, which `args` name. Returns the command's answer.
     pub fn init_from(&self, dir: &Path, name: &str, ports: Ports, args: &[&str]) -> Result<Value> {
-        let listen = listen(ports);
-        let own = ["init", "--name", name, "--advertise", "127.0.0.1"];
+        let (listen, address) = (self.listen(ports), self.address());
+        let own = ["init", "--name", name, "--advertise", &address];
         self.json(dir, &[&own[..], &listen.each_ref().map(String::as_str), args].concat())
     }
 
@@ -118,7 +137,8 @@ impl Binary {
         ports: Ports,
         witness: bool,
     ) -> Result<()> {
-        let words = ["--advertise", "127.0.0.1", if witness { "--witness" } else { "" }];
+        let address = self.address();
+        let words = ["--advertise", &address, if witness { "--witness" } else { "" }];
         self.join_with(through, token, dir, name, ports, &words)
     }
 
@@ -138,7 +158,7 @@ impl Binary {
         writeln!(say, "{token}")?;
         drop(say);
         command.arg(through).stdin(said);
-        command.arg("--dir").arg(dir).arg("--name").arg(name).args(listen(ports));
+        command.arg("--dir").arg(dir).arg("--name").arg(name).args(self.listen(ports));
         command.args(words.iter().filter(|word| !word.is_empty()));
         output(&mut command).map(drop)
     }
@@ -168,23 +188,27 @@ impl Binary {
 
     fn command(&self, subcommand: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(&self.path);
+        if let Some(namespace) = &self.namespace {
+            command = Command::new("nsenter");
+            command.arg(format!("--net={}", namespace.file.display())).arg(&self.path);
+        }
         command.arg(subcommand).env_remove("QUORATE_SABOTAGE").stdin(Stdio::null());
         // Many nodes share the host. Released programs ignore the variable.
         command.env("QUORATE_SMALL", "true").envs(self.env.clone());
         command
     }
-}
 
-fn listen(ports: Ports) -> [String; 6] {
-    let at = |port| format!("127.0.0.1:{port}");
-    [
-        "--link".to_owned(),
-        at(ports.link),
-        "--gateway".to_owned(),
-        at(ports.gateway),
-        "--web".to_owned(),
-        at(ports.web),
-    ]
+    fn listen(&self, ports: Ports) -> [String; 6] {
+        let at = |port| format!("{}:{port}", self.address());
+        [
+            "--link".to_owned(),
+            at(ports.link),
+            "--gateway".to_owned(),
+            at(ports.gateway),
+            "--web".to_owned(),
+            at(ports.web),
+        ]
+    }
 }
 
 /// Runs a command, within [`limits::COMMAND`]. Returns its standard output.

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 use anyhow::{Context, Result, bail};
 
-use super::{Cluster, FileSystem, Node, template};
+use super::{Cluster, FileSystem, Node, namespaces, template};
 use crate::binary::{Binary, Ports};
 use crate::cable::Cable;
 use crate::workload::{self, Login};
@@ -24,6 +24,7 @@ pub struct Builder {
     /// Data nodes that join only with [`Cluster::join`].
     later: usize,
     without_cables: bool,
+    namespaces: bool,
     reads_on_replicas: bool,
     binary: Option<Binary>,
     postgres_bin: BTreeMap<String, PathBuf>,
@@ -87,6 +88,13 @@ impl Builder {
     #[must_use]
     pub fn without_cables(mut self) -> Self {
         self.without_cables = true;
+        self
+    }
+
+    /// Gives each node a network namespace, and lays no cables. Needs a [sandbox](crate::sandbox).
+    #[must_use]
+    pub fn namespaces(mut self) -> Self {
+        self.namespaces = true;
         self
     }
 
@@ -200,7 +208,7 @@ impl Builder {
         }
         cluster.wait_healthy_within(limits::START)?;
         // Directly, without the applications' cable: nothing is cut yet.
-        let first = SocketAddr::from(([127, 0, 0, 1], cluster.nodes[0].ports.gateway));
+        let first = cluster.nodes[0].gateway();
         workload::prepare(&cluster.login, first).or_else(|e| cluster.explain(e))?;
         Ok(cluster)
     }
@@ -231,7 +239,9 @@ impl Builder {
         if let Some(file_system) = self.images {
             cluster.mount_images(file_system)?;
         }
-        lay_cables(&mut cluster)?;
+        if !self.namespaces {
+            lay_cables(&mut cluster)?;
+        }
         Ok(cluster)
     }
 
@@ -239,13 +249,16 @@ impl Builder {
         let data = (1..=self.data_nodes).map(|i| (format!("n{i}"), false));
         let witness = self.witness.then(|| ("w1".to_owned(), true));
         data.chain(witness)
-            .map(|(name, witness)| {
+            .zip(1..)
+            .map(|((name, witness), number)| {
+                let namespace = self.namespaces.then(|| namespaces::create(dir, &name, number));
                 let env = self.env.iter().filter(|(node, ..)| *node == name);
                 Ok(Node {
                     dir: dir.join(&name),
                     log: dir.join(format!("{name}.log")),
                     witness,
                     ports: Ports { link: free_port()?, gateway: free_port()?, web: free_port()? },
+                    namespace: namespace.transpose()?,
                     read_only: self.read_only.then(free_port).transpose()?,
                     tables: self.tables.then(free_port).transpose()?,
                     env: env.map(|(_, k, v)| (k.clone(), v.clone())).collect(),
@@ -263,7 +276,8 @@ impl Builder {
         std::fs::write(&password, PASSWORD)?;
         let first = cluster.nodes[0].name.clone();
         let node = cluster.node(&first)?;
-        cluster.binary.init(&node.dir, &first, node.ports, &password)?;
+        let binary = cluster.binary.within(node.namespace.as_ref());
+        binary.init(&node.dir, &first, node.ports, &password)?;
         self.configure(cluster, &first)?;
         cluster.restart(&first)?;
         cluster.wait_writer_within(limits::START).map(drop)
@@ -282,10 +296,11 @@ impl Builder {
         other: &str,
     ) -> Result<()> {
         let token = cluster.binary.token(&cluster.node(other)?.dir)?;
-        let through = cluster.cable(name, other)?.addr().to_string();
+        let direct = cluster.node(other)?.link();
+        let through = cluster.cable(name, other).map_or(direct, Cable::addr).to_string();
         let node = cluster.node(name)?;
-        let joined =
-            cluster.binary.join(&through, &token, &node.dir, name, node.ports, node.witness);
+        let binary = cluster.binary.within(node.namespace.as_ref());
+        let joined = binary.join(&through, &token, &node.dir, name, node.ports, node.witness);
         joined.or_else(|e| cluster.explain(e))?;
         self.configure(cluster, name)?;
         cluster.restart(name)
@@ -302,8 +317,8 @@ impl Builder {
             let cable = cluster.cable(name, &to.name)?;
             Ok((to.name.clone(), toml::Value::from(cable.addr().to_string())))
         });
-        let routes = routes.collect::<Result<toml::Table>>()?;
-        if !self.without_cables {
+        if !self.without_cables && !self.namespaces {
+            let routes = routes.collect::<Result<toml::Table>>()?;
             settings.insert("routes".to_owned(), toml::Value::Table(routes));
         }
         for (name, at) in [("read_only", node.read_only()), ("tables", node.tables())] {

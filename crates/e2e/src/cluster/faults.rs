@@ -92,6 +92,7 @@ impl Cluster {
     pub fn host_gone(&mut self, name: &str) -> Result<()> {
         self.gone.insert(name.to_owned());
         self.isolate_host(name);
+        self.silence_namespace(name)?;
         let node = self.node_mut(name)?;
         process::signal_all(&process::below(&node.dir), Signal::STOP);
         node.cut_disk_power();
@@ -102,8 +103,9 @@ impl Cluster {
     pub fn restart(&mut self, name: &str) -> Result<()> {
         if self.gone.remove(name) {
             self.mend_host(name);
+            self.reconnect_namespace(name)?;
         }
-        let binary = self.binary.clone();
+        let binary = self.binary.within(self.node(name)?.namespace.as_ref());
         let node = self.node_mut(name)?;
         anyhow::ensure!(node.child.is_none(), "{name} runs already");
         node.child = Some(binary.run(&node.dir, &node.log, &node.env)?);

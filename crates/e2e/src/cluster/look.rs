@@ -1,7 +1,7 @@
 //! Observes a cluster, and waits for conditions.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
@@ -14,24 +14,28 @@ use crate::limits;
 use crate::status::Status;
 
 impl Node {
+    pub(super) fn at(&self, port: u16) -> SocketAddr {
+        (self.namespace.as_ref().map_or(Ipv4Addr::LOCALHOST, |it| it.address), port).into()
+    }
+
     /// Address of its status page.
     pub fn web(&self) -> SocketAddr {
-        SocketAddr::from(([127, 0, 0, 1], self.ports.web))
+        self.at(self.ports.web)
     }
 
     /// Address of its link port, without a cable.
     pub fn link(&self) -> SocketAddr {
-        SocketAddr::from(([127, 0, 0, 1], self.ports.link))
+        self.at(self.ports.link)
     }
 
     /// Address of its read-only port, if the cluster has such ports.
     pub fn read_only(&self) -> Option<SocketAddr> {
-        self.read_only.map(|port| SocketAddr::from(([127, 0, 0, 1], port)))
+        self.read_only.map(|port| self.at(port))
     }
 
     /// Address of its gateway, without the applications' cable.
     pub fn gateway(&self) -> SocketAddr {
-        SocketAddr::from(([127, 0, 0, 1], self.ports.gateway))
+        self.at(self.ports.gateway)
     }
 }
 

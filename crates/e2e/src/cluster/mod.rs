@@ -9,7 +9,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, anyhow};
 use rustix::process::Pid;
 
-use crate::binary::{Binary, Ports};
+use crate::binary::{Binary, Namespace, Ports};
 use crate::cable::Cable;
 use crate::workload::{Gateway, Login, Options, Workload};
 use crate::{limits, process};
@@ -21,6 +21,7 @@ mod guests;
 mod hosts;
 mod images;
 mod look;
+mod namespaces;
 mod packets;
 mod readiness;
 mod starvation;
@@ -60,6 +61,7 @@ pub struct Node {
     log: PathBuf,
     witness: bool,
     ports: Ports,
+    namespace: Option<Namespace>,
     /// Its read-only port.
     read_only: Option<u16>,
     /// Its port for quorum tables.
@@ -123,7 +125,9 @@ impl Cluster {
         names
             .iter()
             .filter_map(|name| {
-                Some(Gateway { name: (*name).to_owned(), addr: self.doors.get(*name)?.addr() })
+                let direct = self.node(name).ok()?.gateway();
+                let addr = self.doors.get(*name).map_or(direct, Cable::addr);
+                Some(Gateway { name: (*name).to_owned(), addr })
             })
             .collect()
     }
@@ -215,6 +219,7 @@ impl Drop for Cluster {
             }
         }
         process::kill_below(&self.dir);
+        self.nodes.iter().for_each(Node::remove_namespace);
         if std::env::var_os("QUORATE_E2E_KEEP").is_some() {
             eprintln!("kept {}", self.dir.display());
         } else {
@@ -252,7 +257,7 @@ impl Node {
 
     /// Its address for quorum tables.
     pub fn tables(&self) -> Option<std::net::SocketAddr> {
-        self.tables.map(|port| ([127, 0, 0, 1], port).into())
+        self.tables.map(|port| self.at(port))
     }
 
     /// Whether it votes without a database.

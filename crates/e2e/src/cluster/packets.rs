@@ -9,7 +9,7 @@ use super::Cluster;
 use crate::process::run;
 use crate::sandbox;
 
-const TABLE: &str = "inet quorate_faults";
+pub(super) const TABLE: &str = "inet quorate_faults";
 
 impl Cluster {
     /// Drops packets of more than `bytes` between a node and the others.
@@ -39,7 +39,7 @@ impl Cluster {
     }
 }
 
-fn nft(commands: &str) -> Result<()> {
+pub(super) fn nft(commands: &str) -> Result<()> {
     ensure!(sandbox::is_entered(), "this needs root and nftables, for a network namespace");
     run(Command::new("nft").arg(commands))
 }

@@ -1,19 +1,22 @@
 //! Measures how long writes fail after each fault, and counts lost rows.
 //!
-//! The cluster has three nodes. Before each run it is healthy, and its Raft leader is settled. Two
-//! clients write a row every 10 ms. Their time limits are short: 0.5 s for a login and 1 s for a
-//! statement, then they try the next gateway. One starts with the writer's gateway, the other with
-//! another one. The result of a run is the longest time in which one client had no acknowledged
-//! write.
+//! The cluster has three nodes, each in its own network namespace. Before each run it is healthy,
+//! and its Raft leader is settled. Two clients write a row every 10 ms:
+//!
+//! - One uses a standby's gateway, and waits for its answers.
+//! - One begins at the writer's gateway. After 1 s for a statement or 0.5 s for a login, it tries
+//!   the next gateway.
+//!
+//! A client's pause is its longest time without an acknowledged write.
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use quorate_e2e::binary::Binary;
 use quorate_e2e::ledger::Ledger;
 use quorate_e2e::workload::{Options as Load, Workload};
-use quorate_e2e::{Cluster, check, limits};
+use quorate_e2e::{Builder, Cluster, check, limits, sandbox};
 
 use crate::table::{markdown, median, seconds};
 use crate::{Build, demo, load};
@@ -64,14 +67,8 @@ const FAULTS: [Fault; 7] = [
     Fault {
         name: "partition",
         target: (2200, 3500),
-        hurt: |cluster, writer| {
-            cluster.cut_off(writer);
-            Ok(())
-        },
-        mend: |cluster, _| {
-            cluster.heal();
-            Ok(())
-        },
+        hurt: |cluster, writer| cluster.stop_routing(writer),
+        mend: |cluster, _| cluster.pass_packets(),
     },
     Fault {
         name: "postgres-stopped",
@@ -98,7 +95,8 @@ const FAULTS: [Fault; 7] = [
 
 #[derive(Default)]
 struct Measured {
-    gaps: Vec<Duration>,
+    /// Of the client at a standby's gateway, and of the one that begins at the writer's.
+    pauses: [Vec<Duration>; 2],
     acked: usize,
     missing: usize,
     from_nowhere: usize,
@@ -110,28 +108,31 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let names: Vec<_> = FAULTS.iter().map(|f| f.name).collect();
     let wanted = |f: &&Fault| options.only.as_deref().is_none_or(|only| only == f.name);
     let faults: Vec<_> = FAULTS.iter().filter(wanted).collect();
-    anyhow::ensure!(!faults.is_empty(), "no such fault: one of {}", names.join(", "));
+    ensure!(!faults.is_empty(), "no such fault: one of {}", names.join(", "));
+    sandbox::enter()?;
     println!("{}\n", machine()?);
-    let mut cluster = start(&options.build, &binary)?;
-    let mut rows = Vec::new();
+    let mut cluster = builder(&options.build, &binary).namespaces().start()?;
+    let (mut rows, mut wrong_rows) = (Vec::new(), 0);
     for fault in faults {
         let measured = repeat(&mut cluster, fault, options.runs)
             .with_context(|| fault.name)
             .or_else(|e| cluster.explain(e))?;
         rows.push(row(fault, &measured));
+        wrong_rows += measured.missing + measured.from_nowhere;
     }
     drop(cluster);
     let head = [
         "fault",
         "runs",
-        "median pause",
-        "worst pause",
+        "median / worst pause at a standby",
+        "at the writer",
         "target",
         "acknowledged",
         "missing",
         "from nowhere",
     ];
     println!("{}", markdown(&head, &rows));
+    ensure!(wrong_rows == 0, "{wrong_rows} rows are missing or from nowhere");
     if options.only.is_none() {
         demo::run(&binary, options.build.bin_dir.as_deref(), options.runs)?;
         load::idle(&options.build, &binary, Duration::from_secs(40))?;
@@ -142,13 +143,17 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
 /// A healthy cluster of three.
 pub(crate) fn start(build: &Build, binary: &Binary) -> Result<Cluster> {
+    builder(build, binary).start()
+}
+
+fn builder(build: &Build, binary: &Binary) -> Builder {
     let mut builder = Cluster::of(3).binary(binary.clone());
     if let Some(bin) = &build.bin_dir {
         for node in ["n1", "n2", "n3"] {
             builder = builder.postgres_bin(node, bin);
         }
     }
-    builder.start()
+    builder
 }
 
 fn repeat(cluster: &mut Cluster, fault: &Fault, runs: usize) -> Result<Measured> {
@@ -158,18 +163,22 @@ fn repeat(cluster: &mut Cluster, fault: &Fault, runs: usize) -> Result<Measured>
         let writer = settled(cluster)?;
         let other = cluster.others(&writer).swap_remove(0);
         let third = cluster.others(&writer).swap_remove(1);
-        let lists = [[&writer[..], &other, &third], [&other, &third, &writer]];
-        let clients = lists.map(|gateways| cluster.workload(Load::default(), &gateways));
+        let patient = Load { statement_limit: limits::RECOVER, ..Load::default() };
+        let clients = [
+            cluster.workload(patient, &[&other]),
+            cluster.workload(Load::default(), &[&writer, &other, &third]),
+        ];
         all_write(&clients, Instant::now())?;
         let hurt = Instant::now();
         (fault.hurt)(cluster, &writer)?;
         cluster.wait_other_writer(&writer)?;
         all_write(&clients, Instant::now())?;
         let until = Instant::now();
-        let gap = |c: &Workload| c.snapshot().longest_gap(hurt, until);
-        let gap = clients.iter().map(gap).max().unwrap_or_default();
-        eprintln!("{} {run}/{runs}: {}", fault.name, seconds(gap));
-        measured.gaps.push(gap);
+        let pauses = clients.each_ref().map(|it| it.snapshot().longest_gap(hurt, until));
+        eprintln!("{} {run}/{runs}: {}", fault.name, pauses.map(seconds).join(", "));
+        for (all, pause) in measured.pauses.iter_mut().zip(pauses) {
+            all.push(pause);
+        }
         (fault.mend)(cluster, &writer)?;
         cluster.wait_healthy()?;
         for client in clients {
@@ -223,16 +232,17 @@ pub(crate) fn machine() -> Result<String> {
 }
 
 fn row(fault: &Fault, measured: &Measured) -> Vec<String> {
+    let both = |median, worst| format!("{} / {}", seconds(median), seconds(worst));
+    let summary = |pauses: &[Duration]| {
+        both(median(pauses), pauses.iter().copied().max().unwrap_or_default())
+    };
+    let [at_standby, at_writer] = &measured.pauses;
     vec![
         fault.name.to_owned(),
-        measured.gaps.len().to_string(),
-        seconds(median(&measured.gaps)),
-        seconds(measured.gaps.iter().copied().max().unwrap_or_default()),
-        format!(
-            "{} / {}",
-            seconds(Duration::from_millis(fault.target.0)),
-            seconds(Duration::from_millis(fault.target.1))
-        ),
+        at_standby.len().to_string(),
+        summary(at_standby),
+        summary(at_writer),
+        both(Duration::from_millis(fault.target.0), Duration::from_millis(fault.target.1)),
         measured.acked.to_string(),
         measured.missing.to_string(),
         measured.from_nowhere.to_string(),

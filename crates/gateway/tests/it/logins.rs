@@ -273,7 +273,7 @@ async fn psql_logs_in_with_its_password(mode: Mode) -> Result<()> {
     ]);
     let output = psql.output().await?;
     let text = String::from_utf8(output.stdout)?;
-    assert!(text.starts_with("in as app\nYou are connected"), "{text}");
+    assert!(text.starts_with("in as app\n") && text.contains(&door.database), "{text}");
     Ok(())
 }
 

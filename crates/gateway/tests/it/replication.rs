@@ -133,7 +133,7 @@ async fn physical_replication_needs_a_rule_and_the_attribute(mode: Mode) -> Resu
     let door = open(mode).await?;
     let as_app = [("user", "app"), ("replication", "true")];
     let error = Raw::session(door.address, &as_app).await.err().unwrap().to_string();
-    assert!(error.contains("must be superuser or replication role"), "{error}");
+    assert!(error.starts_with("42501") && error.contains("to start"), "{error}");
     door.want(|wanted| drop(wanted.access.drain(..2)));
     eventually("the rules hold", async || {
         let error = raw(&door, "true", &[]).await.err()?.to_string();
@@ -588,7 +588,7 @@ async fn a_logical_connection_keeps_the_floor(mode: Mode) -> Result<()> {
     // Values that the floor allows, and statements that do not concern it.
     raw.ask("SET synchronous_commit = remote_apply").await?.ok();
     assert_eq!(raw.value(FLOOR).await?, "remote_apply");
-    raw.ask("BEGIN ISOLATION LEVEL REPEATABLE READ").await?.ok();
+    raw.ask("BEGIN READ ONLY ISOLATION LEVEL REPEATABLE READ").await?.ok();
     let create = "CREATE_REPLICATION_SLOT s TEMPORARY LOGICAL test_decoding USE_SNAPSHOT";
     raw.ask(create).await?.ok();
     raw.ask("COPY t TO STDOUT").await?.ok();

@@ -11,13 +11,15 @@ use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 use tokio_postgres::{Client, NoTls};
 
-const BIN: &str = "/usr/lib/postgresql/15/bin";
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 
 /// The user that servers run as: PostgreSQL refuses root.
 pub(crate) fn owner() -> (u32, u32) {
     static OWNER: OnceLock<(u32, u32)> = OnceLock::new();
     *OWNER.get_or_init(|| {
+        if !rustix::process::geteuid().is_root() {
+            return (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+        }
         let passwd = std::fs::read_to_string("/etc/passwd").unwrap();
         let line = passwd.lines().find(|l| l.starts_with("postgres:")).expect("user postgres");
         let mut fields = line.split(':').skip(2).map(|f| f.parse().unwrap());
@@ -25,9 +27,19 @@ pub(crate) fn owner() -> (u32, u32) {
     })
 }
 
+/// PostgreSQL's programs: those in `QUORATE_E2E_POSTGRES_BIN`, or else Debian's newest.
+fn bin_dir() -> PathBuf {
+    let newest = || {
+        let installed = std::fs::read_dir("/usr/lib/postgresql").expect("PostgreSQL is installed");
+        let dirs = installed.flatten().map(|version| version.path().join("bin"));
+        dirs.filter(|dir| dir.join("initdb").exists()).max().expect("a server is installed")
+    };
+    std::env::var_os("QUORATE_E2E_POSTGRES_BIN").map_or_else(newest, PathBuf::from)
+}
+
 pub(crate) fn command(program: &str) -> Command {
     let (uid, gid) = owner();
-    let mut command = Command::new(format!("{BIN}/{program}"));
+    let mut command = Command::new(bin_dir().join(program));
     command.uid(uid).gid(gid).current_dir("/").env_clear().stdin(Stdio::null());
     command
 }

@@ -52,8 +52,8 @@ pub struct Test {
     /// Run only the end-to-end tests whose names contain this, also long ones.
     #[arg(long)]
     only: Option<String>,
-    /// Run only the end-to-end tests, on this PostgreSQL version (16 or 18) instead of the
-    /// installed one. Downloads it with micromamba.
+    /// Run the tests on this PostgreSQL version (16 or 18) instead of the installed one. Downloads
+    /// it with micromamba. A few crates' own tests still use the installed one.
     #[arg(long)]
     postgres: Option<u32>,
     /// Use a release instead of a debug build for end-to-end tests and drivers.
@@ -69,7 +69,7 @@ impl Test {
     fn selection(&self) -> Selection<'_> {
         Selection {
             has_marked: self.soak.is_some() || self.budget.is_some() || self.only.is_some(),
-            has_units: self.only.is_none() && self.postgres.is_none(),
+            has_units: self.only.is_none(),
             has_end_to_end: !self.quick,
             area: self.soak.flatten(),
             only: self.only.as_deref(),
@@ -107,7 +107,7 @@ fn steps(options: &Test, times: &mut Times) -> Result<()> {
         None => runner::built()?,
     };
     let mut runner = Runner::new(&program, selection.has_marked)?;
-    if selection.has_end_to_end {
+    if selection.has_end_to_end || options.postgres.is_some() {
         times.step("download PostgreSQL", |_| runner.use_postgres(options.postgres))?;
     }
     if options.soak.is_some() {

@@ -20,6 +20,8 @@ use crate::upgrade::released;
 
 /// The test program that takes longest. Its tests mostly wait for servers.
 const LONGEST: &str = "gateway::it";
+/// Names the programs of the version that `--postgres` has chosen.
+const CHOSEN_POSTGRES: &str = "QUORATE_E2E_POSTGRES_BIN";
 
 /// How much runs at the same time.
 pub struct Load {
@@ -65,7 +67,7 @@ impl Runner {
     /// Downloads the chosen PostgreSQL version, or else the one for tests that need a newer one.
     pub fn use_postgres(&mut self, chosen: Option<u32>) -> Result<()> {
         if let Some(major) = chosen {
-            self.variables.push(("QUORATE_E2E_POSTGRES_BIN", other_version(major)?));
+            self.variables.push((CHOSEN_POSTGRES, other_version(major)?));
             return Ok(());
         }
         match other_version(NEWER) {
@@ -96,10 +98,12 @@ impl Runner {
     /// Runs one process for each test program.
     fn units(&mut self, tests: &[Test], load: &Load, times: &mut Times) -> Result<()> {
         let mut jobs = Vec::new();
+        let chosen = self.variables.iter().filter(|(name, _)| *name == CHOSEN_POSTGRES);
+        let chosen: Vec<_> = chosen.cloned().collect();
         for tests in tests.chunk_by(|a, b| a.suite == b.suite) {
             let name = &tests[0].suite.name;
             let threads = load.tests[usize::from(name != LONGEST)];
-            jobs.push(self.job(name, &Vec::from_iter(tests), threads)?);
+            jobs.push(self.job(name, &Vec::from_iter(tests), threads)?.env(&chosen));
         }
         // Start the longest programs first: those of `tests/it`, which use servers.
         jobs.sort_by_key(|job| (job.name != LONGEST, !job.name.ends_with("::it")));

@@ -80,8 +80,8 @@ async fn a_server_that_others_started_is_left_running() {
 
     let pg_ctl = |action: &str| {
         let mut command = std::process::Command::new(node.options.install.tool("pg_ctl"));
+        std::fs::create_dir_all(&node.options.run_dir).unwrap();
         if let Some(user) = &node.options.run_as {
-            std::fs::create_dir_all(&node.options.run_dir).unwrap();
             std::os::unix::fs::chown(&node.options.run_dir, Some(user.uid), None).unwrap();
             std::os::unix::process::CommandExt::uid(&mut command, user.uid);
             std::os::unix::process::CommandExt::gid(&mut command, user.gid);

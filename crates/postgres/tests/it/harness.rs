@@ -37,9 +37,9 @@ fn open_to_all(dir: &Path) {
     std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o755)).unwrap();
 }
 
-/// The installed PostgreSQL, or the programs in `QUORATE_TEST_BIN_DIR`.
+/// The installed PostgreSQL, or the programs in `QUORATE_E2E_POSTGRES_BIN`.
 fn install() -> Install {
-    let chosen = std::env::var_os("QUORATE_TEST_BIN_DIR").map(PathBuf::from);
+    let chosen = std::env::var_os("QUORATE_E2E_POSTGRES_BIN").map(PathBuf::from);
     Install::find(chosen.as_deref()).unwrap()
 }
 

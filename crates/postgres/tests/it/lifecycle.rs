@@ -86,6 +86,8 @@ async fn from_nothing_to_writer() {
     a_second_probe_reads_no_control_file(&node).await;
 
     // Now a standby again, while the control file's checkpoint is still on timeline 1.
+    // After an asynchronous commit, the flushed WAL may end at a page within a record.
+    node.sql("CREATE TABLE flushed ()").await;
     let flushed = node.admin.current_flush_lsn().await.unwrap();
     let begin = Instant::now();
     node.server.stop(Mode::Immediate).await;
@@ -93,7 +95,7 @@ async fn from_nothing_to_writer() {
     node.start().await;
     let position = node.position().await;
     // Background work may have written a little more before the stop.
-    assert!(position.tli == TimelineId(7) && position.lsn >= flushed, "{position:?}");
+    assert!(position.tli == TimelineId(7) && position.lsn >= flushed, "{position:?} {flushed}");
     assert_eq!(position.forks, [(TimelineId(1), promoted.fork_lsn)]);
     assert_eq!(node.promote(8).await.tli, TimelineId(8));
     node.admin.checkpoint().await.unwrap();

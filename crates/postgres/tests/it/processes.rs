@@ -148,8 +148,8 @@ async fn processes_of_an_earlier_run_are_killed() {
     let line = format!("exec setsid {stray:?} >/dev/null 2>&1 &");
     let mut shell = Command::new("/bin/sh");
     shell.args(["-c", &line]).current_dir("/tmp");
+    std::fs::create_dir_all(&node.options.run_dir).unwrap();
     if let Some(user) = &user {
-        std::fs::create_dir_all(&node.options.run_dir).unwrap();
         std::os::unix::fs::chown(&node.options.run_dir, Some(user.uid), Some(user.gid)).unwrap();
         shell.gid(user.gid).uid(user.uid);
     }

@@ -27,7 +27,7 @@ async fn settings_that_prevent_a_start_are_found_with_and_without_a_running_serv
         assert!(small < 1 << 30 && large > 900 << 30, "{small} {large}");
         for (name, value, why) in [
             ("shared_preload_libraries", "nope", "could not access file \"nope\""),
-            ("max_connections", "3", "must be less than max_connections"),
+            ("max_connections", "3", "must be less than"),
             ("ssl", "on", "server.crt"),
         ] {
             match trial.start(&with(name, value)).await {

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_core::Because;
 use quorate_core::document::{Document, Timing};
 use quorate_core::status::Doing;
+use quorate_core::{Because, Policy};
 use quorate_scenario::random::Random;
 use quorate_scenario::{Condition, Expectation, Scenario, ScenarioAction, Shape, Step};
 
@@ -332,7 +332,14 @@ impl World {
     /// operator can continue.
     fn needs_operator(&self) -> bool {
         let forgot = |node: &usize| self.hosts[*node].disk.promise.is_none();
-        (0..self.hosts.len()).filter(forgot).any(|node| !self.is_dispensable(node))
+        let authority = &self.newest.authority;
+        // If commits needed no copy, only the former writer can tell how many the others lack.
+        let is_lossy = authority.rules.iter().any(|rule| rule.policy == Policy::WriterOnly);
+        let last = authority.reigns.iter().rfind(|reign| reign.fork.is_some());
+        let sole_holder = last.filter(|_| is_lossy).map(|reign| reign.node);
+        let is_needed =
+            |node: usize| sole_holder == Some(self.hosts[node].name) || !self.is_dispensable(node);
+        (0..self.hosts.len()).filter(forgot).any(is_needed)
     }
 
     /// Describes what each node does.

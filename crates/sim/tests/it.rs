@@ -41,6 +41,12 @@ fn histories_pass_all_checks() {
 }
 
 #[test]
+fn an_asynchronous_writer_without_its_promise_file_needs_an_operator() {
+    let outcome = Recipe::of_seed(5931, Flaw::None).run(Trace::default());
+    assert_eq!((outcome.failure, outcome.needs_operator), (None, true));
+}
+
+#[test]
 fn the_scenarios_in_the_repository_pass() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scenarios");
     let mut played = 0;

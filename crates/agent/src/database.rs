@@ -26,6 +26,7 @@ use crate::limits::{FREEZE_WAIT, POSITION_POLL, PROMOTE_WAIT, START_WAIT};
 mod access;
 pub(crate) mod alter_system;
 mod answers;
+pub(crate) mod deleted_data;
 pub(crate) mod libraries;
 mod log;
 mod marks;

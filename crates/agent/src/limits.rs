@@ -11,6 +11,11 @@ pub use quorate_core::limits::{
 /// How often a new writer checks whether the former one's lease has ended. Clients wait meanwhile.
 pub const LEASE_LOOK: Duration = Duration::from_millis(20);
 
+/// Time between two checks that a running server still has its data directory.
+pub const DATA_LOOK: Duration = Duration::from_secs(1);
+/// How long a list of backups waits for the writer to make the folder of a new archive.
+pub const ARCHIVE_BEGIN_WAIT: Duration = Duration::from_secs(15);
+
 /// How long a job waits for a probe of the server. An overloaded one needs many seconds.
 pub const PROBE_WAIT: Duration = Duration::from_secs(30);
 /// Time between two looks at the processes of a server whose answer is overdue.

@@ -94,6 +94,8 @@ pub async fn run(node: Arc<Node>, mut orders: mpsc::Receiver<Order>) -> std::io:
             "wake-postmaster",
             crate::database::wake_postmaster::run(Arc::clone(&database)),
         );
+        let deleted_data = crate::database::deleted_data::run(Arc::clone(&database));
+        quorate_tasks::spawn("deleted-data", deleted_data);
         quorate_tasks::spawn("server-watch", database.watch_server());
     }
     crate::symptoms::start(Arc::clone(&node))?;

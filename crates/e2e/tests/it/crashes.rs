@@ -17,6 +17,18 @@ fn postmaster_killed() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
+fn data_directory_deleted() -> Result<()> {
+    let cluster = Cluster::of(3).start()?;
+    let writer = cluster.wait_writer()?;
+    let node = cluster.node(&writer)?;
+    std::fs::rename(node.data_dir(), cluster.dir().join("deleted"))?;
+    cluster.wait_other_writer(&writer)?;
+    ensure!(node.log().contains("pg_control is gone"), "{}", node.log());
+    cluster.wait_healthy().map(drop)
+}
+
+#[test]
 fn quorate_killed() -> Result<()> {
     writer_is_replaced(
         "the writer's quorate is killed: its PostgreSQL dies with it, another node writes",

@@ -120,7 +120,7 @@ impl Admin {
 }
 
 impl Server {
-    /// Kills the postmaster for a drill, as the kernel does when memory runs out. Returns whether
+    /// Kills the postmaster, as the kernel does when memory runs out. Returns whether
     /// there was one.
     pub fn crash(&self) -> bool {
         let Status::Running { pid } = *self.status().borrow() else { return false };

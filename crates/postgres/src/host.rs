@@ -39,6 +39,19 @@ pub fn swap() -> u64 {
     meminfo(&text, "SwapTotal:").unwrap_or_default()
 }
 
+/// Bytes that the kernel can give in huge pages of its default size.
+pub fn huge_pages() -> Option<u64> {
+    let size = meminfo(&read_to_string("/proc/meminfo").ok()?, "Hugepagesize:")?;
+    let count = |name| {
+        read_to_string(Path::new("/proc/sys/vm").join(name)).ok()?.trim().parse::<u64>().ok()
+    };
+    Some(
+        size.saturating_mul(
+            count("nr_hugepages")?.saturating_add(count("nr_overcommit_hugepages")?),
+        ),
+    )
+}
+
 fn meminfo(text: &str, name: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     Some(line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()? * 1024)

@@ -153,6 +153,16 @@ fn needs_restart(catalog: &[Setting], name: &str) -> bool {
 /// The shared memory that a server with these settings needs, or the reason why no server starts.
 async fn check_start(trial: &Trial, settings: &Settings) -> Result<u64, String> {
     let memory = trial.start(settings).await.map_err(|e| message(&e))?;
+    if let Some(huge) =
+        host::huge_pages().filter(|huge| *huge < memory && needs_huge_pages(settings))
+    {
+        return Err(format!(
+            "PostgreSQL would need {} in huge pages, and this host has {}: raise vm.nr_hugepages on \
+             each host, or set huge_pages to try",
+            bytes(memory),
+            bytes(huge)
+        ));
+    }
     match host_memory() {
         Some(host) if host < memory => Err(format!(
             "PostgreSQL would need {} of shared memory, and this host has {}, swap included",
@@ -161,6 +171,16 @@ async fn check_start(trial: &Trial, settings: &Settings) -> Result<u64, String> 
         )),
         Some(_) | None => Ok(memory),
     }
+}
+
+/// Whether the server starts only with huge pages of the kernel's default size.
+fn needs_huge_pages(settings: &Settings) -> bool {
+    let value = |name| {
+        let found = settings.parameters.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
+        found.map(|(_, value)| value.to_ascii_lowercase())
+    };
+    matches!(value("huge_pages").as_deref(), Some("on" | "true" | "yes" | "1"))
+        && value("huge_page_size").is_none_or(|size| size == "0")
 }
 
 /// PostgreSQL's message, without the name of its program.

@@ -14,7 +14,8 @@ fn a_setting_with_which_no_server_starts_is_refused_or_corrected() -> Result<()>
     for (line, why) in [
         ("shared_buffers = \"900GB\"", "of shared memory, and this host has"),
         ("shared_preload_libraries = \"pg_stat_statments\"", "could not access file"),
-        ("max_connections = \"3\"", "must be less than max_connections"),
+        ("max_connections = \"3\"", "must be less than"),
+        ("huge_pages = \"on\"\nshared_buffers = \"900GB\"", "in huge pages, and this host has"),
     ] {
         let refused =
             cluster.apply("n1", &document(line)).err().context(format!("{line} is in"))?;

@@ -9,6 +9,7 @@ use quorate_api::documents::{
 };
 use quorate_api::tier;
 use quorate_core::document::{Document, Invalid};
+use quorate_core::gateway::access::{AccessRule, Action, Address};
 use quorate_core::state::{Change, DocumentVersion, NodeKind, State as ClusterState};
 use quorate_core::{Because, NodeId};
 use serde::Deserialize;
@@ -92,6 +93,7 @@ async fn set_document(api: Api, ask: DocumentRequest) -> Reply<SetDocument> {
     notes.extend(settings_check::check(&api, &before, &document).await?);
     notes.extend(new_roles(state.data_nodes(), &before, &document));
     notes.extend(tier::overrides(&before, &document));
+    notes.extend(locked_out(&before.gateway.access, &document.gateway.access));
     let expect_version = ask.expect_version;
     let change = Change::SetDocument { expect_version, document: document.clone() };
     // An older node knows neither the archive nor the request that tests it.
@@ -117,6 +119,29 @@ fn forget_departed(state: &ClusterState, document: &mut Document) -> Vec<String>
     gone.iter()
         .map(|name| format!("Quorate removed nodes.{name}: {name} is no longer in the cluster"))
         .collect()
+}
+
+/// A note if new access rules reject clients that none of them names. Connected clients stay, so
+/// the mistake would show only at their next login.
+fn locked_out(before: &[AccessRule], after: &[AccessRule]) -> Option<String> {
+    let admits = |rules: &[AccessRule], whom: fn(&AccessRule) -> bool| {
+        rules.is_empty() || rules.iter().any(|rule| rule.action != Action::Reject && whom(rule))
+    };
+    let ends = |whom| admits(before, whom) && !admits(after, whom);
+    let is_far = |rule: &AccessRule| {
+        rule.address.iter().any(|text| Address::parse(text).is_ok_and(|it| !it.is_loopback()))
+    };
+    let rejected = if ends(is_far) {
+        "ALL clients from other hosts, because no access rule admits any"
+    } else if ends(AccessRule::is_for_everybody) {
+        "clients that match no access rule"
+    } else {
+        return None;
+    };
+    Some(format!(
+        "the gateways reject {rejected}. Connected clients notice at their next login. \
+         `quorate config rollback` undoes a change"
+    ))
 }
 
 /// Problems with names that belong to no node of the cluster.
@@ -272,5 +297,19 @@ mod tests {
         for expected in [0, 2, 4, u64::MAX] {
             assert!(check_version(3, expected).is_err_and(|p| p.0 == StatusCode::CONFLICT));
         }
+    }
+
+    #[test]
+    fn the_first_access_rule_is_noted_to_reject_other_clients() {
+        let from = |address: &str| AccessRule {
+            address: vec![address.to_owned()],
+            ..AccessRule::for_all(Action::Password)
+        };
+        let note = |before: &[_], after: &[_]| locked_out(before, after).unwrap_or_default();
+        assert!(note(&[], &[from("socket")]).contains("ALL clients from other hosts"));
+        assert!(note(&[from("10.0.0.0/8")], &[from("local")]).contains("ALL clients"));
+        assert!(note(&[], &[from("10.0.0.0/8")]).contains("clients that match no access rule"));
+        assert_eq!(note(&[], &[from("socket"), from("*")]), "");
+        assert_eq!(note(&[from("socket")], &[from("socket")]), "");
     }
 }

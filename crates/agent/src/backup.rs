@@ -17,7 +17,7 @@ use quorate_api::backups::{BackupLine, BackupsReport, Progress, Step};
 use quorate_backup::{Catalog, Store, StoreError};
 use quorate_core::backup::{
     Archived, BackupFacts, BackupId, BadPage, Copying, Coverage, Gap, Kept, Listing, Object,
-    choose_node, restorable, restorable_backups,
+    Standing, choose_node, restorable, restorable_backups,
 };
 use quorate_core::state::{Left, State};
 use quorate_core::{Because, Moment, NodeId, Term};
@@ -27,7 +27,10 @@ use store::{Place, own_listing, replaced, store};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use crate::limits::{ARCHIVE_ANSWER_WAIT, ARCHIVE_ASKS_MAX, ARCHIVE_FLUSH_WAIT, COPIER_SILENT};
+use crate::limits::{
+    ARCHIVE_ANSWER_WAIT, ARCHIVE_ASKS_MAX, ARCHIVE_BEGIN_WAIT, ARCHIVE_FLUSH_WAIT, COPIER_SILENT,
+    CYCLE,
+};
 use crate::node::Node;
 
 mod archive;
@@ -250,14 +253,19 @@ pub fn copier(node: &Node) -> Option<(NodeId, Copying)> {
 /// # Errors
 /// One sentence about why the archive cannot be read.
 pub async fn report(node: &Node) -> Result<BackupsReport, String> {
-    let (place, state) = (Place::of(node)?, node.parts.consensus.state());
-    check_own(node)?;
-    let report = asked(node, move || {
-        let store = place.open()?;
-        let catalog = quorate_backup::catalog(&*store)?.of_cluster(&*store, &state.authority)?;
-        archive_report(&*store, &catalog)
-    })
-    .await?;
+    let report = match read_report(node).await {
+        Err(_) if is_beginning(node) => {
+            let began = clock::now();
+            while is_beginning(node) && clock::now().since(began) < ARCHIVE_BEGIN_WAIT {
+                tokio::time::sleep(CYCLE).await;
+            }
+            read_report(node).await.map_err(|error| match is_beginning(node) {
+                true => format!("no writer has opened the archive yet: try again. Cause: {error}"),
+                false => error,
+            })?
+        }
+        read => read?,
+    };
     let status = node.status();
     let word = status.writer.and_then(|writer| status.nodes.get(&writer)?.status.as_ref());
     Ok(BackupsReport {
@@ -267,6 +275,25 @@ pub async fn report(node: &Node) -> Result<BackupsReport, String> {
         drill: status.backups.and_then(|standing| standing.drill),
         ..report
     })
+}
+
+async fn read_report(node: &Node) -> Result<BackupsReport, String> {
+    let (place, state) = (Place::of(node)?, node.parts.consensus.state());
+    check_own(node)?;
+    asked(node, move || {
+        let store = place.open()?;
+        let catalog = quorate_backup::catalog(&*store)?.of_cluster(&*store, &state.authority)?;
+        archive_report(&*store, &catalog)
+    })
+    .await
+}
+
+/// Whether no writer has read the archive or failed to, as right after `archive.to` is set.
+fn is_beginning(node: &Node) -> bool {
+    let is_unchecked = |it: Standing| {
+        it.coverage.is_none() && it.archived.is_none_or(|archived| archived.error.is_none())
+    };
+    node.status().backups.is_some_and(is_unchecked)
 }
 
 /// What an archive tells without its cluster. Blocks for as long as the store does.

@@ -341,7 +341,7 @@ impl StoreError {
                  archive.env, then try again."
             }
             Self::Missing { .. } => {
-                "Mount the shared file system, or create the directory on that file system."
+                "Mount the shared file system. If it is mounted, create the directory on it."
             }
             Self::NotMounted { .. } => {
                 "Mount the file system on the affected node: Quorate then continues by itself."

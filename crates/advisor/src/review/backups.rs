@@ -30,6 +30,10 @@ fn restored(facts: &Facts<'_>, standing: &Standing) -> Found {
     if let Some(behind) = finding(facts, Rule::ArchiveBehind) {
         return refuted(behind, todo(Rule::ArchiveBehind));
     }
+    if let Some(error) = standing.archived.as_ref().and_then(|it| it.error.as_ref()) {
+        let evidence = format!("the writer cannot archive new WAL now: {error}");
+        return refuted(evidence, todo(Rule::ArchiveBehind));
+    }
     let reach = standing.reach();
     match &standing.drill {
         None => {

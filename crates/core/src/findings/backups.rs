@@ -23,6 +23,9 @@ pub(super) fn find(scene: &Scene<'_>, all: &mut Vec<Finding>) {
         }
         if let Some(sentence) = unarchived(status).or_else(|| lacks_wal(status, &scene.document)) {
             all.push(of_rule(AREA, Rule::ArchiveBehind, sentence).about(node));
+        } else if let Some(sentence) = failing(status) {
+            let finding = Finding::new(AREA, "archive-failing", sentence).about(node);
+            all.push(finding.severity(Severity::Info));
         }
     }
     if scene.document.archive.to.is_none() {
@@ -85,6 +88,12 @@ fn unarchived(status: &NodeStatus) -> Option<String> {
         false => "no attempt failed: archive_command is too slow or missing",
     };
     Some(format!("on {}, {waits} for {}; {why}", status.node, seconds(oldest)))
+}
+
+/// The sentence if the writer's last attempt to archive has failed.
+fn failing(status: &NodeStatus) -> Option<String> {
+    let error = status.writer.as_ref()?.archived.as_ref()?.error.as_ref()?;
+    Some(format!("{} cannot archive new WAL now: {error}", status.node))
 }
 
 /// The sentence if the cluster's own archive lags by more than its interval plus `ARCHIVE_LATE`.

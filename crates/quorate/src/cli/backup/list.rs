@@ -62,7 +62,7 @@ fn picture(report: &BackupsReport, has_cluster: bool, now: WallMillis) -> String
                 format!("{} ({} ago)", clock(at), seconds(lag))
             }
             (_, is_last) => {
-                let until = report.complete_until.filter(|_| is_last);
+                let until = report.complete_until.filter(|at| is_last && *at >= span.since);
                 until.map_or(format!("WAL position {}", span.until), clock)
             }
         };

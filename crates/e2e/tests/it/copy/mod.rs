@@ -27,7 +27,8 @@ const SHOP: &str = "
 const OBSTACLES: &str = "
     SELECT lo_create(7); CREATE UNLOGGED TABLE cache AS SELECT 1;
     CREATE FUNCTION known(int) RETURNS boolean LANGUAGE sql AS 'SELECT count(*) > $1 FROM users';
-    CREATE FUNCTION moody() RETURNS text LANGUAGE sql AS 'SELECT NULL::mood::text'; CREATE MATERIALIZED VIEW moods AS SELECT moody();
+    CREATE FUNCTION moody() RETURNS text LANGUAGE sql AS 'SELECT NULL::text'; CREATE MATERIALIZED VIEW moods AS SELECT moody();
+    CREATE OR REPLACE FUNCTION moody() RETURNS text LANGUAGE sql AS 'SELECT NULL::mood::text';
     CREATE TABLE odd (n int CHECK (known(n)), body json); ALTER TABLE odd ADD CONSTRAINT late CHECK (n > 0) NOT VALID";
 
 const REMEDIES: &str = "

@@ -21,6 +21,10 @@ pub struct JoinRequest {
     /// check the address. `None`: the cluster does not check it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub word: Option<String>,
+    /// Whether the host first wants to check that it reaches the answering node's own address. See
+    /// [`JoinAnswer::AskAgain`], which older programs neither send nor read.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub checks_address: bool,
     /// The newest [format](quorate_core::compatibility) that it reads. Programs of format 1 do not
     /// report it.
     #[serde(default = "format_1")]
@@ -42,6 +46,9 @@ pub enum JoinAnswer {
     Welcome { certificate: String, authority: String, cluster_id: String },
     /// The node is not admitted, with the reason and what to do.
     Refused { because: String },
+    /// Nothing is in the way. The host must repeat its request at the address that this node
+    /// advertises: if it could not connect there as a member, the writer would lose its majority.
+    AskAgain { node: NodeId, link: String },
 }
 
 /// Largest message of a join, for the node that answers.

@@ -236,6 +236,9 @@ async fn decide_join(node: &Arc<Node>, ask: &JoinRequest) -> anyhow::Result<Join
         let because = unreachable(node.parts.me, ask.name, link, &why);
         return Ok(JoinAnswer::Refused { because });
     }
+    if let Some(own) = state.nodes.get(&node.parts.me).filter(|_| ask.checks_address) {
+        return Ok(JoinAnswer::AskAgain { node: node.parts.me, link: own.link.clone() });
+    }
     let authority = Authority::from_pem(&state.ca.certificate, &state.ca.key)?;
     let certificate = authority.issue(&ask.request, ask.name, CERTIFICATE_VALIDITY)?;
     let change =

@@ -49,6 +49,12 @@ pub fn take(dir: &Path) -> Result<Lock> {
     Ok(Lock(file))
 }
 
+/// Whether a process has a node's directory now. Does not wait.
+pub fn is_taken(dir: &Path) -> bool {
+    let is_locked = |file: File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+    File::open(dir.join(FILE)).is_ok_and(is_locked)
+}
+
 /// Whether another process has locked this file. Releases of format 1 lock only the consensus
 /// store.
 pub fn is_held(path: &Path) -> bool {

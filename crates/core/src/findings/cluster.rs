@@ -150,7 +150,8 @@ fn why_nobody_writes(scene: &Scene<'_>) -> Option<String> {
     let status = observed::word(view, writer);
     let serves =
         status.iter().flat_map(|s| &s.writer).any(|w| w.serving && w.term == authority.term);
-    let why = status.map(|status| status.because.sentence).unwrap_or_default();
+    let why = status.map(|status| status.because.sentence).filter(|why| !why.is_empty());
+    let why = why.unwrap_or_else(|| format!("{} has no report of {writer} yet", view.me));
     match (authority.phase, serves) {
         (Phase::Serving, true) => None,
         (Phase::Serving, false) => Some(format!("{writer} does not serve. Cause: {why}")),

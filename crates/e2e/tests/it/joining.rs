@@ -76,6 +76,27 @@ fn a_wrong_address_is_told_at_once_and_can_be_corrected() -> Result<()> {
     })
 }
 
+#[test]
+fn a_host_does_not_join_a_node_whose_advertised_address_is_wrong() -> Result<()> {
+    let mut cluster = Cluster::of(1).start()?;
+    let (file, token) = (cluster.node("n1")?.dir().join("quorate.toml"), cluster.token("n1")?);
+    let (text, right) = (std::fs::read_to_string(&file)?, "advertise = \"127.0.0.1\"");
+    let mut advertise = |host: &str| {
+        cluster.stop_quorate("n1")?;
+        std::fs::write(&file, text.replace(right, &format!("advertise = \"{host}\"")))?;
+        cluster.restart("n1")?;
+        cluster.wait_writer()?;
+        cluster.wait_until(limits::RECOVER, "n1 has told its address", || {
+            let status = cluster.command("n1", &["status"]).ok()?;
+            status.to_string().contains(&format!("\"link\":\"{host}:")).then_some(())
+        })?;
+        anyhow::Ok(cluster.join_as("n1", &token, "n2"))
+    };
+    let refused = format!("{:#}", advertise("127.0.0.2")?.err().context("n2 has joined")?);
+    ensure!(refused.contains("tells other nodes to connect to 127.0.0.2:"), "{refused}");
+    advertise("127.0.0.1")?
+}
+
 fn size_of(dir: &std::path::Path) -> u64 {
     let Ok(entries) = std::fs::read_dir(dir) else { return 0 };
     let size = |entry: std::fs::DirEntry| match entry.metadata() {

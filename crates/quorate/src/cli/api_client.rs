@@ -1,12 +1,15 @@
 //! Sends a command's requests to a node, through the local control socket or a web port.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use hyper::StatusCode;
 use quorate_api::Endpoint;
 use quorate_link::Identity;
 use quorate_server::config::Config;
+use quorate_server::lock;
 use quorate_server::web::client::{Ask, ask, read};
 use quorate_server::web::problem::Problem;
 use rustls::pki_types::pem::PemObject;
@@ -19,6 +22,13 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::Global;
+
+/// How long a new process may need to lock the node's directory.
+const LOCK_WAIT: Duration = Duration::from_millis(500);
+/// How long that process may then need to open its control socket.
+const START_WAIT: Duration = Duration::from_secs(20);
+/// Pause between two tries meanwhile.
+const START_LOOK: Duration = Duration::from_millis(50);
 
 /// A command's failure that has its own exit code.
 #[derive(Debug, thiserror::Error)]
@@ -97,18 +107,36 @@ pub(crate) async fn connect(global: &Global) -> Result<Box<dyn Io>> {
         None => {
             let config = Config::load(global.dir())?;
             let path = config.control();
-            let stream = UnixStream::connect(&path).await.map_err(|e| {
+            let stream = control_socket(&config).await.map_err(|e| {
                 Failure::Unreachable(format!(
-                    "node {} is not running (no response at {}: {e}). Start Quorate with `quorate \
-                     run --dir {}`, or use another node's web port with --url http://host:6434",
+                    "node {} is not running (no response at {}: {e}). Start Quorate with `{}`, or \
+                     use another node's web port with --url http://host:6434",
                     config.file.name,
                     path.display(),
-                    global.dir().display(),
+                    global.start_command(),
                 ))
             })?;
             Box::new(stream)
         }
     })
+}
+
+/// Connects to the local node. Waits for one that is starting, because `systemctl start` does not.
+async fn control_socket(config: &Config) -> std::io::Result<UnixStream> {
+    let mut waited = Duration::ZERO;
+    loop {
+        let connected = UnixStream::connect(config.control()).await;
+        let is_absent = connected
+            .as_ref()
+            .is_err_and(|e| matches!(e.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused));
+        let is_starting =
+            || waited < LOCK_WAIT || waited < START_WAIT && lock::is_taken(&config.dir);
+        if !is_absent || !is_starting() {
+            return connected;
+        }
+        tokio::time::sleep(START_LOOK).await;
+        waited += START_LOOK;
+    }
 }
 
 /// A node's rejection as the command's failure.

@@ -14,7 +14,7 @@ use quorate_core::NodeId;
 use quorate_core::compatibility::FORMAT;
 use quorate_core::document::Document;
 use quorate_core::state::Change;
-use quorate_link::{Authority, Identity, Token, dial_join, frame};
+use quorate_link::{Authority, Identity, LinkStream, Token, dial_join, frame};
 use quorate_server::config::{
     Config, ConfigFile, Listen, Paths, PostgresFile, passable_dir, with_hint,
 };
@@ -23,6 +23,7 @@ use quorate_server::offline::new_document;
 use quorate_server::random::random_hex;
 use quorate_server::reachable::Answering;
 use serde_json::json;
+use tokio::time::timeout;
 
 use super::api_client::Failure;
 use super::{DEFAULT_DIR, Global, InitArgs, JoinArgs, NodeArgs, from_archive, take_over};
@@ -159,11 +160,11 @@ pub(crate) async fn init(global: &Global, args: InitArgs) -> Result<()> {
     let text = format!(
         "created cluster {} with node {name} in {}\n\
          the superuser's password is in {}\n\
-         next: quorate run --dir {}",
+         next: {}",
         cluster_id,
         config.dir.display(),
         config.password_file().display(),
-        global.dir().display(),
+        global.start_command(),
     );
     if global.json {
         println!("{}", json!({ "cluster_id": cluster_id, "node": name }));
@@ -236,17 +237,17 @@ pub(crate) async fn join(global: &Global, args: JoinArgs) -> Result<()> {
         node: draft.node(),
         request,
         word,
+        checks_address: !args.no_check,
         format: FORMAT,
         system_id: plan.as_ref().map(|plan| plan.system_id()),
     };
-    let answer = tokio::time::timeout(JOIN_WAIT, request_join(&args.address, &token, &ask))
-        .await
-        .map_err(|_| Failure::Unreachable(format!("{} did not answer in time", args.address)))??;
+    let answer = ask_to_join(&args.address, &token, ask).await?;
     let (certificate, authority, cluster_id) = match answer {
         JoinAnswer::Welcome { certificate, authority, cluster_id } => {
             (certificate, authority, cluster_id)
         }
         JoinAnswer::Refused { because } => return Err(Failure::Refused(because).into()),
+        JoinAnswer::AskAgain { node, .. } => bail!("{node} asks for a check that nobody requested"),
     };
     drop(answering);
     if let Some(plan) = &plan {
@@ -266,17 +267,42 @@ pub(crate) async fn join(global: &Global, args: JoinArgs) -> Result<()> {
         println!("{}", json!({ "cluster_id": cluster_id, "node": name }));
     } else {
         println!("{name} joined cluster {cluster_id}");
-        println!("next: quorate run --dir {}", global.dir().display());
+        println!("next: {}", global.start_command());
     }
     Ok(())
 }
 
-async fn request_join(address: &str, token: &Token, ask: &JoinRequest) -> Result<JoinAnswer> {
-    let mut stream = dial_join(address, token.fingerprint)
-        .await
-        .map_err(|e| Failure::Unreachable(with_hint(&e, e.hint()).to_string()))?;
+/// Sends the request, and repeats it at the node's own address if the node asks for that.
+async fn ask_to_join(address: &str, token: &Token, mut ask: JoinRequest) -> Result<JoinAnswer> {
+    let stream = dial(address, token).await.map_err(Failure::Unreachable)?;
+    let answer = request_join(stream, address, &ask).await?;
+    let JoinAnswer::AskAgain { node, link } = answer else { return Ok(answer) };
+    let stream = dial(&link, token).await.map_err(|why| {
+        Failure::Refused(format!(
+            "{node} answers at {address}, but tells other nodes to connect to {link}, which this \
+             host cannot reach. Correct `advertise` in {node}'s quorate.toml, restart Quorate \
+             there, and join again. The join token is still valid. --no-check skips the connection \
+             test. Cause: {why}"
+        ))
+    })?;
+    ask.checks_address = false;
+    request_join(stream, &link, &ask).await
+}
+
+async fn dial(address: &str, token: &Token) -> Result<LinkStream, String> {
+    let dialed = timeout(JOIN_WAIT, dial_join(address, token.fingerprint)).await;
+    let dialed = dialed.map_err(|_| format!("{address} did not answer in time"))?;
+    dialed.map_err(|e| with_hint(&e, e.hint()).to_string())
+}
+
+async fn request_join(
+    mut stream: LinkStream,
+    address: &str,
+    ask: &JoinRequest,
+) -> Result<JoinAnswer> {
     frame::write_json(&mut stream, ask, join_bytes_max()).await?;
-    Ok(frame::read_json(&mut stream, join_bytes_max()).await?)
+    let answer = timeout(JOIN_WAIT, frame::read_json(&mut stream, join_bytes_max())).await;
+    Ok(answer.map_err(|_| Failure::Unreachable(format!("{address} did not answer in time")))??)
 }
 
 /// `quorate ca`.

@@ -78,7 +78,8 @@ pub(super) async fn init(
         vec![format!("created cluster {id} with node {name} in {dir}; it follows {follows}")];
     lines.extend(notes.iter().map(|note| format!("note: {note}")));
     lines.push(format!(
-        "next: quorate run --dir {dir}, which copies the data. Then join more nodes"
+        "next: {}, which copies the data. Then join more nodes",
+        global.start_command()
     ));
     let answer = json!({ "cluster_id": id, "node": name, "follows": follows, "notes": notes });
     print_result(global, &lines.join("\n"), answer);

@@ -286,10 +286,8 @@ impl Restored {
             None => "the cluster has no archive: set archive.to".to_owned(),
         });
         lines.push(MISSING.to_owned());
-        let dir = global.dir().display();
-        lines.push(format!(
-            "next: quorate run --dir {dir}, join the other nodes, then quorate backup"
-        ));
+        let start = global.start_command();
+        lines.push(format!("next: {start}, join the other nodes, then quorate backup"));
         say(global, &lines.join("\n"));
     }
 }

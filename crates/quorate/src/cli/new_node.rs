@@ -93,8 +93,8 @@ pub struct JoinArgs {
     /// Join as a witness, which votes and holds no data.
     #[arg(long, conflicts_with = "take_over")]
     pub witness: bool,
-    /// Join even if the cluster cannot reach this host yet. Use this option if you will open a
-    /// firewall later, or if the other nodes have `routes` to this host in their quorate.toml.
+    /// Join even if the cluster and this host cannot reach each other's advertised addresses yet.
+    /// Use this option if you will open a firewall later, or use `routes` in quorate.toml.
     #[arg(long)]
     pub no_check: bool,
     #[command(flatten, next_help_heading = "With a running standby")]

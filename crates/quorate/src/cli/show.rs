@@ -123,10 +123,10 @@ pub fn picture(status: &ClusterStatus) -> String {
 /// The status of a node that has not received the cluster's state yet.
 fn not_heard_yet(me: NodeId) -> String {
     format!(
-        "{me} has joined, and has received nothing from the cluster yet. The other nodes connect \
-         to the address `nodes.{me}.link` in their `quorate status --json`. Correct a wrong \
-         address with `advertise` in {me}'s quorate.toml. Then restart Quorate on {me}, and run on \
-         another node: quorate address {me} HOST\n"
+        "{me} has joined, and has received nothing from the cluster yet. That takes a few seconds. \
+         If it lasts, check the address `nodes.{me}.link` in another node's `quorate status --json`. \
+         Correct a wrong address with `advertise` in {me}'s quorate.toml. Then restart Quorate on \
+         {me}, and run on another node: quorate address {me} HOST\n"
     )
 }
 

@@ -118,9 +118,10 @@ pub(super) fn finish(global: &Global, config: &Config, cluster_id: Option<&str>)
     }
     println!(
         "\nnode {name} is ready to take over {}, whose server still runs\n\
-         next: quorate run --dir {dir}, which restarts PostgreSQL once, behind the gateway\n\
+         next: {}, which restarts PostgreSQL once, behind the gateway\n\
          to cancel: quorate standalone --dir {dir}",
-        data_dir.display()
+        data_dir.display(),
+        global.start_command()
     );
     Ok(())
 }

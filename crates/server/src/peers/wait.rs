@@ -174,8 +174,16 @@ async fn apply(
 async fn join(config: &Config, address: &str, token: String) -> Result<Identity> {
     let (name, ca) = (config.file.name, token.parse::<Token>()?.fingerprint);
     let (key, request) = Identity::request(name)?;
-    let (node, word, system_id) = (config.node(), None, None);
-    let ask = JoinRequest { token, name, node, request, word, format: FORMAT, system_id };
+    let ask = JoinRequest {
+        token,
+        name,
+        node: config.node(),
+        request,
+        word: None,
+        checks_address: false,
+        format: FORMAT,
+        system_id: None,
+    };
     let mut stream = dial_join(address, ca).await?;
     frame::write_json(&mut stream, &ask, join_bytes_max()).await?;
     match frame::read_json(&mut stream, join_bytes_max()).await? {
@@ -186,6 +194,9 @@ async fn join(config: &Config, address: &str, token: String) -> Result<Identity>
         JoinAnswer::Refused { because } => {
             sleep(JOIN_RETRY).await;
             Err(anyhow!(because))
+        }
+        JoinAnswer::AskAgain { .. } => {
+            Err(anyhow!("{address} asks for a check that nobody requested"))
         }
     }
 }

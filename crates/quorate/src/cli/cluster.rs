@@ -31,6 +31,19 @@ use super::{DEFAULT_DIR, Global, InitArgs, JoinArgs, NodeArgs, from_archive, tak
 /// How long a join may take: a round of consensus and a signature.
 const JOIN_WAIT: Duration = Duration::from_secs(20);
 
+impl Global {
+    /// The command that starts this node: the service's, if the host has it for this directory.
+    pub(crate) fn start_command(&self) -> String {
+        let has_unit = |dir: &&str| Path::new(dir).join("systemd/system/quorate.service").exists();
+        let has_service =
+            Path::new("/run/systemd/system").exists() && ["/etc", "/usr/lib"].iter().any(has_unit);
+        match has_service && self.dir() == Path::new(DEFAULT_DIR) {
+            true => "systemctl enable --now quorate".to_owned(),
+            false => format!("quorate run --dir {}", self.dir().display()),
+        }
+    }
+}
+
 /// Creates a directory that only its owner can read.
 pub fn private_dir(path: &Path) -> Result<()> {
     fs::DirBuilder::new()

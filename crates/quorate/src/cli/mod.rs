@@ -120,17 +120,6 @@ impl Global {
     pub fn dir(&self) -> &Path {
         self.dir.as_deref().unwrap_or(Path::new(DEFAULT_DIR))
     }
-
-    /// The command that starts this node: the service's, if the host has it for this directory.
-    pub(crate) fn start_command(&self) -> String {
-        let has_unit = |dir: &&str| Path::new(dir).join("systemd/system/quorate.service").exists();
-        let has_service =
-            Path::new("/run/systemd/system").exists() && ["/etc", "/usr/lib"].iter().any(has_unit);
-        match has_service && self.dir() == Path::new(DEFAULT_DIR) {
-            true => "systemctl enable --now quorate".to_owned(),
-            false => format!("quorate run --dir {}", self.dir().display()),
-        }
-    }
 }
 
 /// The commands. `quorate --help` shows the first sentence of each comment.

@@ -33,16 +33,13 @@ pub fn postgresql() -> Result<()> {
             "PostgreSQL is missing: install the server, version 15 to 18, with your package manager"
         );
     }
-    let config = Path::new("/etc/postgresql-common/createcluster.conf");
-    as_root(&["mkdir", "-p", "/etc/postgresql-common"])?;
-    if !config.exists() {
-        as_root(&[
-            "sh",
-            "-c",
-            "echo 'create_main_cluster = false' > /etc/postgresql-common/createcluster.conf",
-        ])?;
-    }
-    install(&["postgresql"])?;
+    // A file of its own, so that the package's defaults stay as they are.
+    let file = "/etc/postgresql-common/createcluster.d/quorate.conf";
+    let write = r#"mkdir -p "${1%/*}" && echo 'create_main_cluster = false' > "$1""#;
+    as_root(&["sh", "-c", write, "sh", file])?;
+    let done = install(&["postgresql"]);
+    as_root(&["rm", file])?;
+    done?;
     if installed() { Ok(()) } else { bail!("apt-get has installed no PostgreSQL server") }
 }
 

@@ -11,12 +11,12 @@ const SCRIPT: &str = r#"
     set -e
     key() { openssl ecparam -genkey -name prime256v1 -out $1.key; chmod 600 $1.key; }
     root() { key $1; openssl req -x509 -new -key $1.key -subj /CN=$1 -days 9 -out $1.crt; }
-    # issue NAME SUBJECT CA [EXTENSION [DAYS]]
+    # issue NAME SUBJECT CA [EXTENSION]
     issue() {
         [ -f $1.key ] || key $1
         printf '%s\n' "$4" > extension
         openssl req -new -key $1.key -subj "$2" | openssl x509 -req -CA $3.crt -CAkey $3.key \
-            -CAcreateserial -days ${5:-9} ${4:+-extfile extension} -out $1.crt
+            -CAcreateserial -days 9 ${4:+-extfile extension} -out $1.crt
         [ $3 = ca ] || [ $3 = strangers ] || cat $3.crt >> $1.crt
     }
     # list CA FILE OPTIONS REVOKED...
@@ -37,7 +37,11 @@ const SCRIPT: &str = r#"
     issue team /CN=team middle $client
     issue revoked /CN=ann ca $client
     issue orphan /CN=ann broken $client
-    issue expired /CN=bob ca "" -1
+    # Of all commands, only `ca` takes past dates in each version.
+    printf '[ca]\ndefault_ca = it\n[it]\ndatabase = past\npolicy = names\n[names]\nCN = supplied\n' > past.cnf
+    : > past; key expired; openssl req -new -key expired.key -subj /CN=bob -out expired.csr
+    openssl ca -batch -notext -config past.cnf -md sha256 -keyfile ca.key -cert ca.crt -rand_serial \
+        -outdir . -startdate 200101000000Z -enddate 200102000000Z -in expired.csr -out expired.crt
     issue foreign /CN=ann strangers
     issue forged /CN=ann bob
     issue serving /CN=ann ca extendedKeyUsage=serverAuth

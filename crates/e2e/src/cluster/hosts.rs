@@ -93,6 +93,10 @@ impl Cluster {
             }
         };
         command.arg("--dir").arg(&node.dir).arg("--take-over").arg(data);
+        if !rustix::process::geteuid().is_root() {
+            // The superuser does not have the name of the server's system user then.
+            command.env("PGUSER", "postgres");
+        }
         let [link, web] = [node.ports.link, node.ports.web].map(|port| format!("127.0.0.1:{port}"));
         command.args(["--name", name, "--advertise", "127.0.0.1", "--link", &link, "--web", &web]);
         Ok(command)

@@ -38,9 +38,9 @@ const SCRIPT: &str = r#"
     issue revoked /CN=ann ca $client
     issue orphan /CN=ann broken $client
     # Of all commands, only `ca` takes past dates in each version.
-    printf '[ca]\ndefault_ca = it\n[it]\ndatabase = past\npolicy = names\n[names]\nCN = supplied\n' > past.cnf
+    printf '[ca]\ndefault_ca = it\n[it]\ndatabase = past\nserial = ca.srl\npolicy = names\n[names]\nCN = supplied\n' > past.cnf
     : > past; key expired; openssl req -new -key expired.key -subj /CN=bob -out expired.csr
-    openssl ca -batch -notext -config past.cnf -md sha256 -keyfile ca.key -cert ca.crt -rand_serial \
+    openssl ca -batch -notext -config past.cnf -md sha256 -keyfile ca.key -cert ca.crt \
         -outdir . -startdate 200101000000Z -enddate 200102000000Z -in expired.csr -out expired.crt
     issue foreign /CN=ann strangers
     issue forged /CN=ann bob

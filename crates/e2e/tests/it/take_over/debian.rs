@@ -122,6 +122,7 @@ impl Debian {
         let own = Path::new("/usr/lib/postgresql").join(&self.version).join("bin").join(name);
         let mut command = postgres::as_postgres(if own.exists() { &own } else { Path::new(name) })?;
         command.env("PG_CLUSTER_CONF_ROOT", self.root()).env("LC_ALL", "C.UTF-8");
+        command.env("PGUSER", "postgres").env("PGDATABASE", "postgres");
         Ok(command)
     }
 }

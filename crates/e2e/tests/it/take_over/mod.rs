@@ -225,6 +225,8 @@ fn what_changes_after_the_check_is_not_lost() -> Result<()> {
         "CREATE ROLE quorate_app LOGIN",
         "ALTER SYSTEM SET work_mem = '13MB'",
     ])?;
+    // Without root, the superuser does not have the name of the server's system user.
+    cluster.use_binary(cluster.binary().with_env("PGUSER", "postgres"));
     let refusal = cluster.command("n1", &["run"]).err().context("the node ran")?;
     for words in ["late in postgres", "quorate_app", "the settings work_mem; pg_hba.conf"] {
         ensure!(format!("{refusal:#}").contains(words), "{words}: {refusal:#}");

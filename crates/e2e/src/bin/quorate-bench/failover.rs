@@ -9,6 +9,7 @@
 //!
 //! A client's pause is its longest time without an acknowledged write.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -20,6 +21,9 @@ use quorate_e2e::{Builder, Cluster, check, limits, sandbox};
 
 use crate::table::{markdown, median, seconds};
 use crate::{Build, demo, load};
+
+/// Unlike `/tmp`, this directory is never in memory. A promotion waits for several flushes.
+const ON_DISK: &str = "/var/tmp";
 
 /// `cargo xtask bench failover`.
 #[derive(Debug, Args)]
@@ -111,7 +115,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     ensure!(!faults.is_empty(), "no such fault: one of {}", names.join(", "));
     sandbox::enter()?;
     println!("{}\n", machine()?);
-    let mut cluster = builder(&options.build, &binary).namespaces().start()?;
+    let mut cluster =
+        builder(&options.build, &binary).namespaces().below(Path::new(ON_DISK)).start()?;
     let (mut rows, mut wrong_rows) = (Vec::new(), 0);
     for fault in faults {
         let measured = repeat(&mut cluster, fault, options.runs)

@@ -23,6 +23,8 @@ x-node: &node
   secrets: [cluster, password, document]
   environment:
     QUORATE_PEERS: n1,n2,n3
+    # Otherwise each of the three would size PostgreSQL for the whole host.
+    QUORATE_SMALL: "true"
     QUORATE_SECRET_FILE: /run/secrets/cluster
     QUORATE_SUPERUSER_PASSWORD_FILE: /run/secrets/password
     QUORATE_DOCUMENT: /run/secrets/document

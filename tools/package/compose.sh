@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the Compose file: kills the writer, replaces a volume, and stops and starts all nodes.
+# Runs the Compose file: kills the writer, replaces a volume, restarts all, backs up and recovers.
 # Needs the image, psql, and an engine for `docker compose`. COMPOSE names another command.
 set -euo pipefail
 read -ra compose <<< "${COMPOSE:-docker compose}"
@@ -28,6 +28,7 @@ health=$(sed -n 's/^ *- \(exec 3.*\)/\1/p' compose.yaml)
 within 120 sql 'CREATE TABLE kept AS SELECT 1 AS step'
 within 60 is_whole
 is_ready n1 || fail "the health check of a ready node"
+[ "$(sql 'SHOW shared_buffers')" = 128MB ] || fail "each node takes the whole host for its own"
 
 echo "The writer loses its container and its volume."
 "${compose[@]}" kill n1
@@ -42,5 +43,18 @@ echo "All containers are replaced, and keep their volumes."
 "${compose[@]}" up -d
 within 120 sql 'INSERT INTO kept VALUES (3)'
 [ "$(sql 'SELECT array_agg(DISTINCT step) FROM kept')" = '{1,2,3}' ] || fail "rows are missing"
+within 120 is_whole
+
+echo "A backup goes to the shared volume."
+"${compose[@]}" exec -T n1 quorate config set archive.to /archive
+"${compose[@]}" exec -T n1 quorate backup
+
+echo "Two nodes lose their volumes, and the third recovers."
+"${compose[@]}" kill
+"${compose[@]}" down --volumes n2 n3
+"${compose[@]}" run --rm -T n1 recover --force-new-epoch --yes
+"${compose[@]}" up -d
+within 120 is_whole
+[ "$(sql 'SELECT array_agg(DISTINCT step) FROM kept')" = '{1,2,3}' ] || fail "recover has lost rows"
 "${compose[@]}" exec -T n2 quorate status
 echo passed

@@ -326,7 +326,7 @@ pub(crate) async fn token(global: &Global, minutes: u64, follower: bool) -> Resu
         }
         eprintln!("\nThis join token admits one host within {minutes} minutes. On the new host:");
         eprintln!("  quorate join {link}     (asks for the join token)");
-        eprintln!("  quorate run");
+        eprintln!("  then start Quorate with the command that it prints");
     }
     Ok(())
 }

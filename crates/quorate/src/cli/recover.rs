@@ -55,7 +55,8 @@ pub(crate) async fn recover(global: &Global, args: RecoverArgs) -> Result<()> {
     } else {
         // The question has shown the notes already.
         lines.iter().filter(|_| args.yes).for_each(|line| println!("{line}"));
-        println!("{} starts over in term {term}; next: quorate run", config.file.name);
+        let start = global.start_command();
+        println!("{} starts over in term {term}; next: {start}", config.file.name);
     }
     Ok(())
 }

@@ -194,7 +194,8 @@ impl Binary {
         }
         command.arg(subcommand).env_remove("QUORATE_SABOTAGE").stdin(Stdio::null());
         // Many nodes share the host. Released programs ignore the variable.
-        command.env("QUORATE_SMALL", "true").envs(self.env.clone());
+        let small = std::env::var_os("QUORATE_SMALL").unwrap_or_else(|| "true".into());
+        command.env("QUORATE_SMALL", small).envs(self.env.clone());
         command
     }
 

@@ -30,6 +30,7 @@ struct Rank {
     priority: u8,
     /// Whether little WAL is left to replay before a promotion.
     replayed: bool,
+    ready_slots: u64,
 }
 
 /// Every data node but the writer, best candidate first.
@@ -47,12 +48,14 @@ pub fn candidates(view: &ClusterView<'_>) -> Vec<Candidate> {
             let (eligible, end, because) = prospects(view, node);
             let priority = document.node(node).priority;
             let replayed = view.status(node).is_some_and(|s| s.unreplayed() <= REPLAY_SOON);
-            let rank = Rank { eligible, end, priority, replayed };
+            let ready_slots = view.status(node).map_or(0, |s| s.ready_slots);
+            let rank = Rank { eligible, end, priority, replayed, ready_slots };
             (rank, Candidate { node, eligible, because })
         })
         .collect();
     ranked.sort_by(|(a, this), (b, that)| b.cmp(a).then_with(|| this.node.cmp(&that.node)));
     let best = ranked.first().filter(|(rank, _)| rank.eligible).map(|(rank, _)| rank.end);
+    let best_slots = ranked.first().map_or(0, |(rank, _)| rank.ready_slots);
     ranked
         .into_iter()
         .enumerate()
@@ -62,6 +65,9 @@ pub fn candidates(view: &ClusterView<'_>) -> Vec<Candidate> {
                 candidate.because = match (place, behind) {
                     (0, _) => "the next writer: the most advanced WAL".to_owned(),
                     (_, 0) if !rank.replayed => "equal WAL, but more WAL to replay".to_owned(),
+                    (_, 0) if rank.ready_slots < best_slots => {
+                        "equal WAL, but fewer streams and slots would continue".to_owned()
+                    }
                     (_, 0) => {
                         "equal WAL, but a lower priority or a name that sorts later".to_owned()
                     }

@@ -466,6 +466,7 @@ fn choose(
                 view.status(**n).is_some_and(|s| !s.symptoms.has_bad_disk()),
                 document.node(**n).priority,
                 view.status(**n).is_some_and(|s| s.unreplayed() <= REPLAY_SOON),
+                view.status(**n).map_or(0, |s| s.ready_slots),
                 newest,
                 zone(n) == home,
                 std::cmp::Reverse(**n),

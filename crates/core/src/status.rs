@@ -313,6 +313,10 @@ pub struct NodeStatus {
     /// Its progress with the slots that it carries for the writer.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub carries: BTreeMap<String, Carried>,
+    /// How many of those slots were ready when it last followed a writer. Elections read this,
+    /// because `carries` is empty without a writer.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub ready_slots: u64,
     /// The backup that it takes now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copying: Option<Copying>,
@@ -393,6 +397,7 @@ impl NodeStatus {
             upstream: None,
             disk: None,
             carries: BTreeMap::new(),
+            ready_slots: 0,
             copying: None,
             backups: BackupFacts::default(),
             document: 0,

@@ -55,6 +55,7 @@ pub(super) fn publish(node: &Arc<Node>, memory: &Memory, state: &State, decision
         },
         disk: node.slots.disk(),
         carries: node.carry.reported(),
+        ready_slots: node.carry.ready_slots(),
         copying: node.backups.copying(),
         backups: crate::backup::facts(node, state),
         document: memory.document,

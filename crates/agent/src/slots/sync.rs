@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use notes::Notes;
@@ -42,6 +43,8 @@ pub struct Carry {
     saved: Mutex<SavedNotes>,
     /// The state of each synchronized slot, for heartbeats.
     reported: Mutex<BTreeMap<String, Carried>>,
+    /// The notes that say ready. Not in `saved`, because a hung disk can keep that locked.
+    ready: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -59,6 +62,7 @@ impl Carry {
         saved.cluster = node.parts.consensus.state().cluster_id.clone();
         saved.notes = notes::read(&file, &saved.cluster);
         saved.file = Some(file);
+        self.count_ready(&saved.notes);
     }
 
     /// The notes on slots that this node created.
@@ -71,18 +75,30 @@ impl Carry {
         lock(&self.reported).clone()
     }
 
+    /// How many slots were ready when this node last followed a writer.
+    pub(crate) fn ready_slots(&self) -> u64 {
+        self.ready.load(Ordering::Relaxed)
+    }
+
     /// Deletes all notes. Call this before the data is rewound or copied: slots do not match it
     /// then.
     pub fn forget_all(&self) -> io::Result<()> {
-        let mut saved = lock(&self.saved);
-        if saved.notes.is_empty() {
+        if lock(&self.saved).notes.is_empty() {
             return Ok(());
         }
-        saved.change(BTreeMap::clear)
+        self.change(BTreeMap::clear)
     }
 
     fn change(&self, change: impl FnOnce(&mut Notes)) -> io::Result<()> {
-        lock(&self.saved).change(change)
+        let mut saved = lock(&self.saved);
+        saved.change(change)?;
+        self.count_ready(&saved.notes);
+        Ok(())
+    }
+
+    fn count_ready(&self, notes: &Notes) {
+        let ready = notes.values().filter(|note| note.ready).count();
+        self.ready.store(ready as u64, Ordering::Relaxed);
     }
 }
 

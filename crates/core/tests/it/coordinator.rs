@@ -394,6 +394,11 @@ fn among_equal_logs_the_best_placed_wins() {
     let chosen = |seen: &mut Seen| granted(&seen.decide()).unwrap().to_string();
     assert_eq!(chosen(&mut equal()), "a", "by name");
     let mut seen = equal();
+    seen.status("c").ready_slots = 1;
+    assert_eq!(chosen(&mut seen), "c", "only there a consumer has no gap");
+    seen.reports("b", 91);
+    assert_eq!(chosen(&mut seen), "b", "commits count more than slots");
+    let mut seen = equal();
     seen.state.nodes.get_mut(&node("a")).unwrap().zone = "east".into();
     seen.state.nodes.get_mut(&node("b")).unwrap().zone = "west".into();
     seen.state.nodes.get_mut(&node("c")).unwrap().zone = "west".into();

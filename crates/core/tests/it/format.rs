@@ -24,7 +24,7 @@ const FORMAT_1: &str = include_str!("format/1.json");
 ///   it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
-const NEWER: [(&str, &str); 100] = [
+const NEWER: [(&str, &str); 101] = [
     ("access::AccessRule", "client_certificate"),
     ("access::AccessRule", "client_name"),
     ("access::AccessRule", "database_is"),
@@ -109,6 +109,7 @@ const NEWER: [(&str, &str); 100] = [
     ("status::NodeStatus", "backups"),
     ("status::NodeStatus", "copying"),
     ("status::NodeStatus", "format"),
+    ("status::NodeStatus", "ready_slots"),
     ("status::NodeStatus", "symptoms"),
     ("status::Surrender", "end"),
     ("status::SurrenderReason", "wrong_tail"),

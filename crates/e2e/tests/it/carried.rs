@@ -233,6 +233,39 @@ fn a_stream_goes_on_when_the_writer_is_lost() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
+fn an_election_prefers_the_standby_whose_slot_is_ready() -> Result<()> {
+    let scenario = Scenario::new(
+        "a former writer has equal WAL and the first name, but its slot is not ready: the other \
+         standby must win, so that the consumer has no gap",
+    );
+    let Some(bin) = programs(&scenario)? else { return Ok(()) };
+    let mut cluster = start(Cluster::of(3), &bin)?;
+    adopt(&cluster, "n1", "cdc", &[])?;
+    make(&mut session(&cluster, "n1")?, "cdc")?;
+    wait_stage(&cluster, "n1", "cdc", "made")?;
+    let confirm = "SELECT pg_replication_slot_advance('cdc', pg_current_wal_lsn())";
+    local::one(&cluster.node("n1")?.socket_dir(), confirm)?;
+    wait_stage(&cluster, "n1", "cdc", "ready")?;
+    cluster.command_until_done("n1", &["switchover", "--to", "n2"])?;
+    cluster.wait_healthy()?;
+    cluster.wait_until(READY, "only n3 has a ready slot", || {
+        stages(&cluster, "n2", "cdc")?.values().eq(["made", "ready"]).then_some(())
+    })?;
+    let forecast = cluster.wait_until(limits::RECOVER, "both standbys have equal WAL", || {
+        let second = cluster.command("n2", &["status"]).ok()?["candidates"][1].take();
+        second["because"].as_str()?.starts_with("equal WAL").then_some(second)
+    })?;
+    cluster.kill_quorate("n2")?;
+    let new = cluster.wait_other_writer("n2")?;
+    ensure!(new == "n3", "{new} has won");
+    ensure!(forecast["node"] == "n1", "the forecast had in second place: {forecast}");
+    cluster.wait_until(limits::RECOVER, "the slot goes on", || {
+        (events(&cluster, &new, "slot-carried").ok()?.len() == 2).then_some(())
+    })
+}
+
+#[test]
+#[ignore = "long"]
 fn what_cannot_be_shown_to_be_whole_is_told_as_a_gap() -> Result<()> {
     let scenario = Scenario::new(
         "an unread slot is not ready on the standbys, and another slot is not carried: after a \

@@ -362,6 +362,7 @@ impl World {
             upstream: None,
             disk: None,
             carries: BTreeMap::new(),
+            ready_slots: 0,
             copying: None,
             backups: Default::default(),
             document: state.document_version(),

@@ -68,6 +68,11 @@ impl Links {
         self.tls().node
     }
 
+    /// The cluster that this node's certificate names.
+    pub fn cluster_id(&self) -> String {
+        self.tls().cluster_id.clone()
+    }
+
     /// Uses a renewed identity from now on, for calls and for listeners. Open streams stay.
     pub fn set_identity(&self, identity: &Identity) -> Result<(), Error> {
         let new = Tls::new(identity)?;

@@ -59,7 +59,8 @@ impl Carry {
     pub(crate) fn load(&self, node: &Node, database: &Database) {
         let mut saved = lock(&self.saved);
         let file = database.options.data_dir.with_extension("carried");
-        saved.cluster = node.parts.consensus.state().cluster_id.clone();
+        // The replicated state is still empty on a node that has just joined.
+        saved.cluster = node.parts.links.cluster_id();
         saved.notes = notes::read(&file, &saved.cluster);
         saved.file = Some(file);
         self.count_ready(&saved.notes);

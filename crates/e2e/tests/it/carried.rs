@@ -231,6 +231,38 @@ fn a_stream_goes_on_when_the_writer_is_lost() -> Result<()> {
     cluster.check_logs()
 }
 
+/// Three nodes, whose slot `cdc` is ready on n2 and n3. Nobody reads it, so a standby that creates
+/// it again never gets it ready.
+fn with_ready_slot(bin: &Path) -> Result<Cluster> {
+    let cluster = start(Cluster::of(3), bin)?;
+    adopt(&cluster, "n1", "cdc", &[])?;
+    make(&mut session(&cluster, "n1")?, "cdc")?;
+    wait_stage(&cluster, "n1", "cdc", "made")?;
+    let confirm = "SELECT pg_replication_slot_advance('cdc', pg_current_wal_lsn())";
+    local::one(&cluster.node("n1")?.socket_dir(), confirm)?;
+    wait_stage(&cluster, "n1", "cdc", "ready")?;
+    Ok(cluster)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_ready_slot_survives_the_first_restart_of_a_node_that_has_joined() -> Result<()> {
+    let scenario = Scenario::new("a standby is killed, returns and takes over: its slot goes on");
+    let Some(bin) = programs(&scenario)? else { return Ok(()) };
+    let mut cluster = with_ready_slot(&bin)?;
+    cluster.kill_quorate("n2")?;
+    cluster.restart("n2")?;
+    cluster.wait_healthy()?;
+    cluster.command_until_done("n1", &["switchover", "--to", "n2"])?;
+    let lost = cluster.wait_until(limits::RECOVER, "n2 has judged the slot", || {
+        let lost = events(&cluster, "n2", "slot-lost").ok()?;
+        let carried = events(&cluster, "n2", "slot-carried").ok()?;
+        (lost.len() + carried.len() > 0).then_some(lost)
+    })?;
+    ensure!(lost.is_empty(), "{lost:?}");
+    Ok(())
+}
+
 #[test]
 #[ignore = "long"]
 fn an_election_prefers_the_standby_whose_slot_is_ready() -> Result<()> {
@@ -239,13 +271,7 @@ fn an_election_prefers_the_standby_whose_slot_is_ready() -> Result<()> {
          standby must win, so that the consumer has no gap",
     );
     let Some(bin) = programs(&scenario)? else { return Ok(()) };
-    let mut cluster = start(Cluster::of(3), &bin)?;
-    adopt(&cluster, "n1", "cdc", &[])?;
-    make(&mut session(&cluster, "n1")?, "cdc")?;
-    wait_stage(&cluster, "n1", "cdc", "made")?;
-    let confirm = "SELECT pg_replication_slot_advance('cdc', pg_current_wal_lsn())";
-    local::one(&cluster.node("n1")?.socket_dir(), confirm)?;
-    wait_stage(&cluster, "n1", "cdc", "ready")?;
+    let mut cluster = with_ready_slot(&bin)?;
     cluster.command_until_done("n1", &["switchover", "--to", "n2"])?;
     cluster.wait_healthy()?;
     cluster.wait_until(READY, "only n3 has a ready slot", || {

@@ -32,10 +32,10 @@ impl PacketLoss {
 /// A single outage repeats many packets, too. A lossy link does so again and again.
 fn percent(counts: &VecDeque<(Moment, Packets)>) -> Option<u8> {
     let steps = counts.iter().zip(counts.iter().skip(1));
-    let episodes = steps.filter(|((_, before), (_, after))| after.resent > before.resent).count();
+    let episodes = steps.filter(|((_, before), (_, after))| after.lost_since(before) > 0).count();
     let ((_, first), (_, last)) = (counts.front()?, counts.back()?);
-    let resent = last.resent.saturating_sub(first.resent);
-    let percent = (100 * resent).checked_div(last.sent.saturating_sub(first.sent))?;
+    let lost = last.lost_since(first);
+    let percent = (100 * lost).checked_div(last.sent.saturating_sub(first.sent))?;
     // Rounded, so that a finding's sentence changes rarely.
     let rounded = (percent / LOSS_PERCENT_MIN * LOSS_PERCENT_MIN).min(100) as u8;
     (episodes >= LOSS_EPISODES_MIN && rounded > 0).then_some(rounded)
@@ -49,12 +49,21 @@ mod tests {
 
     /// The verdict after heartbeats of two packets each, of which `resent` gives the repetitions.
     fn loss_after(beats: u64, resent: impl Fn(u64) -> u64) -> Option<u8> {
+        loss_with_duplicates(beats, resent, |_| 0)
+    }
+
+    fn loss_with_duplicates(
+        beats: u64,
+        resent: impl Fn(u64) -> u64,
+        duplicates: impl Fn(u64) -> u64,
+    ) -> Option<u8> {
         let (peer, mut loss) = (NodeId::new("n2").unwrap(), PacketLoss::default());
         let mut link = PeerLink::default();
         let mut verdict = None;
         for beat in 0..beats {
             link.packets.sent += 2 + resent(beat);
             link.packets.resent += resent(beat);
+            link.packets.duplicates += duplicates(beat);
             let now = Moment::default() + Duration::from_millis(250 * beat);
             verdict = loss.look(&[(peer, link.clone())].into(), now).remove(&peer);
         }
@@ -65,6 +74,15 @@ mod tests {
     fn steady_loss_is_reported_until_it_ends() {
         assert_eq!(loss_after(40, |beat| beat % 2), Some(20));
         assert_eq!(loss_after(200, |beat| if beat < 40 { beat % 2 } else { 0 }), None);
+    }
+
+    #[test]
+    fn packets_that_arrive_twice_are_not_lost() {
+        let odd = |beat| beat % 2;
+        assert_eq!(loss_with_duplicates(40, odd, odd), None);
+        let one_beat_later = |beat: u64| odd(beat.saturating_sub(1));
+        assert_eq!(loss_with_duplicates(40, odd, one_beat_later), None);
+        assert_eq!(loss_with_duplicates(40, |_| 1, odd), Some(15));
     }
 
     #[test]

@@ -166,6 +166,7 @@ impl Outgoing {
         self.note(|link| {
             link.packets.sent += now.sent.saturating_sub(before.sent);
             link.packets.resent += now.resent.saturating_sub(before.resent);
+            link.packets.duplicates += now.duplicates.saturating_sub(before.duplicates);
             link.loses_large_packets = false;
         });
     }

@@ -225,24 +225,33 @@ fn alerts_tell_their_receivers() -> Result<()> {
     let mut cluster = Cluster::of(3).witness().config(&notify).early_alerts().start()?;
     let writer = cluster.wait_healthy()?.writer.unwrap_or_default();
     let lost = cluster.others(&writer).swap_remove(0);
+    // A node that starts slowly after its join raises an early alert, whose messages do not count.
+    let alert = format!("node-down/{lost}");
+    wait_pending(&cluster, &alert, false)?;
+    wait_alert(&cluster, &writer, &alert, false)?;
+    let now = r#"SELECT to_char(now() AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.MS')"#;
+    let quiet_at = local::one(&cluster.node(&writer)?.socket_dir(), now)?;
+    let is_about_lost = |post: &Value| {
+        post["rule"] == "node-down"
+            && post["subject"] == *lost
+            && post["since"].as_str() > Some(&quiet_at)
+    };
     let begun = Instant::now();
     cluster.host_gone(&lost)?;
-    let next = |rule: &str, status: &str| -> Result<Value> {
+    let next = |status: &str| -> Result<Value> {
         loop {
             let post: Value = posts
                 .recv_timeout(limits::RECOVER)
-                .with_context(|| format!("nobody was told that {rule} is {status}"))?;
-            if post["rule"] == rule && post["status"] == status {
+                .with_context(|| format!("nobody was told that {alert} is {status}"))?;
+            if is_about_lost(&post) && post["status"] == status {
                 return Ok(post);
             }
         }
     };
-    let told = next("node-down", "firing")?;
-    ensure!(told["subject"] == lost.as_str(), "{told}");
+    let told = next("firing")?;
     scenario.step(format!("told after {:?}: {}", begun.elapsed(), told["sentence"]));
     cluster.restart(&lost)?;
-    let told = next("node-down", "resolved")?;
-    ensure!(told["subject"] == lost.as_str(), "{told}");
+    next("resolved")?;
     cluster.wait_healthy()?;
     scenario.step("told that it is over");
 
@@ -257,7 +266,7 @@ fn alerts_tell_their_receivers() -> Result<()> {
         alerts.iter().any(silenced).then_some(())
     })?;
     let heard: Vec<Value> = posts.try_iter().collect();
-    ensure!(!heard.iter().any(|p| p["rule"] == "node-down"), "told although silenced: {heard:?}");
+    ensure!(!heard.iter().any(is_about_lost), "told although silenced: {heard:?}");
     scenario.step("silenced: shown, and nobody is told");
     cluster.restart(&lost)?;
     cluster.wait_healthy()?;

@@ -190,7 +190,7 @@ impl Invitation {
         }
         let admin = home.admin().await?;
         self.prepare(&admin, home, &[]).await?;
-        Ok(admin.0.batch_execute("ROLLBACK").await?)
+        admin.undo_change().await
     }
 
     /// Joins, and ends the token.

@@ -55,7 +55,7 @@ impl Admin {
         for (name, rule) in changes(&self.rules().await?, wanted) {
             self.set_rule(name, rule).await?;
         }
-        Ok(self.0.batch_execute("ROLLBACK").await?)
+        self.undo_change().await
     }
 
     /// Puts these rules in force, each in its own transaction. Returns why some are not.

@@ -50,6 +50,17 @@ impl Admin {
         self.lock_and_migrate().await
     }
 
+    /// Rolls back a change that was only a check, and flushes the rollback to disk.
+    ///
+    /// A restart often follows at once. If it lost the rollback, recovery would create Quorate's unlogged
+    /// relations beside their leftover files, and PostgreSQL's promotion would fail with "File exists".
+    pub(crate) async fn undo_change(&self) -> Result<(), Error> {
+        self.0.batch_execute("ROLLBACK").await?;
+        // Only a commit that has written WAL flushes. Large objects reach no trigger and no stream.
+        let flush = "SET LOCAL synchronous_commit = local; SELECT lo_unlink(lo_create(0))";
+        Ok(self.0.batch_execute(flush).await?)
+    }
+
     pub(crate) async fn is_installed(&self) -> Result<bool, Error> {
         let sql = "SELECT to_json(EXISTS (
             SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace

@@ -52,7 +52,7 @@ impl Admin {
     ) -> Result<RegionSchemasChecked, Error> {
         self.begin_change().await?;
         let (_, checked) = self.survey(request).await?;
-        self.0.batch_execute("ROLLBACK").await?;
+        self.undo_change().await?;
         Ok(checked)
     }
 

@@ -27,6 +27,9 @@ pub const STREAK_MAX: usize = 64;
 pub const PIECE_ROWS: usize = 1000;
 /// Bytes after which the applier sends a batch of transactions, or a piece of one.
 pub const PIECE_BYTES: usize = 1 << 20;
+/// Rows of each portion of a piece that has met a conflict. Only portions with a conflict go key by key,
+/// which costs several round trips for each row.
+pub const PORTION_ROWS: usize = 32;
 /// Fewest similar changes that are worth one statement with arrays.
 pub const ARRAY_ROWS_MIN: usize = 8;
 /// First wait for a row's lock. It is shorter than `deadlock_timeout`, so that the applier gives way

@@ -10,7 +10,7 @@ use postgres_protocol::escape::escape_literal;
 use quorate_logical::{Connection, Pipeline, Statement, literal};
 
 use crate::Error;
-use crate::limits::{ARRAY_ROWS_MIN, PIECE_BYTES, PIECE_ROWS};
+use crate::limits::{ARRAY_ROWS_MIN, PIECE_BYTES, PIECE_ROWS, PORTION_ROWS};
 use crate::rules::conflict::Change;
 use crate::schema::{Column, Key, Table};
 
@@ -92,6 +92,22 @@ impl Piece {
 
     pub(crate) fn is_full(&self) -> bool {
         self.rows >= PIECE_ROWS || self.bytes >= PIECE_BYTES
+    }
+
+    /// The same changes in the same order, as pieces of at most [`PORTION_ROWS`] rows.
+    pub(crate) fn into_portions(self) -> Vec<Self> {
+        let mut portions = Vec::new();
+        let mut portion = Self::default();
+        for (table, run) in self.runs {
+            for change in run {
+                if portion.rows == PORTION_ROWS {
+                    portions.push(std::mem::take(&mut portion));
+                }
+                portion.push(&table, change);
+            }
+        }
+        portions.push(portion);
+        portions
     }
 
     pub(crate) fn changes(&self) -> impl Iterator<Item = (&Table, &Change)> {

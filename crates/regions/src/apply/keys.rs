@@ -319,7 +319,7 @@ impl<'a> Locked<'a> {
         self.is("parked") && self.visible.is_none()
     }
 
-    fn visible_row(&self) -> Option<&Row> {
+    pub(crate) fn visible_row(&self) -> Option<&Row> {
         self.visible.as_ref().map(|(_, row)| row)
     }
 

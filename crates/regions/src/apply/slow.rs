@@ -16,7 +16,7 @@ use super::overtake::Obstacle;
 use super::steps::{KeyPart, Step, parse};
 use super::{parts, twins};
 use crate::Error;
-use crate::limits::{ARRAY_ROWS_MIN, CHANGE_LOCK_WAIT, LOCK_ATTEMPTS, LOCK_WAIT};
+use crate::limits::{ARRAY_ROWS_MIN, CHANGE_LOCK_WAIT, LOCK_ATTEMPTS, LOCK_WAIT, PORTION_ROWS};
 use crate::rules::conflict::{Change, decide, explain};
 use crate::rules::judge::needs_judge;
 use crate::rules::merge::{Arrival, Part};
@@ -245,7 +245,8 @@ impl Applier<'_> {
         self.apply_piece(&mut attempt.piece, &attempt.at, attempt.is_joining).await
     }
 
-    /// Applies and empties a piece: at once if it meets no conflict, or else key by key.
+    /// Applies and empties a piece: at once if it meets no conflict, or else in portions. A portion
+    /// with a conflict goes key by key.
     async fn apply_piece(
         &mut self,
         piece: &mut Piece,
@@ -253,10 +254,14 @@ impl Applier<'_> {
         is_joining: bool,
     ) -> Result<(), Error> {
         let piece = std::mem::take(piece);
-        // A table without columns gives no arrays.
-        let has_arrays = piece.changes().all(|(table, _)| !table.columns.is_empty());
-        if piece.rows() < ARRAY_ROWS_MIN || !has_arrays || !self.try_piece(&piece, at).await? {
-            for (table, change) in piece.changes() {
+        if piece.rows() > PORTION_ROWS && self.try_piece(&piece, at).await? {
+            return Ok(());
+        }
+        for portion in piece.into_portions() {
+            if self.try_piece(&portion, at).await? {
+                continue;
+            }
+            for (table, change) in portion.changes() {
                 let done = match table.is_keyless() {
                     true => self.insert_keyless(table, change).await,
                     false => self.apply_change(table, change, None, is_joining).await,
@@ -282,8 +287,13 @@ impl Applier<'_> {
         Ok(self.db.query(&sql, &values).await.map(drop)?)
     }
 
-    /// Returns `false` and changes nothing if the piece meets a conflict.
+    /// Returns `false` and changes nothing if the piece meets a conflict, or is not worth arrays.
     async fn try_piece(&mut self, piece: &Piece, at: &str) -> Result<bool, Error> {
+        // A table without columns gives no arrays.
+        let has_arrays = piece.changes().all(|(table, _)| !table.columns.is_empty());
+        if piece.rows() < ARRAY_ROWS_MIN || !has_arrays {
+            return Ok(false);
+        }
         let mut pipeline = Pipeline::default();
         self.statements.begin();
         pipeline.push(self.db.prepare("SAVEPOINT piece").await?, []);
@@ -334,7 +344,12 @@ impl Applier<'_> {
         let locked = Locked::new(db, table, key.clone()).await?;
         let merged: Vec<_> = table.merged().map(|(at, _)| at).collect();
         let decision = decide(change, &locked.state, &merged);
-        if let Some(kind) = decision.conflict.filter(|_| !is_joining) {
+        // A row that this transaction wrote on the fast path has no commit timestamp yet, so any old
+        // tombstone seems newer. As on the fast path, the expected row means no conflict.
+        let only_seems_deleted = decision.applies
+            && locked.state.row.is_none()
+            && change.old.as_ref().is_some_and(|old| locked.visible_row() == Some(old));
+        if let Some(kind) = decision.conflict.filter(|_| !is_joining && !only_seems_deleted) {
             let because = explain(&table.rule, (&change.new.version).max(&locked.state.version));
             let mut record =
                 Record::new(kind, decision.applies, because, &locked.state, &change.new);

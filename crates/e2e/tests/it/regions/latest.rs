@@ -116,10 +116,16 @@ fn two_regions_end_equal_after_a_partition() -> Result<()> {
     regions.wait_for(ROWS, "1late 3late 6waited 7kept 8late 15e")?;
 
     scenario.step("a large transaction with one conflict");
+    // Row 8 keeps an older tombstone. It changes first on the fast path, and then key by key.
+    delete(eu, 8)?;
+    insert(eu, 8, "again")?;
+    regions.wait_for(ROWS, "1late 3late 6waited 7kept 8again 15e")?;
     regions.cut_off("eu");
     us.run(&format!(
-        "INSERT INTO {TABLE} SELECT n, repeat('x', 500) FROM generate_series(100, 4099) n;
-         UPDATE {TABLE} SET f = id WHERE id >= 100; DELETE FROM {TABLE} WHERE id >= 3100"
+        "UPDATE {TABLE} SET f = 1 WHERE id = 8;
+         INSERT INTO {TABLE} SELECT n, repeat('x', 500) FROM generate_series(100, 4099) n;
+         UPDATE {TABLE} SET f = id WHERE id >= 100; DELETE FROM {TABLE} WHERE id >= 3100;
+         UPDATE {TABLE} SET f = 2 WHERE id IN (8, 2000)"
     ))?;
     insert(eu, 2000, "late")?;
     regions.heal();
@@ -127,6 +133,11 @@ fn two_regions_end_equal_after_a_partition() -> Result<()> {
         &format!("SELECT count(*) || ' ' || count(big) FROM {TABLE} WHERE id >= 100"),
         "3000 1",
     )?;
+    let conflicts = eu.value(CONFLICTS)?;
+    ensure!(!conflicts.contains("8 update"), "row 8 has a false conflict: {conflicts}");
+    // Only a row that goes key by key gets such a record.
+    let singly = eu.value("SELECT count(*) FROM quorate.keys_1 WHERE kind = 'version'")?;
+    ensure!(singly.parse::<u32>()? < 100, "one conflict has sent {singly} rows key by key");
 
     scenario.step("a late chunk of a comparison reads only its own keys");
     let read = r#"SELECT pg_stat_get_xact_tuples_returned('"a''b_pkey"'::regclass)"#;
@@ -136,6 +147,10 @@ fn two_regions_end_equal_after_a_partition() -> Result<()> {
     let keys = local.value(read)?.parse::<u64>()? - before;
     ensure!((10..500).contains(&keys), "a chunk of 10 keys has read {keys} index entries");
     local.simple("COMMIT")?.ok()?;
+    for region in &regions.all {
+        let has_failed = region.cluster.nodes()[0].log().contains("File exists");
+        ensure!(!has_failed, "a promotion has failed as {} became a region", region.name);
+    }
     regions.check(TABLE)
 }
 

@@ -37,6 +37,7 @@ const RELEASES: &[Release] = &[
         options: &["--features=tokio/test-util"],
     },
     Release { version: "0.3.0", commit: "9f512431", options: &["--features=tokio/test-util"] },
+    Release { version: "0.4.0", commit: "f293d67e", options: &["--features=tokio/test-util"] },
 ];
 
 /// The release with this version.

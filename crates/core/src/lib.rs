@@ -32,6 +32,7 @@ pub mod ids;
 pub mod invariant;
 pub mod lag;
 pub mod limits;
+pub mod log_level;
 pub mod node;
 pub mod observed;
 pub mod overlap;

@@ -10,6 +10,8 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_core::log_level;
+
 use crate::files::{read, replace, sync_dir};
 use crate::limits::WAL_SENDERS_MIN;
 use crate::{Error, PORT, ROLE, ServerOptions, User, tool};
@@ -259,6 +261,7 @@ fn constant(options: &ServerOptions) -> Result<Vec<(&'static str, String)>, Erro
         ("password_encryption", "scram-sha-256"),
         ("logging_collector", "off"),
         ("log_destination", "stderr"),
+        ("log_line_prefix", crate::log_pipe::LINE_PREFIX),
     ];
     let mut pairs = Vec::from(pairs.map(|(name, value)| (name, value.to_owned())));
     if options.install.major() >= 16 {
@@ -292,7 +295,6 @@ fn chosen(settings: &Settings) -> Vec<(&'static str, String)> {
         // After half of this time, a worker pings its publisher, and that reports its position too.
         ("wal_receiver_timeout", unless_silent("10s")),
         ("wal_sender_timeout", "10s".to_owned()),
-        ("log_line_prefix", "%m [%p] %b %q%u@%d %a ".to_owned()),
     ]
 }
 
@@ -341,9 +343,13 @@ fn render(options: &ServerOptions, settings: &Settings) -> Result<String, Error>
         let _ = writeln!(text, "{name} = '{value}'{SIZED}");
     }
     line(&mut text, WAL_SENDERS, &settings.max_wal_senders.to_string());
+    // Overrides postgresql.conf. A cluster document of an earlier release may hide warnings, too.
+    line(&mut text, log_level::NAME, log_level::CEILING);
     for (name, value) in &settings.parameters {
         check_parameter(name, value, &owned)?;
-        line(&mut text, name, value);
+        if !log_level::hides_warnings(name.as_bytes(), value.as_bytes()) {
+            line(&mut text, name, value);
+        }
     }
     text.push_str("\n# Owned by Quorate.\n");
     for (name, value) in constant.iter().chain(&chosen) {
@@ -361,6 +367,10 @@ fn render(options: &ServerOptions, settings: &Settings) -> Result<String, Error>
 /// # Errors
 /// [`Error::Setting`] for an owned or malformed one.
 pub fn check(options: &ServerOptions, name: &str, value: &str) -> Result<(), Error> {
+    if log_level::hides_warnings(name.as_bytes(), value.as_bytes()) {
+        let reason = format!("{}: use `warning` or a lower level", log_level::REASON);
+        return Err(Error::Setting { name: name.to_owned(), reason });
+    }
     let parameters = BTreeMap::from([(name.to_owned(), value.to_owned())]);
     render(options, &Settings { parameters, ..Settings::default() }).map(drop)
 }
@@ -530,6 +540,19 @@ mod tests {
             assert!(matches!(&err, Error::Setting { name: n, .. } if n == name), "{err}");
         }
         assert!(!dir.path().join("quorate.conf").exists());
+    }
+
+    #[test]
+    fn no_document_hides_warnings_from_the_log() {
+        for (value, effective) in [("ERROR", "warning"), ("log", "warning"), ("debug1", "debug1")] {
+            let parameters = BTreeMap::from([(log_level::NAME.to_owned(), value.to_owned())]);
+            let settings = Settings { parameters, ..Settings::default() };
+            let text = render(&options(Path::new("/x")), &settings).unwrap();
+            let last = text.lines().rfind(|line| line.starts_with(log_level::NAME));
+            assert_eq!(last.unwrap(), format!("log_min_messages = '{effective}'"));
+            let checked = check(&options(Path::new("/x")), log_level::NAME, value);
+            assert_eq!(checked.is_ok(), value == effective);
+        }
     }
 
     #[test]

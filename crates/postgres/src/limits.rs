@@ -179,3 +179,13 @@ pub const WAL_SENDERS_MIN: u32 = 10;
 pub const SPARE_ROOM_BYTES: u64 = 2 << 30;
 /// Most lines of `pg_upgrade`'s files that an error quotes.
 pub const UPGRADE_REPORT_LINES: usize = 20;
+
+/// Size of the pipe for PostgreSQL's log. Its processes wait while the pipe is full.
+pub const LOG_PIPE_BYTES: usize = 1 << 20;
+
+/// Log that may wait for a slow disk. More is dropped.
+pub const LOG_QUEUE_BYTES_MAX: usize = 16 << 20;
+
+/// Longest wait for the log file to get the last lines of a server that has ended. An election may
+/// wait for that end.
+pub const LOG_FLUSH_MAX: Duration = Duration::from_millis(500);

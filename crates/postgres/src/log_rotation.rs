@@ -1,6 +1,6 @@
 //! Rotates PostgreSQL's log file.
 //!
-//! The server appends to a file that it cannot reopen, so the file is copied and then truncated.
+//! The file stays open for as long as the server runs, so it is copied and then truncated.
 //! Lines that arrive between the last read and the truncation are lost.
 
 use std::fs::{self, OpenOptions};

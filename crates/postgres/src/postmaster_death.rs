@@ -7,7 +7,7 @@
 //! the same pipe.
 
 use std::fs::{self, File, OpenOptions};
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
@@ -66,30 +66,19 @@ impl Lifeline {
 
     /// Whether the postmaster is alive. This becomes false before any backend reacts to the death.
     pub fn is_alive(&self) -> bool {
-        let Some(pipe) = &self.pipe else { return self.runs() };
-        loop {
-            // Nobody writes to the pipe. A read detects its end at two thirds of the cost of a
-            // poll, and this runs for each answer.
-            match rustix::io::read(pipe, &mut [0]) {
-                Err(rustix::io::Errno::AGAIN) => return true,
-                Err(rustix::io::Errno::INTR) => {}
-                // The pipe has ended, or its state is unknown: no answer may pass.
-                Ok(_) | Err(_) => return false,
-            }
-        }
+        self.poll_with(self.process.as_fd()).is_some()
     }
 
-    /// Whether the process has not ended.
-    fn runs(&self) -> bool {
-        let mut fds = [PollFd::from_borrowed_fd(self.process.as_fd(), PollFlags::IN)];
-        let now = Timespec { tv_sec: 0, tv_nsec: 0 };
-        loop {
-            match poll(&mut fds, Some(&now)) {
-                Ok(ready) => return ready == 0,
-                Err(rustix::io::Errno::INTR) => {}
-                Err(_) => return false,
-            }
-        }
+    /// `None` unless the postmaster is alive. Otherwise whether `other` is readable, by the same
+    /// system call.
+    #[inline]
+    pub(crate) fn poll_with(&self, other: BorrowedFd<'_>) -> Option<bool> {
+        // Nobody writes to the pipe, so its only event is its end.
+        let death = self.pipe.as_ref().map_or(self.process.as_fd(), AsFd::as_fd);
+        let mut fds = [death, other].map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN));
+        // If the state is unknown, no answer may pass.
+        rustix::io::retry_on_intr(|| poll(&mut fds, Some(&Timespec::default()))).ok()?;
+        fds[0].revents().is_empty().then(|| !fds[1].revents().is_empty())
     }
 }
 

@@ -28,6 +28,7 @@ use crate::limits::{
     FAST_STOP_MAX, IMMEDIATE_STOP_MAX, LEFTOVERS_MAX, LIFELINE_RETRY, LOG_TAIL_BYTES,
     MISSED_TAIL_BYTES, ORPHAN_POLL_MAX, ORPHAN_POLL_MIN, ORPHAN_WARN_EVERY,
 };
+use crate::log_pipe::LogPipe;
 use crate::procfs::{self, DirId};
 use crate::{
     Error, Lifeline, ServerOptions, conf, deathsig, tablespace_directory, timelines, tool,
@@ -80,6 +81,7 @@ pub struct Server {
     status: watch::Receiver<Status>,
     /// The last lifeline, and when it was created.
     lifeline: Mutex<Option<(Instant, Arc<Lifeline>)>>,
+    log: Arc<LogPipe>,
 }
 
 enum Order {
@@ -100,7 +102,11 @@ impl Server {
         let wake = Arc::new(wake);
         let (orders, inbox) = channel();
         let (tx, status) = watch::channel(Status::NotRunning { last_exit: None });
+        let (log, log_input) = LogPipe::start(options.run_as.as_ref())
+            .map_err(Error::io("create a pipe for", &options.log_file))?;
         let supervisor = Supervisor {
+            log: Arc::clone(&log),
+            log_input,
             options: Arc::clone(&options),
             inbox,
             wake: Arc::clone(&wake),
@@ -112,7 +118,7 @@ impl Server {
             .name("postmaster".to_owned())
             .spawn(quorate_tasks::thread("postmaster", move || supervisor.run()))
             .map_err(Error::io("start a thread for", &options.data_dir))?;
-        Ok(Self { options, orders, wake, status, lifeline: Mutex::default() })
+        Ok(Self { options, orders, wake, status, lifeline: Mutex::default(), log })
     }
 
     /// The server's directories and user.
@@ -138,6 +144,15 @@ impl Server {
         let line = Arc::new(Lifeline::of(pid)?);
         *kept = Some((Instant::now(), Arc::clone(&line)));
         Some(line)
+    }
+
+    /// How often the log has reported that a commit may have stopped waiting for standbys. The count
+    /// covers all that PostgreSQL has answered before this call. `None`: the postmaster is dead.
+    ///
+    /// This runs for each answer, and takes one system call unless the log has unread lines.
+    #[inline]
+    pub fn ended_waits(&self, line: &Lifeline) -> Option<u64> {
+        line.poll_with(self.log.as_fd()).map(|is_readable| self.log.alarms(is_readable))
     }
 
     /// Starts PostgreSQL as a standby. Returns the postmaster's pid as soon as the process exists;
@@ -220,6 +235,9 @@ fn wake(event: &OwnedFd) {
 /// The state of the thread that runs the server.
 struct Supervisor {
     options: Arc<ServerOptions>,
+    log: Arc<LogPipe>,
+    /// The end of that pipe to which PostgreSQL writes.
+    log_input: OwnedFd,
     inbox: Receiver<Order>,
     wake: Arc<OwnedFd>,
     status: watch::Sender<Status>,
@@ -323,7 +341,8 @@ impl Supervisor {
         }
         prepare(options, &how)?;
         let log_from = fs::metadata(&options.log_file).map_or(0, |m| m.len());
-        let mut child = spawn(options, how)?;
+        self.log.writer.write_to(open_log(options).map_err(Error::io("open", &options.log_file))?);
+        let mut child = spawn(options, how, &self.log_input)?;
         // A child keeps its pid until it is reaped, so this cannot open another process.
         let opened = pidfd_open(Pid::from_child(&child), PidfdFlags::empty());
         let pidfd = opened.map_err(|errno| {
@@ -364,6 +383,8 @@ impl Supervisor {
             tracing::error!(pid, "cannot kill a PostgreSQL process");
         }
         remove_locks(&self.options);
+        self.log.drain();
+        self.log.writer.flush();
         let mut last_exit = how.to_owned();
         let log = |bytes| tail(&self.options.log_file, postmaster.log_from, bytes);
         if let Some(line) = log(LOG_TAIL_BYTES).lines().rev().find_map(reason) {
@@ -510,9 +531,8 @@ fn prepare(options: &ServerOptions, how: &Start) -> Result<(), Error> {
     sync_dir(&options.data_dir)
 }
 
-fn spawn(options: &ServerOptions, how: Start) -> Result<Child, Error> {
-    let log = open_log(options).map_err(Error::io("open", &options.log_file))?;
-    let err = log.try_clone().map_err(Error::io("open", &options.log_file))?;
+fn spawn(options: &ServerOptions, how: Start, log: &OwnedFd) -> Result<Child, Error> {
+    let log = || log.try_clone().map_err(Error::io("share the pipe for", &options.log_file));
     let mut command = Command::new(options.install.tool("postgres"));
     command.env_clear().env("PATH", "/usr/local/bin:/usr/bin:/bin");
     command.arg("-D").arg(&options.data_dir);
@@ -533,7 +553,7 @@ fn spawn(options: &ServerOptions, how: Start) -> Result<Child, Error> {
     for (name, value) in fixed {
         command.arg("-c").arg(format!("{name}={value}"));
     }
-    command.stdin(Stdio::null()).stdout(log).stderr(err);
+    command.stdin(Stdio::null()).stdout(log()?).stderr(log()?);
     // Ctrl-C in a terminal must reach only Quorate, which decides how to stop the server.
     command.process_group(0).current_dir(&options.data_dir);
     tool::become_user(&mut command, options.run_as.as_ref());

@@ -16,6 +16,7 @@ mod failures;
 mod follow;
 mod freeze;
 mod libraries;
+mod log_level;
 mod probe;
 mod promote;
 mod schema_dump;
@@ -23,6 +24,7 @@ mod slot_sync;
 mod slots;
 mod subscriptions;
 mod validation_query;
+mod wal_flush;
 mod wraparound;
 
 use std::sync::{Arc, Mutex};
@@ -70,6 +72,8 @@ pub struct Admin {
     logins: Pool,
     /// Snapshots, for which fresh reads wait.
     snapshots: Pool,
+    /// Flushes of the WAL, for which answers wait.
+    flushes: Pool,
     login_permits: Semaphore,
     superuser: Superuser,
     failures: Failures,
@@ -122,6 +126,7 @@ impl Admin {
             slow: pool(false),
             logins: pool(true),
             snapshots: pool(true),
+            flushes: pool(false),
             superuser,
             failures,
             login_permits: Semaphore::new(LOGIN_QUESTIONS_MAX),

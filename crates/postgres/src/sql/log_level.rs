@@ -1,0 +1,39 @@
+//! Resets settings of roles, databases and `ALTER SYSTEM` that hide warnings from the log.
+
+use quorate_core::log_level::TOO_HIGH;
+
+use super::{Admin, need};
+use crate::Error;
+
+/// Lists the objects with such a setting, as `ALTER` names them. The regions' applier is exempt: its
+/// errors have row values, and its commits do not wait for standbys anyway.
+const OWNERS: &str = "\
+SELECT concat('ROLE ', coalesce(quote_ident(rolname), 'ALL'), ' IN DATABASE ' || quote_ident(datname))
+FROM pg_db_role_setting LEFT JOIN pg_roles r ON r.oid = setrole
+  LEFT JOIN pg_database d ON d.oid = setdatabase
+WHERE lower(setconfig::text) ~ '[{,]log_min_messages=(:levels)[,}]'
+  AND rolname IS DISTINCT FROM 'quorate_apply'
+UNION ALL SELECT 'SYSTEM' WHERE current_setting('log_min_messages') ~ '^(:levels)$'";
+
+impl Admin {
+    /// Resets each `log_min_messages` above `warning`. Returns the statements that it has run.
+    ///
+    /// # Errors
+    /// [`Error::Connect`], [`Error::Sql`].
+    pub async fn reset_log_levels(&self) -> Result<Vec<String>, Error> {
+        const ACTION: &str = "reset a log_min_messages that hides warnings";
+        let sql = OWNERS.replace(":levels", &TOO_HIGH.join("|"));
+        let mut statements = Vec::new();
+        for row in self.questions.ask("look up log_min_messages", &sql).await?.rows {
+            let owner: String = need(&row, 0, "a role")?;
+            let reset = format!("ALTER {owner} RESET log_min_messages");
+            let superuser = self.superuser().await;
+            superuser.ask(ACTION, &reset).await?;
+            superuser.ask(ACTION, "SELECT pg_reload_conf()").await?;
+            // A session keeps the value that its role or database had.
+            self.questions.renew();
+            statements.push(reset);
+        }
+        Ok(statements)
+    }
+}

@@ -18,7 +18,7 @@ use quorate_postgres::{
     Admin, BootstrapOptions, Claim, DiskProbe, Error, Mode, Probe, Promoted, Retry, Server,
     ServerOptions, Settings, StandbyPosition, Status,
 };
-use quorate_replication::{Ceiling, RelayOptions, RelaySocket};
+use quorate_replication::{Ceiling, RelayOptions, RelaySocket, Rounds};
 use tokio::sync::{Notify, watch};
 
 use crate::limits::{FREEZE_WAIT, POSITION_POLL, PROMOTE_WAIT, START_WAIT};
@@ -70,6 +70,11 @@ pub struct Database {
     pub copy: RelaySocket,
     /// How much WAL the server can show as a standby.
     pub ceiling: Arc<Ceiling>,
+    /// A commit quorum holds the commits of so many of [`Server::ended_waits`].
+    pub(crate) ended_waits_held: AtomicU64,
+    /// Queries for the end of the flushed WAL, and of all WAL, which waiting answers share.
+    pub(crate) flushed_ends: Rounds<Option<(Term, Lsn)>>,
+    pub(crate) inserted_ends: Rounds<Option<(Term, Lsn)>>,
     facts: watch::Sender<Facts>,
     answers: answers::Answers,
     /// The last term whose writer accepted the local WAL as part of its history (R4).
@@ -131,6 +136,9 @@ impl Database {
             feed: relay(options.relay_dir.clone())?,
             copy: relay(copy_dir(&options))?,
             ceiling: Arc::default(),
+            ended_waits_held: AtomicU64::new(0),
+            flushed_ends: Rounds::default(),
+            inserted_ends: Rounds::default(),
             facts: watch::Sender::new(Facts::default()),
             answers: Default::default(),
             admitted: AtomicU64::new(0),

@@ -37,6 +37,7 @@ pub mod spare;
 pub mod subscriptions;
 pub mod symptoms;
 pub mod validation;
+pub mod visible_commits;
 pub mod wal_feed;
 pub mod wal_tunnel;
 pub mod while_writer;

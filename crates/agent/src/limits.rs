@@ -202,3 +202,10 @@ pub const WRAPAROUND_EVERY: Duration = Duration::from_secs(5);
 pub const TAIL_LINK_RETRY: Duration = Duration::from_millis(200);
 /// Pause after a standby could not open its tail, or the writer could not read early WAL.
 pub const OVERLAP_FAILED_RETRY: Duration = Duration::from_secs(10);
+
+/// Pause before a failed query for the end of the WAL is repeated. Answers wait meanwhile.
+pub const WAL_END_RETRY: Duration = Duration::from_millis(100);
+
+/// Time between the writer's checks of `log_min_messages`. Clients of a role with too high a value
+/// wait for the next check, so this is below the default of `hold_ms`.
+pub const LOG_LEVELS_EVERY: Duration = Duration::from_secs(5);

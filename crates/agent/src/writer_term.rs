@@ -47,6 +47,7 @@ pub struct Reign {
     closed: watch::Sender<bool>,
     standby: JoinHandle<()>,
     early_reader: JoinHandle<()>,
+    log_levels: JoinHandle<()>,
     marker: Option<JoinHandle<()>>,
     drain: Option<Drain>,
     /// Why this node gave up the planned switchover, until the plan is deleted from the replicated
@@ -79,6 +80,7 @@ impl Drop for Reign {
         self.closed.send_replace(true);
         self.standby.abort();
         self.early_reader.abort();
+        self.log_levels.abort();
         if let Some(task) = self.marker.take() {
             task.abort();
         }
@@ -113,12 +115,14 @@ impl Reign {
         parts.heartbeats.kick();
         let own = OwnReign::begun(term, rule);
         let early_reader = crate::overlap::read_early_wal(Arc::clone(node), term, promoted);
+        let log_levels = crate::visible_commits::keep_warnings_in_log(Arc::clone(database));
         Some(Self {
             own,
             promoted,
             closed,
             standby: quorate_tasks::spawn("aggregator", standby),
             early_reader: quorate_tasks::spawn("early-wal", early_reader),
+            log_levels: quorate_tasks::spawn("log-levels", log_levels),
             marker: None,
             drain: None,
             gave_up: None,

@@ -49,6 +49,10 @@ impl World for One {
     fn settled(&self) -> BoxFuture<'_, bool> {
         Box::pin(async { true })
     }
+    fn replicate_wal(&self) -> BoxFuture<'_, bool> {
+        self.settled()
+    }
+
     fn may_cancel(&self, _: i32) -> BoxFuture<'_, bool> {
         Box::pin(async { true })
     }
@@ -108,7 +112,7 @@ fn main() {
         gate,
         reads: Arc::new(Gate::new()),
         clock,
-        alive: None,
+        watch: None,
         senders,
         ceiling: Arc::default(),
         commits: None,

@@ -44,10 +44,10 @@ pub use metrics::latency::Latency;
 pub use nodes::clients::{Identity, Signal};
 pub use nodes::sessions::{Ask, Asked, Ended, Sessions};
 pub use pool::shortage::Shortage;
-pub use quorate_replication::gate::{Gate, Verdict};
+pub use quorate_replication::gate::{CommitWatch, Gate, Verdict};
 pub use quorate_wire::Retry;
 pub use stream::{BoxFuture, BoxStream, Stream};
 pub use world::{
-    Alive, Bound, Broken, Distance, Fate, Found, Local, Made, Replica, Role, Token, Transaction,
-    View, World, Writer,
+    Bound, Broken, Distance, Fate, Found, Local, Made, Replica, Role, Token, Transaction, View,
+    World, Writer,
 };

@@ -8,7 +8,7 @@ use std::time::Instant;
 use quorate_core::contract::Action;
 use quorate_core::gateway::Gateway;
 use quorate_core::{Lsn, NodeId, Term};
-use quorate_replication::gate::{Clock, Gate};
+use quorate_replication::gate::{Clock, CommitWatch, Gate};
 use quorate_replication::{Ceiling, Commits};
 use tokio::sync::{Semaphore, watch};
 
@@ -27,6 +27,8 @@ pub struct View {
     pub writer: Option<Writer>,
     /// How far away that is.
     pub writer_distance: Option<Distance>,
+    /// The writer's node runs a release before 0.5.0, whose gate does not read PostgreSQL's log.
+    pub older_writer: bool,
     /// Why there is no writer, as one sentence.
     pub because: String,
     /// What keeps this node from the writer, as one sentence, if other nodes may serve. Then no
@@ -182,9 +184,6 @@ impl Token {
     }
 }
 
-/// Asks whether a server's postmaster lives.
-pub type Alive = Arc<dyn Fn() -> bool + Send + Sync>;
-
 /// The server on this host, and the fence around it.
 #[derive(Clone)]
 pub struct Local {
@@ -196,8 +195,8 @@ pub struct Local {
     pub reads: Arc<Gate>,
     /// `CLOCK_BOOTTIME`.
     pub clock: Clock,
-    /// Whether the server's postmaster lives; `None` where it need not be asked.
-    pub alive: Option<Alive>,
+    /// Asked after `gate` (R29); `None` where commits wait for no standby.
+    pub watch: Option<Arc<dyn CommitWatch>>,
     /// Places for replication connections of clients, [`crate::limits::REPLICATION_MAX`] at the
     /// most.
     pub senders: Arc<Semaphore>,
@@ -299,9 +298,12 @@ pub trait World: Send + Sync + 'static {
         Box::pin(async { None })
     }
 
-    /// Waits until a commit set holds everything the local writer has written so far: false when
+    /// Waits until a commit set holds everything the local writer has flushed so far: false when
     /// that cannot be known any more.
     fn settled(&self) -> BoxFuture<'_, bool>;
+
+    /// The same for all its WAL, which it flushes for that.
+    fn replicate_wal(&self) -> BoxFuture<'_, bool>;
 
     /// Whether a backend of the local server may be cancelled: not while it waits for copies.
     fn may_cancel(&self, pid: i32) -> BoxFuture<'_, bool>;

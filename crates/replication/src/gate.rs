@@ -11,7 +11,7 @@ use quorate_core::{Moment, Term};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
-use crate::limits;
+use crate::{BoxFuture, limits};
 
 /// Reads `CLOCK_BOOTTIME`.
 pub type Clock = fn() -> Moment;
@@ -21,10 +21,19 @@ pub type Clock = fn() -> Moment;
 pub enum Verdict {
     /// The response may leave.
     Pass,
-    /// The term is open, but its lease has expired: wait for a renewal or the end of the term.
+    /// The term is open, but its lease has expired, or a visible commit may lack its quorum. Wait.
     Hold,
     /// The session's term has ended on this node.
     Cut,
+}
+
+/// The gate's second check (R29): whether the writer may show a commit that no quorum holds.
+pub trait CommitWatch: Send + Sync {
+    /// The verdict for all that PostgreSQL has produced before this call.
+    fn check(&self) -> Verdict;
+
+    /// Waits until all that may leave. False if it never may.
+    fn passed(&self) -> BoxFuture<'_, bool>;
 }
 
 /// The gate, shared by all sessions of a node.

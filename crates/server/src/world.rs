@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use quorate_agent::Node;
+use quorate_agent::visible_commits::{VisibleCommits, replicate_wal};
 use quorate_core::authority::{Authority, Phase};
 use quorate_core::contract::Action;
 use quorate_core::coordinator::Peer;
@@ -23,8 +24,7 @@ use quorate_core::status::Lag;
 use quorate_core::{Lsn, Moment, NodeId, State, Term};
 use quorate_gateway::nodes::remote;
 use quorate_gateway::{
-    Alive, Bound, BoxStream, Distance, Fate, Found, Local, Made, Role, Token, Transaction, View,
-    Writer,
+    Bound, BoxStream, Distance, Fate, Found, Local, Made, Role, Token, Transaction, View, Writer,
 };
 use quorate_link::{Kind, clock};
 use quorate_replication::Level;
@@ -49,6 +49,9 @@ const ASK_AGAIN: Duration = Duration::from_millis(100);
 
 /// System users that are looked up at a time.
 const USER_LOOKUPS_MAX: usize = 32;
+
+/// The releases without rule R29.
+const WITHOUT_R29: [&str; 4] = ["0.1.", "0.2.", "0.3.", "0.4."];
 
 type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
@@ -151,6 +154,7 @@ impl Cluster {
         View {
             writer_distance: writer.map(|writer| distance(writer.node)),
             acknowledged: writer.and_then(|writer| self.acknowledged_by(writer)),
+            older_writer: authority.writer.is_some_and(|writer| self.is_older(writer)),
             made: Made(made),
             cluster: state.cluster_id.clone(),
             term: authority.term,
@@ -205,6 +209,13 @@ impl Cluster {
             }
             _ => Err(format!("{node} does not serve clients yet")),
         }
+    }
+
+    /// Whether a node runs a release whose gate does not read PostgreSQL's log.
+    fn is_older(&self, node: NodeId) -> bool {
+        let parts = &self.node.parts;
+        let is_older = |version: &str| WITHOUT_R29.iter().any(|old| version.starts_with(old));
+        node != parts.me && parts.health.status_of(node).is_none_or(|it| is_older(&it.version))
     }
 
     /// Whether no writer has answered for longer than the gateway holds clients.
@@ -323,21 +334,12 @@ impl quorate_gateway::World for Cluster {
 
     fn local(&self) -> Option<Local> {
         let database = self.node.parts.database.as_ref()?;
-        let line = database.server.lifeline();
-        let alive: Alive = match line.filter(|line| line.is_exact()) {
-            Some(line) => Arc::new(move || line.is_alive()),
-            // The pipe is not found yet, or this process may not see it. Check the process instead.
-            None => {
-                let database = Arc::clone(database);
-                Arc::new(move || database.server.lifeline().is_some_and(|l| l.is_alive()))
-            }
-        };
         Some(Local {
             socket: database.options.socket(),
             gate: Arc::clone(&self.node.parts.gate),
             reads: Arc::clone(&self.node.parts.reads),
             clock: clock::now,
-            alive: Some(alive),
+            watch: Some(Arc::new(VisibleCommits::of(&self.node)?)),
             senders: Arc::clone(&self.senders),
             ceiling: Arc::clone(&database.ceiling),
             commits: self.node.reigning.borrow().as_ref().and_then(|reign| reign.commits.clone()),
@@ -454,6 +456,10 @@ impl quorate_gateway::World for Cluster {
                 None => false,
             }
         })
+    }
+
+    fn replicate_wal(&self) -> BoxFuture<'_, bool> {
+        Box::pin(replicate_wal(&self.node))
     }
 
     fn may_cancel(&self, pid: i32) -> BoxFuture<'_, bool> {

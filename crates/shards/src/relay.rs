@@ -11,10 +11,12 @@ use std::time::Duration;
 
 use quorate_agent::database::Part;
 use quorate_agent::records::{Job, RecordWork, keep_running};
+use quorate_agent::visible_commits::VisibleCommits;
 use quorate_core::Term;
 use quorate_core::state::State;
 use quorate_link::clock;
 use quorate_postgres::{Status, group_sockets};
+use quorate_replication::CommitWatch;
 use quorate_replication::{BoxStream, Gate};
 use quorate_sql::Error;
 use quorate_wire::backend::Report;
@@ -105,9 +107,17 @@ async fn session(context: &Context, group: &str, citus: &mut UnixStream) -> Resu
     let (far, life) = connect(context, group).await?;
     let (mut from_citus, mut to_citus) = citus.split();
     let (mut from_far, mut to_far) = tokio::io::split(far);
+    let is_writer = std::ptr::eq(gate, &*context.node.parts.gate);
+    let commits = is_writer.then(|| VisibleCommits::of(&context.node)).flatten();
     let statements = async {
         let mut chunk = Vec::with_capacity(RELAY_BYTES);
         while from_citus.read_buf(&mut chunk).await? > 0 && gate.passed(term, clock::now).await {
+            // A `COMMIT PREPARED` must not follow a commit here that can still be lost.
+            if let Some(commits) = &commits
+                && !commits.passed().await
+            {
+                break;
+            }
             to_far.write_all(&chunk).await?;
             to_far.flush().await?;
             chunk.clear();

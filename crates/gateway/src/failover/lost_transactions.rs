@@ -1,13 +1,18 @@
 //! Clients that lost their transaction block with its server: which errors they get, and how they
 //! end the block.
+//!
+//! On PostgreSQL a lost transaction takes its connection along, so no driver can miss the loss. Here
+//! the connection stays, and a driver may ignore any answer. So each statement that would commit a lost
+//! block fails, however many errors came before.
 
 use std::rc::Rc;
 
 use quorate_wire::Error;
 use quorate_wire::backend::{Report, Status};
-use quorate_wire::frame::put;
+use quorate_wire::frame::{HEADER, body_len, put};
 use quorate_wire::sql::{Access, Verb, statements};
 
+use crate::failover::repeated_read;
 use crate::failover::server_lost::{self, After};
 use crate::limits;
 use crate::listener::worker::Worker;
@@ -19,7 +24,8 @@ use crate::session::client::{Client, Lost};
 use crate::session::client_loop::{End, link, linked, protocol, refuse};
 use crate::session::directives::{first_text, first_verb};
 use crate::session::settings::Unset;
-use crate::transaction::TransactionState;
+use crate::transaction::statements::commits;
+use crate::transaction::{Abort, TransactionState};
 
 /// Answers the next group of messages of a client that lost its transaction block with the server.
 pub(crate) async fn after_loss(
@@ -28,53 +34,95 @@ pub(crate) async fn after_loss(
     group: &Group,
 ) -> Result<(), End> {
     let Some(lost) = client.lost.take() else { return Ok(()) };
+    #[cfg(feature = "sabotage")]
+    let lost = match lost {
+        Lost::Told(_) if crate::sabotage::is("lost-block") => {
+            Lost::Failed { begin: b"BEGIN".into() }
+        }
+        lost => lost,
+    };
+    let status =
+        if matches!(lost, Lost::Untold(_)) { Status::InTransaction } else { Status::Failed };
+    let is_implicit = matches!(lost, Lost::Implicit(_));
+    // Drivers expect no error for these. But a Sync would commit an implicit transaction.
+    if tags(client, group).all(|tag| matches!(tag, b'C' | b'H') || tag == b'S' && !is_implicit) {
+        closes(client, group, status);
+        client.lost = Some(lost);
+        return Ok(());
+    }
     let first = first_verb(client);
-    let rolls_back = matches!(first, Some(Verb::Rollback { chain: false }));
+    let rolls_back = first == Some(Verb::Rollback { chain: false });
+    let ends = rolls_back || first == Some(Verb::Commit { chain: false });
+    let only_prepares = tags(client, group).all(|tag| b"CPDSH".contains(&tag));
+    let is_harmless = rolls_back || ends && only_prepares;
+    let may_commit = first_text(client).is_some_and(|(_, script)| commits(script.first));
     match lost {
-        // This needs no server.
-        lost if group.only_closes => {
-            let told = matches!(lost, Lost::ServerDescription);
-            closes(client, group, if told { Status::Failed } else { Status::InTransaction });
-            client.lost = Some(lost);
-            return Ok(());
+        Lost::Implicit(report) => turn_away(worker, client, group, report),
+        // After a failed COMMIT the client is outside of any block.
+        Lost::Untold(report) | Lost::Told(report) if may_commit && runs_first(client, group) => {
+            refuse(client, group, &report, Status::Idle);
         }
-        Lost::Untold(report) if !rolls_back => {
-            let ends = matches!(first, Some(Verb::Commit { .. }));
-            if !ends {
-                client.lost = Some(Lost::ServerDescription);
+        Lost::Untold(report) if !is_harmless => fail_block(client, group, report),
+        Lost::Told(report) if may_commit && !is_harmless => fail_block(client, group, report),
+        lost if ends && (group.whole || only_prepares) && group.texts == 1 => {
+            let ended = answer(worker, client, group, b"ROLLBACK\0", (status, Status::Idle));
+            if !ended.map_err(|e| End::ServerDescription(Box::new(protocol(&e))))? {
+                client.lost = Some(lost);
             }
-            let status = if ends { Status::Idle } else { Status::Failed };
-            refuse(client, group, &report, status);
-            return Ok(());
         }
-        Lost::Untold(_) | Lost::ServerDescription => {}
-    }
-    let ends = rolls_back || matches!(first, Some(Verb::Commit { chain: false }));
-    if ends && group.whole && group.texts == 1 {
-        let around = (Status::Failed, Status::Idle);
-        let ended = answer(worker, client, group, b"ROLLBACK\0", around);
-        if !ended.map_err(|e| End::ServerDescription(Box::new(protocol(&e))))? {
-            client.lost = Some(Lost::ServerDescription);
+        // Statements of a read-only client never reach the writer unchecked.
+        lost if client.only_reads.is_some() || first.is_some_and(|verb| !recovers(verb, &lost)) => {
+            let report = Report::error(
+                "25P02",
+                "current transaction is aborted, commands ignored until end of transaction block",
+            )
+            .hint("End the transaction block with a ROLLBACK on its own.");
+            client.lost = Some(lost);
+            refuse(client, group, &report, Status::Failed);
         }
-        return Ok(());
+        lost => return in_failed_block(worker, client, group, lost).await,
     }
-    // Statements of a read-only client never reach the writer unchecked.
-    if client.only_reads.is_some() || first.is_some_and(|verb| !recovers(&verb)) {
-        let report = Report::error(
-            "25P02",
-            "current transaction is aborted, commands ignored until end of transaction block",
-        )
-        .hint("End the transaction block with a ROLLBACK on its own.");
-        client.lost = Some(Lost::ServerDescription);
-        refuse(client, group, &report, Status::Failed);
-        return Ok(());
-    }
-    // A block on the writer that was made to fail answers everything else, as PostgreSQL would.
+    Ok(())
+}
+
+/// The types of a group's messages.
+fn tags(client: &Client, group: &Group) -> impl Iterator<Item = u8> {
+    let mut rest = &client.end.stash[..group.len.min(client.end.stash.len())];
+    std::iter::from_fn(move || {
+        let header = rest.first_chunk::<HEADER>()?;
+        let behind = rest.get(HEADER + body_len(header).ok()?..);
+        rest = behind.unwrap_or_default();
+        // A message that has not arrived wholly counts as one of an unknown type.
+        Some(behind.map_or(0, |_| header[0]))
+    })
+}
+
+/// Whether a group runs its first text, and does not only prepare or bind it.
+fn runs_first(client: &Client, group: &Group) -> bool {
+    let first: Vec<u8> = tags(client, group).filter(|tag| !b"CD".contains(tag)).take(3).collect();
+    matches!(first[..], [b'Q', ..] | [b'B', b'E', ..] | [b'P', b'B', b'E'])
+}
+
+/// Answers a group with the error by which the client's block is lost.
+fn fail_block(client: &mut Client, group: &Group, report: Report) {
+    refuse(client, group, &report, Status::Failed);
+    client.lost = Some(Lost::Told(report));
+}
+
+/// Lets a block on the writer that was made to fail answer a group, as PostgreSQL would. It has none
+/// of the client's savepoints.
+async fn in_failed_block(
+    worker: &Rc<Worker>,
+    client: &mut Client,
+    group: &Group,
+    lost: Lost,
+) -> Result<(), End> {
+    let begin: &[u8] = if let Lost::Failed { begin } = &lost { begin } else { b"BEGIN" };
     let doomed = async {
         let mut server = writer(worker, &client.account, &client.settings).await?;
         let failed = async {
             settings(client, &mut server).await?;
-            server.ask(b"BEGIN").await?;
+            server.ask(begin).await?;
             server.ask(b"SELECT 1/0").await.map_err(Unset::Gone)
         };
         match failed.await {
@@ -87,31 +135,36 @@ pub(crate) async fn after_loss(
             link(client, &server);
             client.route.set(Route::Writer(Because::Writes));
             client.transaction = TransactionState::default();
+            client.transaction.after_deferred_begin();
+            if !matches!(lost, Lost::Failed { .. }) {
+                client.transaction.abort = Abort::Reported;
+            }
             client.handle.began.set(Some(worker.micros()));
             let group = Group { access: Access::Write, whole: false, ..*group };
             let after = linked(worker, client, server.into(), &group, limits::RETRIES_MAX).await;
             *client.handle.linked.borrow_mut() = None;
             if after? != After::Done {
-                client.lost = Some(Lost::ServerDescription);
+                client.lost = Some(lost);
             }
             Ok(())
         }
         Err(report) => {
-            client.lost = Some(Lost::ServerDescription);
+            client.lost = Some(lost);
             refuse(client, group, &report, Status::Failed);
             Ok(())
         }
     }
 }
 
-/// Whether PostgreSQL executes a statement in a failed block. One with `AND CHAIN` does not count:
-/// the next block would need the modes of the lost one, which nobody knows any more.
-fn recovers(verb: &Verb) -> bool {
-    use Verb::{Commit, PrepareTransaction, Rollback, RollbackTo};
-    matches!(
-        verb,
-        Commit { chain: false } | PrepareTransaction | Rollback { chain: false } | RollbackTo
-    )
+/// Whether PostgreSQL executes a statement in a failed block. With `AND CHAIN`, the next block needs
+/// the modes of this one, which nobody knows after the loss of its server.
+fn recovers(verb: Verb, lost: &Lost) -> bool {
+    match verb {
+        Verb::Commit { chain } | Verb::Rollback { chain } => {
+            !chain || matches!(lost, Lost::Failed { .. })
+        }
+        verb => matches!(verb, Verb::PrepareTransaction | Verb::RollbackTo),
+    }
 }
 
 /// Reports an error for a group that no server takes.
@@ -121,6 +174,7 @@ fn recovers(verb: &Verb) -> bool {
 /// Besides, PostgreSQL never rejects a BEGIN, and some drivers would not end a block whose BEGIN
 /// has failed.
 pub(crate) fn turn_away(worker: &Worker, client: &mut Client, group: &Group, report: Report) {
+    let report = repeated_read::error(client, report);
     let is_in_block = client.deferred.take().is_some();
     if group.only_begins && group.whole && !is_in_block {
         let tag = begin_tag(client);
@@ -130,8 +184,7 @@ pub(crate) fn turn_away(worker: &Worker, client: &mut Client, group: &Group, rep
             client.lost = Some(Lost::Untold(report));
         }
     } else if group.opens || is_in_block {
-        refuse(client, group, &report, Status::Failed);
-        client.lost = Some(Lost::ServerDescription);
+        fail_block(client, group, report);
     } else {
         refuse(client, group, &report, Status::Idle);
     }

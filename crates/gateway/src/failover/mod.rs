@@ -1,8 +1,8 @@
 //! Handling of clients whose server is lost, fenced or cut off.
 
-pub(crate) mod cancelled_sync_wait;
 pub(crate) mod cut_off;
 pub(crate) mod follower;
 pub(crate) mod lost_transactions;
 pub(crate) mod move_to_writer;
+pub(crate) mod repeated_read;
 pub(crate) mod server_lost;

@@ -10,6 +10,7 @@ use quorate_wire::backend::{Fields, Report, Status};
 use quorate_wire::frame::{HEADER, put};
 use quorate_wire::sql::Access;
 
+use crate::failover::repeated_read;
 use crate::listener::worker::Worker;
 use crate::metrics::counters::count;
 use crate::pool::connect;
@@ -177,7 +178,9 @@ pub(crate) async fn lost(
     if server.exchange.is_inside() {
         return Err(End::Cut);
     }
-    let in_block = server.exchange.status != Status::Idle || has_begun_block(&server, &block);
+    let is_implicit = server.exchange.is_implicit() && !progress.leaves_block_open();
+    let in_block =
+        server.exchange.status != Status::Idle && !is_implicit || has_begun_block(&server, &block);
     let pinned = client.handle.pin.get().filter(|pin| *pin != Pin::Session).map(Pin::words);
     // A session on another server would lack these.
     let sets = block.changes_settings();
@@ -186,7 +189,9 @@ pub(crate) async fn lost(
     } else {
         "the session had just run code that may have left session state"
     };
-    if !server.exchange.owes_client() {
+    // Outside of a block, a client that has only prepared statements loses nothing.
+    let has_only_prepared = progress.is_idle() && awaits_nothing(client, &server);
+    if !server.exchange.owes_client() && !is_implicit || has_only_prepared {
         return match (pinned, in_block) {
             (Some(because), _) => {
                 Err(End::ServerDescription(Box::new(session_lost(why, because, in_block))))
@@ -206,7 +211,7 @@ pub(crate) async fn lost(
     let closing = |k: &Kind| matches!(k, Kind::Close | Kind::Closed | Kind::Sync);
     // Outside of a block, a statement commits at its Sync, after its own answer. Without an answer
     // to the Sync, the commit is not acknowledged.
-    let commits = !in_block && block.may_write();
+    let commits = !in_block && may_have_written(client, &server, &block);
     let settled = progress.ending().is_none() && !commits;
     let closes = settled && owed.iter().all(closing) && !server.exchange.lacks_sync();
     if pinned.is_none() && closes {
@@ -250,9 +255,19 @@ pub(crate) async fn lost(
     }
 }
 
+/// Whether the client has the answers to all that it has sent, and expects no error now.
+fn awaits_nothing(client: &Client, server: &Server) -> bool {
+    server.exchange.owed().next().is_none() && !server.exchange.skips() && client.left == 0
+}
+
+fn may_have_written(client: &Client, server: &Server, block: &TransactionState) -> bool {
+    let ran_on_writer = server.part != Part::Replica && !block.progress().is_idle();
+    block.may_write() || (ran_on_writer || client.repeats_read) && repeated_read::may_write(client)
+}
+
 /// Whether the first unanswered group began a block and no other group follows it. If that BEGIN
 /// failed, later groups would run outside of a block.
-fn has_begun_block(server: &Server, block: &TransactionState) -> bool {
+pub(crate) fn has_begun_block(server: &Server, block: &TransactionState) -> bool {
     let ends = server.exchange.owed().filter(|kind| matches!(kind, Kind::Sync | Kind::Query));
     block.progress().is_in_own_block() && ends.count() < 2
 }
@@ -284,7 +299,7 @@ async fn outcome(
             }
         }
         (true, Some(Ending::Other)) => Outcome::Unknown,
-        (false, _) if !block.may_write() => Outcome::Undone,
+        (false, _) if !may_have_written(client, server, block) => Outcome::Undone,
         (false, _) if client.only_reads.is_some() => Outcome::Undone,
         (false, _) => Outcome::Unknown,
     }
@@ -323,16 +338,17 @@ fn answer_open_requests(
     let held = std::mem::take(&mut client.held);
     client.end.out.extend_from_slice(&held);
     let owed: Vec<Kind> = server.exchange.owed().collect();
+    // A COMMIT or ROLLBACK that was only bound has not ended the block.
+    let runs = owed.iter().any(|kind| matches!(kind, Kind::Execute | Kind::Query));
+    let opens = opens || server.exchange.is_in_block() && !runs;
     let status = match outcome {
         Outcome::UndoneInBlock => Status::Failed,
         Outcome::Done(_) | Outcome::Undone | Outcome::Unknown if opens => Status::Failed,
         Outcome::Done(_) | Outcome::Undone | Outcome::Unknown => Status::Idle,
     };
-    if status == Status::Failed {
-        client.lost = Some(Lost::ServerDescription);
-    }
     let report = match outcome {
         Outcome::Done(tag) if is_single_statement(&owed) => {
+            client.lost = opens.then(|| Lost::Told(undone(why)));
             return answer_as_done(client, &owed, tag, status);
         }
         Outcome::Done(_) | Outcome::Unknown => unknown(why),
@@ -355,12 +371,20 @@ fn answer_open_requests(
             told = true;
         }
     }
-    if server.exchange.lacks_sync() || !told {
+    if in_pipeline || server.exchange.skips() {
         if !server.exchange.skips() {
             client.end.out.extend_from_slice(&report.encode());
         }
         client.skipping = Some(status);
+        told = true;
     }
+    // Drivers drop an error that answers no request, so that one waits for the next request.
+    client.lost = match (status == Status::Failed, told) {
+        (true, true) => Some(Lost::Told(report)),
+        (true, false) => Some(Lost::Untold(report)),
+        (false, true) => None,
+        (false, false) => Some(Lost::Implicit(report)),
+    };
     // Names of statements that were not prepared become free again; those not closed stay.
     let mut undone = server.exchange.abandon();
     undone.retain(|undo| {
@@ -416,7 +440,7 @@ pub(crate) fn undone(why: &str) -> Report {
         .hint("You can safely retry the transaction on this connection.")
 }
 
-fn unknown(why: &str) -> Report {
+pub(crate) fn unknown(why: &str) -> Report {
     Report::error("08007", format!("the outcome is unknown: {why}"))
         .detail("PostgreSQL may or may not have committed the statement or transaction.")
         .hint("Check whether the work took effect before retrying.")

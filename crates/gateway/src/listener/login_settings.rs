@@ -86,11 +86,10 @@ pub(crate) async fn known(
     Ok(known)
 }
 
-/// Rejects login settings that put `synchronous_commit` below its floor.
+/// Rejects login settings that put `synchronous_commit` below its floor, or hide warnings from the log.
 pub(crate) fn check_floor(account: &Account, wishes: &[Wish]) -> Result<(), Report> {
     let floor = account.spec().floor;
-    let wish = wishes.iter().find(|(name, _)| **name == *commit_floor::NAME);
-    match wish.and_then(|(_, value)| commit_floor::asked(value, floor)) {
+    match wishes.iter().find_map(|(name, value)| commit_floor::asked(name, value, floor)) {
         Some(lowers) => Err(fatal(lowers.report(floor))),
         None => Ok(()),
     }

@@ -21,6 +21,7 @@ use crate::failover::cut_off;
 use crate::floors::Floors;
 use crate::limits;
 use crate::listener::gateway::Shared;
+use crate::nodes::wal_waits::WalWaits;
 use crate::pool::account::Account;
 use crate::pool::accounts::Accounts;
 use crate::pool::connect;
@@ -82,6 +83,7 @@ pub(crate) struct Worker {
     /// invent.
     lookups: [Semaphore; 2],
     pub(crate) floors: Floors,
+    pub(crate) wal_waits: WalWaits,
     pub(crate) replays: Replays,
     spare: Cell<BytesMut>,
     /// When the thread began.
@@ -120,6 +122,7 @@ impl Worker {
             roles: RefCell::default(),
             lookups: [(); 2].map(|()| Semaphore::new(limits::LOOKUPS_MAX)),
             floors: Floors::default(),
+            wal_waits: WalWaits::default(),
             replays: Replays::default(),
             spare: Cell::default(),
             started: micros(),

@@ -4,3 +4,4 @@ pub(crate) mod clients;
 pub mod remote;
 pub mod sessions;
 pub(crate) mod stream_header;
+pub(crate) mod wal_waits;

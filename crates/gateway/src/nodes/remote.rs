@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_core::{NodeId, Term};
+use quorate_core::NodeId;
 use quorate_wire::CancelKey;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
@@ -35,14 +35,6 @@ pub async fn fate(
 ) -> Result<Option<Fate>, Error> {
     ask(&mut stream, &stream_header::fate(transaction)).await?;
     within(stream_header::read_fate(&mut stream)).await
-}
-
-/// Waits until copies hold all WAL that the node wrote as the writer of a term. Returns false when
-/// the term is over.
-pub(crate) async fn settled(mut stream: impl Stream, term: Term) -> Result<bool, Error> {
-    ask(&mut stream, &stream_header::settled(term)).await?;
-    let answer = stream.read_u8().await;
-    answer.map(|held| held == 1).map_err(Error::io("waiting for standbys to hold a commit"))
 }
 
 /// Asks all other gateways to cancel the statement of the client with this key; returns whether one

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use crate::net::local_socket::LocalStream;
 use crate::nodes::clients::{Identity, Signal};
 use crate::nodes::stream_header::{self, Opening};
+use crate::nodes::wal_waits;
 use crate::pool::evict::Eviction;
 use crate::pool::fence::Fence;
 use crate::pool::server::Part;
@@ -149,9 +150,10 @@ impl Sessions {
                 Bytes::copy_from_slice(&stream_header::encode_fate(fate))
             }
             Opening::Settled(term) => {
-                let serves = || self.world.local().is_some_and(|l| l.gate.term() == Some(term));
-                let settled = serves() && self.world.settled().await && serves();
-                Bytes::copy_from_slice(&[u8::from(settled)])
+                let served = wal_waits::serve(stream, &*self.world, term).await;
+                return served
+                    .map(|()| Ended::Answered)
+                    .map_err(Error::io("answering another gateway"));
             }
         };
         send(&mut stream, &answer).await.map_err(Error::io("answering another gateway"))?;
@@ -204,7 +206,7 @@ impl Sessions {
 }
 
 /// Passes a cancel request on to the local server, unless the backend waits for copies: the cancel
-/// would end the wait, not the commit.
+/// would end the wait, not the commit, and the gate would then hold the answers of all clients.
 pub(crate) async fn cancel(world: &dyn World, local: &Local, pid: i32, packet: &[u8]) -> bool {
     let forward = async {
         if !world.may_cancel(pid).await {

@@ -423,10 +423,11 @@ impl Account {
     /// the role or the database.
     pub(crate) fn startup(&self, read_only: bool, raised: Option<SynchronousCommit>) -> Startup {
         let mut startup = Startup::new(&[("user", &self.user), ("database", &self.database)]);
-        let mut options = String::new();
+        // PostgreSQL prepares no SHOW of an unknown setting.
+        let mut options = String::from("-c quorate.token=");
         if read_only {
             // A standby rejects writes anyway, but it may be promoted.
-            options.push_str("-c default_transaction_read_only=on");
+            options.push_str(" -c default_transaction_read_only=on");
         }
         if let Some(limit) = self.spec().timeout_ms() {
             options.push_str(&format!(" -c statement_timeout={limit}"));
@@ -434,9 +435,7 @@ impl Account {
         if let Some(raised) = raised {
             options.push_str(&format!(" -c synchronous_commit={}", raised.as_str()));
         }
-        if !options.is_empty() {
-            startup.set("options", &options);
-        }
+        startup.set("options", &options);
         startup
     }
 }

@@ -94,7 +94,8 @@ pub(crate) async fn server(
             return Err(After::Done);
         }
     }
-    if disk_full::stops(worker, client, &server) {
+    let repeats_on_writer = client.repeats_read && server.part != Part::Replica;
+    if repeats_on_writer || disk_full::stops(worker, client, &server) {
         if read_only::force(&mut server).await.is_err() {
             return Err(unused(&server));
         }

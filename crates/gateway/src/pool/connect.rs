@@ -2,11 +2,10 @@
 
 use std::rc::Rc;
 
-use quorate_core::NodeId;
 use quorate_core::gateway::SynchronousCommit;
+use quorate_core::{NodeId, log_level};
 use tokio::time::timeout;
 
-use crate::failover::cancelled_sync_wait;
 use crate::limits;
 use crate::listener::connect_privilege;
 use crate::listener::worker::Worker;
@@ -19,6 +18,7 @@ use crate::pool::fence::Fence;
 use crate::pool::server::{Gone, Part, ROLE_ID, Server};
 use crate::session::catalog_reads::learn_functions;
 use crate::session::commit_floor;
+use crate::transaction::hidden_warnings;
 use crate::world::View;
 
 /// Opens idle connections for a coming burst: in every pool that was used, and to the present
@@ -175,8 +175,17 @@ async fn log_in(
         Part::Writer(_) => {
             account.set_reported(&server.reported);
             let level = "pg_catalog.current_setting('client_min_messages')";
-            let level = server.ask(format!("SELECT {level}, {ROLE_ID}").as_bytes()).await?;
-            server.quiet = level.column(0, 0).is_some_and(cancelled_sync_wait::hides);
+            let logged = "pg_catalog.current_setting('log_min_messages')";
+            let level =
+                server.ask(format!("SELECT {level}, {ROLE_ID}, {logged}").as_bytes()).await?;
+            let logged = level.column(0, 2).unwrap_or_default();
+            if log_level::hides_warnings(log_level::NAME.as_bytes(), logged)
+                && !worker.view().older_writer
+            {
+                let why = "the writer has yet to reset a log_min_messages above warning";
+                return Err(Gone::Lost(why.to_owned()));
+            }
+            server.quiet = level.column(0, 0).is_some_and(hidden_warnings::hides);
             if let Some(role) = level.column(0, 1) {
                 connect_privilege::learn_role(worker, account, role);
             }

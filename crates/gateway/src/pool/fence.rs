@@ -1,14 +1,14 @@
-//! Checks answers of this host's server before they leave (R12). Answers of other nodes' servers
+//! Checks answers of this host's server before they leave (R12, R29). Answers of other nodes' servers
 //! are checked there.
 
 use std::sync::Arc;
 
 use quorate_core::Term;
 use quorate_replication::Ceiling;
-use quorate_replication::gate::{Clock, Gate, Verdict};
+use quorate_replication::gate::{Clock, CommitWatch, Gate, Verdict};
 
 use crate::pool::server::Part;
-use crate::world::{Alive, Local, Token};
+use crate::world::{Local, Token};
 
 /// The check for one connection to the server, valid for the term in which the connection was
 /// opened.
@@ -17,8 +17,8 @@ pub(crate) struct Fence {
     pub(crate) gate: Arc<Gate>,
     pub(crate) term: Term,
     clock: Clock,
-    /// Whether the postmaster lives. Set only for a writer.
-    alive: Option<Alive>,
+    /// Set only for a writer.
+    watch: Option<Arc<dyn CommitWatch>>,
     ceiling: Arc<Ceiling>,
 }
 
@@ -29,10 +29,10 @@ impl Fence {
         let gate = Arc::clone(if replica { &local.reads } else { &local.gate });
         let term = gate.term()?;
         // Only a writer has commits that wait for copies.
-        let alive = local.alive.clone().filter(|_| !replica);
+        let watch = local.watch.clone().filter(|_| !replica);
         #[cfg(feature = "sabotage")]
-        let alive = alive.filter(|_| !crate::sabotage::is("lifeline"));
-        Some(Self { gate, term, clock: local.clock, alive, ceiling: Arc::clone(&local.ceiling) })
+        let watch = watch.filter(|_| !crate::sabotage::is("lifeline"));
+        Some(Self { gate, term, clock: local.clock, watch, ceiling: Arc::clone(&local.ceiling) })
     }
 
     /// For the server in the role that a gateway expects. The term must match, too: a transaction's
@@ -45,7 +45,7 @@ impl Fence {
     /// Whether the bytes that PostgreSQL just produced may leave.
     pub(crate) fn check(&self) -> Verdict {
         match self.gate.check(self.term, (self.clock)()) {
-            Verdict::Pass if !self.postmaster_lives() => Verdict::Cut,
+            Verdict::Pass => self.watch.as_ref().map_or(Verdict::Pass, |watch| watch.check()),
             verdict => verdict,
         }
     }
@@ -55,14 +55,18 @@ impl Fence {
         self.ceiling.get().map(|(term, lsn)| Token { term, lsn })
     }
 
-    /// Waits until the gate no longer holds answers. Returns whether they may leave.
+    /// Waits until the bytes that PostgreSQL has produced so far may leave. False if they never may.
     pub(crate) async fn passed(&self) -> bool {
-        self.gate.passed(self.term, self.clock).await && self.postmaster_lives()
-    }
-
-    /// After the postmaster has died, backends that still live show commits that lack copies.
-    /// Nothing that these backends send may leave.
-    fn postmaster_lives(&self) -> bool {
-        self.alive.as_ref().is_none_or(|alive| alive())
+        match self.check() {
+            Verdict::Pass => return true,
+            Verdict::Cut => return false,
+            Verdict::Hold => {}
+        }
+        if let Some(watch) = &self.watch
+            && !watch.passed().await
+        {
+            return false;
+        }
+        self.gate.passed(self.term, self.clock).await
     }
 }

@@ -11,7 +11,8 @@ use crate::failover::server_lost;
 use crate::limits;
 use crate::pool::server::{Part, Server, Unnamed};
 use crate::read_options::Directive;
-use crate::relay::pending_answers::{Kind, Undo};
+use crate::relay::own_statements::Before;
+use crate::relay::pending_answers::Kind;
 use crate::relay::statement_effects::GIVEN_UP;
 use crate::relay::transaction::Relay;
 use crate::routing::{disk_full, named_node};
@@ -19,10 +20,14 @@ use crate::session::commit_floor::Lowers;
 use crate::session::directives::{no_token, shows_token, wrong_setting};
 use crate::session::prepared_statements::Statement;
 use crate::session::sequences;
-use crate::transaction::statements::undoes;
+use crate::transaction::Abort;
+use crate::transaction::statements::{commits, rolls_back};
 
 /// A statement name that no server has: describing it fails.
 const NO_STATEMENT: &[u8] = b"\x01quorate\0";
+/// The name of the gateway's own `ROLLBACK`.
+const ROLLBACK: &[u8] = b"quorate_rollback";
+const OWN_FAILED: &str = "the gateway's own statement failed";
 
 impl Relay<'_> {
     /// Rejects a statement that would set `synchronous_commit` below its floor.
@@ -33,7 +38,7 @@ impl Relay<'_> {
 
     /// The error for a text that must not reach the server.
     pub(crate) fn rejection(&mut self, script: &Script, sql: &[u8]) -> Option<Report> {
-        if let Some(report) = self.undone(script).or_else(|| self.prelude_refusal()) {
+        if let Some(report) = self.aborted(script).or_else(|| self.prelude_refusal()) {
             return Some(report);
         }
         if self.client.unsure.is_some() && shows_token(script, sql) {
@@ -71,20 +76,39 @@ impl Relay<'_> {
         (!is_own).then(|| sequences::forgotten(client))
     }
 
-    /// The error for a client whose block failed with a query of the gateway's own. A client that
-    /// rolls back anyway gets none.
-    pub(crate) fn undone(&mut self, script: &Script) -> Option<Report> {
-        let untold = self.client.transaction.take_unreported_abort();
-        if !untold || undoes(script) || matches!(script.first, Verb::RollbackTo) {
+    /// The error for the first statement after the gateway's own query has aborted the block. A
+    /// statement that ends the block is judged when it runs.
+    pub(crate) fn unreported_abort(&mut self, script: &Script) -> Option<Report> {
+        let abort = &mut self.client.transaction.abort;
+        if *abort != Abort::Unreported || commits(script.first) || rolls_back(script.first) {
             return None;
         }
-        if matches!(script.first, Verb::Commit { chain: false }) {
-            // After a failed COMMIT the client is outside of any block.
-            self.server.unnamed = None;
-            self.server.exchange.sent(Kind::Query, true, Undo::Nothing);
-            put(&mut self.server.end.out, b'Q', |out| out.put_slice(b"ROLLBACK\0"));
+        *abort = Abort::Reported;
+        Some(server_lost::undone(OWN_FAILED))
+    }
+
+    /// The error for a text that is about to run in a block with an [`Abort`].
+    fn aborted(&mut self, script: &Script) -> Option<Report> {
+        let why = match self.client.transaction.abort {
+            Abort::None | Abort::RollingBack => return None,
+            Abort::Unreported => OWN_FAILED,
+            Abort::Reported => "an earlier error has the reason",
+        };
+        if rolls_back(script.first) {
+            self.client.transaction.abort = Abort::RollingBack;
+            self.barrier_due = true;
         }
-        Some(server_lost::undone("the gateway's own statement failed"))
+        if !commits(script.first) {
+            return self.unreported_abort(script);
+        }
+        self.client.transaction.abort = Abort::RollingBack;
+        self.barrier_due = true;
+        if script.first != (Verb::Commit { chain: true }) {
+            // After a failed COMMIT the client is outside of any block.
+            self.prepare_own(ROLLBACK, b"ROLLBACK");
+            self.run_own(ROLLBACK, Before::Error);
+        }
+        Some(server_lost::undone(why))
     }
 
     /// The error for a statement that surely writes while the writer's disk is almost full. New

@@ -29,11 +29,14 @@ mod copy_data;
 mod cuts;
 mod descriptions;
 mod owed;
+mod pipeline;
 mod size_limit;
+mod success;
 mod whole;
 
 pub(crate) use cuts::{Cuts, SpareCuts};
 pub(crate) use descriptions::ServerDescription;
+use pipeline::Pipeline;
 pub(crate) use whole::whole;
 
 /// The tag of ParameterStatus.
@@ -182,12 +185,13 @@ pub(crate) struct Exchange {
     skipping: bool,
     /// Requests were sent after the last Sync.
     unsynced: bool,
+    pipeline: Pipeline,
     copying: bool,
     /// The running part of a simple query takes copy data.
     copies: bool,
     /// The last message said that something failed or was rolled back. ReadyForQuery does not
     /// count.
-    pub(crate) undone: bool,
+    undone: bool,
     /// Stop before an error even if the answer has begun, as nothing of it was passed on yet.
     pub(crate) to_the_end: bool,
     /// A message to send instead of the current one.
@@ -198,7 +202,7 @@ pub(crate) struct Exchange {
     pub(crate) cap: Option<Box<Cap>>,
     /// For a read-only client: the hint to add to rejected writes.
     pub(crate) only_reads: Option<Arc<str>>,
-    /// The error that replaces a rejected write if the writer's disk is almost full.
+    /// The error that replaces a rejected write if the gateway has made the transaction read-only.
     pub(crate) full: Option<Bytes>,
     /// Parameters that return to the client's login values, and the messages that report this. The
     /// server itself returns to its own defaults, and gets the client's values before its next use.
@@ -221,6 +225,7 @@ impl Default for Exchange {
             passing: false,
             skipping: false,
             unsynced: false,
+            pipeline: Pipeline::Synced,
             copying: false,
             copies: false,
             undone: false,
@@ -457,6 +462,11 @@ impl Exchange {
                 }
                 if head == Some(Kind::Execute) {
                     self.expect.pop_front();
+                    // An empty statement opens no transaction.
+                    if !ours && tag != b'I' {
+                        let command = seen.unwrap_or_default();
+                        self.pipeline = self.pipeline.after_execute(command, self.status);
+                    }
                 }
                 if self.copies {
                     self.copied();
@@ -498,7 +508,11 @@ impl Exchange {
         self.status = Status::parse(body)?;
         (self.copying, self.copies, self.undone) = (false, false, false);
         match self.expect.pop_front() {
-            Some(Expect { kind: Kind::Query | Kind::Sync, ours, .. }) => {
+            Some(Expect { kind: kind @ (Kind::Query | Kind::Sync), ours, .. }) => {
+                self.pipeline = match kind {
+                    Kind::Query => self.pipeline.after_query(self.status),
+                    _ => Pipeline::Synced,
+                };
                 self.seen.ready |= !ours;
                 self.seen.ours |= ours;
                 if !ours && !self.back.is_empty() {

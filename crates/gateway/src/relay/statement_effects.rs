@@ -6,8 +6,7 @@ use quorate_wire::backend::Status;
 use quorate_wire::frame::put;
 use quorate_wire::sql::{Deallocate, Leaves, Script, Verb, Why};
 
-use crate::failover::cancelled_sync_wait;
-use crate::pool::server::{Part, Server};
+use crate::pool::server::Part;
 use crate::pool::vacate;
 use crate::relay::pending_answers::{Kind, Undo};
 use crate::relay::transaction::Relay;
@@ -48,19 +47,17 @@ impl Relay<'_> {
             setters: &catalog.makers,
         };
         let requests = client.transaction.after(script, sql, &context);
-        if !is_plain(script) {
-            self.notes_session((script, sql), requests, catalog.hides_warnings);
+        let is_plain = is_plain(script);
+        if !is_plain || catalog.lowers_commits || script.because == Why::View {
+            self.quorum_wait.after(script, sql, &catalog, self.server);
+        }
+        if !is_plain {
+            self.notes_session((script, sql), requests);
         }
     }
 
-    /// Does what follows from a text that is not plain. `code_hides`: some function of the database
-    /// may suppress warnings.
-    fn notes_session(
-        &mut self,
-        (script, sql): (&Script, &[u8]),
-        requests: Vec<Request>,
-        code_hides: bool,
-    ) {
+    /// Does what follows from a text that is not plain.
+    fn notes_session(&mut self, (script, sql): (&Script, &[u8]), requests: Vec<Request>) {
         if self.server.part != Part::Replica && self.client.only_reads.is_none() {
             vacate::before(self.worker, self.server.node, script, sql);
         }
@@ -82,8 +79,6 @@ impl Relay<'_> {
                 }
             }
         }
-        self.unheard.hides |= cancelled_sync_wait::may_hide(script, sql, self.server.quiet)
-            || script.leaves.has(Leaves::UNKNOWN) && code_hides;
         self.copies |= matches!(script.first, Verb::Copy(_)) || script.statements > 1;
         self.notes_connection(script);
     }
@@ -160,21 +155,7 @@ impl Relay<'_> {
     /// Makes sure that the server has [`GIVEN_UP`].
     pub(crate) fn makes_given_up(&mut self) {
         // An empty statement can be prepared even in a failed block.
-        self.makes(GIVEN_UP, b"");
-    }
-
-    /// Prepares a statement of the gateway.
-    pub(crate) fn makes(&mut self, name: &[u8], text: &[u8]) {
-        let Server { exchange, end, .. } = &mut *self.server;
-        // The server may have it from an earlier transaction.
-        exchange.sent(Kind::Close, true, Undo::Nothing);
-        Server::put_close(&mut end.out, name);
-        exchange.sent(Kind::Parse, true, Undo::Nothing);
-        put(&mut end.out, b'P', |out| {
-            for part in [name, b"\0", text, b"\0\0\0"] {
-                out.put_slice(part);
-            }
-        });
+        self.prepare_own(GIVEN_UP, b"");
     }
 
     /// Drops the client's statements that a text frees. Returns how to restore them if the text
@@ -202,32 +183,5 @@ impl Relay<'_> {
             self.names.push((name.into(), Some(mine.clone())));
         }
         Some(Undo::Close { name: name.into(), mine })
-    }
-
-    /// Runs a prepared statement of the gateway, after everything sent so far.
-    pub(crate) fn runs(&mut self, name: &[u8], portal: &[u8]) {
-        let exchange = &mut self.server.exchange;
-        let out = &mut self.server.end.out;
-        exchange.sent(Kind::Bind, true, Undo::Nothing);
-        put(out, b'B', |out| {
-            for name in [portal, name] {
-                out.put_slice(name);
-                out.put_u8(0);
-            }
-            out.put_slice(&[0; 6]);
-        });
-        exchange.sent(Kind::Execute, true, Undo::Nothing);
-        put(out, b'E', |out| {
-            out.put_slice(portal);
-            out.put_slice(&[0; 5]);
-        });
-        if !portal.is_empty() {
-            exchange.sent(Kind::Close, true, Undo::Nothing);
-            put(out, b'C', |out| {
-                out.put_u8(b'P');
-                out.put_slice(portal);
-                out.put_u8(0);
-            });
-        }
     }
 }

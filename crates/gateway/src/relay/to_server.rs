@@ -14,9 +14,10 @@ use crate::pool::server::Part;
 use crate::relay::message_group::{self, Group, Peeked};
 use crate::relay::pending_answers::{Kind, Undo};
 use crate::relay::prelude;
+use crate::relay::quorum_wait::Lowered;
 use crate::relay::statement_effects::{DEALLOCATE, frees_names};
 use crate::relay::transaction::Relay;
-use crate::session::commit_floor::{self, Lowers};
+use crate::session::commit_floor;
 
 mod statements;
 
@@ -277,6 +278,7 @@ impl Relay<'_> {
             b'F' => {
                 self.server.exchange.sent(Kind::Query, false, Undo::Nothing);
                 self.client.transaction.after_function_call();
+                self.quorum_wait.may_be(Lowered::InTransaction);
                 self.ends_group();
                 self.pass(message);
             }
@@ -285,7 +287,7 @@ impl Relay<'_> {
             b'D' => self.describe(message)?,
             b'C' => self.close(message)?,
             b'E' => {
-                self.executes = true;
+                self.send_token_for(message.body);
                 self.client.transaction.after_execute(self.binds, message.body.first() != Some(&0));
                 let frees = self.frees.take();
                 let undo = frees.map_or(Undo::Nothing, |s| self.frees(&s.script, &s.text));
@@ -344,10 +346,10 @@ impl Relay<'_> {
         self.notes(&script, sql);
         self.server.exchange.query_statements = message.extrapolate(script.statements);
         let in_pipeline = self.server.exchange.lacks_sync();
+        // Only the answer shows whether an implicit transaction outlasts this query.
+        self.barrier_due |= self.binds || self.server.exchange.is_implicit();
         let deallocates = message.is_whole() && self.deallocates(&script, sql);
         let undo = if deallocates { self.frees(&script, sql) } else { Undo::Nothing };
-        // If this fails, the server ignores the query too. So no other may be behind it.
-        self.barrier_due |= !self.has_sent_token && self.send_token(&script, sql);
         self.server.exchange.sent(Kind::Query, false, undo);
         self.ends_group();
         match deallocates {
@@ -358,6 +360,16 @@ impl Relay<'_> {
     }
 
     fn sync(&mut self, message: Message<'_>) {
+        let exchange = &self.server.exchange;
+        if exchange.is_implicit()
+            && exchange.status != Status::Idle
+            && exchange.owes_only_sure_answers()
+            && !exchange.skips()
+        {
+            // Right after a simple query, PostgreSQL 18 answers a Sync without committing the implicit
+            // transaction. Any Parse in between makes it commit.
+            self.makes_given_up();
+        }
         self.server.exchange.sent(Kind::Sync, false, Undo::Nothing);
         self.ends_group();
         self.pass(message);
@@ -379,23 +391,24 @@ impl Relay<'_> {
         }
         let known = self.client.known(name).cloned();
         match &known {
-            Some(statement)
-                if commit_floor::named_by(
-                    &statement.script,
-                    rest,
-                    self.client.account.spec().floor,
-                ) =>
-            {
-                self.below_floor(Lowers::Unseen);
-                return Ok(());
-            }
             Some(statement) => {
+                let floor = || self.client.account.spec().floor;
+                if statement.script.configures
+                    && let Some(lowers) = commit_floor::named_by(rest, floor())
+                {
+                    self.below_floor(lowers);
+                    return Ok(());
+                }
                 if let Some(report) = self.rejection(&statement.script, &statement.text) {
                     self.fail(&report);
                     return Ok(());
                 }
                 self.ask_in_pipeline(&statement.script);
                 self.notes(&statement.script, &statement.text);
+                self.note_portal(portal, statement);
+                if statement.script.configures && !message.is_whole() {
+                    self.quorum_wait.may_be(Lowered::InTransaction);
+                }
             }
             None => self.client.transaction.after_unknown(),
         }

@@ -1,6 +1,7 @@
 //! Passes messages between a client and a server connection: for one transaction, or for longer if
 //! the client is pinned.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -8,7 +9,6 @@ use std::task::{Context, Poll};
 use bytes::BytesMut;
 use quorate_wire::backend::Status;
 
-use crate::failover::cancelled_sync_wait::Unheard;
 use crate::failover::move_to_writer::Needs;
 use crate::limits;
 use crate::listener::worker::Worker;
@@ -17,6 +17,7 @@ use crate::net::buffered_socket::{Io, Scratch, consume};
 use crate::pool::server::Server;
 use crate::relay::pending_answers::SpareCuts;
 use crate::relay::prelude::Prelude;
+use crate::relay::quorum_wait::QuorumWait;
 use crate::relay::stand_in::StandIn;
 use crate::relay::to_server::Up;
 use crate::session::client::{Client, State};
@@ -44,12 +45,10 @@ pub(crate) enum Event {
     Cut,
     /// An operator has disabled the account: a pinned client may not begin another transaction.
     Stopped,
-    /// The lease ran out: the answer is held back (R12).
+    /// The answer waits for the gate (R12, R29), or for a [`QuorumWait`].
     Hold,
     /// A commit stopped waiting for copies; PostgreSQL's warning about that has this length.
     CancelledWait(usize),
-    /// A commit may have stopped waiting for copies, in a session that gets no warnings.
-    Unheard,
     /// A replica must not serve what the client sends next.
     Elsewhere(Needs),
     /// The answer begins with an error of this SQLSTATE, which was not passed on.
@@ -92,8 +91,8 @@ pub(crate) struct Relay<'a> {
     pausing: bool,
     /// The current group has created a portal.
     pub(crate) binds: bool,
-    /// The current group has run a portal.
-    pub(crate) executes: bool,
+    /// Portals that may read the session's token, and have not run yet.
+    pub(crate) token_portals: BTreeSet<Box<[u8]>>,
     /// The server has the session's token for the client's next simple query.
     pub(crate) has_sent_token: bool,
     /// Bytes of the client that were handled.
@@ -141,7 +140,9 @@ pub(crate) struct Relay<'a> {
     since: Option<Micros>,
     /// The time, if it was read since the last poll.
     pub(crate) stamp: Option<Micros>,
-    pub(crate) unheard: Unheard,
+    pub(crate) quorum_wait: QuorumWait,
+    /// The number of stashed bytes of the server that have waited, and may leave.
+    pub(super) cleared: usize,
     /// The work that the client's next message needs.
     pub(super) prelude: Option<Box<Prelude>>,
     /// Processes that receive the signals of unanswered statements.
@@ -163,7 +164,8 @@ impl<'a> Relay<'a> {
         let since_made = server.prepared.now();
         Self {
             since: client.handle.began.get(),
-            unheard: Unheard::of(server),
+            quorum_wait: QuorumWait::default().next(server),
+            cleared: 0,
             client,
             server,
             worker,
@@ -174,7 +176,7 @@ impl<'a> Relay<'a> {
             asked: false,
             pausing: false,
             binds: false,
-            executes: false,
+            token_portals: BTreeSet::new(),
             has_sent_token: false,
             consumed: 0,
             copies: false,
@@ -376,7 +378,7 @@ impl<'a> Relay<'a> {
         self.asked = true;
         self.looked_at = false;
         self.pausing = true;
-        (self.binds, self.executes, self.has_sent_token) = (false, false, false);
+        (self.binds, self.has_sent_token) = (false, false);
         self.barrier |= std::mem::take(&mut self.barrier_due);
     }
 

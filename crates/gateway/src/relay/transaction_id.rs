@@ -2,11 +2,10 @@
 //! look up the outcome of a `COMMIT` whose answer was lost.
 
 use quorate_wire::backend::Status;
-use quorate_wire::frame::put;
 use quorate_wire::sql::Script;
 
 use crate::pool::server::Part;
-use crate::relay::pending_answers::{Kind, Undo};
+use crate::relay::own_statements::Before;
 use crate::relay::transaction::Relay;
 use crate::transaction::IdQuery;
 
@@ -65,6 +64,7 @@ impl Relay<'_> {
 
     fn may_query_id(&self) -> bool {
         self.server.exchange.status == Status::InTransaction
+            && self.server.exchange.is_in_block()
             && matches!(self.server.part, Part::Writer(_))
             && self.worker.resolves()
     }
@@ -75,22 +75,15 @@ impl Relay<'_> {
         // Code that the gateway has not read may have deallocated the query.
         let hidden = self.client.account.functions().hidden_code();
         if !self.server.asks_xid || transaction.may_leave_state(hidden) {
-            self.makes(NAME, TEXT);
+            self.prepare_own(NAME, TEXT);
             self.server.asks_xid = true;
         }
-        // A simple query destroys the unnamed portal. Otherwise, this portal may be the client's.
-        self.runs(NAME, if query == IdQuery::WithNext { b"" } else { NAME });
-        let out = &mut self.server.end.out;
-        match query {
-            IdQuery::WithNext | IdQuery::WithGroup => {}
-            // The server must send the answer before the transaction ends.
-            IdQuery::InPipeline => put(out, b'H', |_| {}),
-            IdQuery::Alone | IdQuery::Behind => {
-                self.server.exchange.sent(Kind::Sync, true, Undo::Nothing);
-                put(out, b'S', |_| {});
-                // If the query fails, the client gets the error for its next message.
-                self.barrier = true;
-            }
-        }
+        let before = match query {
+            IdQuery::WithNext => Before::Query,
+            IdQuery::WithGroup => Before::Messages,
+            IdQuery::InPipeline => Before::Commit,
+            IdQuery::Alone | IdQuery::Behind => Before::Pause,
+        };
+        self.run_own(NAME, before);
     }
 }

@@ -88,7 +88,10 @@ async fn wait_for_server(
 
 /// The error when no writer can serve a client.
 pub(super) fn no_writer(view: &View, refused: Option<String>) -> Report {
-    let report = Report::error("57P03", "the cluster has no writer now");
+    let report = match view.writer.is_some() && refused.is_some() {
+        true => Report::error("57P03", "cannot connect to the writer now"),
+        false => Report::error("57P03", "the cluster has no writer now"),
+    };
     let because = match (refused, view.because.as_str()) {
         (Some(refused), _) => Some(refused),
         (None, "") => None,

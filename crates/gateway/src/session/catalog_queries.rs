@@ -125,7 +125,11 @@ WITH ORDINALITY AS call(text, at) WHERE call.at > 1), ( \
 SELECT string_agg(made.found[1], ';') FROM regexp_matches(code.text, \
 '.?\\mset\\s+(?:session\\s+)?[\\w$\"]*(?:\\.[\\w$.\"]*.?|%|'')', 'gi') made(found))) END, ';'), \
 bool_or(code.leaves AND code.text ~* 'client_min_messages'), \
-bool_or(code.text ~* '(currval|lastval)' OR f.prosqlbody::text ~ :recalling) \
+bool_or(code.text ~* '(currval|lastval)' OR f.prosqlbody::text ~ :recalling), \
+bool_or(code.leaves AND code.text ~* 'synchronous_commit'), \
+bool_or(code.text ~* '(nextval|setval)' OR f.prosqlbody::text ~ :writing), \
+bool_or(f.provolatile <> 'v' AND f.pronamespace <> :regions \
+AND (SELECT lanname FROM pg_language WHERE oid = f.prolang) NOT IN ('internal', 'c')) \
 FROM pg_proc f \
 CROSS JOIN LATERAL (SELECT body.text, body.text ~* \
 '(set_config|setseed|pg_temp|advisory|with\\s+hold|dblink|\\mtemp(orary)?\\M|\

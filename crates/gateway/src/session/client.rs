@@ -168,6 +168,8 @@ pub(crate) struct Client {
     pub(crate) skipping: Option<Status>,
     /// Its transaction was lost with the server.
     pub(crate) lost: Option<Lost>,
+    /// Its present read was cut off on the writer, where it may have committed a hidden write.
+    pub(crate) repeats_read: bool,
     /// It is in a transaction block that no server has begun yet.
     pub(crate) deferred: Option<Box<DeferredBlock>>,
     /// Answers kept back while the request may still be repeated elsewhere.
@@ -183,8 +185,15 @@ pub(crate) struct Client {
 pub(crate) enum Lost {
     /// The client has yet to get this error.
     Untold(quorate_wire::backend::Report),
-    /// The client got the error, and has yet to end the block.
-    ServerDescription,
+    /// The client got this error, but may have ignored it. An attempt to commit gets it again.
+    Told(quorate_wire::backend::Report),
+    /// The transaction was an implicit one. The client's next request gets this error, which ends it.
+    Implicit(quorate_wire::backend::Report),
+    /// The client's own statement has failed on a replica, and the block ends as on PostgreSQL.
+    Failed {
+        /// The statement that began the block, whose modes `AND CHAIN` keeps.
+        begin: Vec<u8>,
+    },
 }
 
 /// See [`deferred_block`](super::deferred_block).
@@ -249,6 +258,7 @@ impl Client {
             values: Values::default(),
             skipping: None,
             lost: None,
+            repeats_read: false,
             deferred: None,
             held: BytesMut::new(),
             peeked: Peeked::default(),

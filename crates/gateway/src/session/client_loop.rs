@@ -6,17 +6,15 @@ use std::time::Duration;
 use bytes::BytesMut;
 use quorate_core::NodeId;
 use quorate_core::gateway::ReadFrom;
-use quorate_replication::gate::Verdict;
 use quorate_wire::Error;
 use quorate_wire::backend::{Report, Status};
 use quorate_wire::frame::{HEADER, body_len};
 use quorate_wire::sql::Access;
 
-use crate::failover::cancelled_sync_wait::{self, Unheard};
 use crate::failover::cut_off::last_word;
 use crate::failover::lost_transactions::{after_loss, closes_first, turn_away};
-use crate::failover::move_to_writer;
 use crate::failover::server_lost::{self, After};
+use crate::failover::{move_to_writer, repeated_read};
 use crate::floors::Source;
 use crate::limits;
 use crate::listener::login_settings;
@@ -165,6 +163,7 @@ async fn transaction(
         retries += 1;
         count(&client.account.counters.repeated);
     };
+    client.repeats_read = false;
     if asks {
         // Back to what the settings ask for, which the transaction may have changed.
         client.read_settings();
@@ -279,10 +278,16 @@ pub(crate) async fn linked(
     server.exchange.cap = Cap::of(&spec);
     // A result is only known to be too large once it is there, so nothing may be sent behind it.
     // And a comment is for its own group, not for the groups behind it.
-    let one_at_a_time =
-        !on_writer || server.exchange.cap.is_some() || reads_only || group.directive.is_some();
+    let one_at_a_time = !on_writer
+        || server.exchange.cap.is_some()
+        || reads_only
+        || group.directive.is_some()
+        || client.repeats_read;
     server.exchange.only_reads = client.only_reads.clone();
-    server.exchange.full = disk_full::refusal(worker, server.forced);
+    server.exchange.full = match client.repeats_read {
+        true => Some(repeated_read::unknown().encode().freeze()),
+        false => disk_full::refusal(worker, server.forced),
+    };
     let mut relay = Relay::new(client, &mut server, worker, guarded, one_at_a_time);
     relay.ahead = ahead;
     let held_max = if group.many { limits::HELD_MAX } else { limits::HELD_READ_MAX };
@@ -290,6 +295,11 @@ pub(crate) async fn linked(
     loop {
         let event = relay.run().await;
         match event {
+            Event::Hold => {
+                if !Box::pin(relay.hold()).await {
+                    relay.server.control.cut();
+                }
+            }
             Event::Quiet => {
                 if let Some(source) = &witness
                     && let Err(because) = Box::pin(confirm(&mut relay, group, source)).await
@@ -332,7 +342,9 @@ pub(crate) async fn linked(
                         let cap = Cap::of(&relay.client.account.spec());
                         relay.one_at_a_time = cap.is_some();
                         relay.server.exchange.cap = cap;
-                        relay.unheard = Unheard::of(relay.server);
+                        relay.quorum_wait = relay.quorum_wait.next(relay.server);
+                        relay.token_portals.clear();
+                        relay.client.repeats_read = false;
                         relay.asked = false;
                         relay.barrier = false;
                         relay.reused.clear();
@@ -346,7 +358,6 @@ pub(crate) async fn linked(
                     }
                 }
             }
-            Event::Hold => hold(&relay).await,
             Event::Prelude => Box::pin(relay.run_prelude()).await,
             Event::Signalled => {
                 Box::pin(relay.pass_signals_on()).await.map_err(End::ServerDescription)?
@@ -361,12 +372,6 @@ pub(crate) async fn linked(
                 }
                 let stash = &mut relay.server.end.stash;
                 consume(stash, len);
-            }
-            Event::Unheard => {
-                if !Box::pin(cancelled_sync_wait::settled(worker, relay.server)).await {
-                    return Box::pin(server_lost::lost(worker, client, server, CUT)).await;
-                }
-                relay.unheard.settled = true;
             }
             Event::Stopped => {
                 let report = client.account.refusal();
@@ -383,6 +388,12 @@ pub(crate) async fn linked(
                     relay.rewind();
                     Box::pin(finish(client, server)).await;
                     return Ok(after);
+                }
+                None if repeated_read::is_unknown(relay.client, &code) => {
+                    relay.rewind();
+                    Box::pin(finish(client, server)).await;
+                    turn_away(worker, client, group, repeated_read::unknown());
+                    return Ok(After::Done);
                 }
                 None if witness.is_some() => relay.holds = Holds::AllWithError,
                 None => relay.unguard(),
@@ -425,6 +436,8 @@ pub(crate) async fn linked(
                     let age = Duration::from_micros(age);
                     let dismissed = relay.dismissed && age >= limits::DISMISSED_AFTER;
                     relay.rewind();
+                    client.repeats_read |=
+                        on_writer && repeated_read::may_have_committed(client, group);
                     if dismissed && Box::pin(server_lost::is_up(worker, client, &server)).await {
                         turn_away(worker, client, group, server_lost::dismissed());
                         return Ok(After::Done);
@@ -471,12 +484,3 @@ pub(crate) fn release(worker: &Worker, client: &Client, mut server: Box<Server>)
 
 /// The reason that clients get when the gateway has cut their server connection.
 pub(crate) const CUT: &str = "the writer changed, or the server is unreachable";
-
-/// Waits until the lease is renewed, or its term is over.
-async fn hold(relay: &Relay<'_>) {
-    if let Some(fence) = relay.server.fence.clone() {
-        while fence.check() == Verdict::Hold {
-            fence.passed().await;
-        }
-    }
-}

@@ -4,13 +4,16 @@
 //! Each text is checked for all ways to set it: `SET`, `SET LOCAL`, `set_config`, an update of
 //! `pg_settings`, the code of `DO` or of a function, and `SET` clauses of `CREATE FUNCTION` and
 //! `ALTER ROLE`. A text may hide the setting, for example in a computed name. Then the gateway
-//! finds the low value after the transaction, and raises it.
+//! itself [waits for a quorum](crate::relay::quorum_wait), and raises the value after the transaction.
+//!
+//! The same check keeps `log_min_messages` under [its ceiling](log_level).
 //!
 //! This module is pure: it does no IO.
 
 use std::rc::Rc;
 
 use quorate_core::gateway::SynchronousCommit;
+use quorate_core::log_level;
 use quorate_wire::backend::Report;
 use quorate_wire::sql::{Leaves, Script, Verb};
 
@@ -27,6 +30,8 @@ pub(crate) enum Lowers {
     To(SynchronousCommit),
     /// To a value that the text does not show.
     Unseen,
+    /// It may hide warnings from PostgreSQL's log instead.
+    Logging,
 }
 
 impl Lowers {
@@ -49,51 +54,80 @@ impl Lowers {
                      not show which value it sets."
                 ))
                 .hint("Write the value as a plain literal: SET synchronous_commit = on."),
+            Lowers::Logging => {
+                Report::error("42501", "permission denied to raise log_min_messages")
+                    .detail(format!("{}.", log_level::REASON))
+                    .hint("Use warning or a lower level, written as a plain literal.")
+            }
         }
     }
 }
 
 /// Whether a text sets a value below the floor.
 pub(crate) fn lowers(script: &Script, sql: &[u8], floor: SynchronousCommit) -> Option<Lowers> {
-    if floor == SynchronousCommit::Off || !may_set(script) {
+    if !may_set(script) {
         return None;
     }
-    let updates = script.leaves.has(Leaves::UNKNOWN_SETTING) && find(sql, b"pg_settings").is_some();
-    let mut at = 0;
-    while let Some(found) = find(&sql[at..], NAME) {
-        let from = at + found;
-        at = from + NAME.len();
-        let part_of_a_name = from.checked_sub(1).is_some_and(|i| is_word(sql[i]))
-            || sql.get(at).is_some_and(|b| is_word(*b));
-        if part_of_a_name {
-            continue;
-        }
-        match assigned_value(&sql[at..], script.configures) {
-            Assigned::Nothing if updates => return Some(Lowers::Unseen),
-            Assigned::Nothing => {}
-            Assigned::Unseen => return Some(Lowers::Unseen),
-            Assigned::Value(value) if value < floor => return Some(Lowers::To(value)),
-            Assigned::Value(_) => {}
-        }
+    let level = log_level::NAME.as_bytes();
+    let may_hide = |value: Option<_>| value.is_none_or(|it| log_level::hides_warnings(level, it));
+    if assignments(script, sql, level).any(may_hide) {
+        return Some(Lowers::Logging);
     }
-    None
+    if floor == SynchronousCommit::Off {
+        return None;
+    }
+    // PostgreSQL rejects unknown values, but a value may be spelled with escapes.
+    assignments(script, sql, NAME).find_map(|value| match value.and_then(parse) {
+        Some(value) => (value < floor).then_some(Lowers::To(value)),
+        None => Some(Lowers::Unseen),
+    })
 }
 
-/// Whether a value bound to a call of `set_config` names the setting.
-pub(crate) fn named_by(script: &Script, values: &[u8], floor: SynchronousCommit) -> bool {
-    script.configures && floor != SynchronousCommit::Off && find(values, NAME).is_some()
+/// The values that a text gives to a setting, with `None` for each that it does not show.
+fn assignments<'a>(
+    script: &'a Script,
+    sql: &'a [u8],
+    name: &'a [u8],
+) -> impl Iterator<Item = Option<&'a [u8]>> {
+    let updates = script.leaves.has(Leaves::UNKNOWN_SETTING) && find(sql, b"pg_settings").is_some();
+    let mentions =
+        sql.windows(name.len()).enumerate().filter(|(_, it)| it.eq_ignore_ascii_case(name));
+    mentions.filter_map(move |(at, _)| {
+        let rest = &sql[at + name.len()..];
+        let is_in_longer_name =
+            sql[..at].last().into_iter().chain(rest.first()).any(|b| is_word(*b));
+        match assigned_value(rest, script.configures) {
+            _ if is_in_longer_name => None,
+            Assigned::Nothing => updates.then_some(None),
+            Assigned::Unseen => Some(None),
+            Assigned::Value(value) => Some(Some(value)),
+        }
+    })
 }
 
-/// Whether a client asks for a value below the floor when it connects.
-pub(crate) fn asked(value: &[u8], floor: SynchronousCommit) -> Option<Lowers> {
-    let value = std::str::from_utf8(value).ok().and_then(SynchronousCommit::from_setting)?;
-    (value < floor).then_some(Lowers::To(value))
+/// Whether a value bound to a call of `set_config` names one of the two settings.
+pub(crate) fn named_by(values: &[u8], floor: SynchronousCommit) -> Option<Lowers> {
+    if floor != SynchronousCommit::Off && find(values, NAME).is_some() {
+        return Some(Lowers::Unseen);
+    }
+    find(values, log_level::NAME.as_bytes()).map(|_| Lowers::Logging)
+}
+
+/// Whether a client asks for a forbidden value when it connects.
+pub(crate) fn asked(name: &[u8], value: &[u8], floor: SynchronousCommit) -> Option<Lowers> {
+    if name == NAME {
+        return parse(value).filter(|value| *value < floor).map(Lowers::To);
+    }
+    log_level::hides_warnings(name, value).then_some(Lowers::Logging)
+}
+
+fn parse(value: &[u8]) -> Option<SynchronousCommit> {
+    SynchronousCommit::from_setting(str::from_utf8(value).ok()?)
 }
 
 /// Whether a value, as PostgreSQL shows it, is below the floor.
 pub(crate) fn is_below(value: &[u8], floor: SynchronousCommit) -> bool {
-    let value = std::str::from_utf8(value).ok().and_then(SynchronousCommit::from_setting);
-    value.is_some_and(|value| value < floor)
+    parse(value).is_some_and(|value| value < floor)
 }
 
 /// The same settings, with `synchronous_commit` raised to the floor.
@@ -135,13 +169,13 @@ fn may_set(script: &Script) -> bool {
 }
 
 /// The value that SQL text assigns after the setting's name.
-enum Assigned {
+enum Assigned<'a> {
     Nothing,
-    Value(SynchronousCommit),
+    Value(&'a [u8]),
     Unseen,
 }
 
-fn assigned_value(rest: &[u8], configures: bool) -> Assigned {
+fn assigned_value(rest: &[u8], configures: bool) -> Assigned<'_> {
     // Closing quotes after the name. Within a string literal they are doubled.
     let quote = rest.iter().take_while(|b| matches!(b, b'\'' | b'"')).count();
     let rest = skip_blanks(&rest[quote..]);
@@ -158,7 +192,7 @@ fn assigned_value(rest: &[u8], configures: bool) -> Assigned {
         [b',', value @ ..] if configures || quote > 0 => {
             let value = skip_blanks(value);
             return match first_word(value) {
-                Some(word) => setting(word),
+                Some(word) => Assigned::Value(word),
                 // In a query that lists settings, another name follows.
                 None if configures => Assigned::Unseen,
                 None => Assigned::Nothing,
@@ -168,15 +202,9 @@ fn assigned_value(rest: &[u8], configures: bool) -> Assigned {
     };
     match first_word(value) {
         Some(word) if word.eq_ignore_ascii_case(b"default") => Assigned::Nothing,
-        Some(word) => setting(word),
+        Some(word) => Assigned::Value(word),
         None => Assigned::Unseen,
     }
-}
-
-fn setting(word: &[u8]) -> Assigned {
-    let value = std::str::from_utf8(word).ok().and_then(SynchronousCommit::from_setting);
-    // PostgreSQL rejects unknown values, but the value may be spelled with escapes.
-    value.map_or(Assigned::Unseen, Assigned::Value)
 }
 
 /// The first word, quoted or not.
@@ -277,6 +305,21 @@ mod tests {
              WHERE name = 'synchronous_commit'",
         ] {
             assert_eq!(judged(sql, On), Some(Lowers::Unseen), "{sql}");
+        }
+    }
+
+    #[test]
+    fn no_statement_hides_warnings_from_the_log() {
+        for (sql, is_rejected) in [
+            ("SET log_min_messages = ERROR", true),
+            ("ALTER ROLE app IN DATABASE shop SET log_min_messages TO 'log'", true),
+            ("ALTER SYSTEM SET log_min_messages = panic", true),
+            ("SELECT set_config('log_min_messages', $1, true)", true),
+            ("SET log_min_messages = debug1", false),
+            ("ALTER ROLE app RESET log_min_messages", false),
+        ] {
+            let expected = is_rejected.then_some(Lowers::Logging);
+            assert_eq!(judged(sql, SynchronousCommit::Off), expected, "{sql}");
         }
     }
 

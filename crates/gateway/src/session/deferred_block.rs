@@ -175,8 +175,7 @@ pub(crate) fn adopt_held(client: &mut Client) -> bool {
     let Some(block) = &mut client.deferred else { return true };
     let is_adopted = block.adopt(&mut client.held, has_failed);
     if is_adopted && has_failed {
-        client.deferred = None;
-        client.lost = Some(Lost::ServerDescription);
+        client.lost = client.deferred.take().map(|block| Lost::Failed { begin: block.begin });
     }
     is_adopted
 }

@@ -2,20 +2,21 @@
 //! `quorate.`.
 
 use quorate_core::gateway::{Consistency, ReadFrom};
-use quorate_wire::backend::{Report, Status};
-use quorate_wire::frame::{HEADER, body_len, put};
+use quorate_wire::backend::Report;
+use quorate_wire::frame::{HEADER, body_len};
 use quorate_wire::sql::{Script, Show, Verb, Why};
 
 use crate::listener::worker::Worker;
 use crate::read_options::{Directive, assignment, consistency, milliseconds};
 use crate::relay::message_group::{self, Group};
-use crate::relay::pending_answers::{Kind, Undo};
+use crate::relay::own_statements::Before;
 use crate::relay::transaction::Relay;
 use crate::routing::monotonic_reads::{self, position};
 use crate::routing::read_route::goes_on;
 use crate::routing::{disk_full, replay};
 use crate::session::cleanup::TOKEN;
 use crate::session::client::Client;
+use crate::session::prepared_statements::Statement;
 use crate::transaction::statements::contains;
 use crate::world::Replica;
 
@@ -33,48 +34,52 @@ pub(crate) fn shows_token(script: &Script, sql: &[u8]) -> bool {
 }
 
 impl Relay<'_> {
-    /// Sets the session's token on the server right before a text that may read it there. That
-    /// includes texts which are only prepared: PostgreSQL prepares no SHOW of an unknown setting.
-    /// The token covers everything acknowledged before the current transaction. Returns whether it
-    /// was set.
-    pub(crate) fn send_token(&mut self, script: &Script, sql: &[u8]) -> bool {
-        if !shows_token(script, sql) {
-            return false;
-        }
+    /// Sets the session's token on the server, where the client's next statement may read it. The
+    /// token covers everything acknowledged before the current transaction. Returns whether that
+    /// statement must wait.
+    fn send_token(&mut self, before: Before) -> bool {
         let token = monotonic_reads::token_text(self.client, &self.worker.view());
-        // A SET is no query: statements that must come before any query may still follow.
-        self.makes(TOKEN, format!("SET quorate.token = '{token}'").as_bytes());
-        self.runs(TOKEN, TOKEN);
         let told = [(TOKEN, Some(token.as_bytes()))];
         self.server.applied = self.server.applied.with(told);
-        true
+        // A SET is no query: statements that must come before any query may still follow.
+        self.prepare_own(TOKEN, format!("SET quorate.token = '{token}'").as_bytes());
+        self.run_own(TOKEN, before)
     }
 
-    /// Outside of a block, sets the token in a transaction of its own, before a simple query that
-    /// may read it. Returns whether the query must wait.
-    ///
-    /// From PostgreSQL 18 on, an Execute opens an implicit block that only a Sync ends. Without that
-    /// Sync, the server would answer this query and all later simple ones without committing them.
-    /// A client that has sent an Execute itself owes the Sync anyway.
+    /// Sets the token before a simple query that may read it. Returns whether the query must wait.
     pub(crate) fn sends_token_before(&mut self, script: &Script, sql: &[u8]) -> bool {
         let exchange = &self.server.exchange;
-        if !shows_token(script, sql) || self.has_sent_token || self.executes || exchange.skips() {
+        if !shows_token(script, sql) || self.has_sent_token || exchange.skips() {
             return false;
         }
-        // Whether a block is open shows only after the earlier answers.
+        // Whether a transaction is open shows only after the earlier answers.
         if !exchange.owes_only_sure_answers() {
             self.ask_for_answers();
             return true;
         }
-        if exchange.status != Status::Idle {
-            return false;
+        self.has_sent_token = true;
+        // If the SET fails, the server ignores the query too. So no other may be behind it.
+        self.barrier_due = true;
+        self.send_token(Before::Query)
+    }
+
+    /// Notes whether a new portal may read the token.
+    #[inline]
+    pub(crate) fn note_portal(&mut self, portal: &[u8], statement: &Statement) {
+        if shows_token(&statement.script, &statement.text) {
+            self.token_portals.insert(portal.into());
+        } else if !self.token_portals.is_empty() {
+            self.token_portals.remove(portal);
         }
-        self.has_sent_token = self.send_token(script, sql);
-        self.server.exchange.sent(Kind::Sync, true, Undo::Nothing);
-        put(&mut self.server.end.out, b'S', |_| {});
-        // If the SET fails, the client gets the error for its query.
-        self.barrier = true;
-        true
+    }
+
+    /// Sets the token before the Execute of such a portal.
+    #[inline]
+    pub(crate) fn send_token_for(&mut self, execute: &[u8]) {
+        let portal = || execute.split(|byte| *byte == 0).next().unwrap_or_default();
+        if !self.token_portals.is_empty() && self.token_portals.remove(portal()) {
+            self.send_token(Before::Execute);
+        }
     }
 }
 

@@ -36,6 +36,12 @@ pub(crate) struct Catalog {
     pub(crate) makes_others: bool,
     /// Some function may suppress warnings for its client.
     pub(crate) hides_warnings: bool,
+    /// Some function may lower `synchronous_commit`.
+    pub(crate) lowers_commits: bool,
+    /// Functions whose source calls `nextval` or `setval`.
+    sequence_users: HashSet<Box<[u8]>>,
+    /// Some `STABLE` or `IMMUTABLE` function has a body, and so can call a function that writes.
+    pub(crate) has_stable_code: bool,
     /// Functions that change settings with unknown names for longer than their transaction.
     pub(crate) makers: Vec<Box<[u8]>>,
     /// A statement that looks like a read may write: a volatile function is behind a view, an
@@ -92,6 +98,11 @@ impl Catalog {
             self.suspect |= suspect;
             self.hides_warnings |= is(4);
             self.recalls |= is(5);
+            self.lowers_commits |= is(6);
+            if is(7) {
+                self.sequence_users.insert(name.into());
+            }
+            self.has_stable_code |= is(8);
             self.learn_makes(name, answer.column(row, 3).unwrap_or_default());
             let knowledge = if volatile { Knowledge::Volatile } else { Knowledge::Stable };
             self.functions.insert(name.into(), knowledge);
@@ -128,6 +139,7 @@ impl Catalog {
             self.makers.push(name.into());
         }
         self.makes_others |= makes.others;
+        self.lowers_commits |= makes.others;
         self.settings.extend(makes.names);
         self.settings.sort_unstable();
         self.settings.dedup();
@@ -149,6 +161,10 @@ impl Catalog {
 impl Functions for Catalog {
     fn knowledge(&self, name: &[u8]) -> Knowledge {
         self.functions.get(name).copied().unwrap_or(Knowledge::Unknown)
+    }
+
+    fn uses_sequence(&self, name: &[u8]) -> bool {
+        self.sequence_users.contains(name)
     }
 
     fn are_behind(&self, name: &[u8]) -> bool {

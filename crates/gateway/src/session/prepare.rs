@@ -160,7 +160,6 @@ impl Relay<'_> {
     /// The server's name for a client's statement, which is prepared there first if necessary.
     pub(crate) fn name_on_server(&mut self, name: &[u8]) -> Option<Box<[u8]>> {
         let statement = self.client.known(name).cloned()?;
-        self.send_token(&statement.script, &statement.text);
         if name.is_empty() && self.server.has_unnamed(&statement) {
             return Some(Box::from(&b""[..]));
         }

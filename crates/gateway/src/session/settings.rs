@@ -9,9 +9,9 @@ use std::rc::Rc;
 use bytes::{BufMut, BytesMut};
 use quorate_wire::backend::Report;
 
-use crate::failover::cancelled_sync_wait;
 use crate::pool::server::Gone;
 use crate::session::client::Client;
+use crate::transaction::hidden_warnings;
 
 /// A name, or a value, in the client's encoding.
 type Text = Box<[u8]>;
@@ -68,7 +68,7 @@ impl Settings {
         let step = |h: u64, b: &u8| (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3);
         let mark = bytes.fold(0, step);
         let hides_warnings =
-            all.get(cancelled_sync_wait::NAME).map(|value| cancelled_sync_wait::hides(value));
+            all.get(hidden_warnings::NAME).map(|value| hidden_warnings::hides(value));
         Self { all, mark, hides_warnings }
     }
 

@@ -100,6 +100,10 @@ impl Effects {
         if leaves.has(Leaves::UNKNOWN) {
             self.after_code(sql, context, &mut requests);
         }
+        if leaves.has(Leaves::SETTING.with(Leaves::UNKNOWN_SETTING)) && script.sets_unseen {
+            // The inspection finds a lowered `synchronous_commit`.
+            self.residue = self.residue.max(Residue::Listable);
+        }
         if leaves.has(Leaves::SETTING) {
             self.settings.after(text, context, &mut requests);
         }

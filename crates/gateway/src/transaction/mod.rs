@@ -12,9 +12,11 @@
 //! A new rule about what a statement leaves behind belongs into these two functions, with a row in
 //! the table of `tests.rs`.
 
+mod abort;
 pub(crate) mod definitions;
 mod effects;
 pub(crate) mod function_settings;
+pub(crate) mod hidden_warnings;
 mod id_lookup;
 mod phase;
 mod pin;
@@ -28,6 +30,7 @@ use std::collections::BTreeSet;
 
 use quorate_wire::sql::{Access, Functions, Script, Verb};
 
+pub(crate) use self::abort::Abort;
 use self::definitions::Changes;
 pub(crate) use self::effects::Residue;
 use self::effects::{Discard, Effects};
@@ -51,8 +54,7 @@ pub(crate) struct TransactionState {
     data: DataUse,
     effects: Effects,
     replica: OnReplica,
-    /// The gateway's own query has aborted the block, and the client does not know yet.
-    has_unreported_abort: bool,
+    pub(crate) abort: Abort,
 }
 
 /// What a transaction does with stored data.
@@ -164,7 +166,7 @@ impl TransactionState {
 
     /// The state after the recorded statements of this transaction were repeated on the writer.
     pub(crate) fn repeated(&self) -> Self {
-        let mut state = Self::default();
+        let mut state = Self { progress: Progress::after_begin(), ..Self::default() };
         state.data.keeps_sight = self.data.keeps_sight;
         state.effects.settings = self.effects.settings.clone();
         state.effects.changes_texts = self.effects.changes_texts;
@@ -326,22 +328,17 @@ impl TransactionState {
             self.id.restart();
         }
     }
-
-    /// Records that the gateway's own query has failed, and with it the block.
-    pub(crate) fn after_own_error(&mut self) {
-        self.has_unreported_abort = true;
-    }
-
-    /// Whether the client must now get the error for that.
-    pub(crate) fn take_unreported_abort(&mut self) -> bool {
-        std::mem::take(&mut self.has_unreported_abort)
-    }
 }
 
 /// The lookup of the ID.
 impl TransactionState {
     pub(crate) fn id(&self) -> Option<u64> {
         self.id.known()
+    }
+
+    /// Whether the transaction has an ID, and so has written. `None` while that is unknown.
+    pub(crate) fn has_id(&self) -> Option<bool> {
+        (self.id().is_some() || self.id.found_none()).then_some(self.id().is_some())
     }
 
     /// Whether a query for the ID should follow the statements sent so far.

@@ -98,6 +98,11 @@ impl Progress {
         }
     }
 
+    /// Whether no statement was sent.
+    pub(crate) fn is_idle(self) -> bool {
+        self.phase == Phase::Idle
+    }
+
     pub(crate) fn has_failed(self) -> bool {
         matches!(self.phase, Phase::Failed | Phase::Ending { after_error: true, .. })
     }

@@ -47,6 +47,16 @@ pub(super) fn ends_and_begins(script: &Script) -> bool {
     }
 }
 
+/// Whether a statement would commit or prepare its block.
+pub(crate) fn commits(verb: Verb) -> bool {
+    matches!(verb, Verb::Commit { .. } | Verb::PrepareTransaction)
+}
+
+/// Whether a statement rolls its block back, wholly or to a savepoint.
+pub(crate) fn rolls_back(verb: Verb) -> bool {
+    matches!(verb, Verb::Rollback { .. } | Verb::RollbackTo)
+}
+
 /// Whether a text only rolls a transaction back. Its ID does not matter then.
 pub(crate) fn undoes(script: &Script) -> bool {
     script.statements == 1 && matches!(script.first, Verb::Rollback { .. })

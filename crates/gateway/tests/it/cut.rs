@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 use quorate_core::Term;
 use quorate_core::gateway::PoolMode;
-use quorate_gateway::{Fate, limits};
+use quorate_gateway::{Fate, Verdict, limits};
 use quorate_wire::Startup;
 
 use crate::door::{Door, FOREVER, Mode, NOW, TERM, in_both_modes, wanted};
@@ -70,7 +70,7 @@ async fn answers_from_a_dead_postmasters_backends_reach_no_client(mode: Mode) ->
     raw.ask("BEGIN").await?.ok();
     assert_eq!(raw.value("SELECT 1").await?, "1");
     // The backends live on, and the gate has not noticed yet.
-    door.cluster.alive.store(false, Ordering::SeqCst);
+    door.cluster.verdict.send_replace(Verdict::Cut);
     let answer = raw.ask("SELECT 1").await?;
     assert_eq!(answer.rows.len(), 0);
     assert_eq!(answer.code(), "40001");
@@ -244,13 +244,13 @@ async fn a_lost_block_is_ended_by_commit_with_the_error(mode: Mode) -> Result<()
     let answer = raw.ask("COMMIT").await?;
     assert_eq!((&answer.tags[..], answer.code(), answer.status), ("EZ", "40001", 'I'));
     assert_eq!(raw.value("SELECT count(*) FROM t").await?, "0");
-    // After the error, COMMIT is a rollback.
+    // A driver may have ignored the first error.
     let mut raw = door.raw().await?;
     raw.ask("BEGIN").await?.ok();
     door.no_writer();
     assert_eq!(raw.ask("SELECT 1").await?.code(), "40001");
-    let answer = raw.ask("COMMIT").await?.ok();
-    assert_eq!((&answer.commands[0][..], answer.status), ("ROLLBACK", 'I'));
+    let answer = raw.ask("COMMIT").await?;
+    assert_eq!((answer.code(), answer.status), ("40001", 'I'));
     door.writer(Term(NEXT.0 + 1));
     assert_eq!(raw.value("SELECT 1").await?, "1");
     Ok(())
@@ -674,9 +674,12 @@ async fn a_block_that_failed_with_the_gateways_query_is_not_reported_as_done(
                         raw.say(say(next)).await?;
                     }
                     let answer = raw.answer().await?;
-                    let told = (&answer.tags[..], answer.code(), answer.status);
+                    let told = (answer.tags.trim_start_matches('1'), answer.code(), answer.status);
                     assert_eq!(told, ("EZ", "40001", status), "{next}, {at_once}, {temporary}");
-                    raw.ask("ROLLBACK").await?;
+                    if status == 'E' {
+                        let answer = raw.exchange(say("COMMIT")).await?;
+                        assert_eq!((answer.code(), answer.status), ("40001", 'I'), "{next}");
+                    }
                 }
             }
             for end in ["ROLLBACK", "ROLLBACK TO s"] {
@@ -924,7 +927,8 @@ async fn the_warning_about_a_cancelled_wait_does_not_reach_the_client(mode: Mode
     Ok(())
 }
 
-/// PostgreSQL reports a cancelled wait by a warning, and these sessions get none.
+/// PostgreSQL reports a cancelled wait by a warning, and these sessions get none. The writer's node is
+/// too old to read the log.
 async fn a_cancelled_wait_without_a_warning_holds_the_answer(mode: Mode) -> Result<()> {
     const INSERT: &str = "INSERT INTO t VALUES (1)";
     const HUSH: &str = "SET client_min_messages = error";
@@ -949,6 +953,7 @@ async fn a_cancelled_wait_without_a_warning_holds_the_answer(mode: Mode) -> Resu
         (false, "", vec!["BEGIN", "SELECT hush()", INSERT], commit()),
     ] {
         let door = Door::before(Arc::clone(&server), mode, wanted(), None).await?;
+        door.change(|view| view.older_writer = true);
         let admin = door.admin().await?;
         admin.batch_execute(&format!("CREATE TABLE t(i int); {hushes}")).await?;
         if by_database {
@@ -956,19 +961,19 @@ async fn a_cancelled_wait_without_a_warning_holds_the_answer(mode: Mode) -> Resu
         }
         let who = [("user", "postgres"), ("database", &door.database), ("options", options)];
         let mut raw = Raw::session(door.address, &who).await?;
-        door.cluster.settled.send_replace(Some(true));
+        door.cluster.replicated.send_replace(Some(true));
         for sql in &first {
             raw.ask(sql).await?.ok();
         }
-        door.cluster.settled.send_replace(None);
+        door.cluster.replicated.send_replace(None);
         raw.say(work).await?;
         door.in_server("wait_event = 'SyncRep'").await;
         assert_eq!(door.value(CANCEL).await?, "t");
         assert!(raw.is_silent().await, "{first:?} {options} {by_database}");
-        door.cluster.settled.send_replace(Some(true));
+        door.cluster.replicated.send_replace(Some(true));
         raw.answer().await?.ok();
         // Reads, failures and rollbacks do not wait for copies.
-        door.cluster.settled.send_replace(None);
+        door.cluster.replicated.send_replace(None);
         raw.ask("SELECT 1").await?.ok();
         assert_eq!(raw.ask("INSERT INTO t VALUES (1/0)").await?.code(), "22012");
         for sql in ["BEGIN", INSERT, "SELECT 1", "ROLLBACK"] {
@@ -983,12 +988,13 @@ async fn the_last_commits_before_a_switchover_are_answered(mode: Mode) -> Result
     let door = Door::open(mode).await?;
     let mut raw = door.raw().await?;
     raw.ask("CREATE TABLE t(i int)").await?.ok();
-    raw.ask("SET client_min_messages = error").await?.ok();
-    raw.say(Say::new().query("INSERT INTO t SELECT 1 FROM pg_sleep(0.2)")).await?;
+    door.cluster.replicated.send_replace(None);
+    raw.say(Say::new().query("DO $$BEGIN INSERT INTO t SELECT 1 FROM pg_sleep(0.2); END$$"))
+        .await?;
     door.in_server("wait_event = 'PgSleep'").await;
     door.change(|view| view.writer = None);
     assert!(raw.is_silent().await);
-    door.cluster.settled.send_replace(Some(true));
+    door.cluster.replicated.send_replace(Some(true));
     raw.answer().await?.ok();
     Ok(())
 }

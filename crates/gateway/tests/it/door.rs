@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -11,9 +11,9 @@ use quorate_core::gateway::Gateway as Wanted;
 use quorate_core::gateway::access::{AccessRule, Action, TlsNeed};
 use quorate_core::{Lsn, Moment, NodeId, Term};
 use quorate_gateway::{
-    Alive, Ask, BoxFuture, BoxStream, Distance, Fate, Found, Gate, Gateway, Local, Made, Metrics,
-    Port, Replica, Role, Sessions, Shortage, Tls, TlsSource, Token, Transaction, View, World,
-    Writer,
+    Ask, BoxFuture, BoxStream, CommitWatch, Distance, Fate, Found, Gate, Gateway, Local, Made,
+    Metrics, Port, Replica, Role, Sessions, Shortage, Tls, TlsSource, Token, Transaction, Verdict,
+    View, World, Writer,
 };
 use quorate_replication::{Ceiling, Commits};
 use tokio::sync::{Semaphore, watch};
@@ -68,12 +68,14 @@ pub(crate) struct Cluster {
     pub(crate) settles: AtomicU64,
     /// How many milliseconds each such question takes at least.
     pub(crate) settles_ms: AtomicU64,
+    /// Whether copies hold all WAL, for commits that did not wait; `None` makes those wait.
+    pub(crate) replicated: watch::Sender<Option<bool>>,
     /// The outcome of transactions; `None` until a test decides.
     pub(crate) fate: watch::Sender<Option<Fate>>,
     /// The transactions whose outcome was asked for.
     pub(crate) fates: Mutex<Vec<Transaction>>,
-    /// Whether the writer's postmaster lives.
-    pub(crate) alive: Arc<AtomicBool>,
+    /// What the writer's postmaster and its log say about answers.
+    pub(crate) verdict: watch::Sender<Verdict>,
     /// How many lookups of roles fail before one succeeds.
     pub(crate) no_roles: AtomicU64,
     /// A standby's answer to a lookup of a role: for the next one, and for all while there is no
@@ -180,6 +182,11 @@ impl World for Town {
         })
     }
 
+    fn replicate_wal(&self) -> BoxFuture<'_, bool> {
+        let mut replicated = self.cluster.replicated.subscribe();
+        Box::pin(async move { replicated.wait_for(Option::is_some).await.unwrap().unwrap() })
+    }
+
     fn may_cancel(&self, pid: i32) -> BoxFuture<'_, bool> {
         let mut cancels = self.cluster.cancels.subscribe();
         Box::pin(async move {
@@ -217,6 +224,21 @@ impl World for Town {
 
     fn nodes(&self) -> Vec<NodeId> {
         self.others.iter().map(|(node, _)| *node).collect()
+    }
+}
+
+struct Postmaster(watch::Receiver<Verdict>);
+
+impl CommitWatch for Postmaster {
+    fn check(&self) -> Verdict {
+        *self.0.borrow()
+    }
+
+    fn passed(&self) -> BoxFuture<'_, bool> {
+        let mut verdict = self.0.clone();
+        Box::pin(async move {
+            verdict.wait_for(|it| *it != Verdict::Hold).await.is_ok_and(|it| *it == Verdict::Pass)
+        })
     }
 }
 
@@ -362,7 +384,8 @@ impl Door {
             settles_ms: AtomicU64::new(0),
             fate: watch::Sender::new(None),
             fates: Mutex::default(),
-            alive: Arc::new(AtomicBool::new(true)),
+            verdict: watch::Sender::new(Verdict::Pass),
+            replicated: watch::Sender::new(Some(true)),
             no_roles: AtomicU64::new(0),
             copied: Mutex::default(),
             dialling: AtomicUsize::new(0),
@@ -680,15 +703,13 @@ fn set_writer(cluster: &Cluster, mode: Mode, term: Term) {
 }
 
 fn local(socket: PathBuf, gate: Arc<Gate>, reads: Arc<Gate>, cluster: &Cluster) -> Local {
-    let lives = Arc::clone(&cluster.alive);
-    let alive: Alive = Arc::new(move || lives.load(Ordering::SeqCst));
     let senders = Arc::new(Semaphore::new(quorate_gateway::limits::REPLICATION_MAX));
     Local {
         socket,
         gate,
         reads,
         clock: || NOW,
-        alive: Some(alive),
+        watch: Some(Arc::new(Postmaster(cluster.verdict.subscribe()))),
         senders,
         ceiling: Arc::clone(&cluster.ceiling),
         commits: None,

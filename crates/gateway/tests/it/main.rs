@@ -36,6 +36,7 @@ mod settings;
 mod signals;
 mod starvation;
 mod tokens;
+mod true_answers;
 
 #[path = "../../../replication/tests/it/server.rs"]
 #[allow(dead_code)] // shared with the tests of another crate

@@ -50,8 +50,8 @@ async fn no_writer(door: &Door) -> Result<()> {
 async fn is_undone(door: &Door, raw: &mut Raw, last: &Answer) -> Result<()> {
     assert_eq!((last.code().is_empty(), last.status), (false, 'E'), "{last:?}");
     assert_eq!(raw.ask("INSERT INTO t VALUES (2)").await?.code(), "25P02");
-    let ended = raw.ask("COMMIT").await?.ok();
-    assert_eq!((&ended.commands[0][..], ended.status), ("ROLLBACK", 'I'));
+    let ended = raw.ask("COMMIT").await?;
+    assert_eq!((&ended.tags[..], ended.status), ("EZ", 'I'));
     assert_eq!(door.value("SELECT count(*) FROM t").await?, "0");
     raw.ask("BEGIN").await?.ok();
     assert_eq!(raw.ask("COMMIT").await?.ok().commands, ["COMMIT"]);

@@ -152,7 +152,13 @@ async fn first_document(
     report: &mut Report,
 ) -> Document {
     let mut document = Document { gateway: Gateway::of_new_cluster(), ..Document::default() };
-    let is_owned = |name: &str| quorate_postgres::check_setting(options, name, "").is_err();
+    let is_owned = |name: &str| {
+        quorate_postgres::check_setting(options, name, "").is_err()
+            || quorate_core::log_level::hides_warnings(
+                name.as_bytes(),
+                facts.setting(name).as_bytes(),
+            )
+    };
     document.postgresql = settings::carried(facts, is_owned, report);
     let files = RefCell::new(BTreeMap::new());
     let read = move |path: &Path| {

@@ -1,9 +1,9 @@
 //! Looks up the outcome of a transaction whose COMMIT had no answer.
 
+use quorate_agent::visible_commits::replicate_wal;
 use quorate_gateway::nodes::remote;
 use quorate_gateway::{Fate, Transaction};
 use quorate_link::Kind;
-use quorate_replication::Level;
 
 use super::Cluster;
 
@@ -32,8 +32,8 @@ impl Cluster {
         let status = database.admin.transaction_status(transaction.xid).await.ok()?;
         match status.as_deref() {
             Some("committed") => {
-                let end = database.admin.current_flush_lsn().await.ok()?;
-                let held = self.node.parts.aggregator.wait_for(end, Level::Flush).await;
+                // With a lowered `synchronous_commit`, the commit may not even be flushed.
+                let held = replicate_wal(&self.node).await;
                 (held && serves()).then_some(Fate::Committed)
             }
             Some("aborted") => serves().then_some(Fate::Aborted),

@@ -112,6 +112,10 @@ impl Scan<'_> {
             Knowledge::Volatile => self.write(Why::Function),
             Knowledge::Stable | Knowledge::Unknown => {}
         }
+        if known != Knowledge::Unknown && self.functions.uses_sequence(name) {
+            self.write(Why::Function);
+            self.leave(Leaves::SEQUENCE);
+        }
         if schema == Schema::Other {
             if known == Knowledge::Unknown {
                 self.unknown_call(walk);
@@ -187,7 +191,10 @@ impl Scan<'_> {
                 self.leave(Leaves::SETTING);
             }
             // These built-in functions run SQL that is given as text.
-            b"query_to_xml" | b"cursor_to_xml" => self.suspect_call(),
+            b"query_to_xml" | b"cursor_to_xml" => {
+                self.script.sets_unseen = true;
+                self.suspect_call();
+            }
             _ if known != Knowledge::Unknown || is_clause(walk) => {}
             _ => self.unknown_call(walk),
         }
@@ -209,7 +216,10 @@ impl Scan<'_> {
         self.script.configures = true;
         self.script.by_values = true;
         self.write(Why::Function);
-        let Some(arguments) = self.arguments() else {
+        let arguments = self.arguments();
+        let name = arguments.and_then(|all| all[0]);
+        self.script.sets_unseen |= !name.is_some_and(|name| self.is_spelled_out(name));
+        let Some(arguments) = arguments else {
             return self.leave(Leaves::SETTING.with(Leaves::UNKNOWN_SETTING));
         };
         if arguments[2].is_none_or(|token| token.keyword != Keyword::True) {
@@ -225,6 +235,14 @@ impl Scan<'_> {
         let literal = |token: &Token| token.kind == Kind::Literal;
         if arguments[1].filter(literal).is_some_and(|t| mentions(t.text(self.sql), b"pg_temp")) {
             self.leave(Leaves::UNKNOWN);
+        }
+    }
+
+    /// Whether the name of a setting is a parameter, or a literal without escapes.
+    fn is_spelled_out(&self, name: Token) -> bool {
+        match name.text(self.sql) {
+            [b'\'', inner @ .., b'\''] => !inner.iter().any(|byte| matches!(byte, b'\'' | b'\\')),
+            _ => name.kind == Kind::Param || self.is_from_pg_settings(name),
         }
     }
 

@@ -72,7 +72,10 @@ impl Scan<'_> {
             Keyword::Unlisten => self.unlisten(),
             Keyword::Copy => self.copy(),
             Keyword::Call => self.procedure(),
-            Keyword::Do => self.session(Leaves::UNKNOWN, Verb::Do),
+            Keyword::Do => {
+                self.script.sets_unseen = true;
+                self.session(Leaves::UNKNOWN, Verb::Do)
+            }
             Keyword::Load => self.session(Leaves::LASTING, Verb::Load),
             Keyword::Create => self.create(),
             Keyword::Notify => self.plain_write(Verb::Notify),

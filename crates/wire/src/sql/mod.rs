@@ -72,6 +72,11 @@ pub trait Functions {
     /// exist.
     fn knowledge(&self, name: &[u8]) -> Knowledge;
 
+    /// Whether the source of such a function calls `nextval` or `setval`.
+    fn uses_sequence(&self, _name: &[u8]) -> bool {
+        false
+    }
+
     /// Whether a query of a relation called `name` in any schema, as in `pg_class.relname`, calls a
     /// function that needs the writer.
     fn are_behind(&self, _name: &[u8]) -> bool {
@@ -155,6 +160,9 @@ pub struct Script {
     pub leaves: Leaves,
     /// Whether the string names `set_config` in a call.
     pub configures: bool,
+    /// Whether the string may change a setting whose name neither it nor a parameter spells out: by
+    /// a computed name, by SQL that it puts together, or in a part that cannot be read.
+    pub sets_unseen: bool,
     /// Whether the string names `currval` or `lastval` in a call, and nothing that changes their
     /// result.
     pub recalls: bool,

@@ -46,6 +46,7 @@ impl<'a> Scan<'a> {
                 changes: false,
                 leaves: Leaves::NONE,
                 configures: false,
+                sets_unseen: false,
                 recalls: false,
                 names_processes: false,
                 by_values: false,
@@ -185,6 +186,7 @@ impl<'a> Scan<'a> {
     pub(super) fn doubt(&mut self, why: Why) {
         self.write(why);
         self.leave(Leaves::UNKNOWN);
+        self.script.sets_unseen = true;
         self.script.ends = true;
         self.script.returns_rows = true;
     }

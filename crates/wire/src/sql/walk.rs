@@ -206,6 +206,7 @@ impl Scan<'_> {
             let settings = folded_prefix(token.text(self.sql), b"pg_settings");
             if settings && (walk.mode == Mode::Change || walk.changes) {
                 self.leave(Leaves::UNKNOWN_SETTING);
+                self.script.sets_unseen = true;
             }
             let temporary = folded_prefix(token.text(self.sql), b"pg_temp");
             if temporary && matches!(walk.mode, Mode::Utility | Mode::Routine) {
@@ -231,6 +232,7 @@ impl Scan<'_> {
     fn check_escapes(&mut self, token: Token) {
         if token.kind == Kind::Quoted && token.text(self.sql).first() != Some(&b'"') {
             self.write(Why::EscapedName);
+            self.script.sets_unseen = true;
             self.leave(Leaves::UNKNOWN);
         }
     }

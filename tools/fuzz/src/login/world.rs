@@ -150,6 +150,10 @@ impl World for Town {
         Box::pin(async { true })
     }
 
+    fn replicate_wal(&self) -> BoxFuture<'_, bool> {
+        self.settled()
+    }
+
     fn may_cancel(&self, _: i32) -> BoxFuture<'_, bool> {
         Box::pin(async { true })
     }

@@ -19,6 +19,7 @@ impl Exchange {
         let Some(Whole { status, position: None }) = whole(input) else { return false };
         self.expect.pop_front();
         self.status = status;
+        self.pipeline = self.pipeline.after_query(status);
         (self.copying, self.copies, self.undone) = (false, false, false);
         (self.seen.ready, self.seen.answered) = (true, true);
         true

@@ -10,6 +10,7 @@ use super::Message;
 use crate::pool::server::Unnamed;
 use crate::relay::message_group;
 use crate::relay::pending_answers::{Kind, Undo, Whose};
+use crate::relay::quorum_wait::Lowered;
 use crate::relay::transaction::Relay;
 use crate::session::commit_floor;
 use crate::transaction::Pin;
@@ -29,6 +30,7 @@ impl Relay<'_> {
         }
         self.client.pin(Pin::Long);
         self.client.transaction.after_unknown();
+        self.quorum_wait.may_be(Lowered::WhilePinned);
         self.server.exchange.sent(Kind::Parse, false, Undo::Parsed(whose));
         self.pass(message);
     }
@@ -42,7 +44,7 @@ impl Relay<'_> {
         let (name, statement) =
             message_group::parse(self.client, &mut worker.statements.borrow_mut(), message.body)?;
         self.tells_of(Some(&statement));
-        if let Some(report) = self.undone(&statement.script) {
+        if let Some(report) = self.unreported_abort(&statement.script) {
             self.fail(&report);
             return Ok(());
         }
@@ -53,7 +55,6 @@ impl Relay<'_> {
         }
         // Not at the Bind, when the answer to this Parse would be outstanding.
         self.ask_in_pipeline(&statement.script);
-        self.send_token(&statement.script, &statement.text);
         if name.is_empty() {
             self.drops_unnamed();
             self.client.gives_unnamed(&statement);

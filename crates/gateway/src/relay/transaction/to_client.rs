@@ -14,6 +14,7 @@ use crate::failover::server_lost;
 use crate::limits;
 use crate::metrics::counters::add;
 use crate::net::buffered_socket::{Scratch, consume};
+use crate::pool::fence::Fence;
 use crate::pool::server::ended;
 use crate::relay::pending_answers::Stop;
 
@@ -66,15 +67,12 @@ impl Relay<'_> {
     /// Handles bytes of the server; returns how many. On an event, the rest is stashed.
     fn answers(&mut self, cx: &mut Context<'_>, input: &[u8]) -> Result<usize, Event> {
         // R12: asked after PostgreSQL produced the bytes, before they leave.
-        if let Some(fence) = &self.server.fence {
-            match fence.check() {
-                Verdict::Pass => {}
-                Verdict::Hold => return Err(self.keep(input, Event::Hold)),
+        if std::mem::take(&mut self.cleared) < input.len() {
+            match self.server.fence.as_ref().map_or(Verdict::Pass, Fence::check) {
+                Verdict::Pass if !self.awaits_quorum(input) => {}
+                Verdict::Pass | Verdict::Hold => return Err(self.keep(input, Event::Hold)),
                 Verdict::Cut => return Err(Event::Cut),
             }
-        }
-        if self.is_unheard(input) {
-            return Err(self.keep(input, Event::Unheard));
         }
         if !self.stand_ins.is_empty() && self.awaits_signals(input) {
             return Err(self.keep(input, Event::Signalled));
@@ -186,6 +184,9 @@ impl Relay<'_> {
         let quiet = self.server.exchange.is_quiet();
         self.barrier &= !quiet;
         self.names_open &= !quiet;
+        if quiet {
+            self.client.transaction.abort.settle(self.server.exchange.status == Status::Failed);
+        }
         quiet && self.server.exchange.status != Status::Idle
     }
 

@@ -6,6 +6,7 @@ use super::Relay;
 use crate::net::buffered_socket::consume;
 use crate::relay::pending_answers::{Coming, Undo, Whose};
 use crate::session::client::Client;
+use crate::transaction::Abort;
 
 impl Relay<'_> {
     /// Takes back an attempt: the client gets no answer to it, and its request is stashed again.
@@ -60,7 +61,7 @@ impl Relay<'_> {
         // With 25P02 the block had failed before, as the client knows.
         if !matches!(why, Ok(("25P02", _))) {
             tracing::info!(?why, "the gateway's own statement made a client's transaction fail");
-            self.client.transaction.after_own_error();
+            self.client.transaction.abort = Abort::Unreported;
         }
     }
 

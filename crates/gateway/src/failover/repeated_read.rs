@@ -1,0 +1,44 @@
+//! Repeats a read that was cut off on the writer only where it cannot write.
+//!
+//! `STABLE` is a function's claim, which PostgreSQL does not enforce on the functions that it calls.
+//! So a statement that looks like a read may have committed a write. Its repetition runs on a standby
+//! or in a read-only transaction. If that fails, the outcome of the first attempt is unknown.
+
+use quorate_wire::backend::Report;
+
+use crate::failover::server_lost;
+use crate::relay::message_group::Group;
+use crate::routing::read_only;
+use crate::session::client::Client;
+
+/// Whether an interrupted group may have come to a commit.
+pub(crate) fn may_have_committed(client: &Client, group: &Group) -> bool {
+    #[cfg(feature = "sabotage")]
+    if crate::sabotage::is("repeat") {
+        return false;
+    }
+    let stays_in_block = group.opens && !group.ends;
+    !stays_in_block && !group.tells_nothing && client.only_reads.is_none()
+}
+
+/// Whether the client's database is known to have code by which a read can write.
+pub(crate) fn may_write(client: &Client) -> bool {
+    client.account.functions().has_stable_code
+}
+
+/// Whether this error of a repetition leaves the outcome unknown.
+pub(crate) fn is_unknown(client: &Client, code: &[u8]) -> bool {
+    client.repeats_read && (code == read_only::CODE || may_write(client))
+}
+
+pub(crate) fn unknown() -> Report {
+    server_lost::unknown("the server was lost during a query whose functions may write")
+}
+
+/// The error for a group that no server takes. It must not claim that nothing ran.
+pub(crate) fn error(client: &Client, report: Report) -> Report {
+    match is_unknown(client, report.code.as_bytes()) {
+        true => unknown(),
+        false => report,
+    }
+}

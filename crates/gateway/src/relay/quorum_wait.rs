@@ -1,0 +1,127 @@
+//! Commits for which PostgreSQL may not wait for standbys at all. The gateway waits in its place,
+//! until a commit quorum holds all WAL of the writer.
+//!
+//! - What the gateway cannot read may have lowered `synchronous_commit`.
+//! - `nextval` logs 32 values ahead. A transaction that draws one of those and writes nothing has no
+//!   WAL of its own, and relies on that of another transaction, which may still be open.
+
+use quorate_wire::backend::Status;
+use quorate_wire::sql::{Leaves, Script, Verb, Why};
+
+use crate::failover::server_lost::has_begun_block;
+use crate::pool::server::{Part, Server};
+use crate::relay::transaction::Relay;
+use crate::routing::monotonic_reads::skips_copies;
+use crate::session::commit_floor;
+use crate::session::function_catalog::Catalog;
+use crate::transaction::statements::contains;
+use crate::transaction::{Ending, hidden_warnings};
+
+/// The reasons for such a wait.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct QuorumWait {
+    lowered: Lowered,
+    uses_sequence: bool,
+    /// See [`hidden_warnings`].
+    hides_warnings: bool,
+}
+
+/// Where `synchronous_commit` may be lowered.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Lowered {
+    #[default]
+    Nowhere,
+    InTransaction,
+    /// By a statement that only the server has, which can run for as long as its client is pinned.
+    WhilePinned,
+}
+
+impl QuorumWait {
+    /// The reasons that hold at the beginning of the next transaction on this connection.
+    pub(crate) fn next(self, server: &Server) -> Self {
+        let lowered = match self.lowered {
+            Lowered::WhilePinned => Lowered::WhilePinned,
+            Lowered::Nowhere | Lowered::InTransaction => Lowered::Nowhere,
+        };
+        Self { lowered, uses_sequence: false, hides_warnings: server.hides_warnings() }
+    }
+
+    pub(crate) fn may_be(&mut self, lowered: Lowered) {
+        self.lowered = self.lowered.max(lowered);
+    }
+
+    /// Records a statement that is sent.
+    pub(crate) fn after(
+        &mut self,
+        script: &Script,
+        sql: &[u8],
+        catalog: &Catalog,
+        server: &Server,
+    ) {
+        let runs_code = script.leaves.has(Leaves::UNKNOWN);
+        let is_single = script.statements == 1;
+        let may_fire_triggers =
+            !is_single || script.first != Verb::Select && script.because != Why::Transaction;
+        if script.sets_unseen
+            || script.configures && contains(sql, commit_floor::NAME)
+            || catalog.lowers_commits && (runs_code || may_fire_triggers)
+        {
+            self.may_be(Lowered::InTransaction);
+        }
+        if script.leaves.has(Leaves::PREPARED) && (script.configures || script.sets_unseen) {
+            self.may_be(Lowered::WhilePinned);
+        }
+        // These return only values that they have written to a row.
+        let stores = is_single && matches!(script.first, Verb::Insert | Verb::Update | Verb::Merge);
+        let draws = script.leaves.has(Leaves::SEQUENCE) || script.because == Why::View;
+        self.uses_sequence |= draws && !stores;
+        self.hides_warnings |= hidden_warnings::may_hide(script, sql, server.quiet)
+            || runs_code && catalog.hides_warnings;
+    }
+}
+
+impl Relay<'_> {
+    /// Whether these bytes of the server must wait for a quorum.
+    #[inline]
+    pub(crate) fn awaits_quorum(&self, answer: &[u8]) -> bool {
+        self.quorum_wait != QuorumWait::default()
+            && self.may_commit_alone()
+            && self.server.exchange.reports_success(answer)
+    }
+
+    #[cold]
+    fn may_commit_alone(&self) -> bool {
+        let (transaction, exchange) = (&self.client.transaction, &self.server.exchange);
+        let ending = transaction.progress().ending();
+        let is_in_block = exchange.status != Status::Idle && !exchange.is_implicit()
+            || has_begun_block(self.server, transaction);
+        let may_commit = !is_in_block || ending.is_some();
+        if !may_commit || !transaction.may_change_data() || self.server.part == Part::Replica {
+            return false;
+        }
+        // Before a lone COMMIT, the gateway has asked whether the transaction has written.
+        let has_written = transaction.has_id().filter(|_| ending == Some(Ending::Commit));
+        let QuorumWait { lowered, uses_sequence, hides_warnings } = self.quorum_wait;
+        let is_lowered = lowered != Lowered::Nowhere && !skips_copies(self.client);
+        is_lowered && has_written != Some(false)
+            || uses_sequence && has_written != Some(true)
+            || hides_warnings && self.worker.view().older_writer
+    }
+
+    /// Waits until the stashed bytes of the server may leave. False if they never may.
+    pub(crate) async fn hold(&mut self) -> bool {
+        let (server, world) = (&*self.server, &*self.worker.world);
+        let is_held = match server.part {
+            Part::Writer(term) if self.awaits_quorum(&server.end.stash) => match server.here {
+                true => world.replicate_wal().await,
+                false => self.worker.wal_waits.wait(world, server.node, term).await,
+            },
+            Part::Writer(_) | Part::Replica => true,
+        };
+        self.cleared = server.end.stash.len();
+        match &server.fence {
+            Some(fence) => is_held && fence.passed().await,
+            None => is_held,
+        }
+    }
+}

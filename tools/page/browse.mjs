@@ -10,8 +10,8 @@ const port = option("--port") ?? "16434", origin = `http://127.0.0.1:${port}`;
 function serve(nodes, still = "") {
   const program = option("--program");
   const [command, ...rest] = program
-    ? [program, "a_page_for_a_browser"]
-    : ["cargo", "test", "-q", "-p", "quorate-server", "--lib", "a_page_for_a_browser"];
+    ? [program, "--ignored", "a_page_for_a_browser"]
+    : ["cargo", "test", "-q", "-p", "quorate-server", "--lib", "--", "--ignored", "a_page_for_a_browser"];
   const env = { ...process.env, QUORATE_PAGE_AT: `127.0.0.1:${port}`, QUORATE_PAGE_NODES: String(nodes), QUORATE_PAGE_STILL: still };
   const child = spawn(command, rest, { env, detached: true, stdio: "ignore" });
   return { stop: () => { try { process.kill(-child.pid, "SIGKILL"); } catch { /* it has ended already */ } } };

@@ -65,16 +65,14 @@ impl Binary {
         Self::at(path)
     }
 
-    /// The binary with removable fences (cargo feature `sabotage`), named by
-    /// `QUORATE_SABOTAGE_BIN`. `None` when that is not set.
-    pub fn find_sabotaged() -> Result<Option<Self>> {
-        std::env::var_os("QUORATE_SABOTAGE_BIN").map(|path| Self::at(path.into())).transpose()
+    /// The binary with removable fences (cargo feature `sabotage`), for a test with that mark.
+    pub fn find_sabotaged() -> Result<Self> {
+        Self::at(crate::needs::path("sabotage", "QUORATE_SABOTAGE_BIN")?)
     }
 
-    /// The program of an earlier release, named by `QUORATE_RELEASED_BIN`. `None` when that is not
-    /// set.
-    pub fn find_released() -> Result<Option<Self>> {
-        std::env::var_os("QUORATE_RELEASED_BIN").map(|path| Self::at(path.into())).transpose()
+    /// The program of the earlier release that the test's mark names.
+    pub fn find_released() -> Result<Self> {
+        Self::at(crate::needs::path("release VERSION", "QUORATE_RELEASED_BIN")?)
     }
 
     /// This binary.

@@ -22,6 +22,8 @@ pub mod cluster;
 pub mod ledger;
 pub mod limits;
 pub mod local;
+pub mod logs;
+pub mod needs;
 pub mod plain_server;
 pub mod play;
 pub mod postgres;

@@ -41,12 +41,8 @@ pub fn play(text: &str) -> Result<()> {
     let text: Text = text.parse()?;
     let scenario = Scenario::new(&text.intent);
     let fills = text.steps.iter().any(|s| matches!(s, Step::Do(ScenarioAction::FillDisk(_))));
-    let tried = std::env::temp_dir().join(format!("qe-mount-{}", std::process::id()));
-    let can_fill = !fills || Cluster::can_mount(&tried);
-    let _ = std::fs::remove_dir(&tried);
-    if !can_fill {
-        eprintln!("not played: disks of a limited size need the right to mount");
-        return Ok(());
+    if fills {
+        crate::needs::mounts()?;
     }
     let cluster = started(text.shape, fills)?;
     let (still, suspended, document) = Default::default();

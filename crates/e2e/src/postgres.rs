@@ -68,13 +68,13 @@ pub fn newest_timeline(data: &Path) -> Result<u32> {
 }
 
 /// Directory of PostgreSQL 16 or newer, which can decode on standbys: the nodes' programs if new
-/// enough, otherwise `QUORATE_E2E_POSTGRES_NEW`. `None`: there is none.
-pub fn decoding_bin_dir() -> Result<Option<PathBuf>> {
+/// enough, otherwise those of the mark `pg18`.
+pub fn decoding_bin_dir() -> Result<PathBuf> {
     let usual = bin_dir()?;
     if major(&usual)? >= 16 {
-        return Ok(Some(usual));
+        return Ok(usual);
     }
-    Ok(std::env::var_os("QUORATE_E2E_POSTGRES_NEW").map(PathBuf::from))
+    crate::needs::pg18()
 }
 
 /// The major version of the programs in a directory.

@@ -103,19 +103,16 @@ pub struct Tally {
 }
 
 impl Suite {
-    /// The tests below `QUORATE_E2E_REGRESS`. Without that variable, prints why the test does nothing.
-    pub fn find() -> Result<Option<Self>> {
-        let Some(source) = std::env::var_os("QUORATE_E2E_REGRESS") else {
-            eprintln!("SKIPPED: QUORATE_E2E_REGRESS does not name PostgreSQL's source");
-            return Ok(None);
-        };
+    /// The tests below `QUORATE_E2E_REGRESS`.
+    pub fn find() -> Result<Self> {
+        let source = crate::needs::path("regress", "QUORATE_E2E_REGRESS")?;
         let tests = std::path::absolute(source)?.join("src/test/regress");
         ensure!(
             tests.join("regress.so").exists(),
             "{} lacks regress.so: `cargo xtask regress DIR` builds it",
             tests.display()
         );
-        Ok(Some(Self { tests }))
+        Ok(Self { tests })
     }
 
     /// The directory `src/test/regress`.

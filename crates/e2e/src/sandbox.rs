@@ -34,10 +34,10 @@ pub fn test(name: &str, body: impl FnOnce() -> Result<()>) -> Result<()> {
     if is_entered() {
         return body();
     }
-    if !is_allowed() {
-        eprintln!("this test did not run: it needs root, `unshare`, `ip` and `nft`");
-        return Ok(());
-    }
+    ensure!(
+        is_allowed(),
+        "this test needs `namespaces`: run it as root, with `unshare`, `ip` and `nft`"
+    );
     let mut inside = command(std::env::current_exe()?)?;
     let output = inside.args(["--exact", name, "--include-ignored", "--nocapture"]).output()?;
     eprint!("{}", String::from_utf8_lossy(&output.stderr));

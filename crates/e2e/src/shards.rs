@@ -8,19 +8,11 @@ use serde_json::Value;
 use crate::binary::Binary;
 use crate::wire::Session;
 use crate::workload::Login;
-use crate::{Cluster, postgres};
+use crate::{Cluster, needs};
 
-/// The programs of a PostgreSQL that has Citus: `QUORATE_E2E_CITUS_BIN`, or the usual ones.
-pub fn citus_bin() -> Result<Option<PathBuf>> {
-    if let Some(bin) = std::env::var_os("QUORATE_E2E_CITUS_BIN") {
-        return Ok(Some(bin.into()));
-    }
-    let bin = postgres::bin_dir()?;
-    let has_citus = directory(&bin, "--pkglibdir").is_ok_and(|lib| lib.join("citus.so").exists());
-    if !has_citus {
-        println!("NOT RUN: this test needs Citus. Install it, or set QUORATE_E2E_CITUS_BIN");
-    }
-    Ok(has_citus.then_some(bin))
+/// The programs of a PostgreSQL that has Citus.
+pub fn citus_bin() -> Result<PathBuf> {
+    needs::path("citus", "QUORATE_E2E_CITUS_BIN")
 }
 
 /// A directory that `pg_config` names.

@@ -180,13 +180,16 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "root"]
     fn root_needs_another_user_for_postgresql() {
-        if rustix::process::geteuid().is_root() {
-            assert!(User::for_server(Some("root")).is_err());
-            assert!(User::for_server(Some("nobody-of-this-name")).is_err());
-            assert_eq!(User::for_server(None).unwrap().unwrap().name, "postgres");
-        } else {
-            assert_eq!(User::for_server(None).unwrap(), None);
-        }
+        assert!(rustix::process::geteuid().is_root(), "this test needs `root`: run it as root");
+        assert!(User::for_server(Some("root")).is_err());
+        assert!(User::for_server(Some("nobody-of-this-name")).is_err());
+        assert_eq!(User::for_server(None).unwrap().unwrap().name, "postgres");
+    }
+
+    #[test]
+    fn only_root_runs_postgresql_as_another_user() {
+        assert_eq!(User::for_server(None).unwrap().is_some(), rustix::process::geteuid().is_root());
     }
 }

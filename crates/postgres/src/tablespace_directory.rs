@@ -211,10 +211,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "root"]
     fn root_creates_directories_only_among_data() {
-        if !rustix::process::geteuid().is_root() {
-            return;
-        }
+        assert!(rustix::process::geteuid().is_root(), "this test needs `root`: run it as root");
         let user = User::for_server(None).unwrap().unwrap();
         let options = options(Some(user.clone()));
         let dir = tempfile::tempdir().unwrap();

@@ -85,7 +85,7 @@ mod buckets {
     }
 
     fn contract_of(kind: Kind) {
-        let Some(emulator) = Emulator::start(kind) else { return };
+        let emulator = Emulator::start(kind);
         let env = emulator.env(emulator.address);
         keeps_the_contract(&world_at(emulator.to(), &env));
         let missing = world_at(&emulator.to().replace("backups", "missing"), &env);
@@ -94,19 +94,22 @@ mod buckets {
     }
 
     #[test]
+    #[ignore = "stores"]
     fn s3_keeps_the_contract() {
         contract_of(Kind::S3);
     }
 
     #[test]
+    #[ignore = "stores"]
     fn azure_keeps_the_contract() {
         contract_of(Kind::Azure);
     }
 
     /// Google's XML API resembles S3. This shows no login at Google, and none of its own answers.
     #[test]
+    #[ignore = "stores"]
     fn googles_client_keeps_the_contract_with_moto() {
-        let Some(emulator) = Emulator::start(Kind::S3) else { return };
+        let emulator = Emulator::start(Kind::S3);
         let (proxy, dir) = (Proxy::start(emulator.address), tempfile::tempdir().unwrap());
         let account = serde_json::json!({ "gcs_base_url": format!("http://{}", proxy.address),
             "disable_oauth": true, "client_email": "", "private_key": "", "private_key_id": "" });
@@ -117,7 +120,7 @@ mod buckets {
     }
 
     fn survives_faults(kind: Kind) {
-        let Some(emulator) = Emulator::start(kind) else { return };
+        let emulator = Emulator::start(kind);
         let proxy = Proxy::start(emulator.address);
         let world = world_at(emulator.to(), &emulator.env(proxy.address));
         let mut archiver = world.archiver_at(at(2, 100));
@@ -161,21 +164,23 @@ mod buckets {
     }
 
     #[test]
+    #[ignore = "stores"]
     fn s3_survives_faults() {
         survives_faults(Kind::S3);
     }
 
     #[test]
+    #[ignore = "stores"]
     fn azure_survives_faults() {
         survives_faults(Kind::Azure);
     }
 
     /// moto behind a proxy.
-    fn proxied() -> Option<(Emulator, Proxy, World)> {
-        let emulator = Emulator::start(Kind::S3)?;
+    fn proxied() -> (Emulator, Proxy, World) {
+        let emulator = Emulator::start(Kind::S3);
         let proxy = Proxy::start(emulator.address);
         let world = world_at(emulator.to(), &emulator.env(proxy.address));
-        Some((emulator, proxy, world))
+        (emulator, proxy, world)
     }
 
     const EXPIRED: Fault = Fault::Code(400, "ExpiredToken");
@@ -183,7 +188,7 @@ mod buckets {
     #[test]
     #[ignore = "long, stores"]
     fn a_transfer_outlasts_its_token() {
-        let Some((emulator, proxy, world)) = proxied() else { return };
+        let (emulator, proxy, world) = proxied();
         let (store, large) = (&*world.store, pattern(PART_BYTES + 5));
         let steps = ["?uploads", "partNumber=1", "partNumber=2", "GET", "?uploadId", "PUT"];
         for (n, step) in steps.into_iter().enumerate() {
@@ -204,7 +209,7 @@ mod buckets {
     #[test]
     #[ignore = "long, stores"]
     fn a_bucket_with_object_lock_gets_checksums_and_no_needless_delete_marker() {
-        let Some((_emulator, proxy, world)) = proxied() else { return };
+        let (_emulator, proxy, world) = proxied();
         let (store, large) = (&*world.store, pattern(PART_BYTES + 5));
         let checksums = || -> Vec<bool> {
             proxy.take("PUT").iter().map(|put| put.contains("x-amz-checksum-sha256")).collect()
@@ -227,7 +232,7 @@ mod buckets {
     #[test]
     #[ignore = "long, stores"]
     fn the_announced_size_sets_the_size_of_all_parts() {
-        let Some((_emulator, proxy, world)) = proxied() else { return };
+        let (_emulator, proxy, world) = proxied();
         let mut upload = world.store.upload_of("a.zst", 120_000_000_000).unwrap();
         upload.write_all(&pattern(36_000_005)).unwrap();
         upload.finish().unwrap();
@@ -243,8 +248,9 @@ mod buckets {
 
     /// On a runtime's thread, as `quorate restore` calls. Azurite checks signatures; moto does not.
     #[tokio::test]
+    #[ignore = "stores"]
     async fn corrected_credentials_need_no_restart() {
-        let Some(emulator) = Emulator::start(Kind::Azure) else { return };
+        let emulator = Emulator::start(Kind::Azure);
         let env = emulator.env(emulator.address);
         let world = world_at(emulator.to(), &env.replace(SECRET, "d3Jvbmcta2V5"));
         let error = world.store.create("archive.json", b"{}").unwrap_err();

@@ -50,8 +50,8 @@ pub(crate) struct Emulator {
 }
 
 impl Emulator {
-    /// `None` if the store's program is not named.
-    pub(crate) fn start(kind: Kind) -> Option<Self> {
+    /// For a test with the mark `stores`.
+    pub(crate) fn start(kind: Kind) -> Self {
         let (variable, args) = match kind {
             Kind::S3 => ("QUORATE_TEST_MOTO", "-H 127.0.0.1 -p 0"),
             Kind::Azure => (
@@ -61,8 +61,7 @@ impl Emulator {
             ),
         };
         let Some(program) = std::env::var_os(variable) else {
-            println!("NOT RUN: `cargo xtask test --soak` installs the store and sets {variable}");
-            return None;
+            panic!("this test needs `stores`: run `cargo xtask test --soak`, or set {variable}");
         };
         let dir = tempfile::tempdir().expect("a directory");
         let log = File::create(dir.path().join("log")).expect("a log file");
@@ -77,7 +76,7 @@ impl Emulator {
         let mut create = Command::new("python3");
         create.args(["-c", CREATE_BUCKET, &format!("{kind:?}"), &this.address.to_string(), SECRET]);
         assert!(create.status().expect("python3 starts").success(), "no bucket was created");
-        Some(this)
+        this
     }
 
     /// Waits until the store logs the port that it got.

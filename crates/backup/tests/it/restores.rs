@@ -307,6 +307,7 @@ async fn a_tablespace_with_a_long_path_is_restored_apart_from_the_original() {
 
 #[cfg(feature = "encryption")]
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "age"]
 async fn the_text_in_an_encrypted_archive_restores_it() {
     let dir = directory();
     let key = dir.path().join("age.key");

@@ -32,9 +32,7 @@ async fn start(store: impl Into<std::path::PathBuf>) -> Log<Tally> {
     log
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn child_that_acknowledges_until_it_is_killed() {
-    let Some(store) = std::env::var_os(STORE) else { return };
+async fn acknowledge_until_killed(store: std::ffi::OsString) {
     let log = start(store).await;
     let mut number = log.read().await.unwrap().puts.len() as u64;
     loop {
@@ -46,6 +44,9 @@ async fn child_that_acknowledges_until_it_is_killed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_acknowledged_is_lost_by_a_kill() {
+    if let Some(store) = std::env::var_os(STORE) {
+        return acknowledge_until_killed(store).await;
+    }
     let dir = tempfile::tempdir().unwrap();
     let store = dir.path().join("consensus.redb");
     let mut acknowledged = 0;
@@ -71,7 +72,7 @@ async fn nothing_acknowledged_is_lost_by_a_kill() {
 /// Returns the last number that the child acknowledged, if any.
 fn run_and_kill(store: &std::path::Path) -> Option<u64> {
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "crash::child_that_acknowledges_until_it_is_killed", "--nocapture"])
+        .args(["--exact", "crash::nothing_acknowledged_is_lost_by_a_kill", "--nocapture"])
         .env(STORE, store)
         .stdout(Stdio::piped())
         .stderr(Stdio::null())

@@ -196,6 +196,7 @@ impl Builder {
         }
         let mut cluster = self.without_nodes()?;
         self.found(&mut cluster)?;
+        let first_term = cluster.term();
         let mut names: Vec<_> = cluster.nodes.iter().skip(1).map(|n| n.name.clone()).collect();
         names.drain(self.data_nodes - 1 - self.later..self.data_nodes - 1);
         for name in names {
@@ -206,7 +207,14 @@ impl Builder {
             let first = cluster.nodes[0].name.clone();
             cluster.apply(&first, level).or_else(|e| cluster.explain(e))?;
         }
-        cluster.wait_healthy_within(limits::START)?;
+        cluster.wait_healthy_within(limits::START).map_err(|error| {
+            // `cargo xtask test` runs a test again after this error, so it must hide no failover.
+            if cluster.writer().is_some() && cluster.term() == first_term {
+                error.context("the standbys of a new cluster did not join in time")
+            } else {
+                error
+            }
+        })?;
         // Directly, without the applications' cable: nothing is cut yet.
         let first = cluster.nodes[0].gateway();
         workload::prepare(&cluster.login, first).or_else(|e| cluster.explain(e))?;

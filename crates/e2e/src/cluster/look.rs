@@ -163,6 +163,8 @@ impl Cluster {
 
     /// Adds everything that helps to understand a failure.
     pub fn explain<T>(&self, error: anyhow::Error) -> Result<T> {
+        // A cluster that tests share is never dropped.
+        crate::logs::save(&self.dir);
         Err(error.context(self.portrait()))
     }
 

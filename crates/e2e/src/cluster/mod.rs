@@ -12,7 +12,7 @@ use rustix::process::Pid;
 use crate::binary::{Binary, Namespace, Ports};
 use crate::cable::Cable;
 use crate::workload::{Gateway, Login, Options, Workload};
-use crate::{limits, process};
+use crate::{limits, logs, process};
 
 mod build;
 mod disks;
@@ -219,6 +219,7 @@ impl Drop for Cluster {
             }
         }
         process::kill_below(&self.dir);
+        logs::save(&self.dir);
         self.nodes.iter().for_each(Node::remove_namespace);
         if std::env::var_os("QUORATE_E2E_KEEP").is_some() {
             eprintln!("kept {}", self.dir.display());

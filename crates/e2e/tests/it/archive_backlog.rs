@@ -9,13 +9,13 @@ use crate::common::ask;
 use crate::seaweed::{Seaweed, TO};
 
 #[test]
-#[ignore = "long, stores"]
+#[ignore = "long, seaweedfs"]
 fn a_backlog_reaches_a_bucket_whole_although_the_writer_is_killed() -> Result<()> {
     let _scenario = Scenario::new(
         "a writer is killed just after it has begun to send a backlog to SeaweedFS: after its restart, \
          the archive has no gap and restores the last commit",
     );
-    let Some(store) = Seaweed::start()? else { return Ok(()) };
+    let store = Seaweed::start()?;
     let mut cluster = Cluster::of(1).start()?;
     write_env(cluster.node("n1")?.dir(), &store.env());
     cluster.apply("n1", &format!("[archive]\nto = {TO:?}\nevery_ms = 4000\n"))?;

@@ -75,7 +75,7 @@ fn a_scheduled_backup_moves_to_another_node() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, age"]
 fn a_new_key_starts_a_full_backup_that_needs_no_other_key() -> Result<()> {
     let _scenario = Scenario::new(
         "archive.encrypt_to changes: a full backup begins by itself, the new key alone restores the \

@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use quorate_e2e::attack::client::Clock;
 use quorate_e2e::attack::{Attack, Kind, Nemesis, Plan, Shape, Verdict, round};
-use quorate_e2e::cluster::FileSystem;
 use quorate_e2e::wire::Session;
-use quorate_e2e::{Cluster, Scenario, limits, local, sandbox};
+use quorate_e2e::{Cluster, Scenario, limits, local, needs, sandbox};
 
 #[test]
 fn a_mixed_round_keeps_every_promise() -> Result<()> {
@@ -92,9 +91,10 @@ fn attack_on_real_disks(nemeses: &[Nemesis], seconds: u64, without_fsync: bool) 
 }
 
 #[test]
-#[ignore = "long, 2 min"]
+#[ignore = "long, xfs, namespaces, 2 min"]
 fn half_dead_hosts_keep_every_promise() -> Result<()> {
     sandbox::test("attack::half_dead_hosts_keep_every_promise", || {
+        needs::xfs()?;
         let scenario = Scenario::new("disks die and lose their power, and packets get lost");
         let nemeses =
             [Nemesis::PowerLoss, Nemesis::DeadDisk, Nemesis::BlackHole, Nemesis::PacketLoss];
@@ -106,16 +106,13 @@ fn half_dead_hosts_keep_every_promise() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, xfs"]
 fn a_loss_of_power_takes_rows_that_were_not_flushed() -> Result<()> {
     let scenario = Scenario::new(
         "PostgreSQL runs with fsync off, and all hosts lose their power: acknowledged rows must be \
          missing, or the attack's loss of power is not real",
     );
-    if !FileSystem::Xfs.is_available() {
-        scenario.step("this test did not run: it needs root, loop devices and xfsprogs");
-        return Ok(());
-    }
+    needs::xfs()?;
     let verdict = attack_on_real_disks(&[Nemesis::PowerLoss], 3, true)?;
     scenario.step(format!("\n{verdict}"));
     ensure!(!verdict.is_good() && verdict.sentence().contains("lost"), "{}", verdict.sentence());

@@ -128,16 +128,13 @@ fn no_second_cluster_follows_a_lone_founder_or_a_silent_member() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, 1 min"]
+#[ignore = "long, namespaces, 1 min"]
 fn each_node_is_wiped_under_load_and_returns_at_a_new_address() -> Result<()> {
     let scenario = Scenario::new(
         "three hosts in namespaces run the same command as process 1 and without root; each \
          loses its directory and its address under load, and no acknowledged row is lost",
     );
-    let Some(mut hosts) = Hosts::in_namespaces()? else {
-        scenario.step("this test did not run: it needs root, `ip` and `unshare`");
-        return Ok(());
-    };
+    let mut hosts = Hosts::in_namespaces()?;
     (0..3).rev().try_for_each(|host| hosts.start(host))?;
     hosts.wait_log(0, "failed to lookup address")?;
     ensure!(hosts.terminate(0)? == Some(0), "a waiting node did not stop cleanly");
@@ -180,18 +177,18 @@ fn each_node_is_wiped_under_load_and_returns_at_a_new_address() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, balancers"]
+#[ignore = "long, balancers, namespaces"]
 fn clients_of_one_address_write_again_after_its_host_is_lost() -> Result<()> {
     let scenario = Scenario::new(
         "the examples for keepalived and HAProxy lead clients to another gateway when the host \
          with the virtual IP and the writer is lost",
     );
     let installed = |program| Command::new(program).arg("-v").output().is_ok();
-    let hosts = Hosts::in_namespaces()?.filter(|_| installed("haproxy") && installed("keepalived"));
-    let Some(mut hosts) = hosts else {
-        scenario.step("this test did not run: it needs root, namespaces, HAProxy and keepalived");
-        return Ok(());
-    };
+    ensure!(
+        installed("haproxy") && installed("keepalived"),
+        "this test needs `balancers`: install HAProxy and keepalived"
+    );
+    let mut hosts = Hosts::in_namespaces()?;
     hosts.publish_names()?;
     (0..3).try_for_each(|host| hosts.start(host))?;
     hosts.wait_whole()?;

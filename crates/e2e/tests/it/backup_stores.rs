@@ -1,10 +1,10 @@
 //! A cluster archives to an object store, or takes incremental backups, and is restored.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use quorate_e2e::workload::sql_through;
-use quorate_e2e::{Cluster, Scenario, limits, local};
+use quorate_e2e::{Cluster, Scenario, limits, local, needs};
 use serde_json::Value;
 
 use emulators::{Emulator, Kind, SECRET, keygen, write_env};
@@ -36,7 +36,7 @@ fn rows(restored: &Value) -> Result<String> {
 
 /// Archives across a failover, and restores with the cluster and without it.
 fn archive_and_restore(scenario: &Scenario, kind: Kind, encrypts: bool) -> Result<()> {
-    let Some(store) = Emulator::start(kind) else { return Ok(()) };
+    let store = Emulator::start(kind);
     let mut cluster = Cluster::of(3).start()?;
     let key = cluster.dir().join("age.key");
     let mut document = format!("[archive]\nto = \"{}\"\n", store.to());
@@ -91,7 +91,7 @@ fn archive_and_restore(scenario: &Scenario, kind: Kind, encrypts: bool) -> Resul
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, stores, age"]
 fn an_encrypted_archive_in_s3_is_restored() -> Result<()> {
     let scenario = Scenario::new(
         "nodes without the secret key archive to S3 across a failover: the key restores both writers' \
@@ -101,7 +101,7 @@ fn an_encrypted_archive_in_s3_is_restored() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, stores, age"]
 fn an_archive_in_azure_is_restored() -> Result<()> {
     let scenario = Scenario::new(
         "nodes archive to Azure across a failover: both writers' rows are restored, also on a host \
@@ -110,13 +110,10 @@ fn an_archive_in_azure_is_restored() -> Result<()> {
     archive_and_restore(&scenario, Kind::Azure, false)
 }
 
-/// A cluster that can take incremental backups; `None` without such a PostgreSQL.
-fn newer_cluster(scenario: &Scenario) -> Result<Option<Cluster>> {
-    let Some(bin) = std::env::var_os("QUORATE_E2E_POSTGRES_NEW").map(PathBuf::from) else {
-        scenario.step("NOT RUN: QUORATE_E2E_POSTGRES_NEW must name PostgreSQL 17 or newer");
-        return Ok(None);
-    };
-    ["n1", "n2", "n3"].iter().fold(Cluster::of(3), |b, n| b.postgres_bin(n, &bin)).start().map(Some)
+/// A cluster that can take incremental backups.
+fn newer_cluster() -> Result<Cluster> {
+    let bin = needs::pg18()?;
+    ["n1", "n2", "n3"].iter().fold(Cluster::of(3), |b, n| b.postgres_bin(n, &bin)).start()
 }
 
 /// `Some` when a query returns this value on every node.
@@ -142,13 +139,13 @@ fn back_up(cluster: &Cluster) -> Result<(String, String)> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, pg18, age"]
 fn a_chain_of_incremental_backups_is_restored() -> Result<()> {
     let scenario = Scenario::new(
         "on PostgreSQL 17 or newer, backups of different nodes build on each other and are restored; \
          without the key, or without WAL summaries, a backup is a full one and reports why",
     );
-    let Some(cluster) = newer_cluster(&scenario)? else { return Ok(()) };
+    let cluster = newer_cluster()?;
     let (dir, key) = (cluster.dir().join("archive"), cluster.dir().join("age.key"));
     std::fs::create_dir(&dir)?;
     let archive = format!("[archive]\nto = {dir:?}\nencrypt_to = [\"{}\"]\n", keygen(&key));
@@ -186,13 +183,13 @@ fn a_chain_of_incremental_backups_is_restored() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, pg18"]
 fn backups_on_both_sides_of_a_failover_are_restored() -> Result<()> {
     let scenario = Scenario::new(
         "on PostgreSQL 17 or newer, the writer is lost between two backups: the second one builds on the \
          first unless PostgreSQL rejects that, it is restored, and all servers still summarize WAL",
     );
-    let Some(mut cluster) = newer_cluster(&scenario)? else { return Ok(()) };
+    let mut cluster = newer_cluster()?;
     let dir = cluster.dir().join("archive");
     std::fs::create_dir(&dir)?;
     cluster.apply("n1", &format!("[archive]\nto = {dir:?}\n"))?;

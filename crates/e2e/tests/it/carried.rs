@@ -29,18 +29,6 @@ const CHURN: usize = 20;
 /// Pause before a consumer reconnects.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Directory of programs that can decode on standbys. Without them, the test prints this and ends.
-pub(crate) fn programs(scenario: &Scenario) -> Result<Option<PathBuf>> {
-    let found = postgres::decoding_bin_dir()?;
-    if found.is_none() {
-        scenario.step(
-            "NOT RUN: PostgreSQL 16 or newer is needed (`cargo xtask test` fetches it, or \
-             QUORATE_E2E_POSTGRES_NEW names its programs)",
-        );
-    }
-    Ok(found)
-}
-
 fn start(builder: Builder, bin: &Path) -> Result<Cluster> {
     builder.postgres_bin("n1", bin).postgres_bin("n2", bin).postgres_bin("n3", bin).start()
 }
@@ -166,13 +154,13 @@ impl Run {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, pg18"]
 fn a_stream_goes_on_when_the_writer_is_lost() -> Result<()> {
     let scenario = Scenario::new(
         "a consumer reads a carried slot while writers are killed, until a former one writes \
          again: it must receive every acknowledged row",
     );
-    let Some(bin) = programs(&scenario)? else { return Ok(()) };
+    let bin = postgres::decoding_bin_dir()?;
     let mut cluster = start(Cluster::of(3), &bin)?;
     let mut writer = cluster.wait_writer()?;
     let mut session = session(&cluster, &writer)?;
@@ -245,10 +233,10 @@ fn with_ready_slot(bin: &Path) -> Result<Cluster> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, pg18"]
 fn a_ready_slot_survives_the_first_restart_of_a_node_that_has_joined() -> Result<()> {
-    let scenario = Scenario::new("a standby is killed, returns and takes over: its slot goes on");
-    let Some(bin) = programs(&scenario)? else { return Ok(()) };
+    let _scenario = Scenario::new("a standby is killed, returns and takes over: its slot goes on");
+    let bin = postgres::decoding_bin_dir()?;
     let mut cluster = with_ready_slot(&bin)?;
     cluster.kill_quorate("n2")?;
     cluster.restart("n2")?;
@@ -264,13 +252,13 @@ fn a_ready_slot_survives_the_first_restart_of_a_node_that_has_joined() -> Result
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, pg18"]
 fn an_election_prefers_the_standby_whose_slot_is_ready() -> Result<()> {
-    let scenario = Scenario::new(
+    let _scenario = Scenario::new(
         "a former writer has equal WAL and the first name, but its slot is not ready: the other \
          standby must win, so that the consumer has no gap",
     );
-    let Some(bin) = programs(&scenario)? else { return Ok(()) };
+    let bin = postgres::decoding_bin_dir()?;
     let mut cluster = with_ready_slot(&bin)?;
     cluster.command_until_done("n1", &["switchover", "--to", "n2"])?;
     cluster.wait_healthy()?;
@@ -291,13 +279,13 @@ fn an_election_prefers_the_standby_whose_slot_is_ready() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, pg18"]
 fn what_cannot_be_shown_to_be_whole_is_told_as_a_gap() -> Result<()> {
     let scenario = Scenario::new(
         "an unread slot is not ready on the standbys, and another slot is not carried: after a \
          failover, Quorate must report both as lost, and let nobody read the incomplete ones",
     );
-    let Some(bin) = programs(&scenario)? else { return Ok(()) };
+    let bin = postgres::decoding_bin_dir()?;
     let mut cluster = start(Cluster::of(3), &bin)?;
     let old = cluster.wait_writer()?;
     let workload = cluster.workload(patient(), &[]);
@@ -418,14 +406,14 @@ fn hears_all(cluster: &Cluster, consumer: &Consumer, ledger: &Ledger) -> Result<
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, pg18"]
 fn a_slot_that_is_invalidated_is_made_anew_and_a_planned_move_takes_it_along() -> Result<()> {
     let scenario = Scenario::new(
         "rows that a carried slot needs are removed while its node is cut off, so the node creates \
          the slot again; then a rolling restart with a lower setting moves the writer, and the \
          stream continues",
     );
-    let Some(bin) = programs(&scenario)? else { return Ok(()) };
+    let bin = postgres::decoding_bin_dir()?;
     let cluster = start(Cluster::of(3), &bin)?;
     let writer = cluster.wait_writer()?;
     let mut sql = session(&cluster, &writer)?;
@@ -478,8 +466,8 @@ fn a_slot_that_is_invalidated_is_made_anew_and_a_planned_move_takes_it_along() -
 /// Returns the number of changes that a consumer misses without a warning, if the new writer's slot
 /// was not ready.
 pub(crate) fn untold(builder: Builder) -> Result<usize> {
-    let scenario = Scenario::new("a carried slot is not ready when the writer is lost");
-    let Some(bin) = programs(&scenario)? else { return Ok(0) };
+    let _scenario = Scenario::new("a carried slot is not ready when the writer is lost");
+    let bin = postgres::decoding_bin_dir()?;
     let mut cluster = start(builder, &bin)?;
     let old = cluster.wait_writer()?;
     let mut first = session(&cluster, &old)?;

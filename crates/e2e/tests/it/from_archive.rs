@@ -85,7 +85,7 @@ fn a_directory_becomes_a_cluster_that_leaves_it_alone() -> Result<()> {
 
 /// The steps are those of "All hosts are lost" in docs/guides/backups.md.
 #[test]
-#[ignore = "long, stores, alone"]
+#[ignore = "long, alone, seaweedfs, age"]
 fn three_lost_nodes_return_from_an_encrypted_bucket() -> Result<()> {
     /// The archive's interval, and time for a busy machine to store a piece.
     const LAG: Duration = Duration::from_secs(3);
@@ -95,7 +95,7 @@ fn three_lost_nodes_return_from_an_encrypted_bucket() -> Result<()> {
         "three nodes under pgbench archive into SeaweedFS, and are killed and deleted: three new nodes have \
          every commit that is older than the archive's lag, and pass a restore drill",
     );
-    let Some(store) = Seaweed::start()? else { return Ok(()) };
+    let store = Seaweed::start()?;
     let mut cluster = Cluster::of(3).start()?;
     let key = cluster.dir().join("age.key");
     let document = format!("[archive]\nto = {TO:?}\nencrypt_to = [{:?}]\n", keygen(&key));

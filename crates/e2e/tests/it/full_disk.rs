@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use quorate_e2e::{Cluster, Scenario, limits, local, process};
+use quorate_e2e::{Cluster, Scenario, limits, local, needs, process};
 
 use crate::slots::session;
 
@@ -26,19 +26,13 @@ fn leave(cluster: &Cluster, node: &str, megabytes: u64) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, mounts"]
 fn what_a_server_writes_by_itself_does_not_fill_the_disk() -> Result<()> {
     let scenario = Scenario::new(
         "little disk space is left, so writes stop; PostgreSQL still writes WAL for checkpoints \
          and for hint bits that reads set: it must reuse its segments and keep running",
     );
-    let place = std::path::Path::new("/tmp").join(format!("quorate-short-{}", std::process::id()));
-    let mounts = Cluster::can_mount(&place);
-    let _ = std::fs::remove_dir(&place);
-    if !mounts {
-        scenario.step("no file system can be mounted here");
-        return Ok(());
-    }
+    needs::mounts()?;
     let cluster = Cluster::of(2).disks(1000).start()?;
     let writer = cluster.wait_healthy()?.writer.context("no writer")?;
     // The standby first: a standby that still has space would become the writer.

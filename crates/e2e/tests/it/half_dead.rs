@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use quorate_e2e::cable::Affected;
 use quorate_e2e::cluster::FileSystem;
 use quorate_e2e::wire::Session;
-use quorate_e2e::{Cluster, Scenario, limits, process, sandbox};
+use quorate_e2e::{Cluster, Scenario, limits, needs, process, sandbox};
 use rustix::process::{Pid, Signal};
 
 use crate::common::{ask, flows, patient, settle, standbys};
@@ -65,15 +65,13 @@ fn wait_ready(cluster: &Cluster, node: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "xfs"]
 fn a_writer_with_a_dead_disk_sends_its_clients_on_and_names_the_disk() -> Result<()> {
     let scenario = Scenario::new(
         "the writer's disk fails while its host stays up: another node writes, the gateway sends \
          its clients on, and no node blames the majority",
     );
-    if !FileSystem::Xfs.is_available() {
-        scenario.step("this test did not run: it needs root, loop devices and xfsprogs");
-        return Ok(());
-    }
+    needs::xfs()?;
     let mut cluster = Cluster::of(3).images(FileSystem::Xfs).start()?;
     let workload = cluster.workload(patient(), &[]);
     flows(&cluster, &workload)?;
@@ -163,6 +161,7 @@ fn no_node_is_ready_once_clients_are_held_in_vain() -> Result<()> {
 }
 
 #[test]
+#[ignore = "namespaces"]
 fn findings_name_lost_packets() -> Result<()> {
     sandbox::test("half_dead::findings_name_lost_packets", || {
         let scenario = Scenario::new(
@@ -194,15 +193,10 @@ fn findings_name_lost_packets() -> Result<()> {
 }
 
 #[test]
+#[ignore = "mounts"]
 fn findings_name_missing_inodes_and_a_slow_disk() -> Result<()> {
     let scenario = Scenario::new("a single node runs out of inodes, and its flushes hang");
-    let place = std::env::temp_dir().join(format!("quorate-inodes-{}", std::process::id()));
-    let can_mount = Cluster::can_mount(&place);
-    let _ = std::fs::remove_dir(&place);
-    if !can_mount {
-        scenario.step("this test did not run: no file system can be mounted here");
-        return Ok(());
-    }
+    needs::mounts()?;
     let cluster = Cluster::of(1).disks(1000).start()?;
     check_no_finding(&cluster, "n1", &["disk", "disk-slow"])?;
     cluster.stall_disk("n1")?;

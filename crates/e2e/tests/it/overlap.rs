@@ -96,14 +96,11 @@ fn insert(id: usize, hex: &str) -> String {
     format!("INSERT INTO t VALUES ({id}, decode('{hex}', 'hex'))")
 }
 
-/// Three nodes with these switches. `None` without a build that has switches.
-fn sabotaged(switches: &str) -> Result<Option<Builder>> {
-    let Some(binary) = Binary::find_sabotaged()? else {
-        eprintln!("not run: QUORATE_SABOTAGE_BIN names no build with the feature `sabotage`");
-        return Ok(None);
-    };
+/// Three nodes with these switches.
+fn sabotaged(switches: &str) -> Result<Builder> {
+    let binary = Binary::find_sabotaged()?;
     let with = |builder: Builder, node| builder.env(node, "QUORATE_SABOTAGE", switches);
-    Ok(Some(["n1", "n2", "n3"].into_iter().fold(Cluster::of(3).binary(binary), with)))
+    Ok(["n1", "n2", "n3"].into_iter().fold(Cluster::of(3).binary(binary), with))
 }
 
 #[test]
@@ -123,9 +120,9 @@ fn commits_that_only_tails_hold_survive_the_writer() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, sabotage"]
 fn without_their_tails_standbys_lose_commits() -> Result<()> {
-    let Some(builder) = sabotaged("tail")? else { return Ok(()) };
+    let builder = sabotaged("tail")?;
     let mut it = Overlapped::start(builder)?;
     let walreceivers = it.commit_into_tails()?;
     let new = it.lose_writer(&walreceivers)?;
@@ -165,10 +162,10 @@ fn tails_survive_the_end_of_all_processes_and_a_recovery_by_hand() -> Result<()>
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, sabotage"]
 fn a_torn_record_holds_its_commit_until_no_tail_can_bring_it_back() -> Result<()> {
     let scenario = Scenario::new("standbys get a record with wrong bytes and the right checksum");
-    let Some(builder) = sabotaged("tear")? else { return Ok(()) };
+    let builder = sabotaged("tear")?;
     let mut it = Overlapped::start(builder)?;
     it.insert(1, UNNOTICED)?;
     it.wait_logged(&it.writer, DIFFERS)?;
@@ -203,11 +200,10 @@ fn copies_agree_after_a_torn_tail(builder: Builder) -> Result<bool> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, sabotage"]
 fn a_node_with_other_bytes_than_the_new_writer_is_copied_again() -> Result<()> {
-    let (Some(whole), Some(unchecked)) = (sabotaged("tear")?, sabotaged("tear,seam")?) else {
-        return Ok(());
-    };
+    let whole = sabotaged("tear")?;
+    let unchecked = sabotaged("tear,seam")?;
     ensure!(copies_agree_after_a_torn_tail(whole)?, "the former writer kept its own row");
     ensure!(!copies_agree_after_a_torn_tail(unchecked)?, "the test needs no comparison");
     Ok(())
@@ -296,11 +292,8 @@ fn the_overlap_is_switched_on_and_off_under_load() -> Result<()> {
 #[test]
 #[ignore = "long, release 0.3.0"]
 fn a_released_node_keeps_the_overlap_off() -> Result<()> {
-    let scenario = Scenario::new("the setting is refused until the last node is upgraded");
-    let Some(old) = Binary::find_released()? else {
-        scenario.step("SKIPPED: QUORATE_RELEASED_BIN does not name the released program");
-        return Ok(());
-    };
+    let _scenario = Scenario::new("the setting is refused until the last node is upgraded");
+    let old = Binary::find_released()?;
     let mut cluster = Cluster::of(3).binary(old).start()?;
     for node in ["n1", "n2"] {
         install(&mut cluster, node, Binary::find()?)?;

@@ -232,7 +232,7 @@ fn tablespaces_are_restored_apart_from_the_nodes_own() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, stores"]
+#[ignore = "long, age"]
 fn a_rescue_host_needs_only_the_old_key_and_no_library() -> Result<()> {
     let scenario = Scenario::new(
         "the archive's key changes, and all hosts are lost with a library that the cluster preloads: the \

@@ -15,7 +15,7 @@ use quorate_e2e::{Builder, Cluster, Scenario, check, ledger, limits, local};
 use quorate_history::{Anomaly, History, Moment, Operation, Outcome, Process, Server};
 use rustix::process::Signal;
 
-use crate::carried::{programs, untold};
+use crate::carried::untold;
 use crate::common::{flows, patient, wait_alert, wait_pending};
 use crate::rejoin::cut_off_with_tail;
 
@@ -38,10 +38,7 @@ fn caught_where(
     nodes: &[&str],
     story: fn(Builder) -> Result<usize>,
 ) -> Result<()> {
-    let Some(binary) = Binary::find_sabotaged()? else {
-        eprintln!("not run: QUORATE_SABOTAGE_BIN names no build with the feature `sabotage`");
-        return Ok(());
-    };
+    let binary = Binary::find_sabotaged()?;
     let with = |switches: &str| {
         let whole = Cluster::of(3).binary(binary.clone());
         nodes.iter().fold(whole, |builder, node| builder.env(node, "QUORATE_SABOTAGE", switches))
@@ -65,12 +62,9 @@ fn only_wal() -> BTreeSet<&'static str> {
 /// All safety rules are in place, but a node reports wrong facts about itself. Each alert must end
 /// once the reports are correct.
 #[test]
-#[ignore = "long"]
+#[ignore = "long, sabotage"]
 fn a_node_whose_clock_certificate_and_version_are_wrong_is_told_of() -> Result<()> {
-    let Some(binary) = Binary::find_sabotaged()? else {
-        eprintln!("not run: QUORATE_SABOTAGE_BIN names no build with the feature `sabotage`");
-        return Ok(());
-    };
+    let binary = Binary::find_sabotaged()?;
     let scenario =
         Scenario::new("a node's clock, certificate, version and what it has seen are wrong");
     let builder = Cluster::of(3).binary(binary).env("n3", "QUORATE_SABOTAGE", "vitals");
@@ -94,11 +88,9 @@ fn a_node_whose_clock_certificate_and_version_are_wrong_is_told_of() -> Result<(
 }
 
 #[test]
+#[ignore = "sabotage"]
 fn a_panic_in_the_coordinator_ends_its_node_and_the_cluster_goes_on() -> Result<()> {
-    let Some(binary) = Binary::find_sabotaged()? else {
-        eprintln!("not run: QUORATE_SABOTAGE_BIN names no build with the feature `sabotage`");
-        return Ok(());
-    };
+    let binary = Binary::find_sabotaged()?;
     let scenario = Scenario::new("the coordinator's task dies");
     let sabotage = |builder: Builder, node| builder.env(node, "QUORATE_SABOTAGE", "coordinator");
     let builder = ["n1", "n2", "n3"].into_iter().fold(Cluster::of(3), sabotage);
@@ -125,7 +117,7 @@ fn a_panic_in_the_coordinator_ends_its_node_and_the_cluster_goes_on() -> Result<
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, sabotage"]
 fn a_standby_that_breaks_its_promise_is_caught() -> Result<()> {
     caught("promise", &["n3"], promise)
 }
@@ -157,7 +149,7 @@ fn promise(builder: Builder) -> Result<usize> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, sabotage"]
 fn a_diverged_standby_that_acknowledges_is_caught() -> Result<()> {
     caught("lineage", &["n1", "n2", "n3"], lineage)
 }
@@ -192,6 +184,7 @@ fn lineage(builder: Builder) -> Result<usize> {
 }
 
 #[test]
+#[ignore = "sabotage"]
 fn a_writer_that_serves_too_early_is_caught() -> Result<()> {
     caught("marker", &["n1"], marker)
 }
@@ -248,6 +241,7 @@ fn reads(cluster: &Cluster, time: Duration) -> BTreeSet<i64> {
 }
 
 #[test]
+#[ignore = "sabotage"]
 fn an_id_that_was_used_again_is_caught() -> Result<()> {
     caught("xid", &["n1", "n2", "n3"], xid)
 }
@@ -306,7 +300,7 @@ fn xid(builder: Builder) -> Result<usize> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, sabotage"]
 fn a_response_that_nobody_asked_the_gate_for_is_caught() -> Result<()> {
     caught("gate", &["n1"], gate)
 }
@@ -373,6 +367,7 @@ fn gate(builder: Builder) -> Result<usize> {
 }
 
 #[test]
+#[ignore = "sabotage"]
 fn what_a_dead_postmasters_backends_show_is_caught() -> Result<()> {
     // This switch also delays the node's own end of the backends.
     caught_where("orphans", "lifeline", &["n1"], lifeline)
@@ -444,10 +439,8 @@ fn operation<A>(number: u64, outcome: Outcome, action: A, note: String) -> Opera
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, pg18, sabotage"]
 fn a_slot_that_is_carried_is_gone_on_with_when_it_is_ready() -> Result<()> {
-    match programs(&Scenario::new("a new writer takes every slot that it carried for ready"))? {
-        Some(_) => caught("carry", &["n1", "n2", "n3"], untold),
-        None => Ok(()),
-    }
+    let _scenario = Scenario::new("a new writer takes every slot that it carried for ready");
+    caught("carry", &["n1", "n2", "n3"], untold)
 }

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use quorate_e2e::limits;
+use quorate_e2e::{limits, needs};
 
 use crate::backup_stores::emulators::SECRET;
 
@@ -26,12 +26,8 @@ pub(crate) struct Seaweed {
 }
 
 impl Seaweed {
-    /// `None` if the server's program is not named.
-    pub(crate) fn start() -> Result<Option<Self>> {
-        let Some(program) = std::env::var_os("QUORATE_TEST_SEAWEEDFS") else {
-            println!("NOT RUN: QUORATE_TEST_SEAWEEDFS must name the program weed");
-            return Ok(None);
-        };
+    pub(crate) fn start() -> Result<Self> {
+        let program = needs::path("seaweedfs", "QUORATE_TEST_SEAWEEDFS")?;
         let dir = tempfile::tempdir()?;
         let keys = serde_json::json!([{ "accessKey": "quorate-test", "secretKey": SECRET }]);
         let user = serde_json::json!({ "name": "test", "credentials": keys, "actions": ["Admin"] });
@@ -58,7 +54,7 @@ impl Seaweed {
             ensure!(began.elapsed() < limits::COMMAND, "SeaweedFS does not start: {}", log());
             std::thread::sleep(limits::POLL);
         }
-        Ok(Some(this))
+        Ok(this)
     }
 
     /// The text of `archive.env`.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use quorate_e2e::wire::Session;
-use quorate_e2e::{Cluster, Scenario, limits, local, postgres};
+use quorate_e2e::{Cluster, Scenario, limits, local, needs, postgres};
 use serde_json::Value;
 
 use crate::common::{flows, patient, settle, wait_alert};
@@ -312,19 +312,13 @@ fn writes_stop_while_the_disk_is_short_and_go_on_by_themselves() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, mounts"]
 fn a_standby_whose_disk_is_full_suffers_alone() -> Result<()> {
     let scenario = Scenario::new(
         "a standby's disk is full: only this standby is lost, writes continue, and it returns once \
          there is space",
     );
-    let place = std::path::Path::new("/tmp").join(format!("quorate-mount-{}", std::process::id()));
-    let mounts = Cluster::can_mount(&place);
-    let _ = std::fs::remove_dir(&place);
-    if !mounts {
-        scenario.step("no file system can be mounted here");
-        return Ok(());
-    }
+    needs::mounts()?;
     // Large enough for all WAL that a standby keeps, so that the alert ends afterwards.
     let cluster = Cluster::of(3).disks(1000).early_alerts().start()?;
     let writer = cluster.wait_writer()?;

@@ -4,12 +4,12 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use quorate_e2e::workload::sql_through;
-use quorate_e2e::{Cluster, Scenario, limits, local, postgres};
+use quorate_e2e::{Cluster, Scenario, limits, local, needs, postgres};
 
 use crate::common::{flows, patient, settle, standbys};
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, root"]
 fn standbys_make_the_directory_that_replay_misses() -> Result<()> {
     let scenario = Scenario::new(
         "CREATE TABLESPACE is replayed on hosts that do not have its directory: the standbys make it, \
@@ -24,6 +24,7 @@ fn standbys_make_the_directory_that_replay_misses() -> Result<()> {
         Ok(())
     };
     std::fs::create_dir(cluster.dir().join("disk"))?;
+    needs::root()?;
     made(Command::new("chown").arg("postgres").arg(cluster.dir().join("disk")))?;
     made(postgres::as_postgres("mkdir".as_ref())?.arg(&place))?;
     // All nodes share this host, so the directory must be gone when the standbys replay the

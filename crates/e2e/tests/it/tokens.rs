@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, ensure};
 use quorate_e2e::cable::Affected;
 use quorate_e2e::wire::{self, Said, Session};
-use quorate_e2e::{Cluster, Scenario, limits, local, postgres};
+use quorate_e2e::{Cluster, Scenario, limits, local, needs};
 
 const COUNT: &str = "SELECT count(*) FROM seen";
 
@@ -24,10 +24,11 @@ fn write(session: &mut Session) -> Result<String> {
 
 /// PostgreSQL 18 keeps an implicit block open from an Execute to the next Sync.
 #[test]
+#[ignore = "pg18"]
 fn writes_commit_after_a_session_has_read_its_token() -> Result<()> {
     const SHOW: &str = "SHOW quorate.token";
     const INSERT: &str = "INSERT INTO seen VALUES (1)";
-    let bin = postgres::decoding_bin_dir()?.map_or_else(postgres::bin_dir, Ok)?;
+    let bin = needs::pg18()?;
     let cluster = Cluster::of(1).postgres_bin("n1", &bin).start()?;
     let (mut writes, mut other) = (session(&cluster, "n1")?, session(&cluster, "n1")?);
     writes.simple("CREATE TABLE seen (i int)")?.ok()?;

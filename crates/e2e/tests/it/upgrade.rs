@@ -246,10 +246,7 @@ fn a_released_cluster_is_upgraded_node_by_node() -> Result<()> {
         "three nodes of the released program are upgraded one by one under writes, the writer last; \
          meanwhile old and new nodes take commands and documents, and switch over to each other",
     );
-    let Some(old) = Binary::find_released()? else {
-        scenario.step("SKIPPED: QUORATE_RELEASED_BIN does not name the released program");
-        return Ok(());
-    };
+    let old = Binary::find_released()?;
     let cluster = Cluster::of(3).binary(old.clone()).start()?;
     let mut hosts = Hosts { cluster, old, new: Binary::find()?, upgraded: BTreeSet::new() };
     // One client for each gateway.

@@ -48,15 +48,6 @@ fn backups_tables_and_regions_survive_an_upgrade_from_0_2_0() -> Result<()> {
     survive_an_upgrade(Release::V0_2)
 }
 
-/// The program of the release that the test's mark names. `None`: the clone lacks its commit.
-pub(crate) fn released(scenario: &Scenario) -> Result<Option<Binary>> {
-    let old = Binary::find_released()?;
-    if old.is_none() {
-        scenario.step("SKIPPED: QUORATE_RELEASED_BIN does not name the released program");
-    }
-    Ok(old)
-}
-
 /// Restarts a cluster's only node with today's program.
 pub(crate) fn upgrade_single_node(cluster: &mut Cluster) -> Result<()> {
     cluster.stop_quorate("n1")?;
@@ -69,7 +60,7 @@ fn survive_an_upgrade(release: Release) -> Result<()> {
         "the released program makes a backup, quorum tables and two regions; after a rolling upgrade \
          of one region, the backup restores, all items are there, and both regions stay equal",
     );
-    let Some(old) = released(&scenario)? else { return Ok(()) };
+    let old = Binary::find_released()?;
     let (new, had_version) = (Binary::find()?, if release == Release::V0_2 { "f" } else { "t" });
     let (us, eu) = (Cluster::of(3).tables().binary(old.clone()), Cluster::of(1).binary(old));
     let mut regions = Regions::start(SCHEMA, RULES, vec![("us", us), ("eu", eu)])?;

@@ -5,10 +5,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Stdio;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use quorate_core::Lsn;
 use quorate_e2e::plain_server::PlainServer;
-use quorate_e2e::postgres;
+use quorate_e2e::{needs, postgres};
 use quorate_wal::CommitScanner;
 
 const SEGMENT_BYTES: u64 = 4 << 20;
@@ -36,10 +36,13 @@ const STATEMENTS: [&str; 16] = [
 
 #[test]
 fn the_scanner_finds_the_commits_that_pg_waldump_lists() -> Result<()> {
-    let mut versions = vec![postgres::bin_dir()?];
-    versions.extend(postgres::decoding_bin_dir()?);
-    versions.dedup();
-    versions.iter().try_for_each(|bin| compare(bin).with_context(|| bin.display().to_string()))
+    compare(&postgres::bin_dir()?)
+}
+
+#[test]
+#[ignore = "pg18"]
+fn the_scanner_finds_the_commits_of_postgresql_18() -> Result<()> {
+    compare(&needs::pg18()?)
 }
 
 fn compare(bin: &Path) -> Result<()> {

@@ -147,16 +147,16 @@ fn expressions_use_existing_labels() {
     }
 }
 
-/// Checks every rule and expression with `promtool`, if `QUORATE_PROMTOOL` names the program
-/// (`cargo xtask metrics`).
+/// Checks every rule and expression with `promtool`.
 #[test]
+#[ignore = "promtool"]
 fn prometheus_reads_rules_and_dashboard() {
-    let Some(promtool) = std::env::var_os("QUORATE_PROMTOOL") else { return };
     let check = |name: &str, text: &str| {
         let file = std::env::temp_dir().join(format!("quorate-{}-{name}", std::process::id()));
         std::fs::write(&file, text).unwrap();
-        let mut command = std::process::Command::new(&promtool);
-        let output = command.args(["check", "rules"]).arg(&file).output().unwrap();
+        let mut command = std::process::Command::new("promtool");
+        let output = command.args(["check", "rules"]).arg(&file).output();
+        let output = output.expect("this test needs `promtool`: run `cargo xtask metrics`");
         std::fs::remove_file(&file).unwrap();
         let said =
             String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);

@@ -372,8 +372,10 @@ mod browser {
     }
 
     #[tokio::test]
+    #[ignore = "browser"]
     async fn a_page_for_a_browser() {
-        let Ok(address) = std::env::var("QUORATE_PAGE_AT") else { return };
+        let address = std::env::var("QUORATE_PAGE_AT")
+            .expect("this test needs `browser`: run `cargo xtask page`");
         let nodes = std::env::var("QUORATE_PAGE_NODES").map_or(3, |n| n.parse().unwrap());
         // For screenshots, the cluster stays healthy or troubled.
         let still = Duration::from_secs(60);

@@ -73,13 +73,12 @@ impl Hosts {
         Self::new([127, high | 0x80, low], [first, first + 1, first + 2])
     }
 
-    /// `None` if this process cannot create namespaces. The names do not resolve yet.
-    pub(super) fn in_namespaces() -> Result<Option<Self>> {
+    /// The names do not resolve yet.
+    pub(super) fn in_namespaces() -> Result<Self> {
         let trial = "unshare --net --mount --uts --pid --fork --mount-proc \
                      setpriv ip link add name trial type bridge";
-        if !rustix::process::geteuid().is_root() || shell(trial).is_err() {
-            return Ok(None);
-        }
+        shell(trial)
+            .context("this test needs `namespaces`: run it as root, with `ip` and `unshare`")?;
         let [.., high, low] = std::process::id().to_be_bytes();
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         // This range is reserved for tests of networks.
@@ -110,7 +109,7 @@ impl Hosts {
         hosts.write("hosts", "")?;
         hosts.write("nsswitch.conf", "passwd: files\ngroup: files\nhosts: files\n")?;
         hosts.write("quorate", "")?;
-        Ok(Some(hosts))
+        Ok(hosts)
     }
 
     fn new(network: [u8; 3], places: [u8; 3]) -> Result<Self> {
@@ -453,6 +452,7 @@ impl Drop for Hosts {
                 let _ = shell(&format!("ip netns delete {hub}{name}"));
             }
         }
+        quorate_e2e::logs::save(self.dir.path());
         self.dir.disable_cleanup(std::env::var_os("QUORATE_E2E_KEEP").is_some());
     }
 }

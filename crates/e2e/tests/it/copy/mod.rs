@@ -111,16 +111,7 @@ fn a_database_moves_in_by_three_commands() -> Result<()> {
         "CREATE ROLE readers ROLE shop",
         "ALTER ROLE shop SET search_path = public, \"Odd Name\"",
     ])?;
-    let has_citext =
-        old.sql(&["SELECT count(*) FROM pg_available_extensions WHERE name = 'citext'"])? == "1";
-    in_shop(
-        &old,
-        &if has_citext {
-            SHOP.to_owned()
-        } else {
-            SHOP.replace("EXTENSION citext", "DOMAIN citext text")
-        },
-    )?;
+    in_shop(&old, SHOP)?;
     in_shop(&old, OBSTACLES)?;
     let start = ["copy", "start", "--from", &conninfo(&old, "shop")];
     cluster.refuses(

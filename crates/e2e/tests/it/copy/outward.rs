@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use quorate_e2e::plain_server::PlainServer;
 use quorate_e2e::wire::Session;
-use quorate_e2e::{Cluster, Scenario};
+use quorate_e2e::{Cluster, Scenario, needs};
 
 use super::{conninfo, copy, plain, under_load};
 use crate::backups::write;
@@ -186,12 +186,9 @@ fn only_the_chosen_rows_move_and_come_back() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, pg18"]
 fn a_timeout_of_the_following_side_does_not_end_its_workers() -> Result<()> {
-    let Some(bin) = std::env::var_os("QUORATE_E2E_POSTGRES_NEW") else {
-        println!("NOT RUN: this test needs a newer PostgreSQL");
-        return Ok(());
-    };
+    let bin = needs::pg18()?;
     let cluster = Cluster::of(1).start()?;
     let initdb = ["--encoding=UTF8".to_owned(), "--locale=C".to_owned()];
     let other = PlainServer::start(bin.as_ref(), &cluster.dir().join("plain"), &initdb, &[])?;

@@ -109,12 +109,12 @@ fn a_cluster_follows_an_archive_and_there_is_a_way_back() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, stores"]
+#[ignore = "long, seaweedfs, age"]
 fn an_encrypted_bucket_feeds_a_follower_and_fences_the_leader() -> Result<()> {
     let _scenario = Scenario::new(
         "only the follower has the secret key; the leader still reads that it is superseded",
     );
-    let Some(store) = Seaweed::start()? else { return Ok(()) };
+    let store = Seaweed::start()?;
     let Pair { east, mut west, line: _line } = Pair::apart(1)?;
     let key = west.dir().join("age.key");
     write_env(east.node("n1")?.dir(), &store.env());

@@ -4,21 +4,20 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use quorate_e2e::cable::Mode;
-use quorate_e2e::{Cluster, Scenario, check, limits, local};
+use quorate_e2e::{Cluster, Scenario, check, limits, local, postgres};
 
 use super::{Pair, SEIZE, follows, insert, lead, refused, run, sql, wait_status, workload};
-use crate::carried::programs;
 use crate::common::flows;
 use crate::streams::readers::{Reader, Recvlogical, create_stream};
 
 const KEYED: &str = "ALTER TABLE workload ADD PRIMARY KEY (id)";
 
 #[test]
-#[ignore = "long, 2 min"]
+#[ignore = "long, pg18, 2 min"]
 fn consumers_notice_only_a_pause_when_the_lead_changes_and_returns() -> Result<()> {
     let scenario =
         Scenario::new("one process reads a stream, and one a slot, through both changes");
-    let Some(bin) = programs(&scenario)? else { return Ok(()) };
+    let bin = postgres::decoding_bin_dir()?;
     let Pair { east, west, line: _line } = Pair::with_programs(&bin, [2, 2])?;
     sql(&east, KEYED)?;
     let peer = Recvlogical::start(&bin, &[&east, &west])?;
@@ -57,10 +56,10 @@ fn has_slots(cluster: &Cluster, names: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, 2 min"]
+#[ignore = "long, pg18, 2 min"]
 fn after_a_forced_change_only_a_consumer_that_was_ahead_has_a_gap() -> Result<()> {
     let scenario = Scenario::new("one consumer has read a lost commit, and one has not");
-    let Some(bin) = programs(&scenario)? else { return Ok(()) };
+    let bin = postgres::decoding_bin_dir()?;
     let mut pair = Pair::with_programs(&bin, [1, 1])?;
     sql(&pair.east, KEYED)?;
     let peer = Recvlogical::start(&bin, &[&pair.east])?;

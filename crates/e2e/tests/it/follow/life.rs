@@ -48,19 +48,16 @@ struct Life {
 }
 
 #[test]
-#[ignore = "long, alone, pg16, 5 min"]
+#[ignore = "long, alone, pg16, pg18, 5 min"]
 fn a_database_lives_through_everything() -> Result<()> {
     let seed = std::env::var("QUORATE_E2E_SEED").ok().and_then(|it| it.parse().ok());
     live(Binary::find()?, seed.unwrap_or(1), "")
 }
 
 #[test]
-#[ignore = "long, alone, pg16, 3 min"]
+#[ignore = "long, alone, pg16, pg18, sabotage, 3 min"]
 fn a_change_that_a_switch_drops_is_noticed() -> Result<()> {
-    let (Some(binary), Some(_)) = (Binary::find_sabotaged()?, sixteen_and_eighteen()) else {
-        println!("NOT RUN: this test needs a build with the feature `sabotage`");
-        return Ok(());
-    };
+    let binary = Binary::find_sabotaged()?;
     let error =
         format!("{:#}", live(binary, 0, "switch-change").err().context("nothing was noticed")?);
     ensure!(
@@ -71,7 +68,7 @@ fn a_change_that_a_switch_drops_is_noticed() -> Result<()> {
 }
 
 fn live(binary: Binary, seed: u64, sabotage: &str) -> Result<()> {
-    let Some((old, new)) = sixteen_and_eighteen() else { return Ok(()) };
+    let (old, new) = sixteen_and_eighteen()?;
     let mut life = Life::begin(&binary, &old, seed, sabotage)?;
     life.check("the take-over", false)?;
 

@@ -2,9 +2,10 @@
 
 use anyhow::Result;
 use quorate_e2e::Scenario;
+use quorate_e2e::binary::Binary;
 
 use super::{Pair, follows, insert, lead, shows};
-use crate::upgrade_data::{released, upgrade_single_node};
+use crate::upgrade_data::upgrade_single_node;
 
 #[test]
 #[ignore = "release 0.3.0"]
@@ -13,7 +14,7 @@ fn a_follower_survives_an_upgrade() -> Result<()> {
         "the released program sets up a follower; the lead goes to the upgraded cluster and back, and \
          changes again when both are upgraded",
     );
-    let Some(old) = released(&scenario)? else { return Ok(()) };
+    let old = Binary::find_released()?;
     let mut pair = Pair::running(&old, 1)?.connect()?;
     insert(&pair.east, 1)?;
     shows(&pair.west, 1)?;

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use quorate_e2e::workload::sql_through;
-use quorate_e2e::{Cluster, Scenario, limits, postgres};
+use quorate_e2e::{Cluster, Scenario, limits, needs, postgres};
 
 use super::{
     SEIZE, follows, init, invitation, lead, refused, run, sql, start_follower, status, workload,
@@ -15,14 +15,11 @@ use crate::take_over::patroni::{NAMES, Patroni};
 #[test]
 #[ignore = "long, alone, patroni, 1 min"]
 fn patronis_database_moves_to_new_hosts_under_load() -> Result<()> {
-    let Some(program) = std::env::var_os("QUORATE_TEST_PATRONI") else {
-        eprintln!("not run: QUORATE_TEST_PATRONI does not name Patroni's program");
-        return Ok(());
-    };
+    let program = needs::patroni()?;
     let scenario =
         Scenario::new("`lead` refuses until the primary has shut down cleanly, and loses nothing");
     let (old, mut new) = (Cluster::of(3).without_nodes()?, Cluster::of(3).without_nodes()?);
-    let mut patroni = Patroni::new(&old, program.into())?;
+    let mut patroni = Patroni::new(&old, program)?;
     patroni.start("n1")?;
     patroni.wait(&old, 0)?;
     NAMES[1..].iter().try_for_each(|name| patroni.start(name))?;

@@ -27,11 +27,11 @@ pub(super) fn follows_with(follower: &Cluster, major: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, pg16, 2 min"]
+#[ignore = "long, pg16, pg18, 2 min"]
 fn the_follower_changes_its_version_with_the_leader() -> Result<()> {
     let scenario =
         Scenario::new("two nodes copy each version that the leader switches to, and then lead");
-    let Some((old, new)) = sixteen_and_eighteen() else { return Ok(()) };
+    let (old, new) = sixteen_and_eighteen()?;
     let Pair { east, west, line: _line } = Pair::with_programs(&old, [1, 2])?;
     use_new_programs(&east, &new)?;
     if !std::path::Path::new("/usr/lib/postgresql/18").exists() {
@@ -59,11 +59,11 @@ fn the_follower_changes_its_version_with_the_leader() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, pg16, 2 min"]
+#[ignore = "long, pg16, pg18, 2 min"]
 fn a_follower_without_the_new_version_can_lead_with_the_former() -> Result<()> {
     let scenario =
         Scenario::new("the leader is lost after its switch, before the follower has a copy");
-    let Some((old, new)) = sixteen_and_eighteen() else { return Ok(()) };
+    let (old, new) = sixteen_and_eighteen()?;
     let mut pair = Pair::with_programs(&old, [1, 1])?;
     use_new_programs(&pair.east, &new)?;
     let slow = pair.west.dir().join("slow");
@@ -100,11 +100,11 @@ fn a_follower_without_the_new_version_can_lead_with_the_former() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, pg16, 2 min"]
+#[ignore = "long, pg16, pg18, 2 min"]
 fn a_follower_that_has_missed_the_upgrade_fences_the_leader_through_the_archive() -> Result<()> {
     let scenario =
         Scenario::new("the leader switches three times while only its archive is shared");
-    let Some((old, new)) = sixteen_and_eighteen() else { return Ok(()) };
+    let (old, new) = sixteen_and_eighteen()?;
     let Pair { east, mut west, line: _line } = Pair::built([running(&old, 1), running(&old, 1)])?;
     sql(&east, "CREATE ROLE watcher IN ROLE pg_monitor")?;
     let folder = archive(&east)?;

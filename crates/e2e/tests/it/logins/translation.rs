@@ -81,9 +81,9 @@ fn the_gateway_admits_whom_postgresql_admits() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, pg18"]
 fn the_gateway_admits_whom_a_newer_postgresql_admits() -> Result<()> {
-    let Some(bin) = postgres::decoding_bin_dir()? else { return Ok(()) };
+    let bin = postgres::decoding_bin_dir()?;
     Bench::start(&bin)?.compare_all(100..115)
 }
 

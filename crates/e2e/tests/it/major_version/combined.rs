@@ -1,10 +1,8 @@
 //! Major upgrades beside other features.
 
-use std::path::PathBuf;
-
 use anyhow::{Result, ensure};
 use quorate_e2e::tables::Application;
-use quorate_e2e::{Cluster, Scenario, limits, postgres, workload};
+use quorate_e2e::{Cluster, Scenario, limits, needs, postgres, workload};
 use serde_json::json;
 
 use super::{MAJOR, check_ended, session, upgradable_from, upgrade, use_new_programs};
@@ -14,10 +12,10 @@ use crate::streams::readers::{Reader, create_stream};
 use crate::take_over::debian::{output, users_dir};
 
 #[test]
-#[ignore = "long, 1 min"]
+#[ignore = "long, pg18, pg-old, 1 min"]
 fn quorum_tables_stay_and_other_features_wait() -> Result<()> {
     let scenario = Scenario::new("a cluster with a quorum table changes its version");
-    let Some((cluster, _)) = upgradable_from(Cluster::of(1).tables(), 1)? else { return Ok(()) };
+    let (cluster, _) = upgradable_from(Cluster::of(1).tables(), 1)?;
     let app = Application::start(&cluster)?;
     let at = cluster.tables_at("n1")?;
     app.create(at, "orders", &[])?;
@@ -53,16 +51,11 @@ fn quorum_tables_stay_and_other_features_wait() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, 1 min"]
+#[ignore = "long, pg18, pg-old, 1 min"]
 fn a_server_that_was_taken_over_changes_its_version_in_its_directory() -> Result<()> {
     let _scenario = Scenario::new("Quorate takes over a plain server, and upgrades it");
-    let (Some(old), Some(new)) = (
-        std::env::var_os("QUORATE_E2E_POSTGRES_OLD").map(PathBuf::from),
-        std::env::var_os("QUORATE_E2E_POSTGRES_NEW").map(PathBuf::from),
-    ) else {
-        println!("NOT RUN: this test needs two versions of PostgreSQL");
-        return Ok(());
-    };
+    let old = needs::pg_old()?;
+    let new = needs::pg18()?;
     let mut cluster = Cluster::of(1).postgres_bin("n1", &old).without_nodes()?;
     let home = cluster.dir().join("old");
     let data = home.join("data");

@@ -1,9 +1,7 @@
 //! An upgrade takes streams, slots and subscriptions along.
 
-use std::path::PathBuf;
-
-use anyhow::{Context, Result, ensure};
-use quorate_e2e::{Cluster, Scenario, check, limits, local};
+use anyhow::{Result, ensure};
+use quorate_e2e::{Cluster, Scenario, check, limits, local, needs};
 
 use super::{MAJOR, session, upgradable, upgrade};
 use crate::backups::write;
@@ -12,10 +10,6 @@ use crate::streams::readers::{Reader, Recvlogical, create_stream};
 use crate::subscriptions::{Publisher, shop};
 
 const KEYED: &str = "ALTER TABLE workload ADD PRIMARY KEY (id)";
-
-fn new_programs() -> Result<PathBuf> {
-    std::env::var_os("QUORATE_E2E_POSTGRES_NEW").map(PathBuf::from).context("no programs")
-}
 
 /// Runs a step under load, and checks that no acknowledged row is lost.
 fn under_load(cluster: &Cluster, step: &[&str]) -> Result<()> {
@@ -40,15 +34,15 @@ fn has_no_slot_in_a_spare(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, 2 min"]
+#[ignore = "long, pg18, pg-old, 2 min"]
 fn consumers_and_a_subscription_continue_there_and_back() -> Result<()> {
     let scenario =
         Scenario::new("a stream, pg_recvlogical and a subscription run through three switches");
-    let Some((cluster, old)) = upgradable(2)? else { return Ok(()) };
+    let (cluster, old) = upgradable(2)?;
     write(&cluster, KEYED)?;
     let publisher = Publisher::start(&cluster)?;
     let _load = publisher.load()?;
-    let peer = Recvlogical::start(&new_programs()?, &[&cluster])?;
+    let peer = Recvlogical::start(&needs::pg18()?, &[&cluster])?;
     create_stream(&cluster, "search", "workload")?;
     upgrade(&cluster, &["prepare", "18"])?;
 
@@ -93,15 +87,15 @@ fn consumers_and_a_subscription_continue_there_and_back() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, 1 min"]
+#[ignore = "long, pg18, pg-old, 1 min"]
 fn the_simple_way_takes_them_along_too() -> Result<()> {
     let _scenario =
         Scenario::new("one stream continues, and one without a consumer ends with a gap");
-    let Some((cluster, _)) = upgradable(1)? else { return Ok(()) };
+    let (cluster, _) = upgradable(1)?;
     write(&cluster, KEYED)?;
     let publisher = Publisher::start(&cluster)?;
     let _load = publisher.load()?;
-    let peer = Recvlogical::start(&new_programs()?, &[&cluster])?;
+    let peer = Recvlogical::start(&needs::pg18()?, &[&cluster])?;
     create_stream(&cluster, "search", "workload")?;
     let [file, nightly] = ["events", "nightly"].map(|name| cluster.dir().join(name));
     let mut reader = Reader::start(&cluster, "n1", "search", &file)?;

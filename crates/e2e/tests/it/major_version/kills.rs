@@ -66,12 +66,12 @@ fn kill_at(
 }
 
 #[test]
-#[ignore = "long, alone, 3 min"]
+#[ignore = "long, alone, pg18, pg-old, 3 min"]
 fn a_kill_at_each_step_leaves_one_version_writing() -> Result<()> {
     let scenario = Scenario::new(
         "the writer's node dies at each step: one version writes, no row is lost, and the commands go on",
     );
-    let Some((mut cluster, old)) = upgradable(3)? else { return Ok(()) };
+    let (mut cluster, old) = upgradable(3)?;
     let workload = cluster.workload(patient(), &[]);
     let prepare = ["prepare", "18", "--no-rehearsal"];
     for step in ["publishing", "copying", "running pg_upgrade:", "collecting", "comparing"] {

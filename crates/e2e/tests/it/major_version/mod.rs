@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use quorate_e2e::binary::Binary;
 use quorate_e2e::wire::Session;
 use quorate_e2e::workload::Login;
-use quorate_e2e::{Builder, Cluster, Scenario, limits, local};
+use quorate_e2e::{Builder, Cluster, Scenario, limits, local, needs};
 use serde_json::Value;
 
 use crate::backups::{archive, forget, now, restore, write};
@@ -33,41 +33,33 @@ const LEFT: &str = "
         + (SELECT count(*) FROM pg_event_trigger) + (SELECT count(*) FROM pg_class WHERE relreplident = 'f')
         + (SELECT count(*) FROM pg_db_role_setting WHERE setconfig::text ~ 'transaction_timeout')";
 
-/// A cluster whose nodes find PostgreSQL 18, and its present version. `None` without two versions.
-pub(crate) fn upgradable(nodes: usize) -> Result<Option<(Cluster, String)>> {
+/// A cluster whose nodes find PostgreSQL 18, and its present version.
+pub(crate) fn upgradable(nodes: usize) -> Result<(Cluster, String)> {
     upgradable_with(Binary::find()?, nodes)
 }
 
 /// The same with another program.
-fn upgradable_with(binary: Binary, nodes: usize) -> Result<Option<(Cluster, String)>> {
+fn upgradable_with(binary: Binary, nodes: usize) -> Result<(Cluster, String)> {
     upgradable_from(Cluster::of(nodes).binary(binary), nodes)
 }
 
-fn upgradable_from(mut builder: Builder, nodes: usize) -> Result<Option<(Cluster, String)>> {
-    let Some(bin) = std::env::var_os("QUORATE_E2E_POSTGRES_NEW").map(PathBuf::from) else {
-        println!("NOT RUN: this test needs a newer PostgreSQL");
-        return Ok(None);
-    };
-    if let Some(old) = std::env::var_os("QUORATE_E2E_POSTGRES_OLD").map(PathBuf::from) {
-        builder = (1..=nodes).fold(builder, |it, n| it.postgres_bin(&format!("n{n}"), &old));
-    }
+fn upgradable_from(mut builder: Builder, nodes: usize) -> Result<(Cluster, String)> {
+    let bin = needs::pg18()?;
+    let old = needs::pg_old()?;
+    builder = (1..=nodes).fold(builder, |it, n| it.postgres_bin(&format!("n{n}"), &old));
     if std::env::var_os("QUORATE_E2E_SCALE").is_some() {
         builder = builder.below(&std::env::temp_dir());
     }
     let cluster = builder.start()?;
     use_new_programs(&cluster, &bin)?;
     let old = session(&cluster, "n1", "postgres")?.value(MAJOR)?;
-    Ok((old != "18").then_some((cluster, old)))
+    ensure!(old != "18", "QUORATE_E2E_POSTGRES_OLD must name a version before 18");
+    Ok((cluster, old))
 }
 
-/// The programs of PostgreSQL 16 and 18, for a test with the mark `pg16`.
-pub(crate) fn sixteen_and_eighteen() -> Option<(PathBuf, PathBuf)> {
-    let named = |variable| std::env::var_os(variable).map(PathBuf::from);
-    let both = named("QUORATE_E2E_POSTGRES_16").zip(named("QUORATE_E2E_POSTGRES_NEW"));
-    if both.is_none() {
-        println!("NOT RUN: this test needs PostgreSQL 16 and 18");
-    }
-    both
+/// The programs of PostgreSQL 16 and 18.
+pub(crate) fn sixteen_and_eighteen() -> Result<(PathBuf, PathBuf)> {
+    Ok((needs::path("pg16", "QUORATE_E2E_POSTGRES_16")?, needs::pg18()?))
 }
 
 /// A cluster whose nodes all use these programs.
@@ -137,13 +129,13 @@ pub(crate) fn check_ended(cluster: &Cluster, major: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, 1 min"]
+#[ignore = "long, pg18, pg-old, 1 min"]
 fn a_simple_upgrade_keeps_all_data_and_the_archive() -> Result<()> {
     let scenario = Scenario::new(
         "three nodes change to PostgreSQL 18 with pg_upgrade: rows and large objects stay, the cluster survives \
          a failover, and moments before and after the upgrade can be restored",
     );
-    let Some((mut cluster, old)) = upgradable(3)? else { return Ok(()) };
+    let (mut cluster, old) = upgradable(3)?;
     let archive = archive(&cluster, "")?;
     cluster.command("n1", &["backup"])?;
     let folder = std::fs::read_dir(&archive)?.next().context("no folder")??.path();
@@ -189,13 +181,13 @@ fn a_simple_upgrade_keeps_all_data_and_the_archive() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, alone, 1 min"]
+#[ignore = "long, alone, pg18, pg-old, 1 min"]
 fn the_version_changes_there_and_back_under_load() -> Result<()> {
     let scenario = Scenario::new(
         "three nodes switch to PostgreSQL 18, back, and to 18 again under pgbench: idle clients stay \
          connected, no row is lost, and no sequence repeats",
     );
-    let Some((cluster, old)) = upgradable(3)? else { return Ok(()) };
+    let (cluster, old) = upgradable(3)?;
     let (gateways, scale) =
         (cluster.gateways(&["n1", "n2"]), std::env::var("QUORATE_E2E_SCALE").unwrap_or("2".into()));
     Bench::start(&cluster, &gateways[0], &["-i", "-IdtGp", "-s", &scale])?.end()?;

@@ -6,12 +6,13 @@ use quorate_e2e::{Scenario, limits};
 use super::{LEFT, MAJOR, check_ended, session, upgradable, upgrade};
 
 #[test]
+#[ignore = "pg18, pg-old"]
 fn nothing_that_a_stream_lacks_is_lost_in_a_switch() -> Result<()> {
     let scenario = Scenario::new(
         "one node lists all obstacles at once, refuses the switch while the new version lacks something, and \
          continues after a restart",
     );
-    let Some((mut cluster, old)) = upgradable(1)? else { return Ok(()) };
+    let (mut cluster, old) = upgradable(1)?;
     cluster.apply(
         "n1",
         "[postgresql]\nmax_prepared_transactions = \"2\"\ndb_user_namespace = \"off\"",
@@ -89,12 +90,12 @@ fn nothing_that_a_stream_lacks_is_lost_in_a_switch() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, 1 min"]
+#[ignore = "long, pg18, pg-old, 1 min"]
 fn a_check_rehearses_and_a_switch_compares() -> Result<()> {
     let _scenario = Scenario::new(
         "the check finds what only a real conversion shows, and the switch names an object that differs",
     );
-    let Some((cluster, old)) = upgradable(1)? else { return Ok(()) };
+    let (cluster, old) = upgradable(1)?;
     let mut db = session(&cluster, "n1", "postgres")?;
     db.simple(
         "CREATE TABLE t (n int); INSERT INTO t VALUES (1), (1);

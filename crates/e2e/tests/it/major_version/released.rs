@@ -2,20 +2,21 @@
 
 use anyhow::{Result, ensure};
 use quorate_e2e::Scenario;
+use quorate_e2e::binary::Binary;
 
 use super::{MAJOR, check_ended, session, upgradable_with, upgrade};
 use crate::backups::write;
-use crate::upgrade_data::{released, upgrade_single_node};
+use crate::upgrade_data::upgrade_single_node;
 
 #[test]
-#[ignore = "release 0.3.0"]
+#[ignore = "release 0.3.0, pg18, pg-old"]
 fn a_major_upgrade_under_way_survives_an_upgrade() -> Result<()> {
     let scenario = Scenario::new(
         "the released program prepares PostgreSQL 18, and today's switches to it and finishes: all rows \
          are there, and the sequence goes on",
     );
-    let Some(old) = released(&scenario)? else { return Ok(()) };
-    let Some((mut cluster, _)) = upgradable_with(old, 1)? else { return Ok(()) };
+    let old = Binary::find_released()?;
+    let (mut cluster, _) = upgradable_with(old, 1)?;
     let insert = "INSERT INTO orders DEFAULT VALUES";
     write(&cluster, &format!("CREATE TABLE orders (id serial PRIMARY KEY); {insert}"))?;
     upgrade(&cluster, &["prepare", "18"])?;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use quorate_e2e::{Cluster, Scenario, limits, local};
+use quorate_e2e::{Cluster, Scenario, limits, local, needs};
 
 use super::{MAJOR, check_ended, session, upgradable_from, upgrade, use_new_programs, wait_ready};
 use crate::backups::{archive, forget, restore, write};
@@ -17,17 +17,15 @@ const COUNT: &str = "SELECT count(*) FROM orders";
 fn make_place(cluster: &Cluster, name: &str) -> Result<PathBuf> {
     let place = cluster.dir().join(name);
     std::fs::create_dir(&place)?;
+    needs::root()?;
     ensure!(Command::new("chown").arg("postgres").arg(&place).status()?.success());
     write(cluster, &format!("CREATE TABLESPACE {name} LOCATION '{}'", place.display()))?;
     Ok(place)
 }
 
 /// A cluster with a table and a database in the tablespace `fast`, its version, and that place.
-fn with_tablespace(nodes: usize) -> Result<Option<(Cluster, String, PathBuf)>> {
-    let Some((mut cluster, old)) = upgradable_from(Cluster::of(nodes).later(nodes - 1), nodes)?
-    else {
-        return Ok(None);
-    };
+fn with_tablespace(nodes: usize) -> Result<(Cluster, String, PathBuf)> {
+    let (mut cluster, old) = upgradable_from(Cluster::of(nodes).later(nodes - 1), nodes)?;
     let place = make_place(&cluster, "fast")?;
     write(&cluster, "CREATE DATABASE shop TABLESPACE fast")?;
     write(
@@ -40,13 +38,12 @@ fn with_tablespace(nodes: usize) -> Result<Option<(Cluster, String, PathBuf)>> {
         cluster.join(&name)?;
     }
     wait_joined(&cluster)?;
-    Ok(Some((cluster, old, place)))
+    Ok((cluster, old, place))
 }
 
 /// Gives new nodes the new version's programs, and waits for their copies.
 fn wait_joined(cluster: &Cluster) -> Result<()> {
-    let new = std::env::var_os("QUORATE_E2E_POSTGRES_NEW").context("no new version")?;
-    use_new_programs(cluster, Path::new(&new))?;
+    use_new_programs(cluster, &needs::pg18()?)?;
     cluster.wait_healthy_within(limits::START).map(drop)
 }
 
@@ -81,13 +78,13 @@ fn check_only(cluster: &Cluster, major: &str, place: &Path) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, 1 min"]
+#[ignore = "long, pg18, pg-old, root, 1 min"]
 fn tablespaces_go_there_and_back_on_all_nodes() -> Result<()> {
     let scenario = Scenario::new(
         "three nodes with a tablespace abandon one upgrade, then switch, go back, switch and \
          finish: each has all rows, the location stays, and one version's folders remain",
     );
-    let Some((mut cluster, old, place)) = with_tablespace(3)? else { return Ok(()) };
+    let (mut cluster, old, place) = with_tablespace(3)?;
     upgrade(&cluster, &["prepare", "18"])?;
     check_rows(&cluster, &old, &place)?;
     write(&cluster, "ALTER TABLESPACE fast SET (random_page_cost = 1)")?;
@@ -113,13 +110,13 @@ fn tablespaces_go_there_and_back_on_all_nodes() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, 1 min"]
+#[ignore = "long, pg18, pg-old, root, 1 min"]
 fn a_simple_upgrade_takes_tablespaces_along_and_ends_its_folder() -> Result<()> {
     let scenario = Scenario::new(
         "an in-place tablespace is refused; two nodes upgrade with an ordinary one, and a restore \
          from the former version's folder has the later commits",
     );
-    let Some((cluster, _, place)) = with_tablespace(2)? else { return Ok(()) };
+    let (cluster, _, place) = with_tablespace(2)?;
     let archive = archive(&cluster, "[postgresql]\nallow_in_place_tablespaces = 'on'\n")?;
     let mut writer = session(&cluster, "n1", "postgres")?;
     writer.simple("SET allow_in_place_tablespaces = on")?.ok()?;
@@ -144,7 +141,7 @@ fn a_simple_upgrade_takes_tablespaces_along_and_ends_its_folder() -> Result<()> 
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, pg18, pg-old, root"]
 fn a_new_tablespace_waits_until_the_copy_has_left_the_writers_wal() -> Result<()> {
     const WAITING: &str =
         "SELECT count(*) FROM pg_locks WHERE relation = 'pg_tablespace'::regclass AND NOT granted";
@@ -152,7 +149,7 @@ fn a_new_tablespace_waits_until_the_copy_has_left_the_writers_wal() -> Result<()
         "CREATE TABLESPACE runs during `upgrade prepare`: the copy, which would write into the \
          writer's directory, never gets it, and the switch is refused",
     );
-    let Some((cluster, old, place)) = with_tablespace(1)? else { return Ok(()) };
+    let (cluster, old, place) = with_tablespace(1)?;
     let socket = cluster.node("n1")?.socket_dir();
     let wait_for_locks = |count: &str| {
         let is_so = || (local::one(&socket, WAITING).ok()? == count).then_some(());
@@ -183,13 +180,13 @@ fn a_new_tablespace_waits_until_the_copy_has_left_the_writers_wal() -> Result<()
 }
 
 #[test]
-#[ignore = "long, 1 min"]
+#[ignore = "long, pg18, pg-old, root, 1 min"]
 fn a_node_without_a_spare_copies_the_new_version_beside_its_former_folder() -> Result<()> {
     let _scenario = Scenario::new(
         "a standby misses the switch and has no spare: it copies the new version, and keeps the \
          former one's tablespace until the upgrade is finished",
     );
-    let Some((mut cluster, old, place)) = with_tablespace(3)? else { return Ok(()) };
+    let (mut cluster, old, place) = with_tablespace(3)?;
     upgrade(&cluster, &["prepare", "18"])?;
     wait_ready(&cluster)?;
     cluster.stop_quorate("n3")?;

@@ -33,13 +33,13 @@ fn change_only_spares(cluster: &Cluster, head: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, alone, 2 min"]
+#[ignore = "long, alone, pg18, pg-old, 2 min"]
 fn the_way_back_survives_a_switchover_and_a_failover() -> Result<()> {
     let scenario = Scenario::new(
         "the writer changes before and after the switch, under load: the stream begins anew each time, \
          and the old version takes over with all rows",
     );
-    let Some((mut cluster, old)) = upgradable(3)? else { return Ok(()) };
+    let (mut cluster, old) = upgradable(3)?;
     write(&cluster, SCHEMA)?;
     let workload = cluster.workload(patient(), &[]);
     flows(&cluster, &workload)?;

@@ -2,10 +2,10 @@
 
 use anyhow::{Context, Result, ensure};
 use quorate_e2e::regions::{Region, Regions};
-use quorate_e2e::{Cluster, Scenario};
+use quorate_e2e::{Cluster, Scenario, postgres};
 
 use super::{newest, pair};
-use crate::carried::{READY, programs};
+use crate::carried::READY;
 
 /// The names need quotes, and the database prints values with a loss.
 const SCHEMA: &str = r#"
@@ -205,15 +205,13 @@ fn repairs_replace_a_lost_slot_and_undo_damage() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, pg18"]
 fn both_streams_continue_after_a_failover() -> Result<()> {
-    let scenario = Scenario::new(
+    let _scenario = Scenario::new(
         "the writer of one region is killed while both regions insert rows: its standby has the \
          other region's slot, and every acknowledged row reaches both regions without a copy",
     );
-    if programs(&scenario)?.is_none() {
-        return Ok(());
-    }
+    postgres::decoding_bin_dir()?;
     let mut regions =
         Regions::start(SCHEMA, RULE, vec![("us", newest(3)?), ("eu", Cluster::of(1))])?;
     let writer = regions["us"].cluster.wait_healthy()?.writer.context("no writer")?;

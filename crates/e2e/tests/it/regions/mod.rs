@@ -37,9 +37,10 @@ fn latest_for(tables: &str) -> String {
     tables.split_whitespace().map(rule).collect()
 }
 
-/// A cluster with PostgreSQL 16 or newer, if the tests have it.
+/// A cluster with PostgreSQL 16 or newer, so that regions differ in their versions. Without one, it
+/// has the usual version, and the runner reports that.
 fn newest(nodes: usize) -> Result<Builder> {
-    let Some(bin) = postgres::decoding_bin_dir()? else { return Ok(Cluster::of(nodes)) };
+    let bin = postgres::decoding_bin_dir().or_else(|_| postgres::bin_dir())?;
     let with_bin = |builder: Builder, n| builder.postgres_bin(&format!("n{n}"), &bin);
     Ok((1..=nodes).fold(Cluster::of(nodes), with_bin))
 }

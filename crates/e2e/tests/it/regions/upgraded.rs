@@ -29,10 +29,10 @@ fn statements(region: &str, count: u64) -> String {
 }
 
 #[test]
-#[ignore = "long, alone, pg16, 4 min"]
+#[ignore = "long, alone, pg16, pg18, 4 min"]
 fn three_regions_go_from_16_to_18_while_the_others_write() -> Result<()> {
     let scenario = Scenario::new("each region keeps its rows' versions, and all end equal");
-    let Some((old, new)) = sixteen_and_eighteen() else { return Ok(()) };
+    let (old, new) = sixteen_and_eighteen()?;
     let regions =
         Regions::whole(SCHEMA, &[COUNTER], NAMES.map(|it| (it, running(&old, 1))).into())?;
     regions["eu"].run("UPDATE profiles SET name = 'of eu' WHERE id = 2")?;

@@ -1,11 +1,12 @@
 //! The version of Quorate's objects in a region's database.
 
 use anyhow::{Result, ensure};
+use quorate_e2e::binary::Binary;
 use quorate_e2e::regions::Regions;
 use quorate_e2e::{Cluster, Scenario};
 
 use super::pair;
-use crate::upgrade_data::{released, upgrade_single_node};
+use crate::upgrade_data::upgrade_single_node;
 
 const SCHEMA: &str = "CREATE TABLE notes (id int PRIMARY KEY)";
 const RULES: &str = r#""public.notes" = { writes = "anywhere", conflict = "latest" }"#;
@@ -41,7 +42,7 @@ fn whole_schemas_survive_an_upgrade() -> Result<()> {
     let scenario = Scenario::new(
         "two regions of 0.3.0 are upgraded in turn, and one goes back: migrations travel all the while",
     );
-    let Some(old) = released(&scenario)? else { return Ok(()) };
+    let old = Binary::find_released()?;
     let cluster = || Cluster::of(1).binary(old.clone());
     let mut regions = Regions::whole(BLOCKS, &[], vec![("us", cluster()), ("eu", cluster())])?;
     for name in ["us", "eu"] {

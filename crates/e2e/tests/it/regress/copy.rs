@@ -13,9 +13,9 @@ const REFRESH: &str = "
     WHERE relkind = 'm' AND relispopulated ORDER BY round \\gexec";
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, regress"]
 fn each_object_is_copied_or_refused() -> Result<()> {
-    let Some(suite) = Suite::find()? else { return Ok(()) };
+    let suite = Suite::find()?;
     let (cluster, bin) = (Cluster::of(1).start()?, postgres::bin_dir()?);
     let initdb = ["--encoding=UTF8".to_owned(), "--locale=C".to_owned()];
     let settings = ["wal_level=logical".to_owned(), "fsync=off".to_owned()];

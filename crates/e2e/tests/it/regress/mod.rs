@@ -12,9 +12,9 @@ use quorate_e2e::Cluster;
 use quorate_e2e::regress::{DATABASE, Outcome, Suite, Target};
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, regress"]
 fn the_reader_reports_each_statement_with_its_outcome() -> Result<()> {
-    let Some(suite) = Suite::find()? else { return Ok(()) };
+    let suite = Suite::find()?;
     let cluster = Cluster::of(1).start()?;
     let create = format!("CREATE DATABASE {DATABASE}");
     crate::slots::session(&cluster, "n1")?.simple(&create)?.ok()?;

@@ -70,9 +70,9 @@ const CHECKSUMS: &str = "
             AND (name <> ALL ({old}) OR lower(relname) = ANY (string_to_array({names}, ' '))))";
 
 #[test]
-#[ignore = "long, alone"]
+#[ignore = "long, alone, regress"]
 fn each_statement_ends_equal_in_both_regions_or_is_refused() -> Result<()> {
-    let Some(suite) = Suite::find()? else { return Ok(()) };
+    let suite = Suite::find()?;
     let cluster = || Cluster::of(1).without_fsync();
     let regions = Regions::whole("", &[], vec![("us", cluster()), ("eu", cluster())])?;
     let (us, eu) = (&regions["us"], &regions["eu"]);

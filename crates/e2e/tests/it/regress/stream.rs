@@ -365,9 +365,9 @@ fn count(tally: &mut Tally, verdict: &Verdict) {
 }
 
 #[test]
-#[ignore = "long, 30 min"]
+#[ignore = "long, regress, 30 min"]
 fn a_consumer_ends_with_the_true_rows_of_every_table() -> Result<()> {
-    let Some(suite) = Suite::find()? else { return Ok(()) };
+    let suite = Suite::find()?;
     let chosen = std::env::var("QUORATE_E2E_REGRESS_FILES").ok();
     let cluster = Cluster::of(1).start()?;
     crate::slots::session(&cluster, "n1")?.simple(&format!("CREATE DATABASE {DATABASE}"))?.ok()?;

@@ -1,6 +1,7 @@
 //! Upgrades the database that the regression tests leave, goes back, and switches again.
 
-use anyhow::{Context, Result};
+use anyhow::Result;
+use quorate_e2e::needs;
 use quorate_e2e::regress::{Suite, Tally, Target};
 
 use super::objects::{Database, compare, count_refused};
@@ -11,11 +12,11 @@ const EMPTY_UNLOGGED: &str = "
     SELECT format('TRUNCATE %s RESTART IDENTITY', oid::regclass) FROM pg_class WHERE (relkind, relpersistence) = ('r', 'u') \\gexec";
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, pg18, pg-old, regress"]
 fn each_object_is_upgraded_or_refused() -> Result<()> {
-    let Some(suite) = Suite::find()? else { return Ok(()) };
-    let Some((cluster, _)) = upgradable(1)? else { return Ok(()) };
-    let bin = std::env::var_os("QUORATE_E2E_POSTGRES_NEW").context("no new version")?.into();
+    let suite = Suite::find()?;
+    let (cluster, _) = upgradable(1)?;
+    let bin = needs::pg18()?;
     let database = Database { target: Target::socket(&cluster, "n1")?, bin };
     database.fill(&suite)?;
     let (mut tally, first) = (Tally::default(), [database.definitions()?, database.contents()?]);

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use quorate_e2e::binary::Binary;
 use quorate_e2e::cable::Affected;
 use quorate_e2e::shards::{admin, citus_bin, cluster, create, join, shards};
-use quorate_e2e::{Cluster, Scenario, limits};
+use quorate_e2e::{Cluster, Scenario, limits, needs};
 
 use super::transfers::{Transfers, check};
 use super::{back_up, refused, restore, shows};
@@ -49,9 +49,9 @@ fn deadlock(coordinator: &Cluster) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, alone"]
+#[ignore = "long, alone, citus"]
 fn transfers_survive_faults_in_each_group() -> Result<()> {
-    let Some(bin) = citus_bin()? else { return Ok(()) };
+    let bin = citus_bin()?;
     let scenario = Scenario::new(
         "each group's writer hands over, dies, is cut off and freezes: the sum and all transfers stay",
     );
@@ -90,12 +90,12 @@ fn transfers_survive_faults_in_each_group() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, alone"]
+#[ignore = "long, alone, citus"]
 fn a_failover_of_the_target_aborts_a_move() -> Result<()> {
     const MOVE: &str = "SELECT citus_move_shard_placement(shardid, a.nodeid, b.nodeid)
         FROM pg_dist_shard, pg_dist_node a, pg_dist_node b WHERE a.groupid = 0 AND b.groupid > 0";
     const PAID: &str = "SELECT count(*) FROM orders WHERE id > 0";
-    let Some(bin) = citus_bin()? else { return Ok(()) };
+    let bin = citus_bin()?;
     let _scenario = Scenario::new(
         "a move's target confirms rows that its standbys lack, and fails over: the move fails, and the \
          next one keeps all rows",
@@ -147,9 +147,9 @@ fn a_failover_of_the_target_aborts_a_move() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, alone"]
+#[ignore = "long, alone, citus"]
 fn a_worker_joins_all_groups_restore_and_a_worker_leaves() -> Result<()> {
-    let Some(bin) = citus_bin()? else { return Ok(()) };
+    let bin = citus_bin()?;
     let scenario = Scenario::new(
         "shards move under load; one group comes back on a new host, and the others in place",
     );
@@ -207,15 +207,10 @@ fn a_worker_joins_all_groups_restore_and_a_worker_leaves() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, alone"]
+#[ignore = "long, alone, citus, citus-old"]
 fn all_groups_change_their_major_version() -> Result<()> {
-    let (Some(new), Some(old)) = (citus_bin()?, std::env::var_os("QUORATE_E2E_CITUS_OLD_BIN"))
-    else {
-        println!(
-            "NOT RUN: this test needs QUORATE_E2E_CITUS_OLD_BIN, an older PostgreSQL with Citus"
-        );
-        return Ok(());
-    };
+    let new = citus_bin()?;
+    let old = needs::path("citus-old", "QUORATE_E2E_CITUS_OLD_BIN")?;
     let scenario = Scenario::new("the sum and all transfers stay, and shards move as before");
     let all = groups(old.as_ref(), 2)?;
     let transfers = Transfers::start(&all[0])?;

@@ -1,13 +1,13 @@
 //! All that needs no Citus. An extension with a few of its names stands in, and dblink opens the
 //! sessions between groups. PostgreSQL 18 can load extensions from a test's directory.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Result, ensure};
 use quorate_e2e::binary::Binary;
 use quorate_e2e::shards::{admin, cluster, create, directory, join, join_with, shards};
 use quorate_e2e::wire::Session;
-use quorate_e2e::{Cluster, Scenario, limits, local};
+use quorate_e2e::{Cluster, Scenario, limits, local, needs};
 
 use super::{back_up, refused, restore, shows};
 
@@ -29,14 +29,6 @@ const EXTENSION: &str = "
 const ASK: &str = "
     CREATE EXTENSION dblink; CREATE FUNCTION public.ask(text) RETURNS text LANGUAGE sql SECURITY DEFINER AS $$
     SELECT * FROM public.dblink('host=/proc/self/cwd/../quorate-shards/w1 dbname=bank user=postgres', $1) it (answer text) $$";
-
-fn newest() -> Option<PathBuf> {
-    let bin = std::env::var_os("QUORATE_E2E_POSTGRES_NEW").map(PathBuf::from);
-    if bin.is_none() {
-        println!("NOT RUN: this test needs PostgreSQL 18");
-    }
-    bin
-}
 
 fn write_extension(cluster: &Cluster, version: &str) -> Result<()> {
     let dir = cluster.dir().join("extension");
@@ -85,8 +77,9 @@ fn reaches(coordinator: &Cluster, node: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "pg18"]
 fn a_worker_joins_is_restored_and_leaves() -> Result<()> {
-    let Some(bin) = newest() else { return Ok(()) };
+    let bin = needs::pg18()?;
     let _scenario =
         Scenario::new("a wrong worker is refused; restored groups wait until all are at one point");
     let (coordinator, worker) = (with_stand_in(&bin, 1)?, with_stand_in(&bin, 1)?);
@@ -132,10 +125,11 @@ fn a_worker_joins_is_restored_and_leaves() -> Result<()> {
 }
 
 #[test]
+#[ignore = "pg18"]
 fn a_change_of_writer_ends_the_sessions_of_a_move() -> Result<()> {
     const TAKERS: &str =
         "SELECT string_agg(groupid::text, ' ') FROM pg_dist_node WHERE shouldhaveshards";
-    let Some(bin) = newest() else { return Ok(()) };
+    let bin = needs::pg18()?;
     let _scenario = Scenario::new(
         "the sessions on which Citus has begun a move do not reach the next writer, and others do",
     );
@@ -176,9 +170,9 @@ fn a_change_of_writer_ends_the_sessions_of_a_move() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, alone, 2 min"]
+#[ignore = "long, alone, pg18, 2 min"]
 fn sessions_avoid_a_frozen_node_and_end_with_their_writers_lease() -> Result<()> {
-    let Some(bin) = newest() else { return Ok(()) };
+    let bin = needs::pg18()?;
     let _scenario = Scenario::new(
         "a frozen host does not cut off its group, and a former writer reaches no worker",
     );

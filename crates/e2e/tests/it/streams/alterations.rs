@@ -11,7 +11,6 @@ use quorate_e2e::{Cluster, Scenario, postgres};
 
 use super::follower::{Follower, STREAM, witness};
 use super::replica::LARGE;
-use crate::carried::programs;
 use crate::slots::session;
 
 const SCHEMA: &str = "
@@ -175,10 +174,10 @@ fn each_change_of_a_definition_leaves_the_true_rows() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, 3 min"]
+#[ignore = "long, pg18, 3 min"]
 fn each_change_of_a_definition_leaves_the_true_rows_on_a_newer_version() -> Result<()> {
-    let scenario = Scenario::new("generated columns are published, and there are further forms");
-    programs(&scenario)?.map_or(Ok(()), |bin| each_change(&bin))
+    let _scenario = Scenario::new("generated columns are published, and there are further forms");
+    each_change(&postgres::decoding_bin_dir()?)
 }
 
 #[test]

@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use super::replica::{LARGE, Replica};
 use super::{Consumer, last_token, sql, wait_finding};
-use crate::carried::{READY, programs};
+use crate::carried::READY;
 use crate::slots::session;
 
 /// The first keeps its schema, so no later snapshot can hide a lost change of it.
@@ -198,12 +198,12 @@ fn check(cluster: &Cluster, file: &Path) -> Result<Vec<Value>> {
 }
 
 #[test]
-#[ignore = "long, 3 min"]
+#[ignore = "long, pg18, 3 min"]
 fn a_killed_consumer_rebuilds_the_tables_across_failovers() -> Result<()> {
     let scenario = Scenario::new(
         "three failovers and a switchover: the tables are exact, and pg_recvlogical agrees",
     );
-    let Some(bin) = programs(&scenario)? else { return Ok(()) };
+    let bin = postgres::decoding_bin_dir()?;
     let mut cluster = start(&bin)?;
     for table in TABLES {
         let create = format!("CREATE TABLE {table} (id int PRIMARY KEY, n int, body text)");

@@ -1,21 +1,22 @@
 //! A change stream that the last release has created.
 
 use anyhow::{Result, ensure};
+use quorate_e2e::binary::Binary;
 use quorate_e2e::{Cluster, Scenario, limits};
 use serde_json::Value;
 
 use super::replica::Replica;
 use super::{Consumer, last_token, sql};
-use crate::upgrade_data::{released, upgrade_single_node};
+use crate::upgrade_data::upgrade_single_node;
 
 #[test]
 #[ignore = "release 0.3.0"]
 fn a_stream_and_its_resume_token_survive_an_upgrade() -> Result<()> {
-    let scenario = Scenario::new(
+    let _scenario = Scenario::new(
         "a consumer has an access token and a resume token of the released program: after the upgrade, \
          it gets exactly the changes that it lacks",
     );
-    let Some(old) = released(&scenario)? else { return Ok(()) };
+    let old = Binary::find_released()?;
     let mut cluster = Cluster::of(1).binary(old).start()?;
     sql(&cluster, "CREATE TABLE notes (id int PRIMARY KEY); INSERT INTO notes VALUES (1)")?;
     let consumer = Consumer::create(&cluster, "search", "notes", &[])?;

@@ -6,14 +6,13 @@ use std::net::{TcpListener, TcpStream};
 use anyhow::{Context, Result, anyhow, ensure};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use quorate_e2e::{Cluster, Scenario, limits};
+use quorate_e2e::{Cluster, Scenario, limits, postgres};
 use ring::hmac;
 use serde_json::Value;
 
 use super::failovers::start;
 use super::replica::Replica;
 use super::{Consumer, create_args, sql, wait_finding};
-use crate::carried::programs;
 
 /// Reads a request, and checks its header and its signature.
 fn batch(tcp: &TcpStream, key: &hmac::Key) -> Result<Vec<Value>> {
@@ -32,11 +31,11 @@ fn batch(tcp: &TcpStream, key: &hmac::Key) -> Result<Vec<Value>> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, pg18"]
 fn a_webhook_gets_all_but_the_poison_across_a_failover() -> Result<()> {
-    let scenario =
+    let _scenario =
         Scenario::new("each third request fails, one row is rejected, and the writer is killed");
-    let Some(bin) = programs(&scenario)? else { return Ok(()) };
+    let bin = postgres::decoding_bin_dir()?;
     let mut cluster = start(&bin)?;
     sql(
         &cluster,

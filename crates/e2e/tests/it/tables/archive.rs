@@ -85,7 +85,7 @@ fn a_table_comes_back_whole_or_not_at_all() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, age"]
 fn tables_and_indexes_come_back_after_all_hosts_are_lost() -> Result<()> {
     let scenario =
         Scenario::new("three nodes are deleted, and an encrypted archive has their tables");

@@ -6,14 +6,12 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use quorate_e2e::binary::Binary;
 use quorate_e2e::tables::{Application, Peer};
-use quorate_e2e::{Cluster, Scenario, limits};
+use quorate_e2e::{Cluster, Scenario, limits, needs};
 
 use super::setting;
 
 fn installed(path: &str) -> Result<PathBuf> {
-    let dir = std::env::var_os("QUORATE_TEST_DYNAMODB");
-    Ok(PathBuf::from(dir.context("run this test with `cargo xtask test --only tables::`")?)
-        .join(path))
+    Ok(needs::path("aws", "QUORATE_TEST_DYNAMODB")?.join(path))
 }
 
 fn script(name: &str) -> String {

@@ -4,11 +4,12 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use quorate_e2e::{Cluster, Scenario, limits};
+use quorate_e2e::binary::Binary;
+use quorate_e2e::{Cluster, Scenario, limits, needs};
 
 use super::debian::{Debian, output};
 use super::{start_primary, value};
-use crate::upgrade_data::{released, upgrade_single_node};
+use crate::upgrade_data::upgrade_single_node;
 
 /// Runs a command with the test's configuration in place of the host's. Debian's tools also clean up
 /// fixed paths, which are therefore covered. Without debconf, a purge asks nothing and records nothing.
@@ -56,10 +57,8 @@ fn survives(
     mut cluster: Cluster,
     prepare: impl FnOnce(&mut Cluster, &Path) -> Result<()>,
 ) -> Result<()> {
-    if !Cluster::can_mount(&cluster.dir().join("trial")) {
-        eprintln!("SKIPPED: Debian's tools run only in a mount namespace, which needs root");
-        return Ok(());
-    }
+    // Debian's tools run only in a mount namespace.
+    needs::mounts()?;
     let server = Debian::create(&cluster, "n1", &[])?;
     // Debian's directory of included files is usually empty.
     let included = server.etc.join("conf.d/test.conf");
@@ -82,7 +81,7 @@ fn survives(
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, mounts"]
 fn a_drop_and_a_purge_leave_the_data_and_the_way_back() -> Result<()> {
     survives(Cluster::of(1).without_nodes()?, |cluster, etc| {
         let [file, hidden] =
@@ -95,10 +94,11 @@ fn a_drop_and_a_purge_leave_the_data_and_the_way_back() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, release 0.3.0"]
-fn a_cluster_that_the_last_release_took_over_is_protected() -> Result<()> {
-    let scenario = Scenario::new("the first start of this version hides the directory from Debian");
-    let Some(old) = released(&scenario)? else { return Ok(()) };
+#[ignore = "long, release 0.3.0, mounts"]
+fn a_cluster_that_release_0_3_0_took_over_is_protected() -> Result<()> {
+    let _scenario =
+        Scenario::new("the first start of this version hides the directory from Debian");
+    let old = Binary::find_released()?;
     survives(Cluster::of(1).binary(old).without_nodes()?, |cluster, etc| {
         ensure!(etc.join("postgresql.conf").exists(), "the release has renamed the file");
         upgrade_single_node(cluster)?;

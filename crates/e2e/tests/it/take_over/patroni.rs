@@ -7,7 +7,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use quorate_e2e::cluster::free_port;
 use quorate_e2e::workload::{self, TABLE, sql_through};
-use quorate_e2e::{Cluster, Scenario, limits, postgres, process};
+use quorate_e2e::{Cluster, Scenario, limits, needs, postgres, process};
 use rustix::process::{Pid, Signal};
 use serde_json::{Value, json};
 
@@ -101,16 +101,13 @@ impl Patroni {
 #[test]
 #[ignore = "long, alone, patroni, 2 min"]
 fn patronis_cluster_is_taken_over_under_load_and_handed_back() -> Result<()> {
-    let Some(program) = std::env::var_os("QUORATE_TEST_PATRONI") else {
-        eprintln!("not run: QUORATE_TEST_PATRONI does not name Patroni's program");
-        return Ok(());
-    };
+    let program = needs::patroni()?;
     let scenario = Scenario::new(
         "three members of Patroni become a cluster without a copy, survive a failover, and go back to \
          Patroni: no acknowledged row is lost",
     );
     let mut cluster = Cluster::of(3).without_nodes()?;
-    let mut patroni = Patroni::new(&cluster, program.into())?;
+    let mut patroni = Patroni::new(&cluster, program)?;
     patroni.start("n1")?;
     patroni.wait(&cluster, 0)?;
     NAMES[1..].iter().try_for_each(|name| patroni.start(name))?;

@@ -3,16 +3,15 @@
 use std::os::unix::fs::MetadataExt;
 
 use anyhow::{Context, Result, ensure};
-use quorate_e2e::{Cluster, limits};
+use quorate_e2e::{Cluster, limits, needs};
 
 use super::debian::{Debian, output};
 
 #[test]
+#[ignore = "root"]
 fn peer_logins_and_dumps_work_as_before_and_after_a_switchover() -> Result<()> {
-    if !rustix::process::getuid().is_root() {
-        eprintln!("SKIPPED: only root can run clients as several system users");
-        return Ok(());
-    }
+    // The clients run as several system users.
+    needs::root()?;
     let mut cluster = Cluster::of(2).without_nodes()?;
     let server = Debian::create(&cluster, "n1", &["--auth-local=peer"])?;
     server.append("conf.d/socket.conf", "unix_socket_permissions = 0770")?;

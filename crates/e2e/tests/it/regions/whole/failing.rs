@@ -1,6 +1,6 @@
 //! Changes that fail in one region, or would, and definitions that differ.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use quorate_e2e::regions::{Region, Regions};
 use quorate_e2e::{Cluster, Scenario};
 
@@ -164,16 +164,12 @@ fn rules_roles_and_publications_of_users_leave_the_regions_equal() -> Result<()>
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "long, repack"]
 fn pg_repack_is_rejected_before_it_changes_a_table() -> Result<()> {
     let _scenario = Scenario::new("pg_repack creates its trigger");
     let regions = Regions::whole(SCHEMA, &[], vec![("us", Cluster::of(1))])?;
     let us = &regions["us"];
-    if us.value("SELECT count(*) FROM pg_available_extensions WHERE name = 'pg_repack'")? == "0" {
-        eprintln!("SKIPPED: pg_repack is not installed");
-        return Ok(());
-    }
-    us.run("CREATE EXTENSION pg_repack")?;
+    us.run("CREATE EXTENSION pg_repack").context("this test needs `repack`: install pg_repack")?;
     let trigger =
         us.value("SELECT create_trigger FROM repack.tables WHERE relid = 't'::regclass")?;
     us.rejects(&trigger, "cannot run pg_repack on table public.t")

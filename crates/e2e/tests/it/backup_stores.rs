@@ -101,7 +101,7 @@ fn an_encrypted_archive_in_s3_is_restored() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long, stores, age"]
+#[ignore = "long, stores"]
 fn an_archive_in_azure_is_restored() -> Result<()> {
     let scenario = Scenario::new(
         "nodes archive to Azure across a failover: both writers' rows are restored, also on a host \

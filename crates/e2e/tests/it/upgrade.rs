@@ -1,4 +1,4 @@
-//! Upgrades from the first release, node by node, while clients write.
+//! Upgrades from the first release and the last one, node by node, while clients write.
 
 use std::collections::BTreeSet;
 
@@ -242,6 +242,16 @@ pub(crate) fn install(cluster: &mut Cluster, node: &str, program: Binary) -> Res
 #[test]
 #[ignore = "long, release 0.1.0"]
 fn a_released_cluster_is_upgraded_node_by_node() -> Result<()> {
+    upgrade_node_by_node()
+}
+
+#[test]
+#[ignore = "long, release 0.4.0"]
+fn a_cluster_of_the_last_release_is_upgraded_node_by_node() -> Result<()> {
+    upgrade_node_by_node()
+}
+
+fn upgrade_node_by_node() -> Result<()> {
     let scenario = Scenario::new(
         "three nodes of the released program are upgraded one by one under writes, the writer last; \
          meanwhile old and new nodes take commands and documents, and switch over to each other",

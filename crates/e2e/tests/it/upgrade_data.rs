@@ -33,13 +33,19 @@ const POINT: &str = "before-the-upgrade";
 enum Release {
     /// Its quorum tables have no indexes and no default kind, and its regions no schema version.
     V0_2,
-    V0_3,
+    Later,
 }
 
 #[test]
-#[ignore = "release 0.3.0, 1 min"]
+#[ignore = "release 0.4.0, 1 min"]
 fn backups_tables_indexes_and_regions_survive_an_upgrade() -> Result<()> {
-    survive_an_upgrade(Release::V0_3)
+    survive_an_upgrade(Release::Later)
+}
+
+#[test]
+#[ignore = "long, release 0.3.0, 1 min"]
+fn backups_tables_indexes_and_regions_survive_an_upgrade_from_0_3_0() -> Result<()> {
+    survive_an_upgrade(Release::Later)
 }
 
 #[test]
@@ -69,7 +75,7 @@ fn survive_an_upgrade(release: Release) -> Result<()> {
     exchange(&regions, 1)?;
     back_up(&regions)?;
     let app = fill_tables(&regions["us"].cluster)?;
-    if release == Release::V0_3 {
+    if release == Release::Later {
         app.add_index(&regions["us"].cluster, INDEXED, "v")?;
     }
     regions.wait_for(HAS_VERSION, had_version)?;

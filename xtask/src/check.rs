@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 
 use crate::setup::{root, run};
+use crate::test::early_return;
 use crate::test::mark::Mark;
 use crate::{cycles, fuzz, scripts};
 
@@ -40,6 +41,9 @@ const OWNERS: [(&str, &[&str]); 11] = [
     ("quorate-subscription", &["copy", "upgrade"]),
     ("quorate-upgrade", &["server"]),
 ];
+
+const EARLY_RETURN: &str =
+    "a test must not pass by returning early: fail, and declare the need in its mark";
 
 /// Runs every check; changes nothing.
 pub fn check() -> Result<()> {
@@ -89,8 +93,13 @@ fn tidy(root: &Path) -> Result<Vec<String>> {
             }
         }
         for file in sources(&dir)? {
-            let wrong = wrong_marks(&fs::read_to_string(&file)?);
-            problems.extend(wrong.iter().map(|why| format!("{}: {why}", file.display())));
+            let text = fs::read_to_string(&file)?;
+            problems
+                .extend(wrong_marks(&text).iter().map(|why| format!("{}: {why}", file.display())));
+            let is_test_code = file.strip_prefix(&dir)?.to_string_lossy().contains("tests");
+            for line in early_return::lines(&text, is_test_code) {
+                problems.push(format!("{}:{line}: {EARLY_RETURN}", file.display()));
+            }
         }
     }
     problems.extend(cycles::problems(&root.join("crates"))?);
@@ -138,7 +147,17 @@ fn skip_item<'a>(lines: impl Iterator<Item = &'a str>, indent: &str) {
 fn wrong_marks(text: &str) -> Vec<String> {
     let marks = text.lines().filter_map(|line| line.trim_start().strip_prefix("#[ignore"));
     let reasons = marks.map(|rest| rest.split('"').nth(1).unwrap_or_default());
-    reasons.filter_map(|reason| Some(Mark::parse(reason).err()?.to_string())).collect()
+    reasons.filter_map(|reason| Some(check_mark(reason).err()?.to_string())).collect()
+}
+
+fn check_mark(reason: &str) -> Result<()> {
+    let mark = Mark::parse(reason)?;
+    if !mark.is_long && mark.release().is_some_and(|release| !release.is_last()) {
+        bail!(
+            "the mark {reason:?} makes CI build an older release: name the last one, or add `long`"
+        );
+    }
+    Ok(())
 }
 
 /// Whether the text contains this word, not only as a part of a longer one.
@@ -195,6 +214,12 @@ mod tests {
     fn a_test_that_would_never_run_is_reported() {
         assert_eq!(wrong_marks("    #[ignore = \"long, alone\"]"), Vec::<String>::new());
         assert_eq!(wrong_marks("#[ignore]\n#[ignore = \"flaky\"]").len(), 2);
+    }
+
+    #[test]
+    fn only_long_tests_use_older_releases() {
+        assert!(check_mark("release 0.3.0").is_err());
+        assert!(check_mark("long, release 0.3.0").is_ok());
     }
 
     #[test]

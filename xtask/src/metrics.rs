@@ -11,7 +11,17 @@ pub fn metrics() -> Result<()> {
         install(&["prometheus"])?;
     }
     run(
-        &["cargo", "test", "-q", "-p", "quorate-server", "--lib", "metrics::"],
-        &[("QUORATE_PROMTOOL", "promtool")],
+        &[
+            "cargo",
+            "test",
+            "-q",
+            "-p",
+            "quorate-server",
+            "--lib",
+            "--",
+            "--include-ignored",
+            "metrics::",
+        ],
+        &[],
     )
 }

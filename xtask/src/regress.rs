@@ -10,7 +10,7 @@ use clap::Args;
 
 use crate::demo::Demo;
 use crate::setup::{
-    NEWER, build, install, on_path, other_version, postgresql, run, target, version_before,
+    NEWER, build, install, older_version, on_path, other_version, postgresql, run, target,
 };
 
 /// Options of `cargo xtask regress`.
@@ -107,7 +107,7 @@ fn under(feature: &str, source: &Path, program: &Path) -> Result<()> {
     ];
     if feature == "upgrade" {
         variables.push(("QUORATE_E2E_POSTGRES_NEW", other_version(NEWER)?));
-        variables.extend(version_before(NEWER)?.map(|bin| ("QUORATE_E2E_POSTGRES_OLD", bin)));
+        variables.push(("QUORATE_E2E_POSTGRES_OLD", older_version(None)?));
     }
     let variables: Vec<_> = variables.iter().map(|(name, value)| (*name, value.as_str())).collect();
     let tests = ["cargo", "test", "-p", "quorate-e2e", "--test", "it", "--"];

@@ -10,6 +10,24 @@ const OLDEST: u32 = 15;
 /// PostgreSQL version for tests that need a newer one than the installed version.
 pub const NEWER: u32 = 18;
 
+/// The error for something that this machine lacks and cannot install, with the remedy. Unlike a
+/// failed installation, it only skips the tests that need the thing.
+#[derive(Debug)]
+pub struct Unavailable(pub String);
+
+impl std::fmt::Display for Unavailable {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Unavailable {}
+
+/// Fails with [`Unavailable`] unless the condition holds.
+pub fn require(condition: bool, remedy: &str) -> Result<()> {
+    if condition { Ok(()) } else { Err(Unavailable(remedy.to_owned()).into()) }
+}
+
 /// Whether PostgreSQL's server is installed where Quorate looks for it.
 fn installed() -> bool {
     let debian = std::fs::read_dir("/usr/lib/postgresql")
@@ -101,12 +119,16 @@ pub fn fault_programs() -> Result<()> {
     }
 }
 
+/// Installs a Debian package, unless its program of the same name exists.
+pub fn install_missing(package: &str) -> Result<()> {
+    if on_path(package) { Ok(()) } else { install(&[package]) }
+}
+
 /// Installs Debian packages, without recommended ones.
 pub fn install(packages: &[&str]) -> Result<()> {
     let names = packages.join(" and ");
-    if !on_path("apt-get") {
-        bail!("cannot install {names} without apt-get: use your package manager");
-    }
+    let remedy = format!("cannot install {names} without apt-get: use your package manager");
+    require(on_path("apt-get"), &remedy)?;
     println!("installing {names} with apt-get");
     as_root(&["apt-get", "update", "-q"])?;
     let words = ["env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "install", "-y", "-q"];
@@ -119,6 +141,7 @@ fn as_root(words: &[&str]) -> Result<()> {
         std::fs::metadata("/proc/self").is_ok_and(|m| std::os::unix::fs::MetadataExt::uid(&m) == 0);
     let mut words = words.to_vec();
     if !is_root {
+        require(on_path("sudo"), "cannot install packages without sudo: run this as root")?;
         words.insert(0, "sudo");
     }
     run(&words, &[])
@@ -167,6 +190,11 @@ pub fn target() -> Result<PathBuf> {
     Ok(std::env::var_os("CARGO_TARGET_DIR").map_or(root()?.join("target"), PathBuf::from))
 }
 
+/// The debug build of Quorate, built together with the tests.
+pub fn debug_program() -> Result<PathBuf> {
+    Ok(target()?.join("debug/quorate"))
+}
+
 /// Builds Quorate and returns the program's path.
 pub fn build(release: bool) -> Result<PathBuf> {
     let (profile, dir) = if release { ("release", "release") } else { ("dev", "debug") };
@@ -188,18 +216,24 @@ pub fn other_version(major: u32) -> Result<String> {
     debian_version(major).map_or_else(|| conda_version(major), Ok)
 }
 
-/// The programs from which tests upgrade to [`other_version`] of `newer`. `None`: the installed ones.
+/// The programs from which tests upgrade to [`NEWER`].
+pub fn older_version(chosen: Option<u32>) -> Result<String> {
+    let installed = (OLDEST..NEWER).rev().find(|major| debian_version(*major).is_some());
+    let major = chosen.filter(|major| *major < NEWER).or(installed).unwrap_or(OLDEST);
+    version_that_fits(major, NEWER)
+}
+
+/// The programs of an older version from the same source as those of `newer`.
 ///
 /// `pg_upgrade` fails if the old version has a later minor release's addition to the catalogs, and the
 /// new one does not. Debian is often ahead of conda-forge, so both versions come from one of them.
-pub fn version_before(newer: u32) -> Result<Option<String>> {
-    let installed = (OLDEST..newer).rev().find(|major| debian_version(*major).is_some());
-    installed.filter(|_| debian_version(newer).is_none()).map(conda_version).transpose()
-}
-
-/// The programs of an older version from the same source as those of `newer`, for the same reason.
 pub fn version_that_fits(major: u32, newer: u32) -> Result<String> {
     debian_version(newer).and(debian_version(major)).map_or_else(|| conda_version(major), Ok)
+}
+
+/// The programs that tests use without `--postgres`.
+pub fn newest_debian_version() -> Option<String> {
+    (OLDEST..=NEWER).rev().find_map(debian_version)
 }
 
 fn debian_version(major: u32) -> Option<String> {
@@ -210,9 +244,9 @@ fn debian_version(major: u32) -> Option<String> {
 fn conda_version(major: u32) -> Result<String> {
     let dir = std::env::temp_dir().join(format!("quorate-postgresql{major}")).display().to_string();
     if !Path::new(&dir).join("bin/initdb").exists() {
-        if !on_path("micromamba") {
-            bail!("install the package postgresql-{major}, or micromamba, which downloads it");
-        }
+        let remedy =
+            format!("install the package postgresql-{major}, or micromamba, which downloads it");
+        require(on_path("micromamba"), &remedy)?;
         let package = format!("postgresql={major}");
         run(
             &[
@@ -234,35 +268,29 @@ fn conda_version(major: u32) -> Result<String> {
     Ok(format!("{dir}/bin"))
 }
 
-/// Installs object stores below `target/`: the imitations moto for S3 and Azurite for Azure, and
-/// the S3 server SeaweedFS. Returns the variables that name their programs to tests.
+/// Installs object stores below `target/`: the imitations moto for S3 and Azurite for Azure.
+/// Returns the variables that name their programs to tests.
 pub fn object_stores() -> Result<Vec<(&'static str, String)>> {
     let dir = target()?.join("stores").display().to_string();
     let (venv, azurite) = (format!("{dir}/moto"), format!("{dir}/azurite"));
     // moto[server] would add the libraries of all other services.
     let moto = python_program(&venv, "moto_server", &[&["moto[s3]==5.2.7"], &FLASK[..]].concat())?;
     let blob = node_program(&azurite, "azurite-blob", &["azurite@3.35.0"])?;
-    let mut variables = vec![("QUORATE_TEST_MOTO", moto), ("QUORATE_TEST_AZURITE", blob)];
-    let weed = seaweedfs(&format!("{dir}/seaweedfs"))?;
-    variables.extend(weed.map(|program| ("QUORATE_TEST_SEAWEEDFS", program)));
-    Ok(variables)
+    Ok(vec![("QUORATE_TEST_MOTO", moto), ("QUORATE_TEST_AZURITE", blob)])
 }
 
-/// Installs SeaweedFS from conda-forge, and returns the path of its program. Returns `None` and
-/// prints a hint if micromamba is missing.
-fn seaweedfs(dir: &str) -> Result<Option<String>> {
+/// Installs SeaweedFS from conda-forge, and returns the path of its program.
+pub fn seaweedfs() -> Result<String> {
+    let dir = target()?.join("stores/seaweedfs").display().to_string();
     let program = format!("{dir}/bin/weed");
     if !Path::new(&program).exists() {
-        if !on_path("micromamba") {
-            println!("tests that need SeaweedFS DO NOT RUN: install micromamba to run them");
-            return Ok(None);
-        }
+        require(on_path("micromamba"), "install micromamba, which downloads SeaweedFS")?;
         run(
-            &["micromamba", "create", "-q", "-y", "-p", dir, "-c", "conda-forge", "seaweedfs"],
+            &["micromamba", "create", "-q", "-y", "-p", &dir, "-c", "conda-forge", "seaweedfs"],
             &[],
         )?;
     }
-    Ok(Some(program))
+    Ok(program)
 }
 
 /// Installs clients and other servers for DynamoDB's protocol below `target/`. Returns their

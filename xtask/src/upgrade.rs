@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 
-use crate::setup::{quiet, root, run, target};
+use crate::setup::{quiet, require, root, run, target};
 
 /// An earlier release. Later versions must read its files and work with its nodes.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,30 +40,32 @@ const RELEASES: &[Release] = &[
     Release { version: "0.4.0", commit: "f293d67e", options: &["--features=tokio/test-util"] },
 ];
 
+impl Release {
+    /// Whether it is the release before today's version.
+    pub fn is_last(&self) -> bool {
+        RELEASES.last() == Some(self)
+    }
+}
+
 /// The release with this version.
 pub fn release(version: &str) -> Result<&'static Release> {
     let found = RELEASES.iter().find(|release| release.version == version);
     found.with_context(|| format!("release {version} is unknown: add it to xtask/src/upgrade.rs"))
 }
 
-/// Builds the program of a release, unless it exists already. Returns `None` and prints a hint if
-/// the clone lacks its commit.
-pub fn released(release: &Release) -> Result<Option<PathBuf>> {
-    let Release { version, commit, options } = *release;
+/// Builds the program of a release, unless it exists already.
+pub fn released(release: &Release) -> Result<PathBuf> {
+    let Release { commit, options, .. } = *release;
     let (root, target) = (root()?, target()?);
     let name = format!("quorate-{commit}");
     let program = target.join("debug").join(&name);
     if program.exists() {
-        return Ok(Some(program));
+        return Ok(program);
     }
     let repository = root.display().to_string();
-    if !quiet(&["git", "-C", &repository, "cat-file", "-e", &format!("{commit}^{{commit}}")]) {
-        println!(
-            "upgrades from {version} are NOT TESTED, because this clone lacks commit \
-             {commit}: run `git fetch --unshallow`"
-        );
-        return Ok(None);
-    }
+    let has_commit =
+        quiet(&["git", "-C", &repository, "cat-file", "-e", &format!("{commit}^{{commit}}")]);
+    require(has_commit, &format!("this clone lacks commit {commit}: run `git fetch --unshallow`"))?;
     let source = target.join("upgrade");
     if source.exists() {
         fs::remove_dir_all(&source)
@@ -91,5 +93,5 @@ pub fn released(release: &Release) -> Result<Option<PathBuf>> {
     let build = ["cargo", "build", "--locked", "-p", "quorate", "--manifest-path", &manifest];
     run(&[&build[..], &["--target-dir", &into], options].concat(), &[])?;
     fs::remove_dir_all(&source)?;
-    Ok(Some(program))
+    Ok(program)
 }

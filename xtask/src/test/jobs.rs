@@ -13,6 +13,9 @@ use anyhow::{Context, Result};
 #[derive(Debug, Clone)]
 pub struct Job {
     pub name: String,
+    pub tests: Vec<String>,
+    /// The directory into which its clusters copy their logs.
+    pub logs: PathBuf,
     program: PathBuf,
     args: Vec<String>,
     /// The working directory. Tests expect their package's directory.
@@ -29,7 +32,8 @@ impl Job {
         // `--report-time` is unstable. With this variable, a stable compiler's test harness accepts
         // it.
         let env = vec![("RUSTC_BOOTSTRAP".to_owned(), "1".to_owned())];
-        Self { name: name.to_owned(), program, args, dir, env }
+        let tests = tests.iter().map(|&test| test.to_owned()).collect();
+        Self { name: name.to_owned(), tests, logs: PathBuf::new(), program, args, dir, env }
     }
 
     /// The same program and variables, for one test.
@@ -60,6 +64,18 @@ pub struct Ended {
     pub took: Duration,
     /// Standard output and standard error.
     pub output: String,
+}
+
+impl Ended {
+    /// The tests that did not report success, or the job's name if its program failed after them.
+    pub fn failed(&self) -> Vec<&str> {
+        if self.passed {
+            return Vec::new();
+        }
+        let has_failed = |test: &&str| !self.output.contains(&format!("test {test} ... ok"));
+        let failed: Vec<_> = self.job.tests.iter().map(String::as_str).filter(has_failed).collect();
+        if failed.is_empty() { vec![&self.job.name] } else { failed }
+    }
 }
 
 /// Starts the jobs in this order, at most `at_once` at a time, and prints a line when one ends.
@@ -99,6 +115,7 @@ fn run_one(job: Job) -> Result<Ended> {
     let mut command = Command::new(&job.program);
     command.args(&job.args).current_dir(&job.dir).stdin(Stdio::null());
     command.envs(job.env.iter().map(|(k, v)| (k, v)));
+    command.env("QUORATE_E2E_LOGS", &job.logs);
     command.stdout(writer.try_clone()?).stderr(writer);
     let mut child =
         command.spawn().with_context(|| format!("cannot run {}", job.program.display()))?;

@@ -2,28 +2,33 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 
 use crate::drivers::{Drivers, drivers};
 use crate::fuzz::seeds;
-use crate::setup::{build, postgresql};
+use crate::setup::{self, Unavailable, build, postgresql};
 use crate::upgrade::released;
 use areas::Area;
 use commits::Commits;
+use needs::{Need, Run, Supplies};
 use plan::{Group, Plan, Selection, Work};
 use runner::{CALM, Load, QUICK, Runner};
+use templates::Templates;
 use times::Times;
 
 mod areas;
 mod commits;
 mod e2e;
+pub mod early_return;
 mod jobs;
 pub mod mark;
-mod patience;
+mod needs;
 mod plan;
+mod rerun;
+mod results;
 mod runner;
 mod suites;
 mod templates;
@@ -38,11 +43,11 @@ pub struct Test {
     /// Skip the end-to-end tests.
     #[arg(long)]
     quick: bool,
-    /// Run all tests, or all tests of one area. Adds the long tests, upgrades, the model checker,
+    /// Run all tests, or all tests of one area. Adds the long tests, upgrades,
     /// the fuzzers' seeds, drivers, object stores and encryption.
     #[arg(long, value_name = "AREA")]
     soak: Option<Option<Area>>,
-    /// Add the upgrade test, and then groups of long tests until this time is used, as CI does.
+    /// Add the upgrade tests, and then groups of long tests until this time is used, as CI does.
     /// The areas that the newest commits changed come first.
     #[arg(long, value_name = "MINUTES")]
     budget: Option<u32>,
@@ -68,7 +73,7 @@ pub struct Test {
 impl Test {
     fn selection(&self) -> Selection<'_> {
         Selection {
-            has_marked: self.soak.is_some() || self.budget.is_some() || self.only.is_some(),
+            has_long: self.soak.is_some() || self.budget.is_some() || self.only.is_some(),
             has_units: self.only.is_none(),
             has_end_to_end: !self.quick,
             area: self.soak.flatten(),
@@ -77,23 +82,35 @@ impl Test {
     }
 }
 
-/// Runs the tests, prints the durations of the steps, and writes all durations to a file.
+/// Runs the tests, prints the durations of the steps and the results, and writes all durations to a file.
 pub fn test(options: &Test) -> Result<()> {
     let mut times = Times::default();
     if let Some(spent) = options.spent {
         times.earlier(Duration::from_secs(spent));
     }
-    let done = steps(options, &mut times);
-    println!("\n{}durations of all tests: {}", times.summary(), Times::file()?.display());
-    done
+    let run = Run { postgres: options.postgres, is_extended: options.selection().has_long };
+    let failures =
+        setup::target()?.join(format!("test-failures/{}", UNIX_EPOCH.elapsed()?.as_secs()));
+    let mut runner = Runner::new(Supplies::new(run), std::path::absolute(failures)?);
+    let done = steps(options, &mut runner, &mut times);
+    println!("\n{}durations of all tests: {}\n", times.summary(), Times::file()?.display());
+    if !run.is_extended {
+        println!(
+            "the unit tests of object stores and encryption are not built: `--soak` runs them"
+        );
+    }
+    println!("{}", runner.results);
+    done?;
+    ensure!(runner.results.passed > 0, "no test ran: supply what the skipped tests need");
+    Ok(())
 }
 
-fn steps(options: &Test, times: &mut Times) -> Result<()> {
+fn steps(options: &Test, runner: &mut Runner, times: &mut Times) -> Result<()> {
     // Users restore with zstd, without Quorate.
     times.step("install what is missing", |_| {
         postgresql()?;
-        runner::install_missing("zstd")?;
-        crate::setup::fault_programs()
+        setup::install_missing("zstd")?;
+        setup::fault_programs()
     })?;
     let selection = options.selection();
     let tests = times.step("build", |_| build_tests(&selection))?;
@@ -104,21 +121,37 @@ fn steps(options: &Test, times: &mut Times) -> Result<()> {
             bin.canonicalize().with_context(|| format!("cannot find {}", bin.display()))?
         }
         None if options.release => times.step("build the release", |_| build(true))?,
-        None => runner::built()?,
+        None => setup::debug_program()?,
     };
-    let mut runner = Runner::new(&program, selection.has_marked)?;
-    if selection.has_end_to_end || options.postgres.is_some() {
-        times.step("download PostgreSQL", |_| runner.use_postgres(options.postgres))?;
-    }
+    let templates = Templates::new()?;
+    runner.results.left_out = plan.left_out;
+    runner.variables.push(("QUORATE_BIN", program.display().to_string()));
+    runner.variables.push(("QUORATE_E2E_TEMPLATES", templates.0.clone()));
+    times.step("download PostgreSQL", |_| choose_postgres(options, runner))?;
     if options.soak.is_some() {
         runner.use_all_repetitions();
     }
-    main_tests(&plan, &mut runner, if options.soak.is_some() { &CALM } else { &QUICK }, times)?;
+    let load = if options.soak.is_some() { &CALM } else { &QUICK };
+    main_tests(&plan, &selection, runner, load, times)?;
     if options.budget.is_some() {
         runner.use_all_repetitions();
     }
-    let budget = options.budget.map_or(Duration::MAX, |minutes| Duration::from_secs(60) * minutes);
-    long_tests(&plan.long, budget, &mut runner, &program, times)
+    let budget = options.budget.map(|minutes| Duration::from_secs(60) * minutes);
+    long_tests(&plan.long, budget, runner, &program, times)
+}
+
+/// Downloads the versions that tests use without a mark.
+fn choose_postgres(options: &Test, runner: &mut Runner) -> Result<()> {
+    if let Some(major) = options.postgres {
+        runner.variables.push(("QUORATE_E2E_POSTGRES_BIN", setup::other_version(major)?));
+    }
+    if !options.quick {
+        match runner.supplies.get(&Need::of_word("pg18")) {
+            Ok(variables) => runner.variables.extend(variables),
+            Err(_) => println!("without PostgreSQL 18, all regions of a test run the same version"),
+        }
+    }
+    Ok(())
 }
 
 /// Builds Quorate and the test programs, and lists their tests.
@@ -127,7 +160,7 @@ fn build_tests(selection: &Selection<'_>) -> Result<Vec<suites::Test>> {
     // would notice its absence.
     let mut words = vec!["cargo", "build", "--tests", "--bins", "--features", "quorate/sabotage"];
     // The libraries for object stores and encryption take 70 processor seconds to compile.
-    words.extend((!selection.has_marked).then_some("--no-default-features"));
+    words.extend((!selection.has_long).then_some("--no-default-features"));
     if selection.has_units {
         words.push("--workspace");
     } else {
@@ -138,10 +171,16 @@ fn build_tests(selection: &Selection<'_>) -> Result<Vec<suites::Test>> {
     Ok(lists?.concat())
 }
 
-/// Runs the tests that no budget leaves out. Meanwhile, builds the earlier releases for the
-/// upgrades: tests often wait for servers, and leave a quarter of the processor time unused.
-fn main_tests(plan: &Plan, runner: &mut Runner, load: &Load, times: &mut Times) -> Result<()> {
-    let releases: BTreeSet<_> = plan.upgrades.iter().filter_map(|t| t.mark.release()).collect();
+/// Runs the tests that no budget leaves out. Meanwhile, builds the models and the last release:
+/// tests often wait for servers, and leave a quarter of the processor time unused.
+fn main_tests(
+    plan: &Plan,
+    selection: &Selection<'_>,
+    runner: &mut Runner,
+    load: &Load,
+    times: &mut Times,
+) -> Result<()> {
+    let upgrades = if selection.has_long { &plan.upgrades[..] } else { &[] };
     let mut run = |name, tests: &[suites::Test], times: &mut Times| match tests {
         [] => Ok(()),
         tests => times.step(name, |times| runner.run(tests, load, times)),
@@ -150,30 +189,40 @@ fn main_tests(plan: &Plan, runner: &mut Runner, load: &Load, times: &mut Times) 
         let building = scope.spawn(|| {
             // On Linux, this changes only the calling thread and the processes that it starts.
             rustix::process::nice(LOWEST_PRIORITY).context("cannot lower a build's priority")?;
-            releases.iter().try_for_each(|release| released(release).map(drop))
+            build_ahead(&plan.models, upgrades)
         });
         run("unit tests", &plan.units, times)?;
         run("end-to-end tests", &plan.end_to_end, times)?;
         let join = || building.join().map_err(|_| anyhow!("a build panicked"))?;
-        if releases.is_empty() {
-            return join();
-        }
-        times.step("wait for the build of the earlier release", |_| join())
+        times.step("wait for further builds", |_| join())
     })?;
+    run("model checks", &plan.models, times)?;
     run("upgrade tests", &plan.upgrades, times)
+}
+
+fn build_ahead(models: &[suites::Test], upgrades: &[suites::Test]) -> Result<()> {
+    for tests in models.chunk_by(|a, b| a.suite == b.suite) {
+        suites::optimized(&tests[0].suite)?;
+    }
+    let releases: BTreeSet<_> = upgrades.iter().filter_map(|test| test.mark.release()).collect();
+    let mut errors = releases.into_iter().filter_map(|release| released(release).err());
+    // The runner reports an unavailable release with its tests.
+    errors.find(|error| !error.is::<Unavailable>()).map_or(Ok(()), Err)
 }
 
 /// Runs each group that fits into the budget, also after a failure.
 fn long_tests(
     groups: &[Group],
-    budget: Duration,
+    budget: Option<Duration>,
     runner: &mut Runner,
     program: &Path,
     times: &mut Times,
 ) -> Result<()> {
     let mut failures = Vec::new();
     for group in groups {
-        if !group.fits(times.used(), budget) {
+        let fits = |budget| group.fits(times.used(), budget) && !group.needs_older_release();
+        if !budget.is_none_or(fits) {
+            runner.results.left_out += group.tests().len().max(1);
             times.leave_out(&group.name, group.expected);
             continue;
         }
@@ -182,6 +231,13 @@ fn long_tests(
             Work::Seeds => seeds(),
             Work::Drivers => drivers(&Drivers::of_test(program.to_owned())),
         });
+        // The seeds and the drivers count as one test each.
+        if group.tests().is_empty() {
+            match &done {
+                Ok(()) => runner.results.passed += 1,
+                Err(error) => runner.results.failed.push((group.name.clone(), error.to_string())),
+            }
+        }
         failures.extend(done.err().map(|error| format!("{}: {error:#}", group.name)));
     }
     ensure!(failures.is_empty(), "{}", failures.join("\n"));

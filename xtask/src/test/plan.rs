@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::areas::Area;
 use super::commits::Commits;
-use super::mark::Need;
+use super::needs::Need;
 use super::suites::Test;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -20,9 +20,6 @@ const TEST_ALONE: Duration = MINUTE;
 const SUITE: Duration = MINUTE.saturating_mul(2);
 const SEEDS: Duration = MINUTE.saturating_mul(3);
 const DRIVERS: Duration = MINUTE.saturating_mul(5);
-/// A build of an earlier release, or of a test program with optimization.
-const BUILD: Duration = MINUTE.saturating_mul(4);
-const INSTALLATION: Duration = MINUTE;
 
 /// A group takes further modules until its tests reach this duration. Smaller groups would leave
 /// processors idle, because each group waits for its slowest test.
@@ -33,8 +30,8 @@ pub const CLUSTERS: usize = 3;
 /// Which tests are wanted.
 #[derive(Debug, Default)]
 pub struct Selection<'a> {
-    /// Whether tests with a mark run, too.
-    pub has_marked: bool,
+    /// Whether long tests run, too.
+    pub has_long: bool,
     pub has_units: bool,
     pub has_end_to_end: bool,
     pub area: Option<Area>,
@@ -47,9 +44,13 @@ pub struct Selection<'a> {
 pub struct Plan {
     pub units: Vec<Test>,
     pub end_to_end: Vec<Test>,
+    /// The tests that need optimization and are not long.
+    pub models: Vec<Test>,
     /// The tests with an earlier release that are not long.
     pub upgrades: Vec<Test>,
     pub long: Vec<Group>,
+    /// The number of long tests, if none are wanted.
+    pub left_out: usize,
 }
 
 /// Long tests that run, or are left out, together.
@@ -73,10 +74,14 @@ impl Plan {
     pub fn new(tests: Vec<Test>, selection: &Selection<'_>, commits: &Commits) -> Self {
         let (mut plan, mut long) = (Self::default(), Vec::new());
         for test in tests.into_iter().filter(|test| selection.has(test)) {
-            if test.mark.is_long {
+            if test.mark.is_long && !selection.has_long {
+                plan.left_out += 1;
+            } else if test.mark.is_long {
                 long.push(test);
             } else if test.mark.release().is_some() {
                 plan.upgrades.push(test);
+            } else if test.mark.needs.contains(&Need::Optimized) {
+                plan.models.push(test);
             } else if test.is_end_to_end() {
                 plan.end_to_end.push(test);
             } else {
@@ -84,7 +89,7 @@ impl Plan {
             }
         }
         plan.long = groups(long);
-        if selection.has_marked && selection.has_units && selection.has_area(Area::Gateway) {
+        if selection.has_long && selection.has_units && selection.has_area(Area::Gateway) {
             let group = |name: &str, work, expected| {
                 let name = format!("{}: {name}", Area::Gateway.name());
                 Group { name, work, expected, area: Area::Gateway }
@@ -98,17 +103,17 @@ impl Plan {
     }
 
     pub fn is_empty(&self) -> bool {
-        [&self.units, &self.end_to_end, &self.upgrades].iter().all(|tests| tests.is_empty())
+        [&self.units, &self.end_to_end, &self.models, &self.upgrades]
+            .iter()
+            .all(|tests| tests.is_empty())
             && self.long.is_empty()
     }
 }
 
 impl Selection<'_> {
     fn has(&self, test: &Test) -> bool {
-        let is_marked = test.mark.is_long || test.mark.release().is_some();
         let has_kind = if test.is_end_to_end() { self.has_end_to_end } else { self.has_units };
         has_kind
-            && (self.has_marked || !is_marked)
             && self.has_area(test.area())
             && self.only.is_none_or(|word| test.name.contains(word))
     }
@@ -124,6 +129,19 @@ impl Group {
         used + self.expected <= budget
     }
 
+    /// Whether it needs a release before the last one. Only runs without a budget build those.
+    pub fn needs_older_release(&self) -> bool {
+        let mut releases = self.tests().iter().filter_map(|test| test.mark.release());
+        releases.any(|release| !release.is_last())
+    }
+
+    pub fn tests(&self) -> &[Test] {
+        match &self.work {
+            Work::Tests(tests) => tests,
+            Work::Seeds | Work::Drivers => &[],
+        }
+    }
+
     fn of(area: Area, tests: Vec<Test>) -> Self {
         let first = &tests[0];
         let (mut name, running) = if first.is_end_to_end() {
@@ -136,16 +154,7 @@ impl Group {
             name += " (alone)";
         }
         let needs: BTreeSet<_> = tests.iter().flat_map(|test| &test.mark.needs).collect();
-        let preparing = needs.into_iter().map(|need| match need {
-            Need::Optimized | Need::Release(_) => BUILD,
-            Need::Faketime
-            | Need::Aws
-            | Need::Patroni
-            | Need::Slapd
-            | Need::Postgres16
-            | Need::Balancers
-            | Need::Stores => INSTALLATION,
-        });
+        let preparing = needs.into_iter().map(|need| MINUTE * need.minutes());
         let expected = running + preparing.sum::<Duration>();
         Self { name: format!("{}: {name}", area.name()), work: Work::Tests(tests), expected, area }
     }
@@ -207,18 +216,14 @@ fn order(groups: &mut [Group], commits: &Commits) {
 mod tests {
     use super::*;
 
-    const ALL: Selection<'_> = Selection {
-        has_marked: true,
-        has_units: true,
-        has_end_to_end: true,
-        area: None,
-        only: None,
-    };
+    const ALL: Selection<'_> =
+        Selection { has_long: true, has_units: true, has_end_to_end: true, area: None, only: None };
 
     fn plan(selection: &Selection<'_>, turn: usize, changed: &[&str]) -> Plan {
         let tests = [
             ("core", "lsn::tests::parses", None),
-            ("core::it", "lease::ends", Some("long, optimized")),
+            ("core::it", "lease::ends", Some("optimized")),
+            ("e2e::it", "carried::slot", Some("pg18")),
             ("core::it", "model::checks::four", Some("long, optimized")),
             ("e2e::it", "crashes::host_gone", None),
             ("e2e::it", "crashes::leader_killed", Some("long")),
@@ -242,11 +247,29 @@ mod tests {
     }
 
     #[test]
-    fn the_plain_command_runs_the_tests_without_a_mark() {
-        let plan = plan(&Selection { has_marked: false, ..ALL }, 0, &[]);
+    fn the_plain_command_plans_every_test_that_is_not_long() {
+        let plan = plan(&Selection { has_long: false, ..ALL }, 0, &[]);
         assert_eq!(names(&plan.units), ["lsn::tests::parses"]);
-        assert_eq!(names(&plan.end_to_end), ["crashes::host_gone"]);
-        assert!(plan.upgrades.is_empty() && plan.long.is_empty());
+        assert_eq!(names(&plan.end_to_end), ["carried::slot", "crashes::host_gone"]);
+        assert_eq!(names(&plan.models), ["lease::ends"]);
+        assert_eq!(names(&plan.upgrades), ["upgrade::second"]);
+        assert_eq!((plan.long.len(), plan.left_out), (0, 6));
+    }
+
+    #[test]
+    fn no_check_of_elections_or_leases_is_long() {
+        let tests = crate::setup::root().unwrap().join("crates/core/tests/it");
+        for file in ["model/checks.rs", "lease.rs"] {
+            let text = std::fs::read_to_string(tests.join(file)).unwrap();
+            assert!(!text.contains("#[ignore = \"long"), "{file}");
+        }
+    }
+
+    #[test]
+    fn a_budget_builds_no_older_release() {
+        let groups = plan(&ALL, 0, &[]).long;
+        let older = groups.iter().filter(|group| group.needs_older_release());
+        assert!(older.map(|group| &group.name).eq(["cluster: upgrade"]));
     }
 
     #[test]

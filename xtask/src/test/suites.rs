@@ -81,6 +81,15 @@ pub fn build(words: &[&str]) -> Result<Vec<Suite>> {
     Ok(suites)
 }
 
+/// Builds a test program again, with the profile `test`.
+pub fn optimized(suite: &Suite) -> Result<PathBuf> {
+    let manifest = suite.dir.join("Cargo.toml").display().to_string();
+    let which = suite.name.split_once("::").map_or(vec!["--lib"], |(_, name)| vec!["--test", name]);
+    let words = ["cargo", "test", "--no-run", "--manifest-path", &manifest];
+    let built = build(&[&words[..], &which].concat())?.pop();
+    Ok(built.with_context(|| format!("cargo did not build {}", suite.name))?.program)
+}
+
 /// Asks a test program for its tests.
 pub fn list(suite: Suite) -> Result<Vec<Test>> {
     let mut command = Command::new(&suite.program);

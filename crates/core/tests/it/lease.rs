@@ -602,7 +602,7 @@ fn needed(flaw: Flaw, scenario: Scenario) {
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn a_lease_ends_before_another_serves() {
     for scenario in [three("three voters"), restarts(), soon(), later(), lax(), asked_twice()] {
         assert_eq!(explore(scenario, Flaw::None), None);
@@ -612,7 +612,7 @@ fn a_lease_ends_before_another_serves() {
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn a_lease_ends_before_another_serves_while_its_length_changes() {
     let mixed = Scenario { title: "n2 runs an older release", older: Some(1), ..growing() };
     // Steps to the last moments of a short lease, where drift and margin count.
@@ -624,7 +624,7 @@ fn a_lease_ends_before_another_serves_while_its_length_changes() {
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn a_lease_keeps_the_length_with_which_it_was_granted() {
     needed(Flaw::CutsLeaseShort, shrinking());
     needed(Flaw::CountsPresentLength, growing());
@@ -633,14 +633,14 @@ fn a_lease_keeps_the_length_with_which_it_was_granted() {
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn a_lease_counts_from_the_request_and_ends_early() {
     needed(Flaw::CountedFromAnswer, three("three voters"));
     needed(Flaw::NoMargin, three("three voters"));
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn voters_must_keep_their_promises() {
     needed(Flaw::GrantsBelow, three("three voters"));
     needed(Flaw::GrantsForgottenVoters, later());
@@ -649,7 +649,7 @@ fn voters_must_keep_their_promises() {
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn the_next_writer_must_wait_for_older_leases() {
     needed(Flaw::NoWait, three("three voters"));
     needed(Flaw::ReleasedOpen, asked_twice());
@@ -657,7 +657,7 @@ fn the_next_writer_must_wait_for_older_leases() {
 
 /// Leases fail if these assumptions are wrong.
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn leases_depend_on_clocks_and_refused_connections() {
     needed(Flaw::WildClocks, three("three voters"));
     needed(Flaw::RefusedByAnother, lax());

@@ -110,7 +110,7 @@ fn unsent() -> Scenario {
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn two_copies_of_three_nodes() {
     holds(fixed(2, 1, 0));
     holds(fixed(2, 1, 1));
@@ -118,7 +118,7 @@ fn two_copies_of_three_nodes() {
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn rule_changes() {
     for (title, rules) in [
         ("more copies", MORE_COPIES),
@@ -133,7 +133,7 @@ fn rule_changes() {
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn interrupted_rule_changes() {
     let first = [&[OpenRule, Write(0)][..], &election(&[0, 1, 2], 1), &[Learn(1), Step(1)]];
     for (title, rules) in [
@@ -147,7 +147,7 @@ fn interrupted_rule_changes() {
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn two_data_nodes_and_a_witness() {
     let pair = |title, crashes| Scenario {
         nodes: 2,
@@ -165,7 +165,7 @@ fn two_data_nodes_and_a_witness() {
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn a_rule_change_that_cannot_close_is_superseded() {
     let rules: Rules = &[(ABC, TWO), (ABC, THREE), (AB, TWO)];
     let stuck = &[OpenRule, Learn(0), Step(0), Crash(2)];
@@ -175,7 +175,7 @@ fn a_rule_change_that_cannot_close_is_superseded() {
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn four_nodes() {
     let four = |title, rules| Scenario { nodes: 4, ..scenario(title, rules, 2, 1, 0) };
     holds(four("four nodes, three copies", FOUR));
@@ -194,7 +194,7 @@ fn rules(rules: Vec<(&'static [usize], Policy)>) -> Rules {
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn copies_in_two_zones() {
     let four = |title, rules| Scenario { nodes: 4, ..scenario(title, rules, 2, 1, 0) };
     holds(four("two zones", rules(vec![(ABCD, zones(2))])));
@@ -204,14 +204,14 @@ fn copies_in_two_zones() {
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn freezing_before_the_report_is_needed() {
     needed(Flaw::NoCut, fixed(2, 1, 0));
     needed(Flaw::ReportBeforeCut, fixed(2, 1, 0));
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn every_commit_set_must_be_met() {
     needed(Flaw::SmallQuorum, fixed(2, 1, 0));
 }
@@ -219,7 +219,7 @@ fn every_commit_set_must_be_met() {
 /// The report of the last writer alone is enough, except after another grant: the next writer
 /// releases commits, at least of local sessions, before it opens.
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn only_the_last_writer_has_every_commit() {
     let before = [&election(&[1, 2], 1)[..], &[Learn(1), Step(1), Step(1), Learn(2), Step(2)]];
     needed(Flaw::AnyWriter, after(&before, fixed(3, 1, 0)));
@@ -228,21 +228,21 @@ fn only_the_last_writer_has_every_commit() {
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn the_term_must_come_first() {
     let before = [&election(&[1, 2], 1)[..], &[Learn(1), Step(1), Step(1)]];
     needed(Flaw::LsnOnly, after(&before, unsent()));
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn lineage_must_be_checked() {
     let before = [&election(&[1, 2], 2)[..], &[Learn(2), Step(2), Step(2)]];
     needed(Flaw::NoLineage, after(&before, unsent()));
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn a_term_has_one_grant() {
     needed(Flaw::GrantedTwice, after(&[&election(&[1, 2], 1)], fixed(2, 1, 0)));
 }
@@ -250,7 +250,7 @@ fn a_term_has_one_grant() {
 /// Node 1 writes in term 2, and node 2 in term 3 without knowing this. If both used the same
 /// timeline, their WAL would look like one history.
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn a_timeline_has_one_writer() {
     let first = [&election(&[1, 2], 1)[..], &[Learn(1), Step(1), Step(1), Write(1)]].concat();
     let before = [&first[..], &election(&[0, 2], 2), &[Learn(2), Step(2), Step(2)]];
@@ -260,7 +260,7 @@ fn a_timeline_has_one_writer() {
 /// Node 0 still writes in term 1. Nodes 1 and 2 have a commit of term 2. Node 1 also has records
 /// that node 2, the writer of term 3, lacks.
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn a_rewind_is_to_the_present_writer() {
     let rules: Rules = &[(&[1, 2], TWO)];
     let begin = [&election(&[1, 2], 1)[..], &[Learn(1), Step(1), Step(1), Learn(2), Step(2)]];
@@ -277,7 +277,7 @@ fn forgetful(title: &'static str, rules: Rules, terms: u8) -> Scenario {
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn a_promise_that_is_lost() {
     holds(forgetful("a lost promise", FIXED, 2));
     holds(forgetful("a lost promise, grow", GROW, 2));
@@ -289,7 +289,7 @@ fn a_promise_that_is_lost() {
 /// A node enters the commit rule, reports in an election and loses its promise. After its restart,
 /// it first reads an old record in which no commit needs its copy.
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn a_lost_promise_and_an_old_record() {
     let before = [
         &[OpenRule, Learn(0), Step(0), Step(0), Replicate(2), Feedback(2), Step(0)][..],
@@ -301,14 +301,14 @@ fn a_lost_promise_and_an_old_record() {
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn promises_must_last() {
     needed(Flaw::VolatilePromise, fixed(2, 1, 1));
     needed(Flaw::FollowStale, fixed(2, 1, 1));
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn serving_must_wait_for_the_marker() {
     let before = [&[Write(0)][..], &election(&[0, 1], 0)];
     needed(Flaw::ServeEarly, after(&before, fixed(3, 1, 0)));
@@ -316,14 +316,14 @@ fn serving_must_wait_for_the_marker() {
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn rule_changes_need_their_order() {
     needed(Flaw::NoBarrier, scenario("more copies", MORE_COPIES, 2, 1, 0));
     needed(Flaw::ApplyBeforeRecord, scenario("fewer copies", FEWER_COPIES, 2, 1, 0));
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn rules_must_be_bound_to_terms() {
     needed(Flaw::RuleUnbound, scenario("fewer copies", FEWER_COPIES, 2, 1, 0));
     // Node 0 is granted term 2, but is slow to promote. Node 1 writes in term 3, and its rule
@@ -339,7 +339,7 @@ fn rules_must_be_bound_to_terms() {
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn copies_count_inside_the_cohort_only() {
     needed(Flaw::WriterOutside, scenario("drop the writer", WITHOUT_WRITER, 2, 1, 0));
 }
@@ -356,7 +356,7 @@ const IN_A_TAIL: &[Happening] =
     &[Write(0), ReadEarly(0), Store(1), Answer(1), Flush(0), Deliver(0)];
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn the_overlapped_flush() {
     holds(overlapped("overlap", 2, 1, 0, 0));
     holds(after(&[TORN], overlapped("overlap, a torn record", 2, 1, 0, 1)));
@@ -369,7 +369,7 @@ fn the_overlapped_flush() {
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn early_wal_counts_only_once_it_is_compared() {
     needed(Flaw::ReleasedUnflushed, overlapped("overlap", 2, 1, 1, 0));
     needed(Flaw::WrongTailOnlyUncounted, after(&[TORN], overlapped("torn", 2, 1, 0, 1)));
@@ -377,7 +377,7 @@ fn early_wal_counts_only_once_it_is_compared() {
 }
 
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn a_tail_is_part_of_the_wal_in_elections() {
     for flaw in [Flaw::TailUnreported, Flaw::TailUnreplayed] {
         needed(flaw, after(&[IN_A_TAIL], overlapped("in a tail", 2, 1, 0, 0)));
@@ -388,7 +388,7 @@ fn a_tail_is_part_of_the_wal_in_elections() {
 
 /// The next writer fails before its standbys have its WAL.
 #[test]
-#[ignore = "long, optimized"]
+#[ignore = "optimized"]
 fn a_tail_outlives_the_next_term_up_to_its_fork() {
     let before = [IN_A_TAIL, &election(&[0], 0), &[Learn(0), Step(0), Step(0)]];
     needed(Flaw::TailDroppedAtFollow, after(&before, overlapped("followed", 3, 1, 0, 0)));

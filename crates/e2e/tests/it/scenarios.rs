@@ -4,9 +4,9 @@ use anyhow::Result;
 use quorate_e2e::play::play;
 
 macro_rules! scenarios {
-    ($($name:ident $file:literal $mark:literal)*) => {
+    ($(#[$mark:meta] $name:ident $file:literal)*) => {
         $(#[test]
-        #[ignore = $mark]
+        #[$mark]
         fn $name() -> Result<()> {
             play(include_str!(concat!("../../../../scenarios/", $file)))
         })*
@@ -26,18 +26,18 @@ macro_rules! scenarios {
 }
 
 scenarios! {
-    forgotten_promise_async "forgotten-promise-async.scn" "long"
-    full_disk "full-disk.scn" "long, mounts"
-    half_deaf "half-deaf.scn" "long"
-    handovers "handovers.scn" "long"
-    leader_mute "leader-mute.scn" "long"
-    no_majority "no-majority.scn" "long"
-    power_loss_async "power-loss-async.scn" "long"
-    power_loss "power-loss.scn" "long"
-    reports_are_not_next "reports-are-not-next.scn" "long"
-    rewound_twice "rewound-twice.scn" "long"
-    suspended_writer "suspended-writer.scn" "long"
-    two_nodes_and_a_witness "two-nodes-and-a-witness.scn" "long"
-    writer_cut_off "writer-cut-off.scn" "long"
-    writer_host_lost "writer-host-lost.scn" "long"
+    #[ignore = "long"] forgotten_promise_async "forgotten-promise-async.scn"
+    #[ignore = "long, mounts"] full_disk "full-disk.scn"
+    #[ignore = "long"] half_deaf "half-deaf.scn"
+    #[ignore = "long"] handovers "handovers.scn"
+    #[ignore = "long"] leader_mute "leader-mute.scn"
+    #[ignore = "long"] no_majority "no-majority.scn"
+    #[ignore = "long"] power_loss_async "power-loss-async.scn"
+    #[ignore = "long"] power_loss "power-loss.scn"
+    #[ignore = "long"] reports_are_not_next "reports-are-not-next.scn"
+    #[ignore = "long"] rewound_twice "rewound-twice.scn"
+    #[ignore = "long"] suspended_writer "suspended-writer.scn"
+    #[ignore = "long"] two_nodes_and_a_witness "two-nodes-and-a-witness.scn"
+    #[ignore = "long"] writer_cut_off "writer-cut-off.scn"
+    #[ignore = "long"] writer_host_lost "writer-host-lost.scn"
 }

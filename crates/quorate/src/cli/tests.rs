@@ -52,7 +52,11 @@ fn add_lines(command: &clap::Command, path: &str, lines: &mut BTreeSet<String>) 
 fn every_released_command_and_flag_still_exists() {
     let mut today = BTreeSet::new();
     add_lines(&Cli::command(), "quorate", &mut today);
-    let released = [include_str!("release-0.2.0.txt"), include_str!("release-0.3.0.txt")];
+    let released = [
+        include_str!("release-0.2.0.txt"),
+        include_str!("release-0.3.0.txt"),
+        include_str!("release-0.4.0.txt"),
+    ];
     let released = released.into_iter().flat_map(str::lines).filter(|line| !line.starts_with('#'));
     let gone: Vec<&str> = released.filter(|line| !today.contains(*line)).collect();
     assert!(gone.is_empty(), "scripts for earlier releases rely on these:\n{}", gone.join("\n"));

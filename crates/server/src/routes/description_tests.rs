@@ -85,7 +85,11 @@ fn every_released_route_and_field_still_exists() {
             add_lines(&description, schema, &format!("{id} {side}"), &mut today);
         }
     }
-    let released = [include_str!("release-0.2.0.txt"), include_str!("release-0.3.0.txt")];
+    let released = [
+        include_str!("release-0.2.0.txt"),
+        include_str!("release-0.3.0.txt"),
+        include_str!("release-0.4.0.txt"),
+    ];
     let released = released.into_iter().flat_map(str::lines).filter(|line| !line.starts_with('#'));
     let gone: Vec<&str> = released.filter(|line| !today.contains(*line)).collect();
     assert!(gone.is_empty(), "clients of earlier releases rely on these:\n{}", gone.join("\n"));

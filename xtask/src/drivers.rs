@@ -95,7 +95,7 @@ pub fn python(requirements: &Path, dir: &Path) -> Result<PathBuf> {
 }
 
 /// Installs these packages for Node.js, and returns the directory `node_modules`.
-fn node(package: &Path, dir: &Path) -> Result<PathBuf> {
+pub fn node(package: &Path, dir: &Path) -> Result<PathBuf> {
     let (modules, done) = (dir.join("node_modules"), dir.join("installed.json"));
     if same(package, &done) {
         return Ok(modules);

@@ -7,6 +7,7 @@ use anyhow::Result;
 use clap::{Parser, Subcommand};
 
 mod api;
+mod attack_drivers;
 mod check;
 mod cycles;
 mod demo;

@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 
+use crate::attack_drivers;
 use crate::setup::{
     build, dynamodb_programs, fault_programs, haproxy, install, on_path, pgbouncer, postgresql,
     run, target,
@@ -61,6 +62,9 @@ pub fn bench(args: &[String]) -> Result<()> {
 pub fn attack(args: &[String]) -> Result<()> {
     postgresql()?;
     fault_programs()?;
+    if args.iter().any(|arg| arg.starts_with("--with-drivers")) {
+        attack_drivers::install()?;
+    }
     let program = match std::env::var("QUORATE_BIN") {
         Ok(program) => program,
         Err(_) => build(true)?.display().to_string(),

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use quorate_history::{Moment, Outcome, Process, Server};
 
-use crate::limits;
 use crate::random::Random;
 use crate::wire::{Answer, Mode, Session};
 use crate::workload::{Gateway, Login};
+use crate::{Cluster, limits};
 
 /// Microseconds since the attack began, for all its histories.
 #[derive(Debug, Clone, Copy)]
@@ -44,6 +44,19 @@ pub struct Scene {
     pub processes: Arc<AtomicU64>,
 }
 
+impl Scene {
+    /// A scene with all gateways of a cluster.
+    pub fn of(cluster: &Cluster, clock: Clock) -> Self {
+        Self {
+            gateways: cluster.gateways(&[]),
+            login: cluster.login().clone(),
+            clock,
+            stop: Arc::default(),
+            processes: Arc::new(AtomicU64::new(1)),
+        }
+    }
+}
+
 /// The answer to a statement, sorted by whether the statement took effect.
 #[derive(Debug)]
 pub enum Effect {
@@ -69,7 +82,7 @@ pub struct Client {
 }
 
 /// Whether an error leaves open if the statement took effect. After `57P03` nothing began.
-fn is_open(code: &str) -> bool {
+pub(super) fn is_open(code: &str) -> bool {
     code.starts_with("08") || code.starts_with("57") && code != "57P03"
 }
 

@@ -21,6 +21,7 @@ use crate::cluster::FileSystem;
 use crate::{Builder, Cluster, limits};
 
 pub mod client;
+pub mod drivers;
 mod features;
 pub mod nemesis;
 pub mod recorder;
@@ -28,6 +29,7 @@ pub mod round;
 pub mod verdict;
 pub mod workloads;
 
+pub use drivers::Driver;
 use features::Features;
 pub use nemesis::Nemesis;
 pub use round::{Outcome, Plan};
@@ -57,6 +59,8 @@ pub struct Attack {
     pub settings: Vec<(String, String)>,
     /// Whether backups, a stream, a follower and a quorum table are in use, and checked.
     pub with_features: bool,
+    /// Real drivers that write beside the workloads.
+    pub drivers: Vec<Driver>,
 }
 
 /// A kind of cluster.
@@ -157,6 +161,7 @@ impl Attack {
             number,
             seed: self.seed.wrapping_add(number as u64),
             kinds,
+            drivers: self.drivers.clone(),
             nemeses: self.nemeses.clone(),
             length: self.round.min(left.max(self.round / 2)),
         }
@@ -172,6 +177,9 @@ fn keep(dir: &Path, cluster: &Cluster, outcome: &Outcome) -> Result<()> {
             judged.history.write(&format!("{} of seed {}", judged.kind, outcome.plan.seed));
         std::fs::write(dir.join(format!("{}.jsonl", judged.kind)), history)?;
         words += &format!("\n{}: {}", judged.kind, judged.report);
+    }
+    for report in &outcome.drivers {
+        std::fs::write(dir.join(format!("{}.txt", report.table)), &report.transcript)?;
     }
     std::fs::write(dir.join("report.txt"), words)?;
     for node in cluster.nodes() {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -11,6 +11,7 @@ use quorate_history::ambiguous::{self, Answers};
 use quorate_history::{Fault, Recorded, Report};
 
 use super::client::{Client, Clock, PLACE, Scene, pace};
+use super::drivers::{Applications, Driver, DriverReport, FULL_MIX};
 use super::nemesis::{Nemesis, Striker};
 use super::workloads::{Kind, Workload};
 use crate::random::Random;
@@ -25,6 +26,8 @@ pub struct Plan {
     pub seed: u64,
     /// Its workloads, which run at the same time.
     pub kinds: Vec<Kind>,
+    /// Real drivers that write beside the workloads.
+    pub drivers: Vec<Driver>,
     /// Faults to choose from.
     pub nemeses: Vec<Nemesis>,
     /// How long faults go on.
@@ -53,6 +56,8 @@ pub struct Outcome {
     pub plan: Plan,
     /// The results of its workloads.
     pub judged: Vec<Judged>,
+    /// The results of its drivers. Their problems are also in `trouble`.
+    pub drivers: Vec<DriverReport>,
     /// The number of faults of each kind.
     pub struck: BTreeMap<Nemesis, usize>,
     /// Answers to COMMITs of the workload `ambiguous`.
@@ -78,26 +83,29 @@ struct Running {
 /// Runs a round. An error is a problem of the harness. Problems of the cluster are in the outcome.
 pub fn run(cluster: &mut Cluster, plan: Plan, clock: Clock, stop: &AtomicBool) -> Result<Outcome> {
     let mut random = Random::new(plan.seed);
-    let scene = Scene {
-        gateways: cluster.gateways(&[]),
-        login: cluster.login().clone(),
-        clock,
-        stop: Arc::default(),
-        processes: Arc::new(AtomicU64::new(1)),
-    };
+    let scene = Scene::of(cluster, clock);
     let strong = vec!["SET quorate.consistency = 'strong'".to_owned()];
     let mut reader = Client::new(&scene, 0, strong, Random::new(plan.seed));
     reader.insist(PLACE)?;
+    let applications =
+        Applications::start(&plan.drivers, &FULL_MIX, &scene, plan.number, plan.seed)?;
     let running = begin(&plan, &scene, &mut reader, &mut random)?;
     let mut trouble = Vec::new();
     note(&mut trouble, "at the beginning", flows(&running));
+    note(&mut trouble, "at the beginning", applications.wait_for_writes());
     let (struck, faults) = attack(cluster, &plan, &mut random, clock, stop, &mut trouble);
     if !stop.load(Ordering::Relaxed) {
         note(&mut trouble, "after the faults", cluster.wait_healthy().map(drop));
         note(&mut trouble, "after the faults", flows(&running));
+        note(&mut trouble, "after the faults", applications.wait_for_writes());
     }
     let end = clock.now();
     scene.stop.store(true, Ordering::Relaxed);
+    let drivers = applications.finish().unwrap_or_else(|error| {
+        trouble.push(format!("the drivers cannot be judged: {error:#}"));
+        Vec::new()
+    });
+    trouble.extend(drivers.iter().flat_map(|report| report.problems.clone()));
     let mut judged = Vec::new();
     for Running { kind, workload, clients } in running {
         for client in clients {
@@ -126,7 +134,7 @@ pub fn run(cluster: &mut Cluster, plan: Plan, clock: Clock, stop: &AtomicBool) -
         Recorded::Ambiguous(history) => Some(ambiguous::answers(history)),
         _ => None,
     });
-    Ok(Outcome { plan, judged, struck, answers: answers.unwrap_or_default(), trouble })
+    Ok(Outcome { plan, judged, drivers, struck, answers: answers.unwrap_or_default(), trouble })
 }
 
 fn begin(

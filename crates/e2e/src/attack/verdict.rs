@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate_history::ambiguous::Answers;
 use quorate_history::{Anomaly, Report, Tally};
 
+use super::drivers::{Driver, Judgement};
 use super::nemesis::Nemesis;
 use super::round::Outcome;
 use super::workloads::Kind;
@@ -16,6 +17,7 @@ use super::workloads::Kind;
 pub struct Verdict {
     rounds: usize,
     workloads: BTreeMap<Kind, Row>,
+    drivers: BTreeMap<Driver, DriverRow>,
     struck: BTreeMap<Nemesis, usize>,
     answers: Answers,
     trouble: Vec<String>,
@@ -45,12 +47,32 @@ impl Row {
     }
 }
 
+#[derive(Debug, Default)]
+struct DriverRow {
+    tally: Tally,
+    broken: BTreeMap<&'static str, usize>,
+}
+
+impl DriverRow {
+    fn add(&mut self, judgement: &Judgement) {
+        self.tally.ok += judgement.tally.ok;
+        self.tally.failed += judgement.tally.failed;
+        self.tally.unknown += judgement.tally.unknown;
+        for violation in judgement.violations.values() {
+            *self.broken.entry(violation.name()).or_default() += 1;
+        }
+    }
+}
+
 impl Verdict {
     /// Adds a round.
     pub fn add(&mut self, outcome: &Outcome) {
         self.rounds += 1;
         for judged in &outcome.judged {
             self.workloads.entry(judged.kind).or_default().add(&judged.report, judged.pause);
+        }
+        for report in &outcome.drivers {
+            self.drivers.entry(report.driver).or_default().add(&report.judgement);
         }
         for (nemesis, times) in &outcome.struck {
             *self.struck.entry(*nemesis).or_default() += times;
@@ -80,8 +102,9 @@ impl Verdict {
 
     /// The verdict in a sentence.
     pub fn sentence(&self) -> String {
-        let rows = self.workloads.values();
-        let operations: usize = rows.map(|r| r.tally.ok + r.tally.failed + r.tally.unknown).sum();
+        let tallies = self.workloads.values().map(|row| &row.tally);
+        let tallies = tallies.chain(self.drivers.values().map(|row| &row.tally));
+        let operations: usize = tallies.map(|it| it.ok + it.failed + it.unknown).sum();
         let faults: usize = self.struck.values().sum();
         let what = format!(
             "{} rounds, {operations} operations, {faults} faults{}",
@@ -99,15 +122,30 @@ impl Verdict {
             row.broken.iter().for_each(|(a, n)| *broken.entry(*a).or_default() += n);
         }
         let mut wrong: Vec<String> = broken.iter().map(|(a, n)| format!("{a} ({n})")).collect();
+        for (driver, row) in &self.drivers {
+            wrong.extend(row.broken.iter().map(|(name, n)| format!("{name} with {driver} ({n})")));
+        }
         wrong.extend(
-            (!self.trouble.is_empty()).then(|| format!("{} other problems", self.trouble.len())),
+            (!self.trouble.is_empty())
+                .then(|| format!("{} problems listed above", self.trouble.len())),
         );
         wrong.extend((self.rounds == 0).then(|| "no round was completed".to_owned()));
         format!("BROKEN: in {what}: {}.", wrong.join(", "))
     }
+
+    fn write_drivers(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "\n| driver        | committed | rolled back | unknown | broken")?;
+        writeln!(f, "|---------------|-----------|-------------|---------|-------")?;
+        for (driver, row) in &self.drivers {
+            let Tally { ok, failed, unknown } = row.tally;
+            let broken = counted(&row.broken);
+            writeln!(f, "| {driver:<13} | {ok:>9} | {failed:>11} | {unknown:>7} | {broken}")?;
+        }
+        Ok(())
+    }
 }
 
-fn counted(anomalies: &BTreeMap<Anomaly, usize>) -> String {
+fn counted(anomalies: &BTreeMap<impl fmt::Display, usize>) -> String {
     if anomalies.is_empty() {
         return "none".to_owned();
     }
@@ -136,6 +174,9 @@ impl fmt::Display for Verdict {
                 counted(&row.broken),
                 counted(&row.permitted)
             )?;
+        }
+        if !self.drivers.is_empty() {
+            self.write_drivers(f)?;
         }
         let struck: Vec<_> = self.struck.iter().map(|(n, times)| format!("{n} {times}")).collect();
         writeln!(f, "\nfaults: {}", struck.join(", "))?;

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
 use clap::{Parser, ValueEnum};
-use quorate_e2e::attack::{Attack, Kind, Nemesis, Shape, stop_at_interrupt};
+use quorate_e2e::attack::{Attack, Driver, Kind, Nemesis, Shape, stop_at_interrupt};
 use quorate_history::Recorded;
 
 /// Attacks clusters of real processes, and reports whether they kept their promises.
@@ -46,6 +46,9 @@ struct Options {
     /// Also use backups, a stream, a follower and a quorum table, and check them after each round.
     #[arg(long)]
     with_features: bool,
+    /// Also write through real drivers: all, or these, separated by commas.
+    #[arg(long, value_name = "DRIVER", value_delimiter = ',', num_args = 0..=1)]
+    with_drivers: Option<Vec<Driver>>,
     /// Check this history again, without an attack.
     #[arg(long, value_name = "FILE", exclusive = true)]
     judge: Option<PathBuf>,
@@ -114,6 +117,11 @@ fn attack(options: &Options) -> Result<Attack> {
         without_fsync: options.without_fsync,
         settings: options.set.clone(),
         with_features: options.with_features,
+        drivers: match options.with_drivers.as_deref() {
+            None => Vec::new(),
+            Some([]) => Driver::all(),
+            Some(named) => named.to_vec(),
+        },
         keep: options.keep.join(seed.to_string()),
     })
 }

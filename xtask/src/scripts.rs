@@ -1,19 +1,24 @@
-//! Lints Python and JavaScript files, and type-checks those that are not tests.
+//! Lints the files in other languages than Rust, and type-checks Python and JavaScript files that
+//! are not tests.
 
 use std::fs;
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail, ensure};
 
-use crate::setup::{node_program, python_program, run, target};
+use crate::attack_drivers::{self, GO_ENV};
+use crate::setup::{command, node_program, python_program, run, target};
 
 const PYTHON_TOOLS: [&str; 2] = ["ruff==0.17.8", "mypy==2.5.0"];
-const JAVASCRIPT_TOOLS: [&str; 3] = ["oxlint@1.99.0", "typescript@5.9.3", "@types/node@20.9.5"];
+const JAVASCRIPT_TOOLS: [&str; 4] =
+    ["oxlint@1.99.0", "typescript@5.9.3", "@types/node@20.9.5", "@types/pg@8.15.5"];
 /// Ruff's rules for errors, undefined and unused names, likely bugs, and the order of imports.
 const PYTHON_RULES: &str = "--select=E,F,B,I";
 /// Directories that hold only tests: the end-to-end tests with those of drivers, and the tests of
 /// the HTTP API, the page and quorum tables.
 const TEST_DIRS: [&str; 4] = ["crates/e2e/", "tools/api/", "tools/page/", "tools/tables/"];
+/// The programs of the attack, which are type-checked although they are among the tests.
+const ATTACK_DIR: &str = "crates/e2e/drivers/attack/";
 
 /// Checks the files below `root`. Installs the tools for a language only if it has a file to check.
 pub fn check(root: &Path) -> Result<()> {
@@ -26,8 +31,43 @@ pub fn check(root: &Path) -> Result<()> {
     }
     let javascript_files = checked(&files, &["js", "mjs", "cjs"]);
     if !javascript_files.is_empty() {
-        javascript(root, &javascript_files, &format!("{tools}/node"))?;
+        javascript(root, &javascript_files, &format!("{tools}/javascript"))?;
     }
+    let driver_files = checked(&files, &["php", "rb", "java", "go"]);
+    if !driver_files.is_empty() {
+        attack_drivers::install()?;
+    }
+    driver_files.iter().try_for_each(|file| compiler_checks(&root.join(file), &tools))
+}
+
+/// Checks a PHP, Ruby, Java or Go file with the tools that come with its language.
+fn compiler_checks(file: &Path, dir: &str) -> Result<()> {
+    let path = file.display().to_string();
+    match file.extension().and_then(|extension| extension.to_str()) {
+        Some("php") => {
+            let php = ["php", "-n", "-d", "error_reporting=-1", "-l", &path];
+            prints_only(&php, &format!("No syntax errors detected in {path}"))
+        }
+        Some("rb") => prints_only(&["ruby", "-wc", &path], "Syntax OK"),
+        Some("java") => {
+            run(&["javac", "-Xlint", "-Werror", "-d", &format!("{dir}/java"), &path], &[])
+        }
+        Some("go") => {
+            prints_only(&["gofmt", "-d", &path], "")?;
+            run(&["go", "vet", &path], &GO_ENV)
+        }
+        _ => bail!("{path} has no lint: add one for its language"),
+    }
+}
+
+/// Runs a tool whose exit code ignores warnings, and fails if it prints anything but `expected`.
+fn prints_only(words: &[&str], expected: &str) -> Result<()> {
+    let output =
+        command(words, &[]).output().with_context(|| format!("cannot run {}", words[0]))?;
+    let printed = [output.stdout, output.stderr].concat();
+    let printed = String::from_utf8_lossy(&printed);
+    let is_clean = output.status.success() && printed.trim() == expected;
+    ensure!(is_clean, "correct what `{}` reports:\n{printed}", words.join(" "));
     Ok(())
 }
 
@@ -92,6 +132,9 @@ fn checked<'a>(files: &'a [String], extensions: &[&str]) -> Vec<&'a str> {
 
 /// Whether a file is in a directory of tests, or has the word `test` or `tests` in its path.
 fn is_test(file: &str) -> bool {
+    if file.starts_with(ATTACK_DIR) {
+        return false;
+    }
     let mut words = file.split(|c: char| !c.is_alphanumeric());
     TEST_DIRS.iter().any(|dir| file.starts_with(dir))
         || words.any(|word| word == "test" || word == "tests")
@@ -108,10 +151,17 @@ mod tests {
     }
 
     #[test]
+    fn a_warning_fails_despite_the_exit_code() {
+        assert!(prints_only(&["echo", "fine"], "fine").is_ok());
+        assert!(prints_only(&["sh", "-c", "echo fine; echo warning >&2"], "fine").is_err());
+    }
+
+    #[test]
     fn tests_are_known_by_their_paths() {
         let tests = ["crates/e2e/drivers/a.py", "tools/tests/a.py", "test_a.py", "a.test.mjs"];
         assert!(tests.into_iter().all(is_test));
         assert!(is_test("tools/page/browser.mjs"));
+        assert!(!is_test("crates/e2e/drivers/attack/a.py"));
         let sources = ["tools/latest.py", "tools/pages/a.mjs", "crates/server/src/page/script.js"];
         assert!(!sources.into_iter().any(is_test));
     }

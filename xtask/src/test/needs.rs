@@ -23,6 +23,7 @@ const WORDS: &[(&str, u32, Supplier)] = &[
     ("browser", 0, |_| bail!(Unavailable("`cargo xtask page` runs it".to_owned()))),
     ("citus", 0, citus),
     ("citus-old", 0, |_| given("QUORATE_E2E_CITUS_OLD_BIN", "an older PostgreSQL with Citus")),
+    ("drivers", 2, drivers),
     ("faketime", 1, |_| packages(&["faketime"])),
     ("mounts", 0, |_| privilege("mount file systems", "true")),
     ("namespaces", 0, |_| privilege("use network namespaces with nftables", NETWORK_TRIAL)),
@@ -125,7 +126,7 @@ impl Need {
 
 impl Run {
     fn require_extended(&self) -> Result<()> {
-        require(self.is_extended, "only runs with --soak, --budget or --only build it")
+        require(self.is_extended, "only runs with --soak, --budget or --only supply it")
     }
 }
 
@@ -168,6 +169,12 @@ fn given(variable: &'static str, what: &str) -> Result<Variables> {
 fn packages(names: &[&str]) -> Result<Variables> {
     names.iter().copied().try_for_each(install_missing)?;
     Ok(Vec::new())
+}
+
+/// They take 600 MB, so a plain run does not install them.
+fn drivers(run: &Run) -> Result<Variables> {
+    run.require_extended()?;
+    crate::attack_drivers::install().map(|()| Vec::new())
 }
 
 fn age(run: &Run) -> Result<Variables> {

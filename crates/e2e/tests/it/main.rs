@@ -23,6 +23,7 @@ mod cut_off;
 mod data_directory;
 mod documents;
 mod drills;
+mod driver_commits;
 mod ended_waits;
 mod follow;
 mod from_archive;

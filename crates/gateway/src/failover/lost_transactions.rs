@@ -64,6 +64,8 @@ pub(crate) async fn after_loss(
         }
         Lost::Untold(report) if !is_harmless => fail_block(client, group, report),
         Lost::Told(report) if may_commit && !is_harmless => fail_block(client, group, report),
+        // "No such savepoint" would replace the error for which applications retry.
+        Lost::Told(report) if first == Some(Verb::RollbackTo) => fail_block(client, group, report),
         lost if ends && (group.whole || only_prepares) && group.texts == 1 => {
             let ended = answer(worker, client, group, b"ROLLBACK\0", (status, Status::Idle));
             if !ended.map_err(|e| End::ServerDescription(Box::new(protocol(&e))))? {

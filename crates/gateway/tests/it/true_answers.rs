@@ -48,7 +48,7 @@ async fn each_commit_of_a_lost_block_fails(mode: Mode) -> Result<()> {
     let (door, mut raw) = with_table(mode).await?;
     let ignored: [fn() -> Say; 5] = [
         || query("SELECT 1"),
-        || query("ROLLBACK TO a"),
+        || query("ROLLBACK TO a; SELECT 1"),
         || query("SELECT 1; COMMIT"),
         || Say::new().parse("", "COMMIT").sync(),
         || Say::new().parse("", "ROLLBACK").sync(),
@@ -65,6 +65,7 @@ async fn each_commit_of_a_lost_block_fails(mode: Mode) -> Result<()> {
         }
         fail_over(&door).await;
         assert_eq!(raw.ask("DEALLOCATE ALL").await?.code(), "40001");
+        assert_eq!(raw.ask("ROLLBACK TO a").await?.code(), "40001");
         assert_eq!(raw.exchange(ignored()).await?.status, 'E');
         let answer = raw.exchange(commit()).await?;
         assert_eq!((answer.code(), answer.status), ("40001", 'I'), "{:?}", commit().0);

@@ -19,6 +19,7 @@ pub mod binary;
 pub mod cable;
 pub mod check;
 pub mod cluster;
+pub mod compare;
 pub mod ledger;
 pub mod limits;
 pub mod local;

@@ -314,6 +314,11 @@ impl Session {
         Ok(self.notified.remove(0))
     }
 
+    /// The process ID that the server announced at the login.
+    pub fn process_id(&self) -> Option<i32> {
+        self.key.first_chunk().copied().map(i32::from_be_bytes)
+    }
+
     /// Asks the server to cancel what this session does, over a connection of its own.
     pub fn canceller(&self) -> impl FnOnce() -> Result<()> + Send + use<> {
         self.canceller_through(self.address.clone())

@@ -1,0 +1,82 @@
+//! Compares the gateway with PostgreSQL on random sequences of messages: `cargo xtask compare`.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, Result};
+use clap::Parser;
+use quorate_e2e::binary::Binary;
+use quorate_e2e::compare::{Comparison, Kind, Mode, PATIENCE, Rig, SHRINK_TIME};
+use quorate_e2e::postgres;
+
+/// Sends random messages through gateways, and checks the answers with and without faults.
+#[derive(Debug, Parser)]
+#[command(name = "quorate-compare")]
+struct Options {
+    /// Duration in minutes, which the modes share equally.
+    #[arg(long, default_value = "2", value_parser = minutes)]
+    minutes: Duration,
+    /// Seed of all choices. Default: a new one each time.
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Only this mode. Default: one after the other.
+    #[arg(long, value_enum)]
+    mode: Option<Mode>,
+    /// Replay only the sequence or round with this number.
+    #[arg(long, value_name = "NUMBER", requires_all = ["seed", "mode"])]
+    case: Option<u64>,
+    /// The `quorate` program. Default: `QUORATE_BIN`, or the newest build.
+    #[arg(long, value_name = "PATH")]
+    bin: Option<PathBuf>,
+    /// Directory of PostgreSQL's programs. `cargo xtask compare` also takes `--postgres MAJOR`.
+    #[arg(long, value_name = "DIR")]
+    postgres_bin: Option<PathBuf>,
+    /// Rules to leave out, in a program with the feature `sabotage`.
+    #[arg(long, value_name = "SWITCHES")]
+    sabotage: Option<String>,
+    /// Look only for these violations, separated by commas. Default: all.
+    #[arg(long, value_enum, value_delimiter = ',')]
+    kind: Vec<Kind>,
+    /// End a mode after so many violations.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
+    failures: u16,
+    /// How long to shrink each failing sequence.
+    #[arg(long, value_name = "SECONDS", default_value_t = SHRINK_TIME.as_secs())]
+    shrink: u64,
+    /// How long to wait before an answer counts as missing.
+    #[arg(long, value_name = "SECONDS", default_value_t = PATIENCE.as_secs())]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    patience: u64,
+}
+
+fn main() -> Result<ExitCode> {
+    let options = Options::parse();
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let seed = options.seed.unwrap_or(now.as_secs() % 1_000_000);
+    let binary = options.bin.map_or_else(Binary::find, Binary::at)?;
+    let postgres = options.postgres_bin.map_or_else(postgres::bin_dir, Ok)?;
+    eprintln!("seed {seed}: starting {} with {}", binary.path().display(), postgres.display());
+    let mut rig = Rig::start(binary, &postgres, options.sabotage.as_deref())?;
+    rig.patience = Duration::from_secs(options.patience);
+    let modes = options.mode.map_or(vec![Mode::Answers, Mode::Faults], |mode| vec![mode]);
+    let mut violations = 0;
+    for mode in &modes {
+        let comparison = Comparison {
+            mode: *mode,
+            seed,
+            cases: options.case.map_or(1..=u64::MAX, |case| case..=case),
+            time: options.minutes / modes.len() as u32,
+            shrink_time: Duration::from_secs(options.shrink),
+            failures_max: options.failures.into(),
+            kinds: options.kind.clone(),
+        };
+        violations += comparison.run(&mut rig)?.failures.len();
+    }
+    println!("seed {seed}: {violations} violations, {} reads on replicas", rig.replica_reads()?);
+    Ok(if violations == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn minutes(text: &str) -> Result<Duration> {
+    Duration::try_from_secs_f64(text.parse::<f64>()? * 60.0).context("use a positive number")
+}

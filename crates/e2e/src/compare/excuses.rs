@@ -1,0 +1,73 @@
+//! The differences from PostgreSQL that the manual documents. Nothing else is excused. Pure.
+
+use super::transcript::{Exchange, executions};
+use crate::wire::Said;
+
+/// A documented difference in the last column of a statement's rows.
+struct Excuse {
+    /// Words in the statement.
+    statement: &'static str,
+    /// Whether a value is one of those that count as equal.
+    covers: fn(Option<&str>) -> bool,
+    replacement: &'static str,
+}
+
+/// Only the gateway has tokens: "Request a consistency level" in `docs/guides/consistency.md`.
+const TOKEN: Excuse =
+    Excuse { statement: "quorate.token", covers: |value| value.is_some(), replacement: "<token>" };
+
+/// The gateway announces its own numbers: "Process IDs" in `docs/reference/gateway.md`.
+const PROCESS_ID: Excuse = Excuse {
+    statement: "pg_backend_pid()",
+    covers: |value| value.is_some_and(|value| value.parse::<u32>().is_ok()),
+    replacement: "<pid>",
+};
+
+/// A custom setting that a client never set may be empty instead of unknown: "Sharing of server
+/// connections" in `docs/reference/gateway.md`.
+const UNSET_CUSTOM_SETTING: Excuse = Excuse {
+    statement: "AS custom_setting",
+    covers: |value| value.is_none_or(str::is_empty),
+    replacement: "<unset>",
+};
+
+const EXCUSES: [Excuse; 3] = [TOKEN, PROCESS_ID, UNSET_CUSTOM_SETTING];
+
+/// Replaces the values that may differ. Both servers' answers pass through here.
+pub(super) fn mask(exchanges: &mut [Exchange]) {
+    let runs = executions(exchanges);
+    for (exchange, runs) in exchanges.iter_mut().zip(runs) {
+        let results = exchange.answer.0.split_mut(|said| matches!(said, Said::Done(_)));
+        for (result, run) in results.zip(runs) {
+            for excuse in EXCUSES.iter().filter(|excuse| run.sql.contains(excuse.statement)) {
+                result.iter_mut().for_each(|said| excuse.apply(said));
+            }
+        }
+    }
+}
+
+/// The rows that other sessions may see before a quorum has them. If a transaction lowers
+/// `synchronous_commit` in a way that the gateway cannot read, only its own answer waits: "The floor
+/// under `synchronous_commit`" in `docs/reference/configuration.md`.
+pub(super) fn rows_below_the_floor(exchanges: &[Exchange]) -> Vec<u32> {
+    let all: Vec<_> = exchanges.iter().zip(executions(exchanges)).collect();
+    let mut ids = Vec::new();
+    for until_idle in all.split_inclusive(|(it, _)| it.answer.0.last() == Some(&Said::Ready('I'))) {
+        let runs = || until_idle.iter().flat_map(|(_, runs)| runs);
+        if runs().any(|run| run.sql.to_lowercase().contains("synchronous_")) {
+            ids.extend(runs().filter(|run| run.effect.writes()).map(|run| run.id));
+        }
+    }
+    ids
+}
+
+impl Excuse {
+    fn apply(&self, said: &mut Said) {
+        if let Said::Row(row) = said
+            && let Some(value) = row.last_mut()
+            && (self.covers)(value.as_deref())
+        {
+            *value = Some(self.replacement.to_owned());
+        }
+    }
+}

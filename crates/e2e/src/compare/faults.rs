@@ -1,0 +1,84 @@
+//! The mode with faults: judges each session of a round, and shrinks those that fail.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use anyhow::Result;
+
+use super::judge::judge;
+use super::plan::{Plan, SESSIONS, Script};
+use super::rig::Rig;
+use super::round::{self, History};
+use super::transcript::Phase;
+use super::violation::Failure;
+use super::{Comparison, Report};
+
+/// Plays a round, and returns one failure of each kind that occurred.
+pub(super) fn compare(
+    comparison: &Comparison,
+    rig: &mut Rig,
+    plan: &Plan,
+    report: &mut Report,
+) -> Result<Vec<Failure>> {
+    let histories = round::play(rig, plan)?;
+    for exchange in histories.iter().flat_map(|history| &history.exchanges) {
+        report.count(exchange);
+    }
+    let mut by_kind = BTreeMap::new();
+    for (script, failure) in failures(plan, &histories) {
+        by_kind.entry(failure.violation.kind).or_insert((script, failure));
+    }
+    by_kind.retain(|kind, _| comparison.reports(*kind));
+    let shrunk = by_kind.into_values().map(|(script, failure)| {
+        shrink(rig, plan, script, failure, Instant::now() + comparison.shrink_time)
+    });
+    Ok(shrunk.collect())
+}
+
+/// Repeats the fault with smaller scripts. They share a round, because the fault is what takes time.
+fn shrink(
+    rig: &mut Rig,
+    plan: &Plan,
+    script: Script,
+    mut failure: Failure,
+    end: Instant,
+) -> Failure {
+    let mut candidates = script.smaller();
+    while !candidates.is_empty() && Instant::now() < end {
+        // They all use one gateway.
+        let scripts = candidates.drain(..candidates.len().min(SESSIONS / 2)).collect();
+        let plan = Plan { scripts, ..plan.clone() };
+        let Ok(histories) = round::play(rig, &plan) else { break };
+        let found = failures(&plan, &histories).into_iter();
+        let same = found.filter(|(_, it)| it.violation.kind == failure.violation.kind);
+        if let Some((script, smaller)) = same.min_by_key(|(_, it)| it.listing.len()) {
+            candidates = script.smaller();
+            failure = smaller;
+        }
+    }
+    failure
+}
+
+fn failures(plan: &Plan, histories: &[History]) -> Vec<(Script, Failure)> {
+    let mut all = Vec::new();
+    for (script, history) in plan.scripts.iter().zip(histories) {
+        for violation in judge(&history.exchanges, &history.ids, &history.sightings) {
+            let listing = listing(plan, script, history);
+            all.push((script.clone(), Failure { violation, listing }));
+        }
+    }
+    all
+}
+
+fn listing(plan: &Plan, script: &Script, history: &History) -> String {
+    let History { exchanges, ids, .. } = history;
+    let mut lines: Vec<_> =
+        exchanges.iter().map(|it| format!("  {}  ->  {it}", it.message)).collect();
+    let before = exchanges.iter().take_while(|it| it.phase == Phase::Before).count();
+    let place = match script.pause {
+        Some(sent) => format!("after sending {sent} of the next messages"),
+        None => "during the next messages".to_owned(),
+    };
+    lines.insert(before, format!("! {place}: {plan}"));
+    format!("through {}:\n{}\n  rows at the end: {ids:?}\n", script.route, lines.join("\n"))
+}

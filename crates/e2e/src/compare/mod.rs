@@ -1,0 +1,204 @@
+//! A random comparison of the gateway with PostgreSQL, on the wire: `docs/reference/comparison.md`.
+//!
+//! ```text
+//!           chooses (pure)      plays          decides (pure)
+//! answers   generator           answers        excuses, difference
+//! faults    generator, plan     round          judge
+//! ```
+//!
+//! The seed and a case's number decide its messages and its fault. They do not decide the moment at
+//! which a fault meets a running session, or the state in which earlier cases left the pools.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+
+mod answers;
+mod client;
+mod difference;
+mod excuses;
+mod faults;
+mod generator;
+mod judge;
+mod plan;
+mod rig;
+mod round;
+mod route;
+mod sequence;
+mod shrink;
+mod stall;
+mod statements;
+#[cfg(test)]
+mod tests;
+mod transcript;
+mod violation;
+mod witness;
+
+use answers::Observers;
+use plan::Plan;
+pub use rig::{PATIENCE, Rig};
+use transcript::{Exchange, Phase};
+pub use violation::{Failure, Kind, Violation};
+
+/// How long a failing sequence is shrunk by default.
+pub const SHRINK_TIME: Duration = Duration::from_secs(30);
+/// Time between two lines of progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// Attempts of a sequence during which a busy host causes an election.
+const ATTEMPTS: usize = 3;
+/// The errors that show that faults have struck.
+const FAULT_CODES: [&str; 4] = ["08007", "40001", "57014", "57P01"];
+
+/// What a comparison checks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Mode {
+    /// Without faults, the gateway answers as PostgreSQL does. A case is a sequence.
+    Answers,
+    /// Under faults, its answers are true. A case is a round of many sessions.
+    Faults,
+}
+
+/// The options of a run.
+#[derive(Debug, Clone)]
+pub struct Comparison {
+    /// What it checks.
+    pub mode: Mode,
+    /// The seed of all choices.
+    pub seed: u64,
+    /// The numbers of its cases.
+    pub cases: RangeInclusive<u64>,
+    /// No case begins after this time.
+    pub time: Duration,
+    /// How long each failure is shrunk.
+    pub shrink_time: Duration,
+    /// It ends after so many failures.
+    pub failures_max: usize,
+    /// It looks only for these kinds of violation. Empty: for all.
+    pub kinds: Vec<Kind>,
+}
+
+/// The result of a run.
+#[derive(Debug, Default)]
+pub struct Report {
+    /// Cases that ran.
+    pub cases: u64,
+    /// Messages that went through gateways.
+    pub messages: usize,
+    /// Those that were answered while the standbys were stalled.
+    pub stalled: usize,
+    /// How often faults caused each SQLSTATE.
+    pub errors: BTreeMap<String, usize>,
+    /// The violations, each with the options that replay it.
+    pub failures: Vec<Failure>,
+}
+
+impl Comparison {
+    /// A run of so many cases, which ends at its first failure.
+    pub fn new(mode: Mode, seed: u64, cases: u64) -> Self {
+        Self {
+            mode,
+            seed,
+            cases: 1..=cases,
+            time: Duration::MAX,
+            shrink_time: SHRINK_TIME,
+            failures_max: 1,
+            kinds: Vec::new(),
+        }
+    }
+
+    /// Runs the cases, and prints progress and failures. An error means that it could not go on.
+    pub fn run(&self, rig: &mut Rig) -> Result<Report> {
+        let mode = format!("{:?}", self.mode).to_lowercase();
+        let begun = Instant::now();
+        let mut printed = begun;
+        let mut report = Report::default();
+        let mut observers = Observers::connect(rig)?;
+        for number in self.cases.clone() {
+            let replay = format!("--mode {mode} --seed {} --case {number}", self.seed);
+            let failures = match self.mode {
+                Mode::Answers => self.sequence(rig, &mut observers, number, &mut report),
+                Mode::Faults => self.round(rig, number, &mut report),
+            };
+            for mut failure in failures.with_context(|| format!("cannot finish {replay}"))? {
+                failure.listing += &format!("replay it with {replay}\n");
+                eprintln!("\n{failure}");
+                report.failures.push(failure);
+            }
+            report.cases += 1;
+            if begun.elapsed() >= self.time || report.failures.len() >= self.failures_max {
+                break;
+            }
+            if printed.elapsed() >= PROGRESS_INTERVAL {
+                eprintln!("{mode}, {} s: {report}", begun.elapsed().as_secs());
+                printed = Instant::now();
+            }
+        }
+        eprintln!("{mode}, ended after {} s: {report}", begun.elapsed().as_secs());
+        Ok(report)
+    }
+
+    /// An election is a fault, so a sequence that met one says nothing and runs again.
+    fn sequence(
+        &self,
+        rig: &mut Rig,
+        observers: &mut Observers,
+        number: u64,
+        report: &mut Report,
+    ) -> Result<Vec<Failure>> {
+        let steps = generator::sequence(&mut generator::random_of(self.seed, number), &[], None);
+        report.messages += route::Route::ALL.len() * steps.concat().len();
+        let mut result = answers::compare(self, rig, observers, &steps);
+        for _ in 1..ATTEMPTS {
+            if matches!(result, Ok(None)) || !rig.follow_writer()? {
+                break;
+            }
+            eprintln!("an unplanned election disturbed case {number}, which runs again");
+            *observers = Observers::connect(rig)?;
+            result = answers::compare(self, rig, observers, &steps);
+        }
+        result.map(Vec::from_iter)
+    }
+
+    /// A violation counts even after an unplanned election. Only a round without a verdict runs again.
+    fn round(&self, rig: &mut Rig, number: u64, report: &mut Report) -> Result<Vec<Failure>> {
+        let plan = Plan::new(self.seed, number);
+        match faults::compare(self, rig, &plan, report) {
+            Err(error) if !plan.fault.causes_election() && rig.follow_writer()? => {
+                eprintln!("an unplanned election ended case {number}, which runs again: {error:#}");
+                faults::compare(self, rig, &plan, report)
+            }
+            result => result,
+        }
+    }
+
+    fn reports(&self, kind: Kind) -> bool {
+        self.kinds.is_empty() || self.kinds.contains(&kind)
+    }
+}
+
+impl Report {
+    fn count(&mut self, exchange: &Exchange) {
+        self.messages += 1;
+        self.stalled += usize::from(exchange.phase == Phase::Stalled);
+        let code = exchange.answer.code();
+        if FAULT_CODES.contains(&&code[..]) {
+            *self.errors.entry(code).or_default() += 1;
+        }
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} cases, {} messages", self.cases, self.messages)?;
+        if self.stalled > 0 {
+            write!(f, " ({} during stalls)", self.stalled)?;
+        }
+        for (code, count) in &self.errors {
+            write!(f, ", {count} x {code}")?;
+        }
+        write!(f, ", {} violations", self.failures.len())
+    }
+}

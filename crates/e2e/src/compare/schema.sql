@@ -1,0 +1,30 @@
+-- No unique key, so that a write which ran twice leaves two rows.
+CREATE TABLE items (owner int, id int) WITH (autovacuum_enabled = off);
+CREATE INDEX ON items (owner);
+
+-- Some writes also leave a key, which another session can retry with ON CONFLICT DO NOTHING.
+CREATE TABLE keys (owner int, id int, PRIMARY KEY (owner, id)) WITH (autovacuum_enabled = off);
+
+CREATE TABLE deferred (owner int UNIQUE DEFERRABLE INITIALLY DEFERRED);
+CREATE SEQUENCE numbers;
+
+CREATE FUNCTION volatile_write(int, int) RETURNS int LANGUAGE plpgsql AS $$
+BEGIN
+    INSERT INTO items VALUES ($1, $2);
+    INSERT INTO keys VALUES ($1, $2) ON CONFLICT DO NOTHING;
+    RETURN $2;
+END $$;
+
+CREATE FUNCTION stable_write(int, int) RETURNS int STABLE LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN volatile_write($1, $2);
+END $$;
+
+CREATE PROCEDURE write_and_commit(int, int, pause float8 = 0) LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM volatile_write($1, $2);
+    COMMIT;
+    PERFORM pg_sleep(pause);
+END $$;
+
+GRANT ALL ON items, keys, deferred, numbers TO app;

@@ -15,6 +15,7 @@ mod carried;
 mod cascade;
 mod certificates;
 mod common;
+mod comparison;
 mod contracts;
 mod copied_nodes;
 mod copy;

@@ -1,0 +1,97 @@
+//! The random comparison with PostgreSQL passes, and fails if the gateway lacks one of its rules.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use quorate_e2e::binary::Binary;
+use quorate_e2e::compare::{Comparison, Kind, Mode, Report, Rig};
+use quorate_e2e::{Scenario, postgres};
+
+/// Sequences without faults. Each runs through all four routes.
+const SEQUENCES: u64 = 50;
+/// Rounds with faults: each cheap fault, and then a killed server (seed 1) or a switchover (seed 2).
+const ROUNDS: u64 = 16;
+/// A search for a missing rule ends at its first find, or after this multiple of the usual cases.
+const SEARCH_FACTOR: u64 = 10;
+
+#[test]
+fn the_gateway_answers_as_postgresql_does() -> Result<()> {
+    both_modes_pass(&postgres::bin_dir()?, 1)
+}
+
+#[test]
+#[ignore = "pg18"]
+fn the_gateway_answers_as_postgresql_18_does() -> Result<()> {
+    both_modes_pass(&postgres_18()?, 2)
+}
+
+#[test]
+#[ignore = "long, sabotage"]
+fn a_lost_block_that_ends_without_an_error_is_found() -> Result<()> {
+    finds("lost-block", &postgres::bin_dir()?, Mode::Faults, Kind::LostBlock)
+}
+
+#[test]
+#[ignore = "long, sabotage"]
+fn a_row_that_is_shown_before_its_quorum_is_found() -> Result<()> {
+    finds("ended-wait", &postgres::bin_dir()?, Mode::Faults, Kind::EarlyRead)
+}
+
+#[test]
+#[ignore = "long, sabotage, pg18"]
+fn a_write_that_stays_uncommitted_is_found() -> Result<()> {
+    finds("own-statements", &postgres_18()?, Mode::Answers, Kind::DifferentRows)
+}
+
+#[test]
+#[ignore = "long, sabotage"]
+fn a_write_that_runs_twice_is_found() -> Result<()> {
+    finds("repeat", &postgres::bin_dir()?, Mode::Faults, Kind::RepeatedWrite)
+}
+
+fn both_modes_pass(postgres: &Path, seed: u64) -> Result<()> {
+    let _scenario = Scenario::new("random messages get PostgreSQL's answers, or true errors");
+    let mut rig = Rig::start(Binary::find()?, postgres, None)?;
+    passes(&mut rig, Mode::Answers, seed)?;
+    let report = passes(&mut rig, Mode::Faults, seed)?;
+    ensure!(report.errors.contains_key("40001"), "no fault struck a transaction: {report}");
+    ensure!(report.stalled > 0, "no session ran during a stall: {report}");
+    ensure!(rig.replica_reads()? > 0, "no replica answered a read at `fresh`");
+    Ok(())
+}
+
+fn passes(rig: &mut Rig, mode: Mode, seed: u64) -> Result<Report> {
+    let report = Comparison::new(mode, seed, cases(mode)).run(rig)?;
+    match report.failures.first() {
+        Some(failure) => bail!("{failure}"),
+        None => Ok(report),
+    }
+}
+
+fn finds(switch: &str, postgres: &Path, mode: Mode, kind: Kind) -> Result<()> {
+    let binary = Binary::find_sabotaged()?
+        .context("set QUORATE_SABOTAGE_BIN to a build with the feature `sabotage`")?;
+    let _scenario = Scenario::new(&format!("the comparison notices the missing rule {switch}"));
+    let mut rig = Rig::start(binary, postgres, Some(switch))?;
+    let search = Comparison {
+        kinds: vec![kind],
+        shrink_time: Duration::ZERO,
+        ..Comparison::new(mode, 1, SEARCH_FACTOR * cases(mode))
+    };
+    let report = search.run(&mut rig)?;
+    ensure!(!report.failures.is_empty(), "no {kind:?} without the rule {switch}: {report}");
+    Ok(())
+}
+
+fn cases(mode: Mode) -> u64 {
+    match mode {
+        Mode::Answers => SEQUENCES,
+        Mode::Faults => ROUNDS,
+    }
+}
+
+fn postgres_18() -> Result<PathBuf> {
+    let programs = std::env::var_os("QUORATE_E2E_POSTGRES_NEW").map(PathBuf::from);
+    programs.context("set QUORATE_E2E_POSTGRES_NEW to the directory of PostgreSQL 18's programs")
+}

@@ -9,6 +9,7 @@ use clap::{Parser, Subcommand};
 mod api;
 mod attack_drivers;
 mod check;
+mod compare;
 mod cycles;
 mod demo;
 mod drivers;
@@ -76,6 +77,13 @@ enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
+    /// Compare the gateway with PostgreSQL on random sequences of messages, also under faults.
+    #[command(disable_help_flag = true)]
+    Compare {
+        /// Arguments such as `--minutes 20 --seed 7 --postgres 18`; `--help` lists them.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        args: Vec<String>,
+    },
     /// Check formatting, lints and the project's own rules. Changes nothing.
     Check,
     /// Run a benchmark with real processes: failover, suspicion, gateway, reads, stack, backup,
@@ -101,6 +109,7 @@ fn main() -> Result<()> {
         Command::Api(options) => api::api(&options),
         Command::Sim { args } => run::sim(&args),
         Command::Attack { args } => run::attack(&args),
+        Command::Compare { args } => compare::compare(&args),
         Command::Check => check::check(),
         Command::Bench { args } => run::bench(&args),
     }

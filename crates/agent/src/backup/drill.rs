@@ -68,7 +68,7 @@ impl RestoreDrill {
         (self.note)(format!("the test row reached the archive {} after the commit", seconds(lag)));
         let (past, restored) = self.restore(store, catalog).await?;
         let restored = Restored { archive_lag_ms: lag.as_millis() as u64, ..restored };
-        self.unless_aborted(self.check(past, restored)).await
+        self.unless_aborted(Box::pin(self.check(past, restored))).await
     }
 
     async fn unless_aborted<T>(

@@ -1,12 +1,12 @@
 //! The random comparison with PostgreSQL passes, and fails if the gateway lacks one of its rules.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use quorate_e2e::binary::Binary;
 use quorate_e2e::compare::{Comparison, Kind, Mode, Report, Rig};
-use quorate_e2e::{Scenario, postgres};
+use quorate_e2e::{Scenario, needs, postgres};
 
 /// Sequences without faults. Each runs through all four routes.
 const SEQUENCES: u64 = 50;
@@ -23,7 +23,7 @@ fn the_gateway_answers_as_postgresql_does() -> Result<()> {
 #[test]
 #[ignore = "pg18"]
 fn the_gateway_answers_as_postgresql_18_does() -> Result<()> {
-    both_modes_pass(&postgres_18()?, 2)
+    both_modes_pass(&needs::pg18()?, 2)
 }
 
 #[test]
@@ -41,7 +41,7 @@ fn a_row_that_is_shown_before_its_quorum_is_found() -> Result<()> {
 #[test]
 #[ignore = "long, sabotage, pg18"]
 fn a_write_that_stays_uncommitted_is_found() -> Result<()> {
-    finds("own-statements", &postgres_18()?, Mode::Answers, Kind::DifferentRows)
+    finds("own-statements", &needs::pg18()?, Mode::Answers, Kind::DifferentRows)
 }
 
 #[test]
@@ -70,8 +70,7 @@ fn passes(rig: &mut Rig, mode: Mode, seed: u64) -> Result<Report> {
 }
 
 fn finds(switch: &str, postgres: &Path, mode: Mode, kind: Kind) -> Result<()> {
-    let binary = Binary::find_sabotaged()?
-        .context("set QUORATE_SABOTAGE_BIN to a build with the feature `sabotage`")?;
+    let binary = Binary::find_sabotaged()?;
     let _scenario = Scenario::new(&format!("the comparison notices the missing rule {switch}"));
     let mut rig = Rig::start(binary, postgres, Some(switch))?;
     let search = Comparison {
@@ -89,9 +88,4 @@ fn cases(mode: Mode) -> u64 {
         Mode::Answers => SEQUENCES,
         Mode::Faults => ROUNDS,
     }
-}
-
-fn postgres_18() -> Result<PathBuf> {
-    let programs = std::env::var_os("QUORATE_E2E_POSTGRES_NEW").map(PathBuf::from);
-    programs.context("set QUORATE_E2E_POSTGRES_NEW to the directory of PostgreSQL 18's programs")
 }

@@ -74,7 +74,7 @@ impl Generator<'_> {
         }
         match self.random.below(100) {
             0..38 => vec![self.any_single()],
-            38..47 => vec![vec![Message::Query(self.several(Self::any_literal))]],
+            38..47 => vec![vec![self.script()]],
             47..55 => vec![self.pipeline()],
             55..62 => vec![self.several(Self::any_single).concat()],
             62..71 => self.prepare_with_sync(),
@@ -97,6 +97,17 @@ impl Generator<'_> {
             return vec![Message::Query(vec![self.literal(template)])];
         }
         ended(self.unnamed(template), Message::Sync)
+    }
+
+    /// Several statements in one simple query.
+    fn script(&mut self) -> Message {
+        let mut statements = self.several(Self::any_literal);
+        let first = statements[0].effect;
+        if first.ends_block() || first == Effect::RollbackTo {
+            // The gateway cannot set the token within a failed block, and rejects such a query.
+            statements.retain(|statement| !statement.sql.contains("quorate.token"));
+        }
+        Message::Query(statements)
     }
 
     /// Several statements before one Sync.
@@ -172,6 +183,9 @@ impl Generator<'_> {
         let fetch = Message::Execute { portal: portal.clone(), rows_max };
         let survives_sync = self.block == Block::Open;
         let first = vec![
+            // If the Parse fails, the second fetch would run an earlier statement's portal again.
+            // In a failed block, that can crash PostgreSQL 15.
+            Message::ClosePortal(portal.clone()),
             Message::Parse { name: String::new(), statement: self.literal(template) },
             Message::Bind { portal: portal.clone(), name: String::new(), id: None },
             fetch.clone(),

@@ -2,7 +2,7 @@
 //! `quorate.`.
 
 use quorate_core::gateway::{Consistency, ReadFrom};
-use quorate_wire::backend::Report;
+use quorate_wire::backend::{Report, Status};
 use quorate_wire::frame::{HEADER, body_len};
 use quorate_wire::sql::{Script, Show, Verb, Why};
 
@@ -17,7 +17,7 @@ use crate::routing::{disk_full, replay};
 use crate::session::cleanup::TOKEN;
 use crate::session::client::Client;
 use crate::session::prepared_statements::Statement;
-use crate::transaction::statements::contains;
+use crate::transaction::statements::{commits, contains, rolls_back};
 use crate::world::Replica;
 
 /// Whether a text may ask for the session's token.
@@ -56,6 +56,11 @@ impl Relay<'_> {
         if !exchange.owes_only_sure_answers() {
             self.ask_for_answers();
             return true;
+        }
+        let has_failed = exchange.is_in_block() && exchange.status == Status::Failed;
+        if has_failed && !commits(script.first) && !rolls_back(script.first) {
+            // The query fails before it reads anything, perhaps with another error than the SET.
+            return false;
         }
         self.has_sent_token = true;
         // If the SET fails, the server ignores the query too. So no other may be behind it.

@@ -19,6 +19,7 @@ use quorate_wire::sql::{Leaves, Script, Verb};
 
 use crate::session::client::Client;
 use crate::session::settings::Settings;
+use crate::transaction::statements::{contains, positions};
 
 /// The name of the setting.
 pub(crate) const NAME: &[u8] = b"synchronous_commit";
@@ -89,10 +90,8 @@ fn assignments<'a>(
     sql: &'a [u8],
     name: &'a [u8],
 ) -> impl Iterator<Item = Option<&'a [u8]>> {
-    let updates = script.leaves.has(Leaves::UNKNOWN_SETTING) && find(sql, b"pg_settings").is_some();
-    let mentions =
-        sql.windows(name.len()).enumerate().filter(|(_, it)| it.eq_ignore_ascii_case(name));
-    mentions.filter_map(move |(at, _)| {
+    let updates = script.leaves.has(Leaves::UNKNOWN_SETTING) && contains(sql, b"pg_settings");
+    positions(sql, name).filter_map(move |at| {
         let rest = &sql[at + name.len()..];
         let is_in_longer_name =
             sql[..at].last().into_iter().chain(rest.first()).any(|b| is_word(*b));
@@ -107,10 +106,10 @@ fn assignments<'a>(
 
 /// Whether a value bound to a call of `set_config` names one of the two settings.
 pub(crate) fn named_by(values: &[u8], floor: SynchronousCommit) -> Option<Lowers> {
-    if floor != SynchronousCommit::Off && find(values, NAME).is_some() {
+    if floor != SynchronousCommit::Off && contains(values, NAME) {
         return Some(Lowers::Unseen);
     }
-    find(values, log_level::NAME.as_bytes()).map(|_| Lowers::Logging)
+    contains(values, log_level::NAME.as_bytes()).then_some(Lowers::Logging)
 }
 
 /// Whether a client asks for a forbidden value when it connects.
@@ -245,11 +244,6 @@ fn comment(text: &[u8]) -> Option<usize> {
 
 fn is_word(b: u8) -> bool {
     b.is_ascii_alphanumeric() || b == b'_' || b >= 0x80
-}
-
-/// The position of a word, in upper or lower case.
-fn find(text: &[u8], word: &[u8]) -> Option<usize> {
-    text.windows(word.len()).position(|w| w.eq_ignore_ascii_case(word))
 }
 
 #[cfg(test)]

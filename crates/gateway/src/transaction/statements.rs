@@ -179,5 +179,14 @@ pub(crate) fn takes_snapshot(verb: Verb) -> bool {
 
 /// Whether a text contains a word, in upper or lower case.
 pub(crate) fn contains(text: &[u8], word: &[u8]) -> bool {
-    text.windows(word.len()).any(|w| w.eq_ignore_ascii_case(word))
+    positions(text, word).next().is_some()
+}
+
+/// Where it does. Comparing the first letter beforehand saves most of the work.
+pub(crate) fn positions(text: &[u8], word: &[u8]) -> impl Iterator<Item = usize> {
+    const LOWER_CASE: u8 = 0x20;
+    let first = word.first().map_or(0, |letter| letter | LOWER_CASE);
+    let starts = text.iter().enumerate().filter(move |(_, byte)| **byte | LOWER_CASE == first);
+    let is_word = |part: &[u8]| part.eq_ignore_ascii_case(word);
+    starts.map(|(at, _)| at).filter(move |at| text.get(*at..at + word.len()).is_some_and(is_word))
 }

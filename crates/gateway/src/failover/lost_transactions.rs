@@ -260,6 +260,7 @@ pub(crate) fn answer(
             b'Q' => {
                 executed = true;
                 put(out, b'C', |out| out.extend_from_slice(tag));
+                client.drops_unnamed();
                 server_lost::ready(client, after);
             }
             b'P' => {

@@ -92,6 +92,10 @@ pub(crate) fn protocol(error: &Error) -> Report {
 /// Answers a group with an error, without a server.
 pub(crate) fn refuse(client: &mut Client, group: &Group, report: &Report, status: Status) {
     let closed = closes_first(client);
+    if let [b'Q', ..] | [b'P', _, _, _, _, 0, ..] = client.end.stash[..] {
+        // In PostgreSQL, these drop the unnamed statement even if they fail.
+        client.drops_unnamed();
+    }
     client.end.out.extend_from_slice(&report.encode());
     let len = group.len.saturating_sub(closed).min(client.end.stash.len());
     // A simple query within a failed pipeline is ignored up to the Sync, like the rest.

@@ -107,7 +107,7 @@ fn each_kind_of_statement_gets_its_pins_and_its_cleanup() {
         SELECT set_config('a.b', '1', false)
             [read:a.b position]
         SELECT set_config(name, '1', false) FROM t
-            [pin:setting pin:setting position]
+            [pin:setting pin:setting position unpin inspect]
         SET SESSION AUTHORIZATION app
             [pin:setting read:role read:session_authorization]
         CREATE TEMP TABLE t ()

@@ -16,6 +16,7 @@ in_both_modes! {
     a_lowered_value_reaches_no_later_transaction
     the_token_leaves_the_protocol_as_it_was
     a_sync_commits_also_after_a_simple_query
+    a_rejected_parse_drops_the_unnamed_statement
     a_read_that_writes_is_not_repeated
     no_session_hides_warnings_from_the_log
 }
@@ -212,6 +213,17 @@ async fn a_sync_commits_also_after_a_simple_query(mode: Mode) -> Result<()> {
     let (door, mut raw) = with_table(mode).await?;
     raw.exchange(Say::new().statement(INSERT).query(INSERT).sync()).await?.ok();
     assert_eq!(raw.answer().await?.ok().status, 'I');
+    assert_eq!(door.value(COUNT).await?, "2");
+    Ok(())
+}
+
+async fn a_rejected_parse_drops_the_unnamed_statement(mode: Mode) -> Result<()> {
+    let (door, mut raw) = with_table(mode).await?;
+    for rejected in ["SET synchronous_commit = off", "/* quorate: nonsense */ SELECT 1"] {
+        raw.exchange(Say::new().statement(INSERT).sync()).await?.ok();
+        assert_eq!(raw.exchange(Say::new().parse("", rejected).sync()).await?.tags, "EZ");
+        assert_eq!(raw.exchange(Say::new().run("", &[]).sync()).await?.code(), "26000");
+    }
     assert_eq!(door.value(COUNT).await?, "2");
     Ok(())
 }

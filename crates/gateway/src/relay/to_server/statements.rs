@@ -44,13 +44,16 @@ impl Relay<'_> {
         let (name, statement) =
             message_group::parse(self.client, &mut worker.statements.borrow_mut(), message.body)?;
         self.tells_of(Some(&statement));
-        if let Some(report) = self.unreported_abort(&statement.script) {
-            self.fail(&report);
-            return Ok(());
-        }
         let floor = self.client.account.spec().floor;
-        if let Some(lowers) = commit_floor::lowers(&statement.script, &statement.text, floor) {
-            self.below_floor(lowers);
+        let lowers = || commit_floor::lowers(&statement.script, &statement.text, floor);
+        let aborted = self.unreported_abort(&statement.script);
+        if let Some(report) = aborted.or_else(|| Some(lowers()?.report(floor))) {
+            if name.is_empty() {
+                // As in PostgreSQL, a Bind after the failed Parse must not run the former statement.
+                self.drops_unnamed();
+                self.server.unnamed = None;
+            }
+            self.fail(&report);
             return Ok(());
         }
         // Not at the Bind, when the answer to this Parse would be outstanding.

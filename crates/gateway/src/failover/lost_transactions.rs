@@ -73,7 +73,9 @@ pub(crate) async fn after_loss(
             }
         }
         // Statements of a read-only client never reach the writer unchecked.
-        lost if client.only_reads.is_some() || first.is_some_and(|verb| !recovers(verb, &lost)) => {
+        lost if client.only_reads.is_some()
+            || first.is_some_and(|verb| !needs_server(verb, &lost)) =>
+        {
             let report = Report::error(
                 "25P02",
                 "current transaction is aborted, commands ignored until end of transaction block",
@@ -158,15 +160,10 @@ async fn in_failed_block(
     }
 }
 
-/// Whether PostgreSQL executes a statement in a failed block. With `AND CHAIN`, the next block needs
-/// the modes of this one, which nobody knows after the loss of its server.
-fn recovers(verb: Verb, lost: &Lost) -> bool {
-    match verb {
-        Verb::Commit { chain } | Verb::Rollback { chain } => {
-            !chain || matches!(lost, Lost::Failed { .. })
-        }
-        verb => matches!(verb, Verb::PrepareTransaction | Verb::RollbackTo),
-    }
+/// Whether a server must answer a statement. After the client's own error it answers all, because even
+/// a failed block reports syntax errors. A lost block allows no `AND CHAIN`: nobody knows its modes.
+fn needs_server(verb: Verb, lost: &Lost) -> bool {
+    matches!(lost, Lost::Failed { .. }) || verb == Verb::Rollback { chain: false }
 }
 
 /// Reports an error for a group that no server takes.

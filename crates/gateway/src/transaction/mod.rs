@@ -358,7 +358,10 @@ impl TransactionState {
 
     /// The query for the ID that must precede this text. A rollback needs none.
     pub(crate) fn id_query_before(&self, script: &Script) -> Option<IdQuery> {
-        self.id.query_before(script.ends).filter(|_| !undoes(script))
+        // The ID says nothing about the outcome of several statements, and the first of them may be
+        // one that must precede any query.
+        let may_commit = script.ends && script.statements == 1;
+        self.id.query_before(may_commit).filter(|_| !undoes(script))
     }
 
     pub(crate) fn after_id_query(&mut self, query: IdQuery) {

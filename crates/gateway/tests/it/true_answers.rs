@@ -17,6 +17,7 @@ in_both_modes! {
     the_token_leaves_the_protocol_as_it_was
     a_sync_commits_also_after_a_simple_query
     a_rejected_parse_drops_the_unnamed_statement
+    no_query_of_the_gateway_precedes_an_isolation_level
     a_read_that_writes_is_not_repeated
     no_session_hides_warnings_from_the_log
 }
@@ -96,7 +97,7 @@ async fn an_error_waits_for_a_request(mode: Mode) -> Result<()> {
     raw.until(b'n').await?;
     fail_over(&door).await;
     assert!(raw.is_silent().await);
-    raw.exchange(Say::new().run("b", &[]).sync()).await?.ok();
+    raw.exchange(Say::new().run("b", &[])).await?.ok();
     assert_eq!(door.value(COUNT).await?, "1");
     Ok(())
 }
@@ -171,7 +172,7 @@ async fn ordinary_statements_wait_only_in_postgresql(mode: Mode) -> Result<()> {
     // As PostgREST begins each request.
     let sql = "SELECT set_config('search_path', $1, true), set_config($2, $3, true)";
     let request = Say::new().parse("", sql).run("", &["public", "request.method", "POST"]);
-    raw.exchange(request.sync()).await?.ok();
+    raw.exchange(request).await?.ok();
     raw.ask(INSERT).await?.ok();
     raw.ask("COMMIT").await?.ok();
     assert!(door.cluster.fates.lock().unwrap().is_empty());
@@ -222,9 +223,16 @@ async fn a_rejected_parse_drops_the_unnamed_statement(mode: Mode) -> Result<()> 
     for rejected in ["SET synchronous_commit = off", "/* quorate: nonsense */ SELECT 1"] {
         raw.exchange(Say::new().statement(INSERT).sync()).await?.ok();
         assert_eq!(raw.exchange(Say::new().parse("", rejected).sync()).await?.tags, "EZ");
-        assert_eq!(raw.exchange(Say::new().run("", &[]).sync()).await?.code(), "26000");
+        assert_eq!(raw.exchange(Say::new().run("", &[])).await?.code(), "26000");
     }
     assert_eq!(door.value(COUNT).await?, "2");
+    Ok(())
+}
+
+async fn no_query_of_the_gateway_precedes_an_isolation_level(mode: Mode) -> Result<()> {
+    let (_door, mut raw) = with_table(mode).await?;
+    raw.ask("BEGIN").await?.ok();
+    raw.ask(&format!("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE; {INSERT}; COMMIT")).await?.ok();
     Ok(())
 }
 

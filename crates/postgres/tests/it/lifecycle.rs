@@ -32,12 +32,16 @@ async fn a_second_probe_reads_no_control_file(node: &Node) {
     )
     .await;
     let admin = Admin::new(Arc::clone(&node.options));
-    admin.probe().await.unwrap();
-    let first = node.log().lines().filter(|line| line.contains("Scan on pg_control_")).count();
+    let scans_after_probe = async |name: &str| {
+        admin.probe().await.unwrap();
+        // Lines reach the file a moment later, but in their order.
+        node.sql(&format!("DO $$BEGIN RAISE LOG '{name}'; END$$")).await;
+        until("the log file", || async { node.log().contains(name).then_some(()) }).await;
+        node.log().lines().filter(|line| line.contains("Scan on pg_control_")).count()
+    };
+    let first = scans_after_probe("first probe").await;
     assert!(first > 0, "{}", node.log());
-    admin.probe().await.unwrap();
-    let second = node.log().lines().filter(|line| line.contains("Scan on pg_control_")).count();
-    assert_eq!(second, first);
+    assert_eq!(scans_after_probe("second probe").await, first);
 }
 
 /// The life of a first writer: bootstrap, start as a standby, position, promotion to a later

@@ -186,7 +186,8 @@ fn lineage(builder: Builder) -> Result<usize> {
 #[test]
 #[ignore = "sabotage"]
 fn a_writer_that_serves_too_early_is_caught() -> Result<()> {
-    caught("marker", &["n1"], marker)
+    // The dying server logs 57P01, after which R29 would hold the same answers.
+    caught_where("ended-wait", "marker", &["n1"], marker)
 }
 
 /// n1 has rows that no other node has, crashes, and wins the election with its WAL. If it served

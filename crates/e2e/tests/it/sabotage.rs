@@ -128,7 +128,8 @@ fn a_standby_that_breaks_its_promise_is_caught() -> Result<()> {
 fn promise(builder: Builder) -> Result<usize> {
     let scenario =
         Scenario::new("a promise to a new term ends every acknowledgement to the old one");
-    let cluster = builder.start()?;
+    // The short lease would silence n1 before the election ends. Commits must be safe without it.
+    let cluster = builder.env("n1", "QUORATE_SABOTAGE", "gate").start()?;
     ensure!(cluster.wait_writer()? == "n1", "n1 does not write at first");
     cluster.apply("n1", "suspect_after_ms = 300\n\n[nodes.n2]\npriority = 200\n")?;
     cluster.wait_healthy()?;

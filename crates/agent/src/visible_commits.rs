@@ -114,11 +114,12 @@ where
 /// Keeps `log_min_messages` under its ceiling, until dropped. Gateways reject higher values, so these
 /// come from before a take-over or an upgrade, or through PostgreSQL's private socket.
 pub(crate) async fn keep_warnings_in_log(database: Arc<Database>) {
+    let log = |statement: &str| {
+        tracing::warn!(statement, "reset a setting, because {}", log_level::REASON);
+    };
     loop {
         // `quorate status` reports statements that keep failing.
-        for statement in database.admin.reset_log_levels().await.unwrap_or_default() {
-            tracing::warn!(statement, "reset a setting, because {}", log_level::REASON);
-        }
+        let _ = database.admin.reset_log_levels(log).await;
         sleep(LOG_LEVELS_EVERY).await;
     }
 }

@@ -425,17 +425,19 @@ fn sends_in(
     }))
 }
 
-/// Whether a segment file with WAL of this history exists.
+/// Whether a file has all of a segment's WAL of this history before `needed`.
+///
+/// An ancestor's file has it only up to the fork. A rewind leaves such a file behind.
 pub(crate) fn holds(
     data_dir: &Path,
     (timeline, forks): (TimelineId, &[(TimelineId, Lsn)]),
-    number: u64,
+    (number, needed): (u64, Lsn),
     segment_bytes: u64,
 ) -> bool {
     let (first, behind) = (number * segment_bytes, (number + 1) * segment_bytes);
     let path = |tli| wal_dir(data_dir).join(segment_name(tli, number, segment_bytes));
     parts(timeline, forks).any(|(tli, begin, end)| {
-        begin.0 < behind && end.0 > first && has_content(&path(tli), first)
+        begin.0 < behind && end.0 >= behind.min(needed.0) && has_content(&path(tli), first)
     })
 }
 
@@ -566,6 +568,19 @@ mod tests {
         fn held(&self, lsn: u64) -> Option<u32> {
             held(self.data(), Lsn(lsn), SEG).ok().map(|t| t.0)
         }
+    }
+
+    #[test]
+    fn an_ancestors_file_holds_its_segment_only_up_to_the_fork() {
+        let dir = Dir::new();
+        let fork = 8 * SEG + 0x100;
+        let history = (TimelineId(5), &[(TimelineId(4), Lsn(fork))][..]);
+        let holds = |number, needed| holds(dir.data(), history, (number, Lsn(needed)), SEG);
+        dir.segment(4, 7, 7 * SEG).segment(4, 8, 8 * SEG).segment(5, 9, 9 * SEG);
+        assert!(holds(8, fork));
+        assert_eq!([7, 8, 9].map(|number| holds(number, 9 * SEG + 50)), [true, false, true]);
+        dir.segment(5, 8, 8 * SEG);
+        assert!(holds(8, 9 * SEG + 50));
     }
 
     #[test]

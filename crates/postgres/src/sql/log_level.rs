@@ -16,24 +16,27 @@ WHERE lower(setconfig::text) ~ '[{,]log_min_messages=(:levels)[,}]'
 UNION ALL SELECT 'SYSTEM' WHERE current_setting('log_min_messages') ~ '^(:levels)$'";
 
 impl Admin {
-    /// Resets each `log_min_messages` above `warning`. Returns the statements that it has run.
+    /// Resets each `log_min_messages` above `warning`. `on_reset` gets each statement that succeeded.
     ///
     /// # Errors
-    /// [`Error::Connect`], [`Error::Sql`].
-    pub async fn reset_log_levels(&self) -> Result<Vec<String>, Error> {
+    /// [`Error::Connect`], [`Error::Sql`]. The other settings are reset nevertheless.
+    pub async fn reset_log_levels(&self, on_reset: impl Fn(&str)) -> Result<(), Error> {
         const ACTION: &str = "reset a log_min_messages that hides warnings";
         let sql = OWNERS.replace(":levels", &TOO_HIGH.join("|"));
-        let mut statements = Vec::new();
+        let mut result = Ok(());
         for row in self.questions.ask("look up log_min_messages", &sql).await?.rows {
             let owner: String = need(&row, 0, "a role")?;
             let reset = format!("ALTER {owner} RESET log_min_messages");
             let superuser = self.superuser().await;
-            superuser.ask(ACTION, &reset).await?;
+            if let Err(error) = superuser.ask(ACTION, &reset).await {
+                result = Err(error);
+                continue;
+            }
+            on_reset(&reset);
             superuser.ask(ACTION, "SELECT pg_reload_conf()").await?;
             // A session keeps the value that its role or database had.
             self.questions.renew();
-            statements.push(reset);
         }
-        Ok(statements)
+        result
     }
 }

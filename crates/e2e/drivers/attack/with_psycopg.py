@@ -51,6 +51,10 @@ def write(db: psycopg.Connection, action: str, key: int, think_ms: int) -> None:
     else:
         with db.transaction():
             work(db, action, key, think_ms)
+            # On a broken connection, psycopg leaves the block without a COMMIT and without an
+            # error. No server can prevent that, so the manual gives this check.
+            if db.broken:
+                raise psycopg.OperationalError("the connection broke within the block")
             print("committing")
 
 

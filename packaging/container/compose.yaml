@@ -14,7 +14,7 @@ x-node: &node
   image: quorate:0.5.0
   restart: unless-stopped
   # A writer switches over before it stops.
-  stop_grace_period: 90s
+  stop_grace_period: 1h
   # For PostgreSQL's parallel queries.
   shm_size: 256m
   read_only: true

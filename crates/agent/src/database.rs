@@ -15,8 +15,8 @@ use quorate_core::status::{Archive, Replay, ServerStatus};
 use quorate_core::{Lsn, Moment, Term, TimelineId};
 use quorate_link::clock;
 use quorate_postgres::{
-    Admin, BootstrapOptions, Claim, DiskProbe, Error, Mode, Probe, Promoted, Retry, Server,
-    ServerOptions, Settings, StandbyPosition, Status,
+    Admin, BootstrapOptions, Claim, DiskProbe, Error, Mode, Patience, Probe, Promoted, Retry,
+    Server, ServerOptions, Settings, StandbyPosition, Status,
 };
 use quorate_replication::{Ceiling, RelayOptions, RelaySocket, Rounds};
 use tokio::sync::{Notify, watch};
@@ -31,6 +31,7 @@ pub(crate) mod libraries;
 mod log;
 mod marks;
 mod origin;
+mod recovery_progress;
 mod settings;
 mod tail;
 mod version;
@@ -77,6 +78,7 @@ pub struct Database {
     pub(crate) inserted_ends: Rounds<Option<(Term, Lsn)>>,
     facts: watch::Sender<Facts>,
     answers: answers::Answers,
+    recovery_progress: watch::Sender<Option<String>>,
     /// The last term whose writer accepted the local WAL as part of its history (R4).
     admitted: AtomicU64,
     /// Locked while the server starts. True once Quorate has released the data.
@@ -141,6 +143,7 @@ impl Database {
             inserted_ends: Rounds::default(),
             facts: watch::Sender::new(Facts::default()),
             answers: Default::default(),
+            recovery_progress: watch::Sender::new(None),
             admitted: AtomicU64::new(0),
             retired: tokio::sync::Mutex::new(false),
             lacks_resources: AtomicBool::new(false),
@@ -488,15 +491,13 @@ impl Database {
     /// Waits until a frozen standby has replayed its last complete record, and returns where that
     /// ends.
     async fn whole_end(&self) -> Result<Lsn, Error> {
-        let deadline = clock::now() + PROMOTE_WAIT;
+        let mut patience = Patience::new(&self.options, "the replay of all WAL", PROMOTE_WAIT);
         loop {
             let probe = self.admin.probe().await?;
             if let Some(replayed) = probe.replayed.filter(|_| probe.is_exhausted()) {
                 return Ok(replayed);
             }
-            if clock::now() > deadline {
-                return Err(Error::Timeout { what: "replaying all WAL", after: PROMOTE_WAIT });
-            }
+            patience.check().await?;
             tokio::time::sleep(POSITION_POLL).await;
         }
     }
@@ -522,19 +523,21 @@ impl Database {
     ) -> Result<(), Error> {
         self.before_copy().await?;
         let dir = copy_dir(&self.options);
-        quorate_postgres::clone_from(&self.options, settings, &dir, None, progress).await?;
+        let rate = self.cluster.borrow().document().clone_max_rate_mb;
+        quorate_postgres::clone_at_rate(&self.options, settings, &dir, rate, progress).await?;
         self.after_copy()
     }
 
-    /// Rewinds to the writer's history through the copy relay.
-    pub async fn rewind(&self, settings: &Settings, line: impl FnMut(&str)) -> Result<(), Error> {
+    /// Rewinds to the writer's history through the copy relay, after [`quorate_postgres::try_rewind`].
+    pub async fn rewind(
+        &self,
+        settings: &Settings,
+        progress: impl FnMut((u64, u64)),
+    ) -> Result<(), Error> {
         self.server.stop(Mode::Fast).await;
         let dir = copy_dir(&self.options);
-        // PostgreSQL 15's `pg_rewind` looks at the source's control file for its timeline, which
-        // names the new one only after a checkpoint (R14).
-        quorate_postgres::checkpoint_behind(&dir).await?;
         self.spoil()?;
-        match quorate_postgres::rewind_from(&self.options, settings, &dir, line).await {
+        match quorate_postgres::rewind_from(&self.options, settings, &dir, progress).await {
             Ok(_) => {
                 self.put_mark(REWOUND)?;
                 self.take_mark(SPOILT)

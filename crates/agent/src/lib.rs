@@ -23,12 +23,14 @@ pub mod limits;
 mod new_data;
 pub mod node;
 mod overlap;
+mod pacing;
 pub mod perform;
 pub mod progress;
 pub mod promise;
 pub mod records;
 pub mod regions;
 pub mod rehearsal;
+mod replay_conflicts;
 pub mod run;
 #[cfg(feature = "sabotage")]
 pub mod sabotage;

@@ -45,9 +45,9 @@ pub const PROCESSOR_WAIT_LONG: Duration = Duration::from_millis(40);
 pub const FREEZE_WAIT: Duration = Duration::from_secs(3);
 /// Pause between checks whether replay has finished.
 pub const POSITION_POLL: Duration = Duration::from_millis(5);
-/// How long a promotion may take, replay included.
+/// How long a promotion may stand still, its replay included.
 pub const PROMOTE_WAIT: Duration = Duration::from_secs(60);
-/// How long a server may take to accept connections, including crash recovery of much WAL.
+/// How long a start may show no progress. After a crash, PostgreSQL first flushes each of its files.
 pub const START_WAIT: Duration = Duration::from_secs(3600);
 /// How long a starting server may wait for WAL before it counts as unable to start without: a
 /// server that has enough accepts connections at once.
@@ -61,8 +61,12 @@ pub const HELLO_WAIT: Duration = Duration::from_secs(3);
 pub const HELLO_BYTES_MAX: usize = 1024 * 1024;
 /// How long a switchover waits until its target has everything, while clients are held.
 pub const DRAIN_WAIT: Duration = Duration::from_secs(2);
-/// How long the checkpoint before a switchover may take.
-pub const CHECKPOINT_WAIT: Duration = Duration::from_secs(60);
+/// How long the checkpoint before a switchover may write nothing, as while it flushes its files.
+pub const CHECKPOINT_WAIT: Duration = Duration::from_secs(120);
+/// How long a switchover waits for backlogs that do not shrink.
+pub const CATCH_UP_WAIT: Duration = Duration::from_secs(20);
+/// Least time between two events about pacing, because a cluster keeps only some hundred events.
+pub const PACING_EVENT_EVERY: Duration = Duration::from_secs(3600);
 /// Messages from jobs that may wait for the loop.
 pub const MESSAGES_MAX: usize = 64;
 /// Pause between two attempts to admit a member to consensus.

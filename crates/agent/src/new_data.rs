@@ -1,7 +1,9 @@
 //! The jobs that replace a node's data: a copy, a rewind, or a restored database.
 
 use quorate_core::human_readable::bytes;
+use quorate_core::progress::Estimate;
 use quorate_core::{NodeId, Term, TimelineId};
+use quorate_link::clock;
 use quorate_postgres::{Mode, WriterSizes};
 use tokio::sync::mpsc;
 
@@ -21,12 +23,9 @@ pub(crate) async fn clone(
     if let Some(failed) = forget_slots(node) {
         return failed;
     }
-    let (state, messages) = (node.parts.consensus.state(), messages.clone());
-    let progress = move |done: u64, total: u64| {
-        let percent = (done * 100).checked_div(total).unwrap_or(0).min(100);
-        let text = format!("{percent} % of {} MB copied", total / 1_048_576);
-        let _ = messages.try_send(Message::Progress(text));
-    };
+    let state = node.parts.consensus.state();
+    let mut report = copy_progress(messages);
+    let progress = move |done: u64, total: u64| report((done, total));
     if let Some(source) = state.lead.source() {
         let settings = as_standby(node, database);
         let copied = Box::pin(follow::clone(node, database, (source, &settings), progress)).await;
@@ -60,15 +59,9 @@ pub(crate) async fn rewind(
     if source.0 != node.parts.me {
         tracing::info!(to = %source.0, "rewinding");
     }
-    let line = |text: &str| {
-        if text.contains("need to copy") {
-            tracing::info!("{text}");
-        }
-        let _ = messages.try_send(Message::Progress(text.to_owned()));
-    };
     // Tried without changes first: if the writer is lost by then, the data stays usable.
     let result = match try_rewind(database).await {
-        Ok(()) => database.rewind(&as_standby(node, database), line).await,
+        Ok(()) => database.rewind(&as_standby(node, database), copy_progress(messages)).await,
         Err(e) => Err(e),
     };
     database.copy.set_target(None);
@@ -90,6 +83,16 @@ pub(crate) async fn install(node: &Node, database: &Database, timeline: Timeline
     match database.install(timeline).await {
         Ok(()) => Outcome::Done,
         Err(e) => failed("install the restored data", &e),
+    }
+}
+
+/// Reports the bytes that a job has copied, of all its bytes.
+fn copy_progress(messages: &mpsc::Sender<Message>) -> impl FnMut((u64, u64)) + use<> {
+    let (messages, mut estimate) = (messages.clone(), Estimate::default());
+    move |bytes| {
+        if let Some(text) = estimate.text("copied", bytes, clock::now()) {
+            let _ = messages.try_send(Message::Progress(text));
+        }
     }
 }
 

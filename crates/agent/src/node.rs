@@ -11,6 +11,7 @@ use quorate_core::candidates::candidates;
 use quorate_core::combinations::{self, Checked, Operation};
 use quorate_core::coordinator::ClusterView;
 use quorate_core::findings::{Knowledge, findings};
+use quorate_core::replay::forecast;
 use quorate_core::state::{Change, Command, NodeKind, State, WallMillis};
 use quorate_core::status::{NodeStatus, WriterStatus};
 use quorate_core::{Answer, Because, NodeId, Term, compatibility, observed};
@@ -298,6 +299,7 @@ impl Node {
             because,
             document_version: state.document_version(),
             candidates: candidates(view),
+            failover_forecast_ms: forecast(view).map(|it| it.pause.as_millis() as u64),
             authority,
             warnings: Vec::new(),
             findings: Vec::new(),

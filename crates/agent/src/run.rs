@@ -100,6 +100,7 @@ pub async fn run(node: Arc<Node>, mut orders: mpsc::Receiver<Order>) -> std::io:
     }
     crate::symptoms::start(Arc::clone(&node))?;
     quorate_tasks::spawn("lag", crate::lag::run(Arc::clone(&node)));
+    quorate_tasks::spawn("replay-conflicts", crate::replay_conflicts::run(Arc::clone(&node)));
     quorate_tasks::spawn("wal-retention", crate::slots::wal_retention::run(Arc::clone(&node)));
     quorate_tasks::spawn("validation", crate::validation::run(Arc::clone(&node)));
     quorate_tasks::spawn("alerts", crate::alerts::run(Arc::clone(&node)));

@@ -1,8 +1,9 @@
 //! This node's work as the writer of one term: the virtual standby, WAL tunnels, the marker,
 //! switchovers.
 
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+mod switchover;
+
+use std::sync::Arc;
 
 use quorate_core::authority::lease;
 use quorate_core::limits::WRONG_TAIL_WAIT;
@@ -11,17 +12,16 @@ use quorate_core::status::SurrenderReason;
 use quorate_core::{Lsn, Moment, NodeId, Rule, Term, TimelineId};
 use quorate_link::clock;
 use quorate_postgres::{Marker, Promoted, ROLE};
-use quorate_replication::{Commits, Gate, Level, VirtualStandby};
+use quorate_replication::{Commits, Level, VirtualStandby};
+use switchover::Preparation;
+pub use switchover::calm;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 use crate::database::Database;
-use crate::follow::give;
-use crate::limits::{
-    CALM_LOOKS, CALM_POLL, CALM_WAIT, CHECKPOINT_WAIT, DISK_STUCK_AFTER, DRAIN_WAIT, MARKER_RETRY,
-    QUIET_WAIT,
-};
+use crate::limits::{DISK_STUCK_AFTER, MARKER_RETRY};
 use crate::node::Node;
+use crate::pacing::Pacing;
 use crate::perform::Message;
 use crate::wal_feed::Lineage;
 
@@ -49,6 +49,8 @@ pub struct Reign {
     early_reader: JoinHandle<()>,
     log_levels: JoinHandle<()>,
     marker: Option<JoinHandle<()>>,
+    pub(crate) pacing: Arc<Pacing>,
+    controller: JoinHandle<()>,
     drain: Option<Drain>,
     /// Why this node gave up the planned switchover, until the plan is deleted from the replicated
     /// state.
@@ -61,16 +63,12 @@ pub struct Reign {
 /// The preparation of a switchover.
 struct Drain {
     task: JoinHandle<()>,
-    over: Over,
+    preparation: Arc<Preparation>,
 }
-
-/// Whether the preparation is over. Locked while the preparation changes the gate: whoever ends it
-/// then sees whether the gate must be opened again.
-type Over = Arc<Mutex<bool>>;
 
 impl Drop for Drain {
     fn drop(&mut self) {
-        *self.over.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        self.preparation.end();
         self.task.abort();
     }
 }
@@ -78,6 +76,7 @@ impl Drop for Drain {
 impl Drop for Reign {
     fn drop(&mut self) {
         self.closed.send_replace(true);
+        self.controller.abort();
         self.standby.abort();
         self.early_reader.abort();
         self.log_levels.abort();
@@ -113,6 +112,7 @@ impl Reign {
         node.reigning.send_replace(Some(Reigning { term, lineage, closed: watch, commits }));
         parts.health.ask(Some(term));
         parts.heartbeats.kick();
+        let (pacing, controller) = Pacing::start(node, term);
         let own = OwnReign::begun(term, rule);
         let early_reader = crate::overlap::read_early_wal(Arc::clone(node), term, promoted);
         let log_levels = crate::visible_commits::keep_warnings_in_log(Arc::clone(database));
@@ -124,6 +124,8 @@ impl Reign {
             early_reader: quorate_tasks::spawn("early-wal", early_reader),
             log_levels: quorate_tasks::spawn("log-levels", log_levels),
             marker: None,
+            pacing,
+            controller,
             drain: None,
             gave_up: None,
             handed_over: None,
@@ -181,16 +183,21 @@ impl Reign {
         let (node, term) = (Arc::clone(node), self.own.term);
         let plan = node.parts.consensus.state().authority.switchover.clone();
         let timeline = self.promoted.tli;
-        let over = Over::default();
-        let ours = Arc::clone(&over);
+        let preparation = Preparation::new(node, term);
+        let (ours, pacing) = (Arc::clone(&preparation), Arc::clone(&self.pacing));
         let task = quorate_tasks::spawn("switchover-drain", async move {
             let result = match plan.is_some_and(|plan| plan.to_follower) {
-                true => drain_for_follower(&node, (term, timeline), &ours).await.map(Some),
-                false => drain(&node, target, &ours).await.map(|()| None),
+                true => ours.for_follower(timeline).await.map(Some),
+                false => ours.for_standby(target, &pacing).await.map(|()| None),
             };
             let _ = messages.send(Message::Drained { term, result }).await;
         });
-        self.drain = Some(Drain { task, over });
+        self.drain = Some(Drain { task, preparation });
+    }
+
+    /// How far the preparation of a switchover is.
+    pub fn progress(&self) -> Option<String> {
+        self.drain.as_ref()?.preparation.progress()
     }
 
     /// Whether a switchover is being prepared, or is prepared.
@@ -280,143 +287,4 @@ async fn marker_held(node: &Node, term: Term, timeline: TimelineId) -> bool {
     }
     let Ok(end) = database.admin.current_flush_lsn().await else { return false };
     node.parts.aggregator.wait_for(end, Level::Flush).await
-}
-
-/// Prepares a switchover: makes a checkpoint, holds clients, and waits until the target has all
-/// WAL. The checkpoint comes first, while clients still work: it shortens this node's recovery.
-async fn drain(node: &Node, target: Option<NodeId>, over: &Over) -> Result<(), String> {
-    let parts = &node.parts;
-    let database = parts.database.as_ref().ok_or("no data directory")?;
-    let standbys = parts.aggregator.snapshot().links;
-    if let Some(target) = target
-        && !standbys.contains_key(&target)
-    {
-        return Err(format!("{target} does not stream from the writer now"));
-    }
-    if standbys.is_empty() {
-        return Err("no standby streams from the writer now".to_owned());
-    }
-    let limit = quorate_core::limits::SWITCHOVER_LAG;
-    let end = database.admin.current_flush_lsn().await.map_err(|e| e.to_string())?;
-    let unknown = "the next writer has not reported its WAL position: try again later";
-    let behind = end.bytes_since(target_position(node, target).ok_or(unknown)?);
-    if behind > limit {
-        return Err(format!(
-            "the next writer lacks {behind} bytes of WAL, and the limit is {limit} bytes: try \
-             again later"
-        ));
-    }
-    close_gate(node, over).await?;
-    withhold_commits(node, over)?;
-    let end = database.admin.current_flush_lsn().await.map_err(|e| e.to_string())?;
-    let caught_up = async {
-        while target_position(node, target) < Some(end) {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    match tokio::time::timeout(DRAIN_WAIT, caught_up).await {
-        Ok(()) => Ok(()),
-        Err(_) => Err(format!("the next writer did not catch up in {} s", DRAIN_WAIT.as_secs())),
-    }
-}
-
-/// Prepares a handover to the cluster that follows. Returns the end of all acknowledged commits.
-async fn drain_for_follower(
-    node: &Node,
-    (term, timeline): (Term, TimelineId),
-    over: &Over,
-) -> Result<Lsn, String> {
-    let state = node.parts.consensus.state();
-    let follower = state.lead.partner().ok_or("no cluster follows this one")?;
-    let obstacles = give::obstacles(node, follower).await;
-    if !obstacles.is_empty() {
-        return Err(obstacles.join("; "));
-    }
-    close_gate(node, over).await?;
-    tracing::info!("holding clients until the follower has all WAL");
-    let last_commit = async {
-        if !marker_held(node, term, timeline).await {
-            return Err("its last commit has too few copies".to_owned());
-        }
-        withhold_commits(node, over)
-    };
-    give::last_wal(node, follower, last_commit).await
-}
-
-/// Lets no later commit return. The gate stops only clients: a subscription would go on, and confirm
-/// rows to its publisher that the next writer lacks.
-fn withhold_commits(node: &Node, over: &Over) -> Result<(), String> {
-    unless_over(over, || node.parts.aggregator.withhold(true))
-}
-
-/// Takes a step of the preparation that [`Reign::resume`] undoes.
-fn unless_over(over: &Over, step: impl FnOnce()) -> Result<(), String> {
-    let over = over.lock().unwrap_or_else(PoisonError::into_inner);
-    if *over {
-        return Err("this node aborted the switchover".to_owned());
-    }
-    step();
-    Ok(())
-}
-
-/// Makes a checkpoint, lets running transactions end, and then closes the gate.
-async fn close_gate(node: &Node, over: &Over) -> Result<(), String> {
-    let parts = &node.parts;
-    let database = parts.database.as_ref().ok_or("no data directory")?;
-    match tokio::time::timeout(CHECKPOINT_WAIT, database.admin.checkpoint()).await {
-        Ok(Ok(())) => {}
-        Ok(Err(e)) => return Err(format!("the checkpoint before the switchover failed: {e}")),
-        Err(_) => {
-            let why = "the checkpoint before the switchover takes too long: try again";
-            return Err(why.to_owned());
-        }
-    }
-    let step = |change: fn(&Gate)| unless_over(over, || change(&parts.gate));
-    // Running transactions may finish, while gateways hold new ones.
-    step(|gate| gate.drain(true))?;
-    node.wake.notify_one();
-    if tokio::time::timeout(CALM_WAIT, calm(database)).await.is_err() {
-        tracing::info!(
-            "transactions are still running: the writer terminates their sessions for the \
-             switchover"
-        );
-    }
-    step(Gate::close)?;
-    // Sessions end at once, but a running statement continues, and may commit. Gateways send no
-    // more statements to their idle connections.
-    let quiet = async {
-        while database.admin.busy_backends().await.unwrap_or(0) > 0 {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
-    if tokio::time::timeout(QUIET_WAIT, quiet).await.is_err() {
-        tracing::info!(
-            "statements are still running: clients get no acknowledgement of their commits"
-        );
-    }
-    Ok(())
-}
-
-/// Waits until several checks in a row find no running transaction: other nodes' gateways learn of
-/// the switchover a moment later.
-pub async fn calm(database: &Database) {
-    let mut calm = 0;
-    while calm < CALM_LOOKS {
-        match database.admin.busy_backends().await {
-            Ok(0) => calm += 1,
-            Ok(_) | Err(_) => calm = 0,
-        }
-        tokio::time::sleep(CALM_POLL).await;
-    }
-}
-
-/// Up to where the target has flushed WAL. Without a target, the best standby of the cohort counts.
-fn target_position(node: &Node, target: Option<NodeId>) -> Option<Lsn> {
-    let links = node.parts.aggregator.snapshot().links;
-    let cohort = node.parts.consensus.state().authority.cohort();
-    links
-        .iter()
-        .filter(|(n, _)| target.map_or_else(|| cohort.contains(n), |t| t == **n))
-        .filter_map(|(_, word)| word.map(|w| w.at.flush))
-        .max()
 }

@@ -10,6 +10,7 @@ use quorate_core::candidates::Candidate;
 use quorate_core::contract::Contract;
 use quorate_core::finding::{Finding, Severity};
 use quorate_core::follow::FollowStatus;
+use quorate_core::human_readable::seconds;
 use quorate_core::invariant::Breach;
 use quorate_core::lag::{Cause, Percentiles};
 use quorate_core::limits::WORD_FRESH;
@@ -51,6 +52,10 @@ pub struct ClusterStatus {
     pub authority: Authority,
     /// The candidates for the next promotion, best first, and why the others are none.
     pub candidates: Vec<Candidate>,
+    /// Milliseconds for which writes would pause if the writer crashed now. `None`: unknown, or the
+    /// standbys could not go on without it.
+    #[serde(default)]
+    pub failover_forecast_ms: Option<u64>,
     /// The text of each finding that is a warning or critical.
     pub warnings: Vec<String>,
     /// All present problems, the most severe first. Releases before 0.3.0 send only `warnings`.
@@ -109,6 +114,28 @@ impl ClusterStatus {
     /// The relation to the leader, if this cluster has no writer because it does not lead.
     pub fn led_by_other(&self) -> Option<&FollowStatus> {
         self.follow.as_ref().filter(|follow| follow.stance != Stance::Leads)
+    }
+
+    /// The forecast as a sentence, if there is one.
+    pub fn forecast_words(&self) -> Option<String> {
+        Some(match self.failover_forecast_ms? {
+            0..1000 => "a crash of the writer would pause writes for less than 1 s".to_owned(),
+            ms => {
+                let pause = seconds(Duration::from_secs((ms + 500) / 1000));
+                format!("a crash of the writer would pause writes for about {pause}")
+            }
+        })
+    }
+
+    /// The progress of the nodes on which a change of writer depends, as `NODE: TEXT`.
+    pub fn progress(&self) -> Vec<String> {
+        let of = |name: NodeId| {
+            Some(format!("{name}: {}", self.hears(name)?.status.as_ref()?.progress.as_ref()?))
+        };
+        match writes(self) {
+            Some(writer) => of(writer).into_iter().collect(),
+            None => self.authority.cohort().into_iter().filter_map(of).collect(),
+        }
     }
 
     /// A member, if it was heard lately.

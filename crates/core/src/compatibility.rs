@@ -30,7 +30,7 @@ use crate::tables::TablesChange;
 use crate::upgrade::Upgrade;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 17;
+pub const FORMAT: u32 = 18;
 
 /// The first format whose followers mirror their leader's records, and whose upgrades take slots,
 /// subscriptions, followers and regions along.
@@ -293,6 +293,14 @@ pub const FEATURES: &[Feature] = &[
         is_used: |change| documents(change).iter().any(|d| !d.defaults.is_empty()),
     },
     Feature {
+        format: 18,
+        name: "`replay_budget_ms` and `clone_max_rate_mb` in the cluster document",
+        is_used: |change| {
+            let budget = |d: &Document| d.replay_budget_ms.or(d.defaults.replay_budget_ms);
+            documents(change).iter().any(|d| budget(d).is_some() || d.clone_max_rate_mb.is_some())
+        },
+    },
+    Feature {
         format: 6,
         name: "the consistency level `fresh`",
         is_used: |change| documents(change).iter().any(|d| d.gateway.uses_fresh()),
@@ -506,6 +514,16 @@ mod tests {
         let document = toml::from_str("[defaults]\nsized = true").unwrap();
         let change = Change::SetDocument { expect_version: 1, document };
         assert_eq!(needed(&change, FEATURES).map(|feature| feature.format), Some(17));
+    }
+
+    #[test]
+    fn a_budget_for_replay_and_a_rate_for_clones_need_format_18() {
+        for text in ["replay_budget_ms=0", "defaults.replay_budget_ms=3000", "clone_max_rate_mb=9"]
+        {
+            let document = toml::from_str(text).unwrap();
+            let change = Change::SetDocument { expect_version: 1, document };
+            assert_eq!(needed(&change, FEATURES).map(|feature| feature.format), Some(18), "{text}");
+        }
     }
 
     #[test]

@@ -17,6 +17,7 @@ use crate::limits::{
     FLAP_MAX, FLAP_WINDOW, LOSSY_WAIT, OPEN_WAIT, OPEN_WAIT_MAX, PREFERRED_WAIT, REPLAY_SOON,
     WRITER_STALLED,
 };
+use crate::progress::Stall;
 use crate::report::Report;
 use crate::state::{Change, LeadChange, State};
 use crate::status::{Doing, NodeStatus};
@@ -63,6 +64,8 @@ pub struct Memory {
     absent: BTreeMap<NodeId, Moment>,
     /// The highest end of the current writer's WAL that was reported.
     writer_end: Option<(Term, Lsn)>,
+    /// The progress that the elected node reports.
+    promotion: Stall<Option<String>>,
 }
 
 /// The coordinator's decision, and the reason.
@@ -487,9 +490,12 @@ fn granted(view: &ClusterView<'_>, memory: &mut Memory, since: Duration) -> Verd
     let working = view.status(node).is_some_and(|s| {
         s.term == term && matches!(s.doing, Doing::Promoting | Doing::Opening | Doing::Recovering)
     });
-    let limit = if working { OPEN_WAIT_MAX } else { OPEN_WAIT };
-    if since > limit {
-        let text = format!("{node} did not finish its promotion in {} s", limit.as_secs());
+    // A start that fails again and again also reports something new each time.
+    let promoting = view.status(node).filter(|status| status.doing == Doing::Promoting);
+    let progress = promoting.and_then(|status| status.progress.clone());
+    let stalled = memory.promotion.observe(progress, view.now).min(since);
+    if stalled > if working { OPEN_WAIT_MAX } else { OPEN_WAIT } {
+        let text = format!("{node} did not finish its promotion in {} s", since.as_secs());
         return begin(memory, term, false, Because::new("R1", text));
     }
     wait("R9", format!("{node} is promoting to timeline {}", authority.timeline_max))

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -38,6 +39,9 @@ pub struct Defaults {
     /// `backup.at` of a cluster that has an archive and no schedule. Changes live.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_at: Option<String>,
+    /// `replay_budget_ms`, unless the document sets that. Changes live.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replay_budget_ms: Option<u64>,
 }
 
 impl Defaults {
@@ -48,6 +52,7 @@ impl Defaults {
             max_connections: host.map(|it| it.connections()),
             max_worker_processes: host.map(|it| it.workers()),
             backup_at: Some(BACKUP_AT.to_owned()),
+            replay_budget_ms: Some(crate::replay::BUDGET_MS),
         }
     }
 
@@ -111,6 +116,12 @@ impl Document {
         choices
     }
 
+    /// How much replay a standby may have left to do. `None`: any amount.
+    pub fn replay_budget(&self) -> Option<Duration> {
+        let ms = self.replay_budget_ms.or(self.defaults.replay_budget_ms);
+        ms.filter(|ms| *ms > 0).map(Duration::from_millis)
+    }
+
     /// The section `backup`, with the default schedule if an archive has no other.
     pub fn scheduled_backup(&self) -> BackupSpec {
         let default = self.defaults.backup_at.clone().filter(|_| self.archive.to.is_some());
@@ -171,6 +182,14 @@ mod tests {
         assert_eq!(at(""), None);
         assert_eq!(at("[archive]\nto = '/b'").unwrap(), "02:30");
         assert_eq!(at("[archive]\nto = '/b'\n[backup]\nat = '11:00'").unwrap(), "11:00");
+    }
+
+    #[test]
+    fn only_a_new_cluster_has_a_budget_for_replay_and_can_give_it_up() {
+        assert_eq!(Document::default().replay_budget(), None);
+        assert_eq!(new("").replay_budget(), Some(Duration::from_secs(3)));
+        assert_eq!(new("replay_budget_ms = 0").replay_budget(), None);
+        assert_eq!(new("replay_budget_ms = 500\nclone_max_rate_mb = 0").validate().len(), 2);
     }
 
     #[test]

@@ -15,6 +15,7 @@ mod copies;
 mod hosts;
 mod logins;
 mod regions;
+mod replay;
 mod slots;
 mod symptoms;
 
@@ -62,8 +63,15 @@ pub fn findings(knowledge: Knowledge<'_>) -> Vec<Finding> {
     let mut all = Vec::new();
     // Causes come before their effects.
     symptoms::find(&scene, &mut all);
-    for find in [cluster::find, copies::find, hosts::find, logins::find, slots::find, backups::find]
-    {
+    for find in [
+        cluster::find,
+        copies::find,
+        replay::find,
+        hosts::find,
+        logins::find,
+        slots::find,
+        backups::find,
+    ] {
         find(&scene, &mut all);
     }
     let region = scene.writer.and_then(|(_, writer)| writer.region.as_deref());

@@ -47,7 +47,7 @@ pub const REPLAY_SOON: u64 = 64 * 1024 * 1024;
 pub const LOSSY_WAIT: Duration = Duration::from_secs(2);
 /// How long an elected node without visible progress may take to promote before the next election.
 pub const OPEN_WAIT: Duration = Duration::from_secs(5);
-/// How long an elected node that reports progress may take to promote.
+/// How long the promotion of an elected node may stand still.
 pub const OPEN_WAIT_MAX: Duration = Duration::from_secs(60);
 /// With `timing = "async"`: how long an election waits for the former writer's report.
 pub const ASYNC_WRITER_WAIT: Duration = Duration::from_secs(5);
@@ -59,7 +59,7 @@ pub const DEGRADE_AFTER: Duration = Duration::from_secs(3);
 pub const COORDINATOR_GAP: Duration = Duration::from_secs(5);
 /// Greatest lag in bytes with which a standby may enter the cohort (rule R15).
 pub const COHORT_ENTRY_LAG: u64 = 16 * 1024 * 1024;
-/// Greatest lag in bytes of a switchover's target.
+/// WAL that a switchover's target may lack, however slowly it arrives.
 pub const SWITCHOVER_LAG: u64 = 1024 * 1024;
 /// Failovers within [`FLAP_WINDOW`] after which the next ones are delayed.
 pub const FLAP_MAX: usize = 6;

@@ -11,6 +11,7 @@ use crate::because::Because;
 use crate::compatibility::FORMAT;
 use crate::limits::LOOP_STALLED;
 use crate::region::RegionSummary;
+use crate::replay::ReplayReport;
 use crate::report::Report;
 use crate::slots::{Carried, DiskStanding, SlotsSummary};
 use crate::state::NodeKind;
@@ -196,6 +197,25 @@ pub struct Replay {
     pub holder: Option<OpenTransaction>,
 }
 
+impl Replay {
+    /// Whether replay waits for more WAL.
+    pub fn is_idle(&self) -> bool {
+        let wait = self.wait.as_deref();
+        matches!(wait, Some("Activity:RecoveryWalStream" | "Timeout:RecoveryRetrieveRetryInterval"))
+    }
+
+    /// Whether replay is paused.
+    pub fn is_paused(&self) -> bool {
+        self.wait.as_deref() == Some("IPC:RecoveryPause")
+    }
+
+    /// Whether replay waits for the end of a query.
+    pub fn is_in_conflict(&self) -> bool {
+        let wait = self.wait.as_deref().unwrap_or_default();
+        ["IPC:RecoveryConflict", "Lock:", "BufferPin:"].iter().any(|kind| wait.starts_with(kind))
+    }
+}
+
 /// Replication lag of a standby, as measured by the writer. See `docs/reference/lag.md`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Lag {
@@ -237,6 +257,9 @@ pub struct WriterStatus {
     /// Lag of every standby, also of disconnected ones.
     #[serde(default)]
     pub lags: BTreeMap<NodeId, Lag>,
+    /// The standbys' backlogs of replay, and the pace of writes.
+    #[serde(default, skip_serializing_if = "ReplayReport::is_empty")]
+    pub replay: ReplayReport,
     /// Whether it holds its clients back for a switchover, and the target has all WAL.
     pub drained: bool,
     /// Summary of its replication slots.

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use quorate_core::contract::Action;
 use quorate_core::gateway::Gateway;
+use quorate_core::replay::Pace;
 use quorate_core::{Lsn, NodeId, Term};
 use quorate_replication::gate::{Clock, CommitWatch, Gate};
 use quorate_replication::{Ceiling, Commits};
@@ -45,6 +46,8 @@ pub struct View {
     pub lost: BTreeSet<NodeId>,
     /// A replica is late, and its contract makes logical consumers wait for it.
     pub consumers_wait: bool,
+    /// How much writes are slowed for the standbys' replay.
+    pub pace: Pace,
     /// The position up to which commits are acknowledged, as far as this node knows.
     pub acknowledged: Option<Lsn>,
     /// The WAL position where each earlier term ended, oldest first.

@@ -179,6 +179,14 @@ pub enum Error {
         /// The limit.
         after: Duration,
     },
+    /// An operation stood still for its time limit.
+    #[error("{what} made no progress for {}", quorate_core::human_readable::seconds(*after))]
+    Stalled {
+        /// The operation.
+        what: &'static str,
+        /// The limit.
+        after: Duration,
+    },
     /// The server is not running.
     #[error("the PostgreSQL server is not running: {0}")]
     NotRunning(String),
@@ -254,6 +262,7 @@ impl Error {
             | Self::Tool { .. }
             | Self::Connect(_)
             | Self::Timeout { .. }
+            | Self::Stalled { .. }
             | Self::Ahead { .. }
             | Self::NotRunning(_) => Retry::Backoff,
             Self::Sql { source, .. } if source.is_closed() => Retry::Now,
@@ -319,9 +328,11 @@ impl Error {
             Self::RewindFailed { .. } => {
                 "Do nothing: Quorate copies the writer's data directory to this node again."
             }
-            Self::Connect(_) | Self::Sql { .. } | Self::Timeout { .. } | Self::NotRunning(_) => {
-                "Read PostgreSQL's log file on this node."
-            }
+            Self::Connect(_)
+            | Self::Sql { .. }
+            | Self::Timeout { .. }
+            | Self::Stalled { .. }
+            | Self::NotRunning(_) => "Read PostgreSQL's log file on this node.",
             Self::Running(_) => "Stop the server first.",
             Self::Leftover { .. } => "Kill the process of the earlier run, then restart Quorate.",
             Self::Promote { .. } => "Do nothing: the coordinator runs another election.",

@@ -11,7 +11,7 @@ use crate::bootstrap::{ENTRY, RIGHTS};
 use crate::directory_lock::started_by_others;
 use crate::limits::{FORMER_ANSWER_MAX, FORMER_STOP_MAX, FORMER_STOP_POLL, FORMER_STOP_TELL};
 use crate::procfs::{self, DirId};
-use crate::{Error, ServerOptions, tool};
+use crate::{Error, Patience, ServerOptions, tool};
 
 /// Variables with which an operator tells `psql` how to log in.
 const LOGIN_VARIABLES: [&str; 4] = ["PGUSER", "PGPASSWORD", "PGPASSFILE", "PGHOST"];
@@ -95,7 +95,7 @@ impl FormerServer {
     /// Shuts the server down cleanly, and waits until all its processes have ended.
     ///
     /// # Errors
-    /// [`Error::Timeout`], [`Error::Io`] if this user may not signal the server.
+    /// [`Error::Stalled`], [`Error::Io`] if this user may not signal the server.
     pub async fn stop(&self, options: &ServerOptions) -> Result<(), Error> {
         // While clients still work, so that the checkpoint of the shutdown has little left to write.
         if let Err(error) = self.ask(options, "postgres", "CHECKPOINT").await {
@@ -108,13 +108,10 @@ impl FormerServer {
             kill_process(pid, Signal::INT).map_err(|errno| failed(errno.into()))?;
         }
         let (begun, mut tell) = (Instant::now(), FORMER_STOP_TELL);
+        let what = "the shutdown of the former server";
+        let mut patience = Patience::new(options, what, FORMER_STOP_MAX);
         while !living().is_empty() {
-            if begun.elapsed() > FORMER_STOP_MAX {
-                return Err(Error::Timeout {
-                    what: "the shutdown of the former server",
-                    after: FORMER_STOP_MAX,
-                });
-            }
+            patience.check().await?;
             if begun.elapsed() > tell {
                 tell += FORMER_STOP_TELL;
                 tracing::info!(

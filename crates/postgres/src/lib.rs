@@ -42,6 +42,7 @@ mod log_writer;
 mod own_archiving;
 mod process;
 mod redo;
+mod rewind;
 mod rewind_cost;
 mod segment_reader;
 mod skipped_timelines;
@@ -52,6 +53,7 @@ mod activity;
 mod controldata;
 mod disk_probe;
 mod timelines;
+mod work;
 
 mod deathsig;
 mod files;
@@ -67,7 +69,7 @@ mod wal_directory;
 pub use activity::{Activity, activity};
 pub use bootstrap::{BootstrapOptions, Directory, bootstrap, examine, is_ours};
 pub use checkpoint::checkpoint_end;
-pub use clone::{Cloned, Rewound, clone_by, clone_foreign, clone_from, rewind_from, try_rewind};
+pub use clone::{Cloned, clone_at_rate, clone_by, clone_foreign, clone_from};
 pub use conf::{
     Settings, SynchronousCommit, WalLevel, Written, check as check_setting, judge as judge_setting,
     kept_log, write as write_settings,
@@ -97,13 +99,14 @@ pub use recovery::{
     discard_restore, home, restore,
 };
 pub use redo::asks_from;
+pub use rewind::{Rewound, rewind_from, try_rewind};
 pub use rewind_cost::{WriterSizes, copy_is_quicker};
 pub use segment_reader::{open_segment, read_seam};
 pub use settings_trial::Trial;
 pub use skipped_timelines::archive_skipped;
 pub use sql::{
     Admin, Cancelled, DRILL, Decoder, Dump, Ended as SlotEnded, KeptLog, Login, Marker, Probe,
-    Promoted, Setting, Slot, Slots, StandbyPosition, Subscription, WalReceiver, checkpoint_behind,
+    Promoted, Setting, Slot, Slots, StandbyPosition, Subscription, WalReceiver,
 };
 pub use staged_wal::StagedWal;
 pub use tablespaces::base as tablespace_location;
@@ -114,6 +117,7 @@ pub use timelines::{
     reserve as reserve_timelines, sends,
 };
 pub use wal_directory::place_wal;
+pub use work::{Patience, Work, last_segment_end};
 
 /// The role that Quorate itself logs in as.
 pub const ROLE: &str = "quorate";

@@ -15,8 +15,11 @@ pub const VERSION_MAX: u32 = 18;
 /// signals.
 pub const IMMEDIATE_STOP_MAX: Duration = Duration::from_secs(1);
 
-/// After this time a fast stop becomes an immediate one: on a bad disk the shutdown checkpoint
-/// never ends.
+/// Time between two looks at the progress of replay or of a checkpoint.
+pub const WORK_LOOK: Duration = Duration::from_secs(1);
+
+/// After this time without progress, a fast stop becomes an immediate one: on a bad disk the shutdown
+/// checkpoint never ends.
 pub const FAST_STOP_MAX: Duration = Duration::from_secs(30);
 
 /// First pause between searches for orphaned processes: most end within a scheduling round.
@@ -165,7 +168,7 @@ pub const FAILURE_CHARS_MAX: usize = 240;
 
 /// Longest query of a server that Quorate is to take over, such as its last checkpoint.
 pub const FORMER_ANSWER_MAX: Duration = Duration::from_secs(600);
-/// Longest shutdown of that server. Quorate never kills it.
+/// How long the shutdown of that server may stand still. Quorate never kills it.
 pub const FORMER_STOP_MAX: Duration = Duration::from_secs(600);
 /// Pause between two checks whether it has ended.
 pub const FORMER_STOP_POLL: Duration = Duration::from_millis(10);

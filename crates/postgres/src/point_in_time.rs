@@ -100,7 +100,7 @@ pub async fn roll_forward(
     let sources = tablespaces::of_server(&of.run_dir).await?.into_iter().enumerate();
     let space = |n: usize| into.join("tablespaces").join(n.to_string());
     let places: Vec<_> = sources.map(|(n, source)| (source.place, space(n))).collect();
-    copy(&options, &of.run_dir, (&options.data_dir, "none", None), &places, log).await?;
+    copy(&options, &of.run_dir, (&options.data_dir, "none", &[]), &places, log).await?;
     for new in searched.created.iter().filter(|new| new.at < stop.end && !new.location.is_empty()) {
         wal.relocate(new, &options, &into.join("tablespaces").join(format!("oid-{}", new.oid)))?;
     }

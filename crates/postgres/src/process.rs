@@ -31,7 +31,7 @@ use crate::limits::{
 use crate::log_pipe::LogPipe;
 use crate::procfs::{self, DirId};
 use crate::{
-    Error, Lifeline, ServerOptions, conf, deathsig, tablespace_directory, timelines, tool,
+    Error, Lifeline, ServerOptions, Work, conf, deathsig, tablespace_directory, timelines, tool,
 };
 
 /// Whether the server runs.
@@ -53,8 +53,8 @@ pub enum Status {
 /// How to stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// Disconnects all clients and writes a shutdown checkpoint. Becomes immediate after a time
-    /// limit.
+    /// Disconnects all clients and writes a shutdown checkpoint. Becomes immediate if that stands
+    /// still.
     Fast,
     /// Writes nothing, so the next start recovers. Processes that are left after a second are
     /// killed.
@@ -256,6 +256,8 @@ struct Postmaster {
     log_from: u64,
     /// A stop is under way: its mode, and when to use a stronger means.
     stopping: Option<(Mode, Instant)>,
+    /// The bytes that its checkpointer had written when the time limit of a fast stop began.
+    written: u64,
 }
 
 impl Supervisor {
@@ -350,11 +352,18 @@ impl Supervisor {
             procfs::forget(child.id().cast_signed());
             Error::io("monitor the PostgreSQL process for", &options.data_dir)(errno.into())
         })?;
-        Ok(Postmaster { child, pidfd, dir, log_from, stopping: None })
+        Ok(Postmaster { child, pidfd, dir, log_from, stopping: None, written: 0 })
     }
 
     fn escalate(&self, postmaster: &mut Postmaster) {
         match postmaster.stopping {
+            Some((Mode::Fast, at))
+                if Instant::now() >= at
+                    && Work::within(postmaster.dir).written > postmaster.written =>
+            {
+                tracing::info!("PostgreSQL still writes its shutdown checkpoint");
+                postmaster.stop(Mode::Fast);
+            }
             Some((mode, at)) if Instant::now() >= at => {
                 tracing::warn!(
                     pid = postmaster.pid(),
@@ -414,6 +423,9 @@ impl Postmaster {
         };
         self.stopping = Some((mode, Instant::now() + patience));
         self.signal(signal);
+        if mode == Mode::Fast {
+            self.written = Work::within(self.dir).written;
+        }
     }
 }
 

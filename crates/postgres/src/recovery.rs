@@ -13,7 +13,6 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Instant;
 
-use quorate_core::backup::Segment;
 use quorate_core::human_readable::bytes;
 use quorate_core::{Lsn, TimelineId};
 
@@ -21,10 +20,11 @@ use crate::bootstrap::replace_signal;
 use crate::disk_reserve::room_at;
 use crate::files::{make, private_dir, read, remove, remove_tree, replace, sync_dir};
 use crate::limits::{PAST_POLL, PAST_STALLED_MAX, PAST_START_MAX, RESTORED_BUFFERS};
-use crate::procfs::{self, DirId};
 use crate::sql::Admin;
 use crate::staging::is_empty;
-use crate::{Error, Install, ServerOptions, User, conf, controldata, kill_leftovers, tool};
+use crate::{
+    Error, Install, ServerOptions, User, Work, conf, controldata, kill_leftovers, procfs, tool,
+};
 
 /// A server that shows the past.
 #[derive(Debug, Clone)]
@@ -419,28 +419,10 @@ async fn start(
                 });
             }
             () = tokio::time::sleep(PAST_POLL) => {
-                feed(replaying(options, segment_bytes).unwrap_or(from))?;
+                feed(Work::of(&options.data_dir).await.replaying(segment_bytes).unwrap_or(from))?;
             }
         }
     }
-}
-
-/// Where the segment begins that a server replays or waits for: its startup process has the file's name in its
-/// title.
-fn replaying(options: &ServerOptions, segment_bytes: u64) -> Option<Lsn> {
-    let title = |pid: i32| std::fs::read(format!("/proc/{pid}/cmdline")).ok();
-    let processes = procfs::living_in(DirId::of(&options.data_dir)?).into_iter();
-    processes.filter_map(title).find_map(|title| in_title(&title, segment_bytes))
-}
-
-fn in_title(title: &[u8], segment_bytes: u64) -> Option<Lsn> {
-    let title = String::from_utf8_lossy(title);
-    // The server reads its checkpoint first. On a busy writer the checkpoint lies many segments
-    // after the start of replay.
-    let mut doing = ["startup recovering ", "startup waiting for "].into_iter();
-    let (_, file) = doing.find_map(|doing| title.split_once(doing))?;
-    let file = file.split(|c: char| !c.is_ascii_hexdigit()).next()?;
-    Some(Segment::parse(file, segment_bytes)?.begin(segment_bytes))
 }
 
 /// Lets a running server replay to its last record. It is a server of its own then.
@@ -508,15 +490,6 @@ mod tests {
             assert!(check_override(name, "x").is_err(), "{name}");
         }
         assert!(check_override("work_mem", "1MB'\narchive_mode = 'on").is_err());
-    }
-
-    #[test]
-    fn the_title_of_the_startup_process_tells_what_it_replays() {
-        let at = |title: &str| in_title(title.as_bytes(), 4 << 20).map(|lsn| lsn.0);
-        let recovering = "postgres: startup recovering 0000000100000002000000A3\0\0";
-        assert_eq!(at(recovering), Some((2 << 32) + 0xA3 * (4 << 20)));
-        assert_eq!(at("postgres: startup waiting for 000000010000000000000001"), Some(4 << 20));
-        assert_eq!(at("postgres: checkpointer "), None);
     }
 
     fn options(dir: &Path) -> ServerOptions {

@@ -24,7 +24,8 @@ pub fn asks_from(
 ) -> Lsn {
     let redo = label(&options.data_dir).map_or(control.redo, |(redo, _)| redo);
     let bytes = control.segment_bytes;
-    let holds = |segment: &u64| timelines::holds(&options.data_dir, history, (*segment, end), bytes);
+    let holds =
+        |segment: &u64| timelines::holds(&options.data_dir, history, (*segment, end), bytes);
     match (redo.0 / bytes..=end.0.saturating_sub(1) / bytes).find(|segment| !holds(segment)) {
         None => end,
         // The segment before the missing one may be incomplete.

@@ -123,6 +123,8 @@ pub struct Aggregator {
     needed: Notify,
     /// The moment until which somebody may wait for replay on the standbys.
     hurried: AtomicU64,
+    /// Milliseconds between two positions that PostgreSQL learns.
+    commit_delay_ms: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -163,6 +165,7 @@ impl Default for Aggregator {
             is_withheld: false.into(),
             needed: Notify::new(),
             hurried: AtomicU64::new(0),
+            commit_delay_ms: AtomicU64::new(0),
         }
     }
 }
@@ -222,6 +225,16 @@ impl Aggregator {
     /// Whether PostgreSQL may not learn of a position that was read before this call.
     pub fn is_withheld(&self) -> bool {
         self.is_withheld.load(Ordering::SeqCst)
+    }
+
+    /// Slows all commits: PostgreSQL learns released positions only so many milliseconds apart.
+    pub fn delay_commits(&self, milliseconds: u32) {
+        self.commit_delay_ms.store(milliseconds.into(), Ordering::Relaxed);
+    }
+
+    pub(crate) fn commit_delay(&self) -> Option<Duration> {
+        let milliseconds = self.commit_delay_ms.load(Ordering::Relaxed);
+        (milliseconds > 0).then(|| Duration::from_millis(milliseconds))
     }
 
     /// Makes a link's feedback count, in place of an older link of the same node. The caller has

@@ -4,6 +4,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_core::fresh::{Ledger, Snapshot};
+use quorate_core::replay::WalOrigins;
 use quorate_core::{Lsn, Term};
 use quorate_wal::CommitScanner;
 use tokio::sync::Notify;
@@ -112,6 +113,11 @@ impl Commits {
             asynchronous: Arc::clone(asynchronous),
             catalog_changed: Some(scanner.catalog_changed()),
         })
+    }
+
+    /// The origins of the WAL since the last call. `None` once the scan has ended.
+    pub fn take_origins(&self) -> Option<WalOrigins> {
+        self.lock().as_mut().map(|state| state.scanner.take_origins())
     }
 
     /// Asks for snapshots until `visible` has reached this position.

@@ -152,6 +152,8 @@ impl VirtualStandby {
         let (mut released, mut reported) = (self.aggregator.watch(), Quorum::default());
         let mut repeat = limits::FEEDBACK_REPEAT_MIN;
         let mut timer = pin!(sleep(repeat));
+        // Whether the next position waits for the timer.
+        let mut is_delayed = false;
         buf.reserve(limits::WAL_CHUNK);
         loop {
             #[cfg(feature = "sabotage")]
@@ -164,10 +166,16 @@ impl VirtualStandby {
                 repeat = (repeat * 2).min(limits::FEEDBACK_REPEAT_MAX);
                 timer.as_mut().reset(Instant::now() + repeat);
             }
-            if is_asked || quorum.write.is_some() && (repeats || quorum != reported) {
+            is_delayed &= !repeats;
+            let is_new = quorum != reported && !is_delayed;
+            if is_asked || quorum.write.is_some() && (repeats || is_new) {
                 update(&quorum).put(&mut out);
                 let doing = "sending a status update to the local PostgreSQL";
                 stream.write_all_buf(&mut out).await.map_err(Error::io(doing))?;
+                if let Some(delay) = self.aggregator.commit_delay() {
+                    timer.as_mut().reset(Instant::now() + delay);
+                    is_delayed = true;
+                }
             }
             reported = quorum;
             tokio::select! {

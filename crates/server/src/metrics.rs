@@ -4,6 +4,7 @@
 //! Each node adds its own gateway, slots and process.
 
 mod dashboard;
+mod replay;
 mod rules;
 
 use std::fmt;
@@ -88,6 +89,7 @@ where
         snapshot.cluster(&mut out)?;
         snapshot.nodes(&mut out)?;
         snapshot.copies(&mut out)?;
+        snapshot.replay(&mut out)?;
         subsystems(&snapshot.status, &mut out)?;
         snapshot.findings(&mut out)?;
         snapshot.alerts(&mut out)?;

@@ -12,6 +12,7 @@ use quorate_agent::promise::PromiseFile;
 use quorate_agent::{Database, Node, Order, Parts};
 use quorate_consensus::{Consensus, Options};
 use quorate_core::node::Promise;
+use quorate_core::progress::Stall;
 use quorate_core::state::{Change, NodeKind, State};
 use quorate_core::{NodeId, Term};
 use quorate_gateway::{Gate, Gateway, Sessions, TlsSource};
@@ -44,8 +45,10 @@ const RENEWAL_LOOK: Duration = Duration::from_secs(3600);
 /// Highest limit of open files that Quorate sets: enough for any number of clients. Some programs
 /// that PostgreSQL starts loop over all numbers below the limit, which could be a billion.
 const OPEN_FILES_MAX: u64 = 1 << 20;
-/// How long a writer that stops waits for another node to take over.
+/// How long a writer that stops waits for a switchover that makes no progress.
 const STOP_WAIT: Duration = Duration::from_secs(30);
+/// Time between two lines in the log about that progress.
+const STOP_LOOK: Duration = Duration::from_secs(5);
 /// Most sessions of other nodes' gateways on the local server. `max_connections` is usually lower.
 const SESSIONS_MAX: usize = 10_000;
 
@@ -382,9 +385,20 @@ fn renew_once(node: &Node, config: &Config) -> Result<()> {
 
 /// Prepares a stop. A writer hands over, if a standby can take over.
 async fn leave(node: &Arc<Node>) {
-    let handed = tokio::time::timeout(STOP_WAIT, hand_over(node)).await;
-    if handed.is_err() {
-        tracing::warn!("no other node became the writer in time: this node stops anyway");
+    let stalled = async {
+        let mut stall = Stall::default();
+        let progress = || node.own_status().filter(|it| it.writer.is_some())?.progress;
+        while stall.observe(progress(), quorate_link::clock::now()) < STOP_WAIT {
+            tokio::time::sleep(STOP_LOOK).await;
+            progress()
+                .inspect(|progress| tracing::info!(progress, "switching over before the stop"));
+        }
+    };
+    tokio::select! {
+        () = hand_over(node) => {}
+        () = stalled => {
+            tracing::warn!("no other node became the writer in time: this node stops anyway");
+        }
     }
     quorate_agent::backup::before_stop(node).await;
 }

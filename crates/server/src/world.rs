@@ -155,6 +155,7 @@ impl Cluster {
             writer_distance: writer.map(|writer| distance(writer.node)),
             acknowledged: writer.and_then(|writer| self.acknowledged_by(writer)),
             older_writer: authority.writer.is_some_and(|writer| self.is_older(writer)),
+            pace: writer.and_then(|_| self.node.replay_report()).unwrap_or_default().pace,
             made: Made(made),
             cluster: state.cluster_id.clone(),
             term: authority.term,

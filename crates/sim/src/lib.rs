@@ -19,6 +19,7 @@ mod flaw;
 pub mod fresh_reads;
 mod history;
 mod host;
+pub mod pacing;
 mod raft;
 mod server;
 mod trace;

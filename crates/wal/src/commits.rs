@@ -5,9 +5,11 @@ use std::ops::ControlFlow;
 
 use quorate_core::Lsn;
 use quorate_core::fresh::Commit;
+use quorate_core::replay::WalOrigins;
 
 use crate::event::{COMMIT, COMMIT_PREPARED};
 use crate::limits::RECORD_KEPT_MAX;
+use crate::origins::OriginCounter;
 use crate::{Event, Invalid, Reader, Record};
 
 /// `XLOG_PAGE_MAGIC` of PostgreSQL 15 to 18.
@@ -22,13 +24,14 @@ pub struct CommitScanner {
     reader: Reader,
     catalog_changed: Lsn,
     awaits_replay: bool,
+    origins: OriginCounter,
 }
 
 impl CommitScanner {
     /// Reports the commits that begin at `from` or later.
     pub fn new(from: Lsn, segment_bytes: u64) -> Self {
         let reader = Reader::from_page(from, segment_bytes);
-        Self { reader, catalog_changed: from, awaits_replay: false }
+        Self { reader, catalog_changed: from, awaits_replay: false, origins: OriginCounter::new() }
     }
 
     /// The position of the next byte to push. The first one is that of a page.
@@ -45,6 +48,11 @@ impl CommitScanner {
     /// Whether the last bytes had a commit that waits for its replay on standbys.
     pub fn awaits_replay(&self) -> bool {
         self.awaits_replay
+    }
+
+    /// The origins of the WAL since the last call.
+    pub fn take_origins(&mut self) -> WalOrigins {
+        self.origins.take()
     }
 
     /// Reads the bytes that begin at `start`, and gives each complete commit record to `found`.
@@ -67,6 +75,7 @@ impl CommitScanner {
                 if record.changes_catalog {
                     self.catalog_changed = self.catalog_changed.max(record.end);
                 }
+                self.origins.add(&record);
                 self.awaits_replay |= record.awaits_replay;
                 commit.into_iter().for_each(&mut found);
                 ControlFlow::Continue(())
@@ -146,6 +155,20 @@ mod tests {
         assert_eq!(scanner.catalog_changed(), wal.begin());
         scanner.push(wal.begin(), wal.bytes(), drop).unwrap();
         assert_eq!(scanner.catalog_changed(), changed);
+    }
+
+    #[test]
+    fn only_the_beginning_of_a_large_transaction_counts_as_small() {
+        let mut wal = Sample::new();
+        // A large transaction, many small ones and vacuum write a third each.
+        for xid in (100..600).flat_map(|small| [7, small, 0]) {
+            wal.raw((10, 0), xid, &[0; 1000]);
+        }
+        let mut scanner = CommitScanner::new(wal.begin(), SEGMENT);
+        scanner.push(wal.begin(), wal.bytes(), drop).unwrap();
+        let WalOrigins { all, small, bounded } = scanner.take_origins();
+        assert_eq!([small * 100 / all, bounded * 100 / all], [41, 66]);
+        assert_eq!(scanner.take_origins(), WalOrigins::default());
     }
 
     #[test]

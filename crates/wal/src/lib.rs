@@ -18,6 +18,7 @@ mod commits;
 mod early;
 mod event;
 pub mod limits;
+mod origins;
 mod reader;
 #[cfg(any(test, feature = "sample"))]
 pub mod sample;

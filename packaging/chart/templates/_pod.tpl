@@ -96,7 +96,7 @@ serviceAccountName: {{ . | quote }}
 {{- end }}
 automountServiceAccountToken: false
 # A writer switches over before it stops.
-terminationGracePeriodSeconds: 90
+terminationGracePeriodSeconds: 3600
 {{- if not .Values.shareHosts }}
 affinity:
   podAntiAffinity:

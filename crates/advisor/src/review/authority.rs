@@ -3,6 +3,8 @@
 use quorate_api::status::writes;
 use quorate_core::NodeId;
 use quorate_core::because::list;
+use quorate_core::human_readable::seconds;
+use quorate_core::replay::BUDGET_MS;
 
 use super::{
     Facts, Found, Item, Items, list_with_verb, proved, proved_if_all_report, recent_report,
@@ -26,6 +28,7 @@ pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
         several => proved(format!("{} can take over", list(several))),
     };
     items.add("next-in-line", "several standbys can take over", next);
+    items.add("replay-budget", "the replay before a failover has a budget", replay_budget(facts));
     items.add("voters", "the number of voters is odd and at least three", voters(facts));
     let automation = match (facts.status.paused, facts.status.leader) {
         (true, _) => refuted("automation is paused", "`quorate resume`"),
@@ -38,6 +41,19 @@ pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
         }
     };
     items.add("automation", "failovers are automatic", automation);
+}
+
+fn replay_budget(facts: &Facts<'_>) -> Found {
+    match facts.document.replay_budget() {
+        Some(budget) => proved(format!(
+            "Quorate slows writes when a standby nears {} of replay",
+            seconds(budget)
+        )),
+        None => unknown(
+            "a batch job can leave the standbys minutes of WAL to replay before a failover",
+            format!("`quorate config set replay_budget_ms {BUDGET_MS}`"),
+        ),
+    }
 }
 
 fn writer(facts: &Facts<'_>) -> Found {

@@ -30,7 +30,7 @@ fn drill(drill: Drill, outcome: Outcome, days: u64) -> Record {
 
 fn careful() -> Document {
     let mut document: Document = toml::from_str(
-        "copy_zones = 2\n[defaults]\nsized = true\n\
+        "copy_zones = 2\nreplay_budget_ms = 3000\n[defaults]\nsized = true\n\
          [targets]\nrecovery_ms = 9000\n[attested]\nbackups = \"nightly\"\n\
          reconnect = \"shop team\"\nidempotency = \"yes\"\nschema-changes = \"yes\"\n\
          disaster-drill = \"restored in May\"\n\

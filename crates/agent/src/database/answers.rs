@@ -85,9 +85,10 @@ impl Database {
             // Answers of an earlier server process say nothing about this one.
             self.facts.send_replace(Facts::default());
             *self.answers.lock() = Observed::default();
+            self.recovery_progress.send_replace(None);
             let watching = async {
                 let Status::Running { pid } = running else { return std::future::pending().await };
-                tokio::join!(self.keep_probing(), self.watch_silence(pid))
+                tokio::join!(self.keep_probing(), self.watch_silence(pid), self.watch_recovery())
             };
             tokio::select! {
                 _ = watching => {}

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use quorate_core::NodeId;
 use quorate_core::document::Document;
+use quorate_core::replay::checkpoint_bytes;
+use quorate_core::sizing::{Choice, buffer_bytes};
 use quorate_core::state::State;
 use quorate_core::status::Archive;
 use quorate_postgres::{
@@ -31,6 +33,8 @@ pub(super) struct Files {
     settings: Option<Settings>,
     /// `wal_keep_size`: megabytes of WAL for copies that are away.
     keep: u32,
+    /// The `max_wal_size` that bounds the replay after a crash.
+    checkpoint_bytes: Option<u64>,
     /// True until the server is known to have no subscription.
     has_subscriptions: bool,
     /// Whether the server was promoted with subscriptions, and may not confirm to publishers yet.
@@ -46,6 +50,7 @@ impl Files {
             part: Part::Standby,
             settings: None,
             keep,
+            checkpoint_bytes: None,
             has_subscriptions: true,
             is_silent: false,
         }
@@ -76,8 +81,7 @@ impl Database {
         let mut settings = settings(&state.document(), me, part);
         settings.hot_standby_feedback |= self.is_asked_for_feedback(state, me);
         settings.wal_keep_megabytes = self.kept_log();
-        let sized = self.host.iter().flat_map(|host| state.document().sized_for(host));
-        settings.sized = sized.map(|choice| (choice.name, choice.value)).collect();
+        settings.sized = self.sized(&state.document());
         // Incremental backups need WAL summaries. Users may switch both off in `[postgresql]`.
         let has_summaries = self.options.install.major() >= quorate_core::backup::INCREMENTAL_SINCE;
         let is_chosen = settings.parameters.keys().any(|name| name.eq_ignore_ascii_case(SUMMARIES));
@@ -85,6 +89,26 @@ impl Database {
             settings.parameters.insert(SUMMARIES.to_owned(), "on".to_owned());
         }
         settings
+    }
+
+    /// The settings that fit this host, and the rate of replay.
+    fn sized(&self, document: &Document) -> Vec<(&'static str, String)> {
+        let bound = self.lock_written().checkpoint_bytes;
+        let setting = |Choice { name, value, .. }| {
+            let applies =
+                |bytes: &u64| name == "max_wal_size" && Some(*bytes) < buffer_bytes(&value);
+            (name, bound.filter(applies).map_or(value, |bytes| format!("{}MB", bytes >> 20)))
+        };
+        self.host.iter().flat_map(|host| document.sized_for(host)).map(setting).collect()
+    }
+
+    /// Lets checkpoints and restartpoints follow the budget. Without a new `rate`, the last one holds.
+    pub(crate) fn bound_crash_replay(&self, document: &Document, rate: Option<u64>) {
+        let present = self.lock_written().checkpoint_bytes;
+        let bound = |budget| rate.map(|rate| checkpoint_bytes(budget, rate, present)).or(present);
+        self.lock_written().checkpoint_bytes = document.replay_budget().and_then(bound);
+        let sized = self.sized(document);
+        self.change_settings(|settings| settings.sized = sized);
     }
 
     /// The settings of a spare, at least as high as its control file demands. They are not sized,

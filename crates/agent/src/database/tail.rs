@@ -71,10 +71,10 @@ impl Database {
         let Some(tail) = self.tail_after(&self.frozen_end(term).await?).await? else {
             return Ok(());
         };
-        let (end, deadline) = (tail.end(), clock::now() + PROMOTE_WAIT);
         self.admin.pause_replay(false).await?;
         // The server may have the beginning of a record that is torn in the tail.
         let from = self.whole_end().await?;
+        let (end, deadline) = (tail.end(), clock::now() + PROMOTE_WAIT);
         let bytes = self.wal_segment_bytes().await?;
         self.with_files(move |options| tail.place(options, from, bytes)).await?;
         loop {

@@ -32,7 +32,10 @@ pub(super) fn publish(node: &Arc<Node>, memory: &Memory, state: &State, decision
         },
         doing: attached(node, memory, decision.doing),
         because: decision.because.clone(),
-        progress: memory.progress.clone().or_else(|| memory.trouble.clone()),
+        progress: (memory.progress.clone())
+            .or_else(|| memory.reign.as_ref()?.progress())
+            .or_else(|| database?.recovery_progress())
+            .or_else(|| memory.trouble.clone()),
         report: memory.report.as_ref().map(Report::trimmed),
         surrender: memory.surrender.clone(),
         server: database.and_then(|d| {
@@ -106,6 +109,7 @@ fn writer_status(node: &Node, reign: &Reign) -> WriterStatus {
         safe: snapshot.quorum.flush,
         standbys,
         lags: node.lags.judged(reign.own.term),
+        replay: reign.pacing.report(),
         drained: reign.own.drained,
         slots: node.slots.summary(reign.own.term),
         writing: database.and_then(|d| d.facts().borrow().probe.as_ref()?.writing),

@@ -103,9 +103,11 @@ async fn keep(node: &Node, database: &Arc<Database>, keeper: &mut Keeper) -> boo
     let megabytes = u32::try_from(bounds.keep / MEGABYTE).unwrap_or(u32::MAX);
     let short = bounds.checkpoint.is_some() && megabytes < database.kept_log();
     let document = state.document();
+    let replay_rate = node.replay_report().and_then(|report| report.lasting_rate);
     // In a thread of its own: a stuck disk blocks this loop only.
     let _ = tokio::task::spawn_blocking(move || {
         shared.keep_log(megabytes);
+        shared.bound_crash_replay(&document, replay_rate);
         shared.change_settings(|settings| {
             spare(&mut settings.parameters, &document.postgresql, &bounds, disk.level);
         });

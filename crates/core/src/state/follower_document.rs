@@ -10,10 +10,11 @@ use crate::document::Document;
 
 /// What describes a cluster's own nodes, its commit rule and its archive's place. `State::apply` uses
 /// this list, so a change for a setting that exists needs a storage format.
-const OWN: [&str; 20] = [
+const OWN: [&str; 22] = [
     "archive.to",
     "attested",
     "backup.from",
+    "clone_max_rate_mb",
     "copies",
     "copy_zones",
     "level",
@@ -26,6 +27,7 @@ const OWN: [&str; 20] = [
     "postgresql.archive_library",
     "postgresql.archive_mode",
     "regions",
+    "replay_budget_ms",
     "semi_sync_timeout_ms",
     "suspect_after_ms",
     "sync_nodes",

@@ -487,6 +487,20 @@ fn a_grantee_gets_more_time_while_it_works() {
 }
 
 #[test]
+fn a_promotion_that_makes_progress_is_never_given_up() {
+    let mut seen = Seen::electing();
+    seen.reports("b", 90);
+    seen.reports("c", 90);
+    seen.apply();
+    seen.status("b").doing = Doing::Promoting;
+    for megabytes in 0..100 {
+        seen.status("b").progress = Some(format!("{megabytes} MB replayed"));
+        assert_eq!(seen.after(OPEN_WAIT_MAX).change, None);
+    }
+    assert!(seen.after(OPEN_WAIT_MAX + OPEN_WAIT).change.is_some());
+}
+
+#[test]
 fn a_grantee_that_is_lost_is_replaced_at_once() {
     let mut seen = Seen::electing();
     seen.returns("a");

@@ -24,7 +24,7 @@ const FORMAT_1: &str = include_str!("format/1.json");
 ///   it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
-const NEWER: [(&str, &str); 101] = [
+const NEWER: [(&str, &str); 104] = [
     ("access::AccessRule", "client_certificate"),
     ("access::AccessRule", "client_name"),
     ("access::AccessRule", "database_is"),
@@ -68,9 +68,11 @@ const NEWER: [(&str, &str); 101] = [
     ("backup::Gap", "to"),
     ("document::Document", "archive"),
     ("document::Document", "backup"),
+    ("document::Document", "clone_max_rate_mb"),
     ("document::Document", "defaults"),
     ("document::Document", "overlap_flush"),
     ("document::Document", "regions"),
+    ("document::Document", "replay_budget_ms"),
     ("document::Document", "tier"),
     ("drill::Drill", "region-cut"),
     ("drill::Measures", "region"),
@@ -126,6 +128,7 @@ const NEWER: [(&str, &str); 101] = [
     ("status::WriterStatus", "coverage"),
     ("status::WriterStatus", "folder"),
     ("status::WriterStatus", "region"),
+    ("status::WriterStatus", "replay"),
 ];
 
 #[test]

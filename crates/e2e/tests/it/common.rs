@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use quorate_e2e::status::get_within;
 use quorate_e2e::workload::Options;
 use quorate_e2e::{Cluster, Scenario, Workload, check, limits};
@@ -110,4 +110,21 @@ pub(crate) fn wait_pending(cluster: &Cluster, alert: &str, pending: bool) -> Res
 /// Whether tests run all their repetitions and combinations: `cargo xtask test --soak`.
 pub(crate) fn is_soak() -> bool {
     std::env::var_os("QUORATE_E2E_SOAK").is_some()
+}
+
+/// The findings of a node, as `ID/SUBJECT: SENTENCE`.
+pub(crate) fn findings(cluster: &Cluster, node: &str) -> Vec<String> {
+    let status = ask(cluster, node, "/api/status").unwrap_or_default();
+    let line = |finding: &Value| {
+        let [id, subject, sentence] =
+            ["id", "subject", "sentence"].map(|field| finding[field].as_str().unwrap_or_default());
+        format!("{id}/{subject}: {sentence}")
+    };
+    status["findings"].as_array().into_iter().flatten().map(line).collect()
+}
+
+pub(crate) fn wait_finding(cluster: &Cluster, node: &str, start: &str) -> Result<String> {
+    let found = || findings(cluster, node).into_iter().find(|line| line.starts_with(start));
+    let found = cluster.wait_until(limits::REJOIN, &format!("{node} finds {start}"), found);
+    found.with_context(|| format!("{:#?}", findings(cluster, node)))
 }

@@ -9,27 +9,10 @@ use quorate_e2e::wire::Session;
 use quorate_e2e::{Cluster, Scenario, limits, needs, process, sandbox};
 use rustix::process::{Pid, Signal};
 
-use crate::common::{ask, flows, patient, settle, standbys};
+use crate::common::{ask, findings, flows, patient, settle, standbys, wait_finding};
 
 /// Longer than the alert `no-majority` waits.
 const ALERT_HOLD: Duration = Duration::from_secs(12);
-
-/// The findings of a node, as `ID/SUBJECT: SENTENCE`.
-fn findings(cluster: &Cluster, node: &str) -> Vec<String> {
-    let status = ask(cluster, node, "/api/status").unwrap_or_default();
-    let line = |finding: &serde_json::Value| {
-        let [id, subject, sentence] =
-            ["id", "subject", "sentence"].map(|field| finding[field].as_str().unwrap_or_default());
-        format!("{id}/{subject}: {sentence}")
-    };
-    status["findings"].as_array().into_iter().flatten().map(line).collect()
-}
-
-fn wait_finding(cluster: &Cluster, node: &str, start: &str) -> Result<String> {
-    let found = || findings(cluster, node).into_iter().find(|line| line.starts_with(start));
-    let found = cluster.wait_until(limits::REJOIN, &format!("{node} finds {start}"), found);
-    found.with_context(|| format!("{:#?}", findings(cluster, node)))
-}
 
 fn check_no_finding(cluster: &Cluster, node: &str, ids: &[&str]) -> Result<()> {
     let all = findings(cluster, node);

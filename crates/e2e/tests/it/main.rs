@@ -49,6 +49,7 @@ mod reads;
 mod regions;
 mod regress;
 mod rejoin;
+mod replay_budget;
 mod restore_drill;
 mod restore_histories;
 mod restore_in_place;

@@ -66,6 +66,7 @@ fn diverged_tail(intent: &str, rewind_works: bool) -> Result<()> {
     let others = cluster.others(&old);
     let workload = cluster.workload(patient(), &[&others[0], &others[1]]);
     flows(&cluster, &workload)?;
+    quorate_e2e::local::query(&cluster.node(&old)?.socket_dir(), "CHECKPOINT")?;
     cut_off_with_tail(&cluster, &old)?;
     scenario.step(format!("{old} is cut off and has a tail"));
     let new = cluster.wait_other_writer(&old)?;
@@ -75,6 +76,7 @@ fn diverged_tail(intent: &str, rewind_works: bool) -> Result<()> {
     settle(&scenario, &cluster, workload)?;
     if rewind_works {
         ensure!(!cluster.node(&old)?.log().contains("the rewind failed"), "the rewind failed");
+        ensure!(!cluster.node(&old)?.log().contains("once more"), "it replayed its WAL twice");
     }
     let way = if rewind_works { "rewinding" } else { "copying the data directory" };
     ensure!(cluster.node(&old)?.log().contains(way), "the log of {old} does not tell of {way}");

@@ -15,6 +15,7 @@ use bytes::BytesMut;
 use quorate_core::NodeId;
 use quorate_core::gateway::Gateway;
 use quorate_core::gateway::access::{AccessRule, AccessRules, Action};
+use quorate_core::replay::Pace;
 use tokio::sync::{Notify, Semaphore};
 
 use crate::failover::cut_off;
@@ -141,6 +142,10 @@ impl Worker {
     /// Whether writes have stopped because the writer's disk is almost full.
     pub(crate) fn is_full(&self) -> bool {
         self.view.borrow().full.is_some()
+    }
+
+    pub(crate) fn pace(&self) -> Pace {
+        self.view.borrow().pace
     }
 
     /// The access rules for logins.

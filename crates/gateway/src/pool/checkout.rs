@@ -8,6 +8,7 @@ use std::time::Duration;
 use quorate_core::NodeId;
 use quorate_core::human_readable::seconds;
 use quorate_wire::backend::Report;
+use quorate_wire::sql::Access;
 
 use crate::failover::lost_transactions::turn_away;
 use crate::failover::server_lost::After;
@@ -123,6 +124,9 @@ async fn found(
     }
     if let Some(server) = at_hand {
         return Ok(server);
+    }
+    if client.pacing.is_due() && group.access == Access::Write {
+        Box::pin(client.pacing.wait(worker)).await;
     }
     let acquired = acquire(worker, client, group, failed).await;
     if let Err(report) = &acquired {

@@ -22,6 +22,7 @@ use crate::listener::login_settings::Wish;
 use crate::relay::result_limits::{Cap, TooLarge};
 use crate::routing::read_only;
 use crate::session::described_types;
+use crate::session::pacing::changed_rows;
 use crate::session::prepared_statements::{ClientStatement, Described, Named, Statement};
 use crate::world::Token;
 
@@ -211,6 +212,8 @@ pub(crate) struct Exchange {
     pub(crate) pids: (i32, i32),
     /// The number of statements in the client's last simple query.
     pub(crate) query_statements: u32,
+    /// Rows that the present transaction has changed, by its command tags.
+    pub(crate) changed_rows: u64,
     /// The WAL position that the server's node sent with the last ReadyForQuery.
     pub(crate) position: Option<Token>,
     pub(crate) status: Status,
@@ -238,6 +241,7 @@ impl Default for Exchange {
             back: Vec::new(),
             pids: (0, 0),
             query_statements: 0,
+            changed_rows: 0,
             position: None,
             status: Status::Idle,
             seen: Seen::default(),
@@ -455,6 +459,7 @@ impl Exchange {
             b'A' => return Ok(self.notification(seen)),
             b'C' | b'I' | b's' => {
                 self.undone = seen == Some(ROLLED_BACK);
+                self.changed_rows = self.changed_rows.saturating_add(seen.map_or(0, changed_rows));
                 self.seen.answered |= !ours;
                 if !ours && matches!(seen, Some(b"DEALLOCATE ALL\0" | b"DISCARD ALL\0")) {
                     self.seen.forgot = Some(self.coming().collect());

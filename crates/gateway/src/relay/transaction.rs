@@ -21,6 +21,7 @@ use crate::relay::quorum_wait::QuorumWait;
 use crate::relay::stand_in::StandIn;
 use crate::relay::to_server::Up;
 use crate::session::client::{Client, State};
+use crate::session::pacing::Write;
 use crate::session::prepared_statements::{ClientStatement, Statement};
 use crate::session::transaction_times::Micros;
 
@@ -97,6 +98,8 @@ pub(crate) struct Relay<'a> {
     pub(crate) has_sent_token: bool,
     /// Bytes of the client that were handled.
     pub(crate) consumed: usize,
+    /// Those of them that belong to earlier transactions.
+    consumed_before: usize,
     /// The current statement may want copy data, so nothing may be sent behind it.
     pub(crate) copies: bool,
     /// The bytes of the first group that the fast path has already sent to the server.
@@ -179,6 +182,7 @@ impl<'a> Relay<'a> {
             token_portals: BTreeSet::new(),
             has_sent_token: false,
             consumed: 0,
+            consumed_before: 0,
             copies: false,
             ahead: BytesMut::new(),
             waits: false,
@@ -371,6 +375,17 @@ impl<'a> Relay<'a> {
 
     fn now(&mut self) -> Micros {
         *self.stamp.get_or_insert_with(|| self.worker.micros())
+    }
+
+    /// Notes the size of the transaction that has ended, if writes are paced.
+    pub(crate) fn record_write(&mut self, ended: Micros) {
+        let changed_rows = std::mem::take(&mut self.server.exchange.changed_rows);
+        let before = std::mem::replace(&mut self.consumed_before, self.consumed);
+        if self.worker.pace().is_on() && self.client.transaction.may_write() {
+            let began = self.client.handle.began.get().unwrap_or(ended);
+            let request_bytes = self.consumed.saturating_sub(before) as u64;
+            self.client.pacing.record(Write { began, ended, changed_rows, request_bytes });
+        }
     }
 
     /// Notes that the end of a group is passed on.

@@ -21,6 +21,7 @@ use crate::read_options::{Directive, ReadOptions, consistency, milliseconds};
 use crate::relay::message_group::Peeked;
 use crate::routing::disk_full;
 use crate::routing::monotonic_reads::{Shown, Sighting, Unsure, Xid, farther};
+use crate::session::pacing::Pacing;
 use crate::session::prepared_statements::{ClientStatement, Described, Named, Statement};
 use crate::session::sequences::Values;
 use crate::session::settings::{ENCODING, Settings};
@@ -170,6 +171,7 @@ pub(crate) struct Client {
     pub(crate) lost: Option<Lost>,
     /// Its present read was cut off on the writer, where it may have committed a hidden write.
     pub(crate) repeats_read: bool,
+    pub(crate) pacing: Pacing,
     /// It is in a transaction block that no server has begun yet.
     pub(crate) deferred: Option<Box<DeferredBlock>>,
     /// Answers kept back while the request may still be repeated elsewhere.
@@ -259,6 +261,7 @@ impl Client {
             skipping: None,
             lost: None,
             repeats_read: false,
+            pacing: Pacing::default(),
             deferred: None,
             held: BytesMut::new(),
             peeked: Peeked::default(),

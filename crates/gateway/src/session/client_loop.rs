@@ -313,6 +313,7 @@ pub(crate) async fn linked(
                 }
                 relay.client.account.counters.served(relay.client.route.get());
                 let last = relay.stamp.unwrap_or_else(|| worker.micros());
+                relay.record_write(last);
                 transaction_times::ends(relay.client, relay.server, relay.first.take(), last);
                 match cleanup::tidy(worker, relay.client, relay.server).await {
                     Ok(cleanup::Next::Release) => {
@@ -355,6 +356,14 @@ pub(crate) async fn linked(
                         relay.since_made = relay.server.prepared.now();
                         relay.client.transaction = TransactionState::new(false, true);
                         relay.client.handle.state.set(State::Idle);
+                        if relay.client.pacing.is_due() && relay.client.end.out.is_empty() {
+                            Box::pin(relay.client.pacing.wait(worker)).await;
+                            // It has given up waiting, and may repeat its request elsewhere.
+                            if relay.client.end.io.is_left() {
+                                Box::pin(leave(worker, client, server)).await;
+                                return Err(End::Left);
+                            }
+                        }
                     }
                     Err(gone) => {
                         let why = gone.sentence();

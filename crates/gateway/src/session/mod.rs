@@ -12,6 +12,7 @@ pub(crate) mod described_types;
 pub(crate) mod directives;
 pub(crate) mod function_catalog;
 mod next_group;
+pub(crate) mod pacing;
 mod prepare;
 pub(crate) mod prepared_statements;
 pub(crate) mod sequences;

@@ -23,6 +23,7 @@ mod logins;
 mod lost;
 mod metrics;
 mod names;
+mod paced;
 mod pins;
 mod prepared;
 mod raw;

@@ -53,6 +53,8 @@ pub(super) struct Pool {
     superuser: Superuser,
     idle: Mutex<Option<Connection>>,
     failures: Failures,
+    /// Whether the last attempt to log in has failed.
+    has_failed: AtomicBool,
     /// Connections run on the runtime that created the pool. On a caller's thread that is busy with
     /// clients, they would answer late for all callers.
     runtime: Option<Handle>,
@@ -134,6 +136,7 @@ impl Pool {
             superuser: superuser.clone(),
             idle: Mutex::new(None),
             failures: Failures::default(),
+            has_failed: AtomicBool::new(false),
             runtime: Handle::try_current().ok(),
         }
     }
@@ -244,8 +247,24 @@ impl Pool {
         Ok(Answer { rows: rows.collect(), local_only })
     }
 
-    /// Opens a session by the first login that works and has all needed rights.
+    /// Opens a session. Leaves a starting server alone, which would log each refused attempt.
     async fn open(&self) -> Result<Connection, Error> {
+        if self.has_failed.load(Ordering::Relaxed) && self.is_starting().await {
+            return Err(Error::NotRunning("it is still starting".to_owned()));
+        }
+        let opened = self.log_in().await;
+        self.has_failed.store(opened.is_err(), Ordering::Relaxed);
+        opened
+    }
+
+    /// Reads the postmaster's status from the last line of its lock file, as `pg_ctl` does.
+    async fn is_starting(&self) -> bool {
+        let text = tokio::fs::read_to_string(self.options.data_dir.join("postmaster.pid")).await;
+        text.is_ok_and(|text| text.lines().last() == Some("starting"))
+    }
+
+    /// Opens a session by the first login that works and has all needed rights.
+    async fn log_in(&self) -> Result<Connection, Error> {
         let (mut limited, mut first_error) = (None, None);
         for (nth, login) in self.login_attempts().into_iter().enumerate() {
             match self.open_as(&login).await {
@@ -431,16 +450,6 @@ impl Drop for Remote {
     fn drop(&mut self) {
         self.driver.abort();
     }
-}
-
-/// Writes a checkpoint on the server to which a socket leads.
-///
-/// # Errors
-/// [`Error::Connect`], [`Error::Sql`].
-pub async fn checkpoint_behind(dir: &Path) -> Result<(), Error> {
-    let remote = Remote::connect(dir, "quorate rewind").await?;
-    let done = remote.client.batch_execute("CHECKPOINT").await;
-    done.map_err(|source| Error::Sql { action: "write a checkpoint", source })
 }
 
 #[cfg(test)]

@@ -50,6 +50,18 @@ impl Admin {
         }
     }
 
+    /// Ends the sessions of all open transactions on a standby, because replay may wait for any of
+    /// them. A reload of `max_standby_streaming_delay` would not reach a startup process that waits.
+    ///
+    /// # Errors
+    /// [`Error::Connect`], [`Error::Sql`].
+    pub async fn end_standby_queries(&self) -> Result<usize, Error> {
+        let sql = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
+                   WHERE pg_is_in_recovery() AND backend_type = 'client backend' \
+                   AND state <> 'idle' AND application_name <> 'quorate agent'";
+        Ok(self.superuser().await.ask("end the queries that delay replay", sql).await?.rows.len())
+    }
+
     /// The end of the WAL that this frozen standby has.
     ///
     /// Received WAL counts, replayed or not. If the server has received none since its start, the

@@ -31,7 +31,6 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 pub(crate) use connection::Remote;
-pub use connection::checkpoint_behind;
 use connection::{Pool, Superuser};
 pub use consumers::{Ended, Slots};
 pub(crate) use delayed_replay::PastSpan;
@@ -52,7 +51,7 @@ use tokio_postgres::SimpleQueryRow;
 use tokio_postgres::error::SqlState;
 
 use crate::limits::{LOGIN_QUESTIONS_MAX, READY_POLL};
-use crate::{Error, ServerOptions, Status};
+use crate::{Error, Patience, ServerOptions, Status};
 
 /// Quorate's connections to the local server. They cost little while the server is down, and
 /// reconnect by themselves.
@@ -155,13 +154,14 @@ impl Admin {
     /// Waits until the server accepts connections.
     ///
     /// # Errors
-    /// [`Error::NotRunning`] when it ends instead, [`Error::Timeout`].
+    /// [`Error::NotRunning`] when it ends instead, [`Error::Stalled`] after `within` without
+    /// progress.
     pub async fn wait_ready(
         &self,
         status: &watch::Receiver<Status>,
         within: Duration,
     ) -> Result<(), Error> {
-        let deadline = Instant::now() + within;
+        let mut patience = Patience::new(&self.options, "the server's startup", within);
         loop {
             if let Status::NotRunning { last_exit } = &*status.borrow() {
                 return Err(Error::NotRunning(last_exit.clone().unwrap_or_default()));
@@ -169,9 +169,7 @@ impl Admin {
             if self.questions.row("run a test statement", "SELECT 1").await.is_ok() {
                 return Ok(());
             }
-            if Instant::now() > deadline {
-                return Err(Error::Timeout { what: "the server's startup", after: within });
-            }
+            patience.check().await?;
             tokio::time::sleep(READY_POLL).await;
         }
     }

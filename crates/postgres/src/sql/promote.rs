@@ -1,12 +1,12 @@
 //! Promotes a standby to exactly the granted timeline (rule R9).
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_core::{Lsn, TimelineId};
 
 use super::{Admin, field, is_true, need};
 use crate::limits::PROMOTE_POLL;
-use crate::{Error, timelines};
+use crate::{Error, Patience, timelines};
 
 /// The result of a promotion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,10 +29,9 @@ impl Admin {
     ///
     /// # Errors
     /// [`Error::Promote`] when the server is no standby, the timeline already exists, or PostgreSQL
-    /// chose another one; [`Error::Timeout`], [`Error::Connect`], [`Error::Sql`], [`Error::Io`].
+    /// chose another one; [`Error::Stalled`], [`Error::Connect`], [`Error::Sql`], [`Error::Io`].
     pub async fn promote(&self, target: TimelineId, within: Duration) -> Result<Promoted, Error> {
         let refuse = |reason: String| Error::Promote { target: target.0, reason };
-        let deadline = Instant::now() + within;
         if target.0 < 2 || timelines::is_taken(&self.options.data_dir, target) {
             return Err(refuse("this timeline already exists".to_owned()));
         }
@@ -46,7 +45,7 @@ impl Admin {
         if !is_true(&row, 0) {
             return Err(refuse("the server is already a primary".to_owned()));
         }
-        let (tli, next_xid) = self.wait_promoted(deadline, within).await?;
+        let (tli, next_xid) = self.wait_promoted(within).await?;
         self.promoted(target, tli, next_xid)
     }
 
@@ -60,7 +59,7 @@ impl Admin {
         target: TimelineId,
         within: Duration,
     ) -> Result<Promoted, Error> {
-        let (tli, next_xid) = self.wait_promoted(Instant::now() + within, within).await?;
+        let (tli, next_xid) = self.wait_promoted(within).await?;
         self.promoted(target, tli, next_xid)
     }
 
@@ -80,17 +79,14 @@ impl Admin {
         Ok(Promoted { tli, fork_lsn, next_xid })
     }
 
-    async fn wait_promoted(
-        &self,
-        deadline: Instant,
-        within: Duration,
-    ) -> Result<(TimelineId, u64), Error> {
+    async fn wait_promoted(&self, within: Duration) -> Result<(TimelineId, u64), Error> {
         let sql = "SELECT CASE WHEN NOT pg_is_in_recovery() \
              THEN pg_walfile_name(pg_current_wal_insert_lsn()) END";
         // No transaction of this writer has ended yet, so the snapshot's end is the next id. A
         // snapshot from before the end of recovery could miss the last replayed transactions, so
         // this is a second query.
         let next = "SELECT pg_snapshot_xmax(pg_current_snapshot())";
+        let mut patience = Patience::new(&self.options, "the promotion", within);
         loop {
             let row = self.questions.row("report whether its promotion has finished", sql).await?;
             if let Some(file) = field::<String>(&row, 0, "a WAL file name")? {
@@ -99,9 +95,7 @@ impl Admin {
                 let row = self.questions.row("report its next transaction ID", next).await?;
                 return Ok((tli, need(&row, 0, "the next transaction ID")?));
             }
-            if Instant::now() > deadline {
-                return Err(Error::Timeout { what: "the promotion", after: within });
-            }
+            patience.check().await?;
             tokio::time::sleep(PROMOTE_POLL).await;
         }
     }

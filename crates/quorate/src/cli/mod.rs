@@ -42,6 +42,7 @@ mod tests;
 pub mod top;
 mod upgrade;
 pub mod validate;
+mod waiting;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -204,9 +205,9 @@ pub enum Command {
         /// The next writer. Default: the best standby.
         #[arg(long)]
         to: Option<NodeId>,
-        /// Seconds to wait for the new writer.
-        #[arg(long, default_value_t = 30)]
-        wait: u64,
+        /// Seconds to wait for the new writer. Default: until nothing has moved for 30 seconds.
+        #[arg(long)]
+        wait: Option<u64>,
     },
     /// Force an election, for a faulty writer that Quorate considers healthy.
     Failover {
@@ -217,9 +218,9 @@ pub enum Command {
         /// unknown loss. You need this option only if commits did not wait for standbys.
         #[arg(long, value_name = "BYTES", value_parser = loss)]
         allow_loss: Option<u64>,
-        /// Seconds to wait for the new writer.
-        #[arg(long, default_value_t = 30)]
-        wait: u64,
+        /// Seconds to wait for the new writer. Default: until nothing has moved for 30 seconds.
+        #[arg(long)]
+        wait: Option<u64>,
     },
     /// Pause automation: no failover or change of the commit rule until `quorate resume`.
     Pause,
@@ -390,9 +391,18 @@ pub(crate) async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Explain { long } => show::explain(global, long).await,
         Command::Alerts { command } => alerts::alerts(global, command).await,
         Command::Events { last, follow } => show::events(global, last, follow).await,
-        Command::Switchover { to, wait } => operate::switchover(global, to, wait).await,
+        Command::Switchover { to, wait } => {
+            operate::switchover(global, to, wait.map_or(operate::WRITER_WAIT, waiting::Wait::InAll))
+                .await
+        }
         Command::Failover { to, allow_loss, wait } => {
-            operate::failover(global, to, allow_loss, wait).await
+            operate::failover(
+                global,
+                to,
+                allow_loss,
+                wait.map_or(operate::WRITER_WAIT, waiting::Wait::InAll),
+            )
+            .await
         }
         Command::Pause => operate::pause(global, true).await,
         Command::Resume => operate::pause(global, false).await,

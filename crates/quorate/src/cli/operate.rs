@@ -1,7 +1,7 @@
 //! Commands that change a running cluster: switchover, failover, pause, restart, rebuild, remove.
 
 use std::io::{BufRead, IsTerminal, Write};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use quorate_api::cluster::{
@@ -20,10 +20,14 @@ use quorate_server::{hand_back, lock};
 use serde_json::{Value, json};
 
 use super::api_client::{self, Failure};
+use super::waiting::{Wait, Waiting};
 use super::{Global, show, slots};
 
 /// Pause between two checks of an operation's progress.
 const LOOK: Duration = Duration::from_millis(100);
+
+/// The wait for a new writer without `--wait`.
+pub(super) const WRITER_WAIT: Wait = Wait::WithoutProgress(30);
 
 /// Asks for confirmation, unless `--yes` is given.
 pub fn confirm(question: &str, yes: bool) -> Result<()> {
@@ -66,9 +70,9 @@ pub(super) async fn new_writer(
     global: &Global,
     term: u64,
     since: u64,
-    wait: u64,
+    wait: Wait,
 ) -> Result<(NodeId, u64)> {
-    let deadline = Instant::now() + Duration::from_secs(wait);
+    let mut waiting = Waiting::new(wait);
     loop {
         // The answering node may be the one that restarts: try again.
         if let Ok(status) = fetch_status(global).await {
@@ -85,11 +89,17 @@ pub(super) async fn new_writer(
                     return Err(Failure::Refused(event.because.sentence.clone()).into());
                 }
             }
-            if Instant::now() >= deadline {
+            waiting.observe(status.progress());
+            if let Some(wait) = waiting.expired() {
+                if status.term.0 == term && status.authority.switchover.is_some() {
+                    bail!(
+                        "no new writer after {wait} s. The switchover goes on: see `quorate status`"
+                    );
+                }
                 bail!("no new writer after {wait} s: {}", status.because);
             }
         }
-        if Instant::now() >= deadline {
+        if let Some(wait) = waiting.expired() {
             bail!("no new writer after {wait} s, and the node does not answer");
         }
         tokio::time::sleep(LOOK).await;
@@ -110,7 +120,7 @@ pub(crate) async fn check_combinations(global: &Global, operation: Operation) ->
 }
 
 /// `quorate switchover`.
-pub(crate) async fn switchover(global: &Global, to: Option<NodeId>, wait: u64) -> Result<()> {
+pub(crate) async fn switchover(global: &Global, to: Option<NodeId>, wait: Wait) -> Result<()> {
     slots::print_moved_slots(global, to).await;
     let since = newest_event(global).await?;
     check_combinations(global, Operation::Switchover).await?;
@@ -134,7 +144,7 @@ pub(crate) async fn failover(
     global: &Global,
     to: Option<NodeId>,
     allow_loss: Option<u64>,
-    wait: u64,
+    wait: Wait,
 ) -> Result<()> {
     let since = newest_event(global).await?;
     let term =
@@ -202,7 +212,7 @@ pub(crate) async fn restart(
     if standbys.is_empty() {
         return restart_one(global, Some(writer), wait).await;
     }
-    switchover(global, None, wait).await?;
+    switchover(global, None, Wait::WithoutProgress(wait)).await?;
     restart_one(global, Some(writer), wait).await?;
     wait_following(global, writer, wait).await?;
     for node in standbys_above_document(&fetch_status(global).await?) {
@@ -224,7 +234,7 @@ fn standbys_above_document(status: &ClusterStatus) -> Vec<NodeId> {
 
 /// Waits until a standby streams from the writer again.
 async fn wait_following(global: &Global, node: NodeId, wait: u64) -> Result<()> {
-    let deadline = Instant::now() + Duration::from_secs(wait);
+    let mut waiting = Waiting::new(Wait::WithoutProgress(wait));
     loop {
         let status = fetch_status(global).await?;
         let attached = serving(&status)
@@ -238,7 +248,9 @@ async fn wait_following(global: &Global, node: NodeId, wait: u64) -> Result<()> 
         if (attached || status.led_by_other().is_some()) && follows {
             return Ok(());
         }
-        if Instant::now() >= deadline {
+        let progress = status.hears(node).and_then(|it| it.status.as_ref()?.progress.as_ref());
+        waiting.observe(progress.iter().map(|text| format!("{node}: {text}")).collect());
+        if let Some(wait) = waiting.expired() {
             bail!("{node} does not stream from the writer after {wait} s: see `quorate status`");
         }
         tokio::time::sleep(LOOK).await;

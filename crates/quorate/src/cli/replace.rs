@@ -23,6 +23,7 @@ use super::api_client::{self, Failure};
 use super::restore::server::{self, Unmapped};
 use super::restore::source::{Destination, Shown, Source, say};
 use super::restore::{Recovery, RestoreArgs, hinted};
+use super::waiting::Wait;
 use super::{Global, config, operate};
 
 const UNCHANGED: &str = "the cluster's data is unchanged";
@@ -95,7 +96,8 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
             return Err(error.context("look for the event `replaced` in `quorate events`"));
         }
     };
-    let (writer, term) = operate::new_writer(global, term, u64::MAX, WRITER_WAIT).await?;
+    let (writer, term) =
+        operate::new_writer(global, term, u64::MAX, Wait::WithoutProgress(WRITER_WAIT)).await?;
     let former = replacement::former(&node, timeline);
     if global.json {
         let (Shown { past, backup, .. }, restored) = (&shown, shown.json());

@@ -19,6 +19,7 @@ use quorate_core::shards::{COORDINATOR, Stage};
 
 use super::api_client::{self, Failure, call};
 use super::long_work::{print, show_check, wait};
+use super::waiting::Wait;
 use super::{Global, config, operate};
 
 /// Seconds to wait for each node's restart.
@@ -203,7 +204,7 @@ async fn set_up<E: Endpoint<Request: Clone, Response = Readiness>>(
         operate::restart(&steps, None, true, RESTART_WAIT)
             .await
             .context("repeat this command when all nodes work")?;
-        operate::new_writer(global, 0, u64::MAX, RESTART_WAIT).await?;
+        operate::new_writer(global, 0, u64::MAX, Wait::WithoutProgress(RESTART_WAIT)).await?;
         let mut lacks = call::<E>(global, ask).await?;
         if lacks.restart || !lacks.settings.is_empty() {
             lacks

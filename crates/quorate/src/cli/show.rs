@@ -110,6 +110,9 @@ pub fn picture(status: &ClusterStatus) -> String {
         let mark = if c.eligible { "can take over" } else { "cannot take over" };
         let _ = writeln!(out, "{} {mark}: {}", c.node, c.because);
     }
+    if let Some(forecast) = status.forecast_words() {
+        let _ = writeln!(out, "forecast: {forecast}");
+    }
     for finding in &status.findings {
         let _ = writeln!(out, "{}: {}", finding.severity, finding.text());
     }

@@ -9,6 +9,7 @@ use quorate_api::upgrade::{
 
 use super::api_client::{Failure, call};
 use super::long_work::{pause, print, show_check, wait};
+use super::waiting::Wait;
 use super::{Global, operate};
 
 /// Seconds to wait for the writer of the other version.
@@ -167,7 +168,8 @@ async fn switched(global: &Global, revision: u64, to_new: bool) -> Result<()> {
             Failure::Refused(format!("PostgreSQL {} still serves: {why}", state.major)).into()
         );
     };
-    let (writer, _) = operate::new_writer(global, 0, u64::MAX, WRITER_WAIT).await?;
+    let (writer, _) =
+        operate::new_writer(global, 0, u64::MAX, Wait::WithoutProgress(WRITER_WAIT)).await?;
     let next = match (report.stage, to_new) {
         (UpgradeStage::Detached, _) => report.line(),
         _ if report.because.is_some() => {

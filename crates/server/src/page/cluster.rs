@@ -355,6 +355,7 @@ pub(super) fn candidates(status: &ClusterStatus) -> Markup {
         @if !folded.is_empty() {
             details #next-others { summary { (folded.len()) " more" } (lines(&folded)) }
         }
+        @if let Some(forecast) = status.forecast_words() { p { "Forecast: " (forecast) "." } }
         @if status.paused {
             p {
                 (tag(Level::Warning, "automation is paused"))

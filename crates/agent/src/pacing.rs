@@ -1,0 +1,110 @@
+//! Runs the [controller](quorate_core::replay) on the writer. Its pace reaches the gateways with the
+//! heartbeats.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_core::limits::{FEEDBACK_SILENCE, LAG_EVERY};
+use quorate_core::replay::{Controller, Goal, ReplayReport, Sample, WalOrigins};
+use quorate_core::state::Change;
+use quorate_core::{Because, NodeId, Term};
+use quorate_link::clock;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use crate::limits::PACING_EVENT_EVERY;
+use crate::node::Node;
+use crate::slots::record;
+
+/// Without a scan of the WAL, any session may be its origin.
+const UNKNOWN_ORIGINS: WalOrigins = WalOrigins { all: 1 << 20, small: 1 << 20, bounded: 1 << 20 };
+
+/// The pacing of one term.
+#[derive(Debug, Default)]
+pub(crate) struct Pacing {
+    /// The controller's last result. A switchover subscribes to it, which makes the controller work
+    /// the backlogs off.
+    report: watch::Sender<ReplayReport>,
+}
+
+impl Pacing {
+    /// Starts the controller's task.
+    pub(crate) fn start(node: &Arc<Node>, term: Term) -> (Arc<Self>, JoinHandle<()>) {
+        let pacing = Arc::<Self>::default();
+        let task = quorate_tasks::spawn("pacing", Arc::clone(&pacing).run(Arc::clone(node), term));
+        (pacing, task)
+    }
+
+    pub(crate) fn report(&self) -> ReplayReport {
+        self.report.borrow().clone()
+    }
+
+    /// Slows writes until the backlogs are gone, for as long as the receiver lives.
+    pub(crate) fn clear_backlogs(&self) -> watch::Receiver<ReplayReport> {
+        self.report.subscribe()
+    }
+
+    async fn run(self: Arc<Self>, node: Arc<Node>, term: Term) {
+        let commits = node.reigning.borrow().as_ref().and_then(|reign| reign.commits.clone());
+        let (mut controller, mut looked) = (Controller::default(), clock::now());
+        let mut noted = None;
+        loop {
+            let (state, now) = (node.parts.consensus.state(), clock::now());
+            let goal = Goal {
+                budget: state.document().replay_budget(),
+                is_switching_over: self.report.receiver_count() > 0,
+                target: state.authority.switchover.as_ref().and_then(|plan| plan.target),
+            };
+            let written = commits.as_ref().and_then(|it| it.take_origins());
+            let step = now.since(std::mem::replace(&mut looked, now));
+            let written = (written.unwrap_or(UNKNOWN_ORIGINS), step);
+            let report = controller.observe(&samples(&node, term), written, goal);
+            let pace = report.pace;
+            node.parts.aggregator.delay_commits(pace.commit_ms);
+            if self.report.send_replace(report).pace != pace {
+                node.wake.notify_one();
+            }
+            if pace.is_on() && noted.is_none_or(|at| now.since(at) >= PACING_EVENT_EVERY) {
+                noted = Some(now);
+                quorate_tasks::spawn("pacing-event", note(Arc::clone(&node)));
+            }
+            tokio::time::sleep(LAG_EVERY).await;
+        }
+    }
+}
+
+/// The standbys that stream, and may become the writer.
+fn samples(node: &Node, term: Term) -> BTreeMap<NodeId, Sample> {
+    let (document, lags) = (node.parts.consensus.state().document(), node.lags.judged(term));
+    let links = node.parts.aggregator.snapshot().links.into_iter();
+    let links = links.filter(|(name, _)| document.node(*name).counts(document.timing));
+    let samples = links.filter_map(|(name, heard)| {
+        let at = heard.filter(|heard| heard.silent < FEEDBACK_SILENCE)?.at;
+        let replay = node.parts.health.status_of(name)?.server?.replay;
+        let sample = Sample {
+            flushed: at.flush,
+            applied: at.apply,
+            backlog: lags.get(&name)?.bytes,
+            is_working: !replay.is_idle(),
+            is_paused: replay.is_paused(),
+        };
+        Some((name, sample))
+    });
+    samples.collect()
+}
+
+async fn note(node: Arc<Node>) {
+    let text = "standbys replay more slowly than clients write: Quorate slows the sessions that \
+                write most";
+    tracing::info!("{text}");
+    let because = Because::new("pacing", text);
+    record(&node, Change::Note { kind: "writes-paced".to_owned(), because }).await;
+}
+
+impl Node {
+    /// What the present writer has last reported about its standbys' replay.
+    pub fn replay_report(&self) -> Option<ReplayReport> {
+        let writer = self.parts.consensus.state().authority.writer?;
+        Some(self.parts.health.status_of(writer)?.writer?.replay)
+    }
+}

@@ -1,0 +1,260 @@
+//! Prepares a switchover: a checkpoint, the standbys' replay, and only then a pause of the clients.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use quorate_core::human_readable::{bytes, seconds};
+use quorate_core::limits::SWITCHOVER_LAG;
+use quorate_core::progress::Stall;
+use quorate_core::replay::{Backlog, Exemption, ReplayReport, SWITCHOVER_BACKLOG};
+use quorate_core::{Lsn, NodeId, Term, TimelineId};
+use quorate_link::clock;
+use quorate_postgres::Work;
+use quorate_postgres::limits::WORK_LOOK;
+use quorate_replication::Gate;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::marker_held;
+use crate::database::Database;
+use crate::follow::give;
+use crate::limits::{
+    CALM_LOOKS, CALM_POLL, CALM_WAIT, CATCH_UP_WAIT, CHECKPOINT_WAIT, DRAIN_WAIT, QUIET_WAIT,
+};
+use crate::node::Node;
+use crate::pacing::Pacing;
+
+pub(super) struct Preparation {
+    node: Arc<Node>,
+    term: Term,
+    /// Locked while the preparation changes the gate: whoever ends it then sees whether the gate must
+    /// be opened again.
+    is_over: Mutex<bool>,
+    progress: watch::Sender<Option<String>>,
+}
+
+impl Preparation {
+    pub(super) fn new(node: Arc<Node>, term: Term) -> Arc<Self> {
+        Arc::new(Self { node, term, is_over: Mutex::default(), progress: watch::Sender::new(None) })
+    }
+
+    pub(super) fn progress(&self) -> Option<String> {
+        self.progress.borrow().clone()
+    }
+
+    /// Lets the preparation take no further step.
+    pub(super) fn end(&self) {
+        *self.is_over.lock().unwrap_or_else(PoisonError::into_inner) = true;
+    }
+
+    fn database(&self) -> Result<&Database, &'static str> {
+        self.node.parts.database.as_deref().ok_or("no data directory")
+    }
+
+    /// Returns when clients are held, and the target has all WAL.
+    pub(super) async fn for_standby(
+        &self,
+        target: Option<NodeId>,
+        pacing: &Pacing,
+    ) -> Result<(), String> {
+        let node = &*self.node;
+        let standbys = node.parts.aggregator.snapshot().links;
+        if !standbys.keys().any(|name| target.is_none_or(|target| target == *name)) {
+            return Err(not_streaming(target));
+        }
+        self.checkpoint().await?;
+        self.catch_up(target, pacing).await?;
+        self.close_gate().await?;
+        self.withhold_commits()?;
+        let end = self.database()?.admin.current_flush_lsn().await.map_err(|e| e.to_string())?;
+        let caught_up = async {
+            while target_position(node, target) < Some(end) {
+                sleep(Duration::from_millis(1)).await;
+            }
+        };
+        let late = |_| format!("the next writer did not catch up in {} s", DRAIN_WAIT.as_secs());
+        timeout(DRAIN_WAIT, caught_up).await.map_err(late)
+    }
+
+    /// Prepares a handover to the cluster that follows. Returns the end of all acknowledged commits.
+    pub(super) async fn for_follower(&self, timeline: TimelineId) -> Result<Lsn, String> {
+        let node = &*self.node;
+        let state = node.parts.consensus.state();
+        let follower = state.lead.partner().ok_or("no cluster follows this one")?;
+        let obstacles = give::obstacles(node, follower).await;
+        if !obstacles.is_empty() {
+            return Err(obstacles.join("; "));
+        }
+        self.checkpoint().await?;
+        self.close_gate().await?;
+        tracing::info!("holding clients until the follower has all WAL");
+        let last_commit = async {
+            if !marker_held(node, self.term, timeline).await {
+                return Err("its last commit has too few copies".to_owned());
+            }
+            self.withhold_commits()
+        };
+        give::last_wal(node, follower, last_commit).await
+    }
+
+    /// Shortens this node's recovery, while clients still work.
+    async fn checkpoint(&self) -> Result<(), String> {
+        const WHAT: &str = "the checkpoint before the switchover";
+        let database = self.database()?;
+        let stalled = async {
+            let (dir, mut stall) = (&database.options.data_dir, Stall::default());
+            let (before, began) = (Work::of(dir).await.written, clock::now());
+            let mut written = 0;
+            while stall.observe(written, clock::now()) < CHECKPOINT_WAIT {
+                sleep(WORK_LOOK).await;
+                written = Work::of(dir).await.written.saturating_sub(before);
+                let took = clock::now().since(began).as_secs();
+                let text = format!("a checkpoint has written {} in {took} s", bytes(written));
+                self.progress.send_replace(Some(text));
+            }
+        };
+        tokio::select! {
+            done = database.admin.checkpoint() => done.map_err(|e| format!("{WHAT} failed: {e}")),
+            () = stalled => Err(format!(
+                "{WHAT} wrote nothing for {}: check the writer's disk, then try again",
+                seconds(CHECKPOINT_WAIT)
+            )),
+        }
+    }
+
+    /// Slows writes until the standbys have replayed nearly all WAL, which clients would wait for.
+    async fn catch_up(&self, target: Option<NodeId>, pacing: &Pacing) -> Result<(), String> {
+        let mut reports = pacing.clear_backlogs();
+        let (mut least, mut stall) = (u64::MAX, Stall::default());
+        loop {
+            reports.changed().await.map_err(|_| "the term has ended")?;
+            let awaited = awaited(&reports.borrow(), target);
+            least = least.min(awaited.map_or(least, |(_, backlog)| backlog.bytes));
+            let stalled = stall.observe(least, clock::now());
+            let Some((name, backlog)) = awaited else {
+                // A standby that has just attached has not reported yet.
+                match stalled < DRAIN_WAIT {
+                    true => continue,
+                    false => return Err(not_streaming(target)),
+                }
+            };
+            let time = Duration::from_millis(backlog.ms);
+            if time <= SWITCHOVER_BACKLOG && self.receives_promptly(target) {
+                return Ok(());
+            }
+            let left = format!("{name} has {} of WAL left to replay", bytes(backlog.bytes));
+            if backlog.exemption == Some(Exemption::Stuck) {
+                return Err(format!(
+                    "{left}, and its replay stands still: see `quorate status`, then try again"
+                ));
+            }
+            if stalled > CATCH_UP_WAIT {
+                return Err(format!(
+                    "{left}, which did not shrink for {}. Quorate cannot slow vacuum or one long \
+                     transaction, such as CREATE INDEX: try again later",
+                    seconds(CATCH_UP_WAIT)
+                ));
+            }
+            let text = format!("slowing writes: {left}, about {}", seconds(time));
+            self.progress.send_replace(Some(text));
+        }
+    }
+
+    /// Whether the next writer will have the rest of the WAL in a moment. Its network may be slow.
+    fn receives_promptly(&self, target: Option<NodeId>) -> bool {
+        let cohort = self.node.parts.consensus.state().authority.cohort();
+        self.node.lags.now(&self.node, self.term).iter().any(|(name, lag)| {
+            let is_prompt = Duration::from_millis(lag.disk_ms) <= SWITCHOVER_BACKLOG;
+            target.map_or(cohort.contains(name), |target| target == *name)
+                && (is_prompt || lag.bytes <= SWITCHOVER_LAG)
+        })
+    }
+
+    /// Lets no later commit return. The gate stops only clients: a subscription would go on, and
+    /// confirm rows to its publisher that the next writer lacks.
+    fn withhold_commits(&self) -> Result<(), String> {
+        self.unless_over(|| self.node.parts.aggregator.withhold(true))
+    }
+
+    /// Takes a step that [`super::Reign::resume`] undoes.
+    fn unless_over(&self, step: impl FnOnce()) -> Result<(), String> {
+        let is_over = self.is_over.lock().unwrap_or_else(PoisonError::into_inner);
+        if *is_over {
+            return Err("this node aborted the switchover".to_owned());
+        }
+        step();
+        Ok(())
+    }
+
+    /// Lets running transactions end, and then closes the gate.
+    async fn close_gate(&self) -> Result<(), String> {
+        let (node, database) = (&self.node, self.database()?);
+        self.progress.send_replace(None);
+        let step = |change: fn(&Gate)| self.unless_over(|| change(&node.parts.gate));
+        // Running transactions may finish, while gateways hold new ones.
+        step(|gate| gate.drain(true))?;
+        node.wake.notify_one();
+        if timeout(CALM_WAIT, calm(database)).await.is_err() {
+            tracing::info!(
+                "transactions are still running: the writer terminates their sessions for the \
+             switchover"
+            );
+        }
+        step(Gate::close)?;
+        // Sessions end at once, but a running statement continues, and may commit. Gateways send no
+        // more statements to their idle connections.
+        let quiet = async {
+            while database.admin.busy_backends().await.unwrap_or(0) > 0 {
+                sleep(Duration::from_millis(2)).await;
+            }
+        };
+        if timeout(QUIET_WAIT, quiet).await.is_err() {
+            tracing::info!(
+                "statements are still running: clients get no acknowledgement of their commits"
+            );
+        }
+        Ok(())
+    }
+}
+
+fn not_streaming(target: Option<NodeId>) -> String {
+    match target {
+        Some(target) => format!("{target} does not stream from the writer now"),
+        None => "no standby streams from the writer now".to_owned(),
+    }
+}
+
+/// The largest backlog that the switchover waits for. A stuck or slow standby counts only as the
+/// target, or if there is no other: the former writer returns sooner than it would catch up.
+fn awaited(report: &ReplayReport, target: Option<NodeId>) -> Option<(NodeId, Backlog)> {
+    let all = || report.backlogs.iter().map(|(name, backlog)| (*name, *backlog));
+    all().find(|(name, _)| target.is_none_or(|target| target == *name))?;
+    let counted = all().filter(|(name, backlog)| {
+        target == Some(*name) || matches!(backlog.exemption, None | Some(Exemption::CatchingUp))
+    });
+    counted.max_by_key(|(_, it)| it.ms).or_else(|| all().min_by_key(|(_, it)| it.ms))
+}
+
+/// Waits until several checks in a row find no running transaction: other nodes' gateways learn of
+/// the switchover a moment later.
+pub async fn calm(database: &Database) {
+    let mut calm = 0;
+    while calm < CALM_LOOKS {
+        match database.admin.busy_backends().await {
+            Ok(0) => calm += 1,
+            Ok(_) | Err(_) => calm = 0,
+        }
+        sleep(CALM_POLL).await;
+    }
+}
+
+/// Up to where the target has flushed WAL. Without a target, the best standby of the cohort counts.
+fn target_position(node: &Node, target: Option<NodeId>) -> Option<Lsn> {
+    let links = node.parts.aggregator.snapshot().links;
+    let cohort = node.parts.consensus.state().authority.cohort();
+    links
+        .iter()
+        .filter(|(n, _)| target.map_or_else(|| cohort.contains(n), |t| t == **n))
+        .filter_map(|(_, word)| word.map(|w| w.at.flush))
+        .max()
+}

@@ -1,0 +1,193 @@
+//! Standbys that replay more slowly than clients write.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use quorate_e2e::wire::{Session, framed, text};
+use quorate_e2e::{Cluster, Scenario, limits, local, process};
+use rustix::process::{Pid, Signal};
+use serde_json::Value;
+
+use crate::common::{ask, flows, patient, settle, standbys, wait_finding};
+
+const TABLE: &str = "CREATE TABLE batch AS SELECT generate_series(1, 5000) AS n";
+const UPDATE: &str = "UPDATE batch SET n = n + 1";
+/// How long a braked startup process stands still, and how long it then runs.
+const BRAKE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_millis(2));
+
+fn session(cluster: &Cluster, node: &str) -> Result<Session> {
+    Session::within(cluster.node(node)?.gateway(), cluster.login(), &[], limits::REJOIN)
+}
+
+fn status(cluster: &Cluster) -> Value {
+    ask(cluster, "n1", "/api/status").unwrap_or_default()
+}
+
+/// Waits for a condition on the part `replay` of n1's report as the writer.
+fn wait_report(cluster: &Cluster, what: &str, holds: impl Fn(&Value) -> bool) -> Result<()> {
+    let report = || status(cluster)["nodes"]["n1"]["status"]["writer"]["replay"].take();
+    cluster.wait_until(limits::REJOIN, what, || holds(&report()).then_some(()))
+}
+
+fn startup_process(cluster: &Cluster, node: &str) -> Result<Pid> {
+    let sql = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'";
+    Pid::from_raw(local::one(&cluster.node(node)?.socket_dir(), sql)?.parse()?).context("no pid")
+}
+
+/// Runs `test` while another thread repeats `step`.
+fn beside<T>(mut step: impl FnMut() + Send, test: impl FnOnce() -> T) -> T {
+    let is_over = AtomicBool::new(false);
+    scope(|scope| {
+        scope.spawn(|| {
+            while !is_over.load(Ordering::SeqCst) {
+                step();
+            }
+        });
+        let result = test();
+        is_over.store(true, Ordering::SeqCst);
+        result
+    })
+}
+
+fn with_slow_replay(cluster: &Cluster, test: impl FnOnce() -> Result<()>) -> Result<()> {
+    let pids = [startup_process(cluster, "n2")?, startup_process(cluster, "n3")?];
+    let brake = || {
+        process::signal_all(&pids, Signal::STOP);
+        sleep(BRAKE.0);
+        process::signal_all(&pids, Signal::CONT);
+        sleep(BRAKE.1);
+    };
+    beside(brake, test)
+}
+
+fn with_batch_job(cluster: &Cluster, test: impl FnOnce() -> Result<()>) -> Result<()> {
+    let mut job = session(cluster, "n2")?;
+    beside(move || drop(job.simple(UPDATE)), test)
+}
+
+fn start(document: &str) -> Result<Cluster> {
+    let cluster = Cluster::of(3).start()?;
+    ensure!(cluster.wait_writer()? == "n1", "n1 does not write at first");
+    cluster.apply("n1", document)?;
+    session(&cluster, "n1")?.simple(TABLE)?.ok()?;
+    Ok(cluster)
+}
+
+#[test]
+fn a_batch_job_is_paced_and_a_switchover_makes_its_moment() -> Result<()> {
+    let scenario = Scenario::new(
+        "a batch job outruns both standbys: Quorate slows it, and a switchover waits for their \
+         replay while the job goes on",
+    );
+    let cluster = start("replay_budget_ms = 3000")?;
+    let workload = cluster.workload(patient(), &["n3"]);
+    with_slow_replay(&cluster, || {
+        with_batch_job(&cluster, || {
+            scenario.step(wait_finding(&cluster, "n3", "writes-paced/")?);
+            wait_report(&cluster, "only large transactions are slowed", |report| {
+                let pace = &report["pace"];
+                pace["large_percent"].as_u64() > Some(50) && pace["small_percent"] == 0
+            })?;
+            flows(&cluster, &workload)?;
+            cluster.command("n1", &["switchover"]).map(drop).or_else(|e| cluster.explain(e))
+        })
+    })?;
+    let events = ask(&cluster, "n1", "/api/events").context("no events")?.to_string();
+    ensure!(events.contains("writes-paced"), "{events}");
+    settle(&scenario, &cluster, workload)
+}
+
+#[test]
+fn a_long_backlog_is_a_finding_and_its_replay_shows_progress() -> Result<()> {
+    let scenario = Scenario::new(
+        "without a budget, a batch job leaves the standbys a long backlog: a finding gives the \
+         forecast, and after a crash they show how far their replay is",
+    );
+    let cluster = start("")?;
+    let workload = cluster.workload(patient(), &["n3"]);
+    with_slow_replay(&cluster, || {
+        with_batch_job(&cluster, || {
+            scenario.step(wait_finding(&cluster, "n3", "slow-failover/")?);
+            wait_report(&cluster, "nobody is slowed", |it| it["pace"]["large_percent"] == 0)
+        })?;
+        ensure!(status(&cluster)["failover_forecast_ms"].as_u64() > Some(2000), "no forecast");
+        cluster.kill_postmaster("n1")?;
+        let progress = |node: &str| {
+            let text = status(&cluster)["nodes"][node]["status"]["progress"].to_string();
+            text.contains("MB of WAL replayed").then_some(text)
+        };
+        let any = || progress("n2").or_else(|| progress("n3"));
+        scenario.step(cluster.wait_until(limits::RECOVER, "replay shows progress", any)?);
+        Ok(())
+    })?;
+    flows(&cluster, &workload)?;
+    settle(&scenario, &cluster, workload)
+}
+
+#[test]
+fn a_paused_standby_slows_nobody() -> Result<()> {
+    let scenario = Scenario::new(
+        "one standby's replay is paused under a batch job: a finding names it, writes keep their \
+         rate, and a switchover to it is refused",
+    );
+    let cluster = start("replay_budget_ms = 2000")?;
+    local::pause_replay(&cluster.node("n3")?.socket_dir())?;
+    let mut job = session(&cluster, "n2")?;
+    let write = "SELECT pg_logical_emit_message(true, 'x', repeat('x', 1000000))";
+    let has_backlog = |report: &Value| report["backlogs"]["n3"]["ms"].as_u64() > Some(1000);
+    beside(|| drop(job.simple(write)), || wait_report(&cluster, "n3 is behind", has_backlog))?;
+    scenario.step(wait_finding(&cluster, "n1", "replay-unbounded/n3")?);
+    wait_report(&cluster, "nobody is slowed", |it| it["pace"]["large_percent"] == 0)?;
+    cluster.refuses("n1", &["switchover", "--to", "n3"], &["n3", "its replay stands still"])
+}
+
+#[test]
+fn no_query_on_a_standby_delays_a_failover() -> Result<()> {
+    let scenario = Scenario::new(
+        "both standbys let queries delay replay without limit, and one does on each: after the loss \
+         of the writer, Quorate ends the queries",
+    );
+    let mut cluster = start("[nodes]\nn2.conflict_delay_ms = 0\nn3.conflict_delay_ms = 0")?;
+    let mut readers = Vec::new();
+    let wait_for = |node: &str, condition: &str| {
+        let sql = format!("SELECT count(*) FROM pg_stat_activity WHERE {condition}");
+        let dir = cluster.node(node)?.socket_dir();
+        let found = || local::one(&dir, &sql).ok().filter(|count| count != "0");
+        cluster.wait_until(limits::RECOVER, condition, found)
+    };
+    for node in standbys(&cluster)? {
+        wait_for(&node, "EXISTS (SELECT FROM pg_class WHERE relname = 'batch')")?;
+        let socket = cluster.node(&node)?.socket_dir();
+        let mut reader = Session::open(socket.as_path(), cluster.login())?;
+        reader.send_bytes(&framed(b'Q', &text("SELECT pg_sleep(600) FROM batch")))?;
+        wait_for(&node, "wait_event = 'PgSleep'")?;
+        readers.push(reader);
+    }
+    session(&cluster, "n1")?.simple("TRUNCATE batch")?.ok()?;
+    for node in ["n2", "n3"] {
+        wait_for(node, "backend_type = 'startup' AND wait_event_type = 'Lock'")?;
+    }
+    cluster.host_gone("n1")?;
+    let writer = cluster.wait_other_writer("n1")?;
+    scenario.step(format!("{writer} writes"));
+    ensure!(session(&cluster, &writer)?.value("SELECT count(*) FROM batch")? == "0");
+    Ok(())
+}
+
+#[test]
+fn a_copy_keeps_its_rate_and_shows_progress() -> Result<()> {
+    let scenario = Scenario::new("a node is rebuilt with at most 4 MB a second");
+    let cluster = start("clone_max_rate_mb = 4")?;
+    let began = Instant::now();
+    cluster.command("n1", &["rebuild", "n3", "--yes"])?;
+    scenario.step(cluster.wait_until(limits::REJOIN, "the copy shows an estimate", || {
+        let text = status(&cluster)["nodes"]["n3"]["status"]["progress"].to_string();
+        (text.contains("MB copied") && text.contains("left, about")).then_some(text)
+    })?);
+    cluster.wait_healthy()?;
+    // An empty cluster has more than 20 MB.
+    ensure!(began.elapsed() > Duration::from_secs(5), "it took only {:?}", began.elapsed());
+    Ok(())
+}

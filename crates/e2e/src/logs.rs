@@ -1,7 +1,7 @@
 //! Saves a cluster's logs for `cargo xtask test`, which keeps those of failed tests.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// How many directories below a cluster's own the deepest log lies: PostgreSQL's, in `n1/pg/`.
 const DEPTH: usize = 2;
@@ -9,8 +9,15 @@ const DEPTH: usize = 2;
 /// Copies the logs in a cluster's directory to `QUORATE_E2E_LOGS`, if that is set.
 pub fn save(dir: &Path) {
     if let Some(into) = std::env::var_os("QUORATE_E2E_LOGS") {
-        copy(dir, &Path::new(&into).join(dir.file_name().unwrap_or_default()), DEPTH);
+        save_in(dir, Path::new(&into));
     }
+}
+
+/// Copies them to a directory below `parent`, and returns that directory.
+pub fn save_in(dir: &Path, parent: &Path) -> PathBuf {
+    let into = parent.join(dir.file_name().unwrap_or_default());
+    copy(dir, &into, DEPTH);
+    into
 }
 
 /// Copies what it can, because a test may have broken a node's disk.

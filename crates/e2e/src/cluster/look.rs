@@ -104,6 +104,11 @@ impl Cluster {
         healthy.map_err(|error| anyhow!("{trouble}\n{error:?}"))
     }
 
+    /// The status, if every running node has its role now.
+    pub fn healthy(&self) -> Option<Status> {
+        self.status().filter(|status| self.ailment(status).is_none())
+    }
+
     /// The reason why a cluster is not healthy.
     fn ailment(&self, status: &Status) -> Option<String> {
         let names = |nodes: &mut dyn Iterator<Item = &Node>| -> BTreeSet<String> {

@@ -20,7 +20,7 @@ use quorate_e2e::workload::{Options as Load, Workload};
 use quorate_e2e::{Builder, Cluster, check, limits, sandbox};
 
 use crate::table::{markdown, median, seconds};
-use crate::{Build, demo, load};
+use crate::{Build, demo, load, under_load};
 
 /// Unlike `/tmp`, this directory is never in memory. A promotion waits for several flushes.
 const ON_DISK: &str = "/var/tmp";
@@ -39,6 +39,8 @@ pub(crate) struct Options {
     /// Minutes of full processor load, during which no failover may happen.
     #[arg(long, default_value_t = 10)]
     load_minutes: u64,
+    #[command(flatten)]
+    under_load: under_load::Options,
 }
 
 struct Fault {
@@ -108,6 +110,14 @@ struct Measured {
 
 /// Runs all faults, or one.
 pub(crate) fn run(options: &Options) -> Result<()> {
+    if options.under_load.has_cases() {
+        return under_load::run(
+            &options.build,
+            &options.under_load,
+            Path::new(ON_DISK),
+            &machine()?,
+        );
+    }
     let binary = options.build.binary()?;
     let names: Vec<_> = FAULTS.iter().map(|f| f.name).collect();
     let wanted = |f: &&Fault| options.only.as_deref().is_none_or(|only| only == f.name);

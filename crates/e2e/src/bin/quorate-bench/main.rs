@@ -20,6 +20,7 @@ mod streams;
 mod suspicion;
 mod table;
 mod tables;
+mod under_load;
 
 /// Measures Quorate against real processes on this machine: `cargo xtask bench …`.
 #[derive(Debug, Parser)]
@@ -32,7 +33,8 @@ struct Cli {
 /// The benchmark to run.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Bench {
-    /// Write gap and lost rows for each fault, time to the first row, idle cost.
+    /// Write gap and lost rows for each fault, time to the first row, idle cost. With --cases:
+    /// pause and recovery with data and work.
     Failover(failover::Options),
     /// For values of `suspect_after_ms`: the pause after a host is lost, and needless failovers.
     Suspicion(suspicion::Options),

@@ -4,11 +4,15 @@ use std::time::Duration;
 
 /// A Markdown table.
 pub(crate) fn markdown(head: &[&str], rows: &[Vec<String>]) -> String {
-    let line = |cells: &[String]| format!("| {} |\n", cells.join(" | "));
     let head: Vec<String> = head.iter().map(|h| (*h).to_owned()).collect();
     let rule: Vec<String> = head.iter().map(|_| "---".to_owned()).collect();
     let body: String = rows.iter().map(|row| line(row)).collect();
     line(&head) + &line(&rule) + &body
+}
+
+/// One row of a Markdown table.
+pub(crate) fn line(cells: &[String]) -> String {
+    format!("| {} |\n", cells.join(" | "))
 }
 
 /// The middle value; zero of nothing.

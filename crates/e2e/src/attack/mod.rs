@@ -21,6 +21,7 @@ use crate::cluster::FileSystem;
 use crate::{Builder, Cluster, limits};
 
 pub mod client;
+mod data;
 pub mod drivers;
 mod features;
 pub mod nemesis;
@@ -59,6 +60,8 @@ pub struct Attack {
     pub settings: Vec<(String, String)>,
     /// Whether backups, a stream, a follower and a quorum table are in use, and checked.
     pub with_features: bool,
+    /// Whether a batch job rewrites a table that exceeds the buffers.
+    pub with_data: bool,
     /// Real drivers that write beside the workloads.
     pub drivers: Vec<Driver>,
 }
@@ -102,6 +105,9 @@ impl Attack {
                 drop((features.take(), cluster.take()));
                 let shape = self.shapes[number / ROUNDS % self.shapes.len()];
                 let new = cluster.insert(self.cluster(shape, number / ROUNDS)?);
+                if self.with_data {
+                    data::configure(new)?;
+                }
                 for (setting, value) in &self.settings {
                     new.command_until_done("n1", &["config", "set", setting, value])?;
                 }
@@ -162,6 +168,7 @@ impl Attack {
             seed: self.seed.wrapping_add(number as u64),
             kinds,
             drivers: self.drivers.clone(),
+            with_data: self.with_data,
             nemeses: self.nemeses.clone(),
             length: self.round.min(left.max(self.round / 2)),
         }

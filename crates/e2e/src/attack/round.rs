@@ -11,6 +11,7 @@ use quorate_history::ambiguous::{self, Answers};
 use quorate_history::{Fault, Recorded, Report};
 
 use super::client::{Client, Clock, PLACE, Scene, pace};
+use super::data::BatchJob;
 use super::drivers::{Applications, Driver, DriverReport, FULL_MIX};
 use super::nemesis::{Nemesis, Striker};
 use super::workloads::{Kind, Workload};
@@ -28,6 +29,8 @@ pub struct Plan {
     pub kinds: Vec<Kind>,
     /// Real drivers that write beside the workloads.
     pub drivers: Vec<Driver>,
+    /// Whether a batch job rewrites a large table beside the workloads.
+    pub with_data: bool,
     /// Faults to choose from.
     pub nemeses: Vec<Nemesis>,
     /// How long faults go on.
@@ -87,6 +90,8 @@ pub fn run(cluster: &mut Cluster, plan: Plan, clock: Clock, stop: &AtomicBool) -
     let strong = vec!["SET quorate.consistency = 'strong'".to_owned()];
     let mut reader = Client::new(&scene, 0, strong, Random::new(plan.seed));
     reader.insist(PLACE)?;
+    let job =
+        plan.with_data.then(|| BatchJob::start(&scene, &mut reader, plan.seed)).transpose()?;
     let applications =
         Applications::start(&plan.drivers, &FULL_MIX, &scene, plan.number, plan.seed)?;
     let running = begin(&plan, &scene, &mut reader, &mut random)?;
@@ -127,6 +132,9 @@ pub fn run(cluster: &mut Cluster, plan: Plan, clock: Clock, stop: &AtomicBool) -
             pause,
             reads_on_replicas: workload.reads_on_replicas(),
         });
+    }
+    if let Some(job) = job {
+        note(&mut trouble, "the batch job", job.finish(&mut reader));
     }
     note(&mut trouble, "copies", check::copies_equal(cluster));
     note(&mut trouble, "logs", logs(cluster, &struck));

@@ -30,6 +30,7 @@ fn a_mixed_round_keeps_every_promise() -> Result<()> {
         kinds: Kind::of_round(0),
         nemeses,
         drivers: Vec::new(),
+        with_data: false,
         length: Duration::from_secs(30),
     };
     let outcome = round::run(&mut cluster, plan, Clock::start(), &AtomicBool::new(false))
@@ -62,7 +63,8 @@ fn fresh_reads_are_linearizable_and_mostly_on_replicas() -> Result<()> {
         Nemesis::ReplayPause,
     ];
     let (kinds, length) = (vec![Kind::LinearFresh], Duration::from_secs(50));
-    let plan = Plan { number: 0, seed: 3, kinds, nemeses, drivers: Vec::new(), length };
+    let plan =
+        Plan { number: 0, seed: 3, kinds, nemeses, drivers: Vec::new(), with_data: false, length };
     let outcome = round::run(&mut cluster, plan, Clock::start(), &AtomicBool::new(false))
         .or_else(|e| cluster.explain(e))?;
     let judged = outcome.judged.first().with_context(|| format!("{:?}", outcome.trouble))?;
@@ -88,6 +90,7 @@ fn attack_on_real_disks(nemeses: &[Nemesis], seconds: u64, without_fsync: bool) 
         settings: Vec::new(),
         with_features: false,
         drivers: Vec::new(),
+        with_data: false,
     };
     attack.run(&AtomicBool::new(false))
 }
@@ -134,6 +137,7 @@ fn a_round_in_which_rows_vanish_is_caught() -> Result<()> {
         kinds: vec![Kind::Set, Kind::Bank, Kind::Counter, Kind::Ambiguous],
         nemeses: Vec::new(),
         drivers: Vec::new(),
+        with_data: false,
         length: Duration::from_secs(12),
     };
     let writer = cluster.wait_writer()?;

@@ -57,6 +57,7 @@ fn every_driver_reports_true_outcomes_under_faults() -> Result<()> {
         seed: 1,
         kinds: Vec::new(),
         drivers: Driver::all(),
+        with_data: false,
         nemeses: vec![
             Nemesis::KillPostmaster,
             Nemesis::HostGone,

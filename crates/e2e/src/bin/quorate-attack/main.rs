@@ -46,6 +46,9 @@ struct Options {
     /// Also use backups, a stream, a follower and a quorum table, and check them after each round.
     #[arg(long)]
     with_features: bool,
+    /// Also run a batch job on a table of four times the buffers, and check it after each round.
+    #[arg(long)]
+    with_data: bool,
     /// Also write through real drivers: all, or these, separated by commas.
     #[arg(long, value_name = "DRIVER", value_delimiter = ',', num_args = 0..=1)]
     with_drivers: Option<Vec<Driver>>,
@@ -117,6 +120,7 @@ fn attack(options: &Options) -> Result<Attack> {
         without_fsync: options.without_fsync,
         settings: options.set.clone(),
         with_features: options.with_features,
+        with_data: options.with_data,
         drivers: match options.with_drivers.as_deref() {
             None => Vec::new(),
             Some([]) => Driver::all(),

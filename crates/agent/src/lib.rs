@@ -10,6 +10,7 @@
 //! about its term. The gate is closed before the node reports that it gives up its term.
 
 pub mod alerts;
+mod analyze;
 pub mod backup;
 pub mod coordinator;
 pub mod database;
@@ -40,6 +41,7 @@ pub mod validation;
 pub mod visible_commits;
 pub mod wal_feed;
 pub mod wal_tunnel;
+pub mod warm;
 pub mod while_writer;
 pub mod writer_term;
 

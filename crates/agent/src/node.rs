@@ -92,6 +92,8 @@ pub struct Node {
     pub lags: Lags,
     /// The replication slots of the local server, and the disk that holds its WAL.
     pub slots: Slots,
+    /// The list with which the writer warms its standbys.
+    pub buffers: crate::warm::Buffers,
     /// Lets only one validation query run at a time.
     pub validation: Turn,
     /// The writer's slots of which the local server keeps copies.
@@ -126,6 +128,7 @@ impl Node {
             orders,
             lags: Lags::default(),
             slots: Slots::default(),
+            buffers: Default::default(),
             validation: Turn::default(),
             carry: Carry::default(),
             backups: Backups::default(),
@@ -213,6 +216,12 @@ impl Node {
         let term = self.reigning.borrow().as_ref().map(|r| r.term)?;
         let open = self.parts.gate.term() == Some(term);
         (open && state.authority.term == term).then_some(term)
+    }
+
+    /// Whether a switchover or a major upgrade may soon wait for all running statements.
+    pub(crate) fn awaits_calm(&self) -> bool {
+        let state = self.parts.consensus.state();
+        state.authority.switchover.is_some() || state.upgrade.is_some()
     }
 
     /// Sets the reason for the coordinator's last decision.

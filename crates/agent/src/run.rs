@@ -105,6 +105,8 @@ pub async fn run(node: Arc<Node>, mut orders: mpsc::Receiver<Order>) -> std::io:
     quorate_tasks::spawn("alerts", crate::alerts::run(Arc::clone(&node)));
     quorate_tasks::spawn("libraries", crate::database::libraries::run(Arc::clone(&node)));
     quorate_tasks::spawn("wraparound", crate::database::wraparound::run(Arc::clone(&node)));
+    quorate_tasks::spawn("warm", crate::warm::run(Arc::clone(&node)));
+    quorate_tasks::spawn("analyze", crate::analyze::run(Arc::clone(&node)));
     if memory.promise == Promise::Lost {
         quorate_tasks::spawn("confirm-state", confirm(Arc::clone(&node), messages.clone()));
     }

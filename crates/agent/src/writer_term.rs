@@ -296,6 +296,7 @@ async fn drain(node: &Node, target: Option<NodeId>, over: &Over) -> Result<(), S
     if standbys.is_empty() {
         return Err("no standby streams from the writer now".to_owned());
     }
+    crate::warm::before_switchover(node, target).await;
     let limit = quorate_core::limits::SWITCHOVER_LAG;
     let end = database.admin.current_flush_lsn().await.map_err(|e| e.to_string())?;
     let unknown = "the next writer has not reported its WAL position: try again later";

@@ -21,11 +21,13 @@ pub enum Kind {
     Tables,
     /// WAL between the spare servers of a major upgrade.
     Spare,
+    /// The writer's list of buffers, for a standby's cache.
+    Warm,
 }
 
 impl Kind {
     /// All of them.
-    pub const ALL: [Kind; 8] = [
+    pub const ALL: [Kind; 9] = [
         Kind::Consensus,
         Kind::Heartbeat,
         Kind::Wal,
@@ -34,6 +36,7 @@ impl Kind {
         Kind::Join,
         Kind::Tables,
         Kind::Spare,
+        Kind::Warm,
     ];
 
     /// Its ALPN identifier. The number is the version of what is spoken on the stream.
@@ -47,6 +50,7 @@ impl Kind {
             Kind::Join => b"quorate/join/1",
             Kind::Tables => b"quorate/tables/1",
             Kind::Spare => b"quorate/spare/1",
+            Kind::Warm => b"quorate/warm/1",
         }
     }
 
@@ -67,6 +71,7 @@ impl fmt::Display for Kind {
             Kind::Join => "join",
             Kind::Tables => "tables",
             Kind::Spare => "spare",
+            Kind::Warm => "warm",
         })
     }
 }

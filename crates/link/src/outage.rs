@@ -4,7 +4,7 @@
 //! connections stay open until a timeout. The outage ends by itself. Control requests always pass,
 //! so that it can be ended early.
 
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub struct Outage {
 #[derive(Default)]
 struct Shared {
     /// A bit for each kind.
-    kinds: AtomicU8,
+    kinds: AtomicU16,
     /// [`Moment`] at which it ends.
     until: AtomicU64,
     /// Streams that wait for the end.
@@ -88,15 +88,19 @@ impl Outage {
     }
 }
 
-fn bit(kind: Kind) -> u8 {
+fn bit(kind: Kind) -> u16 {
     Kind::ALL.iter().position(|k| *k == kind).map_or(0, |at| 1 << at)
 }
 
 fn can_be_out(kind: Kind) -> bool {
     match kind {
-        Kind::Consensus | Kind::Heartbeat | Kind::Wal | Kind::Sql | Kind::Tables | Kind::Spare => {
-            true
-        }
+        Kind::Consensus
+        | Kind::Heartbeat
+        | Kind::Wal
+        | Kind::Sql
+        | Kind::Tables
+        | Kind::Spare
+        | Kind::Warm => true,
         Kind::Control | Kind::Join => false,
     }
 }

@@ -11,6 +11,7 @@
 pub mod group_sockets;
 pub mod host;
 pub mod limits;
+pub mod page_cache;
 pub mod rehearsal;
 pub mod replacement;
 pub mod spare;
@@ -102,8 +103,9 @@ pub use segment_reader::{open_segment, read_seam};
 pub use settings_trial::Trial;
 pub use skipped_timelines::archive_skipped;
 pub use sql::{
-    Admin, Cancelled, DRILL, Decoder, Dump, Ended as SlotEnded, KeptLog, Login, Marker, Probe,
-    Promoted, Setting, Slot, Slots, StandbyPosition, Subscription, WalReceiver, checkpoint_behind,
+    Admin, Analyzed, Cancelled, DRILL, Decoder, Dump, Ended as SlotEnded, KeptLog, Login, Marker,
+    Probe, Promoted, Setting, Slot, Slots, StandbyPosition, Subscription, WalReceiver,
+    checkpoint_behind,
 };
 pub use staged_wal::StagedWal;
 pub use tablespaces::base as tablespace_location;

@@ -154,6 +154,9 @@ fn serve_stream(
             let api = api.clone();
             tokio::spawn(crate::web::link::serve_stream(api, incoming.stream));
         }
+        Kind::Warm => {
+            tokio::spawn(quorate_agent::warm::serve(Arc::clone(node), peer, incoming.stream));
+        }
         Kind::Join => {}
         _ => drop(subsystems.iter().try_fold(incoming, |stream, s| s.serve_stream(stream))),
     }

@@ -73,5 +73,6 @@ mod upgrade;
 mod upgrade_data;
 mod validation;
 mod wal_scanner;
+mod warm_successor;
 mod web;
 mod wraparound;

@@ -6,8 +6,11 @@
 //! queries.
 
 mod access;
+mod analyze;
 mod archive;
+mod background;
 mod backups;
+mod buffers;
 mod connection;
 mod consumers;
 mod delayed_replay;
@@ -30,6 +33,7 @@ mod wraparound;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+pub use analyze::Analyzed;
 pub(crate) use connection::Remote;
 pub use connection::checkpoint_behind;
 use connection::{Pool, Superuser};

@@ -63,7 +63,7 @@ impl Admin {
     }
 }
 
-fn from_hex(digits: &str) -> String {
+pub(super) fn from_hex(digits: &str) -> String {
     let byte = |at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
     let bytes: Vec<u8> = (0..digits.len()).step_by(2).filter_map(byte).collect();
     String::from_utf8_lossy(&bytes).into_owned()

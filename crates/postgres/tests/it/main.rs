@@ -7,6 +7,7 @@ mod archive;
 mod copies;
 mod harness;
 mod lifecycle;
+mod new_writer;
 mod processes;
 mod recovery;
 mod returns;

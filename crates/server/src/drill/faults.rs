@@ -14,8 +14,8 @@ use super::FAULT_MAX;
 
 /// Streams between nodes that a simulated network failure stops. Control requests still pass,
 /// because they end the drill.
-const ALL_STREAMS: [Kind; 6] =
-    [Kind::Consensus, Kind::Heartbeat, Kind::Wal, Kind::Sql, Kind::Tables, Kind::Spare];
+const ALL_STREAMS: [Kind; 7] =
+    [Kind::Consensus, Kind::Heartbeat, Kind::Wal, Kind::Sql, Kind::Tables, Kind::Spare, Kind::Warm];
 
 /// Causes and ends this node's failures.
 pub struct Faults {

@@ -14,19 +14,24 @@ use super::client::{Client, Scene, number};
 use crate::Cluster;
 use crate::random::Random;
 
+/// How long a node may take to return. It must rewind, and then overtake the batch job.
+pub(super) const REJOIN: Duration = Duration::from_secs(240);
+/// A node's disk, which must hold the WAL of that time.
+pub(super) const DISK_MIB: u32 = 2048;
+
 /// In `public`, so that each round compares its copies.
 const TABLE: &str = "public.bulk";
-/// With [`RANGE_ROWS`], about 70 MB. A node's disk must also hold the WAL for a lost standby.
+/// With [`RANGE_ROWS`], about 70 MB.
 const RANGES: usize = 80;
 const RANGE_ROWS: usize = 5000;
 /// A quarter of the data.
 const BUFFERS: &str = "16MB";
-/// PostgreSQL's default is as large as a node's whole disk.
+/// PostgreSQL's default would leave a round without a checkpoint.
 const WAL_SIZE: &str = "128MB";
 const CLIENTS: usize = 2;
 /// The job runs in bursts, which leave a backlog but also time for the other clients.
 const BURST_BATCHES: usize = 8;
-const BURST_PAUSE: Duration = Duration::from_secs(4);
+const BURST_PAUSE: Duration = Duration::from_secs(8);
 
 /// Shrinks the buffers of a new cluster.
 pub(super) fn configure(cluster: &Cluster) -> Result<()> {

@@ -144,18 +144,19 @@ impl Attack {
         if self.with_features {
             builder = builder.tables();
         }
+        let mib = if self.with_data { data::DISK_MIB } else { limits::DISK_MIB };
         let mut file_systems = [FileSystem::Xfs, FileSystem::Ext4];
         file_systems.rotate_left(number.div_ceil(2) % 2);
         if let Some(file_system) = file_systems.into_iter().find(|it| it.is_available()) {
             eprintln!("\n=== a new cluster: {shape:?}, on {file_system:?}");
-            return builder.images(file_system).start();
+            return builder.images(file_system).disks(mib).start();
         }
         eprintln!(
             "\n=== a new cluster: {shape:?}. Without loop devices, disks keep unflushed data"
         );
         let tried = std::env::temp_dir().join(format!("quorate-mount-{}", std::process::id()));
         if self.nemeses.contains(&Nemesis::DiskFull) && Cluster::can_mount(&tried) {
-            builder = builder.disks(limits::DISK_MIB);
+            builder = builder.disks(mib);
         }
         let _ = std::fs::remove_dir(&tried);
         builder.start()

@@ -11,7 +11,7 @@ use quorate_history::ambiguous::{self, Answers};
 use quorate_history::{Fault, Recorded, Report};
 
 use super::client::{Client, Clock, PLACE, Scene, pace};
-use super::data::BatchJob;
+use super::data::{self, BatchJob};
 use super::drivers::{Applications, Driver, DriverReport, FULL_MIX};
 use super::nemesis::{Nemesis, Striker};
 use super::workloads::{Kind, Workload};
@@ -35,6 +35,13 @@ pub struct Plan {
     pub nemeses: Vec<Nemesis>,
     /// How long faults go on.
     pub length: Duration,
+}
+
+impl Plan {
+    /// How long the cluster may take to recover from a fault.
+    fn rejoin(&self) -> Duration {
+        if self.with_data { data::REJOIN } else { limits::REJOIN }
+    }
 }
 
 /// One workload's outcome.
@@ -100,7 +107,11 @@ pub fn run(cluster: &mut Cluster, plan: Plan, clock: Clock, stop: &AtomicBool) -
     note(&mut trouble, "at the beginning", applications.wait_for_writes());
     let (struck, faults) = attack(cluster, &plan, &mut random, clock, stop, &mut trouble);
     if !stop.load(Ordering::Relaxed) {
-        note(&mut trouble, "after the faults", cluster.wait_healthy().map(drop));
+        note(
+            &mut trouble,
+            "after the faults",
+            cluster.wait_healthy_within(plan.rejoin()).map(drop),
+        );
         note(&mut trouble, "after the faults", flows(&running));
         note(&mut trouble, "after the faults", applications.wait_for_writes());
     }
@@ -228,9 +239,9 @@ fn attack(
         }
         // Sometimes the next fault begins before all nodes have recovered.
         let recovered = if striker.random.below(2) == 0 {
-            striker.cluster.wait_healthy().map(drop)
+            striker.cluster.wait_healthy_within(plan.rejoin()).map(drop)
         } else {
-            striker.cluster.wait_writer_within(limits::REJOIN).map(drop)
+            striker.cluster.wait_writer_within(plan.rejoin()).map(drop)
         };
         if let Err(error) = recovered
             && !stop.load(Ordering::Relaxed)

@@ -136,7 +136,7 @@ impl Builder {
     }
 
     /// Gives each node a real file system on a loop device, so that a lost host loses what it has
-    /// not flushed. See [`FileSystem::is_available`].
+    /// not flushed. See [`FileSystem::is_available`]. [`Builder::disks`] sets its size.
     #[must_use]
     pub fn images(mut self, file_system: FileSystem) -> Self {
         self.images = Some(file_system);
@@ -241,11 +241,10 @@ impl Builder {
             mounted: Vec::new(),
             builder: self.clone(),
         };
-        if let Some(mib) = self.disks {
-            cluster.mount_disks(mib)?;
-        }
         if let Some(file_system) = self.images {
-            cluster.mount_images(file_system)?;
+            cluster.mount_images(file_system, self.disks.unwrap_or(limits::DISK_MIB))?;
+        } else if let Some(mib) = self.disks {
+            cluster.mount_disks(mib)?;
         }
         if !self.namespaces {
             lay_cables(&mut cluster)?;

@@ -26,15 +26,15 @@ impl FileSystem {
     pub fn is_available(self) -> bool {
         let Ok(dir) = super::build::short_dir(&std::env::temp_dir()) else { return false };
         let place = dir.join("disk");
-        let works = self.create(&place).and_then(|()| shut_down(&place)).is_ok();
+        let works = self.create(&place, limits::DISK_MIB).and_then(|()| shut_down(&place)).is_ok();
         let _ = run(Command::new("umount").arg(&place));
         let _ = std::fs::remove_dir_all(&dir);
         works
     }
 
     /// Makes an image beside `dir`, and mounts it there.
-    fn create(self, dir: &Path) -> Result<()> {
-        std::fs::File::create(image(dir))?.set_len(u64::from(limits::DISK_MIB) << 20)?;
+    fn create(self, dir: &Path, mib: u32) -> Result<()> {
+        std::fs::File::create(image(dir))?.set_len(u64::from(mib) << 20)?;
         let (program, options) = match self {
             Self::Ext4 => ("mkfs.ext4", &["-q", "-m", "0"][..]),
             Self::Xfs => ("mkfs.xfs", &["-q"][..]),
@@ -47,9 +47,9 @@ impl FileSystem {
 
 impl Cluster {
     /// Gives each node a disk of its own.
-    pub(super) fn mount_images(&mut self, file_system: FileSystem) -> Result<()> {
+    pub(super) fn mount_images(&mut self, file_system: FileSystem, mib: u32) -> Result<()> {
         for node in &self.nodes {
-            file_system.create(&node.dir)?;
+            file_system.create(&node.dir, mib)?;
             self.mounted.push(node.dir.clone());
         }
         Ok(())

@@ -62,6 +62,8 @@ impl Preparation {
         if !standbys.keys().any(|name| target.is_none_or(|target| target == *name)) {
             return Err(not_streaming(target));
         }
+        self.progress.send_replace(Some("warming the next writer's cache".to_owned()));
+        crate::warm::before_switchover(node, target).await;
         self.checkpoint().await?;
         self.catch_up(target, pacing).await?;
         self.close_gate().await?;

@@ -21,6 +21,7 @@ use crate::cluster::FileSystem;
 use crate::{Builder, Cluster, limits};
 
 pub mod client;
+mod data;
 pub mod drivers;
 mod features;
 pub mod nemesis;
@@ -59,6 +60,8 @@ pub struct Attack {
     pub settings: Vec<(String, String)>,
     /// Whether backups, a stream, a follower and a quorum table are in use, and checked.
     pub with_features: bool,
+    /// Whether a batch job rewrites a table that exceeds the buffers.
+    pub with_data: bool,
     /// Real drivers that write beside the workloads.
     pub drivers: Vec<Driver>,
 }
@@ -102,6 +105,9 @@ impl Attack {
                 drop((features.take(), cluster.take()));
                 let shape = self.shapes[number / ROUNDS % self.shapes.len()];
                 let new = cluster.insert(self.cluster(shape, number / ROUNDS)?);
+                if self.with_data {
+                    data::configure(new)?;
+                }
                 for (setting, value) in &self.settings {
                     new.command_until_done("n1", &["config", "set", setting, value])?;
                 }
@@ -138,18 +144,19 @@ impl Attack {
         if self.with_features {
             builder = builder.tables();
         }
+        let mib = if self.with_data { data::DISK_MIB } else { limits::DISK_MIB };
         let mut file_systems = [FileSystem::Xfs, FileSystem::Ext4];
         file_systems.rotate_left(number.div_ceil(2) % 2);
         if let Some(file_system) = file_systems.into_iter().find(|it| it.is_available()) {
             eprintln!("\n=== a new cluster: {shape:?}, on {file_system:?}");
-            return builder.images(file_system).start();
+            return builder.images(file_system).disks(mib).start();
         }
         eprintln!(
             "\n=== a new cluster: {shape:?}. Without loop devices, disks keep unflushed data"
         );
         let tried = std::env::temp_dir().join(format!("quorate-mount-{}", std::process::id()));
         if self.nemeses.contains(&Nemesis::DiskFull) && Cluster::can_mount(&tried) {
-            builder = builder.disks(limits::DISK_MIB);
+            builder = builder.disks(mib);
         }
         let _ = std::fs::remove_dir(&tried);
         builder.start()
@@ -162,6 +169,7 @@ impl Attack {
             seed: self.seed.wrapping_add(number as u64),
             kinds,
             drivers: self.drivers.clone(),
+            with_data: self.with_data,
             nemeses: self.nemeses.clone(),
             length: self.round.min(left.max(self.round / 2)),
         }

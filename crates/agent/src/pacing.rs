@@ -75,14 +75,13 @@ impl Pacing {
 
 /// The standbys that stream, and may become the writer.
 fn samples(node: &Node, term: Term) -> BTreeMap<NodeId, Sample> {
-    let (document, lags) = (node.parts.consensus.state().document(), node.lags.judged(term));
+    let (document, lags) = (node.parts.consensus.state().document(), node.lags.now(node, term));
     let links = node.parts.aggregator.snapshot().links.into_iter();
     let links = links.filter(|(name, _)| document.node(*name).counts(document.timing));
     let samples = links.filter_map(|(name, heard)| {
         let at = heard.filter(|heard| heard.silent < FEEDBACK_SILENCE)?.at;
         let replay = node.parts.health.status_of(name)?.server?.replay;
         let sample = Sample {
-            flushed: at.flush,
             applied: at.apply,
             backlog: lags.get(&name)?.bytes,
             is_working: !replay.is_idle(),

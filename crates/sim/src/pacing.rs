@@ -85,7 +85,6 @@ impl Cluster {
             self.write();
             for (standby, speed) in self.standbys.iter_mut().zip(speeds) {
                 let work = self.end.bytes_since(standby.applied);
-                standby.flushed = self.end;
                 standby.applied.0 += work.min(speed);
                 standby.backlog = work.saturating_sub(speed);
                 if tick % TICKS_PER_HEARTBEAT == 0 {

@@ -54,12 +54,12 @@ fn exempt(node: NodeId, exemption: Exemption) -> Finding {
         Exemption::Stuck => (
             "its replay stands still",
             Severity::Warning,
-            "Resume its replay, or end the query that blocks it",
+            "Resume its replay, end the query that blocks it, or check its network",
         ),
         Exemption::Slow => (
             "it replays far more slowly than another standby",
             Severity::Warning,
-            "Check its disk and processors, or set `promotable = false` for it",
+            "Check its disk, network and processors, or set `promotable = false` for it",
         ),
         Exemption::CatchingUp => ("it is still catching up", Severity::Info, ""),
     };

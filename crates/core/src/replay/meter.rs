@@ -17,7 +17,8 @@ const LASTING_SECONDS: f64 = 30.0;
 const BUSY_SECONDS: f64 = 10.0;
 /// By how much the probes of that time may underestimate the share.
 const BUSY_SHARE_ERROR: f64 = 0.05;
-/// With more WAL on its disk than it has replayed, a standby surely has work.
+/// If this much of the last backlog is left, a standby has had work all the time. WAL that has not
+/// arrived counts, so that a bad network makes its standby slow or stuck, as a bad disk does.
 const WORK_BYTES: u64 = 1 << 20;
 /// Time with work and without progress after which replay counts as stuck. By default, a query may
 /// delay it by one second.
@@ -26,8 +27,6 @@ const STUCK_AFTER: Duration = Duration::from_secs(3);
 /// One look at a standby.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Sample {
-    /// The end of the WAL on its disk.
-    pub flushed: Lsn,
     /// The end of the replayed WAL.
     pub applied: Lsn,
     /// Bytes of the writer's WAL that it has not replayed.
@@ -85,7 +84,7 @@ impl Meter {
     pub(super) fn observe(&mut self, sample: Sample, step: Duration) -> f64 {
         let before = std::mem::replace(&mut self.last, sample);
         let bytes = sample.applied.bytes_since(before.applied);
-        let had_work = before.flushed.bytes_since(sample.applied).min(sample.backlog) > WORK_BYTES;
+        let had_work = before.backlog.saturating_sub(bytes).min(sample.backlog) > WORK_BYTES;
         self.stalled = if had_work && bytes == 0 { self.stalled + step } else { Duration::ZERO };
         if !self.is_stuck() {
             // Probes come at arbitrary moments, so they find a standby at work as often as it is.

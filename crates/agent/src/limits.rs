@@ -165,7 +165,7 @@ pub const BACKUP_RETRY: Duration = Duration::from_secs(600);
 /// How long a backup waits until the standby that it copies has replayed the writer's checkpoint. It begins
 /// at an older one otherwise, so that a restore replays more.
 pub const BACKUP_CHECKPOINT_WAIT: Duration = Duration::from_secs(60);
-/// How long a backup whose files are stored waits for its WAL.
+/// How long a backup whose files are stored waits for its WAL while the archive gets none.
 pub const BACKUP_WAL_WAIT: Duration = Duration::from_secs(3600);
 /// Pause between looks whether that is there.
 pub const BACKUP_WAL_LOOK: Duration = Duration::from_millis(200);

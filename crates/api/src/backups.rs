@@ -224,6 +224,9 @@ pub struct Progress {
     /// The quorum tables that the backup lacks, with the reason. The rest can be restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub omitted: Option<String>,
+    /// The error of the bucket that the backup is waiting out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<String>,
 }
 
 /// The steps of a backup.

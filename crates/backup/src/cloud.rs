@@ -16,16 +16,20 @@ use quorate_core::backup::Bucket;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::error::{Cause, Remote};
-use crate::limits::{FETCHES_AT_ONCE, PART_PAUSE, PART_RETRIES, RESOLVER_THREADS};
-use crate::{Access, Found, Store, StoreError, Upload};
+use crate::limits::{FETCHES_AT_ONCE, OUTAGE_BRIEF, RESOLVER_THREADS};
+use crate::patience::PASSING;
+use crate::{Access, Found, Patience, Store, StoreError, Upload};
 use client::{Client, Objects};
 use download::Download;
+use ranges::Ranges;
 use upload::Multipart;
 
 mod client;
 mod download;
 mod failure;
 mod http;
+mod ranges;
+mod request_body;
 mod upload;
 
 /// Failures that other settings may avoid.
@@ -33,7 +37,11 @@ const REJECTIONS: [Cause; 4] = [Cause::Denied, Cause::Expired, Cause::NoChecksum
 
 /// The folder of one cluster in a bucket.
 #[derive(Clone)]
-pub(crate) struct Cloud(Arc<Shared>);
+pub(crate) struct Cloud {
+    shared: Arc<Shared>,
+    /// That of a backup or restore.
+    patience: Option<Patience>,
+}
 
 struct Shared {
     bucket: Bucket,
@@ -57,17 +65,13 @@ impl Cloud {
     pub(crate) fn new(bucket: Bucket, cluster: &str, access: Access) -> Result<Self, StoreError> {
         let home = format!("{}/{cluster}", bucket.prefix).trim_start_matches('/').to_owned();
         let client = Mutex::new(Some(Arc::new(Client::new(&bucket, &access, false)?)));
-        Ok(Self(Arc::new(Shared {
-            bucket,
-            home,
-            access,
-            client,
-            needs_checksum: AtomicBool::new(false),
-        })))
+        let shared =
+            Shared { bucket, home, access, client, needs_checksum: AtomicBool::new(false) };
+        Ok(Self { shared: Arc::new(shared), patience: None })
     }
 
     fn client(&self) -> MutexGuard<'_, Option<Arc<Client>>> {
-        self.0.client.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.client.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The client for the next request.
@@ -75,7 +79,7 @@ impl Cloud {
         if let Some(client) = self.client().clone() {
             return Ok(client);
         }
-        let Shared { bucket, access, needs_checksum, .. } = &*self.0;
+        let Shared { bucket, access, needs_checksum, .. } = &*self.shared;
         let new = Client::new(bucket, access, needs_checksum.load(Ordering::Relaxed))
             .map_err(|e| Remote { cause: Cause::Denied, words: e.to_string() })?;
         Ok(Arc::clone(self.client().insert(Arc::new(new))))
@@ -91,7 +95,7 @@ impl Cloud {
         F: Future<Output = object_store::Result<T>> + Send + 'static,
     {
         let client = self.current()?;
-        let path = Path::from(format!("{}/{name}", self.0.home));
+        let path = Path::from(format!("{}/{name}", self.shared.home));
         let request = request(Arc::clone(&client.objects), path);
         let (done, answer) = sync_channel(1);
         runtime()?.spawn(async move { drop(done.send(request.await)) });
@@ -107,7 +111,7 @@ impl Cloud {
         answer.map_err(|error| {
             let remote = failure::describe(&error, &client.secrets);
             if remote.cause == Cause::NoChecksum {
-                self.0.needs_checksum.store(true, Ordering::Relaxed);
+                self.shared.needs_checksum.store(true, Ordering::Relaxed);
             }
             if !matches!(remote.cause, Cause::Absent | Cause::Exists) {
                 *self.client() = None;
@@ -116,8 +120,31 @@ impl Cloud {
         })
     }
 
-    /// Sends a request and waits for the answer.
+    /// Sends a request and waits for the answer. A backup or restore also waits out errors.
     fn call<T: Send + 'static, F>(
+        &self,
+        name: &str,
+        request: impl FnOnce(Arc<dyn Objects>, Path) -> F + Clone,
+    ) -> io::Result<T>
+    where
+        F: Future<Output = object_store::Result<T>> + Send + 'static,
+    {
+        match &self.patience {
+            Some(patience) => patience.repeat(&PASSING, || self.call_once(name, request.clone())),
+            None => self.call_once(name, request),
+        }
+    }
+
+    /// Repeats a request in the middle of an object. Without a transfer's patience it waits only
+    /// briefly, and only for these causes.
+    fn patiently<T>(&self, causes: &[Cause], work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        match &self.patience {
+            Some(patience) => patience.repeat(&PASSING, work),
+            None => Patience::new(OUTAGE_BRIEF, |_| {}).repeat(causes, work),
+        }
+    }
+
+    fn call_once<T: Send + 'static, F>(
         &self,
         name: &str,
         request: impl FnOnce(Arc<dyn Objects>, Path) -> F + Clone,
@@ -145,6 +172,13 @@ impl Cloud {
         }
     }
 
+    fn download(&self, name: &str, offset: u64) -> Result<Download, StoreError> {
+        Download::begin(self.clone(), name, offset).map_err(|e| match is(&e, Cause::Absent) {
+            true => StoreError::NotFound { place: self.place(name) },
+            false => self.failed("read", name)(e),
+        })
+    }
+
     fn failed(&self, action: &'static str, name: &str) -> impl FnOnce(io::Error) -> StoreError {
         let place = self.place(name);
         move |source| StoreError::Io { action, place, source }
@@ -167,20 +201,6 @@ fn runtime() -> io::Result<&'static Runtime> {
     Ok(runtime)
 }
 
-/// Repeats work that fails for one of these causes. A short outage or a late token must not cost a
-/// transfer of hours.
-fn patiently<T>(causes: &[Cause], mut work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-    let mut retries = 0..PART_RETRIES;
-    loop {
-        match work() {
-            Err(e) if causes.iter().any(|cause| is(&e, *cause)) && retries.next().is_some() => {
-                std::thread::sleep(PART_PAUSE);
-            }
-            result => return result,
-        }
-    }
-}
-
 /// Whether the store reported this cause.
 fn is(error: &io::Error, cause: Cause) -> bool {
     Remote::of(error).is_some_and(|remote| remote.cause == cause)
@@ -188,13 +208,17 @@ fn is(error: &io::Error, cause: Cause) -> bool {
 
 impl Store for Cloud {
     fn place(&self, name: &str) -> String {
-        let Bucket { provider, name: bucket, .. } = &self.0.bucket;
-        let place = format!("{}://{bucket}/{}/{name}", provider.scheme(), self.0.home);
+        let Bucket { provider, name: bucket, .. } = &self.shared.bucket;
+        let place = format!("{}://{bucket}/{}/{name}", provider.scheme(), self.shared.home);
         place.trim_end_matches('/').to_owned()
     }
 
     fn reads_at_once(&self) -> usize {
         FETCHES_AT_ONCE
+    }
+
+    fn patient(&self, patience: &Patience) -> Option<Arc<dyn Store>> {
+        Some(Arc::new(Self { patience: Some(patience.clone()), ..self.clone() }))
     }
 
     fn replace(&self, name: &str, content: &[u8]) -> Result<(), StoreError> {
@@ -216,19 +240,17 @@ impl Store for Cloud {
     }
 
     fn read(&self, name: &str) -> Result<Box<dyn Read + Send>, StoreError> {
-        match Download::begin(self.clone(), name) {
-            Ok(download) => Ok(Box::new(download)),
-            Err(e) if is(&e, Cause::Absent) => {
-                Err(StoreError::NotFound { place: self.place(name) })
-            }
-            Err(e) => Err(self.failed("read", name)(e)),
-        }
+        Ok(Box::new(self.download(name, 0)?))
+    }
+
+    fn read_from(&self, name: &str, offset: u64) -> Result<Box<dyn Read + Send>, StoreError> {
+        Ok(Box::new(Ranges::new(self.download(name, offset)?)))
     }
 
     fn list(&self, folder: &str) -> Result<Vec<Found>, StoreError> {
         let listed: io::Result<Vec<ObjectMeta>> =
             self.call(folder, |objects, path| objects.list(Some(&path)).try_collect());
-        let home = format!("{}/", self.0.home);
+        let home = format!("{}/", self.shared.home);
         let found = |meta: ObjectMeta| {
             let name = meta.location.as_ref().strip_prefix(&home)?.to_owned();
             let modified = meta.last_modified.timestamp_millis().try_into().unwrap_or(0);

@@ -57,8 +57,16 @@ pub(crate) struct Unpacker {
 
 impl Unpacker {
     pub(crate) fn new(store: &dyn Store, name: &str) -> Result<Self, Error> {
-        let place = store.place(name);
-        let object = BufReader::with_capacity(CHUNK, store.read(name)?);
+        Self::of(store.place(name), store.read(name)?)
+    }
+
+    /// For an object of gigabytes.
+    pub(crate) fn large(store: &dyn Store, name: &str) -> Result<Self, Error> {
+        Self::of(store.place(name), store.read_from(name, 0)?)
+    }
+
+    fn of(place: String, object: Box<dyn Read + Send>) -> Result<Self, Error> {
+        let object = BufReader::with_capacity(CHUNK, object);
         match read::Decoder::with_buffer(object) {
             Ok(decoder) => Ok(Self { decoder, place }),
             Err(source) => Err(Error::reading(&place, source)),

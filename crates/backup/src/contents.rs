@@ -13,7 +13,7 @@ use quorate_core::backup::{BackupRecord, Object};
 use tar::{Archive, Entry, EntryType};
 
 use crate::codec::Unpacker;
-use crate::limits::CHUNK;
+use crate::limits::{CHUNK, WRITE_BACK_BYTES};
 use crate::listing::plain_name;
 use crate::manifest::{Listed, Manifest};
 use crate::unpack::Target;
@@ -92,7 +92,7 @@ impl<'a, 'b, S: FnMut(u64, u64)> Contents<'a, 'b, S> {
 
     fn unpack(&mut self, archive: &str) -> Result<(), Error> {
         let space = archive.strip_suffix(TAR).filter(|_| archive != BASE);
-        let content = Unpacker::new(self.store, &part(self.backup, archive))?;
+        let content = Unpacker::large(self.store, &part(self.backup, archive))?;
         let place = content.place.clone();
         let failed = |e: io::Error| Error::reading(&place, e);
         let mut tar = Archive::new(content);
@@ -166,6 +166,10 @@ impl<'a, 'b, S: FnMut(u64, u64)> Contents<'a, 'b, S> {
             bytes += n as u64;
             if let Some((path, file)) = &mut out {
                 file.write_all(&buf[..n]).map_err(Error::io("write", path))?;
+                if bytes % WRITE_BACK_BYTES < n as u64 {
+                    // On Linux this starts the write of dirty pages, which shortens the final sync.
+                    let _ = rustix::fs::fadvise(&*file, 0, None, rustix::fs::Advice::DontNeed);
+                }
             }
             self.counted.bytes += n as u64;
             (self.progress)(self.counted.bytes, self.backup.bytes);

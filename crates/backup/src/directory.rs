@@ -11,7 +11,7 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::hash::{BuildHasher, Hasher, RandomState};
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::Once;
@@ -144,6 +144,12 @@ impl Store for Directory {
 
     fn read(&self, name: &str) -> Result<Box<dyn Read + Send>, StoreError> {
         let file = open(&self.home.join(name)).map_err(self.failed("read", name))?;
+        Ok(Box::new(file))
+    }
+
+    fn read_from(&self, name: &str, offset: u64) -> Result<Box<dyn Read + Send>, StoreError> {
+        let mut file = open(&self.home.join(name)).map_err(self.failed("read", name))?;
+        file.seek(SeekFrom::Start(offset)).map_err(self.failed("read", name))?;
         Ok(Box::new(file))
     }
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::limits::TEXT_MAX;
 use crate::store::Fingerprint;
-use crate::{Access, Found, Store, StoreError, Upload};
+use crate::{Access, Found, Patience, Store, StoreError, Upload};
 use cipher::Encrypting;
 
 #[cfg(feature = "encryption")]
@@ -43,12 +43,36 @@ impl Encrypted {
         Self { store, access, was_encrypted }
     }
 
-    fn read_as(&self, name: &str, encrypted: bool) -> Result<Box<dyn Read + Send>, StoreError> {
+    /// Opens an object in the form that it has. `offset` is that of [`Store::read_from`].
+    fn open(&self, name: &str, offset: Option<u64>) -> Result<Box<dyn Read + Send>, StoreError> {
+        let likely = self.was_encrypted.load(Ordering::Relaxed);
+        match self.open_as(name, likely, offset) {
+            Err(missing @ StoreError::NotFound { .. }) => match self.open_as(name, !likely, offset)
+            {
+                Err(StoreError::NotFound { .. }) => Err(missing),
+                other => other,
+            },
+            first => first,
+        }
+    }
+
+    fn open_as(
+        &self,
+        name: &str,
+        encrypted: bool,
+        offset: Option<u64>,
+    ) -> Result<Box<dyn Read + Send>, StoreError> {
         let name = if encrypted { format!("{name}{AGE}") } else { name.to_owned() };
-        let object = self.store.read(&name)?;
+        // Decryption needs the header first.
+        let object = match offset.filter(|offset| !encrypted || *offset == 0) {
+            Some(offset) => self.store.read_from(&name, offset)?,
+            None => self.store.read(&name)?,
+        };
         self.was_encrypted.store(encrypted, Ordering::Relaxed);
         match encrypted {
-            true => cipher::decrypt(object, &self.access, self.store.place(&name)),
+            true => {
+                cipher::decrypt(object, (&self.store, &name), &self.access, offset.unwrap_or(0))
+            }
             false => Ok(object),
         }
     }
@@ -68,6 +92,10 @@ impl Store for Encrypted {
 
     fn reads_at_once(&self) -> usize {
         self.store.reads_at_once()
+    }
+
+    fn patient(&self, patience: &Patience) -> Option<Arc<dyn Store>> {
+        Some(Arc::new(Self::new(self.store.patient(patience)?, self.access.clone())))
     }
 
     fn replace(&self, name: &str, content: &[u8]) -> Result<(), StoreError> {
@@ -101,14 +129,14 @@ impl Store for Encrypted {
         if !name.ends_with(COMPRESSED) {
             return self.store.read(name);
         }
-        let likely = self.was_encrypted.load(Ordering::Relaxed);
-        match self.read_as(name, likely) {
-            Err(missing @ StoreError::NotFound { .. }) => match self.read_as(name, !likely) {
-                Err(StoreError::NotFound { .. }) => Err(missing),
-                other => other,
-            },
-            first => first,
+        self.open(name, None)
+    }
+
+    fn read_from(&self, name: &str, offset: u64) -> Result<Box<dyn Read + Send>, StoreError> {
+        if !name.ends_with(COMPRESSED) {
+            return self.store.read_from(name, offset);
         }
+        self.open(name, Some(offset))
     }
 
     fn list(&self, folder: &str) -> Result<Vec<Found>, StoreError> {
@@ -176,8 +204,8 @@ impl Existing {
     /// compressed length. Another server's WAL may have the same length once, but not object after
     /// object.
     fn holds(&self, content: Fingerprint) -> Result<bool, StoreError> {
-        let place = self.store.place(&self.name);
-        match cipher::decrypt(self.store.read(&self.name)?, &self.access, place) {
+        let object = self.store.read(&self.name)?;
+        match cipher::decrypt(object, (&self.store, &self.name), &self.access, 0) {
             Ok(theirs) => Ok(Fingerprint::of(theirs).map_err(self.failed("read"))? == content),
             Err(StoreError::Key { .. }) => {
                 let theirs = payload_bytes(self.store.read(&self.name)?);

@@ -34,23 +34,25 @@ pub(crate) async fn upload_manifest(
 ) -> Result<(), Error> {
     let name = plain_name(&Object::Part { backup: parent, file: MANIFEST.to_owned() });
     let mut manifest = apart(move || Unpacker::new(&*store, &name)).await?;
-    let upload = async {
-        server.send_query("UPLOAD_MANIFEST", DOING).await?;
-        while server.message(DOING).await?.tag != COPY_IN {}
-        loop {
-            let chunk;
-            (manifest, chunk) = apart(move || next_chunk(manifest)).await?;
-            if chunk.is_empty() {
-                break;
-            }
-            server.send_copy_data(&chunk, DOING).await?;
+    in_time(server.send_query("UPLOAD_MANIFEST", DOING)).await?;
+    while in_time(server.message(DOING)).await?.tag != COPY_IN {}
+    loop {
+        let chunk;
+        (manifest, chunk) = in_time(apart(move || next_chunk(manifest))).await?;
+        if chunk.is_empty() {
+            break;
         }
-        server.send_copy_done(DOING).await?;
-        while server.message(DOING).await?.tag != READY {}
-        Ok(())
-    };
+        in_time(server.send_copy_data(&chunk, DOING)).await?;
+    }
+    in_time(server.send_copy_done(DOING)).await?;
+    while in_time(server.message(DOING)).await?.tag != READY {}
+    Ok(())
+}
+
+/// Limits one step, so that a large manifest may take any time.
+async fn in_time<T>(step: impl Future<Output = Result<T, impl Into<Error>>>) -> Result<T, Error> {
     let late = quorate_replication::Error::TimedOut { doing: DOING };
-    tokio::time::timeout(SERVER_SILENT_MAX, upload).await.map_err(|_| late)?
+    tokio::time::timeout(SERVER_SILENT_MAX, step).await.map_err(|_| late)?.map_err(Into::into)
 }
 
 fn next_chunk(mut manifest: Unpacker) -> Result<(Unpacker, Vec<u8>), Error> {

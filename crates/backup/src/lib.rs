@@ -7,8 +7,9 @@
 //! ```
 //!
 //! `quorate_core::backup` has the names and all decisions; this crate does the blocking IO.
-//! Everything but [`copy`] belongs on a thread that may wait. Memory stays below 32 MB, and an
-//! upload to a bucket holds two parts more. A listing takes about 100 bytes for each segment.
+//! Everything but [`copy`] belongs on a thread that may wait. Memory stays below 32 MB with a
+//! directory. A bucket adds the parts and ranges that are on their way, which [`limits`] bounds.
+//! A listing takes about 100 bytes for each segment.
 //! An archiver that sends several segments at once holds up to 64 MB of them.
 //!
 //! The format is a contract: `README.txt` in each archive restores it with a shell, `tar`, `zstd` and `age`.
@@ -20,6 +21,8 @@ pub mod tables;
 mod access;
 mod apart;
 mod error;
+#[cfg_attr(not(feature = "cloud"), allow(dead_code))]
+mod patience;
 mod store;
 
 #[cfg(feature = "cloud")]
@@ -72,6 +75,7 @@ pub use follower::{newest_listing, supersede, superseded};
 pub use full_folders::FullFolders;
 pub use head::{head, write_head};
 pub use listing::{lineage, listing};
+pub use patience::Patience;
 pub use plan::{Plan, PlanError, Request, plan};
 pub use points::{expire_points, points, record_point};
 pub use quorate_core::backup::{History, RestorePoint};

@@ -62,7 +62,7 @@ pub const AHEAD_BYTES: u64 = 1 << 30;
 
 /// WAL that is fetched into memory at once while Quorate looks for the end of a restore; at least one
 /// segment.
-pub const SCAN_BYTES: u64 = 32 << 20;
+pub const SCAN_BYTES: u64 = 64 << 20;
 
 /// Segments before the end of a history in which Quorate looks for its last commit.
 pub const LAST_COMMIT_SEGMENTS: u64 = 256;
@@ -78,7 +78,22 @@ pub const ENV_FILE_MAX: u64 = 64 * 1024;
 pub const PIECES_REMOVED_MAX: usize = 4;
 
 /// Objects of WAL that a restore fetches from a bucket at once: a store answers in 20 to 100 ms.
-pub const FETCHES_AT_ONCE: usize = 4;
+pub const FETCHES_AT_ONCE: usize = 16;
+
+/// Bytes of a backup's file that one request fetches. With fewer, the wait for the answer would count.
+pub const RANGE_BYTES: u64 = 8 << 20;
+
+/// Such ranges that are on their way, or wait in memory. Buckets limit the rate of each request.
+pub const RANGES_AT_ONCE: usize = 10;
+
+/// Parts of an upload that are on their way at once.
+pub const PARTS_AT_ONCE: usize = 6;
+
+/// Memory for those parts and the one that fills. Larger parts go fewer at once, down to one.
+pub const PARTS_BYTES_MAX: usize = 160 << 20;
+
+/// Bytes of a restored file after which the disk begins to write them, while the download goes on.
+pub const WRITE_BACK_BYTES: u64 = 16 << 20;
 
 /// Folders or records that a listing reads from a bucket at once.
 pub const LISTS_AT_ONCE: usize = 16;
@@ -93,7 +108,10 @@ pub const CONNECT_MAX: Duration = Duration::from_secs(5);
 /// How long a store may be silent before its answer, and within it.
 pub const STORE_SILENT_MAX: Duration = Duration::from_secs(30);
 
-/// Bytes a second of the slowest line to a store. A request gets the time that its body takes there.
+/// Bytes of a request that may still wait in this host's buffers after the connection has taken them.
+pub const SEND_BUFFER_BYTES: u64 = 8 << 20;
+
+/// Bytes a second of the slowest line to a store. A request gets the time that those bytes take there.
 pub const UPLOAD_RATE_MIN: u64 = 128 * 1024;
 
 /// How often a failed request is repeated before its caller gets the error.
@@ -107,7 +125,7 @@ pub const REQUEST_PAUSE: (Duration, Duration) =
 pub const CONNECTION_IDLE_MAX: Duration = Duration::from_secs(15);
 
 /// Unused connections to one host that stay open.
-pub const CONNECTIONS_IDLE: usize = 8;
+pub const CONNECTIONS_IDLE: usize = FETCHES_AT_ONCE;
 
 /// Threads that look up host names.
 pub const RESOLVER_THREADS: usize = 4;
@@ -128,11 +146,17 @@ pub const UPLOAD_ROOM_PERCENT: u64 = 150;
 /// Parts of one object, which S3 and Google allow.
 pub const PARTS_MAX: usize = 10_000;
 
-/// How often a request of a long transfer is repeated after it has used up its own retries.
-pub const PART_RETRIES: usize = 12;
+/// How long a request of a backup or restore may keep failing. Each success begins the time anew.
+pub const OUTAGE_MAX: Duration = Duration::from_secs(15 * 60);
 
-/// Pause before such a request is repeated.
-pub const PART_PAUSE: Duration = Duration::from_secs(5);
+/// The same in the middle of any other large object.
+pub const OUTAGE_BRIEF: Duration = Duration::from_secs(60);
+
+/// Shortest and longest pause before such a request is repeated.
+pub const OUTAGE_PAUSE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(5));
+
+/// Time between two reports that a transfer still waits.
+pub const OUTAGE_REPORT_EVERY: Duration = Duration::from_secs(30);
 
 /// The last lines of a failed program's output that an error contains.
 pub const TOOL_LINES: usize = 5;

@@ -112,10 +112,15 @@ impl Scan<'_> {
         let until = self.listing.wal.whole_until(self.lineage, stretch.start);
         let segments = (stretch.start.0 / size..until.0.div_ceil(size))
             .map(|number| Wal::file_for(self.lineage, number, size));
-        let mut objects = segments.flat_map(|segment| self.listing.wal.parts_of(segment));
+        let mut objects =
+            segments.flat_map(|segment| self.listing.wal.parts_of(segment)).peekable();
         let together = self.store.reads_at_once().min((SCAN_BYTES / size) as usize).max(1);
         loop {
-            let batch: Vec<Object> = objects.by_ref().take(together).collect();
+            // Most searches need nothing after their stretch.
+            let is_needed = |object: &Object| archived::begin(object, size) < stretch.end;
+            let first = objects.next();
+            let more = std::iter::from_fn(|| objects.next_if(is_needed));
+            let batch: Vec<Object> = first.into_iter().chain(more).take(together).collect();
             if batch.is_empty() {
                 return Ok(());
             }
@@ -134,7 +139,8 @@ impl Scan<'_> {
 /// The bytes of an object, and the position of the first one.
 fn fetch(store: &dyn Store, object: &Object, size: u64) -> Result<(Lsn, Vec<u8>), Error> {
     archived::read_listed(std::slice::from_ref(object), |objects| {
-        let mut bytes = Vec::new();
+        let is_whole = matches!(objects[0], Object::Whole(_));
+        let mut bytes = Vec::with_capacity(if is_whole { size as usize } else { 0 });
         archived::read(store, &objects[0], size, |more| {
             bytes.extend_from_slice(more);
             Ok(())

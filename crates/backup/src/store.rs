@@ -11,7 +11,7 @@ use quorate_core::state::WallMillis;
 
 use crate::directory::Directory;
 use crate::encrypted::Encrypted;
-use crate::{Access, StoreError};
+use crate::{Access, Patience, StoreError};
 
 /// The folder of one cluster's archive.
 pub trait Store: Send + Sync + Debug {
@@ -21,6 +21,11 @@ pub trait Store: Send + Sync + Debug {
     /// How many objects a reader should fetch at once.
     fn reads_at_once(&self) -> usize {
         1
+    }
+
+    /// The same folder with requests that wait out errors; `None` if this store has no such errors.
+    fn patient(&self, _: &Patience) -> Option<Arc<dyn Store>> {
+        None
     }
 
     /// Creates an object. One with the same content may exist already.
@@ -67,6 +72,18 @@ pub trait Store: Send + Sync + Debug {
     /// # Errors
     /// [`StoreError::NotFound`] when there is none.
     fn read(&self, name: &str) -> Result<Box<dyn Read + Send>, StoreError>;
+
+    /// Reads a large object from one of its bytes to its end. The store may fetch far ahead.
+    ///
+    /// # Errors
+    /// As for [`Self::read`].
+    fn read_from(&self, name: &str, offset: u64) -> Result<Box<dyn Read + Send>, StoreError> {
+        let mut object = self.read(name)?;
+        match io::copy(&mut (&mut object).take(offset), &mut io::sink()) {
+            Ok(_) => Ok(object),
+            Err(source) => Err(StoreError::Io { action: "read", place: self.place(name), source }),
+        }
+    }
 
     /// All objects below a folder, by name. Unfinished uploads are left out. A folder that does not exist is
     /// empty.

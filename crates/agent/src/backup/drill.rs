@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api::drills::Canary;
-use quorate_backup::{Catalog, Follow, PlanError, Request, Store};
+use quorate_backup::limits::OUTAGE_MAX;
+use quorate_backup::{Catalog, Follow, Patience, PlanError, Request, Store};
 use quorate_core::backup::chain;
 use quorate_core::backup::drill::Findings;
 use quorate_core::drill::Restored;
@@ -134,6 +135,10 @@ impl RestoreDrill {
         catalog: Catalog,
     ) -> Result<(Past, Restored), String> {
         let (options, into) = home(&self.node)?;
+        let note = Arc::clone(&self.note);
+        let waits =
+            move |why: Option<&str>| note(why.unwrap_or("the archive answers again").into());
+        let store = Patience::new(OUTAGE_MAX, waits).with(&store);
         (self.note)("reading the WAL after the newest backup".to_owned());
         let (began, read) = (clock::now(), Arc::clone(&store));
         let planned = async {

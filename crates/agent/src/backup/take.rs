@@ -7,7 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_backup::{CopyOptions, FullFolders, Retry, Store, periodic_listing};
+use quorate_backup::limits::OUTAGE_MAX;
+use quorate_backup::{CopyOptions, FullFolders, Patience, Retry, Store, periodic_listing};
 use quorate_core::authority::Inheritance;
 use quorate_core::backup::{
     BackupId, BackupRecord, BackupSpec, Coverage, Gap, INCREMENTAL_SINCE, Kind, Listing,
@@ -67,6 +68,7 @@ pub fn begin(node: &Arc<Node>, wanted: Kind) -> Result<Progress, String> {
         total: 0,
         failure: None,
         omitted: None,
+        waiting: None,
     };
     {
         let mut taken = lock(&node.backups.taken);
@@ -111,6 +113,7 @@ async fn run_one(node: Arc<Node>, database: Arc<Database>, backup: BackupId, wan
         Ok(_) => tracing::info!("{text}"),
         Err(_) => tracing::warn!("{text}"),
     }
+    node.backups.change(|progress| progress.waiting = None);
     node.backups.change(|progress| match taken {
         Ok(_) => progress.step = Step::Done,
         Err(why) => (progress.step, progress.failure) = (Step::Failed, Some(why)),
@@ -128,8 +131,21 @@ impl super::Backups {
     }
 }
 
+/// Shows an outage of the bucket in the log and in the backup's progress.
+fn patience(node: Arc<Node>, id: BackupId) -> Patience {
+    Patience::new(OUTAGE_MAX, move |why| {
+        match why {
+            Some(why) => tracing::warn!(why, "the backup waits for the archive"),
+            None => tracing::info!("the archive answers again: the backup continues"),
+        }
+        if let Some(progress) = lock(&node.backups.taken).as_mut().filter(|it| it.backup == id) {
+            progress.waiting = why.map(str::to_owned);
+        }
+    })
+}
+
 async fn take(
-    node: &Node,
+    node: &Arc<Node>,
     database: &Database,
     id: BackupId,
     wanted: Kind,
@@ -138,7 +154,7 @@ async fn take(
     let state = node.parts.consensus.state();
     let spec = state.document().scheduled_backup();
     let keys = place.keys().to_vec();
-    let store = apart(move || place.open()).await?;
+    let store = patience(Arc::clone(node), id).with(&apart(move || place.open()).await?);
     let (parent, why_full) = match wanted {
         Kind::Incremental => {
             parent(node, &store, &spec, database.options.install.major(), id).await
@@ -177,7 +193,7 @@ async fn take(
     let why_full = why_full.or(copied.why_full().map(str::to_owned));
     node.backups.change(|progress| progress.step = Step::Wal);
     let wait = BACKUP_WAL_WAIT + Duration::from_millis(state.document().archive.every_ms);
-    let deadline = clock::now() + wait;
+    let (mut reached, mut deadline) = (Lsn(0), clock::now() + wait);
     let mut ended = None;
     loop {
         check_own(node)?;
@@ -198,7 +214,12 @@ async fn take(
                     Err(error) => (Failure::from(error).text, BACKUP_LOOK),
                 }
             }
-            Ok(end) => (format!("the archived WAL ends at {end}"), BACKUP_WAL_LOOK),
+            Ok(end) => {
+                if end > reached {
+                    (reached, deadline) = (end, clock::now() + wait);
+                }
+                (format!("the archived WAL ends at {end}"), BACKUP_WAL_LOOK)
+            }
             Err(why) => (why, BACKUP_WAL_LOOK),
         };
         if clock::now() > deadline {
@@ -260,7 +281,12 @@ async fn checkpoint(node: &Node, database: &Database, state: &State) -> Result<(
     if writer == node.parts.me {
         return database.admin.checkpoint().await.map_err(|e| e.to_string());
     }
-    let end = checkpoint_of(node, database, (writer, state)).await?;
+    let written = timeout(BACKUP_CHECKPOINT_WAIT, checkpoint_of(node, database, (writer, state)));
+    let Ok(end) = written.await else {
+        tracing::info!("the writer's checkpoint takes long: the backup begins at an earlier one");
+        return Ok(());
+    };
+    let end = end?;
     let replayed = async {
         while database.status().is_none_or(|server| server.replayed < end) {
             sleep(BACKUP_WAL_LOOK).await;
@@ -287,13 +313,7 @@ async fn checkpoint_of(
     let relay = relay.map_err(|e| e.to_string())?;
     let links = node.parts.links.clone();
     relay.set_target(Some(Arc::new(Copy { writer, term: state.authority.term, links })));
-    match timeout(BACKUP_CHECKPOINT_WAIT, checkpoint_end(&dir)).await {
-        Ok(end) => end.map_err(|e| format!("{writer} could not run a checkpoint: {e}")),
-        Err(_) => Err(format!(
-            "{writer} did not complete a checkpoint within {}",
-            seconds(BACKUP_CHECKPOINT_WAIT)
-        )),
-    }
+    checkpoint_end(&dir).await.map_err(|e| format!("{writer} could not run a checkpoint: {e}"))
 }
 
 /// The scheduler's state between checks.

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_backup::{Access, Error, Feeder, FullFolders, Store, Unpack, newest_listing};
+use quorate_backup::limits::OUTAGE_MAX;
+use quorate_backup::{Access, Error, Feeder, FullFolders, Patience, Store, Unpack, newest_listing};
 use quorate_core::backup::{BackupRecord, Head, Listing, usable};
 use quorate_core::state::{Claim, Folder, State};
 use quorate_core::{Lsn, Moment, Report, TimelineId, report};
@@ -272,6 +273,11 @@ pub(super) async fn unpack(
     let unpacked = ServerOptions { data_dir: data, ..options.clone() };
     with_store(node, folder, move |store| {
         let _busy = busy;
+        let patience = Patience::new(OUTAGE_MAX, |why| match why {
+            Some(why) => tracing::warn!(why, "the copy waits for the archive"),
+            None => tracing::info!("the archive answers again: the copy continues"),
+        });
+        let store = patience.with(&store);
         quorate_backup::unpack(&*store, &listing, &backup, &into, progress)?;
         let mut staged = match StagedWal::begin(&unpacked) {
             Ok(staged) => staged,

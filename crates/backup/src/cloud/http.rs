@@ -17,14 +17,16 @@ use hyper_util::client::legacy::connect::HttpConnector as TcpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use object_store::ClientOptions;
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
-    HttpResponse, HttpResponseBody, HttpService,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
+    HttpResponseBody, HttpService,
 };
 use rustls::{ClientConfig, RootCertStore};
 use tokio::time::{Duration, timeout};
 
+use super::request_body::{RequestBody, unless_stalled};
 use crate::limits::{
-    CONNECT_MAX, CONNECTION_IDLE_MAX, CONNECTIONS_IDLE, STORE_SILENT_MAX, UPLOAD_RATE_MIN,
+    CONNECT_MAX, CONNECTION_IDLE_MAX, CONNECTIONS_IDLE, SEND_BUFFER_BYTES, STORE_SILENT_MAX,
+    UPLOAD_RATE_MIN,
 };
 
 /// Gives every store of this process the same pool of connections.
@@ -32,7 +34,7 @@ use crate::limits::{
 pub(super) struct Http;
 
 #[derive(Debug)]
-struct Pool(Client<HttpsConnector<TcpConnector>, HttpRequestBody>);
+struct Pool(Client<HttpsConnector<TcpConnector>, RequestBody>);
 
 impl HttpConnector for Http {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
@@ -76,13 +78,16 @@ impl HttpService for Pool {
         }
         let agent = HeaderValue::from_static(concat!("quorate/", env!("CARGO_PKG_VERSION")));
         request.headers_mut().insert(USER_AGENT, agent);
-        let limit = STORE_SILENT_MAX + Duration::from_secs(bytes as u64 / UPLOAD_RATE_MIN);
-        match timeout(limit, self.0.request(request)).await {
-            Ok(Ok(response)) => Ok(limited(response)),
-            Ok(Err(e)) if e.is_connect() => Err(HttpError::new(HttpErrorKind::Connect, e)),
+        let buffered = (bytes as u64).min(SEND_BUFFER_BYTES);
+        let limit = STORE_SILENT_MAX + Duration::from_secs(buffered / UPLOAD_RATE_MIN);
+        let taken = Arc::default();
+        let request = request.map(|body| RequestBody::new(body, Arc::clone(&taken)));
+        match unless_stalled(&taken, limit, self.0.request(request)).await {
+            Some(Ok(response)) => Ok(limited(response)),
+            Some(Err(e)) if e.is_connect() => Err(HttpError::new(HttpErrorKind::Connect, e)),
             // The library repeats requests of this kind. Ours are all safe to repeat.
-            Ok(Err(e)) => Err(HttpError::new(HttpErrorKind::Request, e)),
-            Err(_) => Err(silent()),
+            Some(Err(e)) => Err(HttpError::new(HttpErrorKind::Request, e)),
+            None => Err(silent()),
         }
     }
 }

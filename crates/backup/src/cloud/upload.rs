@@ -1,8 +1,9 @@
 //! Creates an object: a small one by one conditional request, a large one in parts.
 //!
-//! One part is on its way while the next one fills, so memory holds two parts. All parts but the
+//! Several parts are on their way while the next one fills, all in memory. All parts but the
 //! last have one size, because some stores reject other uploads at their very end.
 
+use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::Arc;
 
@@ -11,18 +12,18 @@ use object_store::path::Path;
 use object_store::{MultipartId, ObjectStoreExt, PutMode, PutPayload};
 
 use super::client::Objects;
-use super::{Cloud, Pending, is, patiently};
+use super::{Cloud, Pending, is};
 use crate::error::{Cause, Remote};
-use crate::limits::{PART_BYTES, PART_BYTES_MAX, PARTS_MAX, UPLOAD_ROOM_PERCENT};
+use crate::limits::{
+    PART_BYTES, PART_BYTES_MAX, PARTS_AT_ONCE, PARTS_BYTES_MAX, PARTS_MAX, UPLOAD_ROOM_PERCENT,
+};
+use crate::patience::PASSING;
 use crate::store::Fingerprint;
 use crate::{Store, StoreError, Upload};
 
 /// The largest announced size that leaves an upload its room to grow.
 pub(super) const ANNOUNCED_BYTES_MAX: u64 =
     PART_BYTES_MAX as u64 * PARTS_MAX as u64 * 100 / UPLOAD_ROOM_PERCENT;
-
-/// Failures that may be over within a minute.
-const PASSING: [Cause; 3] = [Cause::Failing, Cause::Unreachable, Cause::Expired];
 
 pub(super) struct Multipart {
     cloud: Cloud,
@@ -33,14 +34,19 @@ pub(super) struct Multipart {
     /// The upload in parts, from the first full part until the object exists.
     id: Option<MultipartId>,
     parts: Vec<PartId>,
-    /// The part behind `parts`.
-    sending: Option<(PutPayload, io::Result<Pending<PartId>>)>,
+    /// The parts behind `parts`.
+    sending: VecDeque<(PutPayload, io::Result<Pending<PartId>>)>,
 }
 
 /// The size of the parts for an object of about this size. Stores limit the number of parts.
 fn part_bytes(announced: u64) -> usize {
     let room = announced.min(ANNOUNCED_BYTES_MAX) * UPLOAD_ROOM_PERCENT / 100;
     (room.div_ceil(PARTS_MAX as u64) as usize).max(PART_BYTES)
+}
+
+/// How many parts of this size may be on their way.
+fn parts_at_once(part_bytes: usize) -> usize {
+    (PARTS_BYTES_MAX / part_bytes).saturating_sub(1).clamp(1, PARTS_AT_ONCE)
 }
 
 impl Multipart {
@@ -54,14 +60,15 @@ impl Multipart {
             written,
             id: None,
             parts: Vec::new(),
-            sending: None,
+            sending: VecDeque::new(),
         }
     }
 
     /// Starts to send the buffer as the next part.
     fn send(&mut self) -> io::Result<()> {
-        self.settle()?;
-        if self.parts.len() == PARTS_MAX {
+        self.settle(parts_at_once(self.part_bytes) - 1)?;
+        let index = self.parts.len() + self.sending.len();
+        if index == PARTS_MAX {
             let words =
                 format!("the file has outgrown {PARTS_MAX} parts of {} bytes", self.part_bytes);
             return Err(Remote { cause: Cause::TooLarge, words }.into());
@@ -72,25 +79,28 @@ impl Multipart {
             );
         }
         let part = PutPayload::from(std::mem::take(&mut self.buffer));
-        self.sending = Some((part.clone(), self.start(part)));
+        self.sending.push_back((part.clone(), self.start(index, part)));
         Ok(())
     }
 
-    fn start(&self, part: PutPayload) -> io::Result<Pending<PartId>> {
-        let (id, index) = (self.id.clone().unwrap_or_default(), self.parts.len());
+    fn start(&self, index: usize, part: PutPayload) -> io::Result<Pending<PartId>> {
+        let id = self.id.clone().unwrap_or_default();
         self.cloud.start(&self.name, |objects, path| async move {
             objects.put_part(&path, &id, index, part).await
         })
     }
 
-    /// Waits until the store has the part that is on its way.
-    fn settle(&mut self) -> io::Result<()> {
-        let Some((part, pending)) = self.sending.take() else { return Ok(()) };
-        let (mut first, start) = (Some(pending), || self.start(part.clone()));
-        let id = patiently(&PASSING, || {
-            self.cloud.wait_or_repeat(first.take().unwrap_or_else(start)?, start)
-        })?;
-        self.parts.push(id);
+    /// Waits until no more than so many parts are on their way.
+    fn settle(&mut self, left: usize) -> io::Result<()> {
+        while self.sending.len() > left
+            && let Some((part, pending)) = self.sending.pop_front()
+        {
+            let (mut first, start) = (Some(pending), || self.start(self.parts.len(), part.clone()));
+            let id = self.cloud.patiently(&PASSING, || {
+                self.cloud.wait_or_repeat(first.take().unwrap_or_else(start)?, start)
+            })?;
+            self.parts.push(id);
+        }
         Ok(())
     }
 
@@ -102,7 +112,7 @@ impl Multipart {
     where
         F: Future<Output = object_store::Result<T>> + Send + 'static,
     {
-        patiently(&PASSING, || self.cloud.call(&self.name, request.clone()))
+        self.cloud.patiently(&PASSING, || self.cloud.call_once(&self.name, request.clone()))
     }
 
     /// Returns whether the object is new.
@@ -121,7 +131,7 @@ impl Multipart {
     /// this looks first. `begun.json` keeps two nodes from storing the same backup.
     fn complete(&mut self) -> io::Result<bool> {
         self.send()?;
-        self.settle()?;
+        self.settle(0)?;
         if self.exists()? {
             return Ok(false);
         }
@@ -190,11 +200,11 @@ impl Drop for Multipart {
     fn drop(&mut self) {
         let Some(id) = self.id.take() else { return };
         // A part that arrives after the abort would stay.
-        if let Some((_, Ok(pending))) = self.sending.take() {
+        for pending in self.sending.drain(..).filter_map(|(_, pending)| pending.ok()) {
             let _ = self.cloud.wait(pending);
         }
         // If this fails, a lifecycle rule of the bucket must remove the parts.
-        let _ = self.cloud.call(&self.name, |objects, path| async move {
+        let _ = self.cloud.call_once(&self.name, |objects, path| async move {
             objects.abort_multipart(&path, &id).await
         });
     }
@@ -203,6 +213,12 @@ impl Drop for Multipart {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn larger_parts_go_fewer_at_once() {
+        let at_once = |gigabytes: u64| parts_at_once(part_bytes(gigabytes << 30));
+        assert_eq!([1, 140, 250, 340, 350, 3000].map(at_once), [6, 6, 3, 2, 1, 1]);
+    }
 
     #[test]
     fn equal_parts_hold_the_announced_size_and_half_as_much_again() {

@@ -6,14 +6,15 @@
 )]
 
 use std::fs::File;
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use age::stream::StreamWriter;
 use age::x25519::{Identity, Recipient};
 use age::{DecryptError, Decryptor, Encryptor};
 
-use crate::{Access, StoreError, Upload, access};
+use crate::{Access, Store, StoreError, Upload, access};
 
 /// The variable that names the file with secret keys.
 const KEY_FILE: &str = "QUORATE_ARCHIVE_KEY_FILE";
@@ -44,16 +45,21 @@ impl Encrypting {
     }
 }
 
-/// Opens an encrypted object. Damage shows when the object is read, as with a plain one.
+/// Opens an encrypted object at a byte of its content. Damage shows when the object is read, as with
+/// a plain one.
 pub(super) fn decrypt(
     object: Box<dyn Read + Send>,
+    (store, name): (&Arc<dyn Store>, &str),
     access: &Access,
-    place: String,
+    offset: u64,
 ) -> Result<Box<dyn Read + Send>, StoreError> {
+    let place = store.place(name);
+    let object = Reopening { store: Arc::clone(store), name: name.to_owned(), object, at: 0 };
     let locked = |problem| StoreError::Key { place: place.clone(), problem };
     let (path, keys) = keys(access).map_err(locked)?;
     let opened = Decryptor::new_buffered(BufReader::new(object))
-        .and_then(|header| header.decrypt(keys.iter().map(|key| key as _)));
+        .and_then(|header| header.decrypt(keys.iter().map(|key| key as _)))
+        .and_then(|mut content| Ok(skip(&mut content, offset).map(|()| content)?));
     match opened {
         Ok(content) => Ok(Box::new(content)),
         Err(DecryptError::NoMatchingKeys) => {
@@ -61,6 +67,46 @@ pub(super) fn decrypt(
         }
         Err(DecryptError::Io(error)) => Ok(Box::new(Unreadable(Some(error)))),
         Err(error) => Ok(Box::new(Unreadable(Some(io::Error::other(format!("age: {error}")))))),
+    }
+}
+
+/// Goes to a byte. A seek to the very start of a chunk would make the library look for the object's end.
+fn skip(content: &mut (impl Read + Seek), offset: u64) -> io::Result<()> {
+    if offset == 0 {
+        return Ok(());
+    }
+    let short = usize::from(offset.is_multiple_of(super::CHUNK_BYTES));
+    content.seek(SeekFrom::Start(offset - short as u64))?;
+    content.read_exact(&mut [0][..short])
+}
+
+/// An object that seeks by opening itself again.
+struct Reopening {
+    store: Arc<dyn Store>,
+    name: String,
+    object: Box<dyn Read + Send>,
+    at: u64,
+}
+
+impl Read for Reopening {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        self.object.read(buf).inspect(|n| self.at += *n as u64)
+    }
+}
+
+impl Seek for Reopening {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        match to {
+            SeekFrom::Current(0) => {}
+            SeekFrom::Start(at) => {
+                self.object = self.store.read_from(&self.name, at).map_err(io::Error::other)?;
+                self.at = at;
+            }
+            SeekFrom::Current(_) | SeekFrom::End(_) => {
+                return Err(io::ErrorKind::Unsupported.into());
+            }
+        }
+        Ok(self.at)
     }
 }
 

@@ -2,8 +2,9 @@
 //! object in place of an encrypted one.
 
 use std::io::{self, Read};
+use std::sync::Arc;
 
-use crate::{Access, StoreError, Upload};
+use crate::{Access, Store, StoreError, Upload};
 
 pub(super) enum Encrypting {}
 
@@ -23,8 +24,10 @@ impl Encrypting {
 
 pub(super) fn decrypt(
     _: Box<dyn Read + Send>,
+    (store, name): (&Arc<dyn Store>, &str),
     _: &Access,
-    place: String,
+    _: u64,
 ) -> Result<Box<dyn Read + Send>, StoreError> {
+    let place = store.place(name);
     Err(StoreError::NotBuilt { place, feature: "encryption" })
 }

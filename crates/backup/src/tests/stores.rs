@@ -32,6 +32,11 @@ fn keeps_the_contract(world: &World) {
         let other = [&[9], content.get(1..).unwrap_or_default()].concat();
         assert!(matches!(store.create(name, &other), Err(StoreError::Conflict { .. })));
         assert!(read(store, name).unwrap() == content);
+        for offset in [0, content.len() / 3] {
+            let mut rest = Vec::new();
+            store.read_from(name, offset as u64).unwrap().read_to_end(&mut rest).unwrap();
+            assert!(rest == content[offset..]);
+        }
         let mut unfinished = store.upload("files/a/y.tar").unwrap();
         unfinished.write_all(&content).unwrap();
         drop(unfinished);
@@ -240,10 +245,9 @@ mod buckets {
         let length = |put: &String| {
             put.lines().find_map(|l| l.strip_prefix("content-length: ")?.parse().ok())
         };
-        assert_eq!(
-            puts.iter().filter_map(length).collect::<Vec<u64>>(),
-            [18_000_000, 18_000_000, 5]
-        );
+        let mut lengths: Vec<u64> = puts.iter().filter_map(length).collect();
+        lengths.sort_unstable();
+        assert_eq!(lengths, [5, 18_000_000, 18_000_000]);
     }
 
     /// On a runtime's thread, as `quorate restore` calls. Azurite checks signatures; moto does not.

@@ -1,5 +1,6 @@
 //! How commands read an archive: on this host, without a node where there is none.
 
+use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,7 +9,8 @@ use anyhow::{Context, Result, bail};
 use quorate_agent::node::wall_millis;
 use quorate_api::backups::FlushArchive;
 use quorate_api::status::ClusterStatus;
-use quorate_backup::{Access, Catalog, Complete, ENV_FILE, Error, Follow, Store};
+use quorate_backup::limits::OUTAGE_MAX;
+use quorate_backup::{Access, Catalog, Complete, ENV_FILE, Error, Follow, Patience, Store};
 use quorate_core::TimelineId;
 use quorate_core::backup::location;
 use quorate_core::visible;
@@ -96,7 +98,15 @@ impl Opened {
 pub(super) async fn read(to: String, folder: &str, access: &Access) -> Result<Opened> {
     let store = quorate_backup::open(&to, folder, access).map_err(|e| failed(e.into()))?;
     let catalog = apart(&store, |store| quorate_backup::catalog(&**store)).await?;
+    // Only now, so that a wrong endpoint is reported at once.
+    let store = Patience::new(OUTAGE_MAX, print_wait).with(&store);
     Ok(Opened { store, catalog, to, folder: folder.to_owned() })
+}
+
+/// Prints why a transfer waits, or that it goes on, in place of the line of progress.
+pub(super) fn print_wait(why: Option<&str>) {
+    let erase = if std::io::stderr().is_terminal() { "\r\x1b[K" } else { "" };
+    eprintln!("{erase}note: {}", visible::lines(why.unwrap_or("the archive answers again")));
 }
 
 /// How long a network file system may show a directory as it was before: NFS, up to a minute.

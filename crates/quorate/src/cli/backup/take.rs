@@ -12,6 +12,7 @@ use serde_json::json;
 use super::show;
 use crate::cli::Global;
 use crate::cli::api_client::{self, Failure};
+use crate::cli::archive::print_wait;
 
 /// Pause between two looks at a backup's progress.
 const LOOK: Duration = Duration::from_millis(200);
@@ -81,7 +82,7 @@ async fn next(global: &Global, full: bool, failed: &[Failed]) -> Result<Progress
 /// Waits until the backup can be restored.
 async fn follow(global: &Global, begun: &Progress) -> Result<Progress> {
     let query = NodeQuery { node: Some(begun.node) };
-    let mut heard = Instant::now();
+    let (mut heard, mut waiting) = (Instant::now(), None);
     loop {
         tokio::time::sleep(LOOK).await;
         let progress = match api_client::call::<BackupProgress>(global, query.clone()).await {
@@ -102,6 +103,10 @@ async fn follow(global: &Global, begun: &Progress) -> Result<Progress> {
         }
         if progress.step.is_last() {
             return Ok(progress);
+        }
+        if waiting != progress.waiting {
+            waiting.clone_from(&progress.waiting);
+            print_wait(waiting.as_deref());
         }
         show(global, &line(&progress));
     }

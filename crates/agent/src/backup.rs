@@ -44,6 +44,7 @@ mod head;
 mod marks;
 mod replace;
 pub mod restore;
+pub mod resume;
 mod store;
 mod tables;
 mod take;

@@ -1,16 +1,27 @@
-//! Compressed objects. Each is one zstd frame with a checksum, which the program `zstd` can read.
+//! Compressed objects: zstd frames with checksums, which the program `zstd` reads as one file.
+//!
+//! PostgreSQL's files in a backup have many frames, so that a reader can begin in the middle. Other objects
+//! have one.
 
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 
-use zstd::stream::{read, write};
+use serde::{Deserialize, Serialize};
+use zstd::stream::raw::{Decoder, Operation};
+use zstd::stream::write;
 
-use crate::limits::{CHUNK, ZSTD_LEVEL};
+use crate::limits::{CHUNK, FRAME_BYTES, ZSTD_LEVEL};
 use crate::{Error, Store, StoreError, Upload};
+
+type Encoder = write::Encoder<'static, Box<dyn Upload>>;
 
 /// Compresses into a new object. Dropping it unfinished stores nothing.
 pub(crate) struct Packer {
-    encoder: write::Encoder<'static, Box<dyn Upload>>,
+    /// `None` after a failure between two frames.
+    encoder: Option<Encoder>,
     place: String,
+    /// The content of the present frame, and the most that one takes.
+    in_frame: u64,
+    frame_bytes: u64,
 }
 
 impl Packer {
@@ -21,63 +32,87 @@ impl Packer {
     /// For content of about this size.
     pub(crate) fn of(store: &dyn Store, name: &str, bytes: u64) -> Result<Self, Error> {
         let place = store.place(name);
-        let upload = store.upload_of(name, bytes)?;
-        let begin = || {
-            let mut encoder = write::Encoder::new(upload, ZSTD_LEVEL)?;
-            encoder.include_checksum(true)?;
-            Ok(encoder)
-        };
-        match begin() {
-            Ok(encoder) => Ok(Self { encoder, place }),
-            Err(source) => Err(StoreError::Io { action: "write", place, source }.into()),
-        }
+        let encoder = Some(begin_frame(store.upload_of(name, bytes)?).map_err(unwritten(&place))?);
+        Ok(Self { encoder, place, in_frame: 0, frame_bytes: u64::MAX })
+    }
+
+    /// Writes many frames. Only for content that shows its own end, because an object that is cut
+    /// between two frames looks whole to zstd.
+    pub(crate) fn in_frames(self) -> Self {
+        Self { frame_bytes: FRAME_BYTES, ..self }
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        self.encoder.write_all(bytes).map_err(|source| {
-            let place = self.place.clone();
-            StoreError::Io { action: "write", place, source }.into()
-        })
+        let mut write = || {
+            if self.in_frame >= self.frame_bytes {
+                self.encoder = Some(begin_frame(self.end_frame()?)?);
+            }
+            self.in_frame += bytes.len() as u64;
+            self.encoder.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.write_all(bytes)
+        };
+        write().map_err(unwritten(&self.place))
     }
 
     /// Makes the object durable; returns the bytes that it takes.
-    pub(crate) fn finish(self) -> Result<u64, Error> {
-        let Self { encoder, place } = self;
-        let upload = encoder.finish();
-        let upload = upload.map_err(|source| StoreError::Io { action: "write", place, source })?;
-        Ok(upload.finish()?)
+    pub(crate) fn finish(mut self) -> Result<u64, Error> {
+        Ok(self.end_frame().map_err(unwritten(&self.place))?.finish()?)
+    }
+
+    fn end_frame(&mut self) -> io::Result<Box<dyn Upload>> {
+        self.in_frame = 0;
+        self.encoder.take().ok_or(io::ErrorKind::BrokenPipe)?.finish()
     }
 }
 
-/// Decompresses an object. Reading reaches the end only if the checksum is right.
+fn begin_frame(upload: Box<dyn Upload>) -> io::Result<Encoder> {
+    let mut encoder = Encoder::new(upload, ZSTD_LEVEL)?;
+    encoder.include_checksum(true)?;
+    Ok(encoder)
+}
+
+fn unwritten(place: &str) -> impl FnOnce(io::Error) -> Error {
+    move |source| StoreError::Io { action: "write", place: place.to_owned(), source }.into()
+}
+
+/// A position in an object, in its compressed bytes and in its content.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Offset {
+    pub(crate) stored: u64,
+    pub(crate) content: u64,
+}
+
+/// Decompresses an object. Reading reaches the end only if the checksums are right.
 pub(crate) struct Unpacker {
-    decoder: read::Decoder<'static, BufReader<Box<dyn Read + Send>>>,
+    object: BufReader<Box<dyn Read + Send>>,
+    decoder: Decoder<'static>,
+    at: Offset,
+    /// Where the frame that was read last begins.
+    pub(crate) frame: Offset,
+    is_frame_over: bool,
     pub(crate) place: String,
 }
 
 impl Unpacker {
     pub(crate) fn new(store: &dyn Store, name: &str) -> Result<Self, Error> {
-        Self::of(store.place(name), store.read(name)?)
+        Self::of(store.place(name), store.read(name)?, Offset::default())
     }
 
-    /// For an object of gigabytes.
-    pub(crate) fn large(store: &dyn Store, name: &str) -> Result<Self, Error> {
-        Self::of(store.place(name), store.read_from(name, 0)?)
+    /// Reads a large object from the start of one of its frames.
+    pub(crate) fn at_frame(store: &dyn Store, name: &str, frame: Offset) -> Result<Self, Error> {
+        Self::of(store.place(name), store.read_from(name, frame.stored)?, frame)
     }
 
-    fn of(place: String, object: Box<dyn Read + Send>) -> Result<Self, Error> {
+    fn of(place: String, object: Box<dyn Read + Send>, frame: Offset) -> Result<Self, Error> {
         let object = BufReader::with_capacity(CHUNK, object);
-        match read::Decoder::with_buffer(object) {
-            Ok(decoder) => Ok(Self { decoder, place }),
-            Err(source) => Err(Error::reading(&place, source)),
-        }
+        let decoder = Decoder::new().map_err(|e| Error::reading(&place, e))?;
+        Ok(Self { object, decoder, at: frame, frame, is_frame_over: false, place })
     }
 
     /// Fills the buffer as far as there is content; returns the number of bytes.
     pub(crate) fn fill(&mut self, buf: &mut [u8]) -> Result<usize, Error> {
         let mut filled = 0;
         while filled < buf.len() {
-            match self.decoder.read(&mut buf[filled..]) {
+            match self.read(&mut buf[filled..]) {
                 Ok(0) => break,
                 Ok(n) => filled += n,
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
@@ -94,6 +129,29 @@ impl Unpacker {
 
 impl Read for Unpacker {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        self.decoder.read(buf)
+        if buf.is_empty() {
+            return Ok(0);
+        }
+        loop {
+            let input = self.object.fill_buf()?;
+            let is_end = input.is_empty();
+            if self.is_frame_over {
+                if is_end {
+                    return Ok(0);
+                }
+                self.frame = self.at;
+            }
+            let step = self.decoder.run_on_buffers(input, buf)?;
+            self.object.consume(step.bytes_read);
+            self.at.stored += step.bytes_read as u64;
+            self.at.content += step.bytes_written as u64;
+            self.is_frame_over = step.remaining == 0;
+            if step.bytes_written > 0 {
+                return Ok(step.bytes_written);
+            }
+            if is_end && !self.is_frame_over {
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "incomplete frame"));
+            }
+        }
     }
 }

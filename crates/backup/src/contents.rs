@@ -3,19 +3,23 @@
 //! PostgreSQL sends one tar archive for each tablespace and lists the files in the order in which
 //! it sends them. So the manifest determines the next archive, and both are read side by side.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::io::{self, Write};
+use std::fs::File;
+use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
 use quorate_core::backup::{BackupRecord, Object};
 use tar::{Archive, Entry, EntryType};
 
-use crate::codec::Unpacker;
+use crate::codec::{Offset, Unpacker};
+use crate::journal::{Done, Mark};
 use crate::limits::{CHUNK, WRITE_BACK_BYTES};
 use crate::listing::plain_name;
 use crate::manifest::{Listed, Manifest};
+use crate::store::Fingerprint;
 use crate::unpack::Target;
 use crate::{Error, Store};
 
@@ -27,6 +31,9 @@ pub(crate) const BASE: &str = "base.tar.zst";
 
 /// The suffix of a backup's tar archives.
 pub(crate) const TAR: &str = ".tar.zst";
+
+/// Entries of a tar file begin at multiples of this.
+const TAR_BLOCK: u64 = 512;
 
 /// Totals of the files that were read.
 #[derive(Debug, Clone, Copy, Default)]
@@ -47,7 +54,7 @@ pub(crate) struct Contents<'a, 'b, S> {
 }
 
 impl<'a, 'b, S: FnMut(u64, u64)> Contents<'a, 'b, S> {
-    /// Reads all of a backup.
+    /// Reads all of a backup, apart from what an interrupted target has already.
     ///
     /// # Errors
     /// [`Error::Damaged`] at the first file that is not as the manifest lists it.
@@ -55,14 +62,28 @@ impl<'a, 'b, S: FnMut(u64, u64)> Contents<'a, 'b, S> {
         store: &'a dyn Store,
         backup: &'a BackupRecord,
         mut target: Option<&'a mut Target<'b>>,
-        progress: S,
+        mut progress: S,
     ) -> Result<Counted, Error> {
+        let done = match target.as_mut().filter(|target| target.is_continued) {
+            Some(target) => target.rewind(intact_files(store, backup, target, &mut progress)?)?,
+            None => Done::default(),
+        };
         let copy = target.as_mut().map(|target| target.manifest()).transpose()?;
         let manifest = Manifest::open(store, &part(backup, MANIFEST), copy)?;
         let mut this =
             Self { store, backup, manifest, target, counted: Counted::default(), progress };
         let archives = backup.files.keys().filter(|name| name.ends_with(TAR));
         let mut archives: BTreeSet<&str> = archives.map(String::as_str).collect();
+        if let Some(mark) = done.mark {
+            while this.counted.files < mark.files
+                && let Some(listed) = this.manifest.take()?
+            {
+                this.counted.files += 1;
+                this.counted.bytes += listed.size;
+            }
+            archives.retain(|archive| !done.archives.contains(*archive));
+            this.unpack_from(&mark)?;
+        }
         while let Some(listed) = this.manifest.peek() {
             let archive = this.archive_of(&listed.path);
             if !archives.remove(archive.as_str()) {
@@ -79,23 +100,34 @@ impl<'a, 'b, S: FnMut(u64, u64)> Contents<'a, 'b, S> {
     }
 
     fn archive_of(&self, path: &Path) -> String {
-        let space = path.strip_prefix("pg_tblspc").ok().and_then(|p| p.iter().next()?.to_str());
-        match space.filter(|oid| self.backup.tablespaces.contains_key(*oid)) {
-            Some(oid) => format!("{oid}{TAR}"),
-            None => BASE.to_owned(),
-        }
+        locate(self.backup, path).0.map_or(BASE.to_owned(), |oid| format!("{oid}{TAR}"))
     }
 
     fn damaged(&self, file: &str, reason: impl Into<String>) -> Error {
         Error::Damaged { place: self.store.place(&part(self.backup, file)), reason: reason.into() }
     }
 
+    fn mark(&mut self, mark: Mark) -> Result<(), Error> {
+        self.target.as_mut().map_or(Ok(()), |target| target.mark(mark))
+    }
+
     fn unpack(&mut self, archive: &str) -> Result<(), Error> {
+        let start =
+            Mark { archive: archive.to_owned(), files: self.counted.files, ..Mark::default() };
+        self.mark(start.clone())?;
+        self.unpack_from(&start)
+    }
+
+    fn unpack_from(&mut self, start: &Mark) -> Result<(), Error> {
+        let archive = start.archive.as_str();
         let space = archive.strip_suffix(TAR).filter(|_| archive != BASE);
-        let content = Unpacker::large(self.store, &part(self.backup, archive))?;
+        let mut content = Unpacker::at_frame(self.store, &part(self.backup, archive), start.frame)?;
         let place = content.place.clone();
         let failed = |e: io::Error| Error::reading(&place, e);
-        let mut tar = Archive::new(content);
+        let before = start.entry.saturating_sub(start.frame.content);
+        io::copy(&mut (&mut content).take(before), &mut io::sink()).map_err(failed)?;
+        let (frame, mut marked) = (Cell::new(start.frame), start.frame);
+        let mut tar = Archive::new(Watched { content, frame: &frame });
         for entry in tar.entries().map_err(failed)? {
             let entry = entry.map_err(failed)?;
             let name = entry.path_bytes().into_owned();
@@ -104,6 +136,7 @@ impl<'a, 'b, S: FnMut(u64, u64)> Contents<'a, 'b, S> {
                 return Err(self.damaged(archive, format!("{name} is outside of the directory")));
             };
             let mode = entry.header().mode().map_err(failed)?;
+            let end = start.entry + entry.raw_file_position() + entry.size();
             let is_tablespace = self.is_tablespace(space, &path);
             match entry.header().entry_type() {
                 EntryType::Regular => self.file((archive, space), entry, &path, mode)?,
@@ -121,8 +154,13 @@ impl<'a, 'b, S: FnMut(u64, u64)> Contents<'a, 'b, S> {
                     return Err(self.damaged(archive, reason));
                 }
             }
+            if marked != frame.get() {
+                marked = frame.get();
+                let (files, entry) = (self.counted.files, end.next_multiple_of(TAR_BLOCK));
+                self.mark(Mark { archive: archive.to_owned(), files, frame: marked, entry })?;
+            }
         }
-        // The checksum is verified only at the object's end.
+        // A checksum is verified only at its frame's end.
         io::copy(&mut tar.into_inner(), &mut io::sink()).map(drop).map_err(failed)
     }
 
@@ -136,7 +174,7 @@ impl<'a, 'b, S: FnMut(u64, u64)> Contents<'a, 'b, S> {
     fn file(
         &mut self,
         (archive, space): (&str, Option<&str>),
-        mut entry: Entry<'_, Unpacker>,
+        mut entry: Entry<'_, Watched<'_>>,
         path: &Path,
         mode: u32,
     ) -> Result<(), Error> {
@@ -155,7 +193,7 @@ impl<'a, 'b, S: FnMut(u64, u64)> Contents<'a, 'b, S> {
         };
         let (mut sum, mut bytes, mut buf) = (0, 0, vec![0; CHUNK]);
         loop {
-            let n = match io::Read::read(&mut entry, &mut buf) {
+            let n = match entry.read(&mut buf) {
                 Ok(0) => break,
                 Ok(n) => n,
                 Err(e) => {
@@ -181,6 +219,51 @@ impl<'a, 'b, S: FnMut(u64, u64)> Contents<'a, 'b, S> {
         self.counted.files += 1;
         Ok(())
     }
+}
+
+/// Shows the present frame while the tar reader owns the content.
+struct Watched<'a> {
+    content: Unpacker,
+    frame: &'a Cell<Offset>,
+}
+
+impl Read for Watched<'_> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        self.content.read(buf).inspect(|_| self.frame.set(self.content.frame))
+    }
+}
+
+/// How many of the manifest's first files an interrupted restore has left with the right content.
+fn intact_files(
+    store: &dyn Store,
+    backup: &BackupRecord,
+    target: &Target<'_>,
+    mut progress: impl FnMut(u64, u64),
+) -> Result<u64, Error> {
+    let mut manifest = Manifest::open(store, &part(backup, MANIFEST), None)?;
+    let mut intact = Counted::default();
+    while let Some(Listed { path, size, checksum }) = manifest.take()? {
+        let (space, path) = locate(backup, &path);
+        let file = File::open(target.place(space, path));
+        let found =
+            file.and_then(|file| Fingerprint::of(io::BufReader::with_capacity(CHUNK, file)));
+        if !found.is_ok_and(|found| found.bytes == size && Some(found.checksum) == checksum) {
+            break;
+        }
+        intact = Counted { files: intact.files + 1, bytes: intact.bytes + size };
+        progress(intact.bytes, backup.bytes);
+    }
+    Ok(intact.files)
+}
+
+/// The tablespace of a path in the manifest, and the path within it or within the data directory.
+fn locate<'a>(backup: &BackupRecord, path: &'a Path) -> (Option<&'a str>, &'a Path) {
+    let within = || {
+        let mut names = path.strip_prefix("pg_tblspc").ok()?.iter();
+        let oid = names.next()?.to_str().filter(|oid| backup.tablespaces.contains_key(*oid))?;
+        Some((Some(oid), names.as_path()))
+    };
+    within().unwrap_or((None, path))
 }
 
 fn is_link_of_tablespace(path: &Path) -> bool {

@@ -490,7 +490,7 @@ fn store_files(
                 let Part::Begin(file) = part else { return Ok(files) };
                 let name = plain_name(&Object::Part { backup: id, file: file.clone() });
                 let packer = Packer::of(store, &name, sizes.get(&file).copied().unwrap_or(0))?;
-                open = Some((file, packer));
+                open = Some((file, packer.in_frames()));
             }
         }
     }

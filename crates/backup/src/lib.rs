@@ -16,6 +16,7 @@
 
 pub mod limits;
 pub mod tables;
+pub mod tablespace_mark;
 
 #[cfg_attr(not(any(feature = "cloud", feature = "encryption")), allow(dead_code))]
 mod access;
@@ -52,6 +53,7 @@ mod points;
 mod archived;
 mod contents;
 mod feeder;
+mod journal;
 mod manifest;
 mod plan;
 mod readme;
@@ -84,5 +86,5 @@ pub use readme::readme;
 pub use store::{Found, Store, Upload, end_probe, folders, open, probe};
 pub use succession::{outline, related, upgrades};
 pub use tip::settle;
-pub use unpack::{Unpack, room_to_unpack, unpack};
+pub use unpack::{Unpack, is_partly_unpacked, room_to_unpack, unpack};
 pub use verify::{Verified, verify};

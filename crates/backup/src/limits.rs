@@ -5,6 +5,12 @@ use std::time::Duration;
 /// Compression of WAL and backups. Higher levels save a few percent and cost many times the processor time.
 pub const ZSTD_LEVEL: i32 = 1;
 
+/// Content of one zstd frame in a backup's files. An interrupted restore continues at a frame.
+pub const FRAME_BYTES: u64 = 16 << 20;
+
+/// Largest journal of a restore that is read: the marks of ten terabytes in small files.
+pub const JOURNAL_BYTES_MAX: u64 = 96 << 20;
+
 /// Bytes read or written at once.
 pub const CHUNK: usize = 128 * 1024;
 

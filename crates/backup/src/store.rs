@@ -140,7 +140,7 @@ pub struct Found {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Fingerprint {
     pub(crate) bytes: u64,
-    checksum: u32,
+    pub(crate) checksum: u32,
 }
 
 impl Fingerprint {

@@ -2,7 +2,7 @@
 //!
 //! All files belong to this process's user until the end, so no other user can add links.
 //! PostgreSQL does not start without `global/pg_control`, which gets its name when everything else
-//! is durable.
+//! is durable. Until then, the [`Journal`] lets another call continue.
 //!
 //! An incremental backup's chain is unpacked into `<data>.chain`, one directory for each backup.
 //! `pg_combinebackup` makes the data directory of those, as PostgreSQL's user.
@@ -10,13 +10,16 @@
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::ErrorKind;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, lchown, symlink};
+use std::os::unix::fs::{
+    DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, lchown, symlink,
+};
 use std::path::{Path, PathBuf};
 
 use quorate_core::backup::{BackupRecord, Listing, chain};
 
 use crate::contents::Contents;
-use crate::{Error, Store, incremental};
+use crate::journal::{Done, Folder, Journal, Line, Mark};
+use crate::{Error, Store, StoreError, incremental, tablespace_mark};
 
 /// The control file, without which PostgreSQL cannot start.
 const CONTROL: &str = "global/pg_control";
@@ -63,6 +66,30 @@ impl Unpack {
         give(&link, self.owner)
     }
 
+    /// The directory for the backups of a chain.
+    fn staging(&self) -> Result<PathBuf, Error> {
+        let mut staging = std::path::absolute(&self.data).map_err(Error::io("find", &self.data))?;
+        staging.as_mut_os_string().push(".chain");
+        Ok(staging)
+    }
+
+    /// Where one backup of a chain goes.
+    fn part(&self, staging: &Path, backup: &BackupRecord) -> Self {
+        let data = staging.join(backup.id.to_string());
+        let (tablespaces, mapped) = (data.with_extension("tablespaces"), BTreeMap::new());
+        Self { tablespaces, mapped, data, ..self.clone() }
+    }
+
+    /// Whether these directories have the beginning of a backup, and no other user could change it.
+    fn has_begun(&self, backup: &BackupRecord) -> bool {
+        let me = rustix::process::geteuid().as_raw();
+        let is_own = |dir: &Path| dir.symlink_metadata().is_ok_and(|it| it.uid() == me);
+        let mut places = backup.tablespaces.keys().map(|oid| self.tablespace(oid));
+        is_own(&self.data)
+            && Journal::is_of(&self.data, backup)
+            && places.all(|place| is_own(&place) && tablespace_mark::is_for(&place, &self.data))
+    }
+
     /// Returns a tablespace's directory, after making the one above it.
     fn provide(&self, oid: &str) -> Result<PathBuf, Error> {
         if !self.mapped.contains_key(oid) && private(&self.tablespaces)? {
@@ -75,7 +102,8 @@ impl Unpack {
 }
 
 /// Unpacks a backup and those that it builds on, and checks each file against PostgreSQL's
-/// manifest. `progress` receives the bytes unpacked so far, and the total.
+/// manifest. `progress` receives the bytes unpacked so far, and the total. Continues an earlier
+/// call if [`is_partly_unpacked`].
 ///
 /// # Errors
 /// [`Error::Occupied`], [`Error::Combine`], and [`Error::Damaged`] at the first file that differs
@@ -96,14 +124,27 @@ pub fn unpack(
     // Shows a missing program before the download, which may take hours.
     incremental::run(incremental::combiner(&into.bin_dir, into.owner).arg("--version"), backup)?;
     empty(&into.data)?;
-    let mut staging = std::path::absolute(&into.data).map_err(Error::io("find", &into.data))?;
-    staging.as_mut_os_string().push(".chain");
-    // An interrupted restore may have left it.
-    let _ = fs::remove_dir_all(&staging);
+    let staging = into.staging()?;
+    if !is_partly_unpacked(listing, backup, into) {
+        let _ = fs::remove_dir_all(&staging);
+    }
     let combined = unpack_chain(store, &chain, (&staging, into), progress)
         .and_then(|parts| combine(&parts, backup, into));
+    if matches!(combined, Err(Error::Store(StoreError::Io { .. }))) {
+        return combined;
+    }
     let removed = fs::remove_dir_all(&staging).map_err(Error::io("remove", &staging));
     combined.and(removed)
+}
+
+/// Whether an interrupted [`unpack`] of this backup into these directories can continue.
+pub fn is_partly_unpacked(listing: &Listing, backup: &BackupRecord, into: &Unpack) -> bool {
+    match chain(listing, backup).as_deref() {
+        Some([full, _, ..]) => {
+            into.staging().is_ok_and(|dir| into.part(&dir, full).has_begun(full))
+        }
+        _ => into.has_begun(backup),
+    }
 }
 
 /// The bytes of disk that [`unpack`] needs. A chain needs room for itself and for the combined files.
@@ -128,23 +169,24 @@ fn unpack_chain(
     (staging, into): (&Path, &Unpack),
     mut progress: impl FnMut(u64, u64),
 ) -> Result<Vec<Unpack>, Error> {
-    let passable = || {
-        fs::create_dir(staging)?;
-        fs::set_permissions(staging, Permissions::from_mode(0o711))
-    };
-    passable().map_err(Error::io("create", staging))?;
-    let total = chain.iter().map(|backup| backup.bytes).sum();
-    let (mut parts, mut before) = (Vec::new(), 0);
-    for backup in chain {
-        let data = staging.join(backup.id.to_string());
-        let (tablespaces, mapped) = (data.with_extension("tablespaces"), BTreeMap::new());
-        let part = Unpack { tablespaces, mapped, data, ..into.clone() };
-        let mut target = Target::begin(&part, backup, false)?;
-        Contents::read(store, backup, Some(&mut target), |done, _| progress(before + done, total))?;
-        target.finish()?;
-        before += backup.bytes;
-        parts.push(part);
+    if private(staging)? {
+        let passable = fs::set_permissions(staging, Permissions::from_mode(0o711));
+        passable.map_err(Error::io("create", staging))?;
     }
+    let total = chain.iter().map(|backup| backup.bytes).sum();
+    let parts: Vec<Unpack> = chain.iter().map(|backup| into.part(staging, backup)).collect();
+    let (mut targets, mut before) = (Vec::new(), 0);
+    for (backup, part) in chain.iter().zip(&parts) {
+        if !part.has_begun(backup) {
+            let _ = [&part.data, &part.tablespaces].map(fs::remove_dir_all);
+        }
+        let mut target = Target::begin(part, backup, false)?;
+        Contents::read(store, backup, Some(&mut target), |done, _| progress(before + done, total))?;
+        before += backup.bytes;
+        targets.push(target);
+    }
+    // Only now, because a finished backup has no journal.
+    targets.into_iter().try_for_each(Target::finish)?;
     Ok(parts)
 }
 
@@ -171,27 +213,52 @@ pub(crate) struct Target<'a> {
     tablespaces: Vec<String>,
     /// `false` for the backups of a chain, which are removed once they are combined.
     is_durable: bool,
+    /// Whether the directories have the files of an interrupted attempt.
+    pub(crate) is_continued: bool,
+    journal: Journal,
 }
 
 impl<'a> Target<'a> {
     fn begin(into: &'a Unpack, backup: &BackupRecord, is_durable: bool) -> Result<Self, Error> {
-        empty(&into.data)?;
         let tablespaces: Vec<String> = backup.tablespaces.keys().cloned().collect();
-        for oid in &tablespaces {
-            empty(&into.provide(oid)?)?;
+        let is_continued = into.has_begun(backup);
+        if !is_continued {
+            empty(&into.data)?;
+            for oid in &tablespaces {
+                let place = into.provide(oid)?;
+                empty(&place)?;
+                tablespace_mark::put(&place, &into.data)?;
+            }
         }
-        Ok(Self { into, tablespaces, is_durable })
+        let journal = Journal::open(&into.data, backup)?;
+        Ok(Self { into, tablespaces, is_durable, is_continued, journal })
+    }
+
+    /// Records a place at which another attempt can continue.
+    pub(crate) fn mark(&mut self, mark: Mark) -> Result<(), Error> {
+        self.journal.add(&Line::Mark(mark))
+    }
+
+    /// Goes back to the last such place that only intact files precede.
+    pub(crate) fn rewind(&mut self, intact_files: u64) -> Result<Done, Error> {
+        let done = self.journal.rewind(intact_files)?;
+        // A crash of the host may have lost an empty one.
+        done.folders.iter().try_for_each(|folder| self.make(folder))?;
+        Ok(done)
     }
 
     /// The place for a copy of the manifest, which `pg_verifybackup` reads.
     pub(crate) fn manifest(&mut self) -> Result<(PathBuf, File), Error> {
-        create(self.into.data.join("backup_manifest"), 0o600)
+        self.file(None, Path::new("backup_manifest"), 0o600)
     }
 
-    fn place(&self, space: Option<&str>, path: &Path) -> PathBuf {
-        match space {
-            Some(oid) => self.into.tablespace(oid).join(path),
-            None => self.into.data.join(path),
+    /// Where an entry of a tar file goes.
+    pub(crate) fn place(&self, space: Option<&str>, path: &Path) -> PathBuf {
+        match (space, path.to_str()) {
+            (Some(oid), _) => self.into.tablespace(oid).join(path),
+            (None, Some(CONTROL)) => self.into.data.join(CONTROL_BEFORE),
+            (None, Some(TABLESPACE_MAP)) => self.into.data.join(TABLESPACE_MAP_UNUSED),
+            (None, _) => self.into.data.join(path),
         }
     }
 
@@ -201,8 +268,17 @@ impl<'a> Target<'a> {
         path: &Path,
         mode: u32,
     ) -> Result<(), Error> {
-        let place = self.place(space, path);
-        DirBuilder::new().mode(mode & 0o750).create(&place).map_err(Error::io("create", &place))
+        let folder = Folder { space: space.map(str::to_owned), path: path.into(), mode };
+        self.make(&folder)?;
+        self.journal.add(&Line::Folder(folder))
+    }
+
+    fn make(&self, Folder { space, path, mode }: &Folder) -> Result<(), Error> {
+        let place = self.place(space.as_deref(), Path::new(path));
+        match DirBuilder::new().mode(mode & 0o750).create(&place) {
+            Err(e) if e.kind() == ErrorKind::AlreadyExists && self.is_continued => Ok(()),
+            made => made.map_err(Error::io("create", &place)),
+        }
     }
 
     pub(crate) fn file(
@@ -211,21 +287,28 @@ impl<'a> Target<'a> {
         path: &Path,
         mode: u32,
     ) -> Result<(PathBuf, File), Error> {
-        let path = match path.to_str().filter(|_| space.is_none()) {
-            Some(CONTROL) => Path::new(CONTROL_BEFORE),
-            Some(TABLESPACE_MAP) => Path::new(TABLESPACE_MAP_UNUSED),
-            _ => path,
-        };
-        create(self.place(space, path), mode & 0o640)
+        let place = self.place(space, path);
+        if self.is_continued {
+            // If the file stays, its creation fails.
+            let _ = fs::remove_file(&place);
+        }
+        create(place, mode & 0o640)
     }
 
     fn finish(self) -> Result<(), Error> {
         let Unpack { data, owner, .. } = self.into;
-        for oid in &self.tablespaces {
-            settle(&self.into.tablespace(oid), *owner, self.is_durable)?;
+        let places: Vec<_> = self.tablespaces.iter().map(|oid| self.into.tablespace(oid)).collect();
+        if self.is_durable {
+            // This may take minutes, so the journal outlives it.
+            places.iter().chain([data]).try_for_each(|dir| settle(dir, None, true))?;
+        }
+        self.journal.remove()?;
+        for (oid, place) in self.tablespaces.iter().zip(&places) {
+            tablespace_mark::remove(place)?;
+            settle(place, *owner, false)?;
             self.into.link(oid)?;
         }
-        settle(data, *owner, self.is_durable)?;
+        settle(data, *owner, false)?;
         let (before, control) = (data.join(CONTROL_BEFORE), data.join(CONTROL));
         fs::rename(&before, &control).map_err(Error::io("create", &control))?;
         let folder = data.join("global");

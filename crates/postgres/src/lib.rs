@@ -19,6 +19,7 @@ pub mod version_check;
 mod after_upgrade;
 mod error;
 mod install;
+pub mod interrupted_restore;
 mod options;
 mod point_in_time;
 mod postmaster_death;

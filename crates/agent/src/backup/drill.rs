@@ -20,6 +20,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::restore::{Failed, Restore, Stage, explain};
+use super::resume::Begin;
 use super::{apart, store};
 use crate::limits::{
     ARCHIVE_ANSWER_WAIT, ARCHIVE_RETRY, CANARY_ARCHIVED_WAIT, CANARY_LOOK, RESTORE_ABORT_LOOK,
@@ -160,8 +161,9 @@ impl RestoreDrill {
         let settings = SPARE_MEMORY.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         let (timeline, tablespaces) = (None, Default::default());
         let restore = Restore { store, listing, plan, options, timeline, settings, tablespaces };
-        let mut running =
-            std::pin::pin!(async { restore.run(self.progress()).await.map_err(Failed::text) });
+        let mut running = std::pin::pin!(async {
+            restore.run(Begin::Copy, self.progress()).await.map_err(Failed::text)
+        });
         let past = self.unless_aborted(&mut running).await;
         if past.is_err() && *self.aborted.borrow() {
             // The restore's thread ends when its files are gone.

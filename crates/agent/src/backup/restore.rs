@@ -5,12 +5,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_backup::{Feeder, Plan, Store, StoreError, Unpack};
+use quorate_backup::{Feeder, Plan, Store, StoreError, Unpack, tablespace_mark};
 use quorate_core::backup::Listing;
 use quorate_core::{Lsn, TimelineId};
 use quorate_link::clock;
-use quorate_postgres::{Past, ServerOptions};
+use quorate_postgres::{Past, ServerOptions, interrupted_restore};
 
+use super::resume::Begin;
 use super::{Failure, apart};
 
 /// The source and the destination of a restore.
@@ -22,7 +23,7 @@ pub struct Restore {
     pub listing: Listing,
     /// The backup to begin with, and the end of replay.
     pub plan: Plan,
-    /// The server, whose directories exist and are empty.
+    /// The server, whose directories exist. They are empty, unless [`Self::resume`] has accepted them.
     pub options: ServerOptions,
     /// The timeline that the server begins at the end; `None`: the next one.
     pub timeline: Option<TimelineId>,
@@ -42,6 +43,8 @@ pub enum Failed {
         /// The same with a remedy.
         text: String,
     },
+    /// The archive could not be read. The files so far are good for another attempt.
+    Interrupted(String),
     /// Any other failure.
     Other(String),
 }
@@ -56,7 +59,7 @@ impl Failed {
     /// The failure and a remedy.
     pub fn text(self) -> String {
         match self {
-            Self::Backup { text, .. } | Self::Other(text) => text,
+            Self::Backup { text, .. } | Self::Interrupted(text) | Self::Other(text) => text,
         }
     }
 
@@ -65,6 +68,15 @@ impl Failed {
         match error {
             Damaged { .. } | Store(StoreError::NotFound { .. }) => {
                 Self::Backup { cause: causes(&error), text: Failure::from(error).text }
+            }
+            other => Self::reading(other),
+        }
+    }
+
+    fn reading(error: quorate_backup::Error) -> Self {
+        match error {
+            quorate_backup::Error::Store(StoreError::Io { .. }) => {
+                Self::Interrupted(Failure::from(error).text)
             }
             other => Failure::from(other).into(),
         }
@@ -90,35 +102,67 @@ impl Restore {
     /// [`Failed`].
     pub async fn run(
         self,
+        begin: Begin,
         report: impl FnMut(Stage) + Send + 'static,
     ) -> Result<(Past, Duration), Failed> {
-        apart(move || Ok(self.blocking(report))).await?
+        apart(move || Ok(self.blocking(begin, report))).await?
     }
 
-    fn blocking(self, mut report: impl FnMut(Stage)) -> Result<(Past, Duration), Failed> {
-        let Self { store, listing, plan, options, timeline, settings, tablespaces: mapped } = self;
-        let (began, backup) = (clock::now(), &plan.backup);
-        let owner = options.run_as.as_ref().map(|user| (user.uid, user.gid));
-        let tablespaces = options.data_dir.with_file_name("tablespaces");
-        let (data, bin_dir) = (options.data_dir.clone(), options.install.bin_dir());
-        let into = Unpack { data, tablespaces, mapped, owner, bin_dir };
+    pub(super) fn directories(&self) -> Unpack {
+        let options = &self.options;
+        Unpack {
+            data: options.data_dir.clone(),
+            tablespaces: options.data_dir.with_file_name("tablespaces"),
+            mapped: self.tablespaces.clone(),
+            owner: options.run_as.as_ref().map(|user| (user.uid, user.gid)),
+            bin_dir: options.install.bin_dir(),
+        }
+    }
+
+    /// Unpacks the backup, and returns the time that this took.
+    fn copy(&self, mut report: impl FnMut(Stage)) -> Result<Duration, Failed> {
+        let (began, backup, into) = (clock::now(), &self.plan.backup, self.directories());
+        self.note(Begin::Copy)?;
         let copying = |done, total| report(Stage::Copying(done, total));
-        quorate_backup::unpack(&*store, &listing, backup, &into, copying)
+        quorate_backup::unpack(&*self.store, &self.listing, backup, &into, copying)
             .map_err(Failed::unpacking)?;
-        for oid in plan.tablespaces.keys().filter(|oid| !backup.tablespaces.contains_key(*oid)) {
+        for oid in self.plan.tablespaces.keys().filter(|oid| !backup.tablespaces.contains_key(*oid))
+        {
             into.link(oid).map_err(Failure::from)?;
+        }
+        for place in self.tablespaces.values() {
+            tablespace_mark::put(place, &into.data).map_err(Failure::from)?;
         }
         let copied = clock::now().since(began);
         report(Stage::Copied(copied));
+        Ok(copied)
+    }
+
+    fn blocking(
+        self,
+        begin: Begin,
+        mut report: impl FnMut(Stage),
+    ) -> Result<(Past, Duration), Failed> {
+        let (from, copied) = match begin {
+            Begin::Copy => (self.plan.backup.from, self.copy(&mut report)?),
+            Begin::Replay(from) => (from, Duration::ZERO),
+        };
+        self.note(Begin::Replay(from))?;
+        let owner = self.directories().owner;
+        let Self { store, listing, plan, options, timeline, settings, tablespaces } = self;
         let (wal, lineage) = (options.data_dir.join("pg_wal"), listing.lineage.clone());
-        let feeder = Feeder::new(store, &listing, lineage, backup.from, wal, owner);
-        let mut feeder = feeder.map_err(Failure::from)?.for_plan(&plan);
+        let feeder = Feeder::new(store, &listing, lineage, from, wal, owner);
+        let mut feeder = feeder.map_err(Failed::reading)?.for_plan(&plan);
         if let Some(timeline) = timeline {
             quorate_postgres::reserve_timelines(&options, timeline).map_err(explain)?;
         }
+        let mut unfed = None;
         let feed = |replayed: Lsn| match feeder.place(replayed) {
             Ok(placed) => Ok(placed.all),
-            Err(e) => Err(quorate_postgres::Error::Past { reason: causes(&e), hint: e.hint() }),
+            Err(e) => {
+                let e = unfed.insert(e);
+                Err(quorate_postgres::Error::Past { reason: causes(e), hint: e.hint() })
+            }
         };
         let replaying = |at: Lsn| report(Stage::Replaying(at, plan.stop.end.bytes_since(at)));
         let restore = quorate_postgres::Restore {
@@ -126,13 +170,18 @@ impl Restore {
             last_record: plan.stop.record,
             settings: &settings,
             timeline: listing.lineage.timeline,
-            from: backup.from,
+            from,
         };
         // The feeder blocks for as long as the archive does.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|e| format!("cannot start the restore: {e}"))?;
         let past = runtime.block_on(quorate_postgres::restore(&restore, feed, replaying));
-        let past = past.map_err(explain)?.ending_at(&plan.stop);
+        let past = past.map_err(|e| unfed.map_or_else(|| explain(e).into(), Failed::reading))?;
+        for place in tablespaces.values() {
+            tablespace_mark::remove(place).map_err(Failure::from)?;
+        }
+        interrupted_restore::set_note(&options, None).map_err(explain)?;
+        let past = past.ending_at(&plan.stop);
         if past.replayed != plan.stop.end {
             let _ = quorate_postgres::kill_leftovers(&options);
             let (is, planned, log) = (past.replayed, plan.stop.end, options.log_file.display());

@@ -10,6 +10,8 @@ use tar::{EntryType, Header};
 
 use super::*;
 
+mod interrupted;
+
 /// An entry of an archive, and its bytes; none for a directory.
 type Entry<'a> = (&'a str, Option<&'a [u8]>);
 

@@ -126,3 +126,18 @@ fn a_late_upload_of_the_former_writer_does_not_stop_the_next() {
     world.reopen(&[], Some(&key));
     assert_eq!(world.restored(at(2, 0)), at(4, 200));
 }
+
+#[test]
+fn an_encrypted_object_is_read_from_any_byte() {
+    let mut world = World::new();
+    world.archiver_at(at(2, 100));
+    let key = world.key("age.key");
+    world.reopen(&[&key], Some(&key));
+    let content: Vec<u8> = (0..200_000_u32).map(|at| (at % 251) as u8).collect();
+    world.store.create("backup/a.zst", &content).unwrap();
+    for offset in [0, 1, 65_535, 65_536, 131_072, 199_999] {
+        let (mut rest, object) = (Vec::new(), world.store.read_from("backup/a.zst", offset as u64));
+        std::io::copy(&mut object.unwrap(), &mut rest).unwrap();
+        assert!(rest == content[offset..], "{offset}");
+    }
+}

@@ -138,7 +138,7 @@ impl Restoration {
 
     /// The empty directories that the restore will fill with tablespaces, by OID.
     pub(super) fn tablespaces(&self, from: &FromArchive) -> Result<BTreeMap<String, PathBuf>> {
-        server::tablespaces(&self.source.plan, &from.recovery.tablespace, Unmapped::Former)
+        server::tablespaces(&self.source.plan, &from.recovery.tablespace, Unmapped::Former, None)
     }
 
     /// Restores into the node's directory, which the caller has locked.
@@ -161,7 +161,7 @@ impl Restoration {
         probe(global, new_archive, false).await?;
 
         let (restored, into) = (replacement::server(&node), replacement::directory(&node));
-        discard_restore(&restored, &into).await.map_err(hinted)?;
+        server::discard_finished(&restored, &into).await?;
         let destination = Destination {
             options: restored.clone(),
             timeline: None,

@@ -21,7 +21,7 @@ use serde_json::json;
 
 use super::api_client::{self, Failure};
 use super::restore::server::{self, Unmapped};
-use super::restore::source::{Destination, Shown, Source, say};
+use super::restore::source::{Destination, Interrupted, Shown, Source, say};
 use super::restore::{Recovery, RestoreArgs, hinted};
 use super::{Global, config, operate};
 
@@ -55,7 +55,7 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
     if lock.try_lock().is_err() {
         bail!("another `quorate restore --replace` runs on this host: wait until it ends");
     }
-    discard_restore(&restored, &dir).await.map_err(hinted)?;
+    server::discard_finished(&restored, &dir).await?;
     let newest = source.archive.catalog.listing.wal.newest_timeline();
     let newest = newest.max(Some(status.authority.timeline_max));
     let timeline = TimelineId(newest.unwrap_or_default().0.saturating_add(REPLACE_TIMELINES));
@@ -73,14 +73,15 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
         replacement::keep_wal(&node).await.map_err(hinted)?;
         let lost_bytes = decide(global, args, &document, &shown).await?;
         let timeline = replacement::seal(&node).await.map_err(hinted)?;
-        Ok((shown, ReplaceRequest { timeline, lost_bytes }))
+        anyhow::Ok((shown, ReplaceRequest { timeline, lost_bytes }))
     };
     let (shown, request) = match Box::pin(prepared).await {
         Ok(prepared) => prepared,
+        Err(error) if error.is::<Interrupted>() => return Err(error.context(UNCHANGED)),
         Err(error) => {
             discard_restore(&restored, &dir).await.map_err(hinted)?;
             server::clear(&tablespaces);
-            return Err(anyhow::Error::context(error, UNCHANGED));
+            return Err(error.context(UNCHANGED));
         }
     };
     let term = match api_client::call::<ReplaceDatabase>(global, request).await {

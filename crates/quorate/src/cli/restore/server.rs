@@ -1,14 +1,17 @@
 //! The programs and directories of a restored server.
 
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
-use quorate_backup::Plan;
+use quorate_agent::backup::restore::Restore;
+use quorate_agent::backup::resume::Begin;
+use quorate_backup::{Plan, tablespace_mark};
 use quorate_core::backup::BackupRecord;
 use quorate_postgres::{
-    Install, RESTORING, ServerOptions, User, begin_restore, home, tablespace_location,
+    Install, RESTORING, ServerOptions, User, begin_restore, clear_restore, discard_restore, home,
+    tablespace_location,
 };
 
 use super::hinted;
@@ -61,29 +64,62 @@ pub(in crate::cli) fn server(
     Ok(home(install, run_as, into))
 }
 
-/// Prepares the directory of a restore. The returned file locks out other restores while open.
-pub(super) fn claim(options: &ServerOptions, into: &Path, size: u64) -> Result<File> {
-    let marker = into.join(RESTORING);
-    if quorate_server::lock::is_held(&marker) {
+/// Prepares the directory of a restore, with the files of an interrupted one if they suit. The
+/// returned file locks out other restores while open.
+pub(super) async fn claim(restore: &Restore, into: &Path, size: u64) -> Result<(File, Begin)> {
+    let (options, dir) = (&restore.options, into.display());
+    if into.join(RESTORING).exists() {
+        let marker = lock(into)?;
+        let earlier = format!("an earlier restore into {dir} did not finish");
+        match restore.resume().await {
+            Ok(begin) => {
+                let step = match begin {
+                    Begin::Copy => "checks its files, and continues the copy".to_owned(),
+                    Begin::Replay(from) => format!("continues its replay at {from}"),
+                };
+                eprintln!("{earlier}: Quorate {step}. To start over, remove {dir}");
+                return Ok((marker, begin));
+            }
+            Err(why) => eprintln!("{earlier}: Quorate starts over, because {why}"),
+        }
+        clear_restore(options, into).map_err(hinted)?;
+    }
+    let mut former = restore.tablespaces.clone();
+    former.retain(|_, place| tablespace_mark::is_for(place, &options.data_dir));
+    // Before anything is removed from those: `into` may hold a server that uses them.
+    begin_restore(options, into, size).map_err(hinted)?;
+    let marker = lock(into)?;
+    clear(&former);
+    Ok((marker, Begin::Copy))
+}
+
+fn lock(into: &Path) -> Result<File> {
+    let marker = File::open(into.join(RESTORING))?;
+    // Other errors are those of file systems without locks.
+    if matches!(marker.try_lock(), Err(TryLockError::WouldBlock)) {
         bail!(
             "another restore writes to {}: wait until it ends, or name another directory",
             into.display()
         );
     }
-    if begin_restore(options, into, size).map_err(hinted)? {
-        eprintln!("an earlier restore into {} did not finish: Quorate starts over", into.display());
-    }
-    let marker = File::open(&marker)?;
-    // Some file systems have no locks.
-    let _ = marker.try_lock();
     Ok(marker)
 }
 
-/// The directories of a plan's tablespaces by OID, unless they lie beside the data directory.
+/// Removes an earlier restore beside a node's data, unless the next one may continue it.
+pub(in crate::cli) async fn discard_finished(options: &ServerOptions, into: &Path) -> Result<()> {
+    match into.join(RESTORING).exists() {
+        true => Ok(()),
+        false => discard_restore(options, into).await.map_err(hinted),
+    }
+}
+
+/// The directories of a plan's tablespaces by OID, unless they lie beside the data directory. Each
+/// must be empty, or belong to an interrupted restore into `data`.
 pub(in crate::cli) fn tablespaces(
     plan: &Plan,
     mappings: &[(String, PathBuf)],
     unmapped: Unmapped,
+    data: Option<&Path>,
 ) -> Result<BTreeMap<String, PathBuf>> {
     let (mut places, mut problems) = (BTreeMap::<String, PathBuf>::new(), Vec::new());
     let former = |oid: &str| tablespace_location(Path::new(&plan.tablespaces[oid]));
@@ -103,7 +139,9 @@ pub(in crate::cli) fn tablespaces(
             }
         };
         let is_shared = places.values().any(|at| at.starts_with(&place) || place.starts_with(at));
-        if let Some(problem) = if is_shared { Some("is another one's") } else { unfit(&place) } {
+        let is_own = data.is_some_and(|data| tablespace_mark::is_for(&place, data));
+        let unfit = unfit(&place).filter(|_| !is_own);
+        if let Some(problem) = if is_shared { Some("is another one's") } else { unfit } {
             problems.push(format!("tablespace {oid}: {} {problem}", place.display()));
         }
         places.insert(oid.clone(), place);
@@ -139,5 +177,8 @@ pub(in crate::cli) fn clear(places: &BTreeMap<String, PathBuf>) {
         if entry.file_name().as_encoded_bytes().starts_with(b"PG_") {
             let _ = std::fs::remove_dir_all(entry.path());
         }
+    }
+    for place in places.values() {
+        let _ = tablespace_mark::remove(place);
     }
 }

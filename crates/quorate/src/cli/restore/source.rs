@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, bail};
 use quorate_agent::backup::restore::{Failed, Restore, Stage};
+use quorate_agent::backup::resume::interrupted_backup;
 use quorate_agent::node::wall_millis;
 use quorate_backup::{Plan, PlanError, Request};
 use quorate_core::backup::{BackupId, chain};
@@ -56,6 +57,23 @@ pub(in crate::cli) struct Shown {
     copied: Duration,
     notes: Vec<String>,
 }
+
+/// The error of a restore whose files stay, so that the same command can continue it.
+#[derive(Debug)]
+pub(in crate::cli) struct Interrupted {
+    why: String,
+    dirs: Vec<PathBuf>,
+}
+
+impl std::fmt::Display for Interrupted {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let dirs: Vec<_> = self.dirs.iter().map(|dir| dir.display().to_string()).collect();
+        let (why, dirs) = (&self.why, dirs.join(" and "));
+        write!(f, "{why} Repeat the command to continue the restore, or remove {dirs}")
+    }
+}
+
+impl std::error::Error for Interrupted {}
 
 /// Prints a line for people, apart from the JSON if the command prints that.
 pub(in crate::cli) fn say(global: &Global, line: &str) {
@@ -144,9 +162,16 @@ impl Source {
             }
             notes.push(text);
         };
+        self.keep_backup(global, &into.options).await?;
+        let data = &into.options.data_dir;
         self.plan.notes.iter().cloned().for_each(&mut note);
         loop {
-            let places = server::tablespaces(&self.plan, &self.recovery.tablespace, into.unmapped)?;
+            let places = server::tablespaces(
+                &self.plan,
+                &self.recovery.tablespace,
+                into.unmapped,
+                Some(data),
+            )?;
             let failed = match self.attempt(global, into, &places).await? {
                 Ok((past, copied)) => {
                     let (backup, target) = (self.plan.backup.id, self.target.clone());
@@ -159,6 +184,10 @@ impl Source {
                     }
                     return Ok(shown);
                 }
+                Err(Failed::Interrupted(why)) => {
+                    let dirs = data.parent().map(PathBuf::from).into_iter();
+                    bail!(Interrupted { why, dirs: dirs.chain(places.into_values()).collect() });
+                }
                 Err(failed) => failed,
             };
             server::clear(&places);
@@ -170,6 +199,27 @@ impl Source {
                 self.plan.backup.id
             ));
         }
+    }
+
+    /// Plans again with the backup of an interrupted restore, if the archive has got a newer one since.
+    async fn keep_backup(&mut self, global: &Global, into: &ServerOptions) -> Result<()> {
+        if let Some(begun) = interrupted_backup(into)
+            && self.recovery.backup.is_none()
+            && begun.id < self.plan.backup.id
+            && self.archive.catalog.listing.backups.contains(&begun)
+        {
+            let request = Request { backup: Some(begun.id), ..self.recovery.request() };
+            match plan(global, &self.archive, request).await {
+                // From an older backup, a name may lead to an older restore point.
+                Ok(plan) if plan.moment.at == self.plan.moment.at => self.plan = plan,
+                Err(error) if !error.is::<Failure>() => {
+                    let dirs = into.data_dir.parent().map(PathBuf::from).into_iter().collect();
+                    bail!(Interrupted { why: format!("{error:#}"), dirs });
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Ok(())
     }
 
     /// Plans again without a damaged backup, and returns the backup of the former plan.
@@ -206,7 +256,6 @@ impl Source {
         let elsewhere = tablespaces.keys().filter_map(stored).sum::<u64>() as f64;
         let elsewhere = backup.bytes as f64 * elsewhere / backup.stored.max(1) as f64;
         let room = quorate_backup::room_to_unpack(listing, backup).saturating_sub(elsewhere as u64);
-        let _marker = server::claim(options, dir, room)?;
         let own = into.settings.iter().map(|(name, value)| (name.to_string(), value.to_string()));
         let restore = Restore {
             store: Arc::clone(&self.archive.store),
@@ -217,21 +266,20 @@ impl Source {
             settings: own.chain(self.recovery.set.iter().cloned()).collect(),
             tablespaces: tablespaces.clone(),
         };
+        let (_marker, begin) = server::claim(&restore, dir, room).await?;
         let ran = tokio::select! {
-            ran = restore.run(progress(global.clone(), backup.id, size)) => Ok(ran),
+            ran = restore.run(begin, progress(global.clone(), backup.id, size)) => ran,
             _ = tokio::signal::ctrl_c() => {
                 let _ = kill_leftovers(options);
-                server::clear(tablespaces);
-                let dir = dir.display();
-                Err(anyhow!("a signal interrupted the restore: repeat the command, or remove {dir}"))
+                Err(Failed::Interrupted("a signal interrupted the restore.".to_owned()))
             }
         };
         show(global, "");
-        if matches!(ran, Ok(Err(Failed::Backup { .. }))) {
+        if matches!(ran, Err(Failed::Backup { .. })) {
             // No server has started, so no log file tells more.
             quorate_postgres::clear_restore(options, dir).map_err(hinted)?;
         }
-        ran
+        Ok(ran)
     }
 }
 

@@ -152,6 +152,8 @@ pub const FOLDER_LOOK: Duration = Duration::from_secs(5);
 pub const FOLDER_WAIT_LOOK: Duration = Duration::from_secs(1);
 /// How long new keys wait for the started WAL segment to be completed with the former keys.
 pub const ARCHIVE_SEAL_WAIT: Duration = Duration::from_secs(10);
+/// How long archiving waits for PostgreSQL to end a segment that has too many pieces.
+pub const SEGMENT_END_WAIT: Duration = Duration::from_secs(1);
 /// Largest list of damaged pages that is read.
 pub const DAMAGE_FILE_MAX: u64 = 64 * 1024;
 /// How long a backup waits for the writer to begin archiving, which may wait for an overdue head.

@@ -24,7 +24,7 @@ use crate::archived::{self, segment_of};
 use crate::codec::Packer;
 use crate::folder::timeline_of;
 use crate::limits::{
-    ADVANCE_BYTES, PIECES_REMOVED_MAX, PIECES_STAY, SEAL_BYTES_MAX, SENDING_BYTES_MAX,
+    ADVANCE_BYTES, PIECES_MAX, PIECES_REMOVED_MAX, PIECES_STAY, SEAL_BYTES_MAX, SENDING_BYTES_MAX,
     SENDING_SEGMENTS_MIN,
 };
 use crate::listing::{folder_objects, json, to_json};
@@ -112,6 +112,12 @@ impl Archiver {
     /// The end of the stored WAL.
     pub fn stored(&self) -> Lsn {
         self.stored
+    }
+
+    /// The end of the started segment, if that has so many pieces that the writer should end it.
+    pub fn overdue(&self) -> Option<Lsn> {
+        let end = Lsn((self.next.number + 1) * self.wal.segment_bytes);
+        (self.pieces.len() >= PIECES_MAX).then_some(end)
     }
 
     /// The last end of a segment up to `flushed`. With a large backlog, that of the next segment.

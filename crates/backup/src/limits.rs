@@ -41,6 +41,10 @@ pub const FIRST_WAL_BYTES: u64 = 1 << 30;
 /// them.
 pub const PIECES_STAY: Duration = Duration::from_secs(60);
 
+/// Pieces after which the writer ends a segment: ten minutes of small writes by default. Each piece
+/// costs a restore two requests, and a name in every listing.
+pub const PIECES_MAX: usize = 600;
+
 /// How old an unfinished upload must be before it is removed: its writer has ended.
 pub const UPLOAD_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 

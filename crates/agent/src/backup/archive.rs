@@ -22,6 +22,7 @@ use super::{Failure, Place, apart, lock};
 use crate::database::Database;
 use crate::limits::{
     ARCHIVE_FLUSH_LOOK, ARCHIVE_FLUSH_WAIT, ARCHIVE_LOOK, ARCHIVE_RETRY, ARCHIVE_SEAL_WAIT,
+    SEGMENT_END_WAIT,
 };
 use crate::node::Node;
 use crate::while_writer::{Turn, WriterWork, while_writer};
@@ -128,6 +129,10 @@ async fn archive(node: &Node, database: &Database, work: &Work) -> Infallible {
                 if let Some(gap) = progress.gap {
                     node.backups.lacks(gap);
                 }
+                if let Some(end) = archiver.overdue() {
+                    // The next piece tries again.
+                    let _ = timeout(SEGMENT_END_WAIT, end_segment(node, database, end)).await;
+                }
                 begun = Some(archiver);
                 // The rest of a large amount does not wait.
                 if progress.stored < end { Duration::ZERO } else { next.since(clock::now()) }
@@ -147,6 +152,14 @@ async fn archive(node: &Node, database: &Database, work: &Work) -> Infallible {
             () = node.backups.hurry.notified() => {}
         }
     }
+}
+
+/// Makes PostgreSQL leave the segment before `end`, so that one object replaces its pieces.
+async fn end_segment(node: &Node, database: &Database, end: Lsn) -> Option<()> {
+    node.serves(&node.parts.consensus.state())?;
+    database.admin.current_flush_lsn().await.ok().filter(|flushed| *flushed < end)?;
+    let ended = database.admin.end_segment().await;
+    ended.inspect_err(|error| tracing::debug!(%error, "cannot end the WAL segment")).ok()
 }
 
 /// Archives all WAL written so far, at once, on the writer's node. Returns the end of that WAL.

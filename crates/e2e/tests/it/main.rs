@@ -6,6 +6,7 @@ mod archive_copies;
 mod archive_failures;
 mod archive_head;
 mod archive_outages;
+mod archive_pieces;
 mod archives;
 mod attack;
 mod automation;

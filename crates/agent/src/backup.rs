@@ -9,6 +9,7 @@
 //! The archive may be slow, full or unreachable for any time. Blocking calls run in threads of
 //! their own, so no commit, election or switchover waits for the archive.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use archive::Archiving;
@@ -45,6 +46,7 @@ mod marks;
 mod replace;
 pub mod restore;
 pub mod resume;
+pub(crate) mod seed;
 mod store;
 mod tables;
 mod take;
@@ -80,6 +82,8 @@ pub struct Backups {
     coverage: Mutex<Option<Coverage>>,
     /// The ban on a folder that this node has found as the writer.
     left: Mutex<Option<Left>>,
+    /// Whether the last attempt to get a data directory used the archive.
+    pub(crate) has_seeded: AtomicBool,
     /// See [`head::host`].
     host: OnceLock<Option<String>>,
     /// The source of quorum tables, once this node has opened its store.

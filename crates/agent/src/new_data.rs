@@ -1,16 +1,66 @@
 //! The jobs that replace a node's data: a copy, a rewind, or a restored database.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
 use quorate_core::human_readable::bytes;
 use quorate_core::{NodeId, Term, TimelineId};
 use quorate_postgres::{Mode, WriterSizes};
 use tokio::sync::mpsc;
 
+use crate::backup::seed::Seed;
 use crate::database::Database;
 use crate::follow;
 use crate::node::Node;
 use crate::perform::{Message, Outcome, as_standby, connect_copies, failed};
 
+/// Copies the data directory: from the archive if that can serve, and otherwise from the writer.
 pub(crate) async fn clone(
+    node: &Node,
+    database: &Database,
+    source: (NodeId, Term),
+    messages: &mpsc::Sender<Message>,
+) -> Outcome {
+    connect_copies(node, database, source);
+    if Box::pin(from_archive(node, database, messages.clone())).await {
+        database.copy.set_target(None);
+        return Outcome::Done;
+    }
+    let outcome = Box::pin(from_source(node, database, source, messages)).await;
+    if matches!(outcome, Outcome::Done) {
+        node.backups.has_seeded.store(false, Ordering::Relaxed);
+    }
+    outcome
+}
+
+/// Returns whether the node has its data now. Never twice in a row, because the reason for another
+/// copy may be that the writer rejected the archive's.
+async fn from_archive(node: &Node, database: &Database, messages: mpsc::Sender<Message>) -> bool {
+    let state = node.parts.consensus.state();
+    if state.document().archive.to.is_none() || !state.lead.leads() {
+        return false;
+    }
+    let copy = async {
+        if node.backups.has_seeded.load(Ordering::Relaxed) {
+            return Err("this node's last attempt used the archive".to_owned());
+        }
+        let report = move |text| drop(messages.try_send(Message::Progress(text)));
+        let seed = Seed::plan(node, database, Arc::new(report)).await?;
+        // Backups have no slots.
+        node.carry.forget_all().map_err(|e| e.to_string())?;
+        tracing::info!(backup = %seed.backup.id, "taking the data directory from the archive");
+        let installed = seed.install(&as_standby(node, database)).await;
+        node.backups.has_seeded.store(true, Ordering::Relaxed);
+        installed
+    };
+    let copied = copy.await;
+    copied
+        .inspect_err(|why| tracing::info!(why, "copying from the writer, not the archive"))
+        .is_ok()
+}
+
+/// Copies from the writer, or from a follower's source.
+async fn from_source(
     node: &Node,
     database: &Database,
     source: (NodeId, Term),
@@ -55,7 +105,7 @@ pub(crate) async fn rewind(
         return failed;
     }
     if is_copy_quicker(database).await {
-        return Box::pin(clone(node, database, source, messages)).await;
+        return Box::pin(from_source(node, database, source, messages)).await;
     }
     if source.0 != node.parts.me {
         tracing::info!(to = %source.0, "rewinding");

@@ -20,6 +20,7 @@ mod parent;
 mod record;
 mod restore;
 mod retention;
+mod seed;
 mod spec;
 mod succession;
 #[cfg(test)]
@@ -45,6 +46,7 @@ pub use restore::{
     usable,
 };
 pub use retention::{Removal, retain};
+pub use seed::{SeedView, choose_seed};
 pub(crate) use spec::validate;
 pub use spec::{Archived, BackupSpec, DrillSchedule};
 pub use succession::{Ending, Outline, newest_of_all};

@@ -35,7 +35,10 @@ pub fn room(options: &ServerOptions) -> Result<Disk, Error> {
 }
 
 /// The space on the disk that holds a directory.
-pub(crate) fn room_at(path: &Path) -> Result<Disk, Error> {
+///
+/// # Errors
+/// [`Error::Io`].
+pub fn room_at(path: &Path) -> Result<Disk, Error> {
     let found =
         statvfs(path).map_err(|e| Error::io("check the free disk space for", path)(e.into()))?;
     // PostgreSQL cannot use the blocks reserved for root.

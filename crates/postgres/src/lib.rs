@@ -77,7 +77,7 @@ pub use controldata::{ControlData, ends_with_shutdown, log_end, read as read_con
 pub use deathsig::become_subreaper;
 pub use directory_lock::Claim;
 pub use disk_probe::{DiskHealth, DiskProbe};
-pub use disk_reserve::{inodes, release_reserve, reserve, reserved, room};
+pub use disk_reserve::{inodes, release_reserve, reserve, reserved, room, room_at};
 pub use error::{Error, Retry};
 pub use fetched_wal::copy_dir;
 pub use former_files::{
@@ -107,7 +107,7 @@ pub use sql::{
     Promoted, Setting, Slot, Slots, StandbyPosition, Subscription, WalReceiver, checkpoint_behind,
 };
 pub use staged_wal::StagedWal;
-pub use tablespaces::base as tablespace_location;
+pub use tablespaces::{base as tablespace_location, has_tablespaces};
 pub use tail::{Tail, TailWriter, absorb_tail, stopped_tail};
 pub use target::Target;
 pub use timelines::{

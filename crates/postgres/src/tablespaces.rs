@@ -66,6 +66,14 @@ pub(crate) async fn of_server(conn_dir: &Path) -> Result<Vec<Tablespace>, Error>
     Ok(answer.into_iter().filter_map(tablespace).filter(|t| t.place.is_absolute()).collect())
 }
 
+/// Whether the server behind a socket has tablespaces outside of its data directory.
+///
+/// # Errors
+/// [`Error::Connect`], [`Error::Sql`].
+pub async fn has_tablespaces(conn_dir: &Path) -> Result<bool, Error> {
+    Ok(!of_server(conn_dir).await?.is_empty())
+}
+
 /// Chooses an unused directory within the place of each tablespace. The place itself is created if
 /// only the source's host has it.
 pub(crate) fn within(options: &ServerOptions, sources: Vec<Tablespace>) -> Vec<Place> {

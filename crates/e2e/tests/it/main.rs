@@ -5,6 +5,7 @@ mod archive_backlog;
 mod archive_copies;
 mod archive_failures;
 mod archive_head;
+mod archive_joins;
 mod archive_outages;
 mod archive_pieces;
 mod archives;

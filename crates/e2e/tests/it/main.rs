@@ -54,6 +54,7 @@ mod rejoin;
 mod restore_drill;
 mod restore_histories;
 mod restore_in_place;
+mod restore_interrupted;
 mod restore_targets;
 mod sabotage;
 mod scenarios;

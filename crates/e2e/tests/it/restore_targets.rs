@@ -175,7 +175,7 @@ fn damage_in_the_archive_is_bypassed_or_reported() -> Result<()> {
 }
 
 /// Makes a tablespace with a table of its name, in a directory below the cluster's.
-fn tablespace(cluster: &Cluster, name: &str, dir: &str) -> Result<PathBuf> {
+pub(crate) fn tablespace(cluster: &Cluster, name: &str, dir: &str) -> Result<PathBuf> {
     let place = cluster.dir().join(dir);
     std::fs::create_dir(&place)?;
     let owner = std::os::unix::fs::MetadataExt::uid(&cluster.node("n1")?.data_dir().metadata()?);

@@ -156,6 +156,8 @@ pub const FOLDER_LOOK: Duration = Duration::from_secs(5);
 pub const FOLDER_WAIT_LOOK: Duration = Duration::from_secs(1);
 /// How long new keys wait for the started WAL segment to be completed with the former keys.
 pub const ARCHIVE_SEAL_WAIT: Duration = Duration::from_secs(10);
+/// How long archiving waits for PostgreSQL to end a segment that has too many pieces.
+pub const SEGMENT_END_WAIT: Duration = Duration::from_secs(1);
 /// Largest list of damaged pages that is read.
 pub const DAMAGE_FILE_MAX: u64 = 64 * 1024;
 /// How long a backup waits for the writer to begin archiving, which may wait for an overdue head.
@@ -169,7 +171,7 @@ pub const BACKUP_RETRY: Duration = Duration::from_secs(600);
 /// How long a backup waits until the standby that it copies has replayed the writer's checkpoint. It begins
 /// at an older one otherwise, so that a restore replays more.
 pub const BACKUP_CHECKPOINT_WAIT: Duration = Duration::from_secs(60);
-/// How long a backup whose files are stored waits for its WAL.
+/// How long a backup whose files are stored waits for its WAL while the archive gets none.
 pub const BACKUP_WAL_WAIT: Duration = Duration::from_secs(3600);
 /// Pause between looks whether that is there.
 pub const BACKUP_WAL_LOOK: Duration = Duration::from_millis(200);

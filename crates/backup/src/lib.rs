@@ -7,19 +7,23 @@
 //! ```
 //!
 //! `quorate_core::backup` has the names and all decisions; this crate does the blocking IO.
-//! Everything but [`copy`] belongs on a thread that may wait. Memory stays below 32 MB, and an
-//! upload to a bucket holds two parts more. A listing takes about 100 bytes for each segment.
+//! Everything but [`copy`] belongs on a thread that may wait. Memory stays below 32 MB with a
+//! directory. A bucket adds the parts and ranges that are on their way, which [`limits`] bounds.
+//! A listing takes about 100 bytes for each segment.
 //! An archiver that sends several segments at once holds up to 64 MB of them.
 //!
 //! The format is a contract: `README.txt` in each archive restores it with a shell, `tar`, `zstd` and `age`.
 
 pub mod limits;
 pub mod tables;
+pub mod tablespace_mark;
 
 #[cfg_attr(not(any(feature = "cloud", feature = "encryption")), allow(dead_code))]
 mod access;
 mod apart;
 mod error;
+#[cfg_attr(not(feature = "cloud"), allow(dead_code))]
+mod patience;
 mod store;
 
 #[cfg(feature = "cloud")]
@@ -49,6 +53,7 @@ mod points;
 mod archived;
 mod contents;
 mod feeder;
+mod journal;
 mod manifest;
 mod plan;
 mod readme;
@@ -72,6 +77,7 @@ pub use follower::{newest_listing, supersede, superseded};
 pub use full_folders::FullFolders;
 pub use head::{head, write_head};
 pub use listing::{lineage, listing};
+pub use patience::Patience;
 pub use plan::{Plan, PlanError, Request, plan};
 pub use points::{expire_points, points, record_point};
 pub use quorate_core::backup::{History, RestorePoint};
@@ -80,5 +86,5 @@ pub use readme::readme;
 pub use store::{Found, Store, Upload, end_probe, folders, open, probe};
 pub use succession::{outline, related, upgrades};
 pub use tip::settle;
-pub use unpack::{Unpack, room_to_unpack, unpack};
+pub use unpack::{Unpack, is_partly_unpacked, room_to_unpack, unpack};
 pub use verify::{Verified, verify};

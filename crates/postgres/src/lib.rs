@@ -20,6 +20,7 @@ pub mod version_check;
 mod after_upgrade;
 mod error;
 mod install;
+pub mod interrupted_restore;
 mod options;
 mod point_in_time;
 mod postmaster_death;
@@ -79,7 +80,7 @@ pub use controldata::{ControlData, ends_with_shutdown, log_end, read as read_con
 pub use deathsig::become_subreaper;
 pub use directory_lock::Claim;
 pub use disk_probe::{DiskHealth, DiskProbe};
-pub use disk_reserve::{inodes, release_reserve, reserve, reserved, room};
+pub use disk_reserve::{inodes, release_reserve, reserve, reserved, room, room_at};
 pub use error::{Error, Retry};
 pub use fetched_wal::copy_dir;
 pub use former_files::{
@@ -110,7 +111,7 @@ pub use sql::{
     Probe, Promoted, Setting, Slot, Slots, StandbyPosition, Subscription, WalReceiver,
 };
 pub use staged_wal::StagedWal;
-pub use tablespaces::base as tablespace_location;
+pub use tablespaces::{base as tablespace_location, has_tablespaces};
 pub use tail::{Tail, TailWriter, absorb_tail, stopped_tail};
 pub use target::Target;
 pub use timelines::{

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api::drills::Canary;
-use quorate_backup::{Catalog, Follow, PlanError, Request, Store};
+use quorate_backup::limits::OUTAGE_MAX;
+use quorate_backup::{Catalog, Follow, Patience, PlanError, Request, Store};
 use quorate_core::backup::chain;
 use quorate_core::backup::drill::Findings;
 use quorate_core::drill::Restored;
@@ -19,6 +20,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::restore::{Failed, Restore, Stage, explain};
+use super::resume::Begin;
 use super::{apart, store};
 use crate::limits::{
     ARCHIVE_ANSWER_WAIT, ARCHIVE_RETRY, CANARY_ARCHIVED_WAIT, CANARY_LOOK, RESTORE_ABORT_LOOK,
@@ -134,6 +136,10 @@ impl RestoreDrill {
         catalog: Catalog,
     ) -> Result<(Past, Restored), String> {
         let (options, into) = home(&self.node)?;
+        let note = Arc::clone(&self.note);
+        let waits =
+            move |why: Option<&str>| note(why.unwrap_or("the archive answers again").into());
+        let store = Patience::new(OUTAGE_MAX, waits).with(&store);
         (self.note)("reading the WAL after the newest backup".to_owned());
         let (began, read) = (clock::now(), Arc::clone(&store));
         let planned = async {
@@ -155,8 +161,9 @@ impl RestoreDrill {
         let settings = SPARE_MEMORY.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         let (timeline, tablespaces) = (None, Default::default());
         let restore = Restore { store, listing, plan, options, timeline, settings, tablespaces };
-        let mut running =
-            std::pin::pin!(async { restore.run(self.progress()).await.map_err(Failed::text) });
+        let mut running = std::pin::pin!(async {
+            restore.run(Begin::Copy, self.progress()).await.map_err(Failed::text)
+        });
         let past = self.unless_aborted(&mut running).await;
         if past.is_err() && *self.aborted.borrow() {
             // The restore's thread ends when its files are gone.

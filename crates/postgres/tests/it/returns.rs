@@ -54,10 +54,8 @@ async fn a_writer_that_was_lost_soon_after_its_promotion_is_rewound() {
     assert_eq!(b.position().await.tli, TimelineId(3));
     b.server.stop(Mode::Fast).await;
     try_rewind(&b.options, &c.options.run_dir).await.unwrap();
-    let mut said = Vec::new();
-    let line = |line: &str| said.push(line.to_owned());
-    let rewound = rewind_from(&b.options, &settings(), &c.options.run_dir, line).await;
-    assert_eq!(rewound.unwrap(), Rewound::Done, "{said:?}");
+    let rewound = rewind_from(&b.options, &settings(), &c.options.run_dir, |_| {}).await;
+    assert_eq!(rewound.unwrap(), Rewound::Done);
     b.follow(&c);
     b.start().await;
     b.wait_streaming().await;

@@ -15,18 +15,28 @@ pub(super) const NODES: [&str; 3] = ["n1", "n2", "n3"];
 /// How long killed processes may take to leave their group.
 const EXIT_WAIT: Duration = Duration::from_secs(10);
 
+/// The time over which the kernel limits a process's share of a core, in microseconds.
+const CPU_PERIOD_US: u64 = 50_000;
+
 /// The groups of three nodes. Drop this after their processes have ended.
 pub(super) struct Cgroups {
     /// The path of a node's group is one of these, followed by the node's name.
     memory: String,
     disk: String,
+    /// Only for the startup process.
+    replay: String,
     scripts: TempDir,
 }
 
 impl Cgroups {
     pub(super) fn new(memory_mb: u64, base: &Path) -> Result<Self> {
         let scripts = tempfile::tempdir_in(base)?;
-        let this = Self { memory: prefix("memory")?, disk: prefix("blkio")?, scripts };
+        let this = Self {
+            memory: prefix("memory")?,
+            disk: prefix("blkio")?,
+            replay: prefix("cpu")?,
+            scripts,
+        };
         for group in this.groups() {
             fs::create_dir(&group).with_context(|| format!("cannot make {group}: run as root"))?;
         }
@@ -59,8 +69,17 @@ exec '{program}' "$@"
         set(&self.disk, "blkio.throttle.read_bps_device", &format!("{disk} {bytes}"))
     }
 
+    /// Gives a node's startup process so many per cent of a core, or all that it wants.
+    pub(super) fn limit_replay(&self, node: &str, pid: &str, percent: Option<u64>) -> Result<()> {
+        let quota = percent.map_or("-1".to_owned(), |it| (CPU_PERIOD_US * it / 100).to_string());
+        set(&self.replay, "cpu.cfs_period_us", &CPU_PERIOD_US.to_string())?;
+        set(&self.replay, "cpu.cfs_quota_us", &quota)?;
+        let path = format!("{}{node}/cgroup.procs", self.replay);
+        fs::write(&path, pid).with_context(|| format!("cannot write to {path}"))
+    }
+
     fn groups(&self) -> impl Iterator<Item = String> {
-        let prefixes = [&self.memory, &self.disk].into_iter();
+        let prefixes = [&self.memory, &self.disk, &self.replay].into_iter();
         prefixes.flat_map(|prefix| NODES.map(|node| format!("{prefix}{node}")))
     }
 }
@@ -78,7 +97,8 @@ impl Drop for Cgroups {
 
 fn prefix(controller: &str) -> Result<String> {
     let groups = fs::read_to_string("/proc/self/cgroup")?;
-    let own = groups.lines().find_map(|line| line.split_once(&format!(":{controller}:")));
+    let mut lines = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
+    let own = lines.find(|(names, _)| names.split(',').any(|name| name == controller));
     let (_, own) = own.with_context(|| format!("no controller {controller} of cgroup v1"))?;
     Ok(format!("/sys/fs/cgroup/{controller}{own}/quorate-bench-{}-", std::process::id()))
 }

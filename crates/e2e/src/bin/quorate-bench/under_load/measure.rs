@@ -83,6 +83,7 @@ pub(super) fn run(rig: &Rig<'_>, case: &Case, mut report: impl FnMut(&Measured))
 
 fn watch_load(rig: &Rig<'_>, clients: &Clients, case: &Case) -> Result<Before> {
     let writer = rig.wait("the cluster is healthy", || rig.cluster.healthy()?.writer)?;
+    rig.limit_replay(&writer, matches!(case.load, Load::Batch | Load::Index))?;
     rig.wait("a row is written", || clients.record().writes.first().map(|_| ()))?;
     let half = case.before.unwrap_or(Duration::from_secs(rig.options.before)) / 2;
     let wait_half = || {

@@ -57,6 +57,10 @@ pub(crate) struct Options {
     /// Megabytes a second that each node may read.
     #[arg(long, default_value_t = 125)]
     read_mb: u64,
+    /// Per cent of a core for the replay of each standby that streams, under `batch` and `index`.
+    /// Without many cores, the writer may not outrun its standbys otherwise.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(5..=100))]
+    replay_cpu_percent: Option<u64>,
     /// Seconds of load before each event. The event of `index` comes when the index is built.
     #[arg(long, default_value_t = 60)]
     before: u64,

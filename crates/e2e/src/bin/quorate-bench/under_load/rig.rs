@@ -85,6 +85,16 @@ impl<'a> Rig<'a> {
         self.cgroups.limit_reads(self.cluster.dir(), *read_iops, read_mb * 1_000_000)
     }
 
+    /// Applies `--replay-cpu-percent` to the present standbys, or lifts it.
+    pub(super) fn limit_replay(&self, writer: &str, is_limited: bool) -> Result<()> {
+        let Some(percent) = self.options.replay_cpu_percent else { return Ok(()) };
+        let sql = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'";
+        self.cluster.others(writer).iter().try_for_each(|node| {
+            let pid = local::one(&self.cluster.node(node)?.socket_dir(), sql)?;
+            self.cgroups.limit_replay(node, &pid, is_limited.then_some(percent))
+        })
+    }
+
     /// pgbench's scale.
     pub(super) fn branches(&self) -> u64 {
         self.options.data_mb.div_ceil(BRANCH_MB).max(1)

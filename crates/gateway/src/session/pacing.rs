@@ -12,10 +12,9 @@ use crate::session::transaction_times::Micros;
 
 /// Changed rows from which a transaction is large.
 const LARGE_ROWS: u64 = 100;
-/// Duration from which one is large that reports no rows, such as a call of a function.
+/// Duration from which one is large that reports no rows, such as a call of a function. Others are
+/// not judged by time, because any commit is slow behind the WAL of a large index.
 const LARGE_WITHOUT_ROWS: Duration = Duration::from_millis(20);
-/// Duration from which any is large: triggers and cascades change rows that no tag counts.
-const LARGE_ANYWAY: Duration = Duration::from_secs(1);
 
 /// A transaction that may have written. Only the writer knows its WAL, so the gateway guesses.
 #[derive(Debug, Clone, Copy)]
@@ -39,10 +38,9 @@ impl Write {
     }
 
     fn is_large(self) -> bool {
-        let long = if self.changed_rows == 0 { LARGE_WITHOUT_ROWS } else { LARGE_ANYWAY };
         self.changed_rows >= LARGE_ROWS
             || self.request_bytes >= SMALL_TRANSACTION_BYTES
-            || self.took() >= long
+            || self.changed_rows == 0 && self.took() >= LARGE_WITHOUT_ROWS
     }
 }
 
@@ -96,8 +94,8 @@ mod tests {
         let is_large = |(changed_rows, request_bytes, ms): (u64, u64, u64)| {
             Write { began: 0, ended: ms * 1000, changed_rows, request_bytes }.is_large()
         };
-        assert_eq!([(1, 80, 300), (0, 80, 5)].map(is_large), [false; 2]);
-        let large = [(500, 80, 1), (1, 1 << 20, 1), (0, 80, 50), (1, 80, 2000)];
-        assert_eq!(large.map(is_large), [true; 4]);
+        assert_eq!([(1, 80, 9000), (0, 80, 5)].map(is_large), [false; 2]);
+        let large = [(500, 80, 1), (1, 1 << 20, 1), (0, 80, 50)];
+        assert_eq!(large.map(is_large), [true; 3]);
     }
 }

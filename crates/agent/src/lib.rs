@@ -38,6 +38,7 @@ pub mod sabotage;
 pub mod slots;
 pub mod spare;
 pub mod subscriptions;
+pub mod switchover;
 pub mod symptoms;
 pub mod validation;
 pub mod visible_commits;

@@ -11,7 +11,7 @@ use quorate_core::candidates::candidates;
 use quorate_core::combinations::{self, Checked, Operation};
 use quorate_core::coordinator::ClusterView;
 use quorate_core::findings::{Knowledge, findings};
-use quorate_core::replay::forecast;
+use quorate_core::forecast::forecast;
 use quorate_core::state::{Change, Command, NodeKind, State, WallMillis};
 use quorate_core::status::{NodeStatus, WriterStatus};
 use quorate_core::{Answer, Because, NodeId, Term, compatibility, observed};

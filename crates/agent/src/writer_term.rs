@@ -1,8 +1,6 @@
 //! This node's work as the writer of one term: the virtual standby, WAL tunnels, the marker,
 //! switchovers.
 
-mod switchover;
-
 use std::sync::Arc;
 
 use quorate_core::authority::lease;
@@ -13,8 +11,6 @@ use quorate_core::{Lsn, Moment, NodeId, Rule, Term, TimelineId};
 use quorate_link::clock;
 use quorate_postgres::{Marker, Promoted, ROLE};
 use quorate_replication::{Commits, Level, VirtualStandby};
-use switchover::Preparation;
-pub use switchover::calm;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
@@ -23,6 +19,7 @@ use crate::limits::{DISK_STUCK_AFTER, MARKER_RETRY};
 use crate::node::Node;
 use crate::pacing::Pacing;
 use crate::perform::Message;
+use crate::switchover::Preparation;
 use crate::wal_feed::Lineage;
 
 /// The writer's state that WAL tunnels and sessions need during its term.
@@ -267,7 +264,7 @@ fn healthy_standby(node: &Node) -> bool {
 
 /// Writes the marker in a synchronous transaction, and returns whether a commit set holds it (R10).
 /// PostgreSQL's confirmation is not enough: the aggregator's count of copies must agree.
-async fn marker_held(node: &Node, term: Term, timeline: TimelineId) -> bool {
+pub(crate) async fn marker_held(node: &Node, term: Term, timeline: TimelineId) -> bool {
     let Some(database) = &node.parts.database else { return false };
     #[cfg(feature = "sabotage")]
     if crate::sabotage::is("marker") {

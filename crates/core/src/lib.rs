@@ -24,6 +24,7 @@ pub mod drill;
 pub mod finding;
 pub mod findings;
 pub mod follow;
+pub mod forecast;
 pub mod fresh;
 pub mod gateway;
 pub mod health;

@@ -11,7 +11,6 @@
 //! Safety depends on none of this.
 
 mod controller;
-mod forecast;
 mod meter;
 mod pace;
 
@@ -20,7 +19,6 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 pub use controller::{Controller, Goal, SWITCHOVER_BACKLOG};
-pub use forecast::{Forecast, forecast};
 pub use meter::Sample;
 pub use pace::{Pace, SMALL_TRANSACTION_BYTES, WalOrigins};
 use schemars::JsonSchema;

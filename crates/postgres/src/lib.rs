@@ -58,6 +58,7 @@ mod timelines;
 mod work;
 
 mod deathsig;
+mod exit_reason;
 mod files;
 mod procfs;
 mod settings_trial;

@@ -8,7 +8,7 @@
 //! and kills and reaps them first.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -23,6 +23,7 @@ use rustix::fs::OFlags;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open};
 use tokio::sync::{oneshot, watch};
 
+use crate::exit_reason::{reason, tail};
 use crate::files::{make_private, open_or_make, private_dir, remove, replace, sync_dir};
 use crate::limits::{
     FAST_STOP_MAX, IMMEDIATE_STOP_MAX, LEFTOVERS_MAX, LIFELINE_RETRY, LOG_TAIL_BYTES,
@@ -580,49 +581,4 @@ fn open_log(options: &ServerOptions) -> io::Result<File> {
     let mut append = OpenOptions::new();
     append.append(true);
     open_or_make(&options.log_file, &mut append, OFlags::empty(), options.run_as.as_ref())
-}
-
-/// The last bytes that this run wrote to the log file; empty when it cannot be read.
-fn tail(log: &Path, from: u64, bytes: u64) -> String {
-    let read = || -> io::Result<Vec<u8>> {
-        let mut file = File::open(log)?;
-        let end = file.metadata()?.len();
-        // The file is shorter after a rotation.
-        let from = if from > end { 0 } else { from };
-        file.seek(SeekFrom::Start(from.max(end.saturating_sub(bytes))))?;
-        let mut found = Vec::new();
-        file.take(bytes).read_to_end(&mut found)?;
-        Ok(found)
-    };
-    String::from_utf8_lossy(&read().unwrap_or_default()).into_owned()
-}
-
-/// The part of a log line from its severity on, if it explains why the server ended. Only a fatal
-/// error of the server's own processes ends it, or any panic. Clients and walreceivers have fatal
-/// errors, too.
-fn reason(line: &str) -> Option<&str> {
-    if let Some(at) = line.find("PANIC:") {
-        return Some(&line[at..]);
-    }
-    let at = line.find("FATAL:")?;
-    let head = &line[..at];
-    // Before the configuration is read a line has no prefix.
-    let ours = !head.contains("] ") || conf::ENDS_SERVER.iter().any(|kind| conf::is_of(head, kind));
-    ours.then(|| &line[at..])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_clients_error_is_no_reason_for_an_exit() {
-        let line = |kind: &str| format!("2026-11-21 03:49:58.1 UTC [7] {kind} FATAL:  because");
-        assert_eq!(reason(&line("startup")), Some("FATAL:  because"));
-        assert_eq!(reason("FATAL:  could not load"), Some("FATAL:  could not load"));
-        assert_eq!(reason(&line("client backend u@d psql")), None);
-        assert_eq!(reason(&line("client backend u@d psql ERROR:  no \"] startup \"")), None);
-        assert_eq!(reason(&line("walreceiver")), None);
-        assert_eq!(reason("x [7] checkpointer PANIC:  disk"), Some("PANIC:  disk"));
-    }
 }

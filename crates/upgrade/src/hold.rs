@@ -1,7 +1,7 @@
 //! Holds the clients for a switch of versions, as a switchover does.
 
 use quorate_agent::node::Order;
-use quorate_agent::writer_term::calm;
+use quorate_agent::switchover::calm;
 use quorate_core::Term;
 use quorate_link::clock;
 use quorate_sql::{Error, Session};

@@ -5,8 +5,9 @@ use std::time::Duration;
 use super::{Scene, roughly};
 use crate::NodeId;
 use crate::finding::{Finding, Severity};
+use crate::forecast::{Forecast, forecast};
 use crate::human_readable::{bytes, seconds};
-use crate::replay::{BUDGET_MS, Exemption, Forecast, forecast};
+use crate::replay::{BUDGET_MS, Exemption};
 
 const AREA: &str = "cluster";
 

@@ -12,7 +12,8 @@ use serde_json::Value;
 
 use crate::common::{ask, flows, patient, settle, standbys, wait_finding};
 
-const TABLE: &str = "CREATE TABLE batch AS SELECT generate_series(1, 5000) AS n";
+const TABLE: &str = "CREATE TABLE batch AS SELECT generate_series(1, 5000) AS n; \
+                     GRANT SELECT ON batch TO PUBLIC";
 const UPDATE: &str = "UPDATE batch SET n = n + 1";
 /// How long a braked startup process stands still, and how long it then runs.
 const BRAKE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_millis(2));

@@ -89,11 +89,12 @@ async fn clone_stream_freeze_take_over_rewind() {
     let felt = || async { (b_disk.health().latency.is_some()).then_some(()) };
     until("a write to pg_wal", felt).await;
     let begin = Instant::now();
-    let mut lines = 0;
-    let rewound =
-        rewind_from(&a.options, &settings(), &b.options.run_dir, |_| lines += 1).await.unwrap();
+    let mut last = (0, 0);
+    let rewound = rewind_from(&a.options, &settings(), &b.options.run_dir, |bytes| last = bytes)
+        .await
+        .unwrap();
     report("rewind", begin);
-    assert!(rewound == Rewound::Done && lines > 2);
+    assert!(rewound == Rewound::Done && last.0 > 0, "{last:?}");
     a.follow(&b);
     a.start().await;
     a.wait_streaming().await;

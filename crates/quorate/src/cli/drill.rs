@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use clap::Args;
 use quorate_api::drills::{
     AbortDrill, BeginDrill, ConductorRequest, DrillBegun, DrillPlanRequest, DrillProgress,
     DrillRequest, Drills, Plan, PlanDrill, Report,
@@ -17,7 +18,7 @@ use quorate_server::drill::plan::words;
 use quorate_server::web::client::read;
 
 use super::api_client::{self, Failure};
-use super::{DrillArgs, DrillWord, Global, operate};
+use super::{DrillWord, Global, operate};
 
 /// Pause between two looks at a drill's progress.
 const LOOK: Duration = Duration::from_millis(200);
@@ -25,6 +26,35 @@ const LOOK: Duration = Duration::from_millis(200);
 const SILENCE_MAX: Duration = Duration::from_secs(90);
 /// How long `all` waits before a drill until every node has its role again.
 const PLACE_WAIT: Duration = Duration::from_secs(60);
+
+/// `quorate drill`.
+#[derive(Debug, Clone, Args)]
+pub struct DrillArgs {
+    /// A drill: switchover, replica-lag, slot-pile-up, consensus-leader-loss, region-cut,
+    /// writer-crash, host-loss, partition or restore. Or one of these actions:
+    ///   all    run every possible drill
+    ///   lead   in a follower: take the lead, and return it
+    ///   list   show past drills
+    ///   abort  end the running drill
+    #[arg(verbatim_doc_comment)]
+    pub what: DrillWord,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    pub yes: bool,
+    /// Only show the steps and whether the drill can run now.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// File for the HTML report. Default: drill-NUMBER-NAME.html in the current directory.
+    #[arg(long, value_name = "FILE", conflicts_with = "no_html")]
+    pub html: Option<PathBuf>,
+    /// Write no HTML report.
+    #[arg(long)]
+    pub no_html: bool,
+    /// Longest time in seconds for the cluster to return to normal: a former writer may have to
+    /// copy the data directory.
+    #[arg(long, default_value_t = quorate_api::drills::WAIT.as_secs())]
+    pub wait: u64,
+}
 
 /// `quorate drill`.
 pub(crate) async fn drill(global: &Global, args: DrillArgs) -> Result<()> {

@@ -14,9 +14,10 @@ use quorate_core::status::Doing;
 use quorate_core::visible;
 use serde_json::json;
 
+use super::Global;
 use super::api_client::{self, Failure};
+use super::drill::DrillArgs;
 use super::operate::{confirm, fetch_status, print_result};
-use super::{DrillArgs, Global};
 
 /// Pause between two attempts, and between two checks of the progress.
 const LOOK: Duration = Duration::from_millis(200);

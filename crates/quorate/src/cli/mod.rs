@@ -319,7 +319,7 @@ pub enum Command {
     },
     /// Rehearse a failure on the running cluster. The drill measures how long writes pause, checks
     /// that no acknowledged write is lost, undoes its changes and writes a report.
-    Drill(DrillArgs),
+    Drill(drill::DrillArgs),
     /// Show each replication slot's owner and the WAL that it keeps; adopt or drop slots.
     Slots(SlotsArgs),
     /// Make this cluster, a follower, the one that takes writes. The other cluster stops first and
@@ -488,35 +488,6 @@ pub struct DemoArgs {
     /// Directory of PostgreSQL's programs.
     #[arg(long)]
     pub postgres_bin: Option<PathBuf>,
-}
-
-/// `quorate drill`.
-#[derive(Debug, Clone, Args)]
-pub struct DrillArgs {
-    /// A drill: switchover, replica-lag, slot-pile-up, consensus-leader-loss, region-cut,
-    /// writer-crash, host-loss, partition or restore. Or one of these actions:
-    ///   all    run every possible drill
-    ///   lead   in a follower: take the lead, and return it
-    ///   list   show past drills
-    ///   abort  end the running drill
-    #[arg(verbatim_doc_comment)]
-    pub what: DrillWord,
-    /// Do not ask for confirmation.
-    #[arg(long)]
-    pub yes: bool,
-    /// Only show the steps and whether the drill can run now.
-    #[arg(long)]
-    pub dry_run: bool,
-    /// File for the HTML report. Default: drill-NUMBER-NAME.html in the current directory.
-    #[arg(long, value_name = "FILE", conflicts_with = "no_html")]
-    pub html: Option<PathBuf>,
-    /// Write no HTML report.
-    #[arg(long)]
-    pub no_html: bool,
-    /// Longest time in seconds for the cluster to return to normal: a former writer may have to
-    /// copy the data directory.
-    #[arg(long, default_value_t = quorate_api::drills::WAIT.as_secs())]
-    pub wait: u64,
 }
 
 /// The first argument of `quorate drill`.

@@ -15,7 +15,6 @@ use quorate_replication::Gate;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::marker_held;
 use crate::database::Database;
 use crate::follow::give;
 use crate::limits::{
@@ -23,8 +22,9 @@ use crate::limits::{
 };
 use crate::node::Node;
 use crate::pacing::Pacing;
+use crate::writer_term::marker_held;
 
-pub(super) struct Preparation {
+pub(crate) struct Preparation {
     node: Arc<Node>,
     term: Term,
     /// Locked while the preparation changes the gate: whoever ends it then sees whether the gate must
@@ -34,16 +34,16 @@ pub(super) struct Preparation {
 }
 
 impl Preparation {
-    pub(super) fn new(node: Arc<Node>, term: Term) -> Arc<Self> {
+    pub(crate) fn new(node: Arc<Node>, term: Term) -> Arc<Self> {
         Arc::new(Self { node, term, is_over: Mutex::default(), progress: watch::Sender::new(None) })
     }
 
-    pub(super) fn progress(&self) -> Option<String> {
+    pub(crate) fn progress(&self) -> Option<String> {
         self.progress.borrow().clone()
     }
 
     /// Lets the preparation take no further step.
-    pub(super) fn end(&self) {
+    pub(crate) fn end(&self) {
         *self.is_over.lock().unwrap_or_else(PoisonError::into_inner) = true;
     }
 
@@ -52,7 +52,7 @@ impl Preparation {
     }
 
     /// Returns when clients are held, and the target has all WAL.
-    pub(super) async fn for_standby(
+    pub(crate) async fn for_standby(
         &self,
         target: Option<NodeId>,
         pacing: &Pacing,
@@ -79,7 +79,7 @@ impl Preparation {
     }
 
     /// Prepares a handover to the cluster that follows. Returns the end of all acknowledged commits.
-    pub(super) async fn for_follower(&self, timeline: TimelineId) -> Result<Lsn, String> {
+    pub(crate) async fn for_follower(&self, timeline: TimelineId) -> Result<Lsn, String> {
         let node = &*self.node;
         let state = node.parts.consensus.state();
         let follower = state.lead.partner().ok_or("no cluster follows this one")?;
@@ -178,7 +178,7 @@ impl Preparation {
         self.unless_over(|| self.node.parts.aggregator.withhold(true))
     }
 
-    /// Takes a step that [`super::Reign::resume`] undoes.
+    /// Takes a step that [`crate::writer_term::Reign::resume`] undoes.
     fn unless_over(&self, step: impl FnOnce()) -> Result<(), String> {
         let is_over = self.is_over.lock().unwrap_or_else(PoisonError::into_inner);
         if *is_over {

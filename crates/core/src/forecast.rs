@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Backlog, Exemption};
 use crate::candidates::candidates;
 use crate::coordinator::ClusterView;
 use crate::limits::DEGRADE_AFTER;
+use crate::replay::{Backlog, Exemption};
 use crate::{NodeId, Rule, observed};
 
 /// An election, a promotion and the first commit, without any backlog.

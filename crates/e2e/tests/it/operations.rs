@@ -61,7 +61,9 @@ fn switchover_that_is_given_up() -> Result<()> {
     process::signal_all(&receiver, Signal::STOP);
     let given_up = cluster.command(&writer, &["switchover", "--to", &target]);
     let given_up = format!("{:#}", given_up.err().context("it took over without the WAL")?);
-    ensure!(given_up.contains("did not catch up"), "{given_up}");
+    // After a slow checkpoint, the writer has noticed the silence before it holds any client.
+    let reasons = ["did not catch up", "does not stream"];
+    ensure!(reasons.iter().any(|reason| given_up.contains(reason)), "{given_up}");
     process::signal_all(&receiver, Signal::CONT);
     flows(&cluster, &workload)?;
     // Time enough for consequences of the failed attempt to appear.

@@ -30,7 +30,7 @@ use crate::tables::TablesChange;
 use crate::upgrade::Upgrade;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 18;
+pub const FORMAT: u32 = 19;
 
 /// The first format whose followers mirror their leader's records, and whose upgrades take slots,
 /// subscriptions, followers and regions along.

@@ -32,6 +32,9 @@ use crate::upgrade::Upgrade;
 /// The newest format that this program reads.
 pub const FORMAT: u32 = 19;
 
+/// The first format whose clusters can replace their CA.
+const CA_ROTATION_FORMAT: u32 = 19;
+
 /// The first format whose followers mirror their leader's records, and whose upgrades take slots,
 /// subscriptions, followers and regions along.
 pub const TOGETHER_FORMAT: u32 = 16;
@@ -313,6 +316,14 @@ pub const FEATURES: &[Feature] = &[
             change => matches!(change, Change::Lead { .. }),
         },
     },
+    Feature {
+        format: CA_ROTATION_FORMAT,
+        name: "`quorate ca rotate`",
+        is_used: |change| match change {
+            Change::Adopt { state } => !state.ca_rotation.is_unused(),
+            change => matches!(change, Change::Ca { .. }),
+        },
+    },
 ];
 
 /// The alert rules that a change names.
@@ -405,6 +416,7 @@ pub fn in_use(state: &State) -> u32 {
     let least = if has_headers { STREAM_EDITS_FORMAT } else { least };
     let is_together = state.lead.is_extended() || has_taken_slots_along(state);
     let least = if is_together { TOGETHER_FORMAT } else { least };
+    let least = if state.ca_rotation.is_unused() { least } else { CA_ROTATION_FORMAT };
     needed(&change, FEATURES).map_or(1, |feature| feature.format).max(least)
 }
 

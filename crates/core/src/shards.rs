@@ -12,6 +12,7 @@ use crate::Secret;
 use crate::document::{Document, Level, Timing};
 use crate::finding::Finding;
 use crate::gateway::{Consistency, PoolRule};
+use crate::state::Pins;
 
 /// The area of findings.
 pub const AREA: &str = "shards";
@@ -59,6 +60,9 @@ pub struct Group {
     pub cluster: String,
     /// SHA-256 of its CA's certificate.
     pub fingerprint: [u8; 32],
+    /// The same of its other CA, during a rotation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub second_fingerprint: Option<[u8; 32]>,
     /// The hash of its [`Shards::key`].
     pub key_hash: String,
     /// The hash of the token that it has used up, with which it may repeat an interrupted join.
@@ -83,6 +87,13 @@ pub enum Stage {
     Draining,
     /// The same, with each shard's writes blocked while it moves.
     DrainingBlocked,
+}
+
+impl Group {
+    /// Its CAs.
+    pub fn pins(&self) -> Pins {
+        Pins { signing: self.fingerprint, second: self.second_fingerprint }
+    }
 }
 
 impl Shards {

@@ -1,6 +1,7 @@
 //! The replicated state, and the changes that consensus applies to it.
 
 mod archive;
+mod ca;
 mod copies;
 mod documents;
 mod drills;
@@ -23,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 pub use archive::{
     ArchiveChange, ArchiveState, Left, Moved, cluster_of, folder_name, is_of_upgrade,
 };
+pub use ca::{CaChange, CaRotation, CaStage, LinkedCluster, Pins};
 pub use lead::{Claim, Handover, Lead, LeadChange, Stance, follower_token};
 pub use mirror::{FormerVersion, Mirror, Mirrored, Records};
 use schemars::JsonSchema;
@@ -141,6 +143,9 @@ pub struct State {
     pub system_id: Option<u64>,
     /// The certificate authority.
     pub ca: CertificateAuthority,
+    /// Its replacement.
+    #[serde(default, skip_serializing_if = "CaRotation::is_unused")]
+    pub ca_rotation: CaRotation,
     /// Members by name.
     pub nodes: BTreeMap<NodeId, Node>,
     /// Expiry of each unused join token, by the hash of its secret.
@@ -313,6 +318,8 @@ pub enum Change {
     Archive { change: ArchiveChange },
     /// Changes which cluster leads.
     Lead { change: Box<LeadChange> },
+    /// Changes which CAs the cluster trusts.
+    Ca { change: Box<CaChange> },
 }
 
 /// A change and when it was proposed.
@@ -446,6 +453,7 @@ impl State {
             Change::Tables { change } => self.change_tables(at, change),
             Change::Archive { change } => self.change_archive(at, change),
             Change::Lead { change } => self.change_lead(at, change),
+            Change::Ca { change } => self.change_ca(at, change),
             Change::BeginElection { .. }
             | Change::Grant { .. }
             | Change::AllowLoss { .. }

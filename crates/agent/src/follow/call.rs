@@ -263,9 +263,12 @@ pub async fn pair(
 ) -> Result<(Partner, u64), String> {
     let fingerprint = own.fingerprint();
     let secret = Secret(Token::generate(fingerprint).map_err(|e| e.to_string())?.secret_hash());
-    let me =
-        Partner { id: own.cluster_id().to_owned(), fingerprint, secret: secret.clone(), places };
+    let id = own.cluster_id().to_owned();
+    let me = Partner { id, fingerprint, second_fingerprint: None, secret: secret.clone(), places };
     let Offer { cluster: id, number, places, .. } =
         with_token(address, token, Ask::Pair(me)).await?;
-    Ok((Partner { id, fingerprint: token.fingerprint, secret, places }, number))
+    Ok((
+        Partner { id, fingerprint: token.fingerprint, second_fingerprint: None, secret, places },
+        number,
+    ))
 }

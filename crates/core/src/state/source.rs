@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Pins;
 use crate::{NodeId, Secret};
 
 /// Hexadecimal digits in the secret of a pair.
@@ -35,6 +36,9 @@ pub struct Partner {
     pub id: String,
     /// SHA-256 of its CA's certificate.
     pub fingerprint: [u8; 32],
+    /// The same of its other CA, during a rotation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub second_fingerprint: Option<[u8; 32]>,
     /// Both clusters know it, and show it only to a node with a certificate of the other's CA.
     pub secret: Secret,
     /// Where it is.
@@ -65,6 +69,11 @@ pub struct Folder {
 const ID_DIGITS_IN_NAME: usize = 8;
 
 impl Partner {
+    /// Its CAs.
+    pub fn pins(&self) -> Pins {
+        Pins { signing: self.fingerprint, second: self.second_fingerprint }
+    }
+
     /// The name of a follower's nodes in `pg_stat_replication` and in messages about WAL.
     #[expect(clippy::missing_panics_doc, reason = "the last name is a valid one")]
     pub fn standby_name(&self) -> NodeId {

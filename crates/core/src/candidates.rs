@@ -4,12 +4,14 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::coordinator::ClusterView;
+use crate::coordinator::{ClusterView, choose};
 use crate::limits::REPLAY_SOON;
 use crate::role::Role;
 use crate::state::NodeKind;
 use crate::status::Doing;
 use crate::{Lsn, NodeId};
+
+const NOT_IN_COHORT: &str = "not in the cohort: the node may lack acknowledged commits";
 
 /// A node's prospects.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -20,6 +22,13 @@ pub struct Candidate {
     pub eligible: bool,
     /// Why the node has this place, or why it is not eligible.
     pub because: String,
+}
+
+impl Candidate {
+    /// Whether the cluster document lets the node take over, but it has yet to enter the cohort.
+    pub fn awaits_cohort(&self) -> bool {
+        self.because == NOT_IN_COHORT
+    }
 }
 
 /// The criteria of an election, most important first. Greater is better.
@@ -79,6 +88,15 @@ pub fn candidates(view: &ClusterView<'_>) -> Vec<Candidate> {
         .collect()
 }
 
+/// The node that the planned switchover will most likely promote.
+pub fn planned_successor(view: &ClusterView<'_>) -> Option<NodeId> {
+    let plan = view.state.authority.switchover.as_ref().filter(|plan| !plan.to_follower)?;
+    plan.target.or_else(|| {
+        let eligible = candidates(view).into_iter().filter(|it| it.eligible).map(|it| it.node);
+        choose(view, &view.state.document(), &eligible.collect())
+    })
+}
+
 fn prospects(view: &ClusterView<'_>, node: NodeId) -> (bool, Lsn, String) {
     let no = |why: &str| (false, Lsn(0), why.to_owned());
     let state = view.state;
@@ -101,7 +119,7 @@ fn prospects(view: &ClusterView<'_>, node: NodeId) -> (bool, Lsn, String) {
         return no("the node is leaving the cluster");
     }
     if !state.authority.cohort().contains(&node) {
-        return no("not in the cohort: the node may lack acknowledged commits");
+        return no(NOT_IN_COHORT);
     }
     let Some(peer) = view.peers.get(&node) else {
         return no("the node has not sent a heartbeat yet");
@@ -115,6 +133,12 @@ fn prospects(view: &ClusterView<'_>, node: NodeId) -> (bool, Lsn, String) {
     let Some(status) = &peer.status else {
         return no("the node has not sent a heartbeat yet");
     };
+    if state.drained.contains(&node) {
+        return no("the node is drained, so only a failover that needs it promotes it");
+    }
+    if status.drain.is_withdrawn() {
+        return no("the node is about to stop or restart");
+    }
     if status.promised.is_none() {
         return no("the node's promise file is lost");
     }

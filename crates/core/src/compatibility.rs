@@ -42,6 +42,9 @@ pub const TOGETHER_FORMAT: u32 = 16;
 /// The first format whose streams have webhooks with headers, and whose writers add tables to them.
 pub const STREAM_EDITS_FORMAT: u32 = 13;
 
+/// The first format whose nodes can be drained, and report that their gateways hold clients.
+pub const DRAIN_FORMAT: u32 = 19;
+
 /// The first format that has change streams.
 const STREAMS_FORMAT: u32 = 10;
 
@@ -304,6 +307,23 @@ pub const FEATURES: &[Feature] = &[
         },
     },
     Feature {
+        format: DRAIN_FORMAT,
+        name: "`quorate drain`",
+        is_used: |change| match change {
+            Change::Adopt { state } => !state.drained.is_empty(),
+            change => matches!(change, Change::Drain { .. }),
+        },
+    },
+    Feature {
+        format: DRAIN_FORMAT,
+        name: "`gateway.drain_ms` and `gateway.drain_notice_ms`",
+        is_used: |change| {
+            documents(change)
+                .iter()
+                .any(|d| d.gateway.drain_ms.or(d.gateway.drain_notice_ms).is_some())
+        },
+    },
+    Feature {
         format: 6,
         name: "the consistency level `fresh`",
         is_used: |change| documents(change).iter().any(|d| d.gateway.uses_fresh()),
@@ -417,6 +437,7 @@ pub fn in_use(state: &State) -> u32 {
     let is_together = state.lead.is_extended() || has_taken_slots_along(state);
     let least = if is_together { TOGETHER_FORMAT } else { least };
     let least = if state.ca_rotation.is_unused() { least } else { CA_ROTATION_FORMAT };
+    let least = if state.drained.is_empty() { least } else { DRAIN_FORMAT };
     needed(&change, FEATURES).map_or(1, |feature| feature.format).max(least)
 }
 

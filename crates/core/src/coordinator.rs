@@ -134,6 +134,12 @@ impl ClusterView<'_> {
         self.could_report().into_iter().filter(is_other).filter_map(|node| self.status(node))
     }
 
+    /// Whether a node is drained, or is about to stop or restart.
+    pub fn is_withdrawn(&self, node: NodeId) -> bool {
+        self.state.drained.contains(&node)
+            || self.status(node).is_some_and(|it| it.drain.is_withdrawn())
+    }
+
     /// Whether another node could take over from `writer`.
     pub fn can_replace(&self, writer: NodeId) -> bool {
         self.successors(writer).next().is_some()
@@ -434,7 +440,7 @@ fn writer_may_report(view: &ClusterView<'_>, late: &BTreeSet<NodeId>) -> bool {
 
 /// Chooses between nodes with equal WAL. The first difference decides: the order is in the tuple
 /// below, and in `docs/reference/authority.md`.
-fn choose(
+pub(crate) fn choose(
     view: &ClusterView<'_>,
     document: &Document,
     candidates: &BTreeSet<NodeId>,
@@ -451,6 +457,7 @@ fn choose(
         .map(|r| r.node);
     let leaving = |n: &NodeId| {
         view.state.leaving.contains(n)
+            || view.is_withdrawn(*n)
             || failed == Some(*n)
             || view.status(*n).is_some_and(|s| {
                 s.surrender.as_ref().is_some_and(|s| s.term.next() == authority.term)

@@ -1,6 +1,7 @@
 //! Section `gateway` of the cluster document: the settings of all gateways.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -267,6 +268,14 @@ pub struct Gateway {
     /// Greatest number of transactions and logins that wait in one gateway. Others fail at once.
     /// Default 10000, up to 1000000. Changes live.
     pub held_max: u32,
+    /// Milliseconds for which a switchover, a drain, a stop or a restart waits for running
+    /// transactions. Default 15000, up to ten minutes. Changes live.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drain_ms: Option<u64>,
+    /// Milliseconds for which a gateway still serves after `/ready` began to fail, so that load
+    /// balancers notice. Default 3000, up to ten minutes. Changes live.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drain_notice_ms: Option<u64>,
     /// If the writer was lost during a COMMIT: whether the gateway looks up the outcome on the next
     /// writer. If off, the client gets 08007 (unknown). Default on. Changes live.
     pub resolve_commits: bool,
@@ -319,6 +328,8 @@ impl Default for Gateway {
             max_lag_ms: 10_000,
             hold_ms: 10_000,
             held_max: 10_000,
+            drain_ms: None,
+            drain_notice_ms: None,
             resolve_commits: true,
             synchronous_commit_floor: SynchronousCommit::default(),
             slow_ms: 0,
@@ -341,6 +352,16 @@ impl Gateway {
         Self { consistency: Consistency::Strong, ..Self::default() }
     }
 
+    /// `drain_ms`, or its default.
+    pub fn drain_limit(&self) -> Duration {
+        Duration::from_millis(self.drain_ms.unwrap_or(15_000))
+    }
+
+    /// `drain_notice_ms`, or its default.
+    pub fn drain_notice(&self) -> Duration {
+        Duration::from_millis(self.drain_notice_ms.unwrap_or(3000))
+    }
+
     /// Whether the section can be left out of the stored document.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
@@ -354,6 +375,8 @@ impl Gateway {
             ("max_lag_ms", self.max_lag_ms, 1, DAY_MS),
             ("hold_ms", self.hold_ms, 0, TEN_MINUTES_MS),
             ("held_max", self.held_max.into(), 0, CLIENTS_TOP),
+            ("drain_ms", self.drain_ms.unwrap_or(0), 0, TEN_MINUTES_MS),
+            ("drain_notice_ms", self.drain_notice_ms.unwrap_or(0), 0, TEN_MINUTES_MS),
             ("slow_ms", self.slow_ms, 0, DAY_MS),
             ("workers", self.workers.into(), 1, 64),
             ("clients_max", self.clients_max.into(), 1, CLIENTS_TOP),

@@ -444,7 +444,7 @@ fn differ(old: &NodeStatus, new: &NodeStatus) -> bool {
             (w.term, w.serving, w.rule, w.drained, standbys, broken, full)
         })
     };
-    gone(old) != gone(new) || writer(old) != writer(new)
+    gone(old) != gone(new) || writer(old) != writer(new) || old.drain != new.drain
 }
 
 #[cfg(test)]

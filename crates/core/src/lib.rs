@@ -20,6 +20,7 @@ pub mod copies;
 pub mod defaults;
 pub mod disk;
 pub mod document;
+pub mod drain;
 pub mod drill;
 pub mod finding;
 pub mod findings;

@@ -156,6 +156,9 @@ pub struct State {
     pub paused: bool,
     /// Members that are being removed. They leave the commit rule first, then the cluster.
     pub leaving: BTreeSet<NodeId>,
+    /// Members that serve no clients until `quorate undrain`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub drained: BTreeSet<NodeId>,
     /// Versions of the cluster document, newest last.
     pub documents: VecDeque<DocumentVersion>,
     /// Events, newest last.
@@ -235,6 +238,8 @@ pub enum Change {
     Admit { name: NodeId, node: Node, token_hash: String },
     /// Marks a member as leaving, so that the commit rule continues without it.
     Leave { name: NodeId },
+    /// Begins or ends the drain of a member.
+    Drain { name: NodeId, drained: bool },
     /// Removes a node that is in no commit rule any more.
     RemoveNode { name: NodeId },
     /// Replaces or removes the record of a sharded database, if it has the revision `expect`.
@@ -393,6 +398,7 @@ impl State {
             Change::PutNode { name, node } => self.put_node(*name, node),
             Change::Admit { name, node, token_hash } => self.admit(at, *name, node, token_hash),
             Change::Leave { name } => self.leave(*name),
+            Change::Drain { name, drained } => self.drain(at, *name, *drained),
             Change::RemoveNode { name } => self.remove_node(at, *name),
             Change::PutShards { expect, shards, by_database, because } => {
                 self.put_shards(at, *expect, shards.as_deref(), *by_database, because)

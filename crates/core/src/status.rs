@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::backup::{Archived, BackupFacts, Copying, Coverage, FolderStatus};
 use crate::because::Because;
 use crate::compatibility::FORMAT;
+use crate::drain::DrainStatus;
 use crate::limits::LOOP_STALLED;
 use crate::region::RegionSummary;
 use crate::replay::ReplayReport;
@@ -346,6 +347,9 @@ pub struct NodeStatus {
     /// Its part in the cluster's backups.
     #[serde(default, skip_serializing_if = "BackupFacts::is_empty")]
     pub backups: BackupFacts,
+    /// Its part in a switchover, a drain, a stop or a restart.
+    #[serde(default, skip_serializing_if = "DrainStatus::is_default")]
+    pub drain: DrainStatus,
     /// Version of the cluster document that is in effect on its server.
     pub document: u64,
     /// As the coordinator: its last decision.
@@ -423,6 +427,7 @@ impl NodeStatus {
             ready_slots: 0,
             copying: None,
             backups: BackupFacts::default(),
+            drain: DrainStatus::default(),
             document: 0,
             coordinating: None,
             vitals: Vitals::default(),

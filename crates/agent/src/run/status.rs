@@ -61,6 +61,7 @@ pub(super) fn publish(node: &Arc<Node>, memory: &Memory, state: &State, decision
         ready_slots: node.carry.ready_slots(),
         copying: node.backups.copying(),
         backups: crate::backup::facts(node, state),
+        drain: Default::default(),
         document: memory.document,
         coordinating: parts.consensus.is_leader().then(|| node.coordinator_reason()),
         vitals: node.vitals.now(node),

@@ -8,6 +8,7 @@ use crate::alert::Rule;
 use crate::authority::Phase;
 use crate::because::list;
 use crate::coordinator::ClusterView;
+use crate::drain::{DrainStage, NODE_DRAINED};
 use crate::finding::{Finding, Severity};
 use crate::limits::{UNCOORDINATED_AFTER, WORD_FRESH};
 use crate::status::NodeStatus;
@@ -18,6 +19,7 @@ const AREA: &str = "cluster";
 pub(super) fn find(scene: &Scene<'_>, all: &mut Vec<Finding>) {
     let view = scene.view;
     breaches(scene, all);
+    all.extend(view.state.drained.iter().map(|node| drained(view, *node)));
     let is_led = scene.knowledge.leader.is_some();
     let coordinated = coordinated_peer(view);
     if view.state.lead.leads() && (is_led || !another_node_writes(view)) {
@@ -73,6 +75,15 @@ pub(super) fn find(scene: &Scene<'_>, all: &mut Vec<Finding>) {
         let to = if plan.to_follower { "the cluster that follows" } else { &to };
         all.push(note("switchover", format!("a switchover to {to} is under way")));
     }
+}
+
+fn drained(view: &ClusterView<'_>, node: NodeId) -> Finding {
+    let sentence = match recent(view, node).is_none_or(|it| it.drain.stage == DrainStage::Drained) {
+        true => format!("{node} is drained, and serves no clients"),
+        false => format!("{node} is being drained"),
+    };
+    let remedy = format!("Run `quorate undrain {node}` after the work on its host");
+    Finding::new(AREA, NODE_DRAINED, sentence).about(node).remedy(remedy)
 }
 
 /// A node that is heard and knows a coordinator. It proves that the voters have a majority.

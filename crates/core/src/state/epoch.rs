@@ -21,6 +21,7 @@ impl State {
         }
         self.nodes.retain(|name, _| *name == survivor);
         self.leaving.clear();
+        self.drained.clear();
         self.forget_table_copies(at);
         if let Some(upgrade) = &mut self.upgrade {
             upgrade.failure = Some("the cluster has started over from one node".to_owned());

@@ -85,6 +85,25 @@ impl State {
         Ok(())
     }
 
+    pub(super) fn drain(&mut self, at: WallMillis, name: NodeId, drained: bool) -> Applied {
+        if !self.nodes.contains_key(&name) {
+            return Err(format!("{name} is not in the cluster"));
+        }
+        if drained && self.data_nodes().all(|node| node == name || self.drained.contains(&node)) {
+            return Err(format!(
+                "{name} is the last data node that serves clients: undrain or add another one first"
+            ));
+        }
+        let (has_changed, verb) = match drained {
+            true => (self.drained.insert(name), "drained"),
+            false => (self.drained.remove(&name), "undrained"),
+        };
+        if has_changed {
+            self.note(at, verb, Because::new("op-drain", format!("an operator {verb} {name}")));
+        }
+        Ok(())
+    }
+
     /// The lines of the cluster document that must change before a member can be removed. They name
     /// this member, or require more copies than the others have. `nodes.<name>` itself is no
     /// obstacle.
@@ -147,6 +166,7 @@ impl State {
         }
         self.nodes.remove(&name);
         self.leaving.remove(&name);
+        self.drained.remove(&name);
         let text = format!("an operator removed {name}");
         self.note(at, "node-removed", Because::new("op-remove", text));
         self.forget_table_copies(at);

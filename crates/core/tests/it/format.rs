@@ -24,7 +24,7 @@ const FORMAT_1: &str = include_str!("format/1.json");
 ///   it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
-const NEWER: [(&str, &str); 104] = [
+const NEWER: [(&str, &str); 111] = [
     ("access::AccessRule", "client_certificate"),
     ("access::AccessRule", "client_name"),
     ("access::AccessRule", "database_is"),
@@ -83,6 +83,8 @@ const NEWER: [(&str, &str); 104] = [
     ("gateway::Gateway", "certificate_names"),
     ("gateway::Gateway", "client_ca"),
     ("gateway::Gateway", "client_crl"),
+    ("gateway::Gateway", "drain_ms"),
+    ("gateway::Gateway", "drain_notice_ms"),
     ("gateway::Gateway", "ldap"),
     ("gateway::Gateway", "maps"),
     ("gateway::Gateway", "tls_min_version"),
@@ -91,6 +93,8 @@ const NEWER: [(&str, &str); 104] = [
     ("slots::GapCause", "forced_lead"),
     ("slots::GapCause", "upgrade"),
     ("state::Change", "archive"),
+    ("state::Change", "ca"),
+    ("state::Change", "drain"),
     ("state::Change", "lead"),
     ("state::Change", "put_copy"),
     ("state::Change", "put_shards"),
@@ -100,7 +104,9 @@ const NEWER: [(&str, &str); 104] = [
     ("state::Change", "switch_version"),
     ("state::Change", "tables"),
     ("state::State", "archive"),
+    ("state::State", "ca_rotation"),
     ("state::State", "copies"),
+    ("state::State", "drained"),
     ("state::State", "has_overlapped"),
     ("state::State", "lead"),
     ("state::State", "shards"),
@@ -110,6 +116,7 @@ const NEWER: [(&str, &str); 104] = [
     ("status::NodeStatus", "age_ms"),
     ("status::NodeStatus", "backups"),
     ("status::NodeStatus", "copying"),
+    ("status::NodeStatus", "drain"),
     ("status::NodeStatus", "format"),
     ("status::NodeStatus", "ready_slots"),
     ("status::NodeStatus", "symptoms"),

@@ -365,6 +365,7 @@ impl World {
             ready_slots: 0,
             copying: None,
             backups: Default::default(),
+            drain: Default::default(),
             document: state.document_version(),
             coordinating: agent.leads().then(|| agent.coordinator_reason.clone()),
         };

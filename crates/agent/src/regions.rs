@@ -77,12 +77,13 @@ impl Cluster for Writer {
         self.0.slots.disk().is_some_and(|disk| disk.level == DiskLevel::Full)
     }
 
-    fn secret(&self) -> String {
-        self.0.parts.consensus.state().ca.key.clone()
+    fn secrets(&self) -> Vec<String> {
+        self.0.parts.consensus.state().unsealing_keys().map(str::to_owned).collect()
     }
 
     fn opens_seals(&self) -> bool {
-        !self.secret().is_empty() && older_node(&self.0, SEAL_FORMAT).is_none()
+        !self.0.parts.consensus.state().ca.key.is_empty()
+            && older_node(&self.0, SEAL_FORMAT).is_none()
     }
 
     fn follows_schemas(&self) -> bool {

@@ -16,6 +16,7 @@ pub mod drills;
 mod endpoint;
 pub mod follow;
 pub mod lag;
+pub mod link;
 pub mod node_name;
 pub mod openapi;
 pub mod regions;

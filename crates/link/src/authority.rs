@@ -35,6 +35,13 @@ impl Authority {
         Self::of_cluster(cluster_name, &hex(&id))
     }
 
+    /// A new authority for the same cluster. Its name differs, because OpenSSL finds an issuer by it.
+    pub fn successor(&self) -> Result<Self, Error> {
+        let mut name = [0; CLUSTER_ID_DIGITS / 2];
+        trust::random(&mut name)?;
+        Self::of_cluster(&hex(&name), &self.cluster_id)
+    }
+
     /// A new authority that claims a cluster id.
     pub(crate) fn of_cluster(cluster_name: &str, cluster_id: &str) -> Result<Self, Error> {
         let key =

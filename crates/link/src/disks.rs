@@ -14,6 +14,7 @@ use quorate_core::{Moment, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use crate::open_streams::OpenStream;
 use crate::{clock, limits};
 
 /// The last accepted mark of a peer, and where that process ran.
@@ -74,6 +75,8 @@ pub(crate) struct Pass {
     /// `None` if the node shows no mark.
     run: Option<u32>,
     ended: Arc<AtomicBool>,
+    /// Set in a stream's own copy.
+    pub(crate) stream: Option<Arc<OpenStream>>,
 }
 
 impl Pass {
@@ -81,8 +84,13 @@ impl Pass {
     pub(crate) fn check(&self) -> std::io::Result<()> {
         match self.ended.load(Ordering::SeqCst) {
             true => Err(std::io::Error::other("another process of the node has taken over")),
-            false => Ok(()),
+            false => self.check_ca(),
         }
+    }
+
+    /// Fails if a rotation of the CA has ended the stream.
+    pub(crate) fn check_ca(&self) -> std::io::Result<()> {
+        self.stream.as_deref().map_or(Ok(()), OpenStream::check)
     }
 }
 

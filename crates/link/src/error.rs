@@ -216,6 +216,9 @@ impl Error {
     pub fn hint(&self) -> &'static str {
         match self {
             Error::UnknownPeer(_) => "check that the node has joined and the name is right",
+            Error::Unreachable { source, .. } if source.kind() == io::ErrorKind::NotFound => {
+                "check the host's name, and this host's name servers"
+            }
             Error::Unreachable { .. } => {
                 "check that Quorate runs on the other node and that the link port is open"
             }
@@ -245,7 +248,10 @@ impl Error {
 impl Distrust {
     fn hint(&self) -> &'static str {
         match self {
-            Distrust::OtherCluster { .. } | Distrust::OtherAuthority => {
+            Distrust::OtherAuthority => {
+                "a node's directory from before a rotation of the CA is useless: rejoin that node"
+            }
+            Distrust::OtherCluster { .. } => {
                 "check the address: two clusters must not share addresses"
             }
             Distrust::OtherNode { .. } => "correct the node's address in the cluster document",
@@ -254,7 +260,7 @@ impl Distrust {
             }
             Distrust::OtherFingerprint => {
                 "check the address, and check that the join token is from the cluster at that \
-                 address; then try again"
+                 address and newer than its CA; then try again"
             }
             Distrust::Missing | Distrust::Unusable(_) => {
                 "check that the address is the link port of a node of this cluster"

@@ -1,7 +1,7 @@
 //! A node's identity: its certificate, its key, and the certificate of the authority.
 //!
 //! On disk it is one file, `identity.pem` (key, certificate, authority), so that a renewal replaces
-//! all of it or nothing.
+//! all of it or nothing. During a rotation, the other trusted authority follows.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_core::NodeId;
+use quorate_core::state::Pins;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -32,6 +33,7 @@ pub struct Identity {
     pub key_pem: String,
     /// The authority's certificate.
     pub ca_pem: String,
+    second_ca_pem: Option<String>,
     not_before: SystemTime,
     not_after: SystemTime,
 }
@@ -54,8 +56,7 @@ impl Identity {
     pub fn new(cert_pem: &str, key_pem: &str, ca_pem: &str) -> Result<Self, Error> {
         let leaf = CertificateDer::from_pem_slice(cert_pem.as_bytes())
             .map_err(|e| Error::Certificate(format!("cannot read the certificate: {e}")))?;
-        let ca = CertificateDer::from_pem_slice(ca_pem.as_bytes())
-            .map_err(|e| Error::Certificate(format!("cannot read the CA certificate: {e}")))?;
+        let ca = read_authority(ca_pem)?;
         let (node, cluster_id) = trust::name(&leaf)
             .ok_or_else(|| Error::Certificate("the certificate does not name a node".into()))?;
         if authority_cluster_id(&ca)? != cluster_id {
@@ -70,6 +71,7 @@ impl Identity {
             cert_pem,
             key_pem: key_pem.to_owned(),
             ca_pem: first_certificate(ca_pem),
+            second_ca_pem: None,
             not_before: at(not_before),
             not_after: at(not_after),
         };
@@ -84,9 +86,31 @@ impl Identity {
         Self::new(&chain, &key, authority.cert_pem())
     }
 
-    /// SHA-256 of the authority's certificate, as in join tokens.
-    pub fn authority_fingerprint(&self) -> Result<[u8; 32], Error> {
-        Ok(fingerprint(&self.authority()?))
+    /// The same identity, which trusts this authority beside its own, and no other.
+    pub fn also_trusting(mut self, ca_pem: Option<&str>) -> Result<Self, Error> {
+        self.second_ca_pem = ca_pem.map(first_certificate);
+        match self.second_authority()? {
+            Some(ca) if authority_cluster_id(&ca)? != self.cluster_id => {
+                Err(Error::Certificate("the second CA belongs to another cluster".into()))
+            }
+            _ => Ok(self),
+        }
+    }
+
+    /// The certificate of the other authority that it trusts.
+    pub fn second_ca_pem(&self) -> Option<&str> {
+        self.second_ca_pem.as_deref()
+    }
+
+    /// The certificates of all authorities that it trusts.
+    pub fn trusted_pem(&self) -> String {
+        format!("{}{}", self.ca_pem, self.second_ca_pem().unwrap_or_default())
+    }
+
+    /// Their fingerprints, as in join tokens.
+    pub fn pins(&self) -> Result<Pins, Error> {
+        let second = self.second_authority()?.as_ref().map(fingerprint);
+        Ok(Pins { signing: fingerprint(&self.authority()?), second })
     }
 
     /// When the certificate ends.
@@ -124,12 +148,15 @@ impl Identity {
     }
 
     pub(crate) fn authority(&self) -> Result<CertificateDer<'static>, Error> {
-        CertificateDer::from_pem_slice(self.ca_pem.as_bytes())
-            .map_err(|e| Error::Certificate(format!("cannot read the CA certificate: {e}")))
+        read_authority(&self.ca_pem)
+    }
+
+    pub(crate) fn second_authority(&self) -> Result<Option<CertificateDer<'static>>, Error> {
+        self.second_ca_pem().map(read_authority).transpose()
     }
 
     fn check_signature(&self, leaf: &CertificateDer<'_>) -> Result<(), Error> {
-        let roots = trust::roots(self.authority()?)?;
+        let roots = trust::roots([self.authority()?])?;
         // Checked at a moment inside the certificate's life: this is about the signature only.
         trust::check_chain(leaf, &roots, self.not_after - Duration::from_secs(1))
             .map_err(|e| Error::Certificate(format!("the CA did not sign the certificate: {e}")))
@@ -139,12 +166,12 @@ impl Identity {
         let missing = |what| Error::Certificate(format!("{what} is missing or truncated"));
         let certs: Vec<_> = text.match_indices(BEGIN).map(|(at, _)| &text[at..]).collect();
         let (&cert, &ca) = match certs.as_slice() {
-            [cert, ca] => (cert, ca),
+            [cert, ca] | [cert, ca, _] => (cert, ca),
             _ => return Err(missing("one of the two certificates")),
         };
         let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).map(|_| text);
         let key = key.map_err(|_| missing("the key"))?.split(BEGIN).next().unwrap_or_default();
-        Self::new(cert, key, ca)
+        Self::new(cert, key, ca)?.also_trusting(certs.get(2).copied())
     }
 
     fn write(&self, dir: &Path, path: &Path) -> io::Result<()> {
@@ -162,6 +189,7 @@ impl Identity {
         file.set_permissions(Permissions::from_mode(0o600))?;
         file.write_all(self.key_pem.as_bytes())?;
         file.write_all(self.cert_pem.as_bytes())?;
+        file.write_all(self.second_ca_pem().unwrap_or_default().as_bytes())?;
         file.sync_all()?;
         fs::rename(&temporary, path)?;
         File::open(dir)?.sync_all()
@@ -180,6 +208,11 @@ impl std::fmt::Debug for Identity {
 
 const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 const END: &str = "-----END CERTIFICATE-----";
+
+fn read_authority(pem: &str) -> Result<CertificateDer<'static>, Error> {
+    CertificateDer::from_pem_slice(pem.as_bytes())
+        .map_err(|e| Error::Certificate(format!("cannot read the CA certificate: {e}")))
+}
 
 fn first_certificate(pem: &str) -> String {
     let from = pem.find(BEGIN).unwrap_or(0);

@@ -17,7 +17,7 @@ pub const REQUEST_BYTES_MAX: usize = 16 * 1024;
 /// Longest identity file read, in bytes; ours have about 2000.
 pub const IDENTITY_BYTES_MAX: u64 = 256 * 1024;
 
-/// A dial (name, connect, handshake, greeting) ends within this.
+/// A dial (connect, handshake, greeting) ends within this.
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An accepted connection must have finished its handshake within this, or it is dropped.
@@ -80,9 +80,6 @@ pub const BEAT_IDLE_MAX: Duration = Duration::from_secs(10);
 
 /// Time between two attempts after a certificate was rejected: only a person can change that.
 pub const BEAT_DISTRUST_RETRY: Duration = Duration::from_secs(5);
-
-/// Age from which a host name's addresses are looked up again for the next connection.
-pub const BEAT_LOOKUP_AGE: Duration = Duration::from_secs(5);
 
 /// Time between two heartbeats that are filled up to a whole packet. A path that loses such packets
 /// carries no WAL either, so its link counts as down.

@@ -6,16 +6,17 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 
 use quorate_core::NodeId;
+use quorate_core::state::Pins;
 use rustls::AlertDescription;
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::disks::Pass;
 use crate::error::Far;
 use crate::greeting::Greeting;
+use crate::open_streams::OpenStreams;
 use crate::stream::tune;
 use crate::trust::{self, Call, Tls};
-use crate::{Disks, Error, Identity, Kind, LinkStream, Outage, limits};
+use crate::{Disks, Error, Identity, Kind, LinkStream, Outage, Resolver, limits};
 
 /// Where every peer is: `host:port` by node.
 pub(crate) type Peers = Arc<BTreeMap<NodeId, String>>;
@@ -39,6 +40,7 @@ struct Shared {
     watchers: Mutex<Vec<Weak<dyn PeersChanged>>>,
     outage: Outage,
     disks: Disks,
+    open_streams: OpenStreams,
 }
 
 /// The addresses that the cluster has recorded, and those that an operator has corrected here.
@@ -59,6 +61,7 @@ impl Links {
                 watchers: Mutex::default(),
                 outage: Outage::default(),
                 disks: Disks::default(),
+                open_streams: OpenStreams::default(),
             }),
         })
     }
@@ -129,9 +132,30 @@ impl Links {
     /// Opens a stream to a peer, which must prove that it is exactly this node of this cluster.
     pub async fn dial(&self, peer: NodeId, kind: Kind) -> Result<LinkStream, Error> {
         let address = self.peers().get(&peer).cloned().ok_or(Error::UnknownPeer(peer))?;
-        let call = self.tls().call(peer, kind, self.disks().own().as_ref())?;
-        Box::pin(connect(call, Far::new(Some(peer), &address), kind, self.outage(), self.disks()))
-            .await
+        let tls = self.tls();
+        let call = tls.call(peer, kind, self.disks().own().as_ref())?;
+        let far = Far::new(Some(peer), &address);
+        let mut stream = Box::pin(connect(call, far, kind, self.outage(), self.disks())).await?;
+        stream.register(self.open_streams(), tls.pins);
+        Ok(stream)
+    }
+
+    /// Keeps the addresses of the peers' host names current. Call it regularly.
+    pub fn keep_names(&self) {
+        let (peers, me) = (self.peers(), self.node());
+        for (_, address) in peers.iter().filter(|(node, _)| **node != me) {
+            Resolver::system().keep(address);
+        }
+    }
+
+    /// The identity in use.
+    pub fn identity(&self) -> Identity {
+        self.tls().identity.clone()
+    }
+
+    /// The CAs that this node trusts. The signing one has issued its certificate.
+    pub fn pins(&self) -> Pins {
+        self.tls().pins
     }
 
     /// The switch that rehearses an outage of this node's links.
@@ -142,6 +166,10 @@ impl Links {
     /// The marks of this node's disk and of its peers' disks.
     pub fn disks(&self) -> &Disks {
         &self.shared.disks
+    }
+
+    pub(crate) fn open_streams(&self) -> &OpenStreams {
+        &self.shared.open_streams
     }
 
     pub(crate) fn tls(&self) -> Arc<Tls> {
@@ -168,9 +196,9 @@ impl std::fmt::Debug for Links {
 }
 
 /// Opens a stream of kind `Join` without an identity. The node there must show an authority with
-/// this fingerprint, and a certificate that the authority signed; its name is the stream's peer.
-pub async fn dial_join(address: &str, fingerprint: [u8; 32]) -> Result<LinkStream, Error> {
-    let call = Call::join(fingerprint)?;
+/// one of these fingerprints, and a certificate that it signed; its name is the stream's peer.
+pub async fn dial_join(address: &str, pins: impl Into<Pins>) -> Result<LinkStream, Error> {
+    let call = Call::join(pins.into())?;
     let (outage, disks) = (Outage::default(), Disks::default());
     Box::pin(connect(call, Far::new(None, address), Kind::Join, &outage, &disks)).await
 }
@@ -182,6 +210,9 @@ async fn connect(
     outage: &Outage,
     disks: &Disks,
 ) -> Result<LinkStream, Error> {
+    if let Err(source) = Resolver::system().resolve(&far.address).await {
+        return Err(Error::Unreachable { far, source });
+    }
     let opened = async {
         outage.passes(kind).await;
         open(&call, &far, kind, outage, disks).await
@@ -199,7 +230,7 @@ async fn open(
     outage: &Outage,
     disks: &Disks,
 ) -> Result<LinkStream, Error> {
-    let tcp = match TcpStream::connect(&far.address).await {
+    let tcp = match Resolver::system().connect(&far.address).await {
         Ok(tcp) => tcp,
         Err(source) => return Err(Error::Unreachable { far: Box::new(far.clone()), source }),
     };

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use quorate_core::state::Pins;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
@@ -16,8 +17,8 @@ use crate::{LinkStream, dial_join, frame};
 pub struct Remote<'a> {
     /// `host:port` of its link port.
     pub link: &'a str,
-    /// SHA-256 of its CA's certificate.
-    pub fingerprint: [u8; 32],
+    /// Its CAs.
+    pub pins: Pins,
 }
 
 /// The limits of one message, or of one with its answer.
@@ -55,7 +56,7 @@ pub async fn call<R: DeserializeOwned>(
     request: &impl Serialize,
     limits: Limits,
 ) -> Result<(R, LinkStream), CallError> {
-    let mut stream = dial_join(remote.link, remote.fingerprint).await.map_err(unreachable)?;
+    let mut stream = dial_join(remote.link, remote.pins).await.map_err(unreachable)?;
     let answer = exchange(&mut stream, request, limits).await?;
     Ok((answer, stream))
 }

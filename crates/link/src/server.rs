@@ -156,7 +156,10 @@ async fn handshake(links: &Links, tcp: TcpStream, from: SocketAddr) -> Result<Ar
     let (peer, pass) = match judged {
         Ok(None) => (None, Pass::default()),
         Ok(Some(peer)) => match disks.meet(peer, shown.as_ref(), from.ip()) {
-            Ok(pass) => (Some(peer), pass),
+            Ok(mut pass) => {
+                pass.stream = Some(links.open_streams().add(peer, connection, tls.pins));
+                (Some(peer), pass)
+            }
             Err(objection) => {
                 let because = format!("{peer} at {} {objection}", from.ip().to_canonical());
                 let (greeting, cause) = match (objection, disks.own()) {
@@ -227,7 +230,7 @@ fn unfinished(from: SocketAddr, err: std::io::Error) -> Refusal {
         Some(A::UnknownCA | A::DecryptError) => (
             Cause::Distrusting,
             "does not know this cluster: that host's certificate or join token is from another \
-             cluster"
+             cluster, or from before a rotation of the CA"
                 .into(),
         ),
         Some(A::BadCertificate) => {

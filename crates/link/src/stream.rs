@@ -8,12 +8,14 @@ use std::task::{Context, Poll, ready};
 use std::time::SystemTime;
 
 use quorate_core::NodeId;
+use quorate_core::state::Pins;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
 use crate::disks::Pass;
+use crate::open_streams::OpenStreams;
 use crate::{Kind, Outage, limits, trust};
 
 /// A byte stream inside mutual TLS. Dropping it ends it.
@@ -73,6 +75,13 @@ impl LinkStream {
         Ok(self)
     }
 
+    /// Enters a stream that this node has dialled into the list of open ones.
+    pub(crate) fn register(&mut self, streams: &OpenStreams, trusted: Pins) {
+        if let (Some(peer), TlsStream::Client(tls)) = (self.peer, &*self.tls) {
+            self.pass.stream = Some(streams.add(peer, tls.get_ref().1, trusted));
+        }
+    }
+
     pub(crate) fn pass(&self) -> Pass {
         self.pass.clone()
     }
@@ -129,6 +138,7 @@ impl AsyncWrite for LinkStream {
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
         ready!(self.outage.poll_passes(self.kind, cx));
+        self.pass.check_ca()?;
         Pin::new(&mut *self.tls).poll_write(cx, buf)
     }
 
@@ -138,6 +148,7 @@ impl AsyncWrite for LinkStream {
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         ready!(self.outage.poll_passes(self.kind, cx));
+        self.pass.check_ca()?;
         Pin::new(&mut *self.tls).poll_write_vectored(cx, bufs)
     }
 

@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_core::NodeId;
 use quorate_core::disk::Mark;
+use quorate_core::state::Pins;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
@@ -40,6 +41,8 @@ pub(crate) struct Tls {
     pub(crate) node: NodeId,
     pub(crate) cluster_id: String,
     pub(crate) server: Arc<ServerConfig>,
+    pub(crate) pins: Pins,
+    pub(crate) identity: Identity,
     certified: Arc<CertifiedKey>,
     roots: Arc<RootCertStore>,
 }
@@ -61,7 +64,9 @@ impl Tls {
             cluster_id: identity.cluster_id.clone(),
             server: Arc::new(server),
             certified,
-            roots: roots(identity.authority()?)?,
+            pins: identity.pins()?,
+            identity: identity.clone(),
+            roots: roots([identity.authority()?].into_iter().chain(identity.second_authority()?))?,
         })
     }
 
@@ -117,8 +122,8 @@ enum Why {
 
 impl Call {
     /// The configuration for a node that joins, and knows only the authority's fingerprint.
-    pub(crate) fn join(fingerprint: [u8; 32]) -> Result<Self, Error> {
-        let verifier = Arc::new(PinVerifier { fingerprint, why: OnceLock::new() });
+    pub(crate) fn join(pins: Pins) -> Result<Self, Error> {
+        let verifier = Arc::new(PinVerifier { pins, why: OnceLock::new() });
         let mut config = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
             .with_protocol_versions(&[&TLS13])
             .map_err(unusable)?
@@ -195,10 +200,10 @@ impl ServerCertVerifier for NodeVerifier {
     }
 }
 
-/// Accepts any node whose certificate comes from the authority with this fingerprint.
+/// Accepts any node whose certificate comes from one of these authorities.
 #[derive(Debug)]
 struct PinVerifier {
-    fingerprint: [u8; 32],
+    pins: Pins,
     why: OnceLock<Distrust>,
 }
 
@@ -211,11 +216,11 @@ impl PinVerifier {
     ) -> Result<(), Distrust> {
         let pinned = chain
             .iter()
-            .find(|cert| authority::fingerprint(cert) == self.fingerprint)
+            .find(|cert| self.pins.contains(authority::fingerprint(cert)))
             .ok_or(Distrust::OtherFingerprint)?;
         let bad = |e: Error| Distrust::Unusable(e.to_string());
         let cluster_id = authority::authority_cluster_id(pinned).map_err(bad)?;
-        let roots = roots(pinned.clone().into_owned()).map_err(bad)?;
+        let roots = roots([pinned.clone().into_owned()]).map_err(bad)?;
         let now = UNIX_EPOCH + std::time::Duration::from_secs(now.as_secs());
         check_chain(leaf, &roots, now).map_err(|e| distrust(e, leaf, &cluster_id, None))
     }
@@ -315,10 +320,12 @@ pub(crate) fn random(bytes: &mut [u8]) -> Result<(), Error> {
         .map_err(|_| unusable("the system's random number generator failed"))
 }
 
-/// A store that trusts one authority.
-pub(crate) fn roots(ca: CertificateDer<'static>) -> Result<Arc<RootCertStore>, Error> {
+/// A store that trusts these authorities.
+pub(crate) fn roots(
+    all: impl IntoIterator<Item = CertificateDer<'static>>,
+) -> Result<Arc<RootCertStore>, Error> {
     let mut roots = RootCertStore::empty();
-    roots.add(ca).map_err(unusable)?;
+    all.into_iter().try_for_each(|ca| roots.add(ca)).map_err(unusable)?;
     Ok(Arc::new(roots))
 }
 
@@ -481,7 +488,7 @@ mod tests {
     #[test]
     fn a_forged_server_does_not_pass_by_showing_the_pinned_authority() {
         let (real, good, forged) = real_and_forged();
-        let pin = PinVerifier { fingerprint: real.fingerprint(), why: OnceLock::new() };
+        let pin = PinVerifier { pins: real.fingerprint().into(), why: OnceLock::new() };
         let ca = chain(&good.ca_pem);
         let now = UnixTime::now();
         assert_eq!(pin.check(&chain(&good.cert_pem)[0], &ca, now), Ok(()));

@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use quorate_link::Resolver;
 use quorate_sql::{Conninfo, TEXT_SETTINGS, Trust};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use crate::limits::{ANSWER_WAIT, LOGIN_WAIT};
@@ -49,12 +50,13 @@ impl Connection {
         login: &Login,
         more: &[(&str, &str)],
     ) -> Result<Self, Error> {
+        Resolver::system().resolve(address).await?;
         let opened = timeout(LOGIN_WAIT, Box::pin(Self::log_in(address, login, more))).await;
         opened.map_err(|_| Error::Silent(LOGIN_WAIT))?
     }
 
     async fn log_in(address: &str, login: &Login, more: &[(&str, &str)]) -> Result<Self, Error> {
-        let tcp = TcpStream::connect(address).await?;
+        let tcp = Resolver::system().connect(address).await?;
         tcp.set_nodelay(true)?;
         let to = Conninfo::default().with("user", &login.role).with("password", &login.password);
         let own = [

@@ -24,9 +24,9 @@ pub trait Cluster: Send + Sync {
     fn held(&self) -> Option<Lsn>;
     /// Whether an almost full disk stops writes.
     fn is_disk_full(&self) -> bool;
-    /// A secret that all nodes have, that never changes, and that is in no database.
-    fn secret(&self) -> String;
-    /// Whether every node could open a password that is sealed with that secret.
+    /// Secrets that all nodes have, and that are in no database. The first one seals.
+    fn secrets(&self) -> Vec<String>;
+    /// Whether every node could open a password that is sealed with one of them.
     fn opens_seals(&self) -> bool;
     /// Whether every node could follow schema changes as the writer.
     fn follows_schemas(&self) -> bool;

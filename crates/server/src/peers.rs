@@ -35,11 +35,8 @@ pub(crate) use forming::Forming;
 pub use founding::{Founding, Origin};
 pub use options::Options;
 pub(crate) use pid_one::supervise_if_first;
-use quorate_link::Identity;
 use secret::Secret;
 pub use wait::Refused;
-
-use crate::config::{Config, with_hint};
 
 /// Makes the directory hold a node, however long that takes. Returns what the running node needs to
 /// admit its peers.
@@ -55,7 +52,5 @@ pub(crate) async fn prepare(
         true => directory::update(options)?,
         false => Box::pin(wait::become_node(options, &secret, peers, origin)).await?,
     }
-    let identity = Identity::load(&Config::load(&options.dir)?.identity_dir());
-    let ca = identity.map_err(|e| with_hint(&e, e.hint()))?.authority_fingerprint()?;
-    Ok(Arc::new(Admission::new(secret, ca, Forming::load(&options.dir, count)?)))
+    Ok(Arc::new(Admission::new(secret, Forming::load(&options.dir, count)?)))
 }

@@ -7,8 +7,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use quorate_link::Resolver;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -58,8 +59,10 @@ impl Answering {
 /// # Errors
 /// The reason why it does not.
 pub(crate) async fn check(address: &str, word: &str) -> Result<(), String> {
+    let resolver = Resolver::system();
+    resolver.resolve_anew(address).await.map_err(|e| e.to_string())?;
     let asked = async {
-        let mut stream = TcpStream::connect(address).await.map_err(|e| e.to_string())?;
+        let mut stream = resolver.connect(address).await.map_err(|e| e.to_string())?;
         let mut heard = vec![0; word.len().min(WORD_BYTES_MAX)];
         match stream.read_exact(&mut heard).await {
             Ok(_) if heard == word.as_bytes() => Ok(()),

@@ -16,7 +16,7 @@ use quorate_core::progress::Stall;
 use quorate_core::state::{Change, NodeKind, State};
 use quorate_core::{NodeId, Term};
 use quorate_gateway::{Gate, Gateway, Sessions, TlsSource};
-use quorate_link::{Authority, Heartbeats, Identity, Links, clock};
+use quorate_link::{Heartbeats, Identity, Links, clock};
 use quorate_postgres::Mode;
 use quorate_replication::Aggregator;
 use quorate_tasks::spawn;
@@ -29,19 +29,16 @@ use crate::context::Api;
 use crate::database::claim;
 use crate::drill::conductor::Conductor;
 use crate::drill::faults::Faults;
-use crate::link_port::{CERTIFICATE_VALIDITY, LinkDial, Served};
+use crate::link_port::{LinkDial, Served};
 use crate::lock::{self, Lock};
 use crate::page::guard::Guard;
 use crate::peers::{self, Admission};
 use crate::probes::Probes;
 use crate::supervision::{self, Deaths};
-use crate::tls::unix_millis;
 use crate::web::{Caller, Web};
 use crate::world::Cluster;
 use crate::{link_port, page, routes, superseded};
 
-/// Pause between two checks of the node's certificate.
-const RENEWAL_LOOK: Duration = Duration::from_secs(3600);
 /// Highest limit of open files that Quorate sets: enough for any number of clients. Some programs
 /// that PostgreSQL starts loop over all numbers below the limit, which could be a billion.
 const OPEN_FILES_MAX: u64 = 1 << 20;
@@ -123,7 +120,6 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     };
     let mut listening = listen(&config, served, Arc::clone(&probes), web_tls).await?;
     spawn("members", follow_members(Arc::clone(&node), config.clone()));
-    spawn("certificate-renewal", renew(Arc::clone(&node), config.clone()));
     spawn("coordinator", quorate_agent::coordinator::run(Arc::clone(&node)));
     node.vitals.set_machine(
         std::thread::available_parallelism().map_or(1, |n| n.get() as u32),
@@ -209,6 +205,7 @@ async fn build_node(config: &Config) -> Result<(Arc<Node>, mpsc::Receiver<Order>
     let me = config.file.name;
     let identity = Identity::load(&config.identity_dir()).map_err(|e| with_hint(&e, e.hint()))?;
     let cluster = cluster_number(&config.identity_dir(), &identity)?;
+    crate::subsystems::host_names::remember_addresses(config);
     let links = Links::new(&identity)?;
     quorate_agent::disk_mark::start(config.disk_file(), links.disks().clone())
         .with_context(|| format!("cannot read {}", config.disk_file().display()))?;
@@ -348,39 +345,6 @@ async fn follow_members(node: Arc<Node>, config: Config) {
             return;
         }
     }
-}
-
-/// Renews this node's certificate before it expires, without a restart. Each node can sign its own
-/// certificate, because the CA key is part of the replicated state.
-async fn renew(node: Arc<Node>, config: Config) {
-    loop {
-        if let Err(e) = renew_once(&node, &config) {
-            tracing::error!(error = %e, "cannot renew the node's certificate for other nodes");
-        }
-        tokio::time::sleep(RENEWAL_LOOK).await;
-    }
-}
-
-fn renew_once(node: &Node, config: &Config) -> Result<()> {
-    let dir = config.identity_dir();
-    let identity = Identity::load(&dir)?;
-    node.vitals.set_certificate(unix_millis(identity.expires_at()));
-    if !identity.should_renew(clock::wall()) {
-        return Ok(());
-    }
-    let state = node.parts.consensus.state();
-    if !state.nodes.contains_key(&config.file.name) {
-        bail!("this node is no longer in the cluster");
-    }
-    let authority = Authority::from_pem(&state.ca.certificate, &state.ca.key)?;
-    let (key, request) = Identity::request(config.file.name)?;
-    let certificate = authority.issue(&request, config.file.name, CERTIFICATE_VALIDITY)?;
-    let renewed = Identity::new(&certificate, &key, authority.cert_pem())?;
-    renewed.save(&dir)?;
-    node.parts.links.set_identity(&renewed)?;
-    node.vitals.set_certificate(unix_millis(renewed.expires_at()));
-    tracing::info!("this node renewed its certificate");
-    Ok(())
 }
 
 /// Prepares a stop. A writer hands over, if a standby can take over.

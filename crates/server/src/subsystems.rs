@@ -1,9 +1,11 @@
 //! The parts of Quorate that a cluster may use or not. ARCHITECTURE.md says how to add one.
 
 pub(crate) mod backups;
+mod ca;
 mod copies;
 pub(crate) mod follow;
 mod former_service;
+pub(crate) mod host_names;
 pub(crate) mod logins;
 pub(crate) mod pools;
 pub(crate) mod regions;
@@ -48,6 +50,8 @@ fn all() -> Vec<Entry> {
         entry(|node, _, _| pools::Pools::new(node)),
         entry(|node, _, _| logins::Logins::new(node)),
         entry(|node, config, _| former_service::FormerService::new(node, config)),
+        entry(|node, config, _| host_names::Names::new(node, config)),
+        entry(|node, config, _| ca::Ca::new(node, config)),
     ]
 }
 

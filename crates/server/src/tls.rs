@@ -58,7 +58,7 @@ pub fn set_certificates(
     };
     let state = Arc::clone(&states.borrow_and_update());
     let (findings, shown) = watch::channel(keeper.update(&state));
-    let version_of = |state: &State| (state.document_version(), state.ca.key.is_empty());
+    let version_of = |state: &State| (state.document_version(), state.ca.certificate.clone());
     let mut version = version_of(&state);
     quorate_tasks::spawn("certificates", async move {
         loop {
@@ -110,8 +110,8 @@ impl Files {
     }
 }
 
-/// A certificate of the cluster's CA, with its names and the time of its issue.
-type Issued = (OwnCertificate, Vec<String>, Instant);
+/// A certificate of the cluster's CA, with its names, the CA's certificate and the time of its issue.
+type Issued = (OwnCertificate, Vec<String>, String, Instant);
 
 struct Keeper {
     files: Files,
@@ -158,10 +158,12 @@ impl Keeper {
             return Ok(self.files.own.clone());
         }
         let names = hosts(&self.config, wanted);
-        let is_current = |(_, had, at): &Issued| *had == names && at.elapsed() < ISSUE_EVERY;
+        let ca = state.ca.certificate.clone();
+        let is_current =
+            |(_, had, by, at): &Issued| *had == names && *by == ca && at.elapsed() < ISSUE_EVERY;
         if !self.issued.as_ref().is_some_and(is_current) {
             let new = OwnCertificate::issue(&state.ca.certificate, &state.ca.key, &names);
-            self.issued = Some((new.context("cannot issue one")?, names, Instant::now()));
+            self.issued = Some((new.context("cannot issue one")?, names, ca, Instant::now()));
         }
         Ok(self.issued.as_ref().map(|(own, ..)| own.clone()))
     }

@@ -2,6 +2,7 @@
 
 use quorate_core::Secret;
 use quorate_core::shards::{Group, Roster};
+use quorate_core::state::Pins;
 use quorate_link::LinkStream;
 use quorate_link::remote::{self, Limits, Remote};
 use quorate_sql::Error;
@@ -53,12 +54,12 @@ pub(crate) struct Pulse {
 
 /// Calls a node, and returns its first answer.
 pub(crate) async fn call<T: DeserializeOwned>(
-    (link, fingerprint): (&str, [u8; 32]),
+    (link, pins): (&str, Pins),
     key: &Secret,
     ask: Ask,
 ) -> Result<(T, LinkStream), Error> {
     let request = Call { key: key.clone(), shards: ask };
-    let called = remote::call(Remote { link, fingerprint }, &request, LIMITS).await;
+    let called = remote::call(Remote { link, pins }, &request, LIMITS).await;
     let (answer, stream): (Result<T, String>, _) = called.map_err(refused)?;
     Ok((answer.map_err(refused)?, stream))
 }
@@ -75,7 +76,7 @@ pub(crate) async fn call_group<T: DeserializeOwned>(
         .groups
         .get(group)
         .ok_or_else(|| refused(format!("there is no group {group}")))?;
-    Box::pin(call((link, known.fingerprint), &record.key, ask)).await
+    Box::pin(call((link, known.pins()), &record.key, ask)).await
 }
 
 /// Calls a group's writer, also that of the own group.

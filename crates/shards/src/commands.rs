@@ -84,8 +84,8 @@ pub(crate) async fn facts(context: &Context) -> Result<GroupFacts, Error> {
 /// # Errors
 /// [`Error::Refused`].
 pub async fn token(context: &Context) -> Result<JoinToken, Error> {
-    let own: Token = context.coordinator()?.key.0.parse().map_err(refused)?;
-    let token = Token::generate(own.fingerprint).map_err(refused)?;
+    context.coordinator()?;
+    let token = Token::generate(context.node.parts.links.pins().signing).map_err(refused)?;
     let expires = wall_millis() + TOKEN_VALIDITY_MS;
     context
         .node

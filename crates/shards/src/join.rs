@@ -117,10 +117,10 @@ pub async fn join(context: &Context, ask: &JoinShardsRequest) -> Result<Readines
     let token: Token = ask.token.0.parse().map_err(refused)?;
     let failed = |why| refused(format!("cannot join the coordinator at {}: {why}", ask.address));
     let pass = Secret(token.to_string());
-    let (link, _) = call::<String>((&ask.address, token.fingerprint), &pass, Ask::Writer)
+    let (link, _) = call::<String>((&ask.address, token.fingerprint.into()), &pass, Ask::Writer)
         .await
         .map_err(failed)?;
-    let writer = (link.as_str(), token.fingerprint);
+    let writer = (link.as_str(), token.fingerprint.into());
     let inspect = Ask::Inspect { name: name.clone(), cluster: state.cluster_id.clone() };
     let (offer, _) = call::<Offer>(writer, &pass, inspect).await.map_err(failed)?;
 

@@ -186,7 +186,7 @@ pub async fn call(
     partner: &Partner,
     ask: Ask,
 ) -> Result<(Reply, LinkStream), CallError> {
-    let to = Remote { link: address, fingerprint: partner.fingerprint };
+    let to = Remote { link: address, pins: partner.pins() };
     let limits = limits_of(&ask);
     let request = Call { key: partner.secret.clone(), follow: ask };
     let (reply, stream) = remote::call(to, &request, limits).await?;

@@ -8,13 +8,13 @@ use std::io;
 use bytes::{Bytes, BytesMut};
 use postgres_protocol::message::frontend;
 use quorate_core::state::Source;
+use quorate_link::Resolver;
 use quorate_replication::BoxStream;
 use quorate_sql::{Conninfo, LoggedIn, LoginError, Trust};
 use quorate_wire::backend::{AUTHENTICATION, DATA_ROW, ERROR, Fields, READY};
 use quorate_wire::frame::{self, Message};
 use quorate_wire::replication;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::limits::{ANSWER_WAIT, MESSAGE_BYTES_MAX};
@@ -86,8 +86,9 @@ impl Login {
     /// # Errors
     /// The network's error with its kind, or the server's message.
     pub async fn open(&self, host: &str, replicates: bool) -> io::Result<Session> {
+        Resolver::system().resolve(host).await?;
         let opened = async {
-            let tcp = TcpStream::connect(host).await?;
+            let tcp = Resolver::system().connect(host).await?;
             quorate_link::tune(&tcp)?;
             let name =
                 host.rsplit_once(':').map_or(host, |(name, _)| name).trim_matches(['[', ']']);

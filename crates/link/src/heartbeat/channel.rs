@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 
 use quorate_core::Moment;
 use rustix::event::PollFlags;
-use rustls::Connection;
+use rustls::{ClientConnection, Connection};
 
 use super::tcp_info::{self, Packets};
 use super::wake::Wake;
@@ -73,6 +73,14 @@ impl Channel {
     pub(super) fn full_bytes(&self) -> usize {
         let segment = socket2::SockRef::from(&self.socket).tcp_mss().unwrap_or_default();
         (segment as usize).min(limits::BEAT_FULL_BYTES_MAX)
+    }
+
+    /// The TLS state, if this node has called.
+    pub(super) fn as_client(&self) -> Option<&ClientConnection> {
+        match &self.tls {
+            Connection::Client(client) => Some(client),
+            Connection::Server(_) => None,
+        }
     }
 
     pub(super) fn is_handshaking(&self) -> bool {

@@ -15,7 +15,6 @@
 mod black_hole;
 mod channel;
 mod incoming;
-mod lookup;
 mod outgoing;
 mod tcp_info;
 mod wake;
@@ -29,7 +28,6 @@ use std::time::Duration;
 use quorate_core::{Moment, NodeId};
 
 use self::channel::Channel;
-use self::lookup::Lookup;
 use self::outgoing::Outgoing;
 pub use self::tcp_info::Packets;
 use self::wake::Wake;
@@ -93,7 +91,6 @@ struct Inner {
     links: Links,
     interval: Duration,
     pulse: Arc<dyn Pulse>,
-    lookup: Lookup,
     status: Status,
     stopped: AtomicBool,
     threads: Mutex<Threads>,
@@ -121,7 +118,6 @@ impl Heartbeats {
             links,
             interval,
             pulse,
-            lookup: Lookup::default(),
             status: Status::default(),
             stopped: AtomicBool::new(false),
             threads: Mutex::default(),
@@ -242,7 +238,6 @@ impl Inner {
             address: address.to_owned(),
             interval: self.interval,
             pulse: Arc::clone(&self.pulse),
-            lookup: self.lookup.clone(),
             wake: Arc::clone(&wake),
             status: Arc::clone(&self.status),
         };

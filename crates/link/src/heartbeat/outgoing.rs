@@ -16,14 +16,13 @@ use rustls::ClientConnection;
 
 use super::black_hole::{BlackHole, Course};
 use super::channel::Channel;
-use super::lookup::Lookup;
 use super::wake::Wake;
 use super::{Packets, PeerLink, Pulse, Status};
 use crate::disks::Pass;
 use crate::error::Far;
 use crate::links::{greeted, handshake_error};
 use crate::stream::tune;
-use crate::{Error, Kind, Links, clock, limits};
+use crate::{Error, Kind, Links, Resolver, clock, limits};
 
 pub(super) struct Outgoing {
     pub(super) links: Links,
@@ -31,7 +30,6 @@ pub(super) struct Outgoing {
     pub(super) address: String,
     pub(super) interval: Duration,
     pub(super) pulse: Arc<dyn Pulse>,
-    pub(super) lookup: Lookup,
     pub(super) wake: Arc<Wake>,
     pub(super) status: Status,
 }
@@ -70,6 +68,7 @@ impl Outgoing {
         let (mut in_flight, mut black_hole) = (InFlight::default(), BlackHole::default());
         for attempt in 0usize.. {
             let started = clock::now();
+            let tried = self.addresses().ok();
             let (course, pause) = match self.open(attempt, Size::Usual) {
                 Ok(opened) => (self.talk(opened, &mut in_flight), limits::BEAT_RETRY),
                 Err(failure) => self.failed(failure),
@@ -79,7 +78,7 @@ impl Outgoing {
             if let Some(filler) = self.pulse.filler().filter(|_| wants_trial) {
                 black_hole.trial(self.trial(attempt, filler, &mut in_flight));
             }
-            if !self.rest(started + pause) {
+            if !self.rest(started + pause, tried.as_deref()) {
                 break;
             }
         }
@@ -138,13 +137,18 @@ impl Outgoing {
         (course, pause)
     }
 
-    /// Waits for the next attempt. False when there is to be none.
-    fn rest(&self, until: Moment) -> bool {
+    fn addresses(&self) -> io::Result<Vec<SocketAddr>> {
+        Resolver::system().addresses(&self.address)
+    }
+
+    /// Waits for the next attempt, or until the peer has moved. False when there is to be none.
+    fn rest(&self, until: Moment, tried: Option<&[SocketAddr]>) -> bool {
         while !self.wake.stopped() {
-            if clock::now() >= until {
+            let now = clock::now();
+            if now >= until || self.addresses().ok().as_deref() != tried {
                 return true;
             }
-            if self.wake.wait(None, until).is_err() {
+            if self.wake.wait(None, until.min(now + limits::BEAT_RETRY)).is_err() {
                 return false;
             }
         }
@@ -221,11 +225,8 @@ impl Outgoing {
     /// A connection past its greeting, on any of the peer's addresses, within the limit.
     fn open(&self, attempt: usize, size: Size) -> Result<(Channel, Pass), Failure> {
         let deadline = clock::now() + limits::BEAT_CONNECT_TIMEOUT + self.pulse.patience();
-        let mut addresses = self.lookup.addresses(&self.address);
-        if addresses.is_empty() {
-            let source = io::Error::new(ErrorKind::NotFound, "the host name has not resolved yet");
-            return Err(Failure::Lost(Error::Unreachable { far: self.far(), source }));
-        }
+        let unresolved = |source| Failure::Lost(Error::Unreachable { far: self.far(), source });
+        let mut addresses = self.addresses().map_err(unresolved)?;
         // A silent address uses up the whole limit: begin with another one each time.
         let first = attempt % addresses.len();
         addresses.rotate_left(first);
@@ -251,14 +252,19 @@ impl Outgoing {
         let (tls, disks) = (self.links.tls(), self.links.disks());
         let call = tls.call(self.peer, Kind::Heartbeat, disks.own().as_ref());
         let call = call.map_err(Failure::Lost)?;
-        let tls = ClientConnection::new(Arc::clone(&call.config), call.name.clone())
+        let client = ClientConnection::new(Arc::clone(&call.config), call.name.clone())
             .map_err(|e| Failure::Lost(Error::Certificate(e.to_string())))?;
-        let mut channel = Channel::new(socket, tls.into());
+        let mut channel = Channel::new(socket, client.into());
         loop {
             let turned = channel.turn(&self.wake, deadline, false);
             let greeting = if channel.is_handshaking() { None } else { channel.take_greeting() };
             match greeting.map(|greeting| greeted(greeting, &self.far(), address.ip(), disks)) {
-                Some(Ok(pass)) => return Ok((channel, pass)),
+                Some(Ok(mut pass)) => {
+                    let streams = self.links.open_streams();
+                    pass.stream =
+                        channel.as_client().map(|it| streams.add(self.peer, it, tls.pins));
+                    return Ok((channel, pass));
+                }
                 Some(Err(err @ Error::Refused { .. })) => return Err(Failure::Distrust(err)),
                 Some(Err(err)) => return Err(Failure::Lost(err)),
                 None => {}

@@ -166,7 +166,7 @@ async fn encrypted(global: &Global, host: &str, tcp: TcpStream) -> Result<TlsStr
             let hint = "https needs the cluster's CA certificate. Save the output of `quorate ca` \
                         from a node in a file, and name the file with --ca";
             let config = Config::load(global.dir()).context(hint)?;
-            Identity::load(&config.identity_dir()).context(hint)?.ca_pem.into_bytes()
+            Identity::load(&config.identity_dir()).context(hint)?.trusted_pem().into_bytes()
         }
     };
     let mut roots = RootCertStore::empty();

@@ -317,11 +317,3 @@ async fn request_join(
     let answer = timeout(JOIN_WAIT, frame::read_json(&mut stream, join_bytes_max())).await;
     Ok(answer.map_err(|_| Failure::Unreachable(format!("{address} did not answer in time")))??)
 }
-
-/// `quorate ca`.
-pub fn print_ca(global: &Global) -> Result<()> {
-    let config = Config::load(global.dir())?;
-    let identity = Identity::load(&config.identity_dir()).map_err(|e| with_hint(&e, e.hint()))?;
-    print!("{}", identity.ca_pem);
-    Ok(())
-}

@@ -6,6 +6,7 @@ pub mod api_client;
 mod archive;
 pub mod backfill;
 pub mod backup;
+mod ca;
 pub mod cluster;
 pub mod config;
 mod config_keys;
@@ -342,8 +343,11 @@ pub enum Command {
     /// Only `quorum --table` contacts a cluster.
     #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
     Plan(Box<PlanArgs>),
-    /// Print the cluster's CA certificate. Applications verify gateways with it (`sslrootcert`).
-    Ca,
+    /// Print the cluster's CA certificate (`sslrootcert` for applications), or replace the CA.
+    Ca {
+        #[command(subcommand)]
+        command: Option<ca::CaCommand>,
+    },
     /// Print a script that completes Quorate's commands in a shell.
     Completions {
         /// The shell.
@@ -435,7 +439,7 @@ pub(crate) async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Tables { command } => tables::tables(global, command).await,
         Command::Completions { shell } => generated::completions(shell),
         Command::ManualPages { into } => generated::manual_pages(&into),
-        Command::Ca => cluster::print_ca(global),
+        Command::Ca { command } => Box::pin(ca::run(global, command.as_ref())).await,
         Command::Address { node, host, more, link_port } => {
             address::address(global, (node, host), &more, link_port).await
         }

@@ -8,17 +8,20 @@ use ring::hmac;
 /// Begins a sealed password. Plain ones have no colon.
 const PREFIX: &str = "sealed:";
 
-/// The stored form of a password, unless it is sealed already. `verifier` is unique to the password.
-pub(super) fn seal(password: &str, secret: &str, verifier: &str) -> Option<String> {
-    if password.starts_with(PREFIX) {
-        return None;
-    }
-    let sealed = mask(password.as_bytes(), secret, verifier)?;
-    Some(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(sealed)))
+/// The form to store instead, unless the first secret has sealed the password already. `verifier` is
+/// unique to the password.
+pub(super) fn seal(stored: &str, secrets: &[String], verifier: &str) -> Option<String> {
+    let password = open(stored, secrets, verifier)?;
+    let sealed = mask(password.as_bytes(), secrets.first()?, verifier)?;
+    Some(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(sealed))).filter(|new| new != stored)
 }
 
 /// The password from its stored form, which may be plain. `None` if another secret has sealed it.
-pub(super) fn open(stored: &str, secret: &str, verifier: &str) -> Option<String> {
+pub(super) fn open(stored: &str, secrets: &[String], verifier: &str) -> Option<String> {
+    secrets.iter().find_map(|secret| open_with(stored, secret, verifier))
+}
+
+fn open_with(stored: &str, secret: &str, verifier: &str) -> Option<String> {
     let Some(sealed) = stored.strip_prefix(PREFIX) else { return Some(stored.to_owned()) };
     let password = mask(&URL_SAFE_NO_PAD.decode(sealed).ok()?, secret, verifier)?;
     URL_SAFE_NO_PAD.decode(&password).ok().and(String::from_utf8(password).ok())
@@ -37,10 +40,15 @@ mod tests {
     #[test]
     fn only_the_same_secret_opens_a_password() {
         let password = URL_SAFE_NO_PAD.encode([7; crate::limits::PASSWORD_BYTES]);
-        let sealed = seal(&password, "secret", "v").unwrap();
-        assert!(!sealed.contains(&password) && seal(&sealed, "secret", "v").is_none());
-        assert_eq!(open(&sealed, "secret", "v"), Some(password.clone()));
-        assert_eq!(open(&sealed, "other", "v"), None);
-        assert_eq!(open(&password, "other", "v"), Some(password));
+        let both = ["new", "old"].map(str::to_owned);
+        let (new, old) = both.split_at(1);
+        let sealed = seal(&password, old, "v").unwrap();
+        assert!(!sealed.contains(&password) && seal(&sealed, old, "v").is_none());
+        assert_eq!(open(&sealed, &both, "v"), Some(password.clone()));
+        assert_eq!(open(&sealed, new, "v"), None);
+        let resealed = seal(&sealed, &both, "v").unwrap();
+        assert_eq!(open(&resealed, new, "v"), Some(password.clone()));
+        assert_eq!(open(&resealed, old, "v"), None);
+        assert_eq!(open(&password, new, "v"), Some(password));
     }
 }

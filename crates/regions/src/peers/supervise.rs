@@ -145,7 +145,7 @@ async fn read(region: &Region, admin: &Admin) -> Result<Stored, Error> {
 
 fn open_password(region: &Region, stored: &Stored) -> Result<String, Error> {
     let opened =
-        seal::open(&stored.password, &region.cluster.secret(), &stored.members[0].verifier);
+        seal::open(&stored.password, &region.cluster.secrets(), &stored.members[0].verifier);
     opened.ok_or_else(|| {
         Error::Refused(
             "another cluster has sealed the password in quorate.home: remove this region, and join \
@@ -222,7 +222,7 @@ async fn change(region: &Region, admin: &Admin, stored: &Stored) -> Result<(), E
         admin.0.batch_execute("UPDATE quorate.home SET is_upgraded = true").await?;
     }
     let sealed =
-        seal::seal(&stored.password, &region.cluster.secret(), &stored.members[0].verifier);
+        seal::seal(&stored.password, &region.cluster.secrets(), &stored.members[0].verifier);
     if let Some(sealed) = sealed.filter(|_| region.cluster.opens_seals()) {
         let sql = "UPDATE quorate.home SET password = $1 WHERE password = $2";
         admin.0.execute(sql, &[&sealed, &stored.password]).await?;

@@ -20,13 +20,12 @@ use super::decide::{Admit, Name, Report, next_admit};
 use super::exchange::{self, Answer, Applicant, Ask, Question, Reply};
 use super::forming::Forming;
 use super::limits::{ADMIT_WAIT, REPLACE_SILENCE, TOKEN_LASTS};
-use super::secret::{Fingerprint, Secret};
+use super::secret::Secret;
 use crate::context::Subsystems;
 
 /// What a node that `quorate start` runs needs for its peers.
 pub(crate) struct Admission {
     secret: Secret,
-    ca: Fingerprint,
     pub forming: Arc<Forming>,
     /// For members that this process has never heard: when an applicant first wanted their name.
     unheard: Mutex<BTreeMap<NodeId, Instant>>,
@@ -40,7 +39,7 @@ pub(crate) async fn answer(
     stream: &mut LinkStream,
 ) -> Result<()> {
     let Some(admission) = admission else { return exchange::send(stream, &Reply::NoSecret).await };
-    let Admission { secret, ca, .. } = admission;
+    let (secret, ca) = (&admission.secret, &node.parts.links.pins().signing);
     let answer = match question.open(secret, ca)? {
         None => {
             exchange::send(stream, &Reply::WrongSecret { is_member: true }).await?;
@@ -58,8 +57,8 @@ pub(crate) async fn answer(
 }
 
 impl Admission {
-    pub(super) fn new(secret: Secret, ca: Fingerprint, forming: Arc<Forming>) -> Self {
-        Self { secret, ca, forming, unheard: Mutex::default() }
+    pub(super) fn new(secret: Secret, forming: Arc<Forming>) -> Self {
+        Self { secret, forming, unheard: Mutex::default() }
     }
 
     async fn admit(
@@ -100,7 +99,7 @@ impl Admission {
                 Ok(Answer::Wait(format!("the former {name} leaves the voters")))
             }
             Admit::Token => {
-                let token = Token::generate(self.ca)?;
+                let token = Token::generate(node.parts.links.pins().signing)?;
                 let expires = wall_millis() + TOKEN_LASTS.as_millis() as u64;
                 propose(node, Change::AddToken { hash: token.secret_hash(), expires }).await?;
                 Ok(Answer::Token { token: token.to_string(), forming: self.forming.is_closed() })

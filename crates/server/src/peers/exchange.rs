@@ -9,13 +9,12 @@ use std::sync::{Arc, OnceLock};
 use anyhow::{Context, Result, anyhow};
 use quorate_core::NodeId;
 use quorate_core::state::Node;
-use quorate_link::{Kind, LinkStream, dial_join, frame};
+use quorate_link::{Kind, LinkStream, Resolver, dial_join, frame};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
@@ -152,7 +151,7 @@ async fn shown_ca(address: &str) -> Result<Fingerprint> {
         .with_no_client_auth();
     config.alpn_protocols = vec![Kind::Join.alpn().to_vec()];
     config.enable_sni = false;
-    let tcp = TcpStream::connect(address).await?;
+    let tcp = Resolver::system().connect(address).await?;
     let name = ServerName::try_from("join.quorate")?;
     drop(TlsConnector::from(Arc::new(config)).connect(name, tcp).await);
     reader.0.get().copied().context("no link port of Quorate answers there")

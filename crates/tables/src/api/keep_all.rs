@@ -31,7 +31,7 @@ pub(super) fn item(state: &State, key: &Key, siblings: &Siblings) -> Result<Opti
         item.insert(SIBLINGS.to_owned(), Value::L(values.into_iter().map(Value::M).collect()));
     }
     let seen = encode(&siblings.seen);
-    let token = URL_SAFE_NO_PAD.encode([&seal(state, key, &seen)[..], &seen].concat());
+    let token = URL_SAFE_NO_PAD.encode([&seal(&state.ca.key, key, &seen)[..], &seen].concat());
     item.insert(CONTEXT.to_owned(), Value::S(token));
     Ok(Some(item))
 }
@@ -80,15 +80,16 @@ impl Service {
 }
 
 /// Binds a context to its item. Another item's context would remove values that nobody has read.
-fn seal(state: &State, key: &Key, seen: &[u8]) -> Vec<u8> {
+fn seal(ca_key: &str, key: &Key, seen: &[u8]) -> Vec<u8> {
     let length = (key.0.len() as u32).to_be_bytes();
-    derive(state, &[b"context ", &length, &key.0, seen]).as_ref()[..SEAL_BYTES].to_vec()
+    derive(ca_key, &[b"context ", &length, &key.0, seen]).as_ref()[..SEAL_BYTES].to_vec()
 }
 
 fn open(state: &State, key: &Key, token: &str) -> Result<Context, Error> {
     let bytes = URL_SAFE_NO_PAD.decode(token).map_err(|_| foreign())?;
-    let sealed =
-        bytes.split_at_checked(SEAL_BYTES).filter(|(s, seen)| *s == seal(state, key, seen));
+    let sealed = bytes
+        .split_at_checked(SEAL_BYTES)
+        .filter(|(s, seen)| state.unsealing_keys().any(|ca_key| *s == seal(ca_key, key, seen)));
     decode(sealed.ok_or_else(foreign)?.1).map_err(|_| foreign())
 }
 

@@ -11,13 +11,14 @@ use ring::hmac;
 
 /// The secret of an access key.
 pub fn secret(state: &State, key_id: &str) -> String {
-    STANDARD.encode(&derive(state, &[b"access key ", key_id.as_bytes()]).as_ref()[..30])
+    let ca = state.ca_of_access_key(key_id);
+    STANDARD.encode(&derive(&ca.key, &[b"access key ", key_id.as_bytes()]).as_ref()[..30])
 }
 
 /// A value that only members of the cluster can compute.
-pub(super) fn derive(state: &State, parts: &[&[u8]]) -> hmac::Tag {
+pub(super) fn derive(ca_key: &str, parts: &[&[u8]]) -> hmac::Tag {
     let mut context =
-        hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, state.ca.key.as_bytes()));
+        hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, ca_key.as_bytes()));
     parts.iter().for_each(|part| context.update(part));
     context.sign()
 }

@@ -79,7 +79,11 @@ async fn create_key(api: Api, ask: NewTablesKey) -> Reply<CreateTablesKey> {
         false => TablesChange::AddKey { id: id.clone(), name },
     };
     change(&api, add).await?;
-    let secret = quorate_tables::secret(&api.node.parts.consensus.state(), &id);
+    // An older state may lack the rotation of the CA in which the key was added.
+    let state = api.node.parts.consensus.read().await.map_err(|e| {
+        unavailable(format!("{e}. Revoke the access key {}, and create it again", ask.name))
+    })?;
+    let secret = quorate_tables::secret(&state, &id);
     Ok(TablesKey { name: ask.name, id, secret })
 }
 

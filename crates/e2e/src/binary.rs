@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
-use crate::limits;
+use crate::{limits, name_server};
 
 /// A built `quorate`.
 #[derive(Debug, Clone)]
@@ -19,6 +19,7 @@ pub struct Binary {
     path: PathBuf,
     env: Vec<(String, String)>,
     namespace: Option<Namespace>,
+    advertises_names: bool,
 }
 
 /// The network namespace of one node.
@@ -79,7 +80,7 @@ impl Binary {
     pub fn at(path: PathBuf) -> Result<Self> {
         let path = std::fs::canonicalize(&path)
             .with_context(|| format!("no quorate binary at {}", path.display()))?;
-        Ok(Self { path, env: Vec::new(), namespace: None })
+        Ok(Self { path, env: Vec::new(), namespace: None, advertises_names: false })
     }
 
     /// The same binary, whose commands get an environment variable.
@@ -91,6 +92,17 @@ impl Binary {
     /// The same binary, whose commands run in a node's namespace if it has one.
     pub(crate) fn within(&self, namespace: Option<&Namespace>) -> Self {
         Self { namespace: namespace.cloned(), ..self.clone() }
+    }
+
+    /// The same binary, whose new nodes advertise names of the [`name_server`].
+    #[must_use]
+    pub fn with_host_names(&self) -> Self {
+        Self { advertises_names: true, ..self.clone() }
+    }
+
+    /// The host by which others reach a node.
+    pub(crate) fn host(&self, node: &str) -> String {
+        if self.advertises_names { name_server::host(node) } else { self.address() }
     }
 
     fn address(&self) -> String {
@@ -106,14 +118,14 @@ impl Binary {
     pub fn init(&self, dir: &Path, name: &str, ports: Ports, password_file: &Path) -> Result<()> {
         let mut command = self.command("init");
         command.arg("--dir").arg(dir).arg("--name").arg(name).args(self.listen(ports));
-        command.args(["--advertise", &self.address()]);
+        command.args(["--advertise", &self.host(name)]);
         command.arg("--superuser-password-file").arg(password_file);
         output(&mut command).map(drop)
     }
 
     /// Makes the first node from an archive, which `args` name. Returns the command's answer.
     pub fn init_from(&self, dir: &Path, name: &str, ports: Ports, args: &[&str]) -> Result<Value> {
-        let (listen, address) = (self.listen(ports), self.address());
+        let (listen, address) = (self.listen(ports), self.host(name));
         let own = ["init", "--name", name, "--advertise", &address];
         self.json(dir, &[&own[..], &listen.each_ref().map(String::as_str), args].concat())
     }
@@ -135,7 +147,7 @@ impl Binary {
         ports: Ports,
         witness: bool,
     ) -> Result<()> {
-        let address = self.address();
+        let address = self.host(name);
         let words = ["--advertise", &address, if witness { "--witness" } else { "" }];
         self.join_with(through, token, dir, name, ports, &words)
     }

@@ -24,6 +24,7 @@ pub mod ledger;
 pub mod limits;
 pub mod local;
 pub mod logs;
+pub mod name_server;
 pub mod needs;
 pub mod plain_server;
 pub mod play;

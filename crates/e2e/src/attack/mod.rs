@@ -137,7 +137,7 @@ impl Attack {
 
     /// The cluster with this number. Each shape gets each file system in turn.
     fn cluster(&self, shape: Shape, number: usize) -> Result<Cluster> {
-        let mut builder = shape.builder();
+        let mut builder = shape.builder().host_names()?;
         if self.without_fsync {
             builder = builder.without_fsync();
         }

@@ -8,10 +8,12 @@ use anyhow::{Context, Result};
 use quorate_history::Fault;
 
 use super::client::Clock;
+use crate::name_server::Answers;
 use crate::random::Random;
 use crate::{Cluster, limits, local, postgres};
 
 mod half_dead;
+mod resolver;
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,11 +72,15 @@ pub enum Nemesis {
     PacketLoss,
     /// One host or all hosts lack processor time.
     Starve,
+    /// The name server does not answer, and a node restarts.
+    SilentResolver,
+    /// Each lookup takes five seconds, and a node restarts.
+    SlowResolver,
 }
 
 impl Nemesis {
     /// All faults.
-    pub const ALL: [Nemesis; 27] = [
+    pub const ALL: [Nemesis; 29] = [
         Nemesis::Kill,
         Nemesis::KillPostmaster,
         Nemesis::KillBackend,
@@ -102,6 +108,8 @@ impl Nemesis {
         Nemesis::BlackHole,
         Nemesis::PacketLoss,
         Nemesis::Starve,
+        Nemesis::SilentResolver,
+        Nemesis::SlowResolver,
     ];
 
     /// Its name.
@@ -134,6 +142,8 @@ impl Nemesis {
             Nemesis::BlackHole => "black-hole",
             Nemesis::PacketLoss => "packet-loss",
             Nemesis::Starve => "starve",
+            Nemesis::SilentResolver => "silent-resolver",
+            Nemesis::SlowResolver => "slow-resolver",
         }
     }
 
@@ -219,6 +229,8 @@ impl Striker<'_> {
             Nemesis::BlackHole => self.black_hole(),
             Nemesis::PacketLoss => self.packet_loss(),
             Nemesis::Starve => self.starve(),
+            Nemesis::SilentResolver => self.resolver(Answers::Silent),
+            Nemesis::SlowResolver => self.resolver(Answers::Slow),
         }
     }
 

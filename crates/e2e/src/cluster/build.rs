@@ -11,8 +11,9 @@ use anyhow::{Context, Result, bail};
 use super::{Cluster, FileSystem, Node, namespaces, template};
 use crate::binary::{Binary, Ports};
 use crate::cable::Cable;
+use crate::name_server::{self, Answers};
 use crate::workload::{self, Login};
-use crate::{limits, postgres};
+use crate::{limits, postgres, sandbox};
 
 /// The options of a test cluster.
 #[derive(Debug, Clone, Default)]
@@ -104,6 +105,16 @@ impl Builder {
     pub fn reads_on_replicas(mut self) -> Self {
         self.reads_on_replicas = true;
         self
+    }
+
+    /// Lets the nodes go by host names, if this process is in a [sandbox](crate::sandbox).
+    pub fn host_names(self) -> Result<Self> {
+        if !sandbox::is_entered() {
+            return Ok(self);
+        }
+        name_server::set(Answers::Prompt)?;
+        let binary = self.binary.clone().map_or_else(Binary::find, Ok)?;
+        Ok(self.binary(binary.with_host_names()))
     }
 
     /// Uses this binary.
@@ -322,7 +333,8 @@ impl Builder {
         let mut settings: toml::Table = text.parse()?;
         let routes = cluster.nodes.iter().filter(|n| n.name != name).map(|to| {
             let cable = cluster.cable(name, &to.name)?;
-            Ok((to.name.clone(), toml::Value::from(cable.addr().to_string())))
+            let route = format!("{}:{}", cluster.binary.host(&to.name), cable.addr().port());
+            Ok((to.name.clone(), toml::Value::from(route)))
         });
         if !self.without_cables && !self.namespaces {
             let routes = routes.collect::<Result<toml::Table>>()?;

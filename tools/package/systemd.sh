@@ -76,6 +76,10 @@ psql="PGPASSWORD=$(on n1 'cat /var/lib/quorate/superuser.password') psql -XAt"
 psql+=" 'host=10.0.0.1,10.0.0.2,10.0.0.3 port=6432 user=postgres connect_timeout=5' -c"
 on n3 "$psql 'CREATE TABLE kept AS SELECT 42 AS n'"
 
+echo "The OOM killer spares the postmaster, but no backend."
+has n1 "cat /proc/$(on n1 'head -1 /var/lib/quorate/pg/data/postmaster.pid')/oom_score_adj" '^-900$'
+has n1 "$psql \"SELECT pg_read_file('/proc/self/oom_score_adj')\"" '^0$'
+
 echo "An upgrade restarts nothing."
 before=$(on n1 'systemctl show --property MainPID quorate')
 has n1 'dpkg -i /root/quorate_*.deb' 'the former version still runs'

@@ -84,6 +84,8 @@ fn add_files(tree: &Path, program: &Path) -> Result<()> {
     }
     put(&documents.join("copyright"), COPYRIGHT.as_bytes())?;
     output(Command::new("gzip").arg("-9nr").arg(pages).arg(documents.join("changelog")))?;
+    let exemption = read(&root()?.join("packaging/debian/needrestart.conf"))?;
+    put(&tree.join("etc/needrestart/conf.d/quorate.conf"), &exemption)?;
     let service = fs::read_to_string(root()?.join("packaging/quorate.service"))?;
     put(
         &tree.join("usr/lib/systemd/system/quorate.service"),
@@ -121,6 +123,7 @@ fn add_control(tree: &Path, maintainer: &str) -> Result<()> {
         control = control.replace(name, value.with_context(|| format!("found no {name}"))?);
     }
     put(&tree.join("DEBIAN/control"), control.as_bytes())?;
+    put(&tree.join("DEBIAN/conffiles"), &read(&source.join("conffiles"))?)?;
     let sums = "find usr -type f | sort | xargs md5sum > DEBIAN/md5sums";
     output(Command::new("sh").args(["-c", sums]).current_dir(tree))?;
     for script in ["postinst", "prerm", "postrm"] {

@@ -143,12 +143,6 @@ impl Host {
         changed
     }
 
-    /// Stores the libraries that this host lacks. Returns whether they changed.
-    pub(crate) fn set_missing_libraries(&self, names: Vec<String>) -> bool {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        std::mem::replace(&mut known.missing_libraries, names) != known.missing_libraries
-    }
-
     /// Stores how few transaction IDs are left, `None` if there are enough.
     pub(crate) fn set_wraparound(&self, found: Option<Wraparound>) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).wraparound = found;
@@ -176,9 +170,13 @@ impl Host {
             RefusedCopy { node, at: copy.at.to_string(), accepted_at: copy.accepted_at.to_string() }
         });
         let failing = node.parts.database.as_ref().map(|d| d.admin.failing_statements());
+        let fitness = node.parts.database.as_ref().map(|it| node.fitness.report(it));
+        let fitness = fitness.unwrap_or_default();
         Vitals {
             wall: Some(wall_millis()),
             breaches,
+            missing_libraries: fitness.missing_libraries(),
+            fitness,
             host: node.parts.database.as_ref().and_then(|database| database.host),
             refused_copies: refused.collect(),
             failing_statements: failing.unwrap_or_default(),

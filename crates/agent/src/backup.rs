@@ -47,6 +47,7 @@ mod replace;
 pub mod restore;
 pub mod resume;
 pub(crate) mod seed;
+mod standby_access;
 mod store;
 mod tables;
 mod take;
@@ -147,6 +148,7 @@ pub async fn run(node: Arc<Node>) {
     quorate_tasks::spawn("archive-document", document::run(Arc::clone(&node)));
     quorate_tasks::spawn("archive-expiry", expire::run(Arc::clone(&node)));
     quorate_tasks::spawn("archive-coverage", coverage::run(Arc::clone(&node)));
+    quorate_tasks::spawn("archive-access", standby_access::run(Arc::clone(&node)));
     take::run(node).await;
 }
 

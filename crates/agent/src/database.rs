@@ -27,7 +27,6 @@ mod access;
 pub(crate) mod alter_system;
 mod answers;
 pub(crate) mod deleted_data;
-pub(crate) mod libraries;
 mod log;
 mod marks;
 mod origin;
@@ -271,7 +270,7 @@ impl Database {
         let probe = facts.probe.as_ref()?;
         let received = probe.received.max(probe.replayed);
         Some(ServerStatus {
-            version: self.options.install.version(),
+            version: probe.version.clone(),
             in_recovery: probe.in_recovery,
             timeline: probe.timeline,
             flushed: probe.flushed.or(received).unwrap_or_default(),

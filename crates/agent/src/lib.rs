@@ -17,6 +17,7 @@ pub mod database;
 mod delayed_copy;
 pub mod disk_mark;
 pub mod durable_file;
+pub mod fitness;
 pub mod follow;
 pub mod health;
 pub mod lag;

@@ -107,12 +107,16 @@ pub const ALTERED_EVERY: Duration = Duration::from_secs(5);
 pub const ALTERED_MAX: usize = 32;
 /// How much of the file with these parameters is read.
 pub const ALTERED_BYTES_MAX: u64 = 1024 * 1024;
-/// How often a standby looks for the libraries that functions need, and how long one query may take.
-pub const LIBRARIES_EVERY: Duration = Duration::from_secs(10);
-/// How many databases a standby checks each time.
-pub const LIBRARIES_DATABASES: usize = 4;
-/// How many missing libraries a node reports.
-pub const LIBRARIES_MAX: usize = 16;
+/// How often a node checks that its host suits the databases, and how long one database may take.
+pub const FITNESS_EVERY: Duration = Duration::from_secs(10);
+/// How soon it repeats a check that is incomplete.
+pub const FITNESS_RETRY: Duration = Duration::from_secs(1);
+/// How many databases it opens each time, beside new ones.
+pub const FITNESS_DATABASES: usize = 4;
+/// How long the answer to a join waits for such a check.
+pub const FITNESS_JOIN_WAIT: Duration = Duration::from_secs(3);
+/// How many defects of its host a node reports.
+pub const DEFECTS_MAX: usize = 16;
 /// How often the writer's node checks whether a validation query is due.
 pub const VALIDATE_EVERY: Duration = Duration::from_millis(250);
 /// Pause before the result of a validation query is proposed again.
@@ -181,6 +185,8 @@ pub const EXPIRE_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
 pub const COVERAGE_EVERY: Duration = Duration::from_secs(300);
 /// How often it looks whether that is due.
 pub const COVERAGE_LOOK: Duration = Duration::from_millis(500);
+/// How long the first backup waits to appear in the writer's summary of the archive.
+pub const COVERAGE_WAIT: Duration = Duration::from_secs(10);
 /// How long the writer waits for standbys when it changes Quorate's own row.
 pub const CANARY_WAIT: Duration = Duration::from_secs(15);
 /// How long a restore drill waits for that row in the archive, beyond `archive.every_ms`. NFS may

@@ -111,6 +111,8 @@ pub struct Node {
     pub no_majority: NoMajorityAlert,
     /// Facts about this host.
     pub vitals: Host,
+    /// Whether this host has what the data needs.
+    pub fitness: crate::fitness::Checks,
     /// The symptoms that other tasks than their own thread find.
     pub symptoms: crate::symptoms::Reported,
     coordinator: Mutex<Because>,
@@ -137,6 +139,7 @@ impl Node {
             following: Following::default(),
             pending: Pending::default(),
             vitals: Host::default(),
+            fitness: Default::default(),
             symptoms: Default::default(),
             coordinator: Mutex::default(),
         };

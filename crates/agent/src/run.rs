@@ -104,7 +104,7 @@ pub async fn run(node: Arc<Node>, mut orders: mpsc::Receiver<Order>) -> std::io:
     quorate_tasks::spawn("wal-retention", crate::slots::wal_retention::run(Arc::clone(&node)));
     quorate_tasks::spawn("validation", crate::validation::run(Arc::clone(&node)));
     quorate_tasks::spawn("alerts", crate::alerts::run(Arc::clone(&node)));
-    quorate_tasks::spawn("libraries", crate::database::libraries::run(Arc::clone(&node)));
+    quorate_tasks::spawn("fitness", crate::fitness::run(Arc::clone(&node)));
     quorate_tasks::spawn("wraparound", crate::database::wraparound::run(Arc::clone(&node)));
     quorate_tasks::spawn("warm", crate::warm::run(Arc::clone(&node)));
     quorate_tasks::spawn("analyze", crate::analyze::run(Arc::clone(&node)));

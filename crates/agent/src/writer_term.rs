@@ -55,6 +55,7 @@ pub struct Reign {
     /// In a handover to the cluster that follows: the end of all commits, while the gate is closed.
     pub handed_over: Option<Lsn>,
     leased_until: Moment,
+    began: Moment,
 }
 
 /// The preparation of a switchover.
@@ -127,6 +128,7 @@ impl Reign {
             gave_up: None,
             handed_over: None,
             leased_until: clock::now() + lease::LENGTH_MAX,
+            began: clock::now(),
         })
     }
 
@@ -146,6 +148,10 @@ impl Reign {
         self.own.lease_lost =
             clock::now() > self.leased_until + quorate_core::limits::LEASELESS_STOP;
         self.own.stuck = reason_to_resign(node);
+        if !self.own.open {
+            let since = clock::now().since(self.began);
+            self.own.admission = node.with_view(|view| quorate_core::fitness::admit(view, since));
+        }
     }
 
     /// Writes a marker, and reports to the loop when a commit set of the present rule holds it.

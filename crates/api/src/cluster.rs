@@ -128,12 +128,15 @@ pub struct NewAddress {
 }
 
 /// A request for a switchover.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SwitchoverRequest {
     /// The next writer. Default: the best standby.
     #[serde(default, deserialize_with = "node_name::optional")]
     pub to: Option<NodeId>,
+    /// Accept a writer whose host lacks the locales, collations, libraries or archive of the data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_unfit: bool,
 }
 
 /// A request for an election.
@@ -145,6 +148,9 @@ pub struct FailoverRequest {
     pub to: Option<NodeId>,
     /// Bytes of the former writer's WAL that this election may lose.
     pub allow_loss: Option<u64>,
+    /// Accept a writer whose host lacks the locales, collations, libraries or archive of the data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_unfit: bool,
 }
 
 /// An operation to check.

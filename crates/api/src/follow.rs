@@ -39,6 +39,9 @@ pub struct LeadRequest {
     pub without_the_other: bool,
     /// Only check.
     pub dry_run: bool,
+    /// Accept a writer whose host lacks the locales, collations, libraries or archive of the data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_unfit: bool,
 }
 
 /// The result of one attempt.

@@ -53,16 +53,25 @@ fn merge(mut file: Variables, process: impl Iterator<Item = (String, String)>) -
 
 fn read(path: &Path) -> Result<Variables, StoreError> {
     let wrong = |problem: String| StoreError::EnvFile { path: path.to_owned(), problem };
+    let variables = read_env_file(path).map_err(wrong)?.into_iter();
+    Ok(variables.map(|(name, value)| (name.to_ascii_uppercase(), value)).collect())
+}
+
+/// Reads a private file of variables, which need not exist.
+///
+/// # Errors
+/// What is wrong with the file.
+pub fn read_env_file(path: &Path) -> Result<Variables, String> {
     let file = match File::open(path) {
         Ok(file) => file,
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(Variables::new()),
-        Err(e) => return Err(wrong(e.to_string())),
+        Err(e) => return Err(e.to_string()),
     };
-    let mode = file.metadata().map_err(|e| wrong(e.to_string()))?.permissions().mode() & 0o777;
+    let mode = file.metadata().map_err(|e| e.to_string())?.permissions().mode() & 0o777;
     if mode & 0o077 != 0 {
-        return Err(wrong(format!("mode {mode:04o} opens the file to other users")));
+        return Err(format!("mode {mode:04o} opens the file to other users"));
     }
-    parse(&text(file).map_err(wrong)?).map_err(wrong)
+    parse(&text(file)?)
 }
 
 /// The text of a small file, without the byte order mark of some editors.
@@ -75,8 +84,11 @@ pub(crate) fn text(file: File) -> Result<String, String> {
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
-/// An error names the line's number only: the line may hold a secret.
-fn parse(text: &str) -> Result<Variables, String> {
+/// Reads lines of `NAME=value`.
+///
+/// # Errors
+/// The number of a wrong line, but not its text, which may hold a secret.
+pub fn parse(text: &str) -> Result<Variables, String> {
     let lines = (1..).zip(text.lines().map(str::trim));
     lines
         .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
@@ -98,7 +110,7 @@ fn assignment(line: &str) -> Option<(String, String)> {
         }
         _ => value.split_once(" #").map_or(value, |(value, _)| value.trim_end()),
     };
-    Some((name.to_ascii_uppercase(), value.to_owned()))
+    Some((name.to_owned(), value.to_owned()))
 }
 
 #[cfg(test)]

@@ -213,6 +213,10 @@ impl Store for Cloud {
         place.trim_end_matches('/').to_owned()
     }
 
+    fn rewrite_pause(&self) -> std::time::Duration {
+        crate::limits::BUCKET_REWRITE_PAUSE
+    }
+
     fn reads_at_once(&self) -> usize {
         FETCHES_AT_ONCE
     }

@@ -90,6 +90,10 @@ impl Store for Encrypted {
         self.store.place(name) + if is_encrypted { AGE } else { "" }
     }
 
+    fn rewrite_pause(&self) -> std::time::Duration {
+        self.store.rewrite_pause()
+    }
+
     fn reads_at_once(&self) -> usize {
         self.store.reads_at_once()
     }

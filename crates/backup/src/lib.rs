@@ -64,7 +64,7 @@ mod verify;
 #[cfg(test)]
 mod tests;
 
-pub use access::{Access, ENV_FILE};
+pub use access::{Access, ENV_FILE, parse as parse_env_file, read_env_file};
 pub use apart::apart;
 pub use archiver::{Archiver, Progress};
 pub use catalog::{Catalog, Complete, Follow, catalog};
@@ -83,7 +83,7 @@ pub use points::{expire_points, points, record_point};
 pub use quorate_core::backup::{History, RestorePoint};
 pub use quorate_wire::Retry;
 pub use readme::readme;
-pub use store::{Found, Store, Upload, end_probe, folders, open, probe};
+pub use store::{Found, Store, Upload, end_probe, folders, open, probe, renew_probe};
 pub use succession::{outline, related, upgrades};
 pub use tip::settle;
 pub use unpack::{Unpack, is_partly_unpacked, room_to_unpack, unpack};

@@ -170,3 +170,5 @@ pub const OUTAGE_REPORT_EVERY: Duration = Duration::from_secs(30);
 
 /// The last lines of a failed program's output that an error contains.
 pub const TOOL_LINES: usize = 5;
+/// Cloudflare R2 and Google Cloud Storage allow one write of a name in a second.
+pub const BUCKET_REWRITE_PAUSE: Duration = Duration::from_millis(1100);

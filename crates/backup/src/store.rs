@@ -5,6 +5,7 @@
 use std::fmt::Debug;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_core::backup::{Location, location};
 use quorate_core::state::WallMillis;
@@ -21,6 +22,11 @@ pub trait Store: Send + Sync + Debug {
     /// How many objects a reader should fetch at once.
     fn reads_at_once(&self) -> usize {
         1
+    }
+
+    /// The least time between two writes of one name.
+    fn rewrite_pause(&self) -> Duration {
+        Duration::ZERO
     }
 
     /// The same folder with requests that wait out errors; `None` if this store has no such errors.
@@ -234,10 +240,12 @@ fn test_object(node: &str) -> String {
 /// [`StoreError::NotShared`] when the others write elsewhere.
 pub fn probe(store: &dyn Store, mine: &str, others: &[String]) -> Result<(), StoreError> {
     let name = test_object(mine);
-    // Only the removal of an existing file shows a retention policy.
+    let removed = format!("{name}.removed");
     store.replace(&name, mine.as_bytes())?;
-    store.remove(&name)?;
-    store.create(&name, mine.as_bytes())?;
+    store.create(&removed, mine.as_bytes())?;
+    std::thread::sleep(store.rewrite_pause());
+    // Only the removal of an existing file shows a retention policy.
+    store.remove(&removed)?;
     let unusable = |problem: &str| {
         Err(StoreError::Unusable { to: store.place(""), problem: problem.to_owned() })
     };
@@ -261,6 +269,14 @@ pub fn probe(store: &dyn Store, mine: &str, others: &[String]) -> Result<(), Sto
         None => Ok(()),
         Some(node) => Err(StoreError::NotShared { place: store.place(""), node: node.clone() }),
     }
+}
+
+/// Writes the test file of [`probe`] again, which proves that this node still may.
+///
+/// # Errors
+/// [`StoreError`].
+pub fn renew_probe(store: &dyn Store, mine: &str) -> Result<(), StoreError> {
+    store.replace(&test_object(mine), mine.as_bytes())
 }
 
 /// Removes the test file of [`probe`].

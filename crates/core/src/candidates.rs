@@ -5,6 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::coordinator::{ClusterView, choose};
+use crate::fitness::why_unfit;
 use crate::limits::REPLAY_SOON;
 use crate::role::Role;
 use crate::state::NodeKind;
@@ -20,6 +21,9 @@ pub struct Candidate {
     pub node: NodeId,
     /// Whether it could be promoted now.
     pub eligible: bool,
+    /// Whether only its host keeps it from being eligible, which `--allow-unfit` overrules.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unfit: bool,
     /// Why the node has this place, or why it is not eligible.
     pub because: String,
 }
@@ -55,11 +59,14 @@ pub fn candidates(view: &ClusterView<'_>) -> Vec<Candidate> {
         .filter(|n| Some(*n) != authority.writer)
         .map(|node| {
             let (eligible, end, because) = prospects(view, node);
+            let difference = why_unfit(view, node).filter(|_| eligible);
+            let unfit = difference.is_some();
+            let (eligible, because) = (eligible && !unfit, difference.unwrap_or(because));
             let priority = document.node(node).priority;
             let replayed = view.status(node).is_some_and(|s| s.unreplayed() <= REPLAY_SOON);
             let ready_slots = view.status(node).map_or(0, |s| s.ready_slots);
             let rank = Rank { eligible, end, priority, replayed, ready_slots };
-            (rank, Candidate { node, eligible, because })
+            (rank, Candidate { node, eligible, unfit, because })
         })
         .collect();
     ranked.sort_by(|(a, this), (b, that)| b.cmp(a).then_with(|| this.node.cmp(&that.node)));
@@ -95,6 +102,15 @@ pub fn planned_successor(view: &ClusterView<'_>) -> Option<NodeId> {
         let eligible = candidates(view).into_iter().filter(|it| it.eligible).map(|it| it.node);
         choose(view, &view.state.document(), &eligible.collect())
     })
+}
+
+/// A node that hears few voters itself may still hear one that has a coordinator.
+fn lacks_majority(view: &ClusterView<'_>) -> bool {
+    let heard = || view.voters.iter().filter(|voter| view.hears(**voter));
+    let is_coordinated = |voter: &NodeId| {
+        *voter != view.me && view.status(*voter).is_some_and(|status| status.knows_coordinator())
+    };
+    2 * heard().count() <= view.voters.len() && !heard().any(is_coordinated)
 }
 
 fn prospects(view: &ClusterView<'_>, node: NodeId) -> (bool, Lsn, String) {
@@ -151,6 +167,9 @@ fn prospects(view: &ClusterView<'_>, node: NodeId) -> (bool, Lsn, String) {
     let Some(server) = &status.server else {
         return no("the node's PostgreSQL is down");
     };
+    if lacks_majority(view) {
+        return no("an election needs a majority of the voters, and too few of them are heard");
+    }
     match status.doing {
         Doing::Following | Doing::Frozen | Doing::Freezing | Doing::Detached => {
             (true, server.flushed, String::new())

@@ -324,6 +324,14 @@ pub const FEATURES: &[Feature] = &[
         },
     },
     Feature {
+        format: crate::fitness::FITNESS_FORMAT,
+        name: "the comparison of hosts with the writer's",
+        is_used: |change| match change {
+            Change::Adopt { state } => !state.baseline.is_unused(),
+            change => matches!(change, Change::SetBaseline { .. } | Change::AllowUnfit { .. }),
+        },
+    },
+    Feature {
         format: 6,
         name: "the consistency level `fresh`",
         is_used: |change| documents(change).iter().any(|d| d.gateway.uses_fresh()),

@@ -11,6 +11,7 @@ use std::time::Duration;
 use crate::authority::{Phase, elect};
 use crate::because::{Because, list};
 use crate::document::Document;
+use crate::fitness::{Harm, harm};
 use crate::human_readable::seconds;
 use crate::limits::{
     ASYNC_WRITER_WAIT, BETTER_CANDIDATE_WAIT, COORDINATOR_GAP, DISK_ELECT_BYTES, FLAP_DELAY,
@@ -131,7 +132,9 @@ impl ClusterView<'_> {
     /// The nodes that could take over from `writer` in a failover.
     fn successors(&self, writer: NodeId) -> impl Iterator<Item = &NodeStatus> {
         let is_other = move |node: &NodeId| *node != writer && !self.state.paused;
-        self.could_report().into_iter().filter(is_other).filter_map(|node| self.status(node))
+        let others = self.could_report().into_iter().filter(is_other);
+        let fit = others.filter(|node| harm(self, *node) < Harm::WrongAnswers);
+        fit.filter_map(|node| self.status(node))
     }
 
     /// Whether a node is drained, or is about to stop or restart.
@@ -471,9 +474,12 @@ pub(crate) fn choose(
                 // It may have been lost since it reported.
                 view.hears(**n),
                 has_room(view, **n),
-                authority.preferred == Some(**n),
+                (authority.preferred == Some(**n), harm(view, **n) < Harm::WrongAnswers),
                 !leaving(n),
-                view.status(**n).is_some_and(|s| !s.symptoms.has_bad_disk()),
+                (
+                    view.status(**n).is_some_and(|s| !s.symptoms.has_bad_disk()),
+                    std::cmp::Reverse(harm(view, **n)),
+                ),
                 document.node(**n).priority,
                 view.status(**n).is_some_and(|s| s.unreplayed() <= REPLAY_SOON),
                 view.status(**n).map_or(0, |s| s.ready_slots),

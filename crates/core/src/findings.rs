@@ -12,6 +12,7 @@
 mod backups;
 mod cluster;
 mod copies;
+mod fitness;
 mod hosts;
 mod logins;
 mod regions;
@@ -65,6 +66,7 @@ pub fn findings(knowledge: Knowledge<'_>) -> Vec<Finding> {
     symptoms::find(&scene, &mut all);
     for find in [
         cluster::find,
+        fitness::find,
         copies::find,
         replay::find,
         hosts::find,

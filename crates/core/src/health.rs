@@ -428,6 +428,7 @@ fn is_news(old: &NodeStatus, new: &NodeStatus) -> bool {
     key(old) != key(new)
         || old.report != new.report
         || old.surrender != new.surrender
+        || old.vitals.fitness != new.vitals.fitness
         || differ(old, new)
 }
 

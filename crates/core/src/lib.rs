@@ -24,6 +24,7 @@ pub mod drain;
 pub mod drill;
 pub mod finding;
 pub mod findings;
+pub mod fitness;
 pub mod follow;
 pub mod forecast;
 pub mod fresh;

@@ -1,6 +1,7 @@
 //! The replicated state, and the changes that consensus applies to it.
 
 mod archive;
+mod baseline;
 mod ca;
 mod copies;
 mod documents;
@@ -38,6 +39,7 @@ use crate::combinations::{Operation, check_replicated};
 use crate::copies::TableCopy;
 use crate::document::Document;
 use crate::drill::{Drill, Record, Running};
+use crate::fitness::{Baseline, Defect};
 use crate::limits::EVENTS_MAX;
 use crate::report::Report;
 use crate::shards::Shards;
@@ -199,6 +201,9 @@ pub struct State {
     /// Whether this cluster leads, and which other one follows or leads.
     #[serde(default, skip_serializing_if = "Lead::is_unused")]
     pub lead: Lead,
+    /// What the standbys' hosts are compared with.
+    #[serde(default, skip_serializing_if = "Baseline::is_unused")]
+    pub baseline: Baseline,
     /// Whether `overlap_flush` was ever on. Nodes then compare their WAL after elections (R28).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_overlapped: bool,
@@ -272,6 +277,10 @@ pub enum Change {
     OpenRule { term: Term, rule: Rule, because: Because },
     /// Completes the change of the commit rule.
     CloseRule { term: Term, generation: u64 },
+    /// Records the defects of the serving writer's host.
+    SetBaseline { term: Term, defects: Vec<Defect> },
+    /// Lets the writer of a term serve even if it is unfit.
+    AllowUnfit { term: Term },
     /// Plans a switchover.
     PlanSwitchover { term: Term, target: Option<NodeId> },
     /// Cancels the planned switchover.
@@ -456,6 +465,8 @@ impl State {
                 self.put_upgrade(at, *expect, upgrade.as_deref(), because)
             }
             Change::SwitchVersion { switch } => self.switch_version(at, switch),
+            Change::SetBaseline { term, defects } => self.set_baseline(*term, defects),
+            Change::AllowUnfit { term } => self.allow_unfit(at, *term),
             Change::Tables { change } => self.change_tables(at, change),
             Change::Archive { change } => self.change_archive(at, change),
             Change::Lead { change } => self.change_lead(at, change),
@@ -553,6 +564,7 @@ impl State {
                 if authority.term != *term || authority.switchover.take().is_none() {
                     return Err("no switchover is planned".to_owned());
                 }
+                self.baseline.allowed = None;
                 ("switchover-dropped", because.clone())
             }
             other => return Err(format!("not a change of writer or commit rule: {other:?}")),

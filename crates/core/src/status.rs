@@ -89,6 +89,8 @@ pub enum SurrenderReason {
     BadPromotion,
     /// A standby does not answer, and may hold wrong early WAL (R26).
     WrongTail,
+    /// It has served nobody, because another host suits the data better.
+    Unfit,
 }
 
 impl SurrenderReason {
@@ -102,13 +104,14 @@ impl SurrenderReason {
             Self::Switchover => "planned switchover",
             Self::Restart => "its PostgreSQL must restart",
             Self::BadPromotion => "its promotion failed",
+            Self::Unfit => "its host is unfit, and a better node has its WAL",
             Self::WrongTail => "a standby that does not answer may hold a torn WAL record",
         }
     }
 
     /// Whether the writer failed. Failovers after failures are limited in number.
     pub fn is_failure(self) -> bool {
-        !matches!(self, Self::Switchover | Self::Restart)
+        !matches!(self, Self::Switchover | Self::Restart | Self::Unfit)
     }
 }
 

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::NodeId;
 use crate::finding::Finding;
+use crate::fitness::Fitness;
 use crate::invariant::Invariant;
 use crate::sizing::Host;
 use crate::state::WallMillis;
@@ -47,6 +48,9 @@ pub struct Vitals {
     /// Shared libraries that functions in its databases need, and that its host lacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_libraries: Vec<String>,
+    /// Whether its host has what the data needs.
+    #[serde(default, skip_serializing_if = "Fitness::is_clean")]
+    pub fitness: Fitness,
     /// Processes with the identity of a peer that it has refused lately (rule R18).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused_copies: Vec<RefusedCopy>,

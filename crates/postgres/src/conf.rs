@@ -497,6 +497,7 @@ mod tests {
             relay_dir: dir.join("relay"),
             log_file: dir.join("log"),
             wal_dir: None,
+            environment: Default::default(),
             run_as: None,
         }
     }

@@ -142,6 +142,7 @@ mod tests {
             relay_dir: dir.path().join("relay"),
             log_file: dir.path().join("log"),
             wal_dir: None,
+            environment: Default::default(),
             run_as: None,
         };
         assert!(room(&options).is_err(), "there is no data directory yet");

@@ -58,8 +58,11 @@ mod timelines;
 mod work;
 
 mod deathsig;
+mod environment;
 mod exit_reason;
 mod files;
+mod host_trial;
+mod preload;
 mod procfs;
 mod settings_trial;
 mod staged_wal;
@@ -82,6 +85,7 @@ pub use deathsig::become_subreaper;
 pub use directory_lock::Claim;
 pub use disk_probe::{DiskHealth, DiskProbe};
 pub use disk_reserve::{inodes, release_reserve, reserve, reserved, room, room_at};
+pub use environment::Environment;
 pub use error::{Error, Retry};
 pub use fetched_wal::copy_dir;
 pub use former_files::{
@@ -90,16 +94,18 @@ pub use former_files::{
 };
 pub use former_server::{FormerServer, is_mount_point, patroni_runs};
 pub use hand_back::release;
+pub use host_trial::try_host;
 pub use install::Install;
 pub use log_rotation::rotate_log;
 pub use options::{ServerOptions, User, group_id};
 pub use own_archiving::{archives_by_own_files, stop_own_archiving};
 pub use point_in_time::{RolledForward, Stage, roll_forward};
 pub use postmaster_death::Lifeline;
+pub use preload::{SHARED_PRELOAD, preloaded_libraries};
 pub use process::{Mode, Server, Status, kill_leftovers};
 pub use recovery::{
     Past, RESTORING, Restore, SPARE_MEMORY, begin_restore, check_override, clear_restore,
-    discard_restore, home, restore,
+    discard_restore, home, home_like, restore,
 };
 pub use redo::asks_from;
 pub use rewind::{Rewound, rewind_from, try_rewind};
@@ -108,8 +114,9 @@ pub use segment_reader::{open_segment, read_seam};
 pub use settings_trial::Trial;
 pub use skipped_timelines::archive_skipped;
 pub use sql::{
-    Admin, Analyzed, Cancelled, DRILL, Decoder, Dump, Ended as SlotEnded, KeptLog, Login, Marker,
-    Probe, Promoted, Setting, Slot, Slots, StandbyPosition, Subscription, WalReceiver,
+    Admin, Analyzed, Cancelled, DRILL, Decoder, Dump, Ended as SlotEnded, HostCheck, KeptLog,
+    Login, Marker, Probe, Promoted, Setting, Slot, Slots, StandbyPosition, Subscription,
+    WalReceiver,
 };
 pub use staged_wal::StagedWal;
 pub use tablespaces::{base as tablespace_location, has_tablespaces};

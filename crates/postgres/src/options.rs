@@ -23,6 +23,8 @@ pub struct ServerOptions {
     pub wal_dir: Option<PathBuf>,
     /// The user that PostgreSQL runs as; `None` means this process's own.
     pub run_as: Option<User>,
+    /// Its further variables.
+    pub environment: crate::Environment,
 }
 
 /// A user of this host.
@@ -172,6 +174,7 @@ mod tests {
             relay_dir: "/tmp/r".into(),
             log_file: "/tmp/l".into(),
             wal_dir: None,
+            environment: Default::default(),
             run_as: Some(User { uid: 1, gid: 1, name: "x".into() }),
         };
         let err = options.check().unwrap_err();

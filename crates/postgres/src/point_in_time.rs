@@ -76,7 +76,7 @@ pub async fn roll_forward(
         span.reach(target, end);
     }
     span.check(target)?;
-    let options = recovery::home(of.install.clone(), of.run_as.clone(), into);
+    let options = recovery::home_like(of, into);
     recovery::settle(&options, into, span.size)?;
     let mut later = match missing {
         Some(end) => {

@@ -547,7 +547,7 @@ fn prepare(options: &ServerOptions, how: &Start) -> Result<(), Error> {
 fn spawn(options: &ServerOptions, how: Start, log: &OwnedFd) -> Result<Child, Error> {
     let log = || log.try_clone().map_err(Error::io("share the pipe for", &options.log_file));
     let mut command = Command::new(options.install.tool("postgres"));
-    command.env_clear().env("PATH", "/usr/local/bin:/usr/bin:/bin");
+    crate::environment::set(&mut command, "postgres", &options.environment);
     command.arg("-D").arg(&options.data_dir);
     let mut fixed = conf::fixed(options)?;
     match how {

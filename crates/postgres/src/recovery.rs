@@ -60,8 +60,15 @@ pub fn home(install: Install, run_as: Option<User>, into: &Path) -> ServerOption
         relay_dir: into.join("relay"),
         log_file: into.join("postgresql.log"),
         wal_dir: None,
+        environment: Default::default(),
         run_as,
     }
+}
+
+/// The same with a node's programs, user and environment.
+pub fn home_like(node: &ServerOptions, into: &Path) -> ServerOptions {
+    let environment = node.environment.clone();
+    ServerOptions { environment, ..home(node.install.clone(), node.run_as.clone(), into) }
 }
 
 /// Makes the directories of a server of its own.
@@ -300,7 +307,14 @@ pub(crate) fn configure(
         read(&options.data_dir.join(conf::FILE)).unwrap_or_default(),
         options.run_dir.to_string_lossy(),
     );
-    if String::from_utf8_lossy(&former).contains(conf::CITUS_HOST) {
+    let preloads = |library| {
+        more.iter().any(|(name, list)| *name == crate::SHARED_PRELOAD && list.contains(library))
+    };
+    if preloads("pg_cron") {
+        // Its jobs must not reach the running cluster.
+        lines.push(("cron.host", &own));
+    }
+    if preloads("citus") || String::from_utf8_lossy(&former).contains(conf::CITUS_HOST) {
         // Citus must not act on the running cluster, by records from the past.
         lines.extend([
             (conf::CITUS_HOST, &*own),

@@ -20,6 +20,7 @@ pub fn server(node: &ServerOptions, install: Install) -> Result<ServerOptions, E
         log_file: node.log_file.with_file_name("rehearsal.log"),
         wal_dir: None,
         run_as: node.run_as.clone(),
+        environment: node.environment.clone(),
         install,
     };
     server.check().map(|()| server)

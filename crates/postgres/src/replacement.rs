@@ -28,7 +28,7 @@ pub fn directory(node: &ServerOptions) -> PathBuf {
 
 /// The server that runs there.
 pub fn server(node: &ServerOptions) -> ServerOptions {
-    recovery::home(node.install.clone(), node.run_as.clone(), &directory(node))
+    recovery::home_like(node, &directory(node))
 }
 
 /// Lets the restored server keep all WAL from now on. Its timeline is in no archive yet, and even

@@ -118,6 +118,7 @@ mod tests {
             relay_dir: "/x/relay".into(),
             log_file: "/x/log".into(),
             wal_dir: None,
+            environment: Default::default(),
             run_as: None,
         };
         assert_eq!(timelines::reserve(&options, TimelineId(7)).unwrap(), 4);

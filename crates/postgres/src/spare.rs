@@ -58,6 +58,7 @@ pub fn server(node: &ServerOptions, install: Install) -> Result<ServerOptions, E
         log_file: node.log_file.with_file_name("upgrade.log"),
         wal_dir: wal_directory::home(node)?,
         run_as: node.run_as.clone(),
+        environment: node.environment.clone(),
         install,
     };
     spare.check().map(|()| spare)

@@ -170,6 +170,7 @@ mod tests {
             relay_dir: "/x/relay".into(),
             log_file: "/x/log".into(),
             wal_dir: None,
+            environment: Default::default(),
             run_as,
         }
     }

@@ -276,6 +276,7 @@ mod tests {
             relay_dir: home.join("relay"),
             log_file: home.join("log"),
             wal_dir: None,
+            environment: Default::default(),
             run_as: None,
         }
     }

@@ -742,6 +742,7 @@ mod tests {
             relay_dir: "/tmp/r".into(),
             log_file: "/tmp/l".into(),
             wal_dir: None,
+            environment: Default::default(),
             run_as: None,
         };
         for (name, age) in [("first", 2), ("second", 1), ("third", 0)] {

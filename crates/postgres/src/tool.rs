@@ -24,7 +24,8 @@ pub(crate) struct Outcome {
 /// Prepares a program of the installed PostgreSQL, with a clean environment and the server's user.
 pub(crate) fn command(options: &ServerOptions, tool: &str) -> Command {
     let mut command = Command::new(options.install.tool(tool));
-    command.env_clear().env("PATH", "/usr/local/bin:/usr/bin:/bin").env("LC_ALL", "C");
+    crate::environment::set(&mut command, tool, &options.environment);
+    command.env("LC_ALL", "C");
     become_user(&mut command, options.run_as.as_ref());
     command
 }

@@ -2,10 +2,14 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use anyhow::{Result, bail};
-use quorate_postgres::{Claim, Install, ServerOptions, User};
+use anyhow::{Result, anyhow, bail};
+use quorate_core::Secret;
+use quorate_postgres::{Claim, Environment, Install, ServerOptions, User};
 
 use crate::config::{Config, passable_dir, with_hint};
+
+/// The file with variables for PostgreSQL, in the node's directory.
+pub(crate) const ENVIRONMENT_FILE: &str = "postgresql.env";
 
 /// Paths and user of the node's PostgreSQL. Changes nothing: the node may be running.
 pub fn server_options(config: &Config) -> Result<ServerOptions> {
@@ -37,9 +41,18 @@ pub(crate) fn options_of_any(config: &Config) -> Result<ServerOptions> {
         log_file: home.join("postgresql.log"),
         wal_dir: file.wal_dir.clone(),
         run_as,
+        environment: environment(config)?,
     };
     options.check().map_err(hint)?;
     Ok(options)
+}
+
+fn environment(config: &Config) -> Result<Environment> {
+    let path = config.dir.join(ENVIRONMENT_FILE);
+    let variables = quorate_backup::read_env_file(&path).map_err(|why| {
+        anyhow!("cannot use {}: {why}. It needs mode 600, and lines of NAME=value", path.display())
+    })?;
+    Ok(variables.into_iter().map(|(name, value)| (name, Secret(value))).collect())
 }
 
 /// Finds other versions' programs by the present `quorate.toml`, so that a change needs no restart.
@@ -54,6 +67,7 @@ pub(crate) fn find_programs(config: &Config) -> quorate_agent::database::FindPro
 /// Claims the node's PostgreSQL: creates its directories, and ends a server that an earlier
 /// process left running.
 pub(crate) fn claim(config: &Config) -> Result<(ServerOptions, Claim)> {
+    crate::mounts::check(config)?;
     let options = server_options(config)?;
     let home = config.postgres_dir();
     std::fs::create_dir_all(&home)?;

@@ -43,7 +43,13 @@ fn format_1() -> u32 {
 #[serde(rename_all = "snake_case")]
 pub enum JoinAnswer {
     /// The node is a member now.
-    Welcome { certificate: String, authority: String, cluster_id: String },
+    Welcome {
+        certificate: String,
+        authority: String,
+        cluster_id: String,
+        #[serde(default)]
+        needs: Box<crate::host_needs::HostNeeds>,
+    },
     /// The node is not admitted, with the reason and what to do.
     Refused { because: String },
     /// Nothing is in the way. The host must repeat its request at the address that this node

@@ -244,6 +244,7 @@ async fn decide_join(node: &Arc<Node>, ask: &JoinRequest) -> anyhow::Result<Join
     }
     let authority = Authority::from_pem(&state.ca.certificate, &state.ca.key)?;
     let certificate = authority.issue(&ask.request, ask.name, CERTIFICATE_VALIDITY)?;
+    let needs = Box::new(crate::host_needs::HostNeeds::of(node).await);
     let change =
         Change::Admit { name: ask.name, node: ask.node.clone(), token_hash: token.secret_hash() };
     match node.propose(change).await? {
@@ -253,6 +254,7 @@ async fn decide_join(node: &Arc<Node>, ask: &JoinRequest) -> anyhow::Result<Join
                 certificate,
                 authority: state.ca.certificate.clone(),
                 cluster_id: state.cluster_id.clone(),
+                needs,
             })
         }
         Answer::Refused { because } => Ok(JoinAnswer::Refused { because }),

@@ -2,14 +2,18 @@
 //! program checks them even while no server runs, so that a wrong setting is rejected, and an
 //! earlier mistake can be corrected. A running server also reports which settings need a restart.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_agent::database::{Database, Part};
+use quorate_core::because::list;
 use quorate_core::document::Document;
 use quorate_core::human_readable::bytes;
-use quorate_core::state::{DocumentVersion, State};
+use quorate_core::sizing::{Host, buffer_bytes};
+use quorate_core::state::{DocumentVersion, NodeKind, State};
 use quorate_core::upgrade::Upgrade;
-use quorate_postgres::{Error, Setting, Settings, Status, Trial, host};
+use quorate_postgres::{
+    Error, SHARED_PRELOAD, Setting, Settings, Status, Trial, host, preloaded_libraries,
+};
 use quorate_upgrade::check::settings_of_spare;
 
 use crate::context::Api;
@@ -73,6 +77,7 @@ pub(crate) async fn check(
                 .push(format!("{name} takes effect at a restart: run `quorate restart --rolling`"));
         }
     }
+    check_libraries(api, database, [now, new]).await?;
     if catalog.is_none() {
         notes.push(format!(
             "PostgreSQL does not answer on {me}: run `quorate status` later to see which settings \
@@ -86,7 +91,9 @@ pub(crate) async fn check(
     };
     // Only one trial can exist at a time, so this one ends here.
     if let Some(trial) = trial {
-        notes.extend(check_together(api, &trial, runs, [&settings(now), &settings(new)]).await?);
+        notes.extend(
+            check_together(api, &trial, runs, new, [&settings(now), &settings(new)]).await?,
+        );
     }
     check_with_spare(api, database, &changed, new).await?;
     Ok(notes)
@@ -113,6 +120,7 @@ async fn check_together(
     api: &Api,
     trial: &Trial,
     runs: bool,
+    document: &Document,
     [now, new]: [&Settings; 2],
 ) -> Result<Vec<String>, Problem> {
     let me = api.node.parts.me;
@@ -135,15 +143,62 @@ async fn check_together(
         },
     };
     let peers = api.node.parts.health.peers().into_iter().filter(|(node, _)| *node != me);
-    let small = peers.filter_map(|(node, peer)| Some((node, peer.status?.vitals.memory?)));
-    let note = |(node, there)| {
+    // Each node sizes its own buffers, unless the document sets them.
+    let buffers = |host: Option<Host>| {
+        let sized = document.sized_for(&host?).into_iter().find(|it| it.name == "shared_buffers");
+        buffer_bytes(&sized?.value)
+    };
+    let own = buffers(api.node.parts.database.as_ref().and_then(|database| database.host));
+    let hosts = peers.filter_map(|(node, peer)| {
+        let vitals = peer.status.filter(|status| status.kind == NodeKind::Data)?.vitals;
+        Some((node, memory_elsewhere(memory, own.zip(buffers(vitals.size()))), vitals.memory?))
+    });
+    let note = |(node, memory, there)| {
         let (memory, there) = (bytes(memory), bytes(there));
         format!(
             "PostgreSQL would not start on {node}: it would need {memory} of shared memory, \
              but the host of {node} has {there} of memory"
         )
     };
-    Ok(small.filter(|(_, there)| *there < memory).map(note).collect())
+    Ok(hosts.filter(|(_, memory, there)| there < memory).map(note).collect())
+}
+
+/// The shared memory of another node, from this one's and the buffers of both.
+fn memory_elsewhere(here: u64, buffers: Option<(u64, u64)>) -> u64 {
+    // Descriptors, hash tables and queues add about 2 % to the buffers.
+    let whole = |buffers: u64| buffers + buffers / 50;
+    buffers.map_or(here, |(own, other)| here.saturating_sub(whole(own)) + whole(other))
+}
+
+/// Refuses new libraries for sessions that this host lacks. The server would start, and then fail
+/// every login.
+async fn check_libraries(
+    api: &Api,
+    database: &Database,
+    documents: [&Document; 2],
+) -> Result<(), Problem> {
+    let [now, new] = documents.map(|document| {
+        let mut settings = document.postgresql.clone();
+        settings.retain(|name, _| !name.eq_ignore_ascii_case(SHARED_PRELOAD));
+        BTreeSet::from_iter(preloaded_libraries(&settings))
+    });
+    let (added, me) = (&new - &now, api.node.parts.me);
+    if added.is_empty() {
+        return Ok(());
+    }
+    let path = documents[1].postgresql.get("dynamic_library_path").map(String::as_str);
+    match database.admin.missing_libraries(&added, path).await {
+        Ok(missing) if missing.is_empty() => Ok(()),
+        Ok(missing) => Err(refused(format!(
+            "in [postgresql]: every login would fail, because {me} has no library {}. Correct the \
+             name, or install the library on all hosts first",
+            list(missing)
+        ))),
+        Err(error) => Err(unavailable(format!(
+            "{me} cannot look for the libraries ({error}): try on another node. If a wrong \
+             library stops all logins, run `quorate config unset` first"
+        ))),
+    }
 }
 
 fn needs_restart(catalog: &[Setting], name: &str) -> bool {
@@ -195,4 +250,15 @@ fn message(error: &Error) -> String {
 /// Memory and swap of this host, in bytes: the most that PostgreSQL can use.
 fn host_memory() -> Option<u64> {
     Some(host::memory()? + host::swap())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_smaller_host_needs_less_memory_only_if_it_sizes_its_buffers() {
+        assert_eq!(memory_elsewhere(2100, Some((2000, 250))), 315);
+        assert_eq!(memory_elsewhere(2100, None), 2100);
+    }
 }

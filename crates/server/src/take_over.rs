@@ -14,6 +14,7 @@
 mod access;
 mod certificates;
 mod debian;
+mod environment;
 mod facts;
 mod listeners;
 mod report;
@@ -130,6 +131,11 @@ impl Plan {
         std::fs::create_dir_all(config.take_over_dir())?;
         for (path, content) in &self.certificates {
             durable_file::replace(path, content)?;
+        }
+        if let Some(content) = &self.environment {
+            let path = config.dir.join(crate::database::ENVIRONMENT_FILE);
+            durable_file::replace(&path, content)?;
+            std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
         }
         self.record.write(config)
     }

@@ -7,13 +7,13 @@ use quorate_core::backup::{Coverage, Gap, Standing};
 use quorate_core::drill::LastRestore;
 use quorate_core::state::{Left, State};
 use quorate_core::status::WriterStatus;
-use quorate_core::{Moment, Term};
+use quorate_core::{Moment, Term, observed};
 use quorate_link::clock;
 use tokio::time::sleep;
 
 use super::folder::left;
 use super::{Place, apart, lock, replaced};
-use crate::limits::{ARCHIVE_RETRY, COVERAGE_EVERY, COVERAGE_LOOK};
+use crate::limits::{ARCHIVE_RETRY, COVERAGE_EVERY, COVERAGE_LOOK, COVERAGE_WAIT, CYCLE};
 use crate::node::{Node, wall_millis};
 
 /// The facts that a summary depends on. The archive is read again when one of them changes.
@@ -65,6 +65,21 @@ pub(super) async fn run(node: Arc<Node>) {
             sleep(ARCHIVE_RETRY).await;
         }
     }
+}
+
+/// Waits until all nodes know that the archive has a backup, which a restore drill asks first.
+pub(super) async fn has_backup(node: &Node) {
+    let is_known =
+        || node.with_view(|view| observed::writer_word(view)?.coverage?.newest).is_some();
+    if is_known() {
+        return;
+    }
+    let began = clock::now();
+    while !is_known() && clock::now().since(began) < COVERAGE_WAIT {
+        sleep(CYCLE).await;
+    }
+    // Other nodes get the same report within a heartbeat.
+    sleep(COVERAGE_LOOK).await;
 }
 
 /// `None` unless this node is the writer, and has reached the archive.

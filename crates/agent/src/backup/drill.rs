@@ -48,7 +48,7 @@ pub struct RestoreDrill {
 fn home(node: &Node) -> Result<(ServerOptions, PathBuf), String> {
     let own = &node.parts.database.as_ref().ok_or("a witness cannot restore a backup")?.options;
     let into = own.data_dir.with_file_name("drill");
-    Ok((quorate_postgres::home(own.install.clone(), own.run_as.clone(), &into), into))
+    Ok((quorate_postgres::home_like(own, &into), into))
 }
 
 /// Stops the drill's server and removes its files, also those that an earlier process left.

@@ -9,7 +9,7 @@ use quorate_backup::{Feeder, Plan, Store, StoreError, Unpack, tablespace_mark};
 use quorate_core::backup::Listing;
 use quorate_core::{Lsn, TimelineId};
 use quorate_link::clock;
-use quorate_postgres::{Past, ServerOptions, interrupted_restore};
+use quorate_postgres::{Past, SHARED_PRELOAD, ServerOptions, interrupted_restore};
 
 use super::resume::Begin;
 use super::{Failure, apart};
@@ -138,6 +138,17 @@ impl Restore {
         Ok(copied)
     }
 
+    /// The preloaded libraries at the restored moment. The backup's own setting is older than the
+    /// extensions that its WAL may create, and counts only if the archive knows no better.
+    fn preloaded(&self) -> Option<(String, String)> {
+        let moment = self.plan.stop.last_commit?.millis();
+        let mut versions = quorate_backup::documents(&*self.store).ok()?.map_while(Result::ok);
+        let mut settings = versions.find(|it| it.at <= moment)?.document.postgresql.into_iter();
+        let (_, libraries) =
+            settings.find(|(name, _)| name.eq_ignore_ascii_case(SHARED_PRELOAD))?;
+        Some((SHARED_PRELOAD.to_owned(), libraries))
+    }
+
     fn blocking(
         self,
         begin: Begin,
@@ -149,7 +160,9 @@ impl Restore {
         };
         self.note(Begin::Replay(from))?;
         let owner = self.directories().owner;
+        let preloaded = self.preloaded();
         let Self { store, listing, plan, options, timeline, settings, tablespaces } = self;
+        let settings: Vec<_> = preloaded.into_iter().chain(settings).collect();
         let (wal, lineage) = (options.data_dir.join("pg_wal"), listing.lineage.clone());
         let feeder = Feeder::new(store, &listing, lineage, from, wal, owner);
         let mut feeder = feeder.map_err(Failed::reading)?.for_plan(&plan);

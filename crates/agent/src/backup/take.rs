@@ -113,14 +113,17 @@ async fn run_one(node: Arc<Node>, database: Arc<Database>, backup: BackupId, wan
         Ok(_) => tracing::info!("{text}"),
         Err(_) => tracing::warn!("{text}"),
     }
+    let because = Because::new("backup", text);
+    record(&node, Change::Note { kind: "backup".to_owned(), because }).await;
+    if taken.is_ok() {
+        super::coverage::has_backup(&node).await;
+    }
     node.backups.change(|progress| progress.waiting = None);
     node.backups.change(|progress| match taken {
         Ok(_) => progress.step = Step::Done,
         Err(why) => (progress.step, progress.failure) = (Step::Failed, Some(why)),
     });
     node.wake.notify_one();
-    let because = Because::new("backup", text);
-    record(&node, Change::Note { kind: "backup".to_owned(), because }).await;
 }
 
 impl super::Backups {

@@ -2,6 +2,7 @@
 
 use super::{Action, Data, Decision, Job, NodeView, Server, act, idle};
 use crate::authority::{Phase, Reign};
+use crate::fitness::Admission;
 use crate::status::{Doing, Surrender, SurrenderReason};
 use crate::{Rule, Term};
 
@@ -22,6 +23,8 @@ pub struct OwnReign {
     pub stuck: Option<SurrenderReason>,
     /// Whether clients are held back, and the switchover's target has all WAL.
     pub drained: bool,
+    /// Whether its host lets it begin to serve.
+    pub admission: Admission,
 }
 
 impl OwnReign {
@@ -35,6 +38,7 @@ impl OwnReign {
             lease_lost: false,
             stuck: None,
             drained: false,
+            admission: Admission::Serve,
         }
     }
 }
@@ -138,7 +142,7 @@ fn writing(view: &NodeView<'_>) -> Decision {
         actions.push(Action::CloseRule { term, generation: rule.generation });
     }
     if !own.open {
-        return open(view, actions);
+        return open(view, own, actions);
     }
     hand_over(view, own, actions)
 }
@@ -147,7 +151,7 @@ fn doing(own: &OwnReign) -> Doing {
     if own.open { Doing::Writing } else { Doing::Opening }
 }
 
-fn open(view: &NodeView<'_>, mut actions: Vec<Action>) -> Decision {
+fn open(view: &NodeView<'_>, own: &OwnReign, mut actions: Vec<Action>) -> Decision {
     let authority = &view.state.authority;
     if !view.lease_clear {
         let text = "ready; waiting until the former writer's lease has ended";
@@ -155,6 +159,11 @@ fn open(view: &NodeView<'_>, mut actions: Vec<Action>) -> Decision {
     }
     if authority.phase != Phase::Serving {
         return act(actions, Doing::Opening, "R10", "ready; recording the promotion in Raft");
+    }
+    match &own.admission {
+        Admission::Serve => {}
+        Admission::Wait(why) => return act(actions, Doing::Opening, "fitness", why),
+        Admission::Resign => return give_up(authority.term, SurrenderReason::Unfit),
     }
     actions.push(Action::Open { term: authority.term });
     act(actions, Doing::Writing, "R10", format!("serving clients in term {}", authority.term))

@@ -21,6 +21,8 @@ use quorate_core::{Because, Change, Lsn, Moment, NodeId, Policy, Rule, Term};
 
 use crate::fixture::{member, node, reign, report, rule, state};
 
+mod fitness;
+
 const END: u64 = 100 * 1024 * 1024;
 
 /// A coordinator's view of the cluster. By default, `w` coordinates.

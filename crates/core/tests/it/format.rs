@@ -24,7 +24,7 @@ const FORMAT_1: &str = include_str!("format/1.json");
 ///   it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
-const NEWER: [(&str, &str); 111] = [
+const NEWER: &[(&str, &str)] = &[
     ("access::AccessRule", "client_certificate"),
     ("access::AccessRule", "client_name"),
     ("access::AccessRule", "database_is"),
@@ -92,6 +92,7 @@ const NEWER: [(&str, &str); 111] = [
     ("health::BeatAnswer", "lease_ms"),
     ("slots::GapCause", "forced_lead"),
     ("slots::GapCause", "upgrade"),
+    ("state::Change", "allow_unfit"),
     ("state::Change", "archive"),
     ("state::Change", "ca"),
     ("state::Change", "drain"),
@@ -100,10 +101,12 @@ const NEWER: [(&str, &str); 111] = [
     ("state::Change", "put_shards"),
     ("state::Change", "put_upgrade"),
     ("state::Change", "replace"),
+    ("state::Change", "set_baseline"),
     ("state::Change", "stream"),
     ("state::Change", "switch_version"),
     ("state::Change", "tables"),
     ("state::State", "archive"),
+    ("state::State", "baseline"),
     ("state::State", "ca_rotation"),
     ("state::State", "copies"),
     ("state::State", "drained"),
@@ -121,10 +124,12 @@ const NEWER: [(&str, &str); 111] = [
     ("status::NodeStatus", "ready_slots"),
     ("status::NodeStatus", "symptoms"),
     ("status::Surrender", "end"),
+    ("status::SurrenderReason", "unfit"),
     ("status::SurrenderReason", "wrong_tail"),
     ("status::Vitals", "altered"),
     ("status::Vitals", "failing_statements"),
     ("status::Vitals", "findings"),
+    ("status::Vitals", "fitness"),
     ("status::Vitals", "host"),
     ("status::Vitals", "load_percent"),
     ("status::Vitals", "missing_libraries"),
@@ -174,7 +179,8 @@ fn new_fields_and_variants_are_listed() {
     let written: Value = serde_json::from_str(FORMAT_1).unwrap();
     let known: BTreeMap<String, BTreeSet<String>> =
         serde_json::from_value(written["names"].clone()).unwrap();
-    let newer = BTreeSet::from(NEWER.map(|(of, name)| (of.to_owned(), name.to_owned())));
+    let newer =
+        BTreeSet::from_iter(NEWER.iter().map(|&(of, name)| (of.to_owned(), name.to_owned())));
     let now = names_now();
     let now =
         now.iter().flat_map(|(of, names)| names.iter().map(|n| ((*of).to_owned(), n.clone())));

@@ -73,6 +73,7 @@ mod timings;
 mod tokens;
 mod told;
 mod two_nodes;
+mod unfit_hosts;
 mod upgrade;
 mod upgrade_data;
 mod validation;

@@ -102,7 +102,7 @@ fn a_missing_library_is_reported_before_a_failover() -> Result<()> {
     sql_through(cluster.login(), cluster.node(&writer)?.gateway(), sql)?;
     cluster.wait_until(limits::RECOVER, "the status names the library", || {
         let warnings = ask(&cluster, &writer, "/api/status")?["warnings"].to_string();
-        warnings.contains("lacks libraries that functions need: absent.").then_some(())
+        warnings.contains("lacks libraries that functions or settings need: absent.").then_some(())
     })?;
     cluster.check_logs()
 }

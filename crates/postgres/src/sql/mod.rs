@@ -18,7 +18,7 @@ mod drill;
 mod failures;
 mod follow;
 mod freeze;
-mod libraries;
+mod host_needs;
 mod log_level;
 mod probe;
 mod promote;
@@ -41,6 +41,8 @@ pub(crate) use delayed_replay::PastSpan;
 pub use drill::{DRILL, KeptLog};
 use failures::Failures;
 pub use freeze::StandbyPosition;
+pub use host_needs::HostCheck;
+pub(crate) use host_needs::missing_libraries;
 use probe::Identity;
 pub use probe::{Probe, WalReceiver};
 pub use promote::Promoted;
@@ -397,6 +399,6 @@ fn is_true(row: &SimpleQueryRow, column: usize) -> bool {
 }
 
 /// Quotes a string as an SQL literal. The connection has `standard_conforming_strings` on.
-fn literal(text: &str) -> String {
+pub(crate) fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }

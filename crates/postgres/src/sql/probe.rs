@@ -12,6 +12,8 @@ use crate::{Error, timelines};
 /// The state of the server.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Probe {
+    /// Its version, such as `15.18`. The installed programs may have another by now.
+    pub version: String,
     /// It is a standby.
     pub in_recovery: bool,
     /// On a standby: the end of the WAL received since the last start; unknown before that.
@@ -49,8 +51,9 @@ pub struct Probe {
 }
 
 /// Values from the control file, read after the server's start.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(super) struct Identity {
+    version: String,
     started_at: f64,
     system_id: u64,
     timeline: TimelineId,
@@ -144,13 +147,14 @@ WHERE startup.backend_type = 'startup' AND a.xact_start IS NOT NULL ORDER BY a.x
 impl Admin {
     /// Returns the values from the control file, which is read once for each start of the server.
     async fn identity(&self, started_at: f64) -> Result<Identity, Error> {
-        let known = *self.identity.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.identity.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some(known) = known.filter(|known| known.started_at == started_at) {
             return Ok(known);
         }
         let sql = "SELECT s.system_identifier, \
              greatest(c.timeline_id, r.min_recovery_end_timeline), \
-             (SELECT rolname FROM pg_roles WHERE rolsuper AND rolcanlogin ORDER BY oid LIMIT 1) \
+             (SELECT rolname FROM pg_roles WHERE rolsuper AND rolcanlogin ORDER BY oid LIMIT 1), \
+             split_part(current_setting('server_version'), ' ', 1) \
              FROM pg_control_system() AS s, \
              pg_control_checkpoint() AS c, pg_control_recovery() AS r";
         let row = self.questions.row("read its control file", sql).await?;
@@ -159,8 +163,9 @@ impl Admin {
         if let Some(name) = row.get(2) {
             self.superuser.set_name(name);
         }
-        let identity = Identity { started_at, system_id, timeline };
-        *self.identity.lock().unwrap_or_else(PoisonError::into_inner) = Some(identity);
+        let version = need(&row, 3, "its version")?;
+        let identity = Identity { version, started_at, system_id, timeline };
+        *self.identity.lock().unwrap_or_else(PoisonError::into_inner) = Some(identity.clone());
         Ok(identity)
     }
 
@@ -209,6 +214,7 @@ impl Admin {
                 holder,
             },
             writing: transaction(&row, 18)?,
+            version: identity.version,
             system_id: identity.system_id,
             started_at,
             pending_restart: names(11),

@@ -56,6 +56,7 @@ pub(crate) fn options(root: &Path, name: &str) -> ServerOptions {
         relay_dir: home.join("relay"),
         log_file: home.join("log"),
         wal_dir: None,
+        environment: Default::default(),
         run_as: User::for_server(None).unwrap(),
     }
 }

@@ -255,9 +255,9 @@ pub(crate) async fn join(global: &Global, args: JoinArgs) -> Result<()> {
         system_id: plan.as_ref().map(|plan| plan.system_id()),
     };
     let answer = ask_to_join(&args.address, &token, ask).await?;
-    let (certificate, authority, cluster_id) = match answer {
-        JoinAnswer::Welcome { certificate, authority, cluster_id } => {
-            (certificate, authority, cluster_id)
+    let (certificate, authority, cluster_id, needs) = match answer {
+        JoinAnswer::Welcome { certificate, authority, cluster_id, needs } => {
+            (certificate, authority, cluster_id, needs)
         }
         JoinAnswer::Refused { because } => return Err(Failure::Refused(because).into()),
         JoinAnswer::AskAgain { node, .. } => bail!("{node} asks for a check that nobody requested"),
@@ -273,16 +273,24 @@ pub(crate) async fn join(global: &Global, args: JoinArgs) -> Result<()> {
     private_file(&draft.admin_token_file(), &format!("{}\n", random_hex(16)?))?;
     // Last, because `quorate run` takes this file for a whole node.
     let config = Config::create(global.dir(), file)?;
+    let warnings = Box::pin(needs.warnings(&config)).await;
+    for warning in &warnings {
+        eprintln!("warning: {}", quorate_core::visible::line(warning));
+    }
     if plan.is_some() {
         return take_over::finish(global, &config, Some(&cluster_id));
     }
+    print_joined(global, name, &cluster_id, &warnings);
+    Ok(())
+}
+
+fn print_joined(global: &Global, name: NodeId, cluster_id: &str, warnings: &[String]) {
     if global.json {
-        println!("{}", json!({ "cluster_id": cluster_id, "node": name }));
+        println!("{}", json!({ "cluster_id": cluster_id, "node": name, "warnings": warnings }));
     } else {
         println!("{name} joined cluster {cluster_id}");
         println!("next: {}", global.start_command());
     }
-    Ok(())
 }
 
 /// Sends the request, and repeats it at the node's own address if the node asks for that.

@@ -33,6 +33,10 @@ pub struct LeadArgs {
     /// Accept that loss. It has no upper bound, because the other side may have gone on writing.
     #[arg(long, value_name = "any", value_parser = ["any"], requires = "without_the_other")]
     allow_loss: Option<String>,
+    /// Accept a writer whose host is unfit. With other collations, its indexes on text are wrong
+    /// until you run REINDEX.
+    #[arg(long)]
+    allow_unfit: bool,
     /// Only list the obstacles.
     #[arg(long)]
     dry_run: bool,
@@ -64,6 +68,7 @@ pub(super) async fn lead(global: &Global, args: &LeadArgs) -> Result<()> {
     let request = LeadRequest {
         without_the_other: args.without_the_other,
         dry_run: args.dry_run || is_unconfirmed,
+        allow_unfit: args.allow_unfit,
     };
     let mut progress = Progress::new(if args.dry_run { 0 } else { args.wait });
     eprintln!(

@@ -50,6 +50,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use quorate_advisor::plan::{Domain, Loss, Reads};
+use quorate_api::cluster::{FailoverRequest, SwitchoverRequest};
 use quorate_core::NodeId;
 use quorate_core::document::Timing;
 use quorate_core::drill::Drill;
@@ -206,6 +207,10 @@ pub enum Command {
         /// The next writer. Default: the best standby.
         #[arg(long)]
         to: Option<NodeId>,
+        /// Accept a writer whose host is unfit. With other collations, its indexes on text are wrong
+        /// until you run REINDEX.
+        #[arg(long)]
+        allow_unfit: bool,
         /// Seconds to wait for the new writer. Default: until nothing has moved for 30 seconds.
         #[arg(long)]
         wait: Option<u64>,
@@ -219,6 +224,10 @@ pub enum Command {
         /// unknown loss. You need this option only if commits did not wait for standbys.
         #[arg(long, value_name = "BYTES", value_parser = loss)]
         allow_loss: Option<u64>,
+        /// Accept a writer whose host is unfit. With other collations, its indexes on text are wrong
+        /// until you run REINDEX.
+        #[arg(long)]
+        allow_unfit: bool,
         /// Seconds to wait for the new writer. Default: until nothing has moved for 30 seconds.
         #[arg(long)]
         wait: Option<u64>,
@@ -395,18 +404,13 @@ pub(crate) async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Explain { long } => show::explain(global, long).await,
         Command::Alerts { command } => alerts::alerts(global, command).await,
         Command::Events { last, follow } => show::events(global, last, follow).await,
-        Command::Switchover { to, wait } => {
-            operate::switchover(global, to, wait.map_or(operate::WRITER_WAIT, waiting::Wait::InAll))
-                .await
+        Command::Switchover { to, allow_unfit, wait } => {
+            let wait = wait.map_or(operate::WRITER_WAIT, waiting::Wait::InAll);
+            operate::switchover(global, SwitchoverRequest { to, allow_unfit }, wait).await
         }
-        Command::Failover { to, allow_loss, wait } => {
-            operate::failover(
-                global,
-                to,
-                allow_loss,
-                wait.map_or(operate::WRITER_WAIT, waiting::Wait::InAll),
-            )
-            .await
+        Command::Failover { to, allow_loss, allow_unfit, wait } => {
+            let wait = wait.map_or(operate::WRITER_WAIT, waiting::Wait::InAll);
+            operate::failover(global, FailoverRequest { to, allow_loss, allow_unfit }, wait).await
         }
         Command::Pause => operate::pause(global, true).await,
         Command::Resume => operate::pause(global, false).await,

@@ -120,11 +120,16 @@ pub(crate) async fn check_combinations(global: &Global, operation: Operation) ->
 }
 
 /// `quorate switchover`.
-pub(crate) async fn switchover(global: &Global, to: Option<NodeId>, wait: Wait) -> Result<()> {
+pub(crate) async fn switchover(
+    global: &Global,
+    request: SwitchoverRequest,
+    wait: Wait,
+) -> Result<()> {
+    let to = request.to;
     slots::print_moved_slots(global, to).await;
     let since = newest_event(global).await?;
     check_combinations(global, Operation::Switchover).await?;
-    let term = api_client::call::<Switchover>(global, SwitchoverRequest { to }).await?.term.0;
+    let term = api_client::call::<Switchover>(global, request).await?.term.0;
     let (writer, term) = new_writer(global, term, since, wait).await?;
     if to.is_some_and(|t| t != writer) {
         let text = format!(
@@ -140,15 +145,10 @@ pub(crate) async fn switchover(global: &Global, to: Option<NodeId>, wait: Wait) 
 }
 
 /// `quorate failover`.
-pub(crate) async fn failover(
-    global: &Global,
-    to: Option<NodeId>,
-    allow_loss: Option<u64>,
-    wait: Wait,
-) -> Result<()> {
+pub(crate) async fn failover(global: &Global, request: FailoverRequest, wait: Wait) -> Result<()> {
+    let allow_loss = request.allow_loss;
     let since = newest_event(global).await?;
-    let term =
-        api_client::call::<Failover>(global, FailoverRequest { to, allow_loss }).await?.term.0;
+    let term = api_client::call::<Failover>(global, request).await?.term.0;
     let (writer, term) = new_writer(global, term, since, wait).await?;
     let status = fetch_status(global).await?;
     let reign = status.authority.reigns.last();
@@ -212,7 +212,7 @@ pub(crate) async fn restart(
     if standbys.is_empty() {
         return restart_one(global, Some(writer), wait).await;
     }
-    switchover(global, None, Wait::WithoutProgress(wait)).await?;
+    switchover(global, SwitchoverRequest::default(), Wait::WithoutProgress(wait)).await?;
     restart_one(global, Some(writer), wait).await?;
     wait_following(global, writer, wait).await?;
     for node in standbys_above_document(&fetch_status(global).await?) {

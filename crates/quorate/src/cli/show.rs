@@ -87,6 +87,10 @@ pub fn picture(status: &ClusterStatus) -> String {
     };
     let writer = status.led_by_other().map_or(writer, |follow| follow.line());
     let paused = if status.paused { " · AUTOMATION PAUSED" } else { "" };
+    // A node of a release before 0.3.0 sends no findings to sum up.
+    if !status.findings.is_empty() || status.warnings.is_empty() {
+        let _ = write!(out, "{} · ", quorate_server::headline(status).trim_end_matches('.'));
+    }
     let _ =
         writeln!(out, "cluster {} · term {} · {writer}{paused}", status.cluster_id, status.term);
     if status.led_by_other().is_none() {
@@ -141,7 +145,7 @@ fn rule_words(status: &ClusterStatus) -> String {
 fn rows(status: &ClusterStatus) -> Vec<Vec<String>> {
     let head = [
         "NODE", "ROLE", "STATE", "TIMELINE", "WAL END", "REPLAYED", "LAG", "CONTRACT", "PROMISED",
-        "HEARD", "WHY",
+        "HEARD", "GATEWAY", "QUORATE", "PG", "WHY",
     ];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
     for (name, member) in &status.nodes {
@@ -199,6 +203,9 @@ fn row(status: &ClusterStatus, name: NodeId, member: &Member) -> Vec<String> {
         contract,
         report.and_then(|s| s.promised).map_or_else(dash, |t| t.to_string()),
         member.heard_ms.map_or_else(dash, |ms| format!("{ms} ms")),
+        member.node.gateway.clone(),
+        report.map_or_else(dash, |s| s.version.clone()),
+        server.map_or_else(dash, |s| s.version.clone()),
         report.map_or_else(String::new, |s| {
             let last = match (state_words, s.stalled_for()) {
                 ("gone" | "silent", _) => "last report: ".to_owned(),
@@ -271,7 +278,23 @@ mod tests {
 
     fn row_of(status: &ClusterStatus, name: &str) -> String {
         let text = picture(status);
-        text.lines().find(|line| line.starts_with(name)).unwrap_or_default().to_owned()
+        text.lines().skip(1).find(|line| line.starts_with(name)).unwrap_or_default().to_owned()
+    }
+
+    #[test]
+    fn the_verdict_comes_first_and_each_node_has_its_address_and_versions() {
+        let mut status = good();
+        let n2 = status.nodes.get_mut(&node("n2")).unwrap();
+        n2.node.gateway = "db2:6432".to_owned();
+        let report = n2.status.as_mut().unwrap();
+        report.version = "0.9.1".to_owned();
+        report.server.get_or_insert_default().version = "17.3".to_owned();
+        let text = picture(&status);
+        assert!(text.starts_with("All is well: n1 writes, n2 and n3 stream · cluster "), "{text}");
+        let row = row_of(&status, "n2");
+        assert!(["db2:6432", "0.9.1", "17.3"].iter().all(|cell| row.contains(cell)), "{row}");
+        let text = picture(&status.with_findings(quorate_fixture::findings()));
+        assert!(text.starts_with("n1 writes, but there are "), "{text}");
     }
 
     #[test]

@@ -46,6 +46,7 @@ use quorate_core::Because;
 use quorate_core::state::Change;
 use quorate_gateway::Meter;
 use serde::Deserialize;
+pub use verdict::headline;
 use view::{Frame, Viewer};
 
 use crate::context::{Api, propose};
@@ -245,7 +246,12 @@ async fn record(api: &Api, action: Action, caller: Option<Caller>) -> Result<(),
 
 async fn carry_out(api: &Api, action: Action) -> Result<(), Problem> {
     match action {
-        Action::Switchover(to) => operate::hand_over(api, to).await.map(drop),
+        Action::Switchover(to) => operate::hand_over(
+            api,
+            quorate_api::cluster::SwitchoverRequest { to, ..Default::default() },
+        )
+        .await
+        .map(drop),
         Action::Pause => operate::set_paused(api, true).await.map(drop),
         Action::Resume => operate::set_paused(api, false).await.map(drop),
         Action::Rebuild(node) => operate::rebuild_node(api, Some(node)).await.map(drop),

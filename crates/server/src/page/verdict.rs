@@ -34,7 +34,15 @@ pub(super) struct Verdict {
 
 /// The verdict that follows from the findings.
 pub(super) fn verdict(picture: &Picture) -> Verdict {
-    let status = &picture.status;
+    of_status(&picture.status)
+}
+
+/// One sentence about the whole cluster, with which the page and `quorate status` begin.
+pub fn headline(status: &ClusterStatus) -> String {
+    of_status(status).sentence
+}
+
+fn of_status(status: &ClusterStatus) -> Verdict {
     let trouble =
         |finding: &Finding| Trouble { level: finding.severity.into(), text: finding.text() };
     let mut troubles: Vec<Trouble> = status.findings.iter().map(trouble).collect();

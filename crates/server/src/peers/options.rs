@@ -71,6 +71,7 @@ impl Options {
         listen.link = self.link.unwrap_or(listen.link);
         listen.web = self.web.unwrap_or(listen.web);
         listen.tables = self.tables.or(listen.tables);
+        follow_link_family(listen);
         file.postgres.bin = self.postgres_bin.clone().or(file.postgres.bin);
         if let Some(dir) = &self.wal_dir {
             let missing = || format!("--wal-dir: mount or create {}", dir.display());
@@ -168,6 +169,17 @@ fn read_document(path: &Path, new: Document) -> Result<Document> {
          cluster runs"
     );
     Ok(document)
+}
+
+/// An image or a chart says `0.0.0.0` for all addresses, without knowing that a pod has only IPv6.
+fn follow_link_family(listen: &mut Listen) {
+    if listen.link.ip() != Ipv6Addr::UNSPECIFIED {
+        return;
+    }
+    let others = [&mut listen.web].into_iter().chain(&mut listen.read_only);
+    for at in others.chain(&mut listen.tables).filter(|at| at.ip().is_unspecified()) {
+        at.set_ip(Ipv6Addr::UNSPECIFIED.into());
+    }
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use quorate_api::review::{Item, Review};
 use quorate_api::status::{ClusterStatus, writes};
 use quorate_consensus::{Consensus, Kind as ErrorKind};
 use quorate_core::authority::{self, Phase};
+use quorate_core::candidates::Candidate;
 use quorate_core::slots::DiskLevel;
 use quorate_core::state::{Change, LeadChange, follower_token};
 use quorate_core::{Answer, Because, NodeId, Term};
@@ -109,7 +110,7 @@ async fn check_combinations(api: Api, ask: CombinationsQuery) -> Reply<Combinati
     Ok(api.node.check_operation(ask.operation, ask.database.as_deref()))
 }
 
-fn check_target(api: &Api, to: Option<NodeId>) -> Result<(), Problem> {
+fn check_target(api: &Api, to: Option<NodeId>, allow_unfit: bool) -> Result<(), Problem> {
     api.node.parts.consensus.state().check_leads().map_err(refused)?;
     let Some(to) = to else { return Ok(()) };
     let status = api.node.status();
@@ -120,13 +121,22 @@ fn check_target(api: &Api, to: Option<NodeId>) -> Result<(), Problem> {
         return Err(refused(format!("{to} is already the writer")));
     }
     match status.candidates.iter().find(|c| c.node == to) {
-        Some(c) if c.eligible => match no_room(&status, to) {
+        Some(c) if c.unfit && !allow_unfit => Err(refuse_unfit(c)),
+        Some(c) if c.eligible || c.unfit => match no_room(&status, to) {
             Some(why) => Err(refused(format!("{to} cannot become the writer now: {why}"))),
             None => Ok(()),
         },
         Some(c) => Err(refused(format!("{to} cannot become the writer now: {}", c.because))),
         None => Err(refused(format!("{to} cannot become the writer: it holds no data"))),
     }
+}
+
+fn refuse_unfit(candidate: &Candidate) -> Problem {
+    refused(format!(
+        "{} cannot take over: {}. `quorate status` names the remedy, and --allow-unfit accepts \
+         the node as it is",
+        candidate.node, candidate.because
+    ))
 }
 
 /// The reason if a node's disk is too full for a writer: its writes would stop at once.
@@ -136,17 +146,27 @@ fn no_room(status: &ClusterStatus, node: NodeId) -> Option<&str> {
 }
 
 async fn switchover(api: Api, ask: SwitchoverRequest) -> Reply<Switchover> {
-    hand_over(&api, ask.to).await
+    hand_over(&api, ask).await
 }
 
 /// Begins a switchover, to the best standby unless one is named.
 ///
 /// # Errors
 /// The reason why it is impossible.
-pub(crate) async fn hand_over(api: &Api, to: Option<NodeId>) -> Reply<Switchover> {
-    check_target(api, to)?;
+pub(crate) async fn hand_over(api: &Api, ask: SwitchoverRequest) -> Reply<Switchover> {
+    let SwitchoverRequest { to, allow_unfit } = ask;
+    check_target(api, to, allow_unfit)?;
     let status = api.node.status();
-    if !status.candidates.iter().any(|c| c.eligible) {
+    // Without a target, the election could prefer the present writer to an unfit standby.
+    let best = status.candidates.iter().find(|c| c.eligible || c.unfit);
+    let to = to.or(best.filter(|best| best.unfit).map(|best| best.node));
+    if let Some(unfit) = status.candidates.iter().find(|c| c.unfit && Some(c.node) == to) {
+        if !allow_unfit {
+            return Err(refuse_unfit(unfit));
+        }
+        propose(api, Change::AllowUnfit { term: status.term.next() }).await?;
+    }
+    if best.is_none() {
         return Err(refused("no standby can take over now: `quorate status` shows the reasons"));
     }
     let term = status.term;
@@ -170,10 +190,21 @@ async fn is_planned(api: &Api, term: Term, target: Option<NodeId>) -> bool {
 }
 
 async fn failover(api: Api, ask: FailoverRequest) -> Reply<Failover> {
-    check_target(&api, ask.to)?;
+    check_target(&api, ask.to, ask.allow_unfit)?;
     let state = api.node.parts.consensus.state();
 
     let mut term = state.authority.term;
+    if ask.allow_unfit {
+        // A winner that only waits for a fit node needs no other election.
+        let winner = state.authority.writer.and_then(|it| api.node.parts.health.status_of(it));
+        let waits = ask.to.is_none() && winner.is_some_and(|it| it.because.rule == "fitness");
+        let is_this_term = waits || state.authority.phase == Phase::Electing;
+        let allowed = if is_this_term { term } else { term.next() };
+        propose(&api, Change::AllowUnfit { term: allowed }).await?;
+        if waits && state.authority.phase == Phase::Serving {
+            return Ok(FormerTerm { term: Term(term.0.saturating_sub(1)) });
+        }
+    }
     if state.authority.phase != Phase::Electing {
         if ask.to.is_some() {
             // An election prefers the target of a planned switchover. If the plan is refused, the

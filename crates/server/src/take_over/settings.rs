@@ -127,7 +127,7 @@ pub(super) fn carried(
     if facts.setting("archive_mode") != "off" {
         report.add(
             Kind::Warning,
-            "whichever node is the writer runs archive_command, without the former service's environment: make it work on every host",
+            "whichever node is the writer runs archive_command, with only the variables of its postgresql.env: make it work on every host",
         );
     }
     if facts.setting("logging_collector") == "on" {

@@ -44,6 +44,7 @@ pub struct Plan {
     pub(super) server: FormerServer,
     pub(super) record: Record,
     pub(super) certificates: certificates::Copies,
+    pub(super) environment: Option<Vec<u8>>,
 }
 
 /// Checks a data directory and its running server.
@@ -104,7 +105,9 @@ async fn plan(request: Request<'_>, report: &mut Report) -> Result<Plan, String>
     }
     check_part(&facts, joins, report);
     settings::check(&facts, report);
-    let service = Service::find(&options, &server, Path::new(facts.setting("config_file")), report);
+    let config_file = Path::new(facts.setting("config_file"));
+    let service = Service::find(&options, &server, config_file, report);
+    let environment = super::environment::carry((&config, &options), config_file, report);
     // After an earlier attempt, only its record knows what the service's files held.
     let earlier = Record::read(&config).ok().flatten();
     let earlier =
@@ -140,7 +143,8 @@ async fn plan(request: Request<'_>, report: &mut Report) -> Result<Plan, String>
     let checked =
         document.clone().map(|document| Checked { document, accepted: request.accepted.to_vec() });
     let record = Record { stage: Stage::Prepared, system_id, is_standby, service, checked };
-    Ok(Plan { config, document: document.unwrap_or_default(), server, record, certificates })
+    let document = document.unwrap_or_default();
+    Ok(Plan { config, document, server, record, certificates, environment })
 }
 
 /// The document with all that carries over from a primary. Reports what does not.

@@ -1,10 +1,13 @@
 //! The standbys that may answer reads now.
 
+use std::collections::BTreeSet;
 use std::sync::PoisonError;
 use std::time::Duration;
 
 use quorate_core::State;
+use quorate_core::coordinator::ClusterView;
 use quorate_core::document::Document;
+use quorate_core::fitness::answers_alike;
 use quorate_core::lag::Ends;
 use quorate_core::status::Doing;
 use quorate_gateway::{Broken, Replica};
@@ -32,6 +35,8 @@ impl Cluster {
         }
         let report = authority.writer.and_then(|w| peers.get(&w)?.status.as_ref()?.writer.as_ref());
         let lags = report.filter(|w| w.term == authority.term).map(|w| &w.lags);
+        let view =
+            ClusterView { me: parts.me, now, state, voters: &BTreeSet::new(), peers: &peers };
         let mut replicas = Vec::new();
         for (node, peer) in &peers {
             // Without this check, the last report of a lost host would count forever.
@@ -57,7 +62,7 @@ impl Cluster {
                 continue;
             }
             let spec = document.node(*node);
-            if !spec.role.serves() {
+            if !spec.role.serves() || !answers_alike(&view, *node) {
                 continue;
             }
             let age = match state.lead.leads() {

@@ -36,6 +36,7 @@ pub(in crate::cli) fn server(
     into: &Path,
 ) -> Result<ServerOptions> {
     let major = backup.postgresql.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default();
+    let environment = node.as_ref().map(|node| node.environment.clone()).unwrap_or_default();
     let (install, run_as) = match node {
         Some(node) if postgres_bin.is_none() && node.install.major().to_string() == major => {
             (node.install, node.run_as)
@@ -61,7 +62,7 @@ pub(in crate::cli) fn server(
             install.version()
         );
     }
-    Ok(home(install, run_as, into))
+    Ok(ServerOptions { environment, ..home(install, run_as, into) })
 }
 
 /// Prepares the directory of a restore, with the files of an interrupted one if they suit. The

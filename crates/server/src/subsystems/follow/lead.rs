@@ -10,6 +10,7 @@ use quorate_agent::follow::login::Login;
 use quorate_agent::follow::{archive, foreign, mirror};
 use quorate_api::follow::{Lead, LeadAnswer, LeadOutcome, LeadRequest};
 use quorate_core::Because;
+use quorate_core::fitness::why_unfit;
 use quorate_core::state::{LeadChange, Partner, Source, Stance, State};
 use quorate_core::status::Doing;
 use quorate_link::remote::CallError;
@@ -41,10 +42,30 @@ pub(super) async fn attempt(me: &Arc<Node>, ask: LeadRequest) -> Reply<Lead> {
     if state.authority.switchover.as_ref().is_some_and(|plan| plan.to_follower) {
         return waiting(["this cluster is handing the lead over".to_owned()]);
     }
+    if state.lead.leads() {
+        return answer(LeadOutcome::Taken, ["this cluster leads already".to_owned()]);
+    }
+    let Some(unfit) = no_fit_host(me).filter(|_| !ask.allow_unfit) else {
+        return Box::pin(from_source(me, state, ask)).await;
+    };
+    let tried = Box::pin(from_source(me, state, LeadRequest { dry_run: true, ..ask })).await?;
+    let is_obstacle = matches!(tried.outcome, LeadOutcome::Waiting);
+    waiting(tried.sentences.into_iter().filter(|_| is_obstacle).chain([unfit]))
+}
+
+/// The obstacle if every node that could become the writer is unfit.
+fn no_fit_host(me: &Node) -> Option<String> {
+    me.with_view(|view| {
+        let document = view.state.document();
+        let writers = view.state.data_nodes().filter(|node| document.node(*node).may_write());
+        let reasons: Vec<_> = writers.map(|node| why_unfit(view, node)).collect::<Option<_>>()?;
+        let first = reasons.first()?;
+        Some(format!("no host here is fit: {first}. See `quorate status`, or use --allow-unfit"))
+    })
+}
+
+async fn from_source(me: &Arc<Node>, state: Arc<State>, ask: LeadRequest) -> Reply<Lead> {
     match state.lead.source() {
-        _ if state.lead.leads() => {
-            answer(LeadOutcome::Taken, ["this cluster leads already".to_owned()])
-        }
         _ if ask.without_the_other => Box::pin(seize::attempt(me, &state, ask.dry_run)).await,
         Some(Source::Cluster(partner)) => {
             Box::pin(from_cluster(me, &state, partner, ask.dry_run)).await

@@ -1,0 +1,65 @@
+//! Findings about hosts that lack what the data needs.
+
+use super::Scene;
+use crate::NodeId;
+use crate::finding::Finding;
+use crate::fitness::{Defect, Harm, differences};
+
+const AREA: &str = "hosts";
+
+pub(super) fn find(scene: &Scene<'_>, all: &mut Vec<Finding>) {
+    for (node, status) in scene.statuses() {
+        let defects = &status.vitals.fitness.defects;
+        let is_writer = scene.writer.is_some_and(|(writer, _)| writer == node);
+        all.extend(if is_writer { changed(node, defects) } else { differs(scene, node, defects) });
+        let locales = defects.iter().filter(|it| matches!(it, Defect::Locale { .. }));
+        all.extend(of_defects("locale-missing", node, locales));
+        let archive = defects.iter().filter(|it| it.harm() == Harm::Archive);
+        all.extend(of_defects("archive-unusable", node, archive));
+    }
+}
+
+/// One finding for all defects of a kind.
+fn of_defects<'a>(
+    id: &str,
+    node: NodeId,
+    defects: impl Iterator<Item = &'a Defect>,
+) -> Option<Finding> {
+    let defects: Vec<_> = defects.collect();
+    let remedy = defects.first()?.remedy(node);
+    let sentences: Vec<_> = defects.iter().map(|defect| defect.sentence(node)).collect();
+    Some(Finding::new(AREA, id, sentences.join("; ")).about(node).remedy(remedy))
+}
+
+/// Without a recorded version, nobody can know whether a collation has changed.
+fn is_changed(defect: &&Defect) -> bool {
+    matches!(defect, Defect::Collation { needed, .. } if needed.version.is_some())
+}
+
+fn changed(writer: NodeId, defects: &[Defect]) -> Option<Finding> {
+    let mut finding = of_defects("collation-changed", writer, defects.iter().filter(is_changed))?;
+    finding.sentence += ". Indexes on text may miss rows and admit duplicates";
+    Some(finding.critical().remedy(
+        "Run REINDEX in the databases that use it, then ALTER DATABASE … REFRESH COLLATION VERSION \
+         or ALTER COLLATION … REFRESH VERSION: see \"A new distribution\" in the guide to hosts",
+    ))
+}
+
+fn differs(scene: &Scene<'_>, node: NodeId, defects: &[Defect]) -> Option<Finding> {
+    const ID: &str = "collation-differs";
+    let baseline = &scene.view.state.baseline.defects;
+    let wrong =
+        differences(scene.view, node).into_iter().filter(|it| it.harm == Harm::WrongAnswers);
+    let sentences: Vec<_> = wrong.map(|difference| difference.sentence).collect();
+    if sentences.is_empty() {
+        // Beside an older release, the defect has no effect but this finding.
+        let own = defects.iter().filter(is_changed).filter(|it| !baseline.contains(it));
+        return of_defects(ID, node, own);
+    }
+    let sentence = format!(
+        "{}. Its indexes may miss rows, so {node} answers no reads and cannot take over",
+        sentences.join("; ")
+    );
+    let cause = defects.iter().chain(baseline).find(|it| it.harm() == Harm::WrongAnswers)?;
+    Some(Finding::new(AREA, ID, sentence).about(node).remedy(cause.remedy(node)))
+}

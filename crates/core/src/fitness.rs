@@ -1,0 +1,213 @@
+//! Whether a node's host could serve the data. Replication copies rows and indexes, but not the
+//! locales, collations and libraries that they depend on.
+//!
+//! ```text
+//! each node:   its host ── compared with the catalogs ──▶ defects ──▶ heartbeats ─┐
+//! the writer:  its own defects ──▶ the baseline, in the replicated state ─────────┴─▶ difference
+//! ```
+//!
+//! A node is *unfit* by a difference, not by a defect: one that the writer shares gets no worse in a
+//! failover. The baseline is replicated because it matters most when the writer is gone.
+
+mod winner;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+pub use winner::{Admission, admit};
+
+use crate::coordinator::ClusterView;
+use crate::{NodeId, Term};
+
+/// The first format whose nodes check their hosts.
+pub const FITNESS_FORMAT: u32 = 19;
+
+/// The result of a node's check of its host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Fitness {
+    /// Whether some databases have not been opened since PostgreSQL started.
+    pub is_checking: bool,
+    /// What it has found, collations first.
+    pub defects: Vec<Defect>,
+}
+
+/// Something that the data needs, and that a host lacks or has in another version.
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "snake_case")]
+pub enum Defect {
+    /// A collation's version on the host is not the one that the catalog records.
+    Collation { needed: Collation, actual: Option<String> },
+    /// PostgreSQL cannot open a database or a collation, usually for lack of a locale.
+    Locale { subject: String, error: String },
+    /// A library of a function or a setting is missing.
+    Library { name: String },
+    /// The node cannot use the archive, although the writer can.
+    Archive { error: String },
+}
+
+/// A collation in use that comes from a library of the host.
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
+pub struct Collation {
+    /// `libc` or `icu`.
+    pub provider: String,
+    /// Such as `en_US.UTF-8`.
+    pub locale: String,
+    /// The version that the catalog records.
+    pub version: Option<String>,
+}
+
+/// The replicated part.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Baseline {
+    /// The defects of the writer that served last.
+    pub defects: Vec<Defect>,
+    /// The term whose writer serves even if it is unfit, because an operator said so.
+    pub allowed: Option<Term>,
+}
+
+/// What would go wrong if a node served. Greater is worse.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Harm {
+    /// Nothing that does not go wrong already.
+    None,
+    /// WAL would not reach the archive.
+    Archive,
+    /// Some logins or statements would fail.
+    Errors,
+    /// Indexes would miss rows and admit duplicates, without any error.
+    WrongAnswers,
+}
+
+/// One way in which a node is worse than the writer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Difference {
+    /// Its effect.
+    pub harm: Harm,
+    /// A sentence about the node.
+    pub sentence: String,
+}
+
+impl Fitness {
+    /// The libraries that the host lacks.
+    pub fn missing_libraries(&self) -> Vec<String> {
+        let name = |defect: &Defect| match defect {
+            Defect::Library { name } => Some(name.clone()),
+            Defect::Collation { .. } | Defect::Locale { .. } | Defect::Archive { .. } => None,
+        };
+        self.defects.iter().filter_map(name).collect()
+    }
+
+    /// Whether the check is complete, and has found nothing.
+    pub fn is_clean(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl Baseline {
+    /// Whether older releases can read the state.
+    pub fn is_unused(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl Defect {
+    /// Its effect.
+    pub fn harm(&self) -> Harm {
+        match self {
+            Self::Collation { .. } => Harm::WrongAnswers,
+            Self::Locale { .. } | Self::Library { .. } => Harm::Errors,
+            Self::Archive { .. } => Harm::Archive,
+        }
+    }
+
+    /// The defect as a sentence about a node.
+    pub fn sentence(&self, node: NodeId) -> String {
+        match self {
+            Self::Collation { needed: Collation { provider, locale, version }, actual } => format!(
+                "{node} has {} of the {provider} collation {locale}, but the catalog records {}",
+                version_words(actual.as_deref()),
+                version_words(version.as_deref())
+            ),
+            Self::Locale { subject, error } => format!("{node} cannot open {subject}: {error}"),
+            Self::Library { name } => format!("{node} lacks the library {name}"),
+            Self::Archive { error } => format!("{node} cannot use the archive: {error}"),
+        }
+    }
+
+    /// What to do about it on a standby.
+    pub fn remedy(&self, node: NodeId) -> String {
+        match self {
+            Self::Collation { .. } => format!(
+                "Give {node} the writer's release of the operating system, or follow \"A new \
+                 distribution\" in the guide to hosts"
+            ),
+            Self::Locale { .. } => {
+                format!("Install what is missing on {node}, then run `quorate restart {node}`")
+            }
+            Self::Library { .. } => format!("Install the extensions' packages on {node}"),
+            Self::Archive { .. } => {
+                format!("Give {node} the same mount or credentials as the writer")
+            }
+        }
+    }
+}
+
+fn version_words(version: Option<&str>) -> String {
+    version.map_or("no version".to_owned(), |version| format!("version {version}"))
+}
+
+/// How a node's last report differs from the baseline, the worst first.
+///
+/// There are none while a member runs an older release, because no writer can record a baseline then.
+pub fn differences(view: &ClusterView<'_>, node: NodeId) -> Vec<Difference> {
+    let Some(fitness) = view.status(node).map(|status| &status.vitals.fitness) else {
+        return Vec::new();
+    };
+    let mut members = view.state.nodes.keys().filter_map(|member| view.status(*member));
+    if members.any(|status| status.format < FITNESS_FORMAT) {
+        return Vec::new();
+    }
+    let baseline = &view.state.baseline.defects;
+    let own = fitness.defects.iter().filter(|defect| !baseline.contains(defect));
+    let mut all: Vec<_> =
+        own.map(|it| Difference { harm: it.harm(), sentence: it.sentence(node) }).collect();
+    // New index entries are in the writer's order, even if this node agrees with the catalog.
+    for defect in baseline.iter().filter(|it| !fitness.is_checking && !fitness.defects.contains(it))
+    {
+        if let Defect::Collation { needed: Collation { provider, locale, .. }, actual } = defect {
+            let sentence = format!(
+                "{node} has another version of the {provider} collation {locale} than the writer, \
+                 which has {}",
+                version_words(actual.as_deref())
+            );
+            all.push(Difference { harm: Harm::WrongAnswers, sentence });
+        }
+    }
+    all.sort_by_key(|difference| std::cmp::Reverse(difference.harm));
+    all
+}
+
+/// The effect of a node's worst difference.
+pub fn harm(view: &ClusterView<'_>, node: NodeId) -> Harm {
+    differences(view, node).first().map_or(Harm::None, |worst| worst.harm)
+}
+
+/// All differences of a node as one text. `None` if it is fit.
+pub fn why_unfit(view: &ClusterView<'_>, node: NodeId) -> Option<String> {
+    let sentences: Vec<_> = differences(view, node).into_iter().map(|it| it.sentence).collect();
+    (!sentences.is_empty()).then(|| sentences.join("; "))
+}
+
+/// Whether a standby is known to answer reads as the writer would.
+pub fn answers_alike(view: &ClusterView<'_>, node: NodeId) -> bool {
+    is_checked(view, node) && harm(view, node) < Harm::Errors
+}
+
+fn is_checked(view: &ClusterView<'_>, node: NodeId) -> bool {
+    view.status(node).is_some_and(|status| !status.vitals.fitness.is_checking)
+}

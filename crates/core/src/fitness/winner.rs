@@ -1,0 +1,81 @@
+//! Whether an elected node serves clients.
+//!
+//! An election must choose the most advanced WAL, wherever it is. So an unfit winner promotes, but
+//! only sends its WAL to a better node, and resigns.
+
+use std::time::Duration;
+
+use super::{Harm, harm, is_checked, why_unfit};
+use crate::NodeId;
+use crate::because::list;
+use crate::coordinator::ClusterView;
+
+/// How long clients wait for the winner's check, or for a node that would spare them some errors.
+/// Only the danger of wrong answers holds them longer.
+const BETTER_HOST_WAIT: Duration = Duration::from_secs(10);
+
+/// The next step of a node that has promoted, and does not serve yet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Admission {
+    /// It serves.
+    Serve,
+    /// It waits, for this reason.
+    Wait(String),
+    /// A better node has all its WAL, so it resigns.
+    Resign,
+}
+
+/// Decides for this node, which promoted `since` ago.
+pub fn admit(view: &ClusterView<'_>, since: Duration) -> Admission {
+    let (state, me) = (view.state, view.me);
+    let authority = &state.authority;
+    let document = state.document();
+    let could_write = |node: &NodeId| {
+        let spec = document.node(*node);
+        spec.may_write() && spec.counts(document.timing) && !state.leaving.contains(node)
+    };
+    let others: Vec<_> = state.data_nodes().filter(|it| *it != me).filter(could_write).collect();
+    // After a major upgrade or a restore in place, the baseline describes other data.
+    let has_new_data = authority.is_switching_version()
+        || authority.replacement.is_some_and(|it| it.term == authority.term);
+    if others.is_empty() || has_new_data || state.baseline.allowed == Some(authority.term) {
+        return Admission::Serve;
+    }
+    let is_patient = since < BETTER_HOST_WAIT;
+    if !is_checked(view, me) && is_patient {
+        return Admission::Wait("checking the collations and libraries of this host".to_owned());
+    }
+    let Some(why) = why_unfit(view, me) else { return Admission::Serve };
+    let own = harm(view, me);
+    let is_worth_waiting = |node: &NodeId| {
+        let is_sound = view.status(*node).is_some_and(|status| status.symptoms.is_sound())
+            && !view.is_withdrawn(*node);
+        harm(view, *node) < own
+            && (own == Harm::WrongAnswers || is_patient && view.hears(*node) && is_sound)
+    };
+    let better: Vec<_> = others.into_iter().filter(is_worth_waiting).collect();
+    if better.is_empty() {
+        return Admission::Serve;
+    }
+    if better.iter().any(|node| is_ready(view, *node)) {
+        return Admission::Resign;
+    }
+    Admission::Wait(format!(
+        "{why}. {me} serves nobody, and hands over when a fit node has its WAL: waiting for {}. \
+         `quorate failover --allow-unfit` accepts an unfit writer",
+        list(better)
+    ))
+}
+
+/// Whether a standby would tie with this node in the next election.
+fn is_ready(view: &ClusterView<'_>, node: NodeId) -> bool {
+    let has_all_wal = || {
+        let own = view.status(view.me)?;
+        let link = own.writer.as_ref()?.standbys.get(&node)?;
+        Some(link.flushed >= own.server.as_ref()?.flushed)
+    };
+    view.hears(node)
+        && is_checked(view, node)
+        && view.state.authority.rules.iter().all(|rule| rule.cohort.contains(&node))
+        && has_all_wal() == Some(true)
+}

@@ -1,0 +1,96 @@
+//! Hosts that differ from the writer's.
+
+use quorate_core::candidates::candidates;
+use quorate_core::fitness::{Admission, Collation, Defect, admit, answers_alike};
+
+use super::*;
+
+const LONG: Duration = Duration::from_secs(3600);
+
+fn newer_icu() -> Defect {
+    let version = Some("153.120".to_owned());
+    let needed = Collation { provider: "icu".into(), locale: "en-US".into(), version };
+    Defect::Collation { needed, actual: Some("153.136".to_owned()) }
+}
+
+impl Seen {
+    fn has(&mut self, name: &str, defect: Defect) {
+        self.status(name).vitals.fitness.defects.push(defect);
+    }
+
+    fn view_of(&mut self, me: &str) -> ClusterView<'_> {
+        for peer in self.peers.values_mut() {
+            peer.heard = Some(self.now);
+            peer.status.as_mut().unwrap().server.get_or_insert_default();
+        }
+        let Self { now, state, voters, peers, .. } = self;
+        ClusterView { me: node(me), now: *now, state, voters, peers }
+    }
+
+    fn eligible(&mut self) -> Vec<NodeId> {
+        let all = candidates(&self.view_of("b"));
+        all.iter().filter(|it| it.eligible).map(|it| it.node).collect()
+    }
+}
+
+#[test]
+fn only_a_standby_that_sorts_like_the_writer_can_take_over_or_answer_reads() {
+    let mut seen = Seen::serving();
+    seen.has("b", newer_icu());
+    assert_eq!(seen.eligible(), [node("c")]);
+    assert!(!answers_alike(&seen.view_of("a"), node("b")));
+    seen.state.baseline.defects = vec![newer_icu()];
+    assert_eq!(seen.eligible(), [node("b")], "the writer has the newer version too");
+    assert!(answers_alike(&seen.view_of("a"), node("b")));
+    seen.status("b").vitals.fitness.is_checking = true;
+    assert!(!answers_alike(&seen.view_of("a"), node("b")));
+    seen.status("a").format = 17;
+    assert_eq!(seen.eligible().len(), 2, "an older writer records no baseline");
+}
+
+#[test]
+fn nobody_can_take_over_without_a_majority() {
+    let mut seen = Seen::serving();
+    seen.lose("a");
+    assert_eq!(seen.eligible().len(), 2);
+    seen.lose("w");
+    assert_eq!(seen.eligible(), []);
+}
+
+#[test]
+fn fitness_decides_only_between_equal_wal() {
+    for (end_of_b, winner) in [(END, "c"), (END + 8, "b")] {
+        let mut seen = Seen::electing();
+        seen.has("b", newer_icu());
+        seen.reports("b", end_of_b);
+        seen.reports("c", END);
+        let change = seen.decide().change;
+        assert!(matches!(change, Some(Change::Grant { node: it, .. }) if it == node(winner)));
+    }
+}
+
+#[test]
+fn a_winner_with_other_collations_waits_for_a_fit_node_however_long() {
+    let mut seen = Seen::serving();
+    seen.has("a", newer_icu());
+    seen.has("b", newer_icu());
+    assert_eq!(admit(&seen.view_of("a"), LONG), Admission::Resign);
+    seen.lose("c");
+    assert!(matches!(admit(&seen.view_of("a"), LONG), Admission::Wait(_)));
+    seen.state.baseline.allowed = Some(Term(4));
+    assert_eq!(admit(&seen.view_of("a"), LONG), Admission::Serve);
+    seen.state.baseline.allowed = Some(Term(3));
+    assert!(matches!(admit(&seen.view_of("a"), LONG), Admission::Wait(_)));
+    seen.has("c", newer_icu());
+    assert_eq!(admit(&seen.view_of("a"), LONG), Admission::Serve, "no host is better");
+}
+
+#[test]
+fn a_winner_that_lacks_a_library_waits_only_briefly() {
+    let mut seen = Seen::serving();
+    seen.has("a", Defect::Library { name: "postgis-3".to_owned() });
+    assert_eq!(admit(&seen.view_of("a"), Duration::ZERO), Admission::Resign);
+    seen.writes("a", &[]);
+    assert!(matches!(admit(&seen.view_of("a"), Duration::ZERO), Admission::Wait(_)));
+    assert_eq!(admit(&seen.view_of("a"), LONG), Admission::Serve);
+}

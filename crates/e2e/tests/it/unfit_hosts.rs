@@ -1,0 +1,213 @@
+//! Hosts that differ from the writer's. All nodes share this machine, so each gets its locales and
+//! its version of glibc from its `postgresql.env`.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use quorate_e2e::cable::Affected;
+use quorate_e2e::workload::sql_through;
+use quorate_e2e::{Cluster, Scenario, limits, local};
+
+use crate::backups::{archive, now, restore, write};
+use crate::common::ask;
+
+const SHOP: &str = "CREATE DATABASE shop TEMPLATE template0 LOCALE 'xx_XX.utf8'";
+const PEOPLE: &str = "CREATE COLLATION \"it's\" (locale = 'xx_XX.utf8'); \
+                      CREATE TABLE people (name text COLLATE \"it's\" PRIMARY KEY)";
+
+#[derive(Clone, Copy)]
+enum Host {
+    Usual,
+    NewerGlibc,
+    WithoutLocale,
+}
+
+fn equip(cluster: &Cluster, dir: &Path, host: Host) -> Result<()> {
+    let root = cluster.dir().display();
+    let mut text = "PG_OOM_ADJUST_VALUE = '7'\n".to_owned();
+    text += &match host {
+        Host::Usual => format!("LOCPATH={root}"),
+        Host::NewerGlibc => format!("LOCPATH={root}\nLD_PRELOAD={root}/newer.so"),
+        Host::WithoutLocale => String::new(),
+    };
+    fs::create_dir_all(dir)?;
+    let file = dir.join("postgresql.env");
+    fs::write(&file, text)?;
+    Ok(fs::set_permissions(file, PermissionsExt::from_mode(0o600))?)
+}
+
+/// A cluster whose writer is n1.
+fn cluster_of(hosts: [Host; 3]) -> Result<Cluster> {
+    let oom_file = "/proc/self/oom_score_adj";
+    let mut cluster = Cluster::of(3).env("n1", "PG_OOM_ADJUST_FILE", oom_file).start()?;
+    let script = "cp -r /usr/lib/locale/C.utf8 xx_XX.utf8 && \
+        echo 'const char *gnu_get_libc_version(void) { return \"9.9\"; }' | \
+        cc -x c -shared -fPIC -o newer.so - && chmod -R a+rX xx_XX.utf8 newer.so";
+    ensure!(Command::new("sh").args(["-c", script]).current_dir(cluster.dir()).status()?.success());
+    cluster.power_loss()?;
+    for (name, host) in ["n1", "n2", "n3"].into_iter().zip(hosts) {
+        equip(&cluster, cluster.node(name)?.dir(), host)?;
+        cluster.restart(name)?;
+    }
+    if cluster.wait_healthy()?.writer.as_deref() != Some("n1") {
+        cluster.command_until_done("n1", &["switchover", "--to", "n1"])?;
+        cluster.wait_healthy()?;
+    }
+    Ok(cluster)
+}
+
+/// Waits for a finding in the status of n2, and returns its sentence.
+fn finding(cluster: &Cluster, id: &str, subject: &str) -> Result<String> {
+    cluster.wait_until(limits::REJOIN, &format!("the finding {id} about {subject}"), || {
+        let status = ask(cluster, "n2", "/api/status")?;
+        let mut all = status["findings"].as_array()?.iter();
+        Some(all.find(|it| it["id"] == id && it["subject"] == subject)?["sentence"].to_string())
+    })
+}
+
+fn value(cluster: &Cluster, node: &str, sql: &str) -> Result<String> {
+    let rows = sql_through(cluster.login(), cluster.node(node)?.gateway(), sql)?;
+    Ok(format!("{rows:?}"))
+}
+
+/// The warnings of `join` on such a host.
+fn join(cluster: &Cluster, name: &str, host: Host) -> Result<String> {
+    let dir = cluster.guest_dir(name);
+    equip(cluster, &dir, host)?;
+    let (link, token) = (cluster.node("n1")?.link().to_string(), cluster.token("n1")?);
+    let own = format!("127.0.0.1:{}", quorate_e2e::cluster::free_port()?);
+    let args =
+        format!("join {link} --name {name} --advertise 127.0.0.1 --link {own} --token {token}");
+    let args: Vec<_> = args.split(' ').collect();
+    Ok(cluster.binary().json(&dir, &args)?["warnings"].to_string())
+}
+
+#[test]
+fn an_unfit_winner_hands_over_before_it_serves() -> Result<()> {
+    let scenario = Scenario::new("only the standby with a newer glibc has the last commit");
+    let mut cluster = cluster_of([Host::Usual, Host::NewerGlibc, Host::Usual])?;
+    let adjusted = value(&cluster, "n1", "SELECT pg_read_file('/proc/self/oom_score_adj')")?;
+    ensure!(adjusted.contains("\"7"), "PostgreSQL lacks its variables: {adjusted}");
+    write(&cluster, PEOPLE)?;
+    scenario.step(finding(&cluster, "collation-differs", "n2")?);
+    cluster.refuses("n2", &["switchover", "--to", "n2"], &["version 9.9", "--allow-unfit"])?;
+    let mut reader = cluster.login().config();
+    let gateway = cluster.node("n2")?.gateway();
+    reader.host(gateway.ip().to_string()).port(gateway.port());
+    reader.options("-c quorate.read_from=replica -c quorate.consistency=eventual");
+    for _ in 0..10 {
+        let sql = "SELECT current_setting('data_directory')";
+        let place = format!("{:?}", local::run(&reader, sql, limits::ADMIN_QUERY)?);
+        ensure!(place.contains("/n3/"), "a read went to {place}");
+    }
+
+    let served = |cluster: &Cluster| -> Result<usize> {
+        Ok(cluster.node("n2")?.log().matches("serving clients").count())
+    };
+    let before = served(&cluster)?;
+    cluster.partition_for("n1 n2 | n3", &Affected::Only(["wal"].into()));
+    write(&cluster, "INSERT INTO people VALUES ('last')")?;
+    cluster.host_gone("n1")?;
+    cluster.wait_until(limits::RECOVER, "n2 wins", || {
+        (ask(&cluster, "n2", "/api/status")?["writer"] == "n2").then_some(())
+    })?;
+    cluster.heal();
+    ensure!(cluster.wait_other_writer("n1")? == "n3" && served(&cluster)? == before, "n2 served");
+    ensure!(value(&cluster, "n2", "TABLE people")?.contains("last"), "the last commit is lost");
+    cluster.check_logs()
+}
+
+#[test]
+#[ignore = "long, 1 min"]
+fn a_cluster_moves_to_a_new_distribution_only_with_consent() -> Result<()> {
+    let scenario = Scenario::new("both standbys have a newer glibc, and the writer is lost");
+    let mut cluster = cluster_of([Host::Usual, Host::NewerGlibc, Host::NewerGlibc])?;
+    write(&cluster, SHOP)?;
+    finding(&cluster, "collation-differs", "n2")?;
+    finding(&cluster, "collation-differs", "n3")?;
+    cluster.refuses("n2", &["switchover"], &["--allow-unfit"])?;
+    cluster.host_gone("n1")?;
+    scenario.step(cluster.wait_until(limits::RECOVER, "the winner waits", || {
+        finding(&cluster, "writer-down", "").ok().filter(|why| why.contains("waiting for n1"))
+    })?);
+    cluster.command("n2", &["failover", "--allow-unfit"])?;
+    let writer = cluster.wait_other_writer("n1")?;
+    scenario.step(finding(&cluster, "collation-changed", &writer)?);
+    cluster.restart("n1")?;
+    scenario.step(finding(&cluster, "collation-differs", "n1")?);
+    cluster.wait_healthy()?;
+    let moved = cluster.command_until_done("n2", &["switchover"])?;
+    ensure!(moved["writer"] != "n1", "a host like the writer's is next: {moved}");
+    write(&cluster, "ALTER DATABASE shop REFRESH COLLATION VERSION")?;
+    cluster.wait_until(limits::RECOVER, "only the former distribution differs", || {
+        let all = ask(&cluster, "n2", "/api/status")?["findings"].to_string();
+        (all.matches("\"collation-").count() == 1 && all.contains("records version 9.9"))
+            .then_some(())
+    })?;
+    cluster.wait_healthy()?;
+    cluster.command("n2", &["switchover", "--to", "n1", "--allow-unfit"])?;
+    finding(&cluster, "collation-changed", "n1").map(drop)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_missing_locale_is_found_by_join_and_by_the_standby() -> Result<()> {
+    let scenario = Scenario::new("a database and a column need a locale that one host lacks");
+    let cluster = cluster_of([Host::Usual, Host::Usual, Host::WithoutLocale])?;
+    write(&cluster, SHOP)?;
+    write(&cluster, PEOPLE)?;
+    let sql =
+        "CREATE EXTENSION cube; UPDATE pg_proc SET probin = 'absent' WHERE proname = 'cube_dim'";
+    write(&cluster, sql)?;
+    let said = join(&cluster, "n4", Host::WithoutLocale)?;
+    ensure!(said.contains("cannot open locale xx_XX") && said.contains("library absent"), "{said}");
+    ensure!(!said.contains("cube"), "{said}");
+    let said = join(&cluster, "n5", Host::NewerGlibc)?;
+    ensure!(said.contains("n5 has version 9.9 of the libc collation xx_XX"), "{said}");
+    scenario.step(cluster.wait_until(limits::RECOVER, "both are named", || {
+        let said = finding(&cluster, "locale-missing", "n3").ok()?;
+        (said.contains("database shop") && said.contains("it's")).then_some(said)
+    })?);
+    cluster.refuses("n2", &["switchover", "--to", "n3"], &["cannot open"])
+}
+
+#[test]
+#[ignore = "long, 1 min"]
+fn a_standby_that_cannot_write_to_the_archive_cannot_take_over() -> Result<()> {
+    let scenario = Scenario::new("the archive rejects the files of one standby");
+    let cluster = Cluster::of(3).start()?;
+    let folder = fs::read_dir(archive(&cluster, "")?)?.next().context("no folder")??.path();
+    let own = folder.join("test/n2");
+    fs::remove_file(&own)?;
+    fs::create_dir(&own)?;
+    scenario.step(finding(&cluster, "archive-unusable", "n2")?);
+    cluster.refuses("n2", &["switchover", "--to", "n2"], &["cannot use the archive"])?;
+    fs::remove_dir(&own)?;
+    cluster.command_until_done("n2", &["switchover", "--to", "n2"]).map(drop)
+}
+
+#[test]
+fn settings_and_restores_have_the_libraries_that_they_name() -> Result<()> {
+    let _scenario = Scenario::new("libraries are preloaded after the first backup");
+    let cluster = Cluster::of(1).start()?;
+    for name in ["postgresql.session_preload_libraries", "postgresql.local_preload_libraries"] {
+        cluster.refuses(
+            "n1",
+            &["config", "set", name, "auto_explan"],
+            &["no library auto_explan"],
+        )?;
+    }
+    archive(&cluster, "[postgresql]\nsession_preload_libraries = 'auto_explain'")?;
+    cluster.command("n1", &["backup"])?;
+    cluster.command("n1", &["drill", "restore", "--dry-run"])?;
+    let name = "postgresql.shared_preload_libraries";
+    cluster.command("n1", &["config", "set", name, "pg_stat_statements"])?;
+    write(&cluster, "CREATE EXTENSION pg_stat_statements")?;
+    let moment = now(&cluster)?;
+    write(&cluster, "CREATE TABLE later ()")?;
+    let (_, socket) = restore(&cluster, "n1", "past", &["--to", &moment])?;
+    local::one(&socket, "SELECT count(*) FROM pg_stat_statements").map(drop)
+}

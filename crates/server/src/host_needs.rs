@@ -1,0 +1,84 @@
+//! What a cluster needs from a host that joins, which can then check itself before it has any data.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use quorate_agent::Node;
+use quorate_core::backup::{Location, location};
+use quorate_core::fitness::{Collation, Defect};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use crate::config::Config;
+
+/// Most collations, and most libraries, in the answer to a join. The running node checks all.
+const NEEDS_MAX: usize = 100;
+/// How long a join waits for the archive's directory.
+const ARCHIVE_WAIT: Duration = Duration::from_secs(10);
+
+/// The needs, as far as the answering node knows them. A witness knows only the archive.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostNeeds {
+    collations: BTreeSet<Collation>,
+    libraries: BTreeSet<String>,
+    library_path: Option<String>,
+    /// `archive.to`, and the cluster's folder there.
+    archive: Option<(String, String)>,
+}
+
+impl HostNeeds {
+    pub(crate) async fn of(node: &Node) -> Self {
+        let needs = quorate_agent::fitness::needs(node).await;
+        let state = node.parts.consensus.state();
+        let mut document = state.document();
+        let archive = document.archive.to.filter(|_| state.lead.leads());
+        Self {
+            collations: needs.collations.into_iter().take(NEEDS_MAX).collect(),
+            libraries: needs.libraries.into_iter().take(NEEDS_MAX).collect(),
+            library_path: document.postgresql.remove("dynamic_library_path"),
+            archive: archive.map(|to| (to, state.archive_folder().to_owned())),
+        }
+    }
+
+    /// Each way in which this host falls short, with its remedy.
+    pub async fn warnings(&self, config: &Config) -> Vec<String> {
+        if config.file.witness {
+            return Vec::new();
+        }
+        let me = config.file.name;
+        let words = |defect: Defect| format!("{}. {}", defect.sentence(me), defect.remedy(me));
+        let mut all = match self.try_programs(config).await {
+            Ok(defects) => defects.into_iter().map(words).collect(),
+            Err(error) => vec![format!("cannot check collations and libraries now: {error:#}")],
+        };
+        let Some((to, folder)) = &self.archive else { return all };
+        match location(to) {
+            Ok(Location::Directory(path)) => {
+                let error = find_folder(&Path::new(&path).join(folder)).await.err();
+                all.extend(error.map(|error| words(Defect::Archive { error })));
+            }
+            // The credentials may belong to the service, not to this command.
+            Ok(Location::Bucket(_)) | Err(_) => {}
+        }
+        all
+    }
+
+    async fn try_programs(&self, config: &Config) -> anyhow::Result<Vec<Defect>> {
+        if self.collations.is_empty() && self.libraries.is_empty() {
+            return Ok(Vec::new());
+        }
+        let options = crate::database::server_options(config)?;
+        let libraries = (&self.libraries, self.library_path.as_deref().unwrap_or("$libdir"));
+        Ok(quorate_postgres::try_host(&options, &self.collations, libraries).await?)
+    }
+}
+
+async fn find_folder(folder: &Path) -> Result<(), String> {
+    match timeout(ARCHIVE_WAIT, tokio::fs::read_dir(folder)).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(error)) => Err(format!("{}: {error}", folder.display())),
+        Err(_) => Err(format!("{} does not answer", folder.display())),
+    }
+}

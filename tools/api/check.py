@@ -20,7 +20,7 @@ HARMLESS = {
         "/api/openapi.json", "/api/status", "/api/events", "/api/review", "/api/lag", "/metrics",
         "/api/metrics", "/api/pools", "/api/alerts", "/api/alerts/rules", "/api/slots",
         "/api/slots/lag", "/api/drills", "/api/drill/plan", "/api/drill/progress",
-        "/api/combinations",
+        "/api/combinations", "/api/ca/trust", "/api/names",
         "/api/upgrade", "/api/copies",
     ],
     "do not affect the health of the cluster": [
@@ -28,7 +28,7 @@ HARMLESS = {
         "/api/slots/ack", "/api/validate", "/api/drill/canary", "/api/tables", "/api/tables/on",
         "/api/tables/off", "/api/tables/key/create", "/api/tables/key/revoke", "/api/upgrade/host",
         "/api/upgrade/hosts",
-        "/api/tables/default",
+        "/api/tables/default", "/api/ca/rotate",
     ],
     "do nothing without an archive": [
         "/api/backups", "/api/backups/flush", "/api/backups/point", "/api/backups/expire",

@@ -136,7 +136,7 @@ fn each_node_is_wiped_under_load_and_returns_at_a_new_address() -> Result<()> {
     );
     let mut hosts = Hosts::in_namespaces()?;
     (0..3).rev().try_for_each(|host| hosts.start(host))?;
-    hosts.wait_log(0, "failed to lookup address")?;
+    hosts.wait_log(0, "the resolver has no address")?;
     ensure!(hosts.terminate(0)? == Some(0), "a waiting node did not stop cleanly");
     hosts.start(0)?;
     hosts.publish_names()?;

@@ -65,3 +65,36 @@ fn the_others_follow_whichever_cluster_leads() -> Result<()> {
     ensure!(status(&east)["follow"]["further"].is_null());
     refused(run(&west, &["lead", "--wait", "8"]), "no longer knows this cluster")
 }
+
+#[test]
+#[ignore = "long, 1 min"]
+fn all_clusters_learn_a_new_ca() -> Result<()> {
+    let _scenario = Scenario::new("a leader and a follower replace their CAs, and all reconnect");
+    let mut east = Cluster::of(1).without_cables().start()?;
+    let follower = || {
+        let mut cluster = Cluster::of(1).without_cables().without_nodes()?;
+        start_follower_with(&postgres::bin_dir()?, &east, &mut cluster)?;
+        anyhow::Ok(cluster)
+    };
+    let (mut west, mut north) = (follower()?, follower()?);
+    north.power_loss()?;
+    refused(run(&east, &["ca", "rotate", "--yes"]), "pins this cluster's CA")?;
+    north.revive()?;
+    follows(&north)?;
+    crate::ca::rotate(&east)?;
+    crate::ca::rotate(&west)?;
+    // The manual's way to replace the secret of a pair.
+    let (token, link) = super::invitation(&east)?;
+    let with_token = west.binary().with_env("QUORATE_TOKEN", &token);
+    with_token.json(west.node("n1")?.dir(), &["follow", &link, "--yes"])?;
+    for cluster in [&mut east, &mut west] {
+        cluster.power_loss()?;
+        cluster.revive()?;
+    }
+    east.wait_writer()?;
+    insert(&east, 1)?;
+    shows(&west, 1).and(shows(&north, 1))?;
+    lead(&west)?;
+    insert(&west, 2)?;
+    shows(&east, 2).and(shows(&north, 2))
+}

@@ -31,7 +31,7 @@ fn pair(schema: &str, rules: &str) -> Result<Regions> {
 }
 
 /// The rule `latest` for these tables.
-fn latest_for(tables: &str) -> String {
+pub(crate) fn latest_for(tables: &str) -> String {
     let rule =
         |table| format!("'public.{table}' = {{ writes = 'anywhere', conflict = 'latest' }}\n");
     tables.split_whitespace().map(rule).collect()

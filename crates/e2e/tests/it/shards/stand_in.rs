@@ -204,3 +204,20 @@ fn sessions_avoid_a_frozen_node_and_end_with_their_writers_lease() -> Result<()>
     );
     Ok(())
 }
+
+#[test]
+#[ignore = "long, pg18"]
+fn groups_learn_each_others_new_ca() -> Result<()> {
+    let bin = needs::pg18()?;
+    let _scenario = Scenario::new("a worker joins after a rotation, and then both groups rotate");
+    let (coordinator, worker) = (with_stand_in(&bin, 1)?, with_stand_in(&bin, 1)?);
+    create(&coordinator)?;
+    crate::ca::rotate(&coordinator)?;
+    join(&coordinator, &worker, "w1")?;
+    sql(&coordinator, ASK)?;
+    for group in [&worker, &coordinator, &worker] {
+        crate::ca::rotate(group)?;
+        reaches(&coordinator, "n1")?;
+    }
+    Ok(())
+}

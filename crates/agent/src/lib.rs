@@ -16,6 +16,7 @@ pub mod coordinator;
 pub mod database;
 mod delayed_copy;
 pub mod disk_mark;
+pub mod drain;
 pub mod durable_file;
 pub mod fitness;
 pub mod follow;

@@ -105,6 +105,8 @@ pub struct Node {
     pub regions: Regions,
     /// What this node knows of the cluster that follows or leads.
     pub following: Following,
+    /// Its part in planned work.
+    pub draining: crate::drain::Draining,
     /// Alerts that do not fire yet.
     pub pending: Pending,
     /// The alert `no-majority` of this node.
@@ -137,6 +139,7 @@ impl Node {
             backups: Backups::default(),
             regions: Regions::default(),
             following: Following::default(),
+            draining: Default::default(),
             pending: Pending::default(),
             vitals: Host::default(),
             fitness: Default::default(),
@@ -222,10 +225,12 @@ impl Node {
         (open && state.authority.term == term).then_some(term)
     }
 
-    /// Whether a switchover or a major upgrade may soon wait for all running statements.
+    /// Whether a switchover, a restart or a major upgrade may soon wait for all running statements.
     pub(crate) fn awaits_calm(&self) -> bool {
         let state = self.parts.consensus.state();
-        state.authority.switchover.is_some() || state.upgrade.is_some()
+        state.authority.switchover.is_some()
+            || state.upgrade.is_some()
+            || self.draining.status().restarts
     }
 
     /// Sets the reason for the coordinator's last decision.

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_core::fitness::why_unfit;
 use quorate_core::human_readable::{bytes, seconds};
 use quorate_core::limits::SWITCHOVER_LAG;
 use quorate_core::progress::Stall;
@@ -11,15 +12,13 @@ use quorate_core::{Lsn, NodeId, Term, TimelineId};
 use quorate_link::clock;
 use quorate_postgres::Work;
 use quorate_postgres::limits::WORK_LOOK;
-use quorate_replication::Gate;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::database::Database;
+use crate::drain::hold_when_quiet;
 use crate::follow::give;
-use crate::limits::{
-    CALM_LOOKS, CALM_POLL, CALM_WAIT, CATCH_UP_WAIT, CHECKPOINT_WAIT, DRAIN_WAIT, QUIET_WAIT,
-};
+use crate::limits::{CATCH_UP_WAIT, CHECKPOINT_WAIT, DRAIN_WAIT, QUIET_WAIT};
 use crate::node::Node;
 use crate::pacing::Pacing;
 use crate::writer_term::marker_held;
@@ -66,7 +65,10 @@ impl Preparation {
         crate::warm::before_switchover(node, target).await;
         self.checkpoint().await?;
         self.catch_up(target, pacing).await?;
+        // No new backlog may grow during the wait for transactions.
+        let paced = pacing.clear_backlogs();
         self.close_gate().await?;
+        drop(paced);
         self.withhold_commits()?;
         let end = self.database()?.admin.current_flush_lsn().await.map_err(|e| e.to_string())?;
         let caught_up = async {
@@ -192,21 +194,13 @@ impl Preparation {
     async fn close_gate(&self) -> Result<(), String> {
         let (node, database) = (&self.node, self.database()?);
         self.progress.send_replace(None);
-        let step = |change: fn(&Gate)| self.unless_over(|| change(&node.parts.gate));
-        // Running transactions may finish, while gateways hold new ones.
-        step(|gate| gate.drain(true))?;
-        node.wake.notify_one();
-        if timeout(CALM_WAIT, calm(database)).await.is_err() {
-            tracing::info!(
-                "transactions are still running: the writer terminates their sessions for the \
-             switchover"
-            );
-        }
-        step(Gate::close)?;
+        let hold = |holds| self.unless_over(|| node.parts.gate.drain(holds));
+        hold_when_quiet(node, "the switchover", hold).await?;
+        self.unless_over(|| node.parts.gate.close())?;
         // Sessions end at once, but a running statement continues, and may commit. Gateways send no
         // more statements to their idle connections.
         let quiet = async {
-            while database.admin.busy_backends().await.unwrap_or(0) > 0 {
+            while database.admin.busy_sessions().await.is_ok_and(|busy| !busy.is_empty()) {
                 sleep(Duration::from_millis(2)).await;
             }
         };
@@ -237,23 +231,13 @@ fn awaited(report: &ReplayReport, target: Option<NodeId>) -> Option<(NodeId, Bac
     counted.max_by_key(|(_, it)| it.ms).or_else(|| all().min_by_key(|(_, it)| it.ms))
 }
 
-/// Waits until several checks in a row find no running transaction: other nodes' gateways learn of
-/// the switchover a moment later.
-pub async fn calm(database: &Database) {
-    let mut calm = 0;
-    while calm < CALM_LOOKS {
-        match database.admin.busy_backends().await {
-            Ok(0) => calm += 1,
-            Ok(_) | Err(_) => calm = 0,
-        }
-        sleep(CALM_POLL).await;
-    }
-}
-
 /// Up to where the target has flushed WAL. Without a target, the best standby of the cohort counts.
 fn target_position(node: &Node, target: Option<NodeId>) -> Option<Lsn> {
     let links = node.parts.aggregator.snapshot().links;
-    let cohort = node.parts.consensus.state().authority.cohort();
+    let mut cohort = node.parts.consensus.state().authority.cohort();
+    node.with_view(|view| {
+        cohort.retain(|name| !view.is_withdrawn(*name) && why_unfit(view, *name).is_none())
+    });
     links
         .iter()
         .filter(|(n, _)| target.map_or_else(|| cohort.contains(n), |t| t == **n))

@@ -57,6 +57,12 @@ endpoints! {
     /// Restart a node's PostgreSQL.
     Restart: Post "/api/restart", RestartRequest => OnNode, errors [409, 503, 504],
         example {"node": "n2", "wait_seconds": 120};
+    /// Begin to send a node's clients, and its work as the writer, to other nodes.
+    ///
+    /// The drain is complete when the node's `drain.stage` in the status is `drained`.
+    Drain: Post "/api/drain", DrainRequest => OnNode, example {"node": "n2"};
+    /// Let a drained node serve clients again.
+    Undrain: Post "/api/undrain", DrainRequest => OnNode, example {"node": "n2"};
     /// Delete a standby's data directory and copy the writer's.
     Rebuild: Post "/api/rebuild", RebuildRequest => OnNode, errors [409, 503, 504],
         example {"node": "n2"};
@@ -190,6 +196,15 @@ pub struct RestartRequest {
     #[serde(default = "default_wait")]
     #[schemars(range(max = WAIT_SECONDS_MAX))]
     pub wait_seconds: u64,
+}
+
+/// A request to begin or end a drain.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DrainRequest {
+    /// The node.
+    #[serde(deserialize_with = "node_name::required")]
+    pub node: NodeId,
 }
 
 /// A request to rebuild a standby.

@@ -74,7 +74,7 @@ pub(crate) fn known() -> Known {
     ] {
         reported.insert(name.as_bytes().into(), value.as_bytes().into());
     }
-    Known { settings: Rc::new(Settings::default()), reported }
+    Known { settings: Rc::new(Settings::default()), reported, ..Known::default() }
 }
 
 pub(crate) async fn serve(

@@ -46,6 +46,7 @@ pub use nodes::sessions::{Ask, Asked, Ended, Sessions};
 pub use pool::shortage::Shortage;
 pub use quorate_replication::gate::{CommitWatch, Gate, Verdict};
 pub use quorate_wire::Retry;
+pub use session::drain::Remaining;
 pub use stream::{BoxFuture, BoxStream, Stream};
 pub use world::{
     Bound, Broken, Distance, Fate, Found, Local, Made, Replica, Role, Token, Transaction, View,

@@ -35,6 +35,10 @@ pub struct View {
     /// What keeps this node from the writer, as one sentence, if other nodes may serve. Then no
     /// writer is known, and clients are sent to other gateways.
     pub cut_off: Option<Arc<str>>,
+    /// Why the gateway rejects logins and closes each client between two transactions.
+    pub draining: Option<&'static str>,
+    /// The writer waits for a moment without long transactions.
+    pub seeks_quiet: bool,
     /// The cluster does not lead, so all sessions are read-only: where writes belong, as a hint.
     pub follows: Option<Arc<str>>,
     /// Standbys that serve reads.

@@ -7,6 +7,7 @@ mod clock_sync;
 pub mod config;
 mod context;
 pub mod database;
+mod drain;
 pub mod drill;
 mod exposition;
 pub mod hand_back;

@@ -3,8 +3,8 @@
 //! They read only memory, and reveal only the node's role. So they need no token, accept any `Host`
 //! header, and answer without TLS even if the rest of the web port requires it.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::Router;
@@ -13,6 +13,7 @@ use axum::middleware::from_fn;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use quorate_agent::Node;
+use quorate_core::drain::DrainStage;
 use quorate_core::limits::CUT_OFF_AFTER;
 use quorate_gateway::World;
 use quorate_link::clock;
@@ -23,6 +24,14 @@ use crate::world::Cluster;
 
 /// Time after its start within which a node has noticed that it is cut off.
 const CUT_OFF_KNOWN: Duration = CUT_OFF_AFTER.saturating_add(Duration::from_secs(1));
+
+/// How long after a probe a load balancer is taken to watch this node.
+const WATCHED_FOR: Duration = Duration::from_secs(60);
+
+/// With this query, `/ready` answers 404 during a drain. HAProxy then keeps the open sessions.
+const DRAINING_404: &str = "draining=404";
+/// With this query, `/ready` passes until the last client has left, so that a virtual IP stays.
+const DRAINING_200: &str = "draining=200";
 
 /// The paths. The further ones of a probe are Patroni's.
 const PATHS: [(Probe, &[&str]); 7] = [
@@ -54,7 +63,7 @@ enum Probe {
 struct Facts {
     /// The reason if the gateway cannot serve.
     closed: Option<String>,
-    stopping: bool,
+    drain: DrainStage,
     /// Whether no writer has answered for longer than the gateway holds clients.
     holds_in_vain: bool,
     /// Whether this node is the writer, serves, and has a lease.
@@ -79,22 +88,29 @@ pub(crate) struct Probes {
     began: Instant,
     /// Whether a probe has seen a writer, so that an early failover does not look like a start.
     knew_writer: AtomicBool,
-    stopping: AtomicBool,
+    /// The last probe by which a load balancer would notice a drain.
+    watched: Mutex<Option<Instant>>,
 }
 
 impl Probes {
     pub(crate) fn new(node: Arc<Node>, world: Arc<Cluster>) -> Arc<Self> {
-        let (knew_writer, stopping) = Default::default();
-        Arc::new(Self { node, world, began: Instant::now(), knew_writer, stopping })
+        let (knew_writer, watched) = Default::default();
+        Arc::new(Self { node, world, began: Instant::now(), knew_writer, watched })
     }
 
     pub(crate) fn routes(self: Arc<Self>) -> Router {
-        routes(move |probe, uri| answer(probe, uri, &self.facts()))
+        routes(move |probe, uri| {
+            if probe != Probe::Live && uri.query() != Some(DRAINING_200) {
+                *self.watched.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+            }
+            answer(probe, uri, &self.facts())
+        })
     }
 
-    /// Sends load balancers away, before a writer hands over.
-    pub(crate) fn stop(&self) {
-        self.stopping.store(true, Ordering::SeqCst);
+    /// Whether a load balancer may be sending clients here.
+    pub(crate) fn is_watched(&self) -> bool {
+        let watched = *self.watched.lock().unwrap_or_else(PoisonError::into_inner);
+        watched.is_some_and(|at| at.elapsed() < WATCHED_FOR)
     }
 
     fn facts(&self) -> Facts {
@@ -107,8 +123,7 @@ impl Probes {
         } else if !state.nodes.contains_key(&parts.me) {
             Some("this node has not received the cluster's state yet, or was removed".to_owned())
         } else if view.follows.is_some() {
-            view.replicas
-                .is_empty()
+            (view.replicas.is_empty() && view.draining.is_none())
                 .then(|| "this cluster does not lead, and serves no reads".to_owned())
         } else if !self.knew_writer.load(Ordering::SeqCst) && self.began.elapsed() < CUT_OFF_KNOWN {
             Some("this node has just started, and knows no writer yet".to_owned())
@@ -131,8 +146,8 @@ impl Probes {
                     .map(|end| end.bytes_since(replica.replayed)),
             }
         });
-        let stopping = self.stopping.load(Ordering::SeqCst);
-        Facts { closed, stopping, holds_in_vain: self.world.holds_in_vain(), writes, standby }
+        let drain = self.node.draining.status().stage;
+        Facts { closed, drain, holds_in_vain: self.world.holds_in_vain(), writes, standby }
     }
 }
 
@@ -166,16 +181,33 @@ fn answer(probe: Probe, uri: &Uri, facts: &Facts) -> Response {
         Some(None) => (StatusCode::BAD_REQUEST, "use only ?lag=SIZE, such as 1048576 or 16MB"),
         lag_max => match judge(probe, facts, lag_max.flatten()) {
             Ok(text) => (StatusCode::OK, text),
-            Err(text) => (StatusCode::SERVICE_UNAVAILABLE, text),
+            Err(text) => (failure(probe, uri, facts), text),
         },
     };
     (status, [(header::CACHE_CONTROL, "no-store")], format!("{text}\n")).into_response()
 }
 
+/// The status of a probe that fails.
+fn failure(probe: Probe, uri: &Uri, facts: &Facts) -> StatusCode {
+    let has_clients = matches!(facts.drain, DrainStage::Announced | DrainStage::Closing);
+    let only_drains =
+        probe == Probe::Ready && has_clients && facts.closed.is_none() && !facts.holds_in_vain;
+    match uri.query().filter(|_| only_drains) {
+        Some(DRAINING_404) => StatusCode::NOT_FOUND,
+        Some(DRAINING_200) => StatusCode::OK,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    }
+}
+
 /// Passes or fails a probe, with the reason.
 fn judge(probe: Probe, facts: &Facts, lag_max: Option<u64>) -> Result<&str, &str> {
     let open = facts.closed.as_deref().map_or(Ok(()), Err);
-    let ready = open.and(if facts.stopping { Err("this node stops") } else { Ok(()) });
+    let ready = open.and(match facts.drain {
+        DrainStage::Serving => Ok(()),
+        DrainStage::Announced | DrainStage::Closing | DrainStage::Drained => {
+            Err("this node stops, or is drained")
+        }
+    });
     let standby = ready.and(facts.standby.ok_or("this node is no streaming standby"));
     match probe {
         Probe::Live => Ok("live"),
@@ -227,13 +259,16 @@ mod tests {
         for (facts, expected) in [
             (Facts::default(), "Live Ready"),
             (writer.clone(), "Live Ready Primary ReadOnly ReadOnlySync"),
-            (Facts { stopping: true, ..writer.clone() }, "Live Primary ReadOnly ReadOnlySync"),
+            (
+                Facts { drain: DrainStage::Announced, ..writer.clone() },
+                "Live Primary ReadOnly ReadOnlySync",
+            ),
             (Facts { closed: closed.clone(), ..writer }, "Live"),
             (of(standby), "Live Ready Replica ReadOnly Sync ReadOnlySync"),
             (of(Standby { lag: Some(101), ..standby }), "Live Ready Sync ReadOnlySync"),
             (of(Standby { lag: None, in_cohort: false, ..standby }), "Live Ready"),
             (of(Standby { serves_anybody: false, in_cohort: false, ..standby }), "Live Ready"),
-            (Facts { stopping: true, ..of(standby) }, "Live"),
+            (Facts { drain: DrainStage::Announced, ..of(standby) }, "Live"),
             (Facts { holds_in_vain: true, ..Facts::default() }, "Live"),
             (Facts { closed, ..of(standby) }, "Live"),
         ] {
@@ -241,6 +276,19 @@ mod tests {
             let passed: Vec<_> = passed.map(|(probe, _)| format!("{probe:?}")).collect();
             assert_eq!(passed.join(" "), expected, "{facts:?}");
         }
+    }
+
+    #[test]
+    fn a_balancer_chooses_the_status_while_clients_leave() {
+        let statuses = |drain, closed: Option<&str>| {
+            let facts = Facts { drain, closed: closed.map(Into::into), ..Facts::default() };
+            ["/ready", "/ready?draining=404", "/ready?draining=200"]
+                .map(|uri| answer(Probe::Ready, &Uri::from_static(uri), &facts).status().as_u16())
+        };
+        assert_eq!(statuses(DrainStage::Serving, None), [200; 3]);
+        assert_eq!(statuses(DrainStage::Closing, None), [503, 404, 200]);
+        assert_eq!(statuses(DrainStage::Closing, Some("cut off")), [503; 3]);
+        assert_eq!(statuses(DrainStage::Drained, None), [503; 3]);
     }
 
     #[test]

@@ -8,6 +8,7 @@ mod address;
 mod alerts;
 pub(crate) mod cluster;
 mod documents;
+mod drain;
 pub(crate) mod drills;
 mod scrape;
 mod validation;
@@ -30,6 +31,7 @@ pub(crate) fn router(api: Api, of_subsystems: Routes, page: Router<Api>) -> Rout
 
 fn endpoints(of_subsystems: Routes) -> Routes {
     cluster::routes()
+        .merge(drain::routes())
         .merge(address::routes())
         .merge(alerts::routes())
         .merge(documents::routes())

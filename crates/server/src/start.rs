@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use quorate_agent::health::Health;
@@ -12,7 +11,6 @@ use quorate_agent::promise::PromiseFile;
 use quorate_agent::{Database, Node, Order, Parts};
 use quorate_consensus::{Consensus, Options};
 use quorate_core::node::Promise;
-use quorate_core::progress::Stall;
 use quorate_core::state::{Change, NodeKind, State};
 use quorate_core::{NodeId, Term};
 use quorate_gateway::{Gate, Gateway, Sessions, TlsSource};
@@ -21,12 +19,13 @@ use quorate_postgres::Mode;
 use quorate_replication::Aggregator;
 use quorate_tasks::spawn;
 use tokio::net::{TcpListener, UnixListener};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
 use crate::config::{Config, cannot_listen, with_hint};
 use crate::context::Api;
 use crate::database::claim;
+use crate::drain::Drain;
 use crate::drill::conductor::Conductor;
 use crate::drill::faults::Faults;
 use crate::link_port::{LinkDial, Served};
@@ -42,10 +41,6 @@ use crate::{link_port, page, routes, superseded};
 /// Highest limit of open files that Quorate sets: enough for any number of clients. Some programs
 /// that PostgreSQL starts loop over all numbers below the limit, which could be a billion.
 const OPEN_FILES_MAX: u64 = 1 << 20;
-/// How long a writer that stops waits for a switchover that makes no progress.
-const STOP_WAIT: Duration = Duration::from_secs(30);
-/// Time between two lines in the log about that progress.
-const STOP_LOOK: Duration = Duration::from_secs(5);
 /// Most sessions of other nodes' gateways on the local server. `max_connections` is usually lower.
 const SESSIONS_MAX: usize = 10_000;
 
@@ -75,6 +70,7 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     let _echo = crate::postgres_log::echo(&node)?;
     let mut deaths = Deaths::fence(&node);
     let forming = admission.as_ref().map(|a| a.forming.watch(&node));
+    crate::drain::resume(&node);
     let world = Cluster::follow(&node, forming);
     let probes = Probes::new(Arc::clone(&node), Arc::clone(&world));
     let [tls, web_tls] = [(); 2].map(|()| Arc::new(TlsSource::new(None)));
@@ -135,13 +131,13 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     if !config.file.notify.is_empty() {
         spawn("notify", crate::notify::run(Arc::clone(&node), config.file.notify.clone()));
     }
+    let drain = Drain { node: Arc::clone(&node), door: gateway.door(), probes };
+    let draining = spawn("drain", drain.clone().follow_state());
     let mut work = spawn("node-loop", quorate_agent::run::run(Arc::clone(&node), orders));
     tracing::info!(node = %config.file.name, dir = %config.dir.display(), "node started");
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut signals = StopSignals::new()?;
     let ended = tokio::select! {
-        _ = terminate.recv() => Ok(()),
-        _ = interrupt.recv() => Ok(()),
+        () = signals.next() => Ok(()),
         proof = node.parts.links.disks().superseded() => Err(superseded::keep(&config, proof)),
         error = deaths.first() => Err(error),
         _ = listening.join_next() => Err(anyhow!("a port of this node has closed: start Quorate again")),
@@ -151,10 +147,12 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
         },
     };
     tracing::info!("stopping");
-    probes.stop();
+    draining.abort();
+    let _ = draining.await;
+    drain.announce();
     // A handover needs a whole node, and peers that listen to it.
     if ended.is_ok() {
-        leave(&node).await;
+        Box::pin(drain.before_stop(signals.next())).await;
     }
     stop(&node, work).await;
     drop(listening);
@@ -347,24 +345,20 @@ async fn follow_members(node: Arc<Node>, config: Config) {
     }
 }
 
-/// Prepares a stop. A writer hands over, if a standby can take over.
-async fn leave(node: &Arc<Node>) {
-    let stalled = async {
-        let mut stall = Stall::default();
-        let progress = || node.own_status().filter(|it| it.writer.is_some())?.progress;
-        while stall.observe(progress(), quorate_link::clock::now()) < STOP_WAIT {
-            tokio::time::sleep(STOP_LOOK).await;
-            progress()
-                .inspect(|progress| tracing::info!(progress, "switching over before the stop"));
-        }
-    };
-    tokio::select! {
-        () = hand_over(node) => {}
-        () = stalled => {
-            tracing::warn!("no other node became the writer in time: this node stops anyway");
+/// SIGTERM and SIGINT.
+struct StopSignals(Signal, Signal);
+
+impl StopSignals {
+    fn new() -> Result<Self> {
+        Ok(Self(signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?))
+    }
+
+    async fn next(&mut self) {
+        tokio::select! {
+            _ = self.0.recv() => {}
+            _ = self.1.recv() => {}
         }
     }
-    quorate_agent::backup::before_stop(node).await;
 }
 
 async fn stop(node: &Arc<Node>, work: tokio::task::JoinHandle<std::io::Result<()>>) {
@@ -381,23 +375,4 @@ async fn stop(node: &Arc<Node>, work: tokio::task::JoinHandle<std::io::Result<()
     }
     node.parts.heartbeats.stop();
     node.parts.consensus.shutdown().await;
-}
-
-async fn hand_over(node: &Arc<Node>) {
-    let status = node.status();
-    if status.writer != Some(node.parts.me) || !status.candidates.iter().any(|c| c.eligible) {
-        return;
-    }
-    let plan = Change::PlanSwitchover { term: status.term, target: None };
-    // This node's own state must have the plan, or the wait below would take it for cancelled.
-    if let Err(reason) = node.commit(plan).await {
-        tracing::warn!(%reason, "cannot switch over: this node stops as the writer");
-        return;
-    }
-    let mut state = node.parts.consensus.watch();
-    let moved = |s: &Arc<State>| {
-        s.authority.term > status.term && s.authority.writer != Some(node.parts.me)
-            || s.authority.switchover.is_none() && s.authority.term == status.term
-    };
-    let _ = state.wait_for(moved).await;
 }

@@ -105,12 +105,14 @@ impl Cluster {
         let mut news = self.node.parts.health.news.subscribe();
         let mut gate = self.node.parts.gate.changes();
         let mut reads = self.node.parts.reads.changes();
+        let mut draining = self.node.draining.changes();
         loop {
             tokio::select! {
                 _ = state.changed() => {}
                 _ = news.changed() => {}
                 _ = gate.changed() => {}
                 _ = reads.changed() => {}
+                _ = draining.changed() => {}
                 () = tokio::time::sleep(VIEW_EVERY) => {}
             }
             self.refresh();
@@ -120,6 +122,7 @@ impl Cluster {
     fn refresh(&self) {
         let view = self.look();
         self.reach.note(&view);
+        let holds_clients = view.writer.is_none() && view.seeks_quiet;
         let mut current = self.view.write().unwrap_or_else(PoisonError::into_inner);
         // Replicas' lags grow even if no value changes.
         if **current != view || !view.replicas.is_empty() {
@@ -127,6 +130,26 @@ impl Cluster {
             drop(current);
             self.changes.send_modify(|n| *n += 1);
         }
+        quorate_agent::drain::report(&self.node, |status| status.holds_clients = holds_clients);
+    }
+
+    fn writer_seeks_quiet(&self) -> bool {
+        let parts = &self.node.parts;
+        match parts.consensus.state().authority.writer {
+            Some(writer) if writer == parts.me => self.node.draining.status().seeks_quiet,
+            writer => writer
+                .and_then(|it| parts.health.status_of(it))
+                .is_some_and(|it| it.drain.seeks_quiet),
+        }
+    }
+
+    /// The message with which the gateway sends its clients away, if it does.
+    fn draining(&self, state: &State) -> Option<&'static str> {
+        let message = match state.drained.contains(&self.node.parts.me) {
+            true => "this node is drained for maintenance",
+            false => "this node's gateway is shutting down",
+        };
+        self.node.draining.status().stage.is_closed().then_some(message)
     }
 
     fn look(&self) -> View {
@@ -162,6 +185,8 @@ impl Cluster {
             writer,
             because,
             cut_off: cut_off.map(Into::into),
+            draining: self.draining(&state),
+            seeks_quiet: self.writer_seeks_quiet(),
             follows,
             replicas: self.replicas(&state, &document),
             silent: self.silent(),

@@ -1,7 +1,7 @@
 //! Holds the clients for a switch of versions, as a switchover does.
 
+use quorate_agent::drain::hold_when_quiet;
 use quorate_agent::node::Order;
-use quorate_agent::switchover::calm;
 use quorate_core::Term;
 use quorate_link::clock;
 use quorate_sql::{Error, Session};
@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use crate::context::Context;
-use crate::limits::{CALM_POLL, CALM_WAIT, HOLD_WAIT, NEXT_VERSION_WAIT};
+use crate::limits::{CALM_POLL, HOLD_WAIT, NEXT_VERSION_WAIT};
 use crate::{consumers, subscriptions};
 
 const END_CLIENTS: &str = "
@@ -24,13 +24,16 @@ pub(crate) async fn begin(
 ) -> Result<(), Error> {
     let node = context.node;
     subscriptions::pause(context, writer).await?;
-    let begun = clock::now();
-    context.progress.step("holding clients");
-    *context.held.lock().await = Some((term, begun));
+    context.progress.step("holding clients, once no long transaction runs");
+    *context.held.lock().await = Some((term, clock::now()));
     context.progress.lock().pause_ms = None;
-    node.parts.gate.drain(true);
-    node.wake.notify_one();
-    let _longer_ones_fail = timeout(CALM_WAIT, calm(context.database)).await;
+    let hold = |holds| {
+        node.parts.gate.drain(holds);
+        Ok::<(), Error>(())
+    };
+    let begun = hold_when_quiet(node, "the switch of versions", hold).await?;
+    *context.held.lock().await = Some((term, begun));
+    context.progress.step("holding clients");
     let drained = consumers::drain(context, writer).await?;
     node.parts.gate.close();
     let closed = clock::now();

@@ -33,6 +33,7 @@ pub(super) fn publish(node: &Arc<Node>, memory: &Memory, state: &State, decision
         doing: attached(node, memory, decision.doing),
         because: decision.because.clone(),
         progress: (memory.progress.clone())
+            .or_else(|| node.draining.progress())
             .or_else(|| memory.reign.as_ref()?.progress())
             .or_else(|| database?.recovery_progress())
             .or_else(|| memory.trouble.clone()),
@@ -61,7 +62,7 @@ pub(super) fn publish(node: &Arc<Node>, memory: &Memory, state: &State, decision
         ready_slots: node.carry.ready_slots(),
         copying: node.backups.copying(),
         backups: crate::backup::facts(node, state),
-        drain: Default::default(),
+        drain: node.draining.status(),
         document: memory.document,
         coordinating: parts.consensus.is_leader().then(|| node.coordinator_reason()),
         vitals: node.vitals.now(node),

@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 use crate::limits;
 use crate::listener::worker::Worker;
 use crate::session::client::{Handle, State};
+use crate::session::drain;
 use crate::world::View;
 
 /// The error for clients that need a writer. libpq tries its next host only after this SQLSTATE.
@@ -50,8 +51,8 @@ pub(crate) async fn dismiss_idle(worker: &Worker) {
     let _ = timeout(limits::GOODBYE_WAIT, sent).await;
 }
 
-/// The error for a client that is disconnected: by an operator, unless the gateway stops or is cut
-/// off.
+/// The error for a client that is disconnected: by an operator, unless the gateway stops, drains or is
+/// cut off.
 pub(crate) fn last_word(worker: &Worker, client: &Handle) -> Report {
     if worker.shared.upgrade().is_some_and(|shared| shared.stopping.load(Ordering::SeqCst)) {
         return Report::fatal("57P01", "this node's gateway is shutting down")
@@ -62,6 +63,7 @@ pub(crate) fn last_word(worker: &Worker, client: &Handle) -> Report {
     }
     let by_operator = "an operator terminated this connection";
     report(&worker.view(), "57P01")
+        .or_else(|| drain::farewell(&worker.view(), client))
         .unwrap_or_else(|| Report::fatal("57P01", by_operator).hint("Reconnect."))
 }
 

@@ -74,7 +74,7 @@ pub(crate) fn learn_role(worker: &Worker, account: &Rc<Account>, role: &[u8]) {
 /// renamed, its connections do not suit the account any more.
 const QUERY: &[u8] = b"SELECT \
 pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT'), d.datallowconn, \
-pg_catalog.md5(pg_catalog.concat_ws(' ', r.oid, d.datconnlimit, r.rolconnlimit, \
+pg_catalog.md5(pg_catalog.concat_ws(' ', r.oid, d.datconnlimit, r.rolconnlimit, d.datcollversion, \
 (SELECT pg_catalog.string_agg(pg_catalog.concat_ws(' ', setdatabase, setrole, setconfig), ' ' \
 ORDER BY setdatabase, setrole) FROM pg_catalog.pg_db_role_setting \
 WHERE setdatabase IN (0, d.oid) AND setrole IN (0, r.oid)))), \

@@ -27,6 +27,7 @@ use crate::pool::retired_accounts::Census;
 use crate::pool::shortage::Shortages;
 use crate::replication::wal_client;
 use crate::session::client_loop::{self, End};
+use crate::session::drain::{self, Remaining};
 use crate::session::sequences;
 use crate::stream::BoxStream;
 use crate::world::World;
@@ -41,6 +42,8 @@ pub(crate) struct Shared {
     orders: Mutex<Vec<mpsc::UnboundedSender<Order>>>,
     /// Clients that are logged in.
     pub(crate) clients: AtomicUsize,
+    /// Set by the first login.
+    has_had_clients: AtomicBool,
     /// All connections, also those before login.
     connections: AtomicUsize,
     /// The most connections that the limit of open files allows.
@@ -74,6 +77,10 @@ pub(crate) enum Order {
     Admit(BoxStream, SocketAddr),
     /// Disconnect all clients.
     Clear,
+    /// Report the clients for which a drain waits.
+    Remaining(oneshot::Sender<Remaining>),
+    /// Disconnect these clients.
+    CutRemaining,
 }
 
 impl Shared {
@@ -88,6 +95,7 @@ impl Shared {
             threads,
             orders: Mutex::default(),
             clients: AtomicUsize::new(0),
+            has_had_clients: AtomicBool::new(false),
             connections: AtomicUsize::new(0),
             connections_top: files - files / limits::FILES_KEPT,
             closed: AtomicBool::new(false),
@@ -147,6 +155,7 @@ impl Shared {
         let most = worker.view().wanted.clients_max as usize;
         let more = |clients: usize| (clients < most).then_some(clients + 1);
         self.clients.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
+        self.has_had_clients.store(true, Ordering::Relaxed);
         let (worker, shared) = (Rc::clone(worker), Arc::clone(self));
         Some(Place { id: worker.client_id(), worker, shared })
     }
@@ -252,7 +261,7 @@ impl Drop for Place {
     }
 }
 
-/// Lets sessions of other groups in, and closes a gateway for a while without notice, for drills.
+/// Lets sessions of other groups in, follows a drain, and closes a gateway without notice for drills.
 /// Clones share their state.
 #[derive(Clone)]
 pub struct Door(Arc<Shared>);
@@ -275,6 +284,32 @@ impl Door {
         let orders = self.0.orders.lock().unwrap_or_else(PoisonError::into_inner);
         for order in orders.iter() {
             let _ = order.send(Order::Clear);
+        }
+    }
+
+    /// Whether any client has logged in since the gateway's start.
+    pub fn has_had_clients(&self) -> bool {
+        self.0.has_had_clients.load(Ordering::Relaxed)
+    }
+
+    /// The clients for which a drain waits.
+    pub async fn remaining(&self) -> Remaining {
+        let orders = self.0.orders.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut all = Remaining::default();
+        for thread in orders {
+            let (done, answer) = oneshot::channel();
+            let _ = thread.send(Order::Remaining(done));
+            let Remaining { clients, busy } = answer.await.unwrap_or_default();
+            all.clients += clients;
+            all.busy.extend(busy);
+        }
+        all
+    }
+
+    /// Disconnects these clients, whatever they are doing.
+    pub fn cut_remaining(&self) {
+        for thread in self.0.orders.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+            let _ = thread.send(Order::CutRemaining);
         }
     }
 
@@ -468,6 +503,11 @@ async fn run_orders(worker: Rc<Worker>, mut inbox: mpsc::UnboundedReceiver<Order
             Order::Console(ask) => ask.answer(&worker),
             Order::Evict(eviction, done) => drop(done.send(evict::here(&worker, &eviction))),
             Order::Metrics(answers) => drop(answers.send(readings::of(&worker))),
+            Order::Remaining(done) => drop(done.send(drain::remaining(&worker))),
+            Order::CutRemaining => {
+                let clients = worker.clients.borrow();
+                clients.values().filter(|it| drain::is_concerned(it)).for_each(|it| it.cut());
+            }
             Order::Clear => {
                 worker.clients.borrow().values().for_each(|client| client.cut());
             }

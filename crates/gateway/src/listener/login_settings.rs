@@ -32,6 +32,8 @@ pub(crate) struct Known {
     pub(crate) settings: Rc<Settings>,
     /// The parameters that a server with these settings reports.
     pub(crate) reported: Reported,
+    /// That server's [warnings at login](Server::warnings).
+    pub(crate) warnings: BytesMut,
 }
 
 impl Known {
@@ -76,7 +78,8 @@ pub(crate) async fn known(
     let settings = Rc::new(Settings::default()).with(pairs);
     let mut server = made(worker, account, &settings, reads_only).await?;
     server.applied = Rc::clone(&settings);
-    let mut known = Known { settings, reported: server.reported.clone() };
+    let mut known =
+        Known { settings, reported: server.reported.clone(), warnings: server.warnings.clone() };
     if reads_only {
         read_only::reported(&mut known);
     }

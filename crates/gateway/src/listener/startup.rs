@@ -28,8 +28,8 @@ use crate::net::wakeup::TaskWaker;
 use crate::pool::account::Account;
 use crate::replication::wal_client;
 use crate::routing::read_only;
-use crate::session::cleanup;
 use crate::session::client::{Client, Handle, State};
+use crate::session::{cleanup, drain};
 use crate::{Error, limits};
 
 /// A connection whose first packet was read.
@@ -348,6 +348,7 @@ async fn admit(
     }
     if database != limits::CONSOLE_DATABASE
         && let Some(report) = follower::no_replica(&worker.view())
+            .or_else(|| drain::refusal(&worker.view()).filter(|_| !hello.of_group))
     {
         return Err(report.into());
     }
@@ -466,6 +467,7 @@ async fn complete_login(
     let out = &mut hello.end.out;
     out.reserve(limits::WELCOME);
     put(out, AUTHENTICATION, |out| out.put_u32(0));
+    out.put_slice(&known.warnings);
     for (name, value) in &known.reported {
         put(out, b'S', |out| {
             put_cstr(out, name);
@@ -507,6 +509,7 @@ fn handle(
         encrypted: hello.encrypted,
         by_port: hello.by_port.is_some(),
         of_follower: hello.of_follower,
+        of_group: hello.of_group,
         since: worker.now(),
         state: Cell::new(State::Idle),
         began: Cell::new(None),

@@ -30,6 +30,7 @@ use crate::pool::server::{ConnectionControl, Part, Server};
 use crate::pool::thread_share::Share;
 use crate::routing::replay::Replays;
 use crate::session::client::{Handle, State};
+use crate::session::drain;
 use crate::session::prepared_statements::Statements;
 use crate::world::{Found, View, World};
 
@@ -142,6 +143,10 @@ impl Worker {
     /// Whether writes have stopped because the writer's disk is almost full.
     pub(crate) fn is_full(&self) -> bool {
         self.view.borrow().full.is_some()
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.view.borrow().draining.is_some()
     }
 
     pub(crate) fn pace(&self) -> Pace {
@@ -409,7 +414,8 @@ impl Worker {
             }
             self.no_writer.set(view.writer.is_none().then(|| self.coarse()));
         }
-        if before.writer != view.writer || view.writer.is_none() {
+        let plans = |view: &View| (view.draining, view.seeks_quiet);
+        if before.writer != view.writer || view.writer.is_none() || plans(&before) != plans(&view) {
             self.wake(|client| client.pin.get().is_some());
         }
         self.news.notify_waiters();
@@ -464,7 +470,10 @@ impl Worker {
             let now = self.now();
             let held = self.holds_pinned();
             self.coarse.set(now);
-            if held && !self.holds_pinned() {
+            if self.is_draining() {
+                drain::nudge(&self);
+            }
+            if held && !self.holds_pinned() || self.is_draining() || self.view().seeks_quiet {
                 self.wake(|client| client.pin.get().is_some());
             }
             ticks += 1;

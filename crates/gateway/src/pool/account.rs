@@ -120,8 +120,8 @@ pub(crate) struct Account {
     share: Share,
     spec: RefCell<Rc<Spec>>,
     pools: RefCell<BTreeMap<NodeId, Rc<Pool>>>,
-    /// Parameters that the latest new connection reported. Clients get them at login.
-    reported: RefCell<Option<Rc<Reported>>>,
+    /// Parameters and warnings of the latest new connection. Clients get them at login.
+    reported: RefCell<Option<(Reported, Vec<u8>)>>,
     /// Answers to logins, by the settings that the client asked for and whether it only reads.
     logins: RefCell<HashMap<How, Rc<Known>>>,
     pub(crate) rights: Rights,
@@ -360,11 +360,11 @@ impl Account {
         }
     }
 
-    /// Records the parameters that a new connection reported.
-    pub(crate) fn set_reported(&self, reported: &Reported) {
-        let known = self.reported.borrow().as_ref().is_some_and(|known| **known == *reported);
-        if !known {
-            *self.reported.borrow_mut() = Some(Rc::new(reported.clone()));
+    /// Records the parameters and warnings that a new connection reported.
+    pub(crate) fn set_reported(&self, server: &Server) {
+        let reported = Some((server.reported.clone(), server.warnings.to_vec()));
+        if *self.reported.borrow() != reported {
+            self.reported.replace(reported);
             self.logins.borrow_mut().clear();
         }
     }

@@ -22,7 +22,7 @@ use crate::routing::{disk_full, monotonic_reads, read_only};
 use crate::session::client::{Client, Handle, State};
 use crate::session::client_loop::unused;
 use crate::session::settings::{Settings, Unset};
-use crate::session::{commit_floor, sequences};
+use crate::session::{commit_floor, drain, sequences};
 
 /// The Terminate message.
 const GOODBYE: &[u8] = b"X\0\0\0\x04";
@@ -127,6 +127,9 @@ async fn found(
     }
     if client.pacing.is_due() && group.access == Access::Write {
         Box::pin(client.pacing.wait(worker)).await;
+    }
+    while drain::yields(worker, client) {
+        Box::pin(worker.changed(limits::LOOK_AGAIN)).await;
     }
     let acquired = acquire(worker, client, group, failed).await;
     if let Err(report) = &acquired {

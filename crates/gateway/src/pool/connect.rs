@@ -173,7 +173,7 @@ async fn log_in(
     worker.follow(&server);
     match part {
         Part::Writer(_) => {
-            account.set_reported(&server.reported);
+            account.set_reported(&server);
             let level = "pg_catalog.current_setting('client_min_messages')";
             let logged = "pg_catalog.current_setting('log_min_messages')";
             let level =

@@ -129,6 +129,8 @@ pub(crate) struct Server {
     pub(crate) unnamed: Option<Unnamed>,
     pub(crate) applied: Rc<Settings>,
     pub(crate) reported: Reported,
+    /// PostgreSQL's warnings during the login, as whole messages.
+    pub(crate) warnings: BytesMut,
     /// Whether the statement that asks for the transaction id is prepared.
     pub(crate) asks_xid: bool,
     /// Whether the session began without warnings for its client.
@@ -281,6 +283,7 @@ impl Server {
             unnamed: None,
             applied: Rc::default(),
             reported: Reported::new(),
+            warnings: BytesMut::new(),
             asks_xid: false,
             quiet: false,
             opened: now,
@@ -330,6 +333,13 @@ impl Server {
                     let name = take_cstr(&mut body, "a reported setting")?;
                     let value = take_cstr(&mut body, "a reported setting")?;
                     self.reported.insert(name.into(), value.into());
+                }
+                b'N' if self.warnings.len() < limits::GREETING_MAX
+                    && Fields::parse(&message.body)?.get(b'V') == Some(b"WARNING") =>
+                {
+                    frame::put(&mut self.warnings, b'N', |out| {
+                        out.extend_from_slice(&message.body)
+                    });
                 }
                 READY => return Ok(()),
                 _ => {}

@@ -28,7 +28,7 @@ use crate::routing::{acquire, fresh, monotonic_reads};
 use crate::session::client::Client;
 use crate::session::client_loop::{link, release};
 use crate::session::prepared_statements::Statement;
-use crate::session::transaction_times;
+use crate::session::{drain, transaction_times};
 use crate::transaction::statements::is_plain_read;
 
 /// The result of the fast path.
@@ -145,6 +145,7 @@ fn is_ordinary(worker: &Worker, client: &Client) -> bool {
     let spec = account.spec();
     let functions = account.functions();
     !client.is_pinned()
+        && !drain::yields(worker, client)
         && client.is_up_to_date(&spec)
         && client.only_reads.is_none()
         && (client.unsure.is_none() || monotonic_reads::takes_any(client))

@@ -44,7 +44,7 @@ pub(crate) enum Event {
     /// The server's role in the cluster has changed since the connection was opened, or its host is
     /// silent.
     Cut,
-    /// An operator has disabled the account: a pinned client may not begin another transaction.
+    /// The account is disabled, or the gateway drains: a pinned client may begin no transaction.
     Stopped,
     /// The answer waits for the gate (R12, R29), or for a [`QuorumWait`].
     Hold,
@@ -407,7 +407,7 @@ impl<'a> Relay<'a> {
     pub(crate) fn pauses(&self) -> bool {
         let account = &self.client.account;
         // An operator could otherwise never hold back a client that always sends ahead.
-        let held = account.paused.get() || account.stopped.get();
+        let held = account.paused.get() || account.stopped.get() || self.worker.is_draining();
         self.pausing
             && (self.one_at_a_time || self.guarded || held)
             && !self.server.exchange.wants_copy_data()

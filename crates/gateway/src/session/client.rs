@@ -21,6 +21,7 @@ use crate::read_options::{Directive, ReadOptions, consistency, milliseconds};
 use crate::relay::message_group::Peeked;
 use crate::routing::disk_full;
 use crate::routing::monotonic_reads::{Shown, Sighting, Unsure, Xid, farther};
+use crate::session::drain::LastTransaction;
 use crate::session::pacing::Pacing;
 use crate::session::prepared_statements::{ClientStatement, Described, Named, Statement};
 use crate::session::sequences::Values;
@@ -41,6 +42,8 @@ pub(crate) struct Handle {
     pub(crate) by_port: bool,
     /// Whether the cluster did not lead at its login.
     pub(crate) of_follower: bool,
+    /// Whether it comes from another group of shards.
+    pub(crate) of_group: bool,
     /// Milliseconds of the worker's clock.
     pub(crate) since: u64,
     pub(crate) state: Cell<State>,
@@ -172,6 +175,7 @@ pub(crate) struct Client {
     /// Its present read was cut off on the writer, where it may have committed a hidden write.
     pub(crate) repeats_read: bool,
     pub(crate) pacing: Pacing,
+    pub(crate) last: LastTransaction,
     /// It is in a transaction block that no server has begun yet.
     pub(crate) deferred: Option<Box<DeferredBlock>>,
     /// Answers kept back while the request may still be repeated elsewhere.
@@ -253,6 +257,7 @@ impl Client {
             route: Cell::new(Route::Replica),
             late: Cell::new(None),
             warned: None,
+            last: LastTransaction::default(),
             told: None,
             standard_strings: true,
             lexable: true,

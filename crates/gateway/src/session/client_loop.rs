@@ -34,7 +34,7 @@ use crate::session::abandoned::{finish, leave};
 use crate::session::client::{Client, State};
 use crate::session::next_group::next;
 use crate::session::settings::Unset;
-use crate::session::{cleanup, deferred_block, transaction_times};
+use crate::session::{cleanup, deferred_block, drain, transaction_times};
 use crate::transaction::TransactionState;
 
 /// How a session ended.
@@ -57,7 +57,7 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client) -> End {
             Ok(None) => return End::Left,
             Err(error) => return End::ServerDescription(Box::new(protocol(&error))),
         };
-        if client.handle.killed.get() {
+        if client.handle.killed.get() || drain::must_leave(worker, client) {
             return End::ServerDescription(Box::new(last_word(worker, &client.handle)));
         }
         let served = if client.lost.is_some() {

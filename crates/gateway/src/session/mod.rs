@@ -10,6 +10,7 @@ pub(crate) mod commit_floor;
 pub(crate) mod deferred_block;
 pub(crate) mod described_types;
 pub(crate) mod directives;
+pub(crate) mod drain;
 pub(crate) mod function_catalog;
 mod next_group;
 pub(crate) mod pacing;

@@ -12,6 +12,7 @@ use crate::listener::worker::Worker;
 use crate::net::buffered_socket::{Scratch, consume};
 use crate::relay::message_group::{Group, peek};
 use crate::session::client::Client;
+use crate::session::drain;
 
 /// Waits for the next group of messages. Holds little memory while it waits.
 pub(super) async fn next(worker: &Rc<Worker>, client: &mut Client) -> Result<Option<Group>, Error> {
@@ -34,7 +35,7 @@ pub(super) async fn next(worker: &Rc<Worker>, client: &mut Client) -> Result<Opt
             }
         }
         let read = std::future::poll_fn(|cx| {
-            if client.handle.killed.get() {
+            if client.handle.killed.get() || drain::must_leave(worker, client) {
                 return Poll::Ready(Ok(None));
             }
             if client.end.poll_drain(cx)?.is_pending() {

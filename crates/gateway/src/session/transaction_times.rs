@@ -9,6 +9,7 @@ use crate::metrics::counters::count;
 use crate::pool::server::Server;
 use crate::session::client::Client;
 use crate::session::directives::first_text;
+use crate::session::drain::LastTransaction;
 
 /// Microseconds of the worker's clock.
 pub(crate) type Micros = u64;
@@ -34,6 +35,7 @@ pub(crate) fn ends(client: &mut Client, server: &Server, first: Option<Micros>, 
     // The next transaction of a pinned client has another text.
     let told = client.told.take();
     let total = last.saturating_sub(began);
+    client.last = LastTransaction { ended: last, took: total };
     let first = first.map_or(total, |first| first.saturating_sub(began));
     let times = client.account.times.of(client.route.get());
     times.transaction.note(total);

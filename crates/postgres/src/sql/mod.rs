@@ -11,6 +11,7 @@ mod archive;
 mod background;
 mod backups;
 mod buffers;
+mod busy_sessions;
 mod connection;
 mod consumers;
 mod delayed_replay;
@@ -270,19 +271,6 @@ impl Admin {
         let sql = "SELECT pg_current_wal_flush_lsn()";
         let row = self.questions.row("report the end of its WAL", sql).await?;
         need(&row, 0, "the end of the WAL")
-    }
-
-    /// The number of clients with an open statement or transaction, without Quorate's own. Its
-    /// superuser's sessions count, unless they only hold a lock.
-    ///
-    /// # Errors
-    /// [`Error::Connect`], [`Error::Sql`].
-    pub async fn busy_backends(&self) -> Result<u64, Error> {
-        let sql = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend' \
-                   AND usename IS DISTINCT FROM 'quorate' AND state IS DISTINCT FROM 'idle' \
-                   AND (application_name, state, backend_xid IS NULL) \
-                   IS DISTINCT FROM ('quorate agent', 'idle in transaction', true)";
-        need(&self.questions.row("count its busy sessions", sql).await?, 0, "a count")
     }
 
     /// Looks up a role that logs in. `None`: there is no such role.

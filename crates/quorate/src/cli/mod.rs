@@ -14,6 +14,7 @@ mod copy;
 pub mod ddl;
 pub mod delayed;
 pub mod demo;
+mod drain;
 pub mod drill;
 mod follower;
 mod from_archive;
@@ -65,7 +66,20 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Try", &["demo", "plan"]),
     ("Set up", &["init", "token", "join", "run", "start", "config", "ca", "completions"]),
     ("Look", &["status", "top", "explain", "events", "alerts", "metrics"]),
-    ("Operate", &["switchover", "restart", "pause", "resume", "slots", "remove", "standalone"]),
+    (
+        "Operate",
+        &[
+            "switchover",
+            "drain",
+            "undrain",
+            "restart",
+            "pause",
+            "resume",
+            "slots",
+            "remove",
+            "standalone",
+        ],
+    ),
     ("Repair", &["failover", "rebuild", "address", "recover"]),
     ("Change schema and data", &["ddl", "backfill"]),
     ("Upgrade and move", &["upgrade", "copy"]),
@@ -236,6 +250,25 @@ pub enum Command {
     Pause,
     /// Resume automation.
     Resume,
+    /// Send a node's clients to other nodes, before work on its host.
+    ///
+    /// Running transactions finish, and a writer switches over. The node keeps replicating and
+    /// voting, and stays drained after a reboot.
+    Drain {
+        /// The node.
+        node: NodeId,
+        /// Seconds to wait. Default: until nothing has moved for 60 seconds.
+        #[arg(long)]
+        wait: Option<u64>,
+    },
+    /// Let a drained node serve clients again.
+    Undrain {
+        /// The node.
+        node: NodeId,
+        /// Seconds to wait. Default: until nothing has moved for 60 seconds.
+        #[arg(long)]
+        wait: Option<u64>,
+    },
     /// Restart PostgreSQL on one node, or on all nodes one after the other.
     Restart {
         /// The node. Default: the node that answers this command.
@@ -412,6 +445,8 @@ pub(crate) async fn dispatch(cli: Cli) -> anyhow::Result<()> {
             let wait = wait.map_or(operate::WRITER_WAIT, waiting::Wait::InAll);
             operate::failover(global, FailoverRequest { to, allow_loss, allow_unfit }, wait).await
         }
+        Command::Drain { node, wait } => drain::drain(global, node, wait).await,
+        Command::Undrain { node, wait } => drain::undrain(global, node, wait).await,
         Command::Pause => operate::pause(global, true).await,
         Command::Resume => operate::pause(global, false).await,
         Command::Restart { node, rolling, wait } => {

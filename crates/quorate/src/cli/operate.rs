@@ -12,6 +12,7 @@ use quorate_api::cluster::{
 use quorate_api::status::{ClusterStatus, Member, serving};
 use quorate_core::NodeId;
 use quorate_core::combinations::Operation;
+use quorate_core::drain::SESSIONS_ENDED;
 use quorate_core::state::NodeKind;
 use quorate_core::status::Doing;
 use quorate_core::visible;
@@ -24,7 +25,7 @@ use super::waiting::{Wait, Waiting};
 use super::{Global, show, slots};
 
 /// Pause between two checks of an operation's progress.
-const LOOK: Duration = Duration::from_millis(100);
+pub(super) const LOOK: Duration = Duration::from_millis(100);
 
 /// The wait for a new writer without `--wait`.
 pub(super) const WRITER_WAIT: Wait = Wait::WithoutProgress(30);
@@ -59,9 +60,18 @@ pub(super) fn print_result(global: &Global, text: &str, value: Value) {
 }
 
 /// Number of the newest event. Later events belong to the operation that follows.
-async fn newest_event(global: &Global) -> Result<u64> {
+pub(super) async fn newest_event(global: &Global) -> Result<u64> {
     let events = api_client::call::<Events>(global, ()).await?;
     Ok(events.last().map_or(0, |e| e.seq))
+}
+
+/// Prints and returns the sentences about sessions that planned work has ended since this event.
+pub(super) async fn print_ended_sessions(global: &Global, since: u64) -> Vec<String> {
+    let events = api_client::call::<Events>(global, ()).await.unwrap_or_default();
+    let events = events.into_iter().filter(|it| it.seq > since && it.kind == SESSIONS_ENDED);
+    let ended: Vec<_> = events.map(|event| event.because.sentence).collect();
+    ended.iter().for_each(|text| eprintln!("warning: {}", visible::line(text)));
+    ended
 }
 
 /// Waits for a writer in a later term than `term`. Fails if an event after `since` says that the
@@ -129,19 +139,28 @@ pub(crate) async fn switchover(
     slots::print_moved_slots(global, to).await;
     let since = newest_event(global).await?;
     check_combinations(global, Operation::Switchover).await?;
+    let former = fetch_status(global).await?.writer;
     let term = api_client::call::<Switchover>(global, request).await?.term.0;
-    let (writer, term) = new_writer(global, term, since, wait).await?;
-    if to.is_some_and(|t| t != writer) {
+    let elected = new_writer(global, term, since, wait).await;
+    let ended = print_ended_sessions(global, since).await;
+    let (writer, term) = elected?;
+    if let Some(miss) = missed(former, to, writer) {
         let text = format!(
-            "{writer} writes now (term {term}), not {}: {writer} had more advanced WAL. Repeat the \
-             command to try again",
-            to.map_or_else(String::new, |t| t.to_string())
+            "{miss} (term {term}): `quorate events` shows why. Repeat the command to try again"
         );
         return Err(Failure::Refused(text).into());
     }
-    let value = json!({ "writer": writer, "term": term });
+    let value = json!({ "writer": writer, "term": term, "ended": ended });
     print_result(global, &format!("{writer} writes now (term {term})"), value);
     Ok(())
+}
+
+/// How a switchover's election has missed its goal, if it has.
+fn missed(former: Option<NodeId>, to: Option<NodeId>, writer: NodeId) -> Option<String> {
+    if former == Some(writer) {
+        return Some(format!("the switchover failed, because the election chose {writer} again"));
+    }
+    to.filter(|to| *to != writer).map(|to| format!("{writer} writes now, not {to}"))
 }
 
 /// `quorate failover`.
@@ -174,7 +193,26 @@ pub(crate) async fn pause(global: &Global, paused: bool) -> Result<()> {
 
 async fn restart_one(global: &Global, node: Option<NodeId>, wait: u64) -> Result<()> {
     let request = RestartRequest { node, wait_seconds: wait };
-    api_client::print::<Restart>(global, request, |done| format!("{} restarted", done.node)).await
+    let since = newest_event(global).await?;
+    let restarted =
+        api_client::print::<Restart>(global, request, |done| format!("{} restarted", done.node));
+    let result = tokio::select! {
+        result = restarted => result,
+        never = show_progress(global, node) => match never {},
+    };
+    print_ended_sessions(global, since).await;
+    result
+}
+
+async fn show_progress(global: &Global, node: Option<NodeId>) -> std::convert::Infallible {
+    let mut waiting = Waiting::new(WRITER_WAIT);
+    loop {
+        tokio::time::sleep(5 * LOOK).await;
+        let Ok(status) = fetch_status(global).await else { continue };
+        let node = node.unwrap_or(status.me);
+        let progress = status.hears(node).and_then(|it| it.status.as_ref()?.progress.as_ref());
+        waiting.observe(progress.iter().map(|text| format!("{node}: {text}")).collect());
+    }
 }
 
 /// `quorate restart`.
@@ -244,7 +282,7 @@ async fn wait_following(global: &Global, node: NodeId, wait: u64) -> Result<()> 
             .nodes
             .get(&node)
             .and_then(|m| m.status.as_ref())
-            .is_some_and(|s| s.doing == Doing::Following);
+            .is_some_and(|s| s.doing == Doing::Following && !s.drain.restarts);
         if (attached || status.led_by_other().is_some()) && follows {
             return Ok(());
         }
@@ -347,4 +385,17 @@ pub(crate) async fn token(global: &Global, minutes: u64, follower: bool) -> Resu
 pub(crate) async fn print_status(global: &Global) -> Result<()> {
     print!("{}", show::picture(&fetch_status(global).await?));
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_switchover_fails_unless_the_wanted_other_node_writes() {
+        let [n1, n2, n3] = ["n1", "n2", "n3"].map(|name| NodeId::new(name).unwrap());
+        assert!(missed(Some(n1), None, n1).unwrap().contains("chose n1 again"));
+        assert_eq!(missed(Some(n1), Some(n3), n2).unwrap(), "n2 writes now, not n3");
+        assert_eq!([None, Some(n2)].map(|to| missed(Some(n1), to, n2)), [None, None]);
+    }
 }

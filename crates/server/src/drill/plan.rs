@@ -98,6 +98,9 @@ pub fn healthy_writer(status: &ClusterStatus, document: &Document) -> Result<Nod
     if status.paused {
         return Err("automation is paused: run `quorate resume` first".to_owned());
     }
+    if let Some(drained) = status.finding(quorate_core::drain::NODE_DRAINED) {
+        return Err(format!("a node is drained: run `quorate undrain {}` first", drained.subject));
+    }
     if status.phase != Phase::Serving || status.authority.switchover.is_some() {
         return Err("the writer is changing: try again in a moment".to_owned());
     }

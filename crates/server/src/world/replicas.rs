@@ -5,6 +5,7 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use quorate_core::State;
+use quorate_core::candidates::planned_successor;
 use quorate_core::coordinator::ClusterView;
 use quorate_core::document::Document;
 use quorate_core::fitness::answers_alike;
@@ -61,6 +62,10 @@ impl Cluster {
             if !open || !server.in_recovery || !follows {
                 continue;
             }
+            // Its PostgreSQL is about to stop. Running transactions keep their connections.
+            if status.drain.restarts || status.drain.stage.is_closed() {
+                continue;
+            }
             let spec = document.node(*node);
             if !spec.role.serves() || !answers_alike(&view, *node) {
                 continue;
@@ -90,7 +95,8 @@ impl Cluster {
         }
         // A promotion ends the reads on the next writer, so new reads go to other replicas, if
         // there are any.
-        let next = authority.switchover.as_ref().and_then(|plan| plan.target);
+        let next =
+            authority.switchover.as_ref().and_then(|_| self.node.with_view(planned_successor));
         if replicas.iter().any(|r| Some(r.node) != next && r.role.serves_anybody()) {
             replicas.retain(|r| Some(r.node) != next);
         }

@@ -13,6 +13,7 @@ use crate::pool::account::Spec;
 use crate::pool::server::Part;
 use crate::relay::pending_answers::{Exchange, Kind, Undo};
 use crate::relay::result_limits::{self, Cap, TooLarge};
+use crate::session::drain;
 
 impl Relay<'_> {
     /// Applies the operator's limits to the client.
@@ -42,15 +43,18 @@ impl Relay<'_> {
         None
     }
 
-    /// Whether a pinned client waits for the next writer, as all others do.
+    /// Whether a pinned client waits for the next writer, as all others do. Ends it in a drain.
     #[inline]
     pub(super) fn waits_for_writer(&mut self) -> Result<bool, Event> {
         let waited = std::mem::take(&mut self.held);
-        self.held = self.client.is_pinned()
-            && matches!(self.server.part, Part::Writer(_))
-            && self.worker.holds_pinned()
-            && self.ahead.is_empty()
-            && self.is_between();
+        if self.client.is_pinned() && self.ahead.is_empty() && self.is_between() {
+            if drain::must_leave(self.worker, self.client) {
+                return Err(Event::Stopped);
+            }
+            let is_held = self.worker.holds_pinned() || drain::yields(self.worker, self.client);
+            self.held = is_held && matches!(self.server.part, Part::Writer(_))
+                || self.worker.is_draining() && drain::is_concerned(&self.client.handle);
+        }
         if waited && !self.held && self.client.end.io.is_left() {
             // The client gave up waiting, and may have repeated its request elsewhere.
             return Err(Event::ClientLeft);

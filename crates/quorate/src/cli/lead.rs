@@ -199,7 +199,11 @@ pub(super) async fn drill(global: &Global, args: &DrillArgs) -> Result<()> {
     let question = "This cluster will take the lead and return it. Both times, writes pause, all \
                     sessions end, and unlogged tables lose their rows. In between, only this cluster's gateways take writes.";
     confirm(question, args.yes || dry_run)?;
-    lead(global, &LeadArgs { without_the_other: false, allow_loss: None, dry_run, wait }).await?;
+    lead(
+        global,
+        &LeadArgs { allow_unfit: false, without_the_other: false, allow_loss: None, dry_run, wait },
+    )
+    .await?;
     if dry_run {
         return Ok(());
     }

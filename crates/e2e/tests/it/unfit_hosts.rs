@@ -91,6 +91,7 @@ fn an_unfit_winner_hands_over_before_it_serves() -> Result<()> {
     let mut cluster = cluster_of([Host::Usual, Host::NewerGlibc, Host::Usual])?;
     let adjusted = value(&cluster, "n1", "SELECT pg_read_file('/proc/self/oom_score_adj')")?;
     ensure!(adjusted.contains("\"7"), "PostgreSQL lacks its variables: {adjusted}");
+    write(&cluster, "CREATE VIEW host AS SELECT current_setting('data_directory')")?;
     write(&cluster, PEOPLE)?;
     scenario.step(finding(&cluster, "collation-differs", "n2")?);
     cluster.refuses("n2", &["switchover", "--to", "n2"], &["version 9.9", "--allow-unfit"])?;
@@ -99,7 +100,7 @@ fn an_unfit_winner_hands_over_before_it_serves() -> Result<()> {
     reader.host(gateway.ip().to_string()).port(gateway.port());
     reader.options("-c quorate.read_from=replica -c quorate.consistency=eventual");
     for _ in 0..10 {
-        let sql = "SELECT current_setting('data_directory')";
+        let sql = "SELECT * FROM host";
         let place = format!("{:?}", local::run(&reader, sql, limits::ADMIN_QUERY)?);
         ensure!(place.contains("/n3/"), "a read went to {place}");
     }

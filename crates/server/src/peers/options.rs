@@ -187,6 +187,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn probes_reach_a_host_with_only_ipv6() {
+        for (link, web, expected) in [
+            ("[::]:6433", "0.0.0.0:6434", "[::]:6434"),
+            ("[::]:6433", "127.0.0.1:6434", "127.0.0.1:6434"),
+            ("0.0.0.0:6433", "0.0.0.0:6434", "0.0.0.0:6434"),
+        ] {
+            let (link, web) = (link.parse().unwrap(), web.parse().unwrap());
+            let mut listen = Listen { link, web, ..Listen::default() };
+            follow_link_family(&mut listen);
+            assert_eq!(listen.web.to_string(), expected);
+        }
+    }
+
+    #[test]
     fn peers_get_the_usual_port() {
         for (given, expected, host) in [
             ("DB1", "db1:6433", "db1"),

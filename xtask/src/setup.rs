@@ -241,13 +241,14 @@ fn debian_version(major: u32) -> Option<String> {
     Path::new(&bin).join("initdb").exists().then_some(bin)
 }
 
-fn conda_version(major: u32) -> Result<String> {
-    let dir = std::env::temp_dir().join(format!("quorate-postgresql{major}")).display().to_string();
+/// The programs of conda-forge for a major or minor version.
+pub fn conda_version(version: impl std::fmt::Display) -> Result<String> {
+    let dir =
+        std::env::temp_dir().join(format!("quorate-postgresql{version}")).display().to_string();
     if !Path::new(&dir).join("bin/initdb").exists() {
-        let remedy =
-            format!("install the package postgresql-{major}, or micromamba, which downloads it");
+        let remedy = format!("install micromamba, which downloads PostgreSQL {version}");
         require(on_path("micromamba"), &remedy)?;
-        let package = format!("postgresql={major}");
+        let package = format!("postgresql={version}");
         run(
             &[
                 "micromamba",

@@ -216,8 +216,18 @@ pub async fn when_finished<T>(node: &Node, work: &str, end: impl Future<Output =
         node.parts.gate.drain(holds);
         Ok::<(), std::convert::Infallible>(())
     };
-    let Ok(_) = hold_when_quiet(node, work, hold).await;
+    tokio::select! {
+        _ = hold_when_quiet(node, work, hold) => {}
+        () = lease_is_lost(node) => {}
+    }
     end.await
+}
+
+/// Without a lease no transaction can finish, as when the other nodes have stopped first.
+async fn lease_is_lost(node: &Node) {
+    while node.parts.health.lease_until().is_some_and(|end| clock::now() < end + CALM_WAIT) {
+        sleep(LOOK).await;
+    }
 }
 
 /// Names the sessions that `work` ends, in the log and in an event.

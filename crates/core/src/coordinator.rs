@@ -462,6 +462,7 @@ pub(crate) fn choose(
         view.state.leaving.contains(n)
             || view.is_withdrawn(*n)
             || failed == Some(*n)
+            || authority.planned && authority.writer == Some(*n)
             || view.status(*n).is_some_and(|s| {
                 s.surrender.as_ref().is_some_and(|s| s.term.next() == authority.term)
             })

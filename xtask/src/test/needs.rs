@@ -30,8 +30,10 @@ const WORDS: &[(&str, u32, Supplier)] = &[
     ("patroni", 1, |_| named("QUORATE_TEST_PATRONI", setup::patroni()?)),
     ("pg16", 1, |_| named("QUORATE_E2E_POSTGRES_16", setup::version_that_fits(16, NEWER)?)),
     ("pg18", 0, |_| named("QUORATE_E2E_POSTGRES_NEW", setup::other_version(NEWER)?)),
+    ("pg-minors", 1, minor_versions),
     ("pg-old", 0, |run| named("QUORATE_E2E_POSTGRES_OLD", setup::older_version(run.postgres)?)),
     ("promtool", 0, |_| promtool()),
+    ("psycopg", 0, psycopg),
     ("regress", 0, |_| given("QUORATE_E2E_REGRESS", "the source that `cargo xtask regress` built")),
     ("repack", 0, |run| with_extension(run, "pg_repack").map(|_| Vec::new())),
     ("root", 0, |_| root()),
@@ -175,6 +177,19 @@ fn packages(names: &[&str]) -> Result<Variables> {
 fn drivers(run: &Run) -> Result<Variables> {
     run.require_extended()?;
     crate::attack_drivers::install().map(|()| Vec::new())
+}
+
+fn minor_versions(_: &Run) -> Result<Variables> {
+    let unpatched = named("QUORATE_E2E_POSTGRES_UNPATCHED", setup::conda_version("18.3")?)?;
+    let patched = named("QUORATE_E2E_POSTGRES_PATCHED", setup::conda_version("18.4")?)?;
+    Ok([unpatched, patched].concat())
+}
+
+/// A Python with psycopg and its pool.
+fn psycopg(_: &Run) -> Result<Variables> {
+    let venv = setup::target()?.join("drivers/psycopg-pool").display().to_string();
+    let packages = ["psycopg[binary]==3.3.4", "psycopg-pool==3.3.4"];
+    named("QUORATE_TEST_PSYCOPG", setup::python_program(&venv, "python", &packages)?)
 }
 
 fn age(run: &Run) -> Result<Variables> {

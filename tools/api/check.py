@@ -81,8 +81,8 @@ SKIPPED = [
     "/api/copies/start", "/api/upgrade/begin", "/api/shards/create", "/api/shards/join",
     "/api/streams/create", "/api/tables/restore",
 ]
-# Last, because removed nodes do not come back.
-LAST = ["/api/remove", "/api/standalone"]
+# Last, because drained and removed nodes do not come back.
+LAST = ["/api/drain", "/api/undrain", "/api/remove", "/api/standalone"]
 
 CHECKS = [
     "not_a_server_error", "status_code_conformance", "content_type_conformance",

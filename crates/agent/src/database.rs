@@ -10,6 +10,7 @@ use quorate_core::commit_visibility::Shows;
 use quorate_core::node::{Data, Server as ServerFact};
 use quorate_core::report::Report;
 use quorate_core::sizing::Host;
+use quorate_core::slots::anchor::Record;
 use quorate_core::state::State;
 use quorate_core::status::{Archive, Replay, ServerStatus};
 use quorate_core::{Lsn, Moment, Term, TimelineId};
@@ -68,6 +69,8 @@ pub struct Database {
     pub feed: RelaySocket,
     /// Connects `pg_basebackup` and `pg_rewind` to the writer.
     pub copy: RelaySocket,
+    /// Leads to the writer too, for its anchor slot and older WAL.
+    pub(crate) anchor_relay: RelaySocket,
     /// How much WAL the server can show as a standby.
     pub ceiling: Arc<Ceiling>,
     /// A commit quorum holds the commits of so many of [`Server::ended_waits`].
@@ -136,6 +139,7 @@ impl Database {
             disk,
             feed: relay(options.relay_dir.clone())?,
             copy: relay(copy_dir(&options))?,
+            anchor_relay: relay(options.relay_dir.with_extension("slot"))?,
             ceiling: Arc::default(),
             ended_waits_held: AtomicU64::new(0),
             flushed_ends: Rounds::default(),
@@ -451,15 +455,17 @@ impl Database {
     }
 
     /// Promotes a frozen standby by a restart, with settings below its former writer's: a standby
-    /// cannot start with these.
+    /// cannot start with these. Or with the anchor slot of a record.
     pub async fn promote_anew(
         &self,
         from: TimelineId,
         timeline: TimelineId,
         settings: &Settings,
+        anchor: Option<&Record>,
     ) -> Result<Promoted, Error> {
         let end = self.whole_end().await?;
         self.server.stop(Mode::Fast).await;
+        self.lay_anchor(anchor).await;
         self.start_promoting((from, end), timeline, settings, PROMOTE_WAIT).await
     }
 

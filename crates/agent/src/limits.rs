@@ -124,17 +124,6 @@ pub const VALIDATE_RETRY: Duration = Duration::from_secs(1);
 /// Pause between checks whether a running validation query must end, as this node stops being the
 /// writer.
 pub const VALIDATE_STOP_POLL: Duration = Duration::from_millis(20);
-/// How often a node advances its carried slots. After a failover, consumers receive the changes
-/// since the last advance again.
-pub const CARRY_EVERY: Duration = Duration::from_secs(1);
-/// Pause after advancing a slot, as a multiple of the time that this took.
-pub const CARRY_REST: u32 = 4;
-/// Pause before a carried slot is created again after it failed or became invalid.
-pub const CARRY_RETRY: Duration = Duration::from_secs(10);
-/// How old a node's report on its carried slots may be.
-pub const CARRY_HEARD: Duration = Duration::from_secs(3);
-/// How long writing the list of running transactions to the WAL may take: it is one record.
-pub const CARRY_HELP_WAIT: Duration = Duration::from_secs(2);
 
 /// How often a writer checks that role `quorate` has the rights it needs in the database.
 pub const ACCESS_EVERY: Duration = Duration::from_secs(10);

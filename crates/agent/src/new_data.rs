@@ -48,8 +48,6 @@ async fn from_archive(node: &Node, database: &Database, messages: mpsc::Sender<M
         }
         let report = move |text| drop(messages.try_send(Message::Progress(text)));
         let seed = Seed::plan(node, database, Arc::new(report)).await?;
-        // Backups have no slots.
-        node.carry.forget_all().map_err(|e| e.to_string())?;
         tracing::info!(backup = %seed.backup.id, "taking the data directory from the archive");
         let installed = seed.install(&as_standby(node, database)).await;
         node.backups.has_seeded.store(true, Ordering::Relaxed);
@@ -69,10 +67,6 @@ async fn from_source(
     messages: &mpsc::Sender<Message>,
 ) -> Outcome {
     connect_copies(node, database, source);
-    // Slots are not copied.
-    if let Some(failed) = forget_slots(node) {
-        return failed;
-    }
     let state = node.parts.consensus.state();
     let mut report = copy_progress(messages);
     let progress = move |done: u64, total: u64| report((done, total));
@@ -99,10 +93,6 @@ pub(crate) async fn rewind(
     messages: &mpsc::Sender<Message>,
 ) -> Outcome {
     connect_copies(node, database, source);
-    // Slots are not rewound: they may have decoded WAL that is about to be removed.
-    if let Some(failed) = forget_slots(node) {
-        return failed;
-    }
     if is_copy_quicker(database).await {
         return Box::pin(from_source(node, database, source, messages)).await;
     }
@@ -125,11 +115,7 @@ pub(crate) async fn rewind(
     }
 }
 
-pub(crate) async fn install(node: &Node, database: &Database, timeline: TimelineId) -> Outcome {
-    // Backups have no slots.
-    if let Some(failed) = forget_slots(node) {
-        return failed;
-    }
+pub(crate) async fn install(database: &Database, timeline: TimelineId) -> Outcome {
     match database.install(timeline).await {
         Ok(()) => Outcome::Done,
         Err(e) => failed("install the restored data", &e),
@@ -144,12 +130,6 @@ fn copy_progress(messages: &mpsc::Sender<Message>) -> impl FnMut((u64, u64)) + u
             let _ = messages.try_send(Message::Progress(text));
         }
     }
-}
-
-/// Deletes the saved state of synchronized slots. Returns the job's outcome if that fails.
-pub(crate) fn forget_slots(node: &Node) -> Option<Outcome> {
-    let why = node.carry.forget_all().err()?.to_string();
-    Some(Outcome::Failed { what: "delete the saved state of synchronized slots", why })
 }
 
 /// If the writer does not answer, the rewind meets the same error and reports it.

@@ -29,7 +29,7 @@ use crate::lag::Lags;
 use crate::promise::PromiseFile;
 use crate::regions::Regions;
 use crate::slots::Slots;
-use crate::slots::sync::Carry;
+use crate::slots::anchor::Anchor;
 use crate::validation::Turn;
 use crate::writer_term::Reigning;
 
@@ -97,8 +97,8 @@ pub struct Node {
     pub buffers: crate::warm::Buffers,
     /// Lets only one validation query run at a time.
     pub validation: Turn,
-    /// The writer's slots of which the local server keeps copies.
-    pub carry: Carry,
+    /// Lets logical slots continue after a change of writer.
+    pub anchor: Anchor,
     /// How far this node is with archiving WAL and with backups.
     pub backups: Backups,
     /// The exchange of changes with other regions.
@@ -135,7 +135,7 @@ impl Node {
             slots: Slots::default(),
             buffers: Default::default(),
             validation: Turn::default(),
-            carry: Carry::default(),
+            anchor: Anchor::default(),
             backups: Backups::default(),
             regions: Regions::default(),
             following: Following::default(),

@@ -9,6 +9,7 @@ use quorate_core::state::Change;
 use quorate_core::status::{Surrender, SurrenderReason};
 use quorate_core::{Because, Lsn, NodeId, Term, TimelineId};
 use quorate_postgres::{Mode, Promoted, Settings};
+use quorate_replication::Target;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
@@ -18,6 +19,7 @@ use crate::limits::JOB_RETRY;
 use crate::new_data::{clone, install, rewind};
 use crate::node::Node;
 use crate::run::Memory;
+use crate::slots::anchor::{self, winner::Winner};
 use crate::wal_feed::{Copy, Follow};
 use crate::writer_term::Reign;
 
@@ -376,6 +378,9 @@ fn spawn_job(
     let id = memory.jobs;
     let (node, messages) = (Arc::clone(node), messages.clone());
     let rejoins = matches!(plan, Plan::Clone(..) | Plan::Rewind(..));
+    if rejoins || job == Job::Install {
+        node.anchor.forget();
+    }
     let fork = if rejoins { memory.fork.take() } else { None };
     let task = quorate_tasks::spawn("job", async move {
         if let (Plan::Clone(_, term) | Plan::Rewind(_, term), Some(fork)) = (&plan, fork) {
@@ -398,10 +403,10 @@ fn spawn_job(
             Plan::Clone(from, term) => clone(&node, &database, (from, term), &messages).await,
             Plan::Rewind(from, term) => rewind(&node, &database, (from, term), &messages).await,
             Plan::ExchangeVersion(major) => match database.exchange_version(major).await {
-                Ok(()) => crate::new_data::forget_slots(&node).unwrap_or(Outcome::Done),
+                Ok(()) => Outcome::Done,
                 Err(e) => failed("change the major version", &e),
             },
-            Plan::Install(timeline) => install(&node, &database, timeline).await,
+            Plan::Install(timeline) => install(&database, timeline).await,
         };
         if let Outcome::Failed { what, why } = &outcome {
             tracing::warn!(what, why, "a step failed, trying again");
@@ -448,6 +453,7 @@ async fn bootstrap(node: &Node, database: &Database) -> Outcome {
 }
 
 async fn start(node: &Node, database: &Database) -> Outcome {
+    anchor::before_start(node, database).await;
     match database.start(&as_standby(node, database)).await {
         Ok(()) => Outcome::Done,
         Err(e) => {
@@ -458,7 +464,7 @@ async fn start(node: &Node, database: &Database) -> Outcome {
 }
 
 async fn promote(
-    node: &Node,
+    node: &Arc<Node>,
     database: &Arc<Database>,
     term: Term,
     timeline: TimelineId,
@@ -473,23 +479,30 @@ async fn promote(
     };
     let is_mute = database.data() == Data::Mute;
     let replayed = if is_mute { Ok(()) } else { database.replay_tail(term).await };
-    let promoted = match (replayed, anew) {
+    let mut winner = Winner::new(node, database, &state);
+    let (anchor, held) = winner.needs_restart().await.unzip();
+    let promoted = match (replayed, anew.or(held.map(|held| from.unwrap_or(held)))) {
         (Err(error), _) => Err(error),
         _ if is_mute => {
             tracing::info!(
                 "starting PostgreSQL as the primary: as a standby it accepts no connections \
                  without more WAL"
             );
+            database.lay_anchor(anchor.as_ref()).await;
             database.promote_mute(timeline, &settings).await
         }
         (Ok(()), Some(from)) => {
-            tracing::info!(%from, "restarting PostgreSQL to promote it with lower settings");
-            database.promote_anew(from, timeline, &settings).await
+            let what = if anew.is_some() { "lower settings" } else { "the anchor slot" };
+            tracing::info!(%from, "restarting PostgreSQL to promote it with {what}");
+            database.promote_anew(from, timeline, &settings, anchor.as_ref()).await
         }
         (Ok(()), None) => database.promote(timeline, settings).await,
     };
     match promoted {
-        Ok(promoted) => Outcome::Promoted { term, promoted },
+        Ok(promoted) => {
+            winner.promoted(promoted).await;
+            Outcome::Promoted { term, promoted }
+        }
         Err(e) => {
             // Otherwise the server might still finish its promotion later.
             database.server.stop(Mode::Immediate).await;
@@ -499,9 +512,14 @@ async fn promote(
 }
 
 /// Connects the socket for `pg_basebackup` and `pg_rewind` to the writer.
-pub fn connect_copies(node: &Node, database: &Database, (writer, term): (NodeId, Term)) {
+pub fn connect_copies(node: &Node, database: &Database, writer: (NodeId, Term)) {
+    database.copy.set_target(Some(writer_target(node, writer)));
+}
+
+/// The way to the writer's server, or to that of the cluster that leads.
+pub(crate) fn writer_target(node: &Node, (writer, term): (NodeId, Term)) -> Arc<dyn Target> {
     let target = Copy { writer, term, links: node.parts.links.clone() };
-    database.copy.set_target(follow::copy_target(node).or_else(|| Some(Arc::new(target))));
+    follow::copy_target(node).unwrap_or_else(|| Arc::new(target))
 }
 
 /// The data directory after a job.

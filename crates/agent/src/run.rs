@@ -75,8 +75,6 @@ pub struct Memory {
     restart: Option<oneshot::Sender<Result<(), String>>>,
     restarting: bool,
     document: u64,
-    /// Whether the server has `hot_standby_feedback` for carried slots.
-    feedback: bool,
     /// The reason that was logged last.
     logged: Because,
 }
@@ -246,9 +244,7 @@ fn take_in(node: &Arc<Node>, memory: &mut Memory, messages: &mpsc::Sender<Messag
         }
     }
     let version = state.document_version();
-    let feedback =
-        parts.database.as_ref().is_some_and(|d| d.is_asked_for_feedback(state, parts.me));
-    if (version != memory.document || feedback != memory.feedback)
+    if version != memory.document
         && members.contains(&parts.me)
         && let Some(database) = &parts.database
         && memory.data == Data::Ready
@@ -256,7 +252,7 @@ fn take_in(node: &Arc<Node>, memory: &mut Memory, messages: &mpsc::Sender<Messag
     {
         let settings = database.settings(state, parts.me, database.part());
         database.change_settings(|now| *now = settings);
-        (memory.document, memory.feedback) = (version, feedback);
+        memory.document = version;
     }
     let word = state.authority.writer.and_then(|w| parts.health.status_of(w)?.writer);
     let word = word.filter(|word| word.term == term);
@@ -325,7 +321,6 @@ impl Memory {
             restart: None,
             restarting: false,
             document: 0,
-            feedback: false,
             logged: Because::default(),
         })
     }
@@ -366,7 +361,7 @@ impl Memory {
             writer_waits: self.writer_waits.is_some_and(|at| clock::now().since(at) > REJOIN_WAIT),
             lease_clear: node.parts.health.lease_clear(term) && node.following.may_serve(state),
             upstream,
-            restart: self.restart.is_some() && !self.restarting,
+            restart: self.restart.is_some() && !self.restarting || node.anchor.wants_restart(term),
             starved: node.parts.database.as_ref().is_some_and(|d| d.lacks_resources()),
             yields: self.stepped_down.is_some_and(|at| clock::now().since(at) < YIELD)
                 && !word.is_some_and(|w| w.serving),

@@ -1,12 +1,9 @@
 //! Switches that remove one safety rule, so that a test can show that its absence is noticed.
 //! They exist only in builds with the `sabotage` feature, which no release has.
 
-use std::collections::BTreeMap;
-
+use quorate_core::Moment;
 use quorate_core::invariant::Invariant;
-use quorate_core::slots::CarryNote;
 use quorate_core::status::NodeStatus;
-use quorate_core::{Lsn, Moment};
 pub use quorate_replication::sabotage::is;
 
 /// Whether a standby without its promise still follows the writer of an older term. It does so for
@@ -34,14 +31,6 @@ pub fn distort(status: &mut NodeStatus) {
 /// wait for alerts. Tests in `core`, where time is a value, check the durations.
 pub fn alert_clock(now: Moment) -> Moment {
     if is("alert-clock") { Moment(now.0.saturating_mul(10)) } else { now }
-}
-
-/// Makes a new writer treat all slots that it carried as ready.
-pub fn carries(notes: &mut BTreeMap<String, CarryNote>, remembered: &mut BTreeMap<String, Lsn>) {
-    if is("carry") {
-        notes.values_mut().for_each(|note| note.ready = true);
-        remembered.clear();
-    }
 }
 
 /// Whether a stream leaves out an insert after a switch of versions. It does so once.

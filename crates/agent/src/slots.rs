@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_api::slots::SlotsReport;
 use quorate_core::because::Because;
+use quorate_core::finding::Finding;
 use quorate_core::lag::{History, Point};
 use quorate_core::limits::{DISK_HAND_OVER_RETRY, LAG_LEVELS, SLOTS_ADOPTED_MAX, SLOTS_EVERY};
 use quorate_core::node::Server as ServerFact;
@@ -27,11 +28,13 @@ use tokio::time::timeout;
 use crate::database::Database;
 use crate::limits::SLOT_END_WAIT;
 use crate::node::{Node, wall_millis};
-use crate::slots::sync::carriers;
 
+pub mod anchor;
+mod carriers;
 mod of_upgrade;
-pub mod sync;
 pub(crate) mod wal_retention;
+
+pub use carriers::carriers;
 
 /// The slots of this node, as the loop found them last.
 #[derive(Debug, Default)]
@@ -50,6 +53,7 @@ struct Found {
     end: Lsn,
     standings: Vec<SlotStanding>,
     disk: Option<DiskStanding>,
+    unprotected: Vec<Finding>,
 }
 
 impl Slots {
@@ -65,6 +69,11 @@ impl Slots {
     /// The disk that holds this node's WAL.
     pub fn disk(&self) -> Option<DiskStanding> {
         lock(&self.found).disk.clone()
+    }
+
+    /// The writer's slots that no standby could continue.
+    pub fn findings(&self) -> Vec<Finding> {
+        lock(&self.found).unprotected.clone()
     }
 
     /// Everything about this node's slots.
@@ -125,20 +134,30 @@ impl Slots {
     /// Stores the positions that the writer reports: this node may be the next writer.
     fn remember(&self, node: &Node) {
         let state = node.parts.consensus.state();
-        let Some(writer) = state.authority.writer.filter(|w| *w != node.parts.me) else { return };
-        let Some(word) = node.parts.health.status_of(writer).and_then(|s| s.writer) else { return };
-        self.remember_word(word.term, &word.slots);
-    }
-
-    fn remember_word(&self, term: Term, word: &SlotsSummary) {
+        let is_standby = state.authority.writer != Some(node.parts.me);
+        let Some(word) = writer_slots(node, &state).filter(|_| is_standby) else { return };
+        let term = state.authority.term;
         let mut remembered = lock(&self.remembered);
         if term > remembered.0 {
             *remembered = (term, BTreeMap::new());
         }
         if term == remembered.0 {
-            remembered.1.extend(word.confirmed.clone());
+            remembered.1.extend(word.confirmed);
         }
     }
+}
+
+/// The writer's last summary of its slots. A summary from another term is ignored.
+fn writer_slots(node: &Node, state: &State) -> Option<SlotsSummary> {
+    if !state.lead.leads() {
+        return node.following.leaders_slots(state);
+    }
+    let (writer, term) = (state.authority.writer?, state.authority.term);
+    if writer == node.parts.me {
+        return Some(node.slots.summary(term));
+    }
+    let status = node.parts.health.status_of(writer)?.writer?;
+    (status.term == term).then_some(status.slots)
 }
 
 /// The gaps in the streams of adopted slots that nobody has acknowledged.
@@ -163,11 +182,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Runs until the process ends.
 pub async fn run(node: Arc<Node>) {
     let Some(database) = node.parts.database.clone() else { return };
-    node.carry.load(&node, &database);
-    quorate_tasks::spawn(
-        "slot-sync",
-        crate::slots::sync::run(Arc::clone(&node), Arc::clone(&database)),
-    );
+    quorate_tasks::spawn("anchor", anchor::run(Arc::clone(&node), Arc::clone(&database)));
+    let mut unprotected = carriers::Unprotected::default();
     let mut looker = Looker {
         node,
         database,
@@ -180,7 +196,10 @@ pub async fn run(node: Arc<Node>) {
         looker.node.slots.remember(&looker.node);
         looker.look_at_disk().await;
         looker.look_at_slots().await;
-        tokio::time::sleep(SLOTS_EVERY).await;
+        let node = &looker.node;
+        let findings = unprotected.look(node, &node.parts.consensus.state());
+        lock(&node.slots.found).unprotected = findings;
+        let _ = timeout(SLOTS_EVERY, node.anchor.news.notified()).await;
     }
 }
 
@@ -257,6 +276,10 @@ impl Looker {
         if !matches!(self.database.fact(), ServerFact::Standby | ServerFact::Writer(_)) {
             return;
         }
+        // Before the slots are read: each finished copy must be among them.
+        let state = self.node.parts.consensus.state();
+        let reign = self.node.serves(&state);
+        let restored = self.node.anchor.restored(state.authority.term);
         let seen = match self.database.admin.all_slots().await {
             Ok(seen) => seen,
             Err(e) => {
@@ -264,9 +287,7 @@ impl Looker {
                 return;
             }
         };
-        let state = self.node.parts.consensus.state();
         let document = state.document();
-        let reign = self.node.serves(&state);
         if self.judge.as_ref().is_none_or(|(of, _)| *of != reign) {
             self.judge = Some((reign, Judge::default()));
         }
@@ -278,7 +299,6 @@ impl Looker {
             end: seen.end,
             disk: disk.as_ref(),
             writes: reign.is_some(),
-            carried: &self.node.carry.reported(),
             paused: state.paused,
             now: clock::now(),
         });
@@ -290,7 +310,7 @@ impl Looker {
             (found.reign, found.end, found.standings) = (reign, seen.end, standings);
         }
         let Some(term) = reign else { return };
-        self.agree(term, &state, &document.slots, &seen.slots).await;
+        self.agree(term, &state, &document.slots, &seen.slots, &restored).await;
         for name in drops {
             let slot = seen.slots.iter().find(|s| s.name == name);
             if let (Some(slot), Some(spec)) = (slot, document.slots.get(&name)) {
@@ -366,15 +386,9 @@ impl Looker {
         state: &State,
         specs: &BTreeMap<String, SlotSpec>,
         slots: &[Slot],
+        restored: &BTreeMap<String, Option<Result<(), String>>>,
     ) {
-        let (remembered, notes) =
-            (lock(&self.node.slots.remembered).1.clone(), self.node.carry.notes());
-        #[cfg(feature = "sabotage")]
-        let (remembered, notes) = {
-            let (mut remembered, mut notes) = (remembered, notes);
-            crate::sabotage::carries(&mut notes, &mut remembered);
-            (remembered, notes)
-        };
+        let remembered = lock(&self.node.slots.remembered).1.clone();
         let steps = look(&GapView {
             me: self.node.parts.me,
             term,
@@ -385,7 +399,7 @@ impl Looker {
             records: &state.slots,
             slots,
             remembered: &remembered,
-            notes: &notes,
+            restored,
         });
         for change in steps {
             let lost = match &change {

@@ -64,6 +64,7 @@ impl Preparation {
         self.progress.send_replace(Some("warming the next writer's cache".to_owned()));
         crate::warm::before_switchover(node, target).await;
         self.checkpoint().await?;
+        crate::slots::anchor::before_switchover(node).await;
         self.catch_up(target, pacing).await?;
         // No new backlog may grow during the wait for transactions.
         let paced = pacing.clear_backlogs();
@@ -90,6 +91,7 @@ impl Preparation {
             return Err(obstacles.join("; "));
         }
         self.checkpoint().await?;
+        crate::slots::anchor::before_switchover(node).await;
         self.close_gate().await?;
         tracing::info!("holding clients until the follower has all WAL");
         let last_commit = async {

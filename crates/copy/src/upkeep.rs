@@ -94,6 +94,9 @@ pub(crate) async fn look(
     sides: &Sides,
     watch: &mut Watch,
 ) -> Result<(Status, Option<String>), Error> {
+    // A new writer may still be copying the slot.
+    let slot = sides.subscription().name;
+    context.node.state_is(|state| !quorate_agent::slots::unjudged(state).contains(slot)).await;
     let mut look = sides.subscription().look(watch).await?;
     if quorate_agent::slots::gaps(&context.node.parts.consensus.state())
         .contains_key(sides.subscription().name)

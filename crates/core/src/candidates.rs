@@ -44,6 +44,8 @@ struct Rank {
     /// Whether little WAL is left to replay before a promotion.
     replayed: bool,
     ready_slots: u64,
+    /// Whether those slots need no restart.
+    has_anchor: bool,
 }
 
 /// Every data node but the writer, best candidate first.
@@ -65,12 +67,14 @@ pub fn candidates(view: &ClusterView<'_>) -> Vec<Candidate> {
             let priority = document.node(node).priority;
             let replayed = view.status(node).is_some_and(|s| s.unreplayed() <= REPLAY_SOON);
             let ready_slots = view.status(node).map_or(0, |s| s.ready_slots);
-            let rank = Rank { eligible, end, priority, replayed, ready_slots };
+            let has_anchor = view.status(node).is_some_and(|s| s.anchor_restart_ms == 0);
+            let rank = Rank { eligible, end, priority, replayed, ready_slots, has_anchor };
             (rank, Candidate { node, eligible, unfit, because })
         })
         .collect();
     ranked.sort_by(|(a, this), (b, that)| b.cmp(a).then_with(|| this.node.cmp(&that.node)));
     let best = ranked.first().filter(|(rank, _)| rank.eligible).map(|(rank, _)| rank.end);
+    let best_has_anchor = ranked.first().is_some_and(|(rank, _)| rank.has_anchor);
     let best_slots = ranked.first().map_or(0, |(rank, _)| rank.ready_slots);
     ranked
         .into_iter()
@@ -83,6 +87,9 @@ pub fn candidates(view: &ClusterView<'_>) -> Vec<Candidate> {
                     (_, 0) if !rank.replayed => "equal WAL, but more WAL to replay".to_owned(),
                     (_, 0) if rank.ready_slots < best_slots => {
                         "equal WAL, but fewer streams and slots would continue".to_owned()
+                    }
+                    (_, 0) if best_has_anchor && !rank.has_anchor => {
+                        "equal WAL, but its streams and slots would need a restart".to_owned()
                     }
                     (_, 0) => {
                         "equal WAL, but a lower priority or a name that sorts later".to_owned()

@@ -126,7 +126,6 @@ const FOLLOWER_VERSION: &str = "after each switch of versions, a follower copies
 const FOLLOWER_REGION: &str = "a follower could not continue the exchange with other regions";
 const FOLLOWER_SHARDS: &str = "a follower could not take its leader's place among the groups";
 const LEAD_COPY: &str = "the lead cannot change until a copy is finished";
-const LEAD_STREAM: &str = "the lead can change with a stream only from PostgreSQL 16 on";
 const ONLY_ADOPTED: &str = "only adopted logical slots can continue elsewhere";
 const UPGRADE_COPY: &str = "a copy cannot continue on another major version";
 const UPGRADE_REGION: &str = "a region can change its version only with --simple";
@@ -151,8 +150,7 @@ pub fn verdict(operation: Operation, existing: Use) -> Verdict {
             Region => Refused(Cluster, FOLLOWER_REGION),
             Shards => Refused(Cluster, FOLLOWER_SHARDS),
             Copy => Note(Cluster, LEAD_COPY),
-            Stream => Note(Active, LEAD_STREAM),
-            Follower | Citus | Drill | Slot | Subscription | Tablespace => Works,
+            Follower | Stream | Citus | Drill | Slot | Subscription | Tablespace => Works,
         },
         Operation::ChangeLead => match existing {
             Upgrade => Refused(Cluster, "only the leader's nodes have the other version's data"),
@@ -184,8 +182,8 @@ pub fn verdict(operation: Operation, existing: Use) -> Verdict {
         Operation::CreateStream => match existing {
             Upgrade => Note(Active, UPGRADE_STREAM),
             Shards => Refused(SameDatabase, STREAM_SHARDS),
-            Follower => Note(Cluster, LEAD_STREAM),
-            Copy | Stream | Region | Citus | Drill | Slot | Subscription | Tablespace => Works,
+            Follower | Copy | Stream | Region | Citus | Drill | Slot | Subscription
+            | Tablespace => Works,
         },
         Operation::BecomeRegion => match existing {
             Follower => Refused(Cluster, FOLLOWER_REGION),
@@ -306,6 +304,7 @@ pub fn in_use_with(state: &State, reported: impl IntoIterator<Item = (Use, Strin
     let is_own = |kind, name: &str| {
         kind != Use::Tablespace
             && (name.starts_with(crate::upgrade::PREFIX)
+                || kind == Use::Slot && crate::slots::anchor::is_own(name)
                 || state.copies.values().any(|copy| name.starts_with(&copy.prefix()))
                 || state.streams.values().any(|stream| stream.has_slot() && stream.slot() == name)
                 || kind == Use::Slot && state.slots.get(name).is_some_and(SlotRecord::is_whole))

@@ -35,6 +35,9 @@ pub const FORMAT: u32 = 19;
 /// The first format whose clusters can replace their CA.
 const CA_ROTATION_FORMAT: u32 = 19;
 
+/// The first format whose writers keep an anchor slot.
+pub const ANCHOR_FORMAT: u32 = 19;
+
 /// The first format whose followers mirror their leader's records, and whose upgrades take slots,
 /// subscriptions, followers and regions along.
 pub const TOGETHER_FORMAT: u32 = 16;

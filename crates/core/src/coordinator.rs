@@ -483,7 +483,7 @@ pub(crate) fn choose(
                 ),
                 document.node(**n).priority,
                 view.status(**n).is_some_and(|s| s.unreplayed() <= REPLAY_SOON),
-                view.status(**n).map_or(0, |s| s.ready_slots),
+                view.status(**n).map(|s| (s.ready_slots, s.anchor_restart_ms == 0)),
                 newest,
                 zone(n) == home,
                 std::cmp::Reverse(**n),

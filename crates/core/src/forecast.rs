@@ -30,7 +30,12 @@ pub fn forecast(view: &ClusterView<'_>) -> Option<Forecast> {
         eligible.filter_map(|it| Some((it.node, *report.replay.backlogs.get(&it.node)?)));
     let document = state.document();
     let able = state.data_nodes().filter(|node| document.node(*node).counts(document.timing));
-    of(state.authority.rule()?, &backlogs.collect(), document.least_copies(able.count()))
+    let backlogs: BTreeMap<_, _> = backlogs.collect();
+    let forecast = of(state.authority.rule()?, &backlogs, document.least_copies(able.count()))?;
+    // A standby without an anchor wins too, if it has the most WAL.
+    let restarts = backlogs.keys().filter_map(|node| Some(view.status(*node)?.anchor_restart_ms));
+    let restart = Duration::from_millis(restarts.max().unwrap_or(0));
+    Some(Forecast { pause: forecast.pause + restart, ..forecast })
 }
 
 /// The WAL on its disk makes the winner, not its replay, so the slowest standby may win. The others

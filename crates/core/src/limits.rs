@@ -217,8 +217,6 @@ pub const UPSTREAM_REFUSED: Duration = Duration::from_secs(30);
 pub const SLOTS_ADOPTED_MAX: usize = 64;
 /// Slots that standbys carry. A server has no more.
 pub const SLOTS_CARRIED_MAX: usize = 32;
-/// The first major version of PostgreSQL that decodes on standbys.
-pub const CARRY_MAJOR_MIN: u32 = 16;
 /// Longest reason in heartbeats why a slot is not carried, in characters.
 pub const CARRY_WHY_MAX: usize = 160;
 /// Problematic slots in a writer's heartbeats. `quorate slots` shows all.

@@ -12,31 +12,31 @@
 //! SlotSpec (configured) ──┼─▶ Judge ─▶ SlotStanding (shown), names of slots to drop
 //! disk, end of the WAL ───┘
 //! SlotRecord (replicated) ───▶ gap::look ───▶ SlotChange (gaps in streams of changes)
-//! SlotsSummary (writer), Note ──▶ sync::plan ──▶ CarryStep (slots that standbys keep ready)
+//! Slot, anchor::Record ──▶ anchor::next_step ──▶ SaveStep (slots for the next writer)
 //! ```
 
+pub mod anchor;
+mod carried;
 mod disk;
 mod gap;
 mod growth_rate;
 mod judge;
-mod sync;
 mod wal_retention;
 
 use std::collections::BTreeMap;
 
+pub use carried::{Carried, Origin, Stage as CarryStage, refusal as carries_nothing};
 pub use disk::{
     Disk, DiskGuard, DiskLevel, DiskLimits, DiskSpec, DiskStanding, HandOver, Reserve, hand_over,
     reserve_of,
 };
-pub use gap::{Cause as GapCause, Gap, GapView, SlotChange, SlotRecord, Step, ending, look};
+pub use gap::{
+    Cause as GapCause, Gap, GapView, SlotChange, SlotRecord, Step, ending, has_stayed, look,
+};
 pub use growth_rate::Pace;
 pub use judge::{Judge, SlotView};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-pub use sync::{
-    Carried, CarryStep, CarryView, Note as CarryNote, Origin, Stage as CarryStage, needs_feedback,
-    plan, refusal as carries_nothing,
-};
 pub use wal_retention::{CopyEnd, KeepView, Keeper, LogBounds};
 
 use crate::Lsn;
@@ -86,7 +86,7 @@ pub struct SlotSpec {
     /// The policy when the slot exceeds this budget.
     pub drop: DropPolicy,
     /// Whether standbys carry it, so that a logical consumer can continue after a change of writer.
-    /// Unset: yes, from PostgreSQL 16 on.
+    /// Unset: yes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub carry: Option<bool>,
 }
@@ -341,7 +341,7 @@ pub struct SlotsSummary {
     /// what consumers lack.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub confirmed: BTreeMap<String, Lsn>,
-    /// Slots that standbys should carry.
+    /// Slots that standbys of release 0.4.0 and older should create.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub carry: BTreeMap<String, Origin>,
 }

@@ -340,10 +340,12 @@ pub struct NodeStatus {
     /// Its progress with the slots that it carries for the writer.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub carries: BTreeMap<String, Carried>,
-    /// How many of those slots were ready when it last followed a writer. Elections read this,
-    /// because `carries` is empty without a writer.
+    /// How many of those slots could continue on it.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub ready_slots: u64,
+    /// How many milliseconds longer its promotion would take, because the anchor slot needs a restart.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub anchor_restart_ms: u64,
     /// The backup that it takes now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copying: Option<Copying>,
@@ -428,6 +430,7 @@ impl NodeStatus {
             disk: None,
             carries: BTreeMap::new(),
             ready_slots: 0,
+            anchor_restart_ms: 0,
             copying: None,
             backups: BackupFacts::default(),
             drain: DrainStatus::default(),

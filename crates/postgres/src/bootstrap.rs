@@ -57,7 +57,7 @@ pub(crate) const RIGHTS: [&str; 10] = [
      GRANT pg_use_reserved_connections TO quorate; END IF; END $$",
     "CREATE SCHEMA IF NOT EXISTS quorate AUTHORIZATION quorate",
     "CREATE TABLE IF NOT EXISTS quorate.term (term bigint NOT NULL, timeline int NOT NULL, \
-     node text NOT NULL, at timestamptz NOT NULL)",
+     node text NOT NULL, at timestamptz NOT NULL, anchor text)",
     "CREATE UNIQUE INDEX IF NOT EXISTS term_has_one_row ON quorate.term ((true))",
     "ALTER TABLE quorate.term OWNER TO quorate",
 ];

@@ -209,6 +209,9 @@ pub enum Error {
         /// Why not.
         reason: String,
     },
+    /// Slots cannot continue from the anchor.
+    #[error("{0}")]
+    Anchor(String),
     /// An answer has an unexpected form.
     #[error("cannot read {what}: {value:?}")]
     Unreadable {
@@ -256,6 +259,7 @@ impl Error {
             | Self::Foreign { .. }
             | Self::Place { .. }
             | Self::Past { .. }
+            | Self::Anchor(_)
             | Self::Setting { .. }
             | Self::Leftover { .. } => Retry::Operator,
             Self::Io { .. }
@@ -336,6 +340,7 @@ impl Error {
             Self::Running(_) => "Stop the server first.",
             Self::Leftover { .. } => "Kill the process of the earlier run, then restart Quorate.",
             Self::Promote { .. } => "Do nothing: the coordinator runs another election.",
+            Self::Anchor(_) => "See `quorate slots`.",
             Self::Unreadable { .. } => "Report this error with your version of PostgreSQL.",
         }
     }

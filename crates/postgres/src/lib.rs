@@ -8,6 +8,7 @@
 //!                                      └─walreceiver─▶ <relay_dir>/.s.PGSQL.5432 (made elsewhere)
 //! ```
 
+pub mod anchor;
 pub mod group_sockets;
 pub mod host;
 pub mod limits;
@@ -114,9 +115,8 @@ pub use segment_reader::{open_segment, read_seam};
 pub use settings_trial::Trial;
 pub use skipped_timelines::archive_skipped;
 pub use sql::{
-    Admin, Analyzed, Cancelled, DRILL, Decoder, Dump, Ended as SlotEnded, HostCheck, KeptLog,
-    Login, Marker, Probe, Promoted, Setting, Slot, Slots, StandbyPosition, Subscription,
-    WalReceiver,
+    Admin, Analyzed, Cancelled, DRILL, Dump, Ended as SlotEnded, HostCheck, KeptLog, Login, Marker,
+    Probe, Promoted, Setting, Slot, Slots, StandbyPosition, Subscription, WalReceiver,
 };
 pub use staged_wal::StagedWal;
 pub use tablespaces::{base as tablespace_location, has_tablespaces};

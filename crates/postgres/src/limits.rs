@@ -106,17 +106,6 @@ pub const CONSUMER_END_MILLISECONDS: u32 = 3000;
 /// Extra time for a validation query beyond its own limit, to log in and prepare it.
 pub const VALIDATION_GRACE: Duration = Duration::from_secs(3);
 
-/// Longest time to create a logical slot on a standby. It must wait until all transactions that
-/// were open at its start have ended. After this time Quorate tries again.
-pub const SLOT_MAKE_MAX: Duration = Duration::from_secs(300);
-
-/// Longest time to advance a logical slot: PostgreSQL reads the WAL from the start of the oldest
-/// transaction.
-pub const SLOT_ADVANCE_MAX: Duration = Duration::from_secs(60);
-
-/// Extra time for the answer of a statement beyond its own limit.
-pub const DECODER_ANSWERS: Duration = Duration::from_secs(5);
-
 /// Longest wait for the lock of a data directory: a process that was just killed may still hold it.
 pub const CLAIM_WAIT: Duration = Duration::from_secs(2);
 

@@ -498,7 +498,7 @@ fn parse_segment_name(name: &str, segment_bytes: u64) -> Option<(u32, u64)> {
     Some((hex(&name[..8])?, high * ((1 << 32) / segment_bytes) + low))
 }
 
-fn segment_name(tli: TimelineId, number: u64, segment_bytes: u64) -> String {
+pub(crate) fn segment_name(tli: TimelineId, number: u64, segment_bytes: u64) -> String {
     let row = (1 << 32) / segment_bytes;
     format!("{:08X}{:08X}{:08X}", tli.0, number / row, number % row)
 }

@@ -5,7 +5,7 @@ use quorate_api::streams::{CreateStreamRequest, StreamTable};
 use quorate_core::because::list;
 use quorate_core::combinations::{self, Checked, Operation};
 use quorate_core::human_readable::bytes;
-use quorate_core::limits::{CARRY_MAJOR_MIN, SLOT_BUDGET_MIN, SLOT_WORDS_MAX};
+use quorate_core::limits::{SLOT_BUDGET_MIN, SLOT_WORDS_MAX};
 use quorate_core::state::State;
 use quorate_core::streams::{STREAMS_MAX, Stream, Table};
 use quorate_sql::{Error, Session};
@@ -27,7 +27,8 @@ const NAMING_TYPES: [u32; 13] =
 /// The class of SQLSTATEs for a name that PostgreSQL does not find.
 const NAME_ERRORS: &str = "42";
 
-const HAS_FREE_SLOTS: &str = "SELECT count(*) + 2 <= current_setting('max_replication_slots')::int FROM pg_replication_slots";
+/// A stream needs two slots, and so does the anchor.
+const HAS_FREE_SLOTS: &str = "SELECT count(*) FILTER (WHERE slot_name !~ '^quorate_anchor') + 4 <= current_setting('max_replication_slots')::int FROM pg_replication_slots";
 
 /// Returns the obstacles and notes, and the tables as the stream would record them.
 ///
@@ -57,12 +58,11 @@ pub async fn check(
             .obstacles
             .push("fewer than 2 replication slots are free: see `quorate slots`".to_owned());
     }
-    if db.major < CARRY_MAJOR_MIN {
-        checked.notes.push(format!(
-            "on PostgreSQL {}, each change of writer ends the stream with a gap. From PostgreSQL \
-             {CARRY_MAJOR_MIN} on, it continues",
-            db.major
-        ));
+    let version = db.value("current_setting('server_version_num')::int", &[]).await?;
+    if let Err(why) = quorate_core::slots::anchor::check_version(version) {
+        checked
+            .notes
+            .push(format!("each change of writer ends the stream with a gap, because {why}"));
     }
     Ok((checked, tables))
 }

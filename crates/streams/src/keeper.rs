@@ -1,9 +1,9 @@
 //! Brings a stream's publication and slot to the stage of its record. Each step can be repeated.
 
 use postgres_protocol::escape::escape_identifier;
-use quorate_agent::slots::sync::carriers;
+use quorate_agent::slots::{carriers, unjudged};
 use quorate_core::contract::Action;
-use quorate_core::slots::{CarryStage, GapCause, Kept, Slot, carries_nothing};
+use quorate_core::slots::{GapCause, Kept, Slot, carries_nothing};
 use quorate_core::state::State;
 use quorate_core::streams::{Gap, Stage, Stream};
 use quorate_core::{Lsn, NodeId};
@@ -102,37 +102,33 @@ async fn prepare(feed: &Feed) -> Result<(), Error> {
         );
         feed.connect().await?.batch(&create).await?;
     }
-    feed.set_step("waits for the standbys' slots");
-    timeout(STANDBYS_WAIT, Box::pin(await_standbys(feed))).await.unwrap_or(Ok(()))?;
+    feed.set_step("waits until the standbys can continue it");
+    let _opens_without = timeout(STANDBYS_WAIT, await_standbys(feed)).await;
     let first = feed.slot().await?.and_then(|it| it.confirmed);
     let stage = Stage::Open { loaded: first.filter(|_| !stream.has_snapshots) };
     feed.set_stage(feed.record()?, stage, "is open").await
 }
 
-/// A standby's slot begins later than the writer's, and is ready once that one has passed it. Nobody
-/// reads yet, so the writer's slot can skip ahead.
-async fn await_standbys(feed: &Feed) -> Result<(), Error> {
-    let (node, major) = (&feed.node, feed.database.options.install.major());
-    let home = feed.home().await?;
+/// Also waits for their restarts with the first anchor. A standby that commits need does not restart.
+async fn await_standbys(feed: &Feed) {
+    let node = &feed.node;
     loop {
         let state = node.parts.consensus.state();
         let document = state.document();
         let carried = carriers(node, &document).remove(&feed.stream.slot()).unwrap_or_default();
-        let is_awaited = |it: NodeId| {
-            it != node.parts.me
-                && carries_nothing(&document, it, major).is_none()
-                && node.parts.health.silence_of(it).is_some_and(|silence| silence < LOOK_MAX)
-                && carried.nodes.get(&it).is_none_or(|it| it.stage != CarryStage::Ready)
+        let is_heard = |it| node.parts.health.silence_of(it).is_some_and(|it| it < LOOK_MAX);
+        let present = || state.data_nodes().filter(|it| *it == node.parts.me || is_heard(*it));
+        let is_awaited = |standby: NodeId| {
+            let others = present().filter(|it| *it != standby).collect();
+            let restarts = state.authority.rule().is_some_and(|rule| rule.is_commit_set(&others));
+            let ready = carried.nodes.get(&standby).filter(|it| it.is_ready());
+            standby != node.parts.me
+                && carries_nothing(&document, standby).is_none()
+                && ready.is_none_or(|it| restarts && it.at.is_none())
         };
-        if feed.is_judged(&state) && !state.data_nodes().any(is_awaited) {
-            return Ok(());
+        if feed.is_judged(&state) && !present().any(is_awaited) {
+            return;
         }
-        if carried.nodes.values().any(|it| it.stage == CarryStage::Making) {
-            // A standby's slot needs up to three of these records.
-            home.batch("SELECT pg_log_standby_snapshot()").await?;
-        }
-        let furthest = carried.nodes.values().filter_map(|it| it.at).max().unwrap_or_default();
-        advance(feed, furthest.min(feed.released())).await?;
         sleep(TICK).await;
     }
 }
@@ -146,13 +142,14 @@ async fn advance(feed: &Feed, to: Lsn) -> Result<(), Error> {
 }
 
 async fn find_gap(feed: &Feed) -> Result<Option<Gap>, Error> {
-    // In this order: Quorate records why it drops a slot before it does.
+    // In this order: Quorate records a copied slot afterwards, and a dropped one before.
+    let is_unjudged = unjudged(&feed.node.parts.consensus.state()).contains(&feed.stream.slot());
     let (slot, state) = (feed.slot().await?, feed.node.parts.consensus.state());
     let record = state.slots.get(&feed.stream.slot());
     let lost = record.and_then(|it| it.gap.as_ref());
     let reason = match (lost, &slot) {
         (Some(gap), _) => reason(feed, &state, gap.cause),
-        _ if record.is_some_and(|it| it.term < feed.term && it.since.is_none()) => return Ok(None),
+        _ if is_unjudged => return Ok(None),
         (None, None) => "somebody has dropped its slot or its database",
         (None, Some(Slot { kept: Kept::Lost, .. } | Slot { invalid: Some(_), .. })) => {
             "PostgreSQL has invalidated its slot"
@@ -182,11 +179,8 @@ fn reason(feed: &Feed, state: &State, cause: GapCause) -> &'static str {
         _ if state.authority.replacement.is_some_and(|it| it.term == feed.term) => {
             "a restore replaced the cluster's data"
         }
-        _ if feed.database.options.install.major() < quorate_core::limits::CARRY_MAJOR_MIN => {
-            "the writer changed, and standbys keep slots only from PostgreSQL 16 on"
-        }
         GapCause::Moved | GapCause::LeftBehind | GapCause::Unready => {
-            "the writer changed, and the new one had no complete copy of its slot"
+            "the writer changed, and the new one could not continue its slot (see `quorate events`)"
         }
     }
 }

@@ -181,10 +181,9 @@ async fn sweep(node: Arc<Node>, database: Arc<Database>) {
     loop {
         sleep(LOOK).await;
         let state = node.parts.consensus.state();
-        let carried = node.carry.notes();
         for standing in node.slots.report(&node).slots {
             let name = &standing.slot.name;
-            if state.is_ended_stream_slot(name) && !carried.contains_key(name) {
+            if state.is_ended_stream_slot(name) {
                 let is_dropped = matches!(
                     timeout(OPEN_WAIT, Box::pin(database.admin.end_slot(name))).await,
                     Ok(Ok(_))

@@ -24,6 +24,8 @@ pub enum Event {
     Overwrite(Row),
     /// A row of a shared catalog is deleted.
     Delete(Row),
+    /// `VACUUM FULL` or `CLUSTER` has moved rows of a catalog.
+    Rewrite(Box<Mapping>),
     /// The files of a database are removed.
     RemoveDatabase,
     /// The directory of the tablespace with this OID is removed.
@@ -37,6 +39,19 @@ pub enum Event {
         /// Changes that empty the record's location. Replay then uses whatever `pg_tblspc/<oid>` is.
         relocation: Vec<Patch>,
     },
+}
+
+/// A part of a file in `pg_logical/mappings`, with which decoding finds moved rows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Mapping {
+    /// The file's name.
+    pub file: String,
+    /// Where the rewrite began. Only slots from before need the file.
+    pub began: Lsn,
+    /// The part's place in the file.
+    pub offset: u64,
+    /// Its content.
+    pub entries: Vec<u8>,
 }
 
 /// A byte of WAL that is to be replaced.
@@ -98,6 +113,7 @@ pub(crate) const ABORT_PREPARED: Kind = (1, 0x40);
 pub(crate) const DATABASE_DROP: Kind = (4, 0x20);
 pub(crate) const TABLESPACE_CREATE: Kind = (5, 0x00);
 pub(crate) const TABLESPACE_DROP: Kind = (5, 0x10);
+pub(crate) const HEAP2_REWRITE: Kind = (9, 0x00);
 pub(crate) const HEAP_DELETE: Kind = (10, 0x10);
 pub(crate) const HEAP_INPLACE: Kind = (10, 0x70);
 
@@ -134,7 +150,7 @@ pub(crate) fn is_switch(header: &[u8]) -> bool {
 pub(crate) fn is_decoded(header: &[u8]) -> bool {
     kind(header).is_some_and(|kind| {
         [COMMIT.0, TABLESPACE_CREATE.0].contains(&kind.0)
-            || [RESTORE_POINT, HEAP_DELETE, HEAP_INPLACE].contains(&kind)
+            || [RESTORE_POINT, HEAP2_REWRITE, HEAP_DELETE, HEAP_INPLACE].contains(&kind)
     })
 }
 
@@ -160,6 +176,7 @@ pub(crate) fn decode(raw: &Raw<'_>) -> Option<Event> {
         }
         TABLESPACE_DROP => Some(Event::RemoveTablespace(raw.layout()?.main.u32()?)),
         TABLESPACE_CREATE => raw.new_tablespace(),
+        HEAP2_REWRITE => raw.mapping().map(Box::new).map(Event::Rewrite),
         HEAP_INPLACE => raw.shared_row(0).map(Event::Overwrite),
         // The deleting transaction's ID comes first.
         HEAP_DELETE => raw.shared_row(4).map(Event::Delete),
@@ -255,6 +272,23 @@ impl Raw<'_> {
             xids.push(data.u32()?);
         }
         Some(())
+    }
+
+    /// Reads `xl_heap_rewrite_mapping`, and names the file as `LOGICAL_REWRITE_FORMAT` does.
+    fn mapping(&self) -> Option<Mapping> {
+        let mut data = self.layout()?.main;
+        let (mapped, database, table) = (data.u32()?, data.u32()?, data.u32()?);
+        let offset = u64::from_ne_bytes(data.skip(4)?.take()?);
+        let began = u64::from_ne_bytes(data.skip(8)?.take()?);
+        let xid = u32::from_ne_bytes(field(self.bytes, 4)?);
+        let (high, low) = (began >> 32, began as u32);
+        let file = format!("map-{database:x}-{table:x}-{high:X}_{low:X}-{mapped:x}-{xid:x}");
+        Some(Mapping {
+            file,
+            began: Lsn(began),
+            offset,
+            entries: self.bytes.get(data.at..)?.to_vec(),
+        })
     }
 
     fn new_tablespace(&self) -> Option<Event> {

@@ -23,12 +23,14 @@ mod reader;
 #[cfg(any(test, feature = "sample"))]
 pub mod sample;
 mod search;
+mod slot_state;
 pub mod tail;
 mod time;
 
 pub use commits::CommitScanner;
 pub use early::{Advance, Boundary};
-pub use event::{Event, Outcome, Patch, Row, Transaction};
+pub use event::{Event, Mapping, Outcome, Patch, Row, Transaction};
 pub use reader::{Invalid, Reader, Record};
 pub use search::{Dropping, Found, Goal, NewTablespace, Search, Searched, Stop};
+pub use slot_state::SlotState;
 pub use time::Time;

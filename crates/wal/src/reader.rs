@@ -46,6 +46,14 @@ pub struct Record {
     pub(crate) awaits_replay: bool,
 }
 
+impl Record {
+    /// Whether it is of the resource manager `Heap2`. That logs all pruning and vacuuming, and with
+    /// `wal_level = logical` each change of a catalog.
+    pub fn may_remove_rows(&self) -> bool {
+        self.kind.0 == event::HEAP2_REWRITE.0
+    }
+}
+
 /// Bytes that are no WAL. A server's own WAL ends this way; in an archive this is damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the WAL at {at} has {problem}")]

@@ -198,6 +198,7 @@ impl Search {
                     self.begin_drop(Dropping { statement: "DROP DATABASE", xid, began, before });
                 }
             }
+            Some(Event::Rewrite(_)) => {}
             Some(Event::RemoveDatabase) => self.begin_drop(dropping("DROP DATABASE")),
             Some(Event::RemoveTablespace(oid)) => {
                 self.begin_drop(dropping("DROP TABLESPACE"));
@@ -247,6 +248,7 @@ fn time_of(event: &Event) -> Option<Time> {
         Event::Restart
         | Event::Overwrite(_)
         | Event::Delete(_)
+        | Event::Rewrite(_)
         | Event::RemoveDatabase
         | Event::RemoveTablespace(_)
         | Event::CreateTablespace { .. } => None,

@@ -19,7 +19,7 @@ const WORDS: [(Area, &[&str]); 5] = [
     (Area::Backup, &["archive", "backup", "restore", "wal"]),
     (Area::Gateway, &["gateway", "login", "move", "read", "token", "wire"]),
     (Area::Regions, &["logical", "region"]),
-    (Area::Slots, &["carried", "disk", "slot", "stream"]),
+    (Area::Slots, &["anchor", "carried", "disk", "slot", "stream"]),
     (Area::Tables, &["dynamodb", "table"]),
 ];
 

@@ -70,16 +70,9 @@ fn is_timeout(name: &str) -> bool {
 }
 
 impl Database {
-    /// Whether carried slots need `hot_standby_feedback`, so that the writer keeps rows for them.
-    pub fn is_asked_for_feedback(&self, state: &State, me: NodeId) -> bool {
-        let major = self.options.install.major();
-        quorate_core::slots::needs_feedback(&state.document(), &state.slots, me, major)
-    }
-
     /// The settings that the cluster asks for.
     pub fn settings(&self, state: &State, me: NodeId, part: Part) -> Settings {
         let mut settings = settings(&state.document(), me, part);
-        settings.hot_standby_feedback |= self.is_asked_for_feedback(state, me);
         settings.wal_keep_megabytes = self.kept_log();
         settings.sized = self.sized(&state.document());
         // Incremental backups need WAL summaries. Users may switch both off in `[postgresql]`.

@@ -14,7 +14,6 @@ use tokio::time::{sleep, timeout};
 use super::limits::{CATCH_UP_POLL, CATCH_UP_WAIT, GIVE_WAIT, LAST_UPLOAD_WAIT};
 use super::{mirror, slots};
 use crate::node::Node;
-use crate::slots::sync::keep_own_slots;
 use crate::subscriptions::obstacles_to_handover;
 
 /// Hands the lead over, or repeats the handover that is open.
@@ -78,7 +77,7 @@ pub(crate) async fn obstacles(node: &Node, to: &Partner) -> Vec<String> {
         all.push(format!("it cannot reach this cluster, so it could not follow: {why}"));
         return all;
     };
-    all.extend(slots::obstacles(node, &state, to, database.options.install.major()));
+    all.extend(slots::obstacles(node, &state, to));
     // Without those, a follower with older nodes may still lead, with its own document.
     let needs_records = !state.streams.is_empty() || !state.lead.further.is_empty();
     let digest = state.records_for(to).as_ref().map(mirror::digest);
@@ -120,13 +119,12 @@ pub(crate) async fn last_wal(
         last_commit.await?;
         // A client may have created or changed one before the gate closed.
         let mut hasty = of_subscriptions(admin).await;
-        let (state, major) = (node.parts.consensus.state(), database.options.install.major());
+        let state = node.parts.consensus.state();
         hasty.extend(of_features(&state, admin.lasting_slots().await.map_err(|e| e.to_string())?));
-        hasty.extend(slots::obstacles(node, &state, to, major));
+        hasty.extend(slots::obstacles(node, &state, to));
         if !hasty.is_empty() {
             return Err(hasty.join("; "));
         }
-        keep_own_slots(node, database, &state).await?;
         let mut end = Lsn(0);
         // A flush up to a page's end may lie within a record, which no standby can replay.
         while end.0.is_multiple_of(WAL_PAGE_BYTES) {

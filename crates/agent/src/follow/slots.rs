@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::limits::CARRY_MAJOR_MIN;
 use quorate_core::slots::{CarryStage, SlotsSummary};
 use quorate_core::state::{Partner, Stance, State};
 use quorate_core::status::NodeStatus;
@@ -19,12 +18,6 @@ impl Following {
             && remote.number >= state.lead.number
             && remote.system_id == state.system_id;
         remote.mirror.filter(|_| is_current)?.slots
-    }
-
-    /// In a leader: whether a follower's node is creating a slot.
-    pub(crate) fn is_making_slots(&self, state: &State) -> bool {
-        let mut remotes = state.lead.partners().filter_map(|it| self.remote_status(it)?.0.mirror);
-        remotes.any(|it| it.is_making)
     }
 }
 
@@ -57,7 +50,7 @@ pub(super) fn add_progress(state: &State, nodes: &[NodeStatus], status: &mut Mir
                     "it waits for the consumer to confirm a current position"
                 }
                 Some(it) if it.stage == CarryStage::Missing => &it.why,
-                Some(_) | None => "it is creating the slot",
+                Some(_) | None => "it has not reported the slot yet",
             };
             Some(format!("{}: {why}", node.node))
         };
@@ -69,7 +62,7 @@ pub(super) fn add_progress(state: &State, nodes: &[NodeStatus], status: &mut Mir
 }
 
 /// On the leader's writer: why its consumers could not continue in this follower.
-pub(super) fn obstacles(node: &Node, state: &State, follower: &Partner, major: u32) -> Vec<String> {
+pub(super) fn obstacles(node: &Node, state: &State, follower: &Partner) -> Vec<String> {
     let theirs = node.following.remote_status(follower).and_then(|(remote, _)| remote.mirror);
     let streams: BTreeMap<_, _> = state.streams.values().map(|it| (it.slot(), &it.name)).collect();
     let specs = state.document().slots;
@@ -79,11 +72,6 @@ pub(super) fn obstacles(node: &Node, state: &State, follower: &Partner, major: u
             None => (format!("slot {name}"), format!("quorate slots drop {name}")),
         };
         let why = match &theirs {
-            _ if major < CARRY_MAJOR_MIN => {
-                format!(
-                    "that needs PostgreSQL {CARRY_MAJOR_MIN} or later. Upgrade, or run `{remedy}`"
-                )
-            }
             _ if specs.get(name).is_some_and(|it| !it.is_carried()) => {
                 format!("its `carry` is false. Change that, or run `{remedy}`")
             }

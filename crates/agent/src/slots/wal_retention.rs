@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_core::authority::Phase;
-use quorate_core::limits::SLOTS_EVERY;
+use quorate_core::limits::{LOG_KEPT_AHEAD, LOG_KEPT_SHORT, SLOTS_EVERY};
 use quorate_core::node::Server as ServerFact;
 use quorate_core::slots::{CopyEnd, DiskLevel, KeepView, Keeper, LogBounds};
 use quorate_core::state::{Change, State};
@@ -100,7 +100,13 @@ async fn keep(node: &Node, database: &Arc<Database>, keeper: &mut Keeper) -> boo
         spec: &state.document().disk,
     });
     let shared = Arc::clone(database);
-    let megabytes = u32::try_from(bounds.keep / MEGABYTE).unwrap_or(u32::MAX);
+    // Vacuum can invalidate an anchor at any moment, and a new one needs the same WAL.
+    let for_slots = node.anchor.needs_wal_from().filter(|_| disk.level != DiskLevel::Full);
+    let margin = if bounds.checkpoint.is_some() { LOG_KEPT_SHORT } else { LOG_KEPT_AHEAD };
+    let for_slots =
+        for_slots.map(|from| server.flushed.bytes_since(from).next_multiple_of(margin) + margin);
+    let megabytes =
+        u32::try_from(bounds.keep.max(for_slots.unwrap_or(0)) / MEGABYTE).unwrap_or(u32::MAX);
     let short = bounds.checkpoint.is_some() && megabytes < database.kept_log();
     let document = state.document();
     let replay_rate = node.replay_report().and_then(|report| report.lasting_rate);

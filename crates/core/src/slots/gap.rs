@@ -1,7 +1,7 @@
 //! Gaps: changes that the consumer of an adopted logical slot can no longer receive.
 //!
 //! A logical slot exists on one server. After a change of writer, its consumer continues from a
-//! slot that the new writer carried ([`super::sync`]) or that PostgreSQL copied. Otherwise the new
+//! slot that the new writer or PostgreSQL has copied ([`super::anchor`]). Otherwise the new
 //! writer has no slot, or an incomplete one from an earlier term, which looks usable although
 //! catalog rows that it needs may be gone. The replicated state then records a gap. Until the gap
 //! is acknowledged, gateways reject readers of a slot with this name.
@@ -11,9 +11,8 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::sync::{self, Note};
 use super::{Kind, Slot, SlotSpec};
-use crate::authority::Reign;
+use crate::authority::{Authority, Reign};
 use crate::because::Because;
 use crate::human_readable::bytes;
 use crate::limits::FORCED_EPOCH_TERMS;
@@ -60,7 +59,7 @@ pub enum Cause {
     Moved,
     /// The new writer has only an incomplete slot from an earlier term.
     LeftBehind,
-    /// The new writer carried the slot, which was not ready or may be incomplete.
+    /// The new writer could not copy the slot, or the copy may be incomplete.
     Unready,
     /// The slot exceeded its budget, and Quorate dropped it.
     Budget,
@@ -115,8 +114,8 @@ pub struct GapView<'a> {
     pub slots: &'a [Slot],
     /// Confirmed positions of consumers, from the former writer's last report.
     pub remembered: &'a BTreeMap<String, Lsn>,
-    /// This node's notes about carried slots.
-    pub notes: &'a BTreeMap<String, Note>,
+    /// The results of copying slots from the anchor. `None`: the copy is in progress.
+    pub restored: &'a BTreeMap<String, Option<Result<(), String>>>,
 }
 
 /// A change that the writer proposes next.
@@ -124,7 +123,8 @@ pub type Step = SlotChange;
 
 /// The changes of slot records that the writer should propose now.
 pub fn look(view: &GapView<'_>) -> Vec<Step> {
-    view.specs.iter().filter_map(|(name, spec)| of_one(view, name, spec)).collect()
+    let specs = view.specs.iter().filter(|(name, _)| !super::anchor::is_own(name));
+    specs.filter_map(|(name, spec)| of_one(view, name, spec)).collect()
 }
 
 /// Slots that still exist although their records say that they are dropped: by policy, by an
@@ -155,45 +155,42 @@ fn of_one(view: &GapView<'_>, name: &str, spec: &SlotSpec) -> Option<Step> {
         })
     };
     let seen = |slot: &Slot| see(slot, None);
-    let note = view.notes.get(name);
-    let note = note.filter(|n| n.stands(view.me, (view.reigns, view.inherited), Some(view.term)));
-    match (record, slot) {
-        (None, None) => None,
-        // The former writer's slot was dropped. `sync::plan` drops this carried one.
-        (None, Some(slot)) if note.is_some() && slot.restart < fork(view) => None,
-        (None, Some(slot)) => seen(slot),
-        (Some(record), _) if record.gap.is_some() => None,
-        (Some(record), Some(slot)) => match record.since {
-            Some(since) if slot.restart < Some(since) => {
-                lost(view, name, spec, record, Cause::LeftBehind, "")
-            }
-            Some(_) => seen(slot),
-            None if record.term == view.term => None,
-            None if slot.synced && slot.invalid.is_none() || stayed(view, record) => seen(slot),
-            // The consumer has already created a new slot.
-            None if slot.restart >= fork(view) => lost(view, name, spec, record, Cause::Moved, ""),
-            None => match note.map(|note| whole(view, record, slot, note)) {
-                Some(Ok(())) => see(slot, Some(carried(view, name, spec, record))),
-                Some(Err(why)) => lost(view, name, spec, record, Cause::Unready, &why),
-                None => lost(view, name, spec, record, Cause::LeftBehind, ""),
-            },
+    let Some(record) = record else { return seen(slot?) };
+    let lose = |cause, why: &str| lost(view, name, spec, record, cause, why);
+    if record.gap.is_some() {
+        return None;
+    }
+    if let Some(since) = record.since {
+        return if slot?.restart < Some(since) { lose(Cause::LeftBehind, "") } else { seen(slot?) };
+    }
+    let stayed = stayed(view.me, view.reigns, (view.inherited, view.replaced), record);
+    match (slot, view.restored.get(name)) {
+        (Some(_), _) if record.term == view.term => None,
+        (_, Some(None)) if record.term < view.term => None,
+        (Some(slot), _) if stayed => seen(slot),
+        (None, _) if stayed => Some(SlotChange::Gone { name: name.to_owned(), term: view.term }),
+        // The consumer has already created a new slot.
+        (Some(slot), _) if slot.restart >= fork(view) => lose(Cause::Moved, ""),
+        (Some(slot), Some(Some(Ok(())))) => match lost_wal(view, record) {
+            None => see(slot, Some(carried(view, name, spec, record))),
+            Some(why) => lose(Cause::Unready, why),
         },
-        (Some(record), None) if record.since.is_some() => None,
-        (Some(record), None) if stayed(view, record) => {
-            Some(SlotChange::Gone { name: name.to_owned(), term: view.term })
-        }
-        (Some(record), None) => lost(view, name, spec, record, Cause::Moved, ""),
+        (_, Some(Some(Err(why)))) => lose(Cause::Unready, why),
+        (Some(slot), _) if slot.synced && slot.invalid.is_none() => seen(slot),
+        (Some(_), _) => lose(Cause::LeftBehind, ""),
+        (None, _) => lose(Cause::Moved, ""),
     }
 }
 
-/// Checks whether a carried slot has all changes that its consumer lacks.
-fn whole(view: &GapView<'_>, record: &SlotRecord, slot: &Slot, note: &Note) -> Result<(), String> {
-    let since: Vec<&Reign> = view.reigns.iter().filter(|r| r.term > record.term).collect();
-    if view.term.0.saturating_sub(record.term.0) >= FORCED_EPOCH_TERMS {
-        return Err("an operator accepted the loss of WAL that the slot's consumer may have read"
-            .to_owned());
+/// Why the consumer may have read WAL that this writer lacks. It would then skip new changes.
+fn lost_wal(view: &GapView<'_>, record: &SlotRecord) -> Option<&'static str> {
+    if view.term.0.saturating_sub(record.term.0) >= FORCED_EPOCH_TERMS || is_replaced(view, record)
+    {
+        return Some("an operator accepted the loss of WAL that the slot's consumer may have read");
     }
-    sync::goes_on(slot, note, view.remembered.get(&slot.name).copied(), &since)
+    let mut since = view.reigns.iter().filter(|r| r.term > record.term);
+    let is_lossy = since.any(|r| r.lossy || r.lost_bytes > 0);
+    is_lossy.then_some("a failover may have lost WAL that the consumer had read")
 }
 
 fn carried(view: &GapView<'_>, name: &str, spec: &SlotSpec, record: &SlotRecord) -> Because {
@@ -207,13 +204,22 @@ fn carried(view: &GapView<'_>, name: &str, spec: &SlotSpec, record: &SlotRecord)
 }
 
 /// Whether this node has been the only writer since the record was made.
-fn stayed(view: &GapView<'_>, record: &SlotRecord) -> bool {
-    let later = view.reigns.iter().filter(|r| r.term > record.term);
+pub fn has_stayed(authority: &Authority, me: NodeId, record: &SlotRecord) -> bool {
+    let inherited = authority.inherited.map(|wal| wal.term);
+    stayed(me, &authority.reigns, (inherited, authority.replacement.map(|it| it.term)), record)
+}
+
+fn stayed(
+    me: NodeId,
+    reigns: &[Reign],
+    (inherited, replaced): (Option<Term>, Option<Term>),
+    record: &SlotRecord,
+) -> bool {
     // A node of another cluster may have the same name.
-    record.node == view.me
-        && Some(record.term) > view.inherited
-        && !is_replaced(view, record)
-        && later.map(|r| r.node).all(|node| node == view.me)
+    record.node == me
+        && Some(record.term) > inherited
+        && Some(record.term) >= replaced
+        && reigns.iter().filter(|r| r.term > record.term).all(|r| r.node == me)
 }
 
 fn is_replaced(view: &GapView<'_>, record: &SlotRecord) -> bool {
@@ -241,8 +247,7 @@ fn lost(
              slots drop {name}`)"
         ),
         Cause::Unready => format!(
-            "slot {name} was lost in the change of writer from {} to {me}. Quorate had \
-             synchronized the slot to {me}, but {why}",
+            "slot {name} was lost in the change of writer from {} to {me}, because {why}",
             record.node
         ),
         Cause::Moved | Cause::Budget | Cause::Person | Cause::ForcedLead | Cause::Upgrade => {
@@ -402,7 +407,7 @@ mod tests {
             records: &records,
             slots: slot.as_slice(),
             remembered: &BTreeMap::from([("cdc".to_owned(), Lsn(70))]),
-            notes: &BTreeMap::new(),
+            restored: &BTreeMap::new(),
         });
         match steps.as_slice() {
             [] => "nothing".to_owned(),
@@ -446,10 +451,35 @@ mod tests {
             records: &BTreeMap::from([("cdc".to_owned(), record(4, "n2"))]),
             slots: &[],
             remembered: &BTreeMap::new(),
-            notes: &BTreeMap::new(),
+            restored: &BTreeMap::new(),
         });
         let [SlotChange::Lost { gap, .. }] = steps.as_slice() else { panic!("{steps:?}") };
         assert!(gap.because.sentence.contains("a restore replaced the cluster's data"));
+    }
+
+    #[test]
+    fn a_copy_from_the_anchor_continues_unless_wal_was_lost() {
+        let after = |restored, lossy| {
+            let mut reigns = reigns(&[(4, "n1", 50), (5, "n2", 100)]);
+            reigns[1].lossy = lossy;
+            let steps = look(&GapView {
+                inherited: None,
+                me: node("n2"),
+                term: Term(5),
+                reigns: &reigns,
+                replaced: None,
+                specs: &BTreeMap::from([("cdc".to_owned(), spec())]),
+                records: &BTreeMap::from([("cdc".to_owned(), record(4, "n1"))]),
+                slots: &[slot(60)],
+                remembered: &BTreeMap::new(),
+                restored: &BTreeMap::from([("cdc".to_owned(), restored)]),
+            });
+            format!("{steps:?}")
+        };
+        assert_eq!(after(None, false), "[]", "the slot may be a leftover");
+        assert!(after(Some(Ok(())), false).starts_with("[Seen"));
+        assert!(after(Some(Ok(())), true).contains("may have lost WAL"));
+        assert!(after(Some(Err("of this".to_owned())), false).contains("because of this"));
     }
 
     #[test]

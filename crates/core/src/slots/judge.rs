@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use super::growth_rate::lasts;
 use super::{
-    Carried, CarryStage, DiskLevel, DiskStanding, DropPolicy, Kept, Level, Next, Pace, Slot,
-    SlotSpec, SlotStanding,
+    DiskLevel, DiskStanding, DropPolicy, Kept, Level, Next, Pace, Slot, SlotSpec, SlotStanding,
 };
 use crate::because::Because;
 use crate::human_readable::{bytes, seconds};
@@ -27,8 +26,6 @@ pub struct SlotView<'a> {
     pub disk: Option<&'a DiskStanding>,
     /// Whether it is the writer. Budgets apply only there.
     pub writes: bool,
-    /// Slots that a standby carries for the writer.
-    pub carried: &'a BTreeMap<String, Carried>,
     /// Whether automation is paused.
     pub paused: bool,
     /// Now, by this host's clock.
@@ -115,11 +112,7 @@ impl Judge {
             because: Because::default(),
         };
         let short = view.disk.is_some_and(|d| d.level > DiskLevel::Fine);
-        let carried = view.carried.get(&slot.name).filter(|_| !view.writes);
         let drop = match budget {
-            _ if carried.is_some_and(|c| c.stage != CarryStage::Missing) => {
-                for_later(&mut standing, carried)
-            }
             _ if slot.kept == Kept::Lost || slot.invalid.is_some() => lost(&mut standing),
             Some(Budget::Over { since }) if view.writes => {
                 let waited = view.now.since(since) >= SLOT_OVER_GRACE || short;
@@ -271,18 +264,6 @@ fn passing(standing: &mut SlotStanding) -> bool {
         false => "PostgreSQL synchronizes the slot from the writer",
     };
     let text = format!("{}: {why}", standing.keeps());
-    standing.is("slot-09", Level::Fine, Next::Nothing, text)
-}
-
-fn for_later(standing: &mut SlotStanding, carried: Option<&Carried>) -> bool {
-    let stage = carried.map_or(CarryStage::Missing, |c| c.stage);
-    let how = match stage {
-        CarryStage::Ready => "The consumer continues here if this node becomes the writer",
-        CarryStage::Made | CarryStage::Making | CarryStage::Missing => {
-            "The consumer cannot continue on this node yet"
-        }
-    };
-    let text = format!("{}, and is synchronized with the writer's slot. {how}", standing.keeps());
     standing.is("slot-09", Level::Fine, Next::Nothing, text)
 }
 

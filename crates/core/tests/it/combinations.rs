@@ -263,12 +263,12 @@ fn a_check_and_the_proposal_after_it_agree_in_each_cell() {
     });
     expect![[r#"
                           foll upgr copy stre regi shar Citu dril slot subs tabl
-        token --follower  .    note note note no   no   .    .    .    .    .
+        token --follower  .    note note .    no   no   .    .    .    .    .
         lead              .    no   no   .    no   no   .    no   no   .    .
         upgrade prepare   note .    no   note note note note no   no   note .
         upgrade switch    note .    no   note note note note no   no   note .
         copy start        note no   .    .    db   db   .    .    .    .    .
-        stream create     note note .    .    .    db   .    .    .    .    .
+        stream create     .    note .    .    .    db   .    .    .    .    .
         region create     no   no   db   .    .    no   .    .    .    .    .
         shards create     no   no   db   db   no   .    .    .    .    .    .
         restore --replace .    no   no   note no   note .    .    .    .    .
@@ -384,7 +384,7 @@ and `create` for `join`.
 - *Citus* means that PostgreSQL loads it. A *slot* is physical, or nobody has adopted it, and a *subscription* is your own.
 - *Active* leaves out a region without other regions, a stream with a gap, and an upgrade that cannot switch any more.
 - Backups, replicas, adopted logical slots and quorum tables combine with everything. The scheduled restore drill waits while it has a note.
-- A change of writer or of the lead keeps streams and [adopted slots](../guides/slots.md) only from PostgreSQL 16 on.
+- A change of writer or of the lead keeps streams and [adopted slots](../guides/slots.md) from PostgreSQL 15.13, 16.9 and 17.5 on.
 - Scripts can ask `GET /api/combinations?operation=start_copy&database=shop`.
 
 ## The reasons

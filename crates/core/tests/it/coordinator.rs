@@ -398,6 +398,9 @@ fn among_equal_logs_the_best_placed_wins() {
     let mut seen = equal();
     seen.status("c").ready_slots = 1;
     assert_eq!(chosen(&mut seen), "c", "only there a consumer has no gap");
+    seen.status("a").ready_slots = 1;
+    seen.status("a").anchor_restart_ms = 900;
+    assert_eq!(chosen(&mut seen), "c", "it needs no restart for its anchor");
     seen.reports("b", 91);
     assert_eq!(chosen(&mut seen), "b", "commits count more than slots");
     let mut seen = equal();

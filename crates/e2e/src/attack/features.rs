@@ -1,18 +1,21 @@
-//! Backups, a stream, a follower and a quorum table, in use while an attack runs.
+//! Backups, a stream, slots, a follower and a quorum table, in use while an attack runs.
 //!
 //! One client writes numbered rows, and another one numbered items. After each round, every feature
 //! must have all that was acknowledged.
 
+mod consumers;
+mod writing;
+
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Child, Command};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::Duration;
+use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
+use consumers::{Consumers, compare, on_writer};
 use serde_json::{Value, json};
+use writing::{Ids, Writing};
 
 use crate::tables::Application;
 use crate::workload::sql_through;
@@ -23,40 +26,11 @@ const NAME: &str = "receipts";
 /// Not in `public`, whose tables a round compares while its own clients rest.
 const TABLE: &str = "features.receipts";
 const CREATE: &str =
-    "CREATE SCHEMA features; CREATE TABLE features.receipts (id bigint PRIMARY KEY);
+    "CREATE SCHEMA features; CREATE TABLE features.receipts (id bigint PRIMARY KEY, note text DEFAULT md5(random()::text));
     GRANT USAGE ON SCHEMA features TO PUBLIC; GRANT SELECT ON features.receipts TO PUBLIC";
 const ROWS: &str = "SELECT id FROM features.receipts";
-const WRITE_PAUSE: Duration = Duration::from_millis(100);
-
-type Ids = BTreeSet<u64>;
-
-/// A client that writes growing IDs until this is dropped, and remembers the acknowledged ones.
-struct Writing(Arc<Mutex<Ids>>);
-
-impl Writing {
-    fn start(
-        addresses: Vec<SocketAddr>,
-        write: impl Fn(SocketAddr, u64) -> Result<()> + Send + 'static,
-    ) -> Self {
-        let this = Self(Arc::default());
-        let acknowledged: Weak<_> = Arc::downgrade(&this.0);
-        std::thread::spawn(move || {
-            for (id, at) in (1..).zip(addresses.into_iter().cycle()) {
-                let is_written = write(at, id).is_ok();
-                let Some(ids) = acknowledged.upgrade() else { return };
-                ids.lock().unwrap_or_else(PoisonError::into_inner).extend(is_written.then_some(id));
-                std::thread::sleep(WRITE_PAUSE);
-            }
-        });
-        this
-    }
-
-    fn acknowledged(&self) -> Result<Ids> {
-        let ids = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        ensure!(!ids.is_empty(), "no write was acknowledged");
-        Ok(ids)
-    }
-}
+/// The reason of the only gap that may happen: a node gives WAL up while its disk is full.
+const GAP_OF_FULL_DISK: &str = "lacks WAL that the slot needs";
 
 /// `quorate stream read`, which ends with its owner.
 struct Consumer(Child);
@@ -76,6 +50,11 @@ pub(super) struct Features {
     consumer: Consumer,
     /// The gaps that the consumer was told of. After each, it begins a new file.
     gaps: usize,
+    consumers: Consumers,
+    /// The events about slots that earlier checks have seen.
+    seen: BTreeSet<String>,
+    /// Whether a full disk has cost slots in this round.
+    has_lost_slots: bool,
     restores: usize,
 }
 
@@ -109,19 +88,25 @@ impl Features {
             follower: follow(cluster)?,
             consumer: consume(cluster, 0)?,
             gaps: 0,
+            consumers: Consumers::start(cluster, "shop")?,
+            seen: BTreeSet::new(),
+            has_lost_slots: false,
             restores: 0,
         })
     }
 
     /// Checks every feature of a healthy cluster. Returns what is wrong.
     pub(super) fn check(&mut self, cluster: &Cluster) -> Vec<String> {
+        let mut trouble =
+            Vec::from_iter(self.check_gaps(cluster).err().map(|it| format!("{it:#}")));
         let checks = [
+            ("the absent consumer", self.consumers.check_absent(cluster)),
+            ("the subscription", self.consumers.check_subscription(cluster)),
             ("the follower", self.check_follower()),
             ("the stream", self.check_stream(cluster)),
             ("the quorum table", self.check_items(cluster)),
             ("a restore", self.check_restore(cluster)),
         ];
-        let mut trouble = Vec::new();
         for (what, checked) in checks {
             match checked {
                 Ok(count) => eprintln!("{what} has all {count} acknowledged writes"),
@@ -129,6 +114,40 @@ impl Features {
             }
         }
         trouble
+    }
+
+    /// Fails if a slot was lost for another reason than a full disk. Its consumer then begins again.
+    fn check_gaps(&mut self, cluster: &Cluster) -> Result<()> {
+        cluster.wait_until(limits::REJOIN, "the writer has judged all slots", || {
+            let (report, term) = (cluster.command("n1", &["slots"]).ok()?, cluster.term());
+            let mut records = report["records"].as_object()?.values();
+            records.all(|it| it["term"] == term || !it["gap"].is_null()).then_some(())
+        })?;
+        let logs: Vec<_> = cluster.nodes().iter().map(|node| node.log()).collect();
+        let (mut continued, mut gaps, mut unexplained) = (0, 0, Vec::new());
+        for log in &logs {
+            for line in
+                log.lines().filter(|it| it.contains("slot-1") && self.seen.insert((*it).to_owned()))
+            {
+                continued += usize::from(line.contains("slot-12"));
+                if line.contains("slot-10") {
+                    eprintln!("a gap: {line}");
+                    gaps += 1;
+                    let was_full =
+                        log.find("the WAL disk is full").is_some_and(|at| log[at..].contains(line));
+                    unexplained
+                        .extend((!was_full || !line.contains(GAP_OF_FULL_DISK)).then_some(line));
+                }
+            }
+        }
+        eprintln!("slots have continued on another writer {continued} times, and had {gaps} gaps");
+        if gaps > 0 {
+            self.consumers.disown(cluster)?;
+            self.consumers = Consumers::start(cluster, &format!("shop{}", self.restores))?;
+        }
+        ensure!(unexplained.is_empty(), "gaps without a full disk: {unexplained:?}");
+        self.has_lost_slots = gaps > 0;
+        Ok(())
     }
 
     fn check_follower(&self) -> Result<usize> {
@@ -139,23 +158,23 @@ impl Features {
         Ok(wanted.len())
     }
 
-    /// A gap is no error, because the consumer is told: PostgreSQL 15 has one at each failover.
     fn check_stream(&mut self, cluster: &Cluster) -> Result<usize> {
-        let wanted = self.rows.acknowledged()?;
-        let consumed =
-            cluster.wait_until(limits::REJOIN, "it has all acknowledged rows", || {
-                self.keep_consuming(cluster).ok()?;
-                let events = std::fs::read_to_string(events(cluster, self.gaps)).ok()?;
-                let id = |line: &str| line.parse::<Value>().ok()?["after"]["id"].as_u64();
-                Some(events.lines().filter_map(id).collect::<Ids>())
-                    .filter(|it| it.is_superset(&wanted))
-            })?;
-        let writer = cluster.node(&cluster.wait_writer()?)?;
-        let rows = ids(sql_through(cluster.login(), writer.gateway(), ROWS)?);
-        let lost: Vec<_> = consumed.difference(&rows).collect();
-        ensure!(lost.is_empty(), "it has rows that the table lacks: {lost:?}");
-        eprintln!("the stream has had {} gaps", self.gaps);
-        Ok(wanted.len())
+        let rows = || {
+            on_writer(cluster, cluster.login(), &format!("SELECT id || ' ' || note FROM {TABLE}"))
+        };
+        let row = |line: &str| {
+            let after = line.parse::<Value>().ok()?["after"].take();
+            Some(format!("{} {}", after["id"], after["note"].as_str()?))
+        };
+        let (due, gaps) = (rows()?, self.gaps);
+        let consumed = cluster.wait_until(limits::REJOIN, "it has all rows", || {
+            self.keep_consuming(cluster).ok()?;
+            let events = std::fs::read_to_string(events(cluster, self.gaps)).ok()?;
+            Some(BTreeSet::from_iter(events.lines().filter_map(row)))
+                .filter(|it| it.is_superset(&due))
+        })?;
+        ensure!(self.gaps == gaps || self.has_lost_slots, "it had a gap");
+        compare(&consumed, &due, &rows()?)
     }
 
     fn keep_consuming(&mut self, cluster: &Cluster) -> Result<()> {

@@ -1,6 +1,7 @@
 //! End-to-end tests with real `quorate` and PostgreSQL processes. Each test describes its failure
 //! and the promise to keep, and ends with the checks of `quorate_e2e::check`.
 
+mod anchor;
 mod archive_backlog;
 mod archive_copies;
 mod archive_failures;

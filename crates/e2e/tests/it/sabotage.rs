@@ -15,7 +15,6 @@ use quorate_e2e::{Builder, Cluster, Scenario, check, ledger, limits, local};
 use quorate_history::{Anomaly, History, Moment, Operation, Outcome, Process, Server};
 use rustix::process::Signal;
 
-use crate::carried::untold;
 use crate::common::{flows, patient, wait_alert, wait_pending};
 use crate::rejoin::cut_off_with_tail;
 
@@ -438,11 +437,4 @@ fn operation<A>(number: u64, outcome: Outcome, action: A, note: String) -> Opera
         action,
         note,
     }
-}
-
-#[test]
-#[ignore = "long, pg18, sabotage"]
-fn a_slot_that_is_carried_is_gone_on_with_when_it_is_ready() -> Result<()> {
-    let _scenario = Scenario::new("a new writer takes every slot that it carried for ready");
-    caught("carry", &["n1", "n2", "n3"], untold)
 }

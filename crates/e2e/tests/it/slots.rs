@@ -46,10 +46,10 @@ fn adopt(cluster: &Cluster, node: &str, name: &str, policy: &str) -> Result<Valu
     cluster.command_until_done(node, &[&what[..], &whose].concat())
 }
 
-/// The names of a server's slots.
+/// The names of a server's slots, without the anchor.
 pub(crate) fn slots(cluster: &Cluster, node: &str) -> Result<String> {
     let sql = "SELECT coalesce(string_agg(slot_name, ' ' ORDER BY slot_name), '') \
-               FROM pg_replication_slots";
+               FROM pg_replication_slots WHERE slot_name !~ '^quorate_anchor'";
     local::one(&cluster.node(node)?.socket_dir(), sql)
 }
 
@@ -206,7 +206,7 @@ fn a_logical_slot_that_a_failover_lost_is_told_and_does_not_pretend() -> Result<
     let old = cluster.wait_writer()?;
     let workload = cluster.workload(patient(), &[]);
     flows(&cluster, &workload)?;
-    adopt(&cluster, &old, "cdc", "approval")?;
+    crate::carried::adopt(&cluster, &old, "cdc", &["--carry", "false"])?;
     logical(&mut session(&cluster, &old)?, "cdc")?;
     cluster.wait_until(limits::RECOVER, "the cluster knows the slot", || {
         let report = cluster.command(&old, &["slots"]).ok()?;

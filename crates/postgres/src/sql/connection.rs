@@ -432,11 +432,16 @@ pub(crate) struct Remote {
 }
 
 impl Remote {
+    /// A session with any login.
+    pub(crate) async fn open(config: &Config) -> Result<Self, Error> {
+        let (client, connection) = Box::pin(config.connect(NoTls)).await.map_err(Error::Connect)?;
+        Ok(Self { client, driver: tokio::spawn(connection) })
+    }
+
     pub(crate) async fn connect(dir: &Path, application: &str) -> Result<Self, Error> {
         let mut config = Config::new();
         config.host_path(dir).port(PORT).user(ROLE).dbname(DATABASE).application_name(application);
-        let (client, connection) = config.connect(NoTls).await.map_err(Error::Connect)?;
-        let remote = Self { client, driver: tokio::spawn(connection) };
+        let remote = Self::open(&config).await?;
         // The path to the other node does not forward settings from the login.
         let settings = SETTINGS.iter().chain(&[("statement_timeout", "0")]);
         let set = settings.filter(|(name, _)| *name != "local_preload_libraries");

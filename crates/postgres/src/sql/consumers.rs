@@ -1,7 +1,8 @@
 //! Lists all replication slots of a server, and drops one together with its reader's connection.
 
 use quorate_core::Lsn;
-use quorate_core::slots::{Kept, Kind, Slot};
+use quorate_core::slots::{Kept, Kind, Slot, anchor};
+use tokio_postgres::SimpleQueryRow;
 
 use super::{Admin, literal};
 use crate::Error;
@@ -26,7 +27,7 @@ pub enum Ended {
 }
 
 /// The query for a major version. Constants replace columns that the version lacks.
-fn query(major: u32) -> String {
+pub(crate) fn query(major: u32) -> String {
     let (invalid, carried) = match major {
         17.. => ("s.invalidation_reason", "s.failover, s.synced"),
         16 => ("CASE WHEN s.conflicting THEN 'conflict with recovery' END", "false, false"),
@@ -40,6 +41,18 @@ fn query(major: u32) -> String {
          ELSE pg_current_wal_flush_lsn() END AS at OFFSET 0) AS e \
          LEFT JOIN pg_replication_slots AS s ON true ORDER BY s.slot_name"
     )
+}
+
+/// Parses the answer to the query.
+pub(crate) fn parse_all(rows: &[SimpleQueryRow]) -> Result<Slots, Error> {
+    let mut found = Slots { end: Lsn::default(), slots: Vec::new() };
+    for row in rows {
+        let columns: Vec<Option<&str>> = (0..row.len()).map(|i| row.get(i)).collect();
+        let (end, slot) = parse(&columns)?;
+        found.end = found.end.max(end.unwrap_or_default());
+        found.slots.extend(slot);
+    }
+    Ok(found)
 }
 
 /// Parses a row of the query.
@@ -85,20 +98,15 @@ fn parse(row: &[Option<&str>]) -> Result<(Option<Lsn>, Option<Slot>), Error> {
 }
 
 impl Admin {
-    /// Lists every slot of the server.
+    /// Lists the slots of the server, without the anchor and its helpers.
     ///
     /// # Errors
     /// [`Error::Connect`], [`Error::Sql`], [`Error::Unreadable`].
     pub async fn all_slots(&self) -> Result<Slots, Error> {
         let sql = query(self.options.install.major());
         let rows = self.questions.ask("list its slots", &sql).await?.rows;
-        let mut found = Slots { end: Lsn::default(), slots: Vec::new() };
-        for row in &rows {
-            let columns: Vec<Option<&str>> = (0..row.len()).map(|i| row.get(i)).collect();
-            let (end, slot) = parse(&columns)?;
-            found.end = found.end.max(end.unwrap_or_default());
-            found.slots.extend(slot);
-        }
+        let mut found = parse_all(&rows)?;
+        found.slots.retain(|slot| !anchor::is_own(&slot.name));
         Ok(found)
     }
 

@@ -13,7 +13,7 @@ mod backups;
 mod buffers;
 mod busy_sessions;
 mod connection;
-mod consumers;
+pub(crate) mod consumers;
 mod delayed_replay;
 mod drill;
 mod failures;
@@ -24,7 +24,6 @@ mod log_level;
 mod probe;
 mod promote;
 mod schema_dump;
-mod slot_sync;
 mod slots;
 mod subscriptions;
 mod validation_query;
@@ -50,7 +49,6 @@ pub use promote::Promoted;
 use quorate_core::fresh::Snapshot;
 use quorate_core::{Lsn, NodeId, Term, TimelineId};
 pub use schema_dump::Dump;
-pub use slot_sync::Decoder;
 pub use slots::{Setting, Slot};
 pub use subscriptions::Subscription;
 use tokio::sync::{Semaphore, watch};
@@ -151,6 +149,11 @@ impl Admin {
     /// One sentence for each of Quorate's statements that PostgreSQL keeps rejecting.
     pub fn failing_statements(&self) -> Vec<String> {
         self.failures.lasting(Instant::now())
+    }
+
+    /// The login of role `quorate`, without a time limit for statements.
+    pub(crate) fn own_login(&self) -> tokio_postgres::Config {
+        self.slow.login()
     }
 
     /// A superuser's login to one database, with the settings of Quorate's sessions.
@@ -362,7 +365,7 @@ impl Admin {
 }
 
 /// Parses a column that may be null.
-fn field<T: std::str::FromStr>(
+pub(crate) fn field<T: std::str::FromStr>(
     row: &SimpleQueryRow,
     column: usize,
     what: &'static str,
@@ -372,7 +375,7 @@ fn field<T: std::str::FromStr>(
 }
 
 /// Parses a column that is never null.
-fn need<T: std::str::FromStr>(
+pub(crate) fn need<T: std::str::FromStr>(
     row: &SimpleQueryRow,
     column: usize,
     what: &'static str,
@@ -382,7 +385,7 @@ fn need<T: std::str::FromStr>(
 }
 
 /// A boolean column; PostgreSQL writes `t` and `f`.
-fn is_true(row: &SimpleQueryRow, column: usize) -> bool {
+pub(crate) fn is_true(row: &SimpleQueryRow, column: usize) -> bool {
     row.get(column) == Some("t")
 }
 

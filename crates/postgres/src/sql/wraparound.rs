@@ -19,7 +19,8 @@ SELECT greatest(ids, multixacts), multixacts > ids, datname,
         age(transaction) FROM pg_prepared_xacts
       UNION ALL SELECT format('PostgreSQL process %s (%s)', pid, backend_type),
         greatest(age(backend_xmin), age(backend_xid)) FROM pg_stat_activity
-    ) AS holders (who, held) WHERE held > ids / 2 ORDER BY held DESC, who DESC LIMIT 1)
+    ) AS holders (who, held) WHERE held > ids / 2
+    ORDER BY who ~ '^replication slot quorate_anchor', held DESC, who DESC LIMIT 1)
 FROM (SELECT datname, age(datfrozenxid) AS ids, mxid_age(datminmxid) AS multixacts
       FROM pg_database WHERE datconnlimit <> -2) AS databases
 ORDER BY 1 DESC, datname LIMIT 1";

@@ -600,7 +600,7 @@ pub enum SlotsCommand {
         #[arg(long, verbatim_doc_comment, value_parser = policy)]
         drop: Option<DropPolicy>,
         /// Whether standbys synchronize a logical slot, so that its consumer continues after
-        /// a change of writer: true or false. Default: true from PostgreSQL 16 on.
+        /// a change of writer: true or false. Default: true.
         #[arg(long, value_name = "BOOL")]
         carry: Option<bool>,
     },

@@ -129,17 +129,19 @@ fn after_switchover(report: &SlotsReport, to: Option<NodeId>) -> Vec<String> {
         let slot = format!("logical slot {name} ({})", owner.as_deref().unwrap_or("not adopted"));
         let none = Carriers::default();
         let carriers = report.carried.get(name).unwrap_or(&none);
+        let is_carried = standing.spec.as_ref().is_some_and(SlotSpec::is_carried);
         match to {
+            _ if !is_carried => format!("{slot} will be lost: no standby synchronizes the slot"),
             Some(to) => match carriers.nodes.get(&to) {
                 Some(_) if carriers.ready().contains(&to) => format!("{slot} continues on {to}"),
                 Some(carried) => {
                     let lacks = carried.words(carriers.consumer);
                     format!("{slot} will be lost. On {to}, the slot is {lacks}")
                 }
-                None => format!("{slot} will be lost: {to} does not synchronize the slot"),
+                None => format!("{slot} may be lost: {to} has not reported the slot yet"),
             },
             None if carriers.nodes.is_empty() => {
-                format!("{slot} will be lost: no standby synchronizes the slot")
+                format!("{slot} may be lost: no standby has reported the slot yet")
             }
             None => {
                 format!("{slot} continues only on a ready standby. Now {}", carriers.sentence(name))
@@ -278,7 +280,6 @@ mod tests {
             end: Lsn(65 << 20),
             disk: None,
             writes: true,
-            carried: &BTreeMap::new(),
             paused: false,
             now: Moment(1),
         });
@@ -312,7 +313,7 @@ mod tests {
         let told = |to: &str| after_switchover(&report, Some(NodeId::new(to).unwrap())).join("; ");
         assert_eq!(told("n2"), "logical slot cdc (of data team) continues on n2");
         assert!(told("n3").contains("On n3, the slot is not ready yet: the slot begins at 0/9"));
-        assert!(told("n4").ends_with("will be lost: n4 does not synchronize the slot"));
+        assert!(told("n4").ends_with("may be lost: n4 has not reported the slot yet"));
         assert!(after_switchover(&report, None)[0].contains(
             "continues only on a ready standby. Now slot cdc is synchronized to n2 (ready), n3"
         ));

@@ -39,9 +39,8 @@ impl Subsystem for Slots {
         routes::routes()
     }
 
-    /// None: the nodes' statuses have all facts.
     fn findings(&self) -> Vec<Finding> {
-        Vec::new()
+        self.node.slots.findings()
     }
 
     fn metrics(&self, _: &ClusterStatus, out: &mut Out<'_>) -> fmt::Result {

@@ -363,6 +363,7 @@ impl World {
             disk: None,
             carries: BTreeMap::new(),
             ready_slots: 0,
+            anchor_restart_ms: 0,
             copying: None,
             backups: Default::default(),
             drain: Default::default(),

@@ -59,7 +59,6 @@ impl Server {
             end: Lsn(end * MB),
             disk: Some(&self.disk),
             writes: self.writes,
-            carried: &BTreeMap::new(),
             paused: self.paused,
             now: at(second),
         })

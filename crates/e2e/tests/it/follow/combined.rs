@@ -4,7 +4,6 @@ use anyhow::{Result, ensure};
 use quorate_e2e::{Cluster, Scenario};
 
 use super::{Pair, follows, insert, lead, refused, run, shows, sql};
-use crate::major_version::MAJOR;
 use crate::slots::session;
 
 /// All clusters share this host, so the tablespace lies in each data directory.
@@ -41,15 +40,11 @@ fn tablespaces_reach_the_follower_and_other_features_name_their_remedy() -> Resu
     let mut shop = crate::major_version::session(&east, "n1", "shop")?;
     ensure!(shop.value("SELECT to_regnamespace('quorate') IS NULL")? == "t");
 
-    scenario.step("before PostgreSQL 16, a stream keeps the lead where it is");
+    scenario.step("a stream does not keep the lead where it is");
     sql(&east, "CREATE TABLE t (id int PRIMARY KEY)")?;
     let create = ["stream", "create", "s", "--database", "postgres", "--owner", "o"];
     run(&east, &[&create[..], &["--tables", "t"]].concat())?;
-    if sql(&east, MAJOR)? == "15" {
-        refused(run(&west, &["lead", "--wait", "0"]), "or run `quorate stream drop s`")?;
-    }
     refused(run(&west, &["copy", "status"]), "so it has no writer")?;
-    run(&east, &["stream", "drop", "s", "--yes"])?;
 
     lead(&west)?;
     follows(&east)?;

@@ -13,11 +13,11 @@ use crate::streams::readers::{Reader, Recvlogical, create_stream};
 const KEYED: &str = "ALTER TABLE workload ADD PRIMARY KEY (id)";
 
 #[test]
-#[ignore = "long, pg18, 2 min"]
+#[ignore = "long, 2 min"]
 fn consumers_notice_only_a_pause_when_the_lead_changes_and_returns() -> Result<()> {
     let scenario =
         Scenario::new("one process reads a stream, and one a slot, through both changes");
-    let bin = postgres::decoding_bin_dir()?;
+    let bin = postgres::bin_dir()?;
     let Pair { east, west, line: _line } = Pair::with_programs(&bin, [2, 2])?;
     sql(&east, KEYED)?;
     let peer = Recvlogical::start(&bin, &[&east, &west])?;
@@ -47,19 +47,22 @@ fn consumers_notice_only_a_pause_when_the_lead_changes_and_returns() -> Result<(
 }
 
 fn has_slots(cluster: &Cluster, names: &str) -> Result<()> {
-    let query = "SELECT coalesce(string_agg(regexp_replace(slot_name, '.*stream_|_[0-9]+$', '', 'g'), ' ' ORDER BY slot_name), '') FROM pg_replication_slots";
-    cluster.wait_until(limits::REJOIN, &format!("all nodes have the slots {names:?}"), || {
-        let has = |dir| local::one(dir, query).is_ok_and(|found| found == names);
-        let dirs: Vec<_> = cluster.nodes_up().map(|node| node.socket_dir()).collect();
-        dirs.iter().all(|dir| has(dir)).then_some(())
+    let query = "SELECT coalesce(string_agg(regexp_replace(slot_name, '.*stream_|_[0-9]+$', '', 'g'), ' ' ORDER BY slot_name), '') FROM pg_replication_slots WHERE slot_name !~ '^quorate_anchor'";
+    cluster.wait_until(limits::REJOIN, &format!("only a writer has the slots {names:?}"), || {
+        let writer = cluster.writer();
+        let has_right_ones = cluster.nodes_up().all(|node| {
+            let due = if writer.as_deref() == Some(node.name()) { names } else { "" };
+            local::one(&node.socket_dir(), query).is_ok_and(|found| found == due)
+        });
+        has_right_ones.then_some(())
     })
 }
 
 #[test]
-#[ignore = "long, pg18, 2 min"]
+#[ignore = "long, 2 min"]
 fn after_a_forced_change_only_a_consumer_that_was_ahead_has_a_gap() -> Result<()> {
     let scenario = Scenario::new("one consumer has read a lost commit, and one has not");
-    let bin = postgres::decoding_bin_dir()?;
+    let bin = postgres::bin_dir()?;
     let mut pair = Pair::with_programs(&bin, [1, 1])?;
     sql(&pair.east, KEYED)?;
     let peer = Recvlogical::start(&bin, &[&pair.east])?;

@@ -19,7 +19,6 @@ use serde_json::Value;
 use super::replica::{LARGE, Replica};
 use super::{Consumer, last_token, sql, wait_finding};
 use crate::carried::READY;
-use crate::slots::session;
 
 /// The first keeps its schema, so no later snapshot can hide a lost change of it.
 const TABLES: [&str; 3] = ["steady", "altered", "whole"];
@@ -198,12 +197,12 @@ fn check(cluster: &Cluster, file: &Path) -> Result<Vec<Value>> {
 }
 
 #[test]
-#[ignore = "long, pg18, 3 min"]
+#[ignore = "long, 3 min"]
 fn a_killed_consumer_rebuilds_the_tables_across_failovers() -> Result<()> {
     let scenario = Scenario::new(
         "three failovers and a switchover: the tables are exact, and pg_recvlogical agrees",
     );
-    let bin = postgres::decoding_bin_dir()?;
+    let bin = postgres::bin_dir()?;
     let mut cluster = start(&bin)?;
     for table in TABLES {
         let create = format!("CREATE TABLE {table} (id int PRIMARY KEY, n int, body text)");
@@ -262,18 +261,14 @@ fn a_killed_consumer_rebuilds_the_tables_across_failovers() -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn a_lost_slot_is_a_gap_with_a_new_snapshot_on_offer() -> Result<()> {
-    let _scenario =
-        Scenario::new("no standby has the slot, as on PostgreSQL 15, and the writer changes");
+    let _scenario = Scenario::new("no standby carries the slot, and the writer changes");
     let mut cluster = Cluster::of(3).start()?;
     sql(&cluster, "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)")?;
     let old = cluster.wait_writer()?;
-    if session(&cluster, &old)?.value("SHOW server_version_num")?.parse::<u32>()? >= 160_000 {
-        cluster.apply(
-            &old,
-            "[nodes]\nn1.feedback = false\nn2.feedback = false\nn3.feedback = false",
-        )?;
-    }
     let consumer = Consumer::create(&cluster, "search", "t", &[])?;
+    let report = super::report(&cluster, "search").context("no report")?;
+    let slot = report["slot"].as_str().context("no slot")?;
+    cluster.command(&old, &["slots", "adopt", slot, "--carry", "false"])?;
     let token = last_token(&consumer.read(&cluster, "")?)?;
     sql(&cluster, "INSERT INTO t VALUES (2)")?;
     cluster.stop_quorate(&old)?;
@@ -291,8 +286,10 @@ fn a_lost_slot_is_a_gap_with_a_new_snapshot_on_offer() -> Result<()> {
     replica.take(&consumer.read(&cluster, "")?);
     replica.check(&cluster, "t", "t")?;
     cluster.restart(&old)?;
-    let (socket, slots) =
-        (cluster.node(&old)?.socket_dir(), "SELECT count(*) FROM pg_replication_slots");
+    let (socket, slots) = (
+        cluster.node(&old)?.socket_dir(),
+        "SELECT count(*) FROM pg_replication_slots WHERE slot_name ~ 'stream'",
+    );
     let swept = cluster.wait_until(limits::RECOVER, "no slot is left", || {
         local::one(&socket, slots).ok().filter(|it| it == "0")
     });

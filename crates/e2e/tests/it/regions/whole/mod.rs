@@ -30,7 +30,7 @@ fn trio(schema: &str, rules: &[&str]) -> Result<Regions> {
     )
 }
 
-/// Loses the slot from which a region reads, as a failover does on PostgreSQL 15.
+/// Loses the slot from which a region reads.
 fn lose_slot(source: &Region, reader: &str) -> Result<()> {
     source.run(&format!(
         "SELECT pg_terminate_backend(active_pid, 5000), pg_drop_replication_slot(slot_name)

@@ -324,3 +324,27 @@ async fn an_outage_delays_data_but_no_control_requests() {
     talk(&mut out, &mut wal).await;
     assert!(!links.outage().holds(Kind::Wal), "it has ended by itself");
 }
+
+#[tokio::test]
+async fn after_a_rotation_only_confirmed_streams_stay() {
+    let former = authority();
+    let mut host = Host::start(&former, "n1").await;
+    let (member, copy) = (Host::start(&former, "n2").await, Host::start(&former, "n2").await);
+    let mut ends = Vec::new();
+    for caller in [&member, &copy] {
+        caller.links.set_peers(peers([("n1", host.address)]));
+        let out = caller.links.dial(node("n1"), Kind::Sql).await.unwrap();
+        ends.push((out, host.incoming().await.stream));
+    }
+    assert!(host.links.unconfirmed().is_empty());
+    let next = Identity::issued_by(&former.successor().unwrap(), node("n1")).unwrap();
+    host.links.set_identity(&next).unwrap();
+    let streams = host.links.unconfirmed().remove(&node("n2")).unwrap();
+    assert_eq!(streams.keep_only(&member.links.stream_ids(node("n1"))), 1);
+    assert!(host.links.unconfirmed().is_empty());
+    for ((out, served), stays) in ends.iter_mut().zip([true, false]) {
+        out.write_u8(1).await.unwrap();
+        assert_eq!(served.read_u8().await.is_ok(), stays);
+        assert_eq!(served.write_u8(2).await.is_ok(), stays);
+    }
+}

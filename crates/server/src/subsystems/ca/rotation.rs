@@ -18,9 +18,11 @@ pub(super) async fn step(own: &OwnTrust, step: RotationStep) -> Reply<RotateCa> 
     let pins = pins(&state).map_err(damaged)?;
     let stage = state.ca_rotation.stage;
     let nodes = join_all(state.nodes.keys().map(|name| node_lacks(own, *name, pins)));
-    let clusters = join_all(state.linked_clusters().map(|it| cluster_lacks(own, it, pins)));
-    let (nodes, clusters) = tokio::join!(nodes, clusters);
-    let waits_for: Vec<_> = nodes.into_iter().chain(clusters).flatten().collect();
+    let mut waits_for: Vec<_> = nodes.await.into_iter().flatten().collect();
+    // One at a time: their calls back would otherwise crowd the shards' sessions out of the link port.
+    for cluster in Vec::from_iter(state.linked_clusters()) {
+        waits_for.extend(cluster_lacks(own, cluster, pins).await);
+    }
     let change = match (step, stage) {
         (RotationStep::Cancel, Some(CaStage::Cancelling)) => None,
         (RotationStep::Cancel, _) => Some(CaChange::Cancel),

@@ -122,6 +122,10 @@ impl Standby {
         if !follows || is_full {
             return Ok(());
         }
+        // A standby that may not restart would keep this anchor's WAL for ever.
+        if means.own.is_none() && lacked > RESTART_PAUSE && facts.slot(ANCHOR).is_some() {
+            local.drop_slot(ANCHOR).await?;
+        }
         if !means.missing.is_empty() {
             let writer = reach_writer(node, database, &state).await?;
             return fetch(&means.backlog, &writer, &means.missing).await;

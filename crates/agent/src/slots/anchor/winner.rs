@@ -24,6 +24,8 @@ use crate::slots::{lock, unjudged};
 /// How long a promotion waits to read the record, and to sign it. A lost writer may have left a
 /// catalog locked.
 const RECORD_WAIT: Duration = Duration::from_secs(1);
+/// The same, if the node has not read any record yet, so that giving up may cost the slots.
+const FIRST_RECORD_WAIT: Duration = Duration::from_secs(5);
 /// Attempts to copy the slots, and the pause after each. Those on a full disk do not count.
 const ATTEMPTS: u32 = 30;
 const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
@@ -104,7 +106,8 @@ impl Winner {
                 let session = Session::local(&database.admin).await?;
                 Ok::<_, Error>((session.facts().await?, session))
             };
-            if let Ok(Ok((facts, session))) = timeout(RECORD_WAIT, read).await {
+            let wait = if record.is_some() { RECORD_WAIT } else { FIRST_RECORD_WAIT };
+            if let Ok(Ok((facts, session))) = timeout(wait, read).await {
                 in_memory = facts.anchor();
                 record = facts.record.filter(|_| check_version(facts.version).is_ok());
                 self.session = Some(session);

@@ -1,13 +1,14 @@
 //! Lets the transactions on the local server finish before planned work ends them.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_core::candidates::planned_successor;
 use quorate_core::compatibility::DRAIN_FORMAT;
 use quorate_core::drain::{
-    BusySession, DrainStatus, LONG_TRANSACTION, SESSIONS_ENDED, name_sessions,
+    BusySession, DrainStatus, LONG_TRANSACTION, SESSIONS_ENDED, StandbyReads, name_sessions,
 };
-use quorate_core::state::Change;
+use quorate_core::state::{Change, State};
 use quorate_core::{Because, Moment};
 use quorate_link::clock;
 use tokio::sync::watch;
@@ -136,12 +137,17 @@ pub async fn hold_when_quiet<E>(
         // A server that does not answer finishes no transactions.
         let Some(mut long) = busy(node).await else { break };
         long.retain(|session| session.age >= LONG_TRANSACTION);
-        if !long.is_empty() || successor_has_long_read(node) || clock::now() < next_hold {
+        if !long.is_empty()
+            || successor_reads(node) == StandbyReads::Long
+            || clock::now() < next_hold
+        {
             patience.wait_for(&long).await;
             continue;
         }
         let held = hold(true)?;
-        if timeout(CALM_WAIT, calm(node, Duration::MAX)).await.is_ok() {
+        if timeout(CALM_WAIT, calm(node, Duration::MAX)).await.is_ok()
+            && successor_reads(node) == StandbyReads::Finished
+        {
             return Ok(held);
         }
         next_hold = hold(false)? + BETWEEN_HOLDS;
@@ -157,6 +163,9 @@ pub async fn hold_when_quiet<E>(
 async fn calm(node: &Node, age_max: Duration) {
     let began = Instant::now();
     while !gateways_hold(node) && began.elapsed() < CONFIRM_WAIT {
+        sleep(CALM_POLL).await;
+    }
+    while successor_reads(node) == StandbyReads::Possible {
         sleep(CALM_POLL).await;
     }
     let mut calm = 0;
@@ -177,11 +186,36 @@ fn gateways_hold(node: &Node) -> bool {
     })
 }
 
-/// A promotion ends the reads on the next writer.
-fn successor_has_long_read(node: &Node) -> bool {
-    let status = node.with_view(planned_successor).and_then(|it| node.parts.health.status_of(it));
-    let oldest_ms = status.and_then(|status| status.server?.replay.oldest_ms);
-    oldest_ms.is_some_and(|ms| Duration::from_millis(ms) >= LONG_TRANSACTION)
+/// The next writer's report. Nobody waits for a node that cannot give one.
+fn successor_reads(node: &Node) -> StandbyReads {
+    let health = &node.parts.health;
+    let successor = node.with_view(planned_successor);
+    let heard = successor.filter(|it| health.silence_of(*it).is_some_and(|time| time < CALM_WAIT));
+    let status = heard.and_then(|it| health.status_of(it)).filter(|it| it.format >= DRAIN_FORMAT);
+    status.map_or(StandbyReads::Finished, |status| status.drain.reads)
+}
+
+/// Reports this standby's transactions while a switchover is planned.
+pub(crate) async fn watch_reads(node: Arc<Node>) {
+    let is_planned = |state: &State| {
+        state.authority.switchover.is_some() && state.authority.writer != Some(node.parts.me)
+    };
+    let mut changes = node.draining.changes();
+    loop {
+        node.state_is(is_planned).await;
+        while is_planned(&node.parts.consensus.state()) {
+            let is_held = changes.borrow_and_update().holds_clients;
+            let reads = match busy(&node).await.unwrap_or_default().iter().map(|it| it.age).max() {
+                Some(age) if age >= LONG_TRANSACTION => StandbyReads::Long,
+                None if is_held => StandbyReads::Finished,
+                Some(_) | None => StandbyReads::Possible,
+            };
+            report(&node, |status| status.reads = reads);
+            let is_awaited = is_held && reads == StandbyReads::Possible;
+            let _ = timeout(if is_awaited { CALM_POLL } else { LOOK }, changes.changed()).await;
+        }
+        report(&node, |status| status.reads = StandbyReads::default());
+    }
 }
 
 /// On a withdrawn standby: lets the reads of all gateways finish, and ends them at the limit.

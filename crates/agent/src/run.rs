@@ -104,6 +104,7 @@ pub async fn run(node: Arc<Node>, mut orders: mpsc::Receiver<Order>) -> std::io:
     quorate_tasks::spawn("alerts", crate::alerts::run(Arc::clone(&node)));
     quorate_tasks::spawn("fitness", crate::fitness::run(Arc::clone(&node)));
     quorate_tasks::spawn("wraparound", crate::database::wraparound::run(Arc::clone(&node)));
+    quorate_tasks::spawn("standby-reads", crate::drain::watch_reads(Arc::clone(&node)));
     quorate_tasks::spawn("warm", crate::warm::run(Arc::clone(&node)));
     quorate_tasks::spawn("analyze", crate::analyze::run(Arc::clone(&node)));
     if memory.promise == Promise::Lost {

@@ -40,6 +40,19 @@ impl DrainStage {
     }
 }
 
+/// The transactions on a standby during a switchover. A promotion would end them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum StandbyReads {
+    /// Some may run.
+    #[default]
+    Possible,
+    /// A long one runs.
+    Long,
+    /// None runs, and clients are held.
+    Finished,
+}
+
 /// A node's part in planned work.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -52,6 +65,8 @@ pub struct DrainStatus {
     pub seeks_quiet: bool,
     /// Its gateway knows that the writer takes no new transactions.
     pub holds_clients: bool,
+    /// As a standby: the transactions on its PostgreSQL.
+    pub reads: StandbyReads,
 }
 
 impl DrainStatus {

@@ -28,7 +28,7 @@ fn reading(cluster: &Cluster, node: &str) -> Result<Session> {
     let port = cluster.node(node)?.read_only().context("no read-only port")?;
     cluster.wait_until(limits::RECOVER, "a standby serves a transaction", || {
         let mut session = Session::open(port, cluster.login()).ok()?;
-        session.simple("BEGIN ISOLATION LEVEL REPEATABLE READ").ok()?;
+        session.simple("BEGIN").ok()?;
         (session.value("SELECT pg_is_in_recovery()").ok()? == "t").then_some(session)
     })
 }

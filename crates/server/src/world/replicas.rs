@@ -94,10 +94,11 @@ impl Cluster {
             });
         }
         // A promotion ends the reads on the next writer, so new reads go to other replicas, if
-        // there are any.
+        // there are any. Otherwise they wait while writes do.
         let next =
             authority.switchover.as_ref().and_then(|_| self.node.with_view(planned_successor));
-        if replicas.iter().any(|r| Some(r.node) != next && r.role.serves_anybody()) {
+        let is_held = next.is_some() && self.writer(authority).is_err();
+        if is_held || replicas.iter().any(|r| Some(r.node) != next && r.role.serves_anybody()) {
             replicas.retain(|r| Some(r.node) != next);
         }
         replicas

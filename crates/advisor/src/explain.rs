@@ -206,7 +206,9 @@ fn late(status: &ClusterStatus, node: NodeId) -> Option<(u64, String)> {
 
 fn reads(status: &ClusterStatus, document: &Document) -> String {
     let gateway = &document.gateway;
-    let serving = |(n, m): &(&NodeId, &Member)| status.writer != Some(**n) && is_replica(m);
+    let serving = |(n, m): &(&NodeId, &Member)| {
+        status.writer != Some(**n) && is_replica(m) && !status.is_unfit_for_reads(**n)
+    };
     let replicas: BTreeSet<NodeId> = status
         .nodes
         .iter()

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_core::fitness::{Defect, Fitness, Harm};
+use quorate_core::fitness::{Defect, Fitness};
 use quorate_core::{Change, State};
 use quorate_postgres::{HostCheck, preloaded_libraries};
 use tokio::time::{sleep, timeout};
@@ -82,7 +82,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             node.fitness.rounds.lock().await.check(&node, &database, start).await;
         }
         let own = node.fitness.report(&database);
-        let is_settled = !own.is_checking && record_baseline(&node, own.defects).await;
+        let is_settled = !own.is_checking && record_baseline(&node, own.as_baseline()).await;
         let restarted = async {
             while start_of(&database).is_none_or(|now| Some(now) == start) {
                 // `database` holds the sender.
@@ -98,8 +98,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 }
 
 /// Records a serving writer's defects. Returns false if this node may have to do that soon.
-async fn record_baseline(node: &Node, mut defects: Vec<Defect>) -> bool {
-    defects.retain(|defect| defect.harm() != Harm::Archive);
+async fn record_baseline(node: &Node, defects: Vec<Defect>) -> bool {
     let state = node.parts.consensus.state();
     if state.baseline.defects == defects {
         return true;

@@ -214,7 +214,9 @@ impl Node {
             return Ok(());
         };
         let all_read_it = feature.format <= compatibility::in_use(&state);
-        let doubtful = heard.filter(|(_, status)| status.is_some() || !all_read_it);
+        // An operator accepts an unfit writer because the fit node is lost, so it cannot be asked.
+        let asks_silent = !all_read_it && !matches!(change, Change::AllowUnfit { .. });
+        let doubtful = heard.filter(|(_, status)| status.is_some() || asks_silent);
         compatibility::check(change, compatibility::FEATURES, doubtful)
     }
 

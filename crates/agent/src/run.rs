@@ -244,6 +244,7 @@ fn take_in(node: &Arc<Node>, memory: &mut Memory, messages: &mpsc::Sender<Messag
             (Some(_), None) => {}
         }
     }
+    record_baseline(node, memory, messages);
     let version = state.document_version();
     if version != memory.document
         && members.contains(&parts.me)
@@ -261,6 +262,16 @@ fn take_in(node: &Arc<Node>, memory: &mut Memory, messages: &mpsc::Sender<Messag
     memory.writer_waits = (open && !serves).then(|| memory.writer_waits.unwrap_or_else(clock::now));
     memory.start_with_log(node, &state.authority, open);
     identify(node, memory, messages, state);
+}
+
+/// Records the collations of a winner whose host sorts differently, before it serves.
+fn record_baseline(node: &Arc<Node>, memory: &mut Memory, messages: &mpsc::Sender<Message>) {
+    if let Some(Reign { own, .. }) = &memory.reign
+        && let quorate_core::admission::Admission::Record(defects) = &own.admission
+    {
+        let change = Change::SetBaseline { term: own.term, defects: defects.clone() };
+        spawn_proposal(node, memory, messages, "baseline", change);
+    }
 }
 
 /// Records the database's system identifier for the cluster, once. Later, compares the local one

@@ -150,7 +150,7 @@ impl Reign {
         self.own.stuck = reason_to_resign(node);
         if !self.own.open {
             let since = clock::now().since(self.began);
-            self.own.admission = node.with_view(|view| quorate_core::fitness::admit(view, since));
+            self.own.admission = node.with_view(|view| quorate_core::admission::admit(view, since));
         }
     }
 

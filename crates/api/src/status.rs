@@ -92,6 +92,21 @@ impl ClusterStatus {
         self.findings.iter().find(|finding| finding.id == id)
     }
 
+    /// Whether a standby gets no reads, because its host differs from the writer's.
+    pub fn is_unfit_for_reads(&self, node: NodeId) -> bool {
+        let defects = |node: NodeId| {
+            Some(self.nodes.get(&node)?.status.as_ref()?.vitals.fitness.as_baseline())
+        };
+        let of_writer = self.writer.and_then(defects).unwrap_or_default();
+        self.sorts_differently(node)
+            || defects(node).iter().flatten().any(|it| !of_writer.contains(it))
+    }
+
+    /// Whether a node's host has other collations than the last writer's.
+    pub fn sorts_differently(&self, node: NodeId) -> bool {
+        self.findings.iter().any(|it| it.id == "collation-differs" && it.subject == node.as_str())
+    }
+
     /// Whether this node knows no coordinator, so that another writer may have been elected long ago.
     pub fn is_cut_off(&self) -> bool {
         self.writer.is_none() && self.phase != Phase::Electing && self.leader.is_none()

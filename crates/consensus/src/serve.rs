@@ -150,7 +150,9 @@ impl<M: Machine> Node<M> {
             Ok(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(_)))) => {
                 return Reply::No(No::NotLeader);
             }
-            Ok(Err(RaftError::APIError(err))) => err.to_string(),
+            Ok(Err(RaftError::APIError(_))) => {
+                "the coordinator reaches no majority of the voters".to_owned()
+            }
             Ok(Err(RaftError::Fatal(_))) => return Reply::No(self.stopped()),
             Err(_) => "no majority confirmed the coordinator in time".to_owned(),
         };

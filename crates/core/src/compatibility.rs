@@ -449,6 +449,7 @@ pub fn in_use(state: &State) -> u32 {
     let least = if is_together { TOGETHER_FORMAT } else { least };
     let least = if state.ca_rotation.is_unused() { least } else { CA_ROTATION_FORMAT };
     let least = if state.drained.is_empty() { least } else { DRAIN_FORMAT };
+    let least = if state.baseline.is_unused() { least } else { crate::fitness::FITNESS_FORMAT };
     needed(&change, FEATURES).map_or(1, |feature| feature.format).max(least)
 }
 

@@ -9,11 +9,8 @@
 //! A node is *unfit* by a difference, not by a defect: one that the writer shares gets no worse in a
 //! failover. The baseline is replicated because it matters most when the writer is gone.
 
-mod winner;
-
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-pub use winner::{Admission, admit};
 
 use crate::coordinator::ClusterView;
 use crate::{NodeId, Term};
@@ -93,6 +90,11 @@ pub struct Difference {
 }
 
 impl Fitness {
+    /// The baseline that this host gives as the writer, whose archiver reports on the archive itself.
+    pub fn as_baseline(&self) -> Vec<Defect> {
+        self.defects.iter().filter(|defect| defect.harm() != Harm::Archive).cloned().collect()
+    }
+
     /// The libraries that the host lacks.
     pub fn missing_libraries(&self) -> Vec<String> {
         let name = |defect: &Defect| match defect {
@@ -116,6 +118,11 @@ impl Baseline {
 }
 
 impl Defect {
+    /// Whether a collation is known to have changed, which needs a recorded version.
+    pub fn is_changed_collation(&self) -> bool {
+        matches!(self, Self::Collation { needed, .. } if needed.version.is_some())
+    }
+
     /// Its effect.
     pub fn harm(&self) -> Harm {
         match self {
@@ -126,7 +133,7 @@ impl Defect {
     }
 
     /// The defect as a sentence about a node.
-    pub fn sentence(&self, node: NodeId) -> String {
+    pub fn sentence(&self, node: impl std::fmt::Display) -> String {
         match self {
             Self::Collation { needed: Collation { provider, locale, version }, actual } => format!(
                 "{node} has {} of the {provider} collation {locale}, but the catalog records {}",
@@ -168,8 +175,7 @@ pub fn differences(view: &ClusterView<'_>, node: NodeId) -> Vec<Difference> {
     let Some(fitness) = view.status(node).map(|status| &status.vitals.fitness) else {
         return Vec::new();
     };
-    let mut members = view.state.nodes.keys().filter_map(|member| view.status(*member));
-    if members.any(|status| status.format < FITNESS_FORMAT) {
+    if has_older_member(view) {
         return Vec::new();
     }
     let baseline = &view.state.baseline.defects;
@@ -192,6 +198,11 @@ pub fn differences(view: &ClusterView<'_>, node: NodeId) -> Vec<Difference> {
     all
 }
 
+fn has_older_member(view: &ClusterView<'_>) -> bool {
+    let mut members = view.state.nodes.keys().filter_map(|member| view.status(*member));
+    members.any(|status| status.format < FITNESS_FORMAT)
+}
+
 /// The effect of a node's worst difference.
 pub fn harm(view: &ClusterView<'_>, node: NodeId) -> Harm {
     differences(view, node).first().map_or(Harm::None, |worst| worst.harm)
@@ -208,6 +219,6 @@ pub fn answers_alike(view: &ClusterView<'_>, node: NodeId) -> bool {
     is_checked(view, node) && harm(view, node) < Harm::Errors
 }
 
-fn is_checked(view: &ClusterView<'_>, node: NodeId) -> bool {
+pub(crate) fn is_checked(view: &ClusterView<'_>, node: NodeId) -> bool {
     view.status(node).is_some_and(|status| !status.vitals.fitness.is_checking)
 }

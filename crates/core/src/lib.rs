@@ -3,6 +3,7 @@
 //! All functions are pure: no IO, no clock, no randomness, no async, no logging.
 //! The same functions run in production, in the model checker and in the simulator.
 
+pub mod admission;
 pub mod alert;
 pub mod authority;
 pub mod backfill;

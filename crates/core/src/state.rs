@@ -1,5 +1,6 @@
 //! The replicated state, and the changes that consensus applies to it.
 
+mod alerts;
 mod archive;
 mod baseline;
 mod ca;
@@ -207,15 +208,6 @@ pub struct State {
     /// Whether `overlap_flush` was ever on. Nodes then compare their WAL after elections (R28).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_overlapped: bool,
-}
-
-/// The alerts that a silence covers, as text.
-fn silence_words(rule: Option<alert::Rule>, subject: Option<&str>) -> String {
-    let rule = rule.map_or("all alerts".to_owned(), |rule| format!("alerts {rule}"));
-    match subject {
-        Some(subject) => format!("{rule} of {subject}"),
-        None => rule,
-    }
 }
 
 /// A change to the replicated state.
@@ -427,30 +419,10 @@ impl State {
                 Ok(())
             }
             Change::ForceEpoch { survivor, because } => self.force_epoch(at, *survivor, because),
-            Change::FireAlert { alert } => {
-                self.alerts.fire(alert)?;
-                self.note(at, "alert-firing", alert::because(alert, false));
-                Ok(())
-            }
-            Change::ResolveAlert { key } => {
-                let alert = self.alerts.resolve(key)?;
-                self.note(at, "alert-resolved", alert::because(&alert, true));
-                Ok(())
-            }
-            Change::Silence { silence } => {
-                self.alerts.silence(silence, at)?;
-                let about = silence_words(silence.rule, silence.subject.as_deref());
-                let text = format!("an operator silenced {about}: {}", silence.because);
-                self.note(at, "alerts-silenced", Because::new("op-silence", text));
-                Ok(())
-            }
-            Change::EndSilence { rule, subject } => {
-                self.alerts.speak(*rule, subject.as_deref())?;
-                let about = silence_words(*rule, subject.as_deref());
-                let text = format!("Quorate sends {about} again");
-                self.note(at, "alerts-told", Because::new("op-silence", text));
-                Ok(())
-            }
+            Change::FireAlert { alert } => self.fire_alert(at, alert),
+            Change::ResolveAlert { key } => self.resolve_alert(at, key),
+            Change::Silence { silence } => self.silence(at, silence),
+            Change::EndSilence { rule, subject } => self.end_silence(at, *rule, subject.as_deref()),
             Change::BeginDrill { drill, conductor, until } => {
                 self.begin_drill(at, *drill, *conductor, *until)
             }

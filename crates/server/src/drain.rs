@@ -109,7 +109,7 @@ impl Drain {
                 archived().await;
                 node.parts.gate.close();
             };
-            when_finished(node, "the stop", last_steps).await;
+            when_finished(node, "the stop", Box::pin(last_steps)).await;
         };
         let logged = async {
             loop {

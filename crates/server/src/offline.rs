@@ -192,7 +192,7 @@ mod tests {
             let document = document.clone();
             before.documents.push_back(DocumentVersion { version, at: 0, document });
         }
-        let term = force_epoch(&config, before, Vec::new(), "0/1").await.unwrap();
+        let term = Box::pin(force_epoch(&config, before, Vec::new(), "0/1")).await.unwrap();
         assert!(term > Term(1000));
         let promise = PromiseFile::new(config.promise(), 0x1f).read().unwrap();
         assert_eq!(promise, Some(Promise::Kept(term)));
@@ -204,7 +204,7 @@ mod tests {
         let mut last = before.documents.pop_back().unwrap();
         last.document.postgresql.insert("search_path".to_owned(), "x".repeat(2_000_000));
         before.documents.push_back(last);
-        force_epoch(&config, before, Vec::new(), "0/1").await.unwrap();
+        Box::pin(force_epoch(&config, before, Vec::new(), "0/1")).await.unwrap();
         let state = read_state(&config).await.unwrap();
         assert_eq!((state.document_version(), state.documents.len()), (30, 1), "never without one");
         std::fs::remove_dir_all(dir).unwrap();

@@ -201,6 +201,25 @@ async fn check_libraries(
     }
 }
 
+/// Refuses to stop a running server that would lack a preloaded library at its next start.
+pub(crate) async fn check_restart(api: &Api) -> Result<(), Problem> {
+    let settings = api.node.parts.consensus.state().document().postgresql;
+    let needed = BTreeSet::from_iter(preloaded_libraries(&settings));
+    let database = api.node.parts.database.as_ref().filter(|_| !needed.is_empty());
+    let Some(database) = database else { return Ok(()) };
+    let path = settings.get("dynamic_library_path").map(String::as_str);
+    match database.admin.missing_libraries(&needed, path).await {
+        Ok(missing) if !missing.is_empty() => Err(refused(format!(
+            "PostgreSQL would not come back on {}, which lacks the preloaded library {}. Install it \
+             there, then try again",
+            api.node.parts.me,
+            list(missing)
+        ))),
+        // A server that does not answer has nothing to lose.
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
 fn needs_restart(catalog: &[Setting], name: &str) -> bool {
     catalog.iter().any(|s| s.name.eq_ignore_ascii_case(name) && s.context == "postmaster")
 }

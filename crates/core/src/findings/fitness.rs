@@ -4,11 +4,13 @@ use super::Scene;
 use crate::NodeId;
 use crate::finding::Finding;
 use crate::fitness::{Defect, Harm, differences};
+use crate::status::Doing;
 
 const AREA: &str = "hosts";
 
 pub(super) fn find(scene: &Scene<'_>, all: &mut Vec<Finding>) {
-    for (node, status) in scene.statuses() {
+    // The last result of a node that copies the database describes its former data.
+    for (node, status) in scene.statuses().filter(|(_, status)| status.doing != Doing::Cloning) {
         let defects = &status.vitals.fitness.defects;
         let is_writer = scene.writer.is_some_and(|(writer, _)| writer == node);
         all.extend(if is_writer { changed(node, defects) } else { differs(scene, node, defects) });
@@ -31,13 +33,12 @@ fn of_defects<'a>(
     Some(Finding::new(AREA, id, sentences.join("; ")).about(node).remedy(remedy))
 }
 
-/// Without a recorded version, nobody can know whether a collation has changed.
-fn is_changed(defect: &&Defect) -> bool {
-    matches!(defect, Defect::Collation { needed, .. } if needed.version.is_some())
-}
-
 fn changed(writer: NodeId, defects: &[Defect]) -> Option<Finding> {
-    let mut finding = of_defects("collation-changed", writer, defects.iter().filter(is_changed))?;
+    let mut finding = of_defects(
+        "collation-changed",
+        writer,
+        defects.iter().filter(|it| it.is_changed_collation()),
+    )?;
     finding.sentence += ". Indexes on text may miss rows and admit duplicates";
     Some(finding.critical().remedy(
         "Run REINDEX in the databases that use it, then ALTER DATABASE … REFRESH COLLATION VERSION \
@@ -53,7 +54,10 @@ fn differs(scene: &Scene<'_>, node: NodeId, defects: &[Defect]) -> Option<Findin
     let sentences: Vec<_> = wrong.map(|difference| difference.sentence).collect();
     if sentences.is_empty() {
         // Beside an older release, the defect has no effect but this finding.
-        let own = defects.iter().filter(is_changed).filter(|it| !baseline.contains(it));
+        let own = defects
+            .iter()
+            .filter(|it| it.is_changed_collation())
+            .filter(|it| !baseline.contains(it));
         return of_defects(ID, node, own);
     }
     let sentence = format!(

@@ -48,8 +48,8 @@ fn vitals(node: NodeId, vitals: &Vitals, all: &mut Vec<Finding>) {
     }
     if !vitals.missing_libraries.is_empty() {
         let sentence = format!(
-            "{node} lacks libraries that functions or settings need: {}. Those fail whenever {node} \
-             is the writer",
+            "{node} lacks libraries that functions or settings need: {}. Statements, logins or \
+             PostgreSQL's next start may fail there",
             list(&vitals.missing_libraries)
         );
         let remedy = format!("Install the extensions' packages on {node}");

@@ -1,8 +1,8 @@
 //! Decisions of the writer.
 
 use super::{Action, Data, Decision, Job, NodeView, Server, act, idle};
+use crate::admission::Admission;
 use crate::authority::{Phase, Reign};
-use crate::fitness::Admission;
 use crate::status::{Doing, Surrender, SurrenderReason};
 use crate::{Rule, Term};
 
@@ -162,6 +162,14 @@ fn open(view: &NodeView<'_>, own: &OwnReign, mut actions: Vec<Action>) -> Decisi
     }
     match &own.admission {
         Admission::Serve => {}
+        Admission::Record(_) => {
+            return act(
+                actions,
+                Doing::Opening,
+                "fitness",
+                "recording the collations of this host",
+            );
+        }
         Admission::Wait(why) => return act(actions, Doing::Opening, "fitness", why),
         Admission::Resign => return give_up(authority.term, SurrenderReason::Unfit),
     }

@@ -9,7 +9,7 @@ use quorate_core::authority::{commit_rule as rule, lease};
 use quorate_core::gateway::access;
 use quorate_core::{
     alert, authority, backup, because, contract, document, drill, gateway, health, invariant,
-    report, role, slots, state, status, validation,
+    report, role, state, status, validation,
 };
 use serde::de::{DeserializeOwned, Error, Visitor};
 use serde::{Deserializer, Serialize, forward_to_deserialize_any};

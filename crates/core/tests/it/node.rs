@@ -107,7 +107,7 @@ fn a_grantee_serves_only_after_marker_record_and_lease() {
         lease_lost: false,
         stuck: None,
         drained: false,
-        admission: quorate_core::fitness::Admission::Serve,
+        admission: quorate_core::admission::Admission::Serve,
     };
     let opens = |state: &State, own: &OwnReign, clear: bool| {
         let view = NodeView { server: writer, reign: Some(own), lease_clear: clear, ..view(state) };
@@ -149,7 +149,7 @@ fn own(rule: u64) -> OwnReign {
         lease_lost: false,
         stuck: None,
         drained: false,
-        admission: quorate_core::fitness::Admission::Serve,
+        admission: quorate_core::admission::Admission::Serve,
     }
 }
 

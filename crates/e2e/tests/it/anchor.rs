@@ -146,7 +146,8 @@ fn a_writer_without_an_anchor_leaves_a_gap() -> Result<()> {
     );
     let shop = Shop::of_two()?;
     let mut home = session(&shop.0, "n1")?;
-    let refuse = "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE ''no''; END';
+    let refuse =
+        "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE ''no''; END';
         CREATE TRIGGER refuse BEFORE UPDATE OF anchor ON quorate.term EXECUTE FUNCTION refuse()";
     home.simple(refuse)?.ok()?;
     shop.migrate(0)?;

@@ -43,7 +43,8 @@ fn survives<T>(session: &mut Session, work: impl FnOnce() -> Result<T>) -> Resul
             Ok(())
         });
         let done = work();
-        client.join().unwrap().context("the transaction failed").and(done)
+        let ended = client.join().ok().context("the client panicked")?;
+        ended.context("the transaction failed").and(done)
     })
 }
 

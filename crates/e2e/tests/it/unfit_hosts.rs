@@ -126,16 +126,26 @@ fn an_unfit_winner_hands_over_before_it_serves() -> Result<()> {
 fn a_cluster_moves_to_a_new_distribution_only_with_consent() -> Result<()> {
     let scenario = Scenario::new("both standbys have a newer glibc, and the writer is lost");
     let mut cluster = cluster_of([Host::Usual, Host::NewerGlibc, Host::NewerGlibc])?;
+    archive(&cluster, "")?;
     write(&cluster, SHOP)?;
+    cluster.command("n1", &["backup"])?;
     finding(&cluster, "collation-differs", "n2")?;
     finding(&cluster, "collation-differs", "n3")?;
     cluster.refuses("n2", &["switchover"], &["--allow-unfit"])?;
-    cluster.host_gone("n1")?;
+    let explained = cluster.command("n2", &["explain"])?["reads"].to_string();
+    ensure!(!explained.contains("n2"), "{explained}");
+    let words = ["version 9.9", "--allow-unfit", "data is unchanged"];
+    cluster.refuses("n2", &["restore", "--replace", "--yes"], &words)?;
+    cluster.power_loss()?;
+    cluster.restart("n2")?;
+    cluster.restart("n3")?;
     scenario.step(cluster.wait_until(limits::RECOVER, "the winner waits", || {
         finding(&cluster, "writer-down", "").ok().filter(|why| why.contains("waiting for n1"))
     })?);
     cluster.command("n2", &["failover", "--allow-unfit"])?;
     let writer = cluster.wait_other_writer("n1")?;
+    let findings = cluster.command(&writer, &["status"])?["findings"].to_string();
+    ensure!(!findings.contains("collation-differs"), "it serves before its record: {findings}");
     scenario.step(finding(&cluster, "collation-changed", &writer)?);
     cluster.restart("n1")?;
     scenario.step(finding(&cluster, "collation-differs", "n1")?);
@@ -210,5 +220,13 @@ fn settings_and_restores_have_the_libraries_that_they_name() -> Result<()> {
     let moment = now(&cluster)?;
     write(&cluster, "CREATE TABLE later ()")?;
     let (_, socket) = restore(&cluster, "n1", "past", &["--to", &moment])?;
-    local::one(&socket, "SELECT count(*) FROM pg_stat_statements").map(drop)
+    local::one(&socket, "SELECT count(*) FROM pg_stat_statements")?;
+
+    let sql = "SELECT setting || '/auto_explain.so' FROM pg_config WHERE name = 'PKGLIBDIR'";
+    let library = cluster.dir().join("removed.so");
+    let rows = sql_through(cluster.login(), cluster.node("n1")?.gateway(), sql)?;
+    fs::copy(rows[0][0].as_ref().context("no directory")?, &library)?;
+    cluster.command("n1", &["config", "set", name, &library.to_string_lossy()])?;
+    fs::remove_file(library)?;
+    cluster.refuses("n1", &["restart"], &["would not come back", "removed.so"])
 }

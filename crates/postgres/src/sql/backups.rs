@@ -94,9 +94,20 @@ impl Admin {
         // Limits of roles and databases are meant for applications.
         let unlimited = "-c default_transaction_read_only=off -c statement_timeout=0";
         command.env("PGOPTIONS", unlimited).current_dir(&self.options.data_dir);
+        // Warnings about collations come first, and would take the place of the damaged index.
+        let asides = [
+            "query was",
+            "WARNING:",
+            "NOTICE:",
+            "HINT:",
+            "DETAIL:  The database was",
+            "DETAIL:  The collation",
+        ];
         let mut lines = Vec::new();
         let outcome = tool::run(command, None, |line| {
-            if lines.len() < AMCHECK_LINES_MAX && !line.starts_with("query was") {
+            if lines.len() < AMCHECK_LINES_MAX
+                && !asides.iter().any(|aside| line.starts_with(aside))
+            {
                 lines.push(line.trim().to_owned());
             }
         })

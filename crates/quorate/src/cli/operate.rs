@@ -129,6 +129,22 @@ pub(crate) async fn check_combinations(global: &Global, operation: Operation) ->
     }
 }
 
+/// A writer that agrees with the catalogs has no finding, even after one that did not. So this
+/// warning may be the only one.
+async fn warn_of_collations(global: &Global, to: Option<NodeId>, allow_unfit: bool) -> Result<()> {
+    if allow_unfit {
+        let status = fetch_status(global).await?;
+        let possible = status.nodes.keys().filter(|node| to.is_none_or(|to| to == **node));
+        for node in possible.filter(|node| status.sorts_differently(**node)) {
+            eprintln!(
+                "warning: {node} may sort text differently. If it becomes the writer, run REINDEX \
+                 before applications go on"
+            );
+        }
+    }
+    Ok(())
+}
+
 /// `quorate switchover`.
 pub(crate) async fn switchover(
     global: &Global,
@@ -136,6 +152,7 @@ pub(crate) async fn switchover(
     wait: Wait,
 ) -> Result<()> {
     let to = request.to;
+    warn_of_collations(global, request.to, request.allow_unfit).await?;
     slots::print_moved_slots(global, to).await;
     let since = newest_event(global).await?;
     check_combinations(global, Operation::Switchover).await?;
@@ -166,6 +183,7 @@ fn missed(former: Option<NodeId>, to: Option<NodeId>, writer: NodeId) -> Option<
 /// `quorate failover`.
 pub(crate) async fn failover(global: &Global, request: FailoverRequest, wait: Wait) -> Result<()> {
     let allow_loss = request.allow_loss;
+    warn_of_collations(global, request.to, request.allow_unfit).await?;
     let since = newest_event(global).await?;
     let term = api_client::call::<Failover>(global, request).await?.term.0;
     let (writer, term) = new_writer(global, term, since, wait).await?;

@@ -47,7 +47,7 @@ pub(crate) async fn recover(global: &Global, args: RecoverArgs) -> Result<()> {
         quorate_postgres::stop_own_archiving(&options)?;
     }
     let Parting { changes, archive, former, notes: lines } = parting;
-    let term = offline::force_epoch(&config, before, changes, &position).await?;
+    let term = Box::pin(offline::force_epoch(&config, before, changes, &position)).await?;
     if global.json {
         let result = json!({ "term": term, "log_end": position, "archive": archive,
             "former_archive": former, "notes": lines });

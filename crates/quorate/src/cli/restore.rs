@@ -13,6 +13,7 @@ use source::{Destination, Source};
 
 use super::{Global, archive, moment, replace};
 
+mod collations;
 mod folders;
 pub(super) mod server;
 pub(super) mod source;
@@ -73,6 +74,9 @@ pub struct RestoreArgs {
     /// Default: the programs of this host's node, or the installed programs.
     #[arg(long)]
     pub postgres_bin: Option<PathBuf>,
+    /// With --replace: go on although this host sorts text differently than the restored indexes.
+    #[arg(long, requires = "replace")]
+    pub(super) allow_unfit: bool,
 }
 
 fn setting(text: &str) -> Result<(String, String), String> {

@@ -291,6 +291,7 @@ async fn restart(api: Api, ask: RestartRequest) -> Reply<Restart> {
             "{me} is the writer: use `quorate restart --rolling`, or `quorate switchover` first"
         )));
     }
+    crate::settings_check::check_restart(&api).await?;
     let restarted = order(&api, wait, Order::Restart);
     quorate_agent::drain::when_finished(&api.node, "the restart", restarted).await?;
     Ok(OnNode { node: me })

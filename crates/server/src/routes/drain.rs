@@ -2,9 +2,10 @@
 
 use quorate_api::cluster::{Drain, DrainRequest, OnNode, Undrain};
 use quorate_core::state::Change;
+use quorate_core::{Answer, NodeId};
 
 use crate::context::{Api, Reply, Routes, propose};
-use crate::web::problem::refused;
+use crate::web::problem::{Problem, refused};
 
 /// The routes.
 pub(super) fn routes() -> Routes {
@@ -20,11 +21,19 @@ async fn drain(api: Api, DrainRequest { node }: DrainRequest) -> Reply<Drain> {
             reasons.collect::<String>()
         )));
     }
-    propose(&api, Change::Drain { name: node, drained: true }).await?;
+    set_drained(&api, node, true).await?;
     Ok(OnNode { node })
 }
 
 async fn undrain(api: Api, DrainRequest { node }: DrainRequest) -> Reply<Undrain> {
-    propose(&api, Change::Drain { name: node, drained: false }).await?;
+    set_drained(&api, node, false).await?;
     Ok(OnNode { node })
+}
+
+/// Tries twice, because the coordinator often changes just when a node has stopped or started.
+async fn set_drained(api: &Api, name: NodeId, drained: bool) -> Result<(), Problem> {
+    match api.node.propose(Change::Drain { name, drained }).await {
+        Ok(Answer::Done) => Ok(()),
+        Ok(Answer::Refused { .. }) | Err(_) => propose(api, Change::Drain { name, drained }).await,
+    }
 }

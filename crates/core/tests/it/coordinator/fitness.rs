@@ -1,7 +1,8 @@
 //! Hosts that differ from the writer's.
 
+use quorate_core::admission::{Admission, admit};
 use quorate_core::candidates::candidates;
-use quorate_core::fitness::{Admission, Collation, Defect, admit, answers_alike};
+use quorate_core::fitness::{Collation, Defect, answers_alike};
 
 use super::*;
 
@@ -78,11 +79,17 @@ fn a_winner_with_other_collations_waits_for_a_fit_node_however_long() {
     seen.lose("c");
     assert!(matches!(admit(&seen.view_of("a"), LONG), Admission::Wait(_)));
     seen.state.baseline.allowed = Some(Term(4));
-    assert_eq!(admit(&seen.view_of("a"), LONG), Admission::Serve);
+    assert_eq!(admit(&seen.view_of("a"), LONG), Admission::Record(vec![newer_icu()]));
     seen.state.baseline.allowed = Some(Term(3));
     assert!(matches!(admit(&seen.view_of("a"), LONG), Admission::Wait(_)));
     seen.has("c", newer_icu());
-    assert_eq!(admit(&seen.view_of("a"), LONG), Admission::Serve, "no host is better");
+    assert_eq!(
+        admit(&seen.view_of("a"), LONG),
+        Admission::Record(vec![newer_icu()]),
+        "no host is better"
+    );
+    seen.state.baseline.defects = vec![newer_icu()];
+    assert_eq!(admit(&seen.view_of("a"), LONG), Admission::Serve);
 }
 
 #[test]

@@ -86,7 +86,7 @@ fn decision(world: &World, flaw: Flaw, i: usize) -> Decision {
         lease_lost: false,
         stuck: None,
         drained: false,
-        admission: quorate_core::fitness::Admission::Serve,
+        admission: quorate_core::admission::Admission::Serve,
     });
     let view = NodeView {
         me: name(i),

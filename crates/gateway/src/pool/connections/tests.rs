@@ -24,6 +24,7 @@ fn server(place: Place) -> Box<Server> {
     let linked =
         Linked { control: reins_of, key: key.clone(), node, here: false, part: PART, opened: 0 };
     Box::new(Server {
+        warnings: Default::default(),
         end: End::new(Io::Far(Box::new(io))),
         exchange: Exchange::default(),
         node,

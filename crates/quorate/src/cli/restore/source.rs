@@ -47,6 +47,8 @@ pub(in crate::cli) struct Destination {
 
 /// A restored server that runs.
 pub(in crate::cli) struct Shown {
+    /// Whether this host has other versions of collations than the restored catalogs record.
+    pub(in crate::cli) sorts_differently: bool,
     pub(in crate::cli) past: Past,
     pub(in crate::cli) backup: BackupId,
     /// The directories of tablespaces that do not lie beside the data directory.
@@ -177,8 +179,19 @@ impl Source {
                     let (backup, target) = (self.plan.backup.id, self.target.clone());
                     let timeline = self.archive.catalog.listing.lineage.timeline;
                     let tablespaces = places;
-                    let shown =
-                        Shown { past, backup, tablespaces, target, timeline, copied, notes };
+                    let changed = Box::pin(super::collations::changed(&past)).await;
+                    let sorts_differently = changed.is_some();
+                    changed.into_iter().for_each(&mut note);
+                    let shown = Shown {
+                        past,
+                        backup,
+                        tablespaces,
+                        target,
+                        timeline,
+                        copied,
+                        notes,
+                        sorts_differently,
+                    };
                     if !global.json {
                         println!("{}", shown.text());
                     }

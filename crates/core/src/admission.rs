@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-use super::{Harm, harm, is_checked, why_unfit};
 use crate::NodeId;
 use crate::because::list;
 use crate::coordinator::ClusterView;
+use crate::fitness::{Defect, Harm, harm, is_checked, why_unfit};
 
 /// How long clients wait for the winner's check, or for a node that would spare them some errors.
 /// Only the danger of wrong answers holds them longer.
@@ -19,6 +19,9 @@ const BETTER_HOST_WAIT: Duration = Duration::from_secs(10);
 pub enum Admission {
     /// It serves.
     Serve,
+    /// It may serve once these defects are the baseline. From its first write on, the nodes that
+    /// sort like the former writer are the unfit ones.
+    Record(Vec<Defect>),
     /// It waits, for this reason.
     Wait(String),
     /// A better node has all its WAL, so it resigns.
@@ -27,6 +30,18 @@ pub enum Admission {
 
 /// Decides for this node, which promoted `since` ago.
 pub fn admit(view: &ClusterView<'_>, since: Duration) -> Admission {
+    let admission = compare_with_others(view, since);
+    // A member that was never heard may run an older release, and so forbid the first record.
+    let can_record = !view.state.baseline.is_unused()
+        || view.state.nodes.keys().all(|node| view.status(*node).is_some());
+    let is_due = can_record && harm(view, view.me) == Harm::WrongAnswers;
+    match view.status(view.me).filter(|_| is_due && admission == Admission::Serve) {
+        Some(own) => Admission::Record(own.vitals.fitness.as_baseline()),
+        None => admission,
+    }
+}
+
+fn compare_with_others(view: &ClusterView<'_>, since: Duration) -> Admission {
     let (state, me) = (view.state, view.me);
     let authority = &state.authority;
     let document = state.document();

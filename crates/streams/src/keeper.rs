@@ -126,7 +126,8 @@ async fn await_standbys(feed: &Feed) {
                 && carries_nothing(&document, standby).is_none()
                 && ready.is_none_or(|it| restarts && it.at.is_none())
         };
-        if feed.is_judged(&state) && !present().any(is_awaited) {
+        let is_carried = document.slots.get(&feed.stream.slot()).is_some_and(|it| it.is_carried());
+        if feed.is_judged(&state) && !(is_carried && present().any(is_awaited)) {
             return;
         }
         sleep(TICK).await;

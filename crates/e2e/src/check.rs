@@ -49,12 +49,12 @@ pub fn copies_equal(cluster: &Cluster) -> Result<()> {
     for node in cluster.data_nodes_up().filter(|n| n.name() != writer) {
         let socket = node.socket_dir();
         let reached = format!("SELECT pg_catalog.pg_last_wal_replay_lsn() >= '{end}'");
-        cluster.wait_until(
+        // A standby may restart meanwhile, to get the anchor slot.
+        let found = cluster.wait_until(
             limits::REJOIN,
-            &format!("{} has replayed the writer's WAL up to {end}", node.name()),
-            || (local::one(&socket, &reached).ok()? == "t").then_some(()),
+            &format!("{} shows its tables after the writer's WAL up to {end}", node.name()),
+            || (local::one(&socket, &reached).ok()? == "t").then(|| content(&socket).ok())?,
         )?;
-        let found = content(&socket)?;
         ensure!(
             found == wanted,
             "{} differs from the writer {writer}: {found:?}, not {wanted:?}",

@@ -10,6 +10,7 @@
 mod connection;
 mod copy;
 pub mod definitions;
+pub mod dump;
 mod error;
 pub mod inventory;
 pub mod json;

@@ -19,7 +19,7 @@ const EXPRESSIONS: [&str; 8] = [
 /// The properties that are lists, of which a message shows only the items that differ.
 const LISTS: [&str; 2] = ["grants", "grants of MAINTAIN"];
 /// The properties that are hashes, or too long to help in a message.
-const UNSHOWN: [&str; 5] = ["body", "mappings", "options", "query", "settings"];
+const UNSHOWN: [&str; 6] = ["body", "mappings", "options", "query", "settings", "value"];
 /// The kinds of objects that do their work under any name.
 const NAMED_AT_WILL: [&str; 4] = ["constraint", "foreign key", "index", "unique index"];
 
@@ -64,7 +64,9 @@ pub fn differences(first: &Inventory, second: &Inventory) -> Vec<Difference> {
 fn unquoted(inventory: &Inventory) -> Inventory {
     let mut objects = BTreeMap::new();
     for (Object { parent, kind, name }, properties) in &inventory.objects {
-        let (parent, name) = (expression::unquoted(parent), expression::unquoted(name));
+        let parent = expression::unquoted(parent);
+        // A type loses its schema in the version that makes it a part of the grammar, as `json` did.
+        let name = expression::unquoted(name).replace("pg_catalog.", "");
         let mut properties = properties.clone();
         for value in properties.values_mut().flatten() {
             *value = expression::unquoted(value);

@@ -179,9 +179,16 @@ WITH version (major) AS (
     WHERE (namespace IS NULL OR namespace IN (SELECT oid FROM schemas))
         AND NOT EXISTS (SELECT FROM members WHERE (classid, objid) = (catalog, o.oid))
     UNION ALL
-    SELECT 'database', '', '', NULL, NULL, jsonb_build_object('encoding', pg_encoding_to_char(encoding),
+    SELECT 'database', '', '', datdba, coalesce(datacl, acldefault('d', datdba)), jsonb_build_object('encoding', pg_encoding_to_char(encoding),
         'locale', lower(translate(concat_ws(' ', datcollate, datctype, to_jsonb(d) ->> 'datlocale', to_jsonb(d) ->> 'daticulocale'), '-', '')))
     FROM pg_database d WHERE datname = current_database()
+    UNION ALL
+    -- Some settings belong to a cluster or its hosts, and a subscription's owner gets one from Quorate.
+    SELECT 'setting', concat(name, ' of ', 'role ' || nullif(setrole, 0)::regrole || ' in ', 'the database'), '', NULL, NULL,
+        jsonb_build_object('value', hashtextextended(replace(substr(pair, length(name) + 2), ', ', ',') COLLATE "C", 0)::text)
+    FROM pg_db_role_setting JOIN pg_database d ON d.oid = setdatabase, unnest(setconfig) pair, lower(split_part(pair, '=', 1)) name
+    WHERE datname = current_database() AND name !~ 'synchronous_commit|_libraries$|tablespace'
+        AND (setrole = 0 OR pair <> 'transaction_timeout=0') AND setrole::regrole::text !~ '^quorate($|_)'
 )
 SELECT json_build_array(kind, name, parent, properties || jsonb_build_object('owner', owner::regrole::text, 'grants', grants)
     || CASE WHEN major >= 17 THEN jsonb_build_object('grants of MAINTAIN', maintainers) ELSE '{}' END)

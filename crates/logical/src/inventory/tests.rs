@@ -105,3 +105,10 @@ proptest! {
         prop_assert!(!mean_the_same(&text, &longer, false));
     }
 }
+
+#[test]
+fn a_type_that_has_become_a_keyword_is_the_same() {
+    let function = |argument: &str| json!([["function", format!("s.f({argument})"), "", {}]]);
+    assert_eq!(described(function("pg_catalog.json"), function("json")), [""; 0]);
+    assert_eq!(described(function("s.json"), function("json")).len(), 2);
+}

@@ -64,6 +64,5 @@ pub(crate) async fn remove(db: &Session, prefix: &str) -> Result<(), Error> {
 /// Whether a table has rows outside its filter.
 pub(crate) async fn has_other_rows(db: &Session, table: &Table) -> Result<bool, Error> {
     let Some(filter) = &table.filter else { return Ok(false) };
-    db.value(&format!("EXISTS (SELECT FROM ONLY {} WHERE ({filter}) IS NOT TRUE)", table.name), &[])
-        .await
+    table.has_row(db, &format!("({filter}) IS NOT TRUE")).await
 }

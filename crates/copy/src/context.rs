@@ -14,7 +14,7 @@ use quorate_core::state::Change;
 use quorate_core::{Because, Moment, Term};
 use quorate_sql::{Conninfo, Error, Server, Session};
 use quorate_subscription::subscription::Subscription;
-use quorate_subscription::{Table, definitions, publication};
+use quorate_subscription::{Table, definitions, publication, truncation};
 use tokio::time::sleep;
 
 use crate::limits::COPY_LOOK;
@@ -114,8 +114,18 @@ impl Context<'_> {
         format!("copy_{}", self.copy.id)
     }
 
-    /// Lets the opposite side subscribe to these tables of one side.
-    pub(crate) async fn publish(&self, side: &Session, tables: &[Table]) -> Result<(), Error> {
+    /// The name of the triggers that reject a `TRUNCATE`, and of their schema.
+    pub(crate) fn truncation_guard(&self) -> String {
+        format!("{}_keys", self.copy.prefix())
+    }
+
+    /// Lets a stream's target subscribe to these tables.
+    pub(crate) async fn publish(
+        &self,
+        Subscription { source: side, target, .. }: Subscription<'_>,
+        tables: &[Table],
+    ) -> Result<(), Error> {
+        truncation::guard(side, target, &self.truncation_guard(), tables).await?;
         if side.server.is_local() {
             definitions::admit(side, &self.login(side)?, tables).await?;
         }

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 
 use quorate_sql::Error;
 use quorate_subscription::subscription::{drop_slots, drop_subscriptions};
-use quorate_subscription::{definitions, publication};
+use quorate_subscription::{definitions, publication, truncation};
 
 use crate::context::Context;
 use crate::{boundary, fence};
@@ -35,6 +35,9 @@ pub(crate) async fn finish(
         drop_slots(side, &prefix, &[]).await?;
         publication::withdraw(side, &prefix, false).await?;
         boundary::remove(side, &prefix).await?;
+        let guard = context.truncation_guard();
+        truncation::allow(side, &guard).await?;
+        side.batch(&format!("DROP SCHEMA IF EXISTS {guard} CASCADE")).await?;
         if copy.round == 0 || side.server.is_local() == copy.writes_here() {
             fence::remove(side, &prefix).await?;
         }

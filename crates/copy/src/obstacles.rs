@@ -10,7 +10,9 @@ use quorate_subscription::definitions::READS_PASSWORDS;
 use quorate_subscription::limits::OTHER_VERSION_MIN;
 use quorate_subscription::subscription::Subscription;
 use quorate_subscription::table::{CHOSEN, USERS, json};
-use quorate_subscription::{Table, applicable, catalogs, publication, sequences, timeouts};
+use quorate_subscription::{
+    Table, applicable, catalogs, owners_code, publication, roles, sequences, timeouts, truncation,
+};
 
 use crate::boundary;
 
@@ -114,7 +116,19 @@ pub(crate) async fn of_move_in(
                   FROM json_array_elements_text($1::json) it WHERE it NOT IN (SELECT name FROM pg_available_extensions)";
     found.extend(here.list::<String>(absent, &[&json(&extensions)]).await?);
     found.extend(of_database(source, here, name).await?);
-    Ok(Checked { obstacles: found, notes: notes_of_move_in(source, here).await? })
+    found.extend(roles::obstacles(source, here).await?);
+    let mut notes = notes_of_move_in(source, here).await?;
+    notes.extend(truncation::note(source, source, tables).await?);
+    notes.extend(owners_code::in_restore(source).await?);
+    notes.extend(
+        owners_code::in_subscription(source, oldest_as_superuser(here, source), tables).await?,
+    );
+    Ok(Checked { obstacles: found, notes })
+}
+
+/// The oldest version on which a superuser subscribes, on the way there or back.
+fn oldest_as_superuser(here: &Session, other: &Session) -> u32 {
+    if other.is_superuser { here.major.min(other.major) } else { here.major }
 }
 
 async fn of_database(
@@ -155,7 +169,7 @@ async fn notes_of_move_in(source: &Session, here: &Session) -> Result<Vec<String
             (rolcanlogin AND NOT $1::jsonb ? rolname AND rolname <> current_user AND NOT {READS_PASSWORDS},
                 'only a superuser can read passwords. Set those of these roles here, before the switch: '),
             (rolsuper AND NOT $1::jsonb ? rolname, 'these roles arrive without SUPERUSER: '),
-            (rolcanlogin AND $1::jsonb ? rolname, 'these roles exist here, and keep their passwords and rights: ')
+            (rolcanlogin AND $1::jsonb ? rolname, 'these roles exist here, and keep the passwords, settings and attributes that they have here: ')
          ) notes (applies, text) WHERE applies GROUP BY text
          UNION ALL SELECT format('the rows that you added to table %s of extension %s stay behind: copy them yourself',
             unnest(extconfig)::regclass, extname) FROM pg_extension
@@ -200,10 +214,9 @@ pub(crate) async fn of_copy_out(
         if let Some(why) = bad_filter(here, target.major, table).await? {
             found.push(format!("the filter of table {name} is not usable: {why}"));
         } else if let Some(theirs) = present.get(name) {
-            let has_rows = format!("EXISTS (SELECT FROM {})", table.rows());
             match other_columns(table, theirs, target) {
                 Some(why) => found.push(why),
-                None if target.value(&has_rows, &[]).await.unwrap_or(false) => {
+                None if table.has_row(target, table.condition()).await.unwrap_or(false) => {
                     found.push(format!(
                         "table {name} of the other server has rows already: delete them"
                     ));
@@ -220,14 +233,24 @@ pub(crate) async fn of_copy_out(
                 "SELECT DISTINCT format('lacks the type %s of table %s: create it there', it, $2)
                           FROM json_array_elements_text($1::json) it WHERE to_regtype(it) IS NULL";
             found.extend(about(target, absent, &[&json(&types), name]).await?);
-            created.push(name);
+            created.push(table.clone());
         }
     }
     let note = format!(
-        "Quorate creates {} on the other server, without foreign keys, triggers, policies and grants",
-        list(&created)
+        "Quorate creates {} on the other server, owned by your role there, and without foreign keys, triggers, policies and grants",
+        list(Table::names(&created))
     );
     notes.extend((!created.is_empty()).then_some(note));
+    if target.is_superuser {
+        let who = "unless you create them there for another owner, the other server";
+        notes.extend(owners_code::in_tables(here, &created, who).await?);
+    }
+    notes.extend(
+        owners_code::in_subscription(here, oldest_as_superuser(here, target), tables).await?,
+    );
+    notes.extend(truncation::note(here, target, tables).await?);
+    let way_back = truncation::note(target, here, tables).await?;
+    notes.extend(way_back.map(|note| format!("after a switch and {note}")));
     notes.extend(sequences::left_behind(here, target, chosen).await?);
     Ok(Checked { obstacles: found, notes })
 }
@@ -261,8 +284,7 @@ pub(crate) async fn of_dropped_tables(
         return Ok(found);
     }
     for table in Table::list(target, chosen).await? {
-        let has_rows = format!("EXISTS (SELECT FROM {})", table.rows());
-        if dropped.contains(&table.name) && target.value(&has_rows, &[]).await? {
+        if dropped.contains(&table.name) && table.has_row(target, table.condition()).await? {
             found.push(format!(
                 "{} has dropped or detached table {}, but {} still has its rows: make the same change there",
                 source.server.name, table.name, target.server.name
@@ -322,8 +344,9 @@ async fn bad_filter(
             &[],
         )
         .await;
-    let tried = tried
-        .and(here.run(&format!("SELECT EXISTS (SELECT FROM {} LIMIT 0)", table.rows()), &[]).await);
+    let read =
+        format!("SELECT (SELECT 1 FROM ONLY {} WHERE ({}) LIMIT 0)", table.name, table.condition());
+    let tried = tried.and(here.parse(&read).await);
     here.batch("ROLLBACK").await?;
     Ok(tried.err().map(|error| error.to_string()))
 }

@@ -57,7 +57,8 @@ async fn restore(
     let mut obstacles = rehearsal::load(&target, &script).await?;
     let mut notes = Vec::new();
     if obstacles.is_empty() {
-        obstacles = rehearsal::failing_views(other, &target).await?;
+        let views = rehearsal::failing_views(other, &target).await?;
+        obstacles = [views.by_search_path, views.others].concat();
         notes = needs_acceptance(schemas::of_copy(other, &target, &[]).await?);
     }
     Ok(Checked { obstacles, notes })
@@ -76,7 +77,11 @@ pub(crate) async fn of_copy_out(
         false => dump(database, name, None, &missing).await?,
     };
     Ok(match rehearsal::differences_after(here, other, chosen, (&script, &missing)).await {
-        Ok(differences) => Checked { obstacles: Vec::new(), notes: needs_acceptance(differences) },
+        Ok((differences, colliding_keys)) => {
+            let mut notes = needs_acceptance(differences);
+            notes.extend(colliding_keys.map(|why| format!("after a switch, {why}")));
+            Checked { obstacles: Vec::new(), notes }
+        }
         Err(error @ Error::Sql { .. }) => {
             let obstacles = vec![format!(
                 "cannot create the missing tables, because {error}. Create what they need there, or \

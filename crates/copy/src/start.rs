@@ -1,4 +1,4 @@
-//! Gives the target its schema, and waits for the first copy of the rows.
+//! Gives the target its schema, the rows, and then the indexes.
 
 use std::convert::Infallible;
 
@@ -7,8 +7,8 @@ use quorate_agent::progress::failed;
 use quorate_core::copies::TableCopy;
 use quorate_postgres::Dump;
 use quorate_sql::{Conninfo, Error};
-use quorate_subscription::definitions;
 use quorate_subscription::subscription::{Has, Watch, create_slot, drop_slots};
+use quorate_subscription::{Table, after_rows, definitions};
 use tokio::time::sleep;
 
 use crate::context::{Context, Sides, tables};
@@ -32,7 +32,7 @@ pub(crate) async fn start(context: &Context<'_>) -> Result<Infallible, Error> {
     let tables = tables(source, &copy.tables).await?;
     if !fence::exists(target, &prefix).await? {
         progress.step("copying the schema");
-        copy_schema(context, &sides).await?;
+        copy_schema(context, &sides, &tables).await?;
     }
     stream.renew(&context.login(source)?).await?;
     if !stream.exists().await? {
@@ -42,7 +42,8 @@ pub(crate) async fn start(context: &Context<'_>) -> Result<Infallible, Error> {
         for side in [source, target] {
             boundary::guard(side, &prefix, &tables).await?;
         }
-        context.publish(source, &tables).await?;
+        after_rows::plan(target, &prefix, &tables).await?;
+        context.publish(stream, &tables).await?;
         drop_slots(source, &prefix, &[]).await?;
         create_slot(source, stream.name).await?;
         let subscribed = stream.subscribe(&prefix, &context.login(source)?, Has::Nothing).await;
@@ -64,9 +65,7 @@ pub(crate) async fn start(context: &Context<'_>) -> Result<Infallible, Error> {
         ));
         sleep(COPY_LOOK).await;
     }
-    progress.step("collecting statistics");
-    let chosen: Vec<_> = copy.tables.iter().map(|table| table.name.as_str()).collect();
-    target.batch(&format!("ANALYZE {}", chosen.join(", "))).await?;
+    after_rows::run(stream, &prefix, |step| progress.step(step)).await?;
     let text =
         format!("{} has the rows of {} tables, and follows", target.server.name, tables.len());
     Ok(context.put(Some(TableCopy { task: None, ..(*copy).clone() }), text).await)
@@ -75,6 +74,7 @@ pub(crate) async fn start(context: &Context<'_>) -> Result<Infallible, Error> {
 async fn copy_schema(
     context: &Context<'_>,
     Sides { source, target, .. }: &Sides,
+    tables: &[Table],
 ) -> Result<(), Error> {
     let copy = context.copy;
     let is_whole = context.copy.is_whole();
@@ -88,6 +88,7 @@ async fn copy_schema(
     }
     let other = is_whole.then_some(context.login(source)?);
     let script = dump(context.database, &copy.database, other.as_ref(), only).await?;
+    let script = after_rows::postpone_indexes(&script, &copy.prefix(), tables);
     definitions::load(target, &fence::creation(&copy.prefix()), &script, only).await
 }
 

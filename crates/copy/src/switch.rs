@@ -9,7 +9,8 @@ use quorate_sql::{Error, Session};
 use quorate_subscription::limits::CATCH_UP_WAIT;
 use quorate_subscription::subscription::{Has, Subscription, Watch, create_slot, mark};
 use quorate_subscription::{
-    Table, applicable, catalogs, compare, definitions, publication, schemas, sequences,
+    Table, after_rows, applicable, catalogs, compare, definitions, publication, roles, schemas,
+    sequences,
 };
 use tokio::time::{sleep, timeout};
 
@@ -119,7 +120,8 @@ async fn sync_all_tables(context: &Context<'_>) -> Result<(Sides, Vec<Table>), E
         for side in [&sides.source, &sides.target] {
             boundary::guard(side, &prefix, &new).await?;
         }
-        context.publish(&sides.source, &tables).await?;
+        after_rows::plan(&sides.target, &prefix, &new).await?;
+        context.publish(sides.subscription(), &tables).await?;
     }
     context.progress.step("catching up");
     let mut watch = Watch::default();
@@ -128,7 +130,7 @@ async fn sync_all_tables(context: &Context<'_>) -> Result<(Sides, Vec<Table>), E
         match upkeep::look(context, &sides, &mut watch).await? {
             (_, Some(problem)) => return Err(Error::Refused(problem)),
             (look, None) if !look.has_worker || look.copying > 0 => sleep(COPY_LOOK).await,
-            _ if is_refreshed => return Ok((sides, tables)),
+            _ if is_refreshed => break,
             _ => {
                 refuse_all(
                     &obstacles::of_dropped_tables(sides.subscription(), &context.copy.tables)
@@ -145,12 +147,20 @@ async fn sync_all_tables(context: &Context<'_>) -> Result<(Sides, Vec<Table>), E
             }
         }
     }
+    after_rows::run(sides.subscription(), &prefix, |step| context.progress.step(step)).await?;
+    Ok((sides, tables))
 }
 
 /// A text that names each object whose definitions differ.
 async fn differences(context: &Context<'_>, sides: &Sides) -> Result<Option<String>, Error> {
     context.progress.step("comparing definitions");
-    let found = schemas::of_copy(&sides.source, &sides.target, &context.copy.tables).await?;
+    let Sides { source, target, .. } = sides;
+    let mut found = schemas::of_copy(source, target, &context.copy.tables).await?;
+    if context.copy.is_whole() {
+        let (other, here) =
+            if context.copy.writes_here() { (target, source) } else { (source, target) };
+        found.extend(roles::differences(other, here).await?);
+    }
     Ok((!found.is_empty()).then(|| {
         format!(
             "the definitions differ, and no stream carries them:\n- {}\nMake them equal",
@@ -202,7 +212,7 @@ async fn prepare_way_back(
         obstacles::of_shapes(back.target, &tables).await?,
     ];
     refuse_all(&found.concat())?;
-    context.publish(back.source, &tables).await?;
+    context.publish(back, &tables).await?;
     let subscribed =
         back.subscribe(&context.copy.prefix(), &context.login(back.source)?, Has::All).await;
     subscribed.map_err(|error| upkeep::unreachable(back.source, error))

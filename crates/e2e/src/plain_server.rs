@@ -11,6 +11,8 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{limits, postgres};
 
+const LOG_FILE: &str = "server.log";
+
 /// The server. Dropping it stops it at once.
 #[derive(Debug)]
 pub struct PlainServer {
@@ -46,6 +48,7 @@ impl PlainServer {
         let mut server = postgres::as_postgres(&bin.join("postgres"))?;
         server.args(["-h", "", "-D"]).arg(dir.join("data")).arg("-k").arg(dir);
         server.args(settings.iter().map(|setting| format!("--{setting}")));
+        server.stderr(fs::File::create(dir.join(LOG_FILE))?);
         let port = settings.iter().find_map(|setting| setting.strip_prefix("port="));
         let (port, postmaster) = (port.unwrap_or("5432").to_owned(), server.spawn()?);
         let server = Self { bin: bin.to_owned(), dir: dir.to_owned(), port, postmaster };
@@ -60,6 +63,11 @@ impl PlainServer {
     /// The directory of its socket.
     pub fn socket_dir(&self) -> &Path {
         &self.dir
+    }
+
+    /// Its log file.
+    pub fn log_file(&self) -> PathBuf {
+        self.dir.join(LOG_FILE)
     }
 
     /// One of PostgreSQL's client programs, as the superuser of this server.

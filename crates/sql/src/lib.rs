@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! Conninfo ─┬─▶ Server ─▶ Session      statements, and values as JSON
+//!           │               └─▶ OwnerSession     the rows of a user's table
 //!           └─▶ log_in ─▶ LoggedIn     a raw connection, for replication
 //! ```
 
@@ -10,6 +11,7 @@ mod error;
 pub mod handshake_signatures;
 pub mod limits;
 mod login;
+mod owner;
 mod session;
 mod settings;
 mod tls;
@@ -17,6 +19,7 @@ mod tls;
 pub use conninfo::Conninfo;
 pub use error::Error;
 pub use login::{Io, LoggedIn, LoginError, Trust, log_in, log_in_locally};
+pub use owner::{Owner, OwnerSession, Scan};
 pub use session::{Server, Session};
 pub use settings::{TEXT_SETTINGS, timeout_names};
 pub use tls::unverified_tls;

@@ -33,6 +33,9 @@ const AS_SUPERUSER: &str = "
     SET session_replication_role = replica; SET log_statement = none;
     SET log_min_error_statement = panic; SET log_min_duration_statement = -1";
 
+/// Otherwise a temporary type or table would hide the catalog's.
+const TEMPORARY_LAST: &str = "SET search_path = pg_catalog, pg_temp";
+
 /// The way to a database.
 #[derive(Clone)]
 pub struct Server {
@@ -110,7 +113,8 @@ impl Server {
             _connection: task,
         };
         let set = |(name, value): &(&str, &str)| format!("SET {name} = {};", escape_literal(value));
-        session.batch(&TEXT_SETTINGS.iter().chain(&SETTINGS).map(set).collect::<String>()).await?;
+        let settings: String = TEXT_SETTINGS.iter().chain(&SETTINGS).map(set).collect();
+        session.batch(&(settings + TEMPORARY_LAST)).await?;
         let about = "json_build_array(current_setting('server_version_num')::int / 10000,
                          current_setting('is_superuser')::boolean)";
         (session.major, session.is_superuser) = session.value(about, &[]).await?;
@@ -148,20 +152,20 @@ impl Session {
         self.value("EXISTS (SELECT FROM pg_database WHERE datname = $1)", &[name]).await
     }
 
-    /// Runs one statement, and returns the number of rows that it has changed.
+    /// Lets the server read one statement. It makes no plan, and so runs no function of a table.
     ///
     /// # Errors
     /// As [`Self::batch`].
-    pub async fn change(&self, sql: &str) -> Result<u64, Error> {
-        let changed = Box::pin(self.client.execute(sql, &[])).await;
-        changed.map_err(|error| Error::of(&self.server.name, &error))
+    pub async fn parse(&self, sql: &str) -> Result<(), Error> {
+        self.run(&format!("PREPARE quorate_trial AS {sql}"), &[]).await?;
+        self.batch("DEALLOCATE quorate_trial").await
     }
 
     /// Sends the rows of a `COPY … TO STDOUT` to another session's `COPY … FROM STDIN`.
     ///
     /// # Errors
     /// As [`Self::batch`].
-    pub async fn pipe(&self, read: &str, to: &Self, write: &str) -> Result<(), Error> {
+    pub(crate) async fn pipe(&self, read: &str, to: &Self, write: &str) -> Result<(), Error> {
         let ours = |error| Error::of(&self.server.name, &error);
         let theirs = |error| Error::of(&to.server.name, &error);
         let mut sink = pin!(Box::pin(to.client.copy_in(write)).await.map_err(theirs)?);

@@ -145,9 +145,12 @@ async fn try_reading(db: &Session, tables: &[Table]) -> Result<Vec<String>, Erro
         if !layout.obstacles.is_empty() {
             continue;
         }
-        let table_in_sql = source(table, &layout);
-        let plan = format!("SET TRANSACTION READ ONLY; EXPLAIN SELECT FROM {table_in_sql}");
-        match db.batch(&plan).await {
+        let plan = async {
+            let owner = db.as_owner_of(&layout::quoted(table)).await?;
+            let query = format!("SELECT 1 FROM {} LIMIT 0", source(&owner.table(), &layout));
+            owner.list::<u8>(&query, "").await.map(drop)
+        };
+        match Box::pin(plan).await {
             Err(Error::Sql { message, code, .. }) if code.code().starts_with(NAME_ERRORS) => {
                 obstacles.push(format!(
                     "table {}: PostgreSQL cannot plan its snapshot: {message}. If one of its indexes \

@@ -3,10 +3,12 @@
 //! A temporary slot gives the position and its snapshot. The stream's own slot is older, so it has
 //! every later change.
 
+use std::collections::BTreeMap;
+
 use postgres_protocol::escape::escape_identifier;
 use quorate_core::Lsn;
-use quorate_core::streams::Table;
 use quorate_logical::{Connection, pgoutput};
+use quorate_sql::Owner;
 use serde_json::json;
 
 use crate::events::{Events, Images, Op};
@@ -25,6 +27,8 @@ pub(crate) struct Snapshot {
     pub(crate) at: Lsn,
     pub(crate) tables: Tables,
     layouts: Vec<(usize, Layout)>,
+    /// By the tables' OIDs.
+    owners: BTreeMap<u32, Owner>,
     db: Connection,
 }
 
@@ -43,10 +47,14 @@ impl Snapshot {
     /// snapshot.
     async fn attempt(feed: &Feed, tables: Tables) -> Result<Option<Self>, Error> {
         // Notices from before the snapshot cause no second one.
-        feed.catalog.refresh().await?;
+        let known = feed.catalog.refresh().await?;
         feed.set_step("waits for open transactions");
         let mut db = feed.connect().await?;
         let pid = field(&mut db, "SELECT pg_backend_pid()", 0).await?;
+        let published = |at: &usize| tables.has(*at) && known[*at].member.is_some();
+        let names = (0..known.len()).filter(published).map(|at| quoted(&feed.stream.tables[at]));
+        let names: Vec<_> = names.collect();
+        let owners = prepare_owners(&mut db, &names).await?;
         db.batch("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY").await?;
         let create = format!(
             "CREATE_REPLICATION_SLOT quorate_snapshot_{pid} TEMPORARY LOGICAL pgoutput (SNAPSHOT 'use')"
@@ -58,7 +66,10 @@ impl Snapshot {
         let layouts: Vec<_> =
             all.into_iter().enumerate().filter(|(at, _)| tables.has(*at)).collect();
         for (index, layout) in layouts.iter().filter(|(_, it)| it.member.is_some()) {
-            let table = source(&feed.stream.tables[*index], layout);
+            if !layout.id.is_some_and(|id| owners.contains_key(&id)) {
+                return Ok(None);
+            }
+            let table = source(&quoted(&feed.stream.tables[*index]), layout);
             match db.batch(&format!("LOCK {table} IN ACCESS SHARE MODE")).await {
                 Err(quorate_logical::Error::Server { code, .. })
                     if GONE.contains(&code.as_str()) =>
@@ -70,7 +81,7 @@ impl Snapshot {
         }
         let now = feed.catalog.refresh().await?;
         let is_current = layouts.iter().all(|(index, it)| it.reads_like(&now[*index]));
-        Ok(is_current.then_some(Self { at, tables, layouts, db }))
+        Ok(is_current.then_some(Self { at, tables, layouts, owners, db }))
     }
 
     /// Sends the rows, except the last chunk. Returns the tables' shapes by their OIDs.
@@ -95,32 +106,43 @@ impl Snapshot {
             };
             let names: Vec<_> = layout.columns.iter().map(|it| it.name.as_str()).collect();
             let types: Vec<_> = layout.columns.iter().map(|it| (it.type_id, it.modifier)).collect();
-            let shape =
-                Shape::new((*index, table), &names, feed.catalog.types(&types).await?, &layout.key);
+            let types = feed.catalog.types(&types).await?;
+            let type_names: Vec<_> = types.iter().map(|(name, _)| name.clone()).collect();
+            let shape = Shape::new((*index, table), &names, types, &layout.key);
             events.schema(&shape);
             // PostgreSQL prints the condition, so the user's own text never runs here.
             let filter = format!(
                 "SELECT coalesce(pg_get_expr(prqual, prrelid), 'true') FROM pg_publication_rel WHERE oid = {member}"
             );
             let filter = field(&mut self.db, &filter, 0).await?;
-            let value = |name: &&str| {
-                if table.shows(name) { escape_identifier(name) } else { "NULL".to_owned() }
-            };
-            let values = names.iter().map(value).collect::<Vec<_>>().join(", ");
+            let mut values = Vec::new();
+            let mut types = Vec::new();
+            for (name, type_name) in names.iter().zip(type_names) {
+                let is_shown = table.shows(name);
+                values.push(if is_shown { escape_identifier(name) } else { "NULL".to_owned() });
+                types.push(if is_shown { type_name } else { "text".to_owned() });
+            }
+            let owner = self.owners.get(&id).ok_or(Error::Unreadable)?;
+            let from = source(&owner.table(), layout);
+            let query = format!("SELECT {} FROM {from} WHERE {filter}", values.join(", "));
+            let scan = owner.scan(&query, &types);
             feed.set_step(table.label());
-            self.db
-                .scan(&format!("SELECT {values} FROM {} WHERE {filter}", source(table, layout)))
-                .await?;
             let mut rows = 0u64;
-            while let Some(data) = self.db.next_row().await? {
-                let row = pgoutput::query_row(&data).map_err(|_| Error::Unreadable)?;
-                events.row(Op::Read, &shape, Images { after: Some(&row), ..Images::default() });
-                rows += 1;
-                if events.out.len() >= CHUNK_BYTES {
-                    feed.set_step(format!("{}: {rows} rows", table.label()));
-                    outlet.send(std::mem::take(&mut events.out), self.at).await?;
+            let mut step = Some(&scan.first);
+            while let Some(sql) = step.take() {
+                self.db.scan(sql).await?;
+                while let Some(data) = self.db.next_row().await? {
+                    let row = pgoutput::query_row(&data).map_err(|_| Error::Unreadable)?;
+                    events.row(Op::Read, &shape, Images { after: Some(&row), ..Images::default() });
+                    rows += 1;
+                    step = scan.next.as_ref();
+                    if events.out.len() >= CHUNK_BYTES {
+                        feed.set_step(format!("{}: {rows} rows", table.label()));
+                        outlet.send(std::mem::take(&mut events.out), self.at).await?;
+                    }
                 }
             }
+            self.db.batch(scan.end).await?;
             shapes.push((id, shape));
         }
         self.db.batch("COMMIT").await?;
@@ -130,9 +152,29 @@ impl Snapshot {
     }
 }
 
+/// Lets a connection read these tables as their owners. The snapshot's transaction could not do that,
+/// because it is read-only.
+async fn prepare_owners(
+    db: &mut Connection,
+    tables: &[String],
+) -> Result<BTreeMap<u32, Owner>, Error> {
+    let mut owners = BTreeMap::new();
+    // Users' event triggers leave the temporary objects alone.
+    db.batch("SET search_path = pg_catalog, pg_temp; SET session_replication_role = replica")
+        .await?;
+    for table in tables {
+        for json in db.simple(&Owner::query(table)).await?.into_iter().flatten().flatten() {
+            let owner: Owner = serde_json::from_str(&json).map_err(Error::failed)?;
+            db.batch(&owner.preparation()).await?;
+            owners.insert(owner.id, owner);
+        }
+    }
+    Ok(owners)
+}
+
 /// A table with its partitions, but without tables that inherit from it.
-pub(crate) fn source(table: &Table, layout: &Layout) -> String {
-    format!("{}{}", if layout.is_partitioned { "" } else { "ONLY " }, quoted(table))
+pub(crate) fn source(table: &str, layout: &Layout) -> String {
+    format!("{}{table}", if layout.is_partitioned { "" } else { "ONLY " })
 }
 
 /// One value of a query's first row.

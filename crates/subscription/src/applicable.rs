@@ -35,6 +35,15 @@ const SEARCH_PATH: &str = r"
         AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (p.tableoid, p.oid, 'e'))
     GROUP BY p.oid";
 
+/// The filled materialized views, and the plain views that they read.
+const REFRESHED: &str = "
+    WITH RECURSIVE read (oid) AS (
+        SELECT oid FROM pg_class WHERE relkind = 'm' AND relispopulated
+        UNION SELECT c.oid FROM read JOIN pg_rewrite r ON ev_class = read.oid AND ev_type = '1'
+            JOIN pg_depend ON (classid, objid) = (r.tableoid, r.oid)
+            JOIN pg_class c ON (c.tableoid, c.oid, relkind) = (refclassid, refobjid, 'v'))
+    SELECT oid::regclass::text FROM read";
+
 const NOT_VALID: &str = "
     SELECT format('the copy would reject old rows that violate check %1$I: run ALTER TABLE %2$s VALIDATE CONSTRAINT %1$I, or drop it until the copy is finished',
         conname, conrelid::regclass)
@@ -90,10 +99,9 @@ pub async fn functions_of_indexes(db: &Session, tables: &[Table]) -> Result<Vec<
     relying_on_search_path(db, &Table::names(tables), true).await
 }
 
-/// What keeps a switch from refreshing a database's materialized views.
+/// The functions that would fail in a refresh with an empty `search_path`.
 pub async fn views(db: &Session) -> Result<Vec<String>, Error> {
-    let filled = "SELECT oid::regclass::text FROM pg_class WHERE relkind = 'm' AND relispopulated";
-    relying_on_search_path(db, &db.list(filled, &[]).await?, false).await
+    relying_on_search_path(db, &db.list(REFRESHED, &[]).await?, false).await
 }
 
 async fn relying_on_search_path(
@@ -113,10 +121,10 @@ async fn without_equality(db: &Session, table: &Table) -> Option<String> {
     }
     let name = &table.name;
     let columns = each(table.stored(), |_, column| column.name.clone());
-    match db.run(&format!("SELECT DISTINCT {columns} FROM ONLY {name} LIMIT 0"), &[]).await {
+    match db.parse(&format!("SELECT DISTINCT {columns} FROM ONLY {name}")).await {
         Err(Error::Sql { code: SqlState::UNDEFINED_FUNCTION, message, .. }) => Some(format!(
             "a subscription could not find the rows of table {name} ({message}): give it a primary key"
         )),
-        Ok(_) | Err(_) => None,
+        Ok(()) | Err(_) => None,
     }
 }

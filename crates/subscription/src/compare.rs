@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::copies::ComparedTable;
 use quorate_sql::limits::{LOCK_PAUSE, LOCK_WAITS_MS};
-use quorate_sql::{Error, Session};
+use quorate_sql::{Error, OwnerSession, Session};
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
@@ -33,6 +33,13 @@ struct Comparer<'a> {
     stream: Subscription<'a>,
     source: Session,
     target: Session,
+}
+
+/// One table on both sides.
+pub(crate) struct Twins<'a> {
+    pub(crate) table: &'a Table,
+    pub(crate) source: OwnerSession<'a>,
+    pub(crate) target: OwnerSession<'a>,
 }
 
 /// Compares tables. With `repairs`, the target gets the source's rows where they differ.
@@ -58,7 +65,8 @@ pub async fn compare(
 
 impl Comparer<'_> {
     async fn table(&self, table: &Table, repairs: bool) -> Result<ComparedTable, Error> {
-        let (rows, mut keys) = self.differences(table).await?;
+        let twins = Twins::open(&self.source, &self.target, table).await?;
+        let (rows, mut keys) = self.differences(&twins).await?;
         let columns = each(table.key(), |_, column| column.name.clone());
         let shown = keys.iter().take(if columns.is_empty() { 0 } else { KEYS_SHOWN });
         let shown = shown.map(|key| format!("({columns})=({})", key.join(", "))).collect();
@@ -68,10 +76,10 @@ impl Comparer<'_> {
                 break;
             }
             for some in keys.chunks(REPAIR_ROWS) {
-                self.repair(table, some).await?;
+                self.repair(&twins, some).await?;
             }
             repaired += keys.len() as u64;
-            keys = self.differences(table).await?.1;
+            keys = self.differences(&twins).await?.1;
         }
         Ok(ComparedTable {
             name: table.name.clone(),
@@ -83,16 +91,15 @@ impl Comparer<'_> {
     }
 
     /// Counts the source's rows, and finds the first keys that differ.
-    async fn differences(&self, table: &Table) -> Result<(u64, Vec<Key>), Error> {
+    async fn differences(&self, twins: &Twins<'_>) -> Result<(u64, Vec<Key>), Error> {
+        let table = twins.table;
         self.align_snapshots(table).await?;
         self.source.batch("ROLLBACK TO locked").await?;
         let hash = hash(table);
-        let (ours, theirs) = self.both::<(u64, u64, String)>(&bucket_sums(table)).await?;
-        let differing =
-            ours.symmetric_difference(&theirs).map(|(bucket, count, _)| (*bucket, *count));
+        let (rows, differing) = twins.differing_buckets().await?;
         let mut buckets = Vec::new();
         let mut searched = 0;
-        for (bucket, count) in differing.collect::<BTreeMap<_, _>>() {
+        for (bucket, count) in differing {
             if searched < SEARCHED_ROWS_MAX {
                 buckets.push(bucket);
                 searched += count;
@@ -105,20 +112,23 @@ impl Comparer<'_> {
             } else {
                 format!("{hash}::text")
             };
-            let singles = format!(
-                "SELECT json_build_array(key, hash, count(*)) FROM (SELECT ARRAY[{key}] AS key, {hash} AS hash
-                 FROM {}) hashed GROUP BY hash, key",
-                in_buckets(table, &buckets)
-            );
-            let (ours, theirs) = self.both::<(Key, i64, u64)>(&singles).await?;
+            let chosen = in_buckets(table, &buckets);
+            let singles = |rows: String| {
+                format!(
+                    "SELECT json_build_array(key, hash, count(*)) FROM (SELECT ARRAY[{key}] AS key, {hash} AS hash
+                     FROM {rows} AND {chosen}) hashed GROUP BY hash, key"
+                )
+            };
+            let (ours, theirs) = twins.read::<(Key, i64, u64)>(singles).await?;
             keys.extend(ours.symmetric_difference(&theirs).map(|(key, ..)| key.clone()));
         }
         self.commit().await?;
-        Ok((ours.iter().map(|(_, count, _)| count).sum(), keys.into_iter().collect()))
+        Ok((rows, keys.into_iter().collect()))
     }
 
     /// Replaces rows of the target while no change of the table is under way.
-    async fn repair(&self, table: &Table, keys: &[Key]) -> Result<(), Error> {
+    async fn repair(&self, twins: &Twins<'_>, keys: &[Key]) -> Result<(), Error> {
+        let Twins { table, source, target } = twins;
         let typed = |at, column: &Column| format!("(given.value ->> {at})::{}", column.type_name);
         let (key, values) = match table.key().next() {
             Some(_) => {
@@ -127,20 +137,21 @@ impl Comparer<'_> {
             None => (hash(table), "(given.value ->> 0)::bigint".to_owned()),
         };
         let given = "FROM json_array_elements($1::json) given";
-        let rows = format!("{} AND ({key}) IN (SELECT {values} {given})", table.rows());
+        let [right, wrong] = [source, target]
+            .map(|side| format!("{} AND ({key}) IN (SELECT {values} {given})", table.rows(side)));
         let keys = json(keys);
         self.align_snapshots(table).await?;
-        let read = format!("SELECT to_json(ARRAY[{}]) FROM {rows}", each(table.stored(), text));
-        let right: Vec<Vec<Option<String>>> = self.source.list(&read, &[&keys]).await?;
+        let read = format!("SELECT to_json(ARRAY[{}]) FROM {right}", each(table.stored(), text));
+        let right: Vec<Vec<Option<String>>> = source.list(&read, &keys).await?;
         self.target.batch("SET LOCAL session_replication_role = replica").await?;
-        self.target.run(&format!("DELETE FROM {rows}"), &[&keys]).await?;
+        target.write(&format!("DELETE FROM {wrong}"), &keys).await?;
         let insert = format!(
             "INSERT INTO {} ({}) OVERRIDING SYSTEM VALUE SELECT {} {given}",
-            table.name,
+            target.table(),
             each(table.stored(), |_, column| column.name.clone()),
             each(table.stored(), typed)
         );
-        self.target.run(&insert, &[&json(&right)]).await?;
+        target.write(&insert, &json(&right)).await?;
         // Fails if the source has freed the lock meanwhile.
         self.source.batch("SELECT").await?;
         self.commit().await
@@ -174,46 +185,69 @@ impl Comparer<'_> {
         )))
     }
 
-    async fn both<T: DeserializeOwned + Ord>(
-        &self,
-        sql: &str,
-    ) -> Result<(BTreeSet<T>, BTreeSet<T>), Error> {
-        let (ours, theirs) =
-            tokio::try_join!(self.source.list(sql, &[]), self.target.list(sql, &[]))?;
-        Ok((ours.into_iter().collect(), theirs.into_iter().collect()))
-    }
-
     async fn commit(&self) -> Result<(), Error> {
         self.target.batch("COMMIT").await?;
         self.source.batch("COMMIT").await
     }
 }
 
-/// The query for each bucket of a table, with the number of its rows and the sum of their hashes.
-pub(crate) fn bucket_sums(table: &Table) -> String {
-    let hash = hash(table);
-    let rows = table.rows();
-    let mask = BUCKETS - 1;
-    format!(
-        "SELECT json_build_array(hash & {mask}, count(*), sum(hash)::text)
-         FROM (SELECT {hash} AS hash FROM {rows} OFFSET 0) hashed GROUP BY hash & {mask}"
-    )
+impl<'a> Twins<'a> {
+    pub(crate) async fn open(
+        source: &'a Session,
+        target: &'a Session,
+        table: &'a Table,
+    ) -> Result<Self, Error> {
+        let source = source.as_owner_of(&table.name).await?;
+        let target = target.as_owner_of(&table.name).await?;
+        Ok(Self { table, source, target })
+    }
+
+    /// Counts the source's rows, and finds the buckets that differ, each with its number of rows.
+    pub(crate) async fn differing_buckets(&self) -> Result<(u64, BTreeMap<u64, u64>), Error> {
+        let hash = hash(self.table);
+        let mask = BUCKETS - 1;
+        let sums = |rows: String| {
+            format!(
+                "SELECT json_build_array(hash & {mask}, count(*), sum(hash)::text)
+                 FROM (SELECT {hash} AS hash FROM {rows} OFFSET 0) hashed GROUP BY hash & {mask}"
+            )
+        };
+        let (ours, theirs) = self.read::<(u64, u64, String)>(sums).await?;
+        let differing =
+            ours.symmetric_difference(&theirs).map(|(bucket, count, _)| (*bucket, *count));
+        Ok((ours.iter().map(|(_, count, _)| count).sum(), differing.collect()))
+    }
+
+    /// Runs a query on both sides. It gets what follows its `FROM`.
+    async fn read<T: DeserializeOwned + Ord>(
+        &self,
+        query: impl Fn(String) -> String,
+    ) -> Result<(BTreeSet<T>, BTreeSet<T>), Error> {
+        let Self { table, source, target } = self;
+        let [ours, theirs] = [source, target].map(|side| query(table.rows(side)));
+        let (ours, theirs) = tokio::try_join!(source.list(&ours, ""), target.list(&theirs, ""))?;
+        Ok((ours.into_iter().collect(), theirs.into_iter().collect()))
+    }
 }
 
-/// The rows of some buckets, as what follows `FROM`.
+/// The condition for the rows of some buckets.
 pub(crate) fn in_buckets(table: &Table, buckets: &[u64]) -> String {
-    let hash = hash(table);
-    let rows = table.rows();
-    let mask = BUCKETS - 1;
-    format!("{rows} AND {hash} & {mask} IN (SELECT unnest(ARRAY{buckets:?}))")
+    format!("{} & {} IN (SELECT unnest(ARRAY{buckets:?}))", hash(table), BUCKETS - 1)
 }
 
-/// A row's hash. Hash partitions rely on this function, so all versions agree on it.
+/// A row's stored values as one text.
+pub(crate) fn row_text(table: &Table) -> String {
+    format!("ROW({})::text", each(table.stored(), |_, it| it.name.clone()))
+}
+
+/// A row's hash.
 pub(crate) fn hash(table: &Table) -> String {
-    format!(
-        "hashtextextended(ROW({})::text COLLATE \"C\", 0)",
-        each(table.stored(), |_, it| it.name.clone())
-    )
+    hash_of(&row_text(table))
+}
+
+/// Hash partitions rely on this function, so all versions agree on it.
+pub(crate) fn hash_of(text: &str) -> String {
+    format!("hashtextextended({text} COLLATE \"C\", 0)")
 }
 
 /// A value as its type prints it. A cast could run a function of the type's owner.

@@ -27,7 +27,7 @@ const MEMBERSHIPS: &str = "
         AND NOT $2::jsonb ? pg_get_userbyid(roleid) ORDER BY admin_option DESC";
 
 /// The roles of a server with which a member could take it over.
-const POWERFUL: &str =
+pub(crate) const POWERFUL: &str =
     "SELECT rolname FROM pg_roles WHERE rolsuper OR rolname ~ '^(quorate|pg_.*_server_.*)$'";
 
 /// Settings of the new roles, or with a database's name those in the present database. A list is stored
@@ -35,7 +35,8 @@ const POWERFUL: &str =
 const SETTINGS: &str = "
     SELECT concat('ALTER ', CASE WHEN setrole <> 0 THEN 'ROLE ' || setrole::regrole || CASE WHEN $2 <> '' THEN ' IN ' ELSE '' END END,
         'DATABASE ' || quote_ident(nullif($2, '')), format(' SET %I = ', name),
-        CASE WHEN name = 'search_path' AND value ~ '^((\"[^\"]+\"|\\w+)(, *|$))+$' THEN value ELSE quote_literal(value) END)
+        CASE WHEN name = 'search_path' AND value ~ '^((\"[^\"]+\"|\\w+)(, *|$))+$' THEN value
+            ELSE quote_literal(CASE pair WHEN 'search_path=\"\"' THEN '' ELSE value END) END)
     FROM pg_db_role_setting LEFT JOIN pg_database d ON d.oid = setdatabase, unnest(setconfig) pair,
         split_part(pair, '=', 1) name, substr(pair, length(name) + 2) value
     WHERE CASE $2 WHEN '' THEN setdatabase = 0 AND $1::jsonb ? pg_get_userbyid(setrole) ELSE datname = current_database() END
@@ -162,13 +163,17 @@ pub async fn load(
 /// Any [`Error`].
 pub async fn refresh_views(source: &Session, target: &Session) -> Result<(), Error> {
     for view in filled_views(source).await? {
-        let refreshed =
-            target.batch(&format!("REFRESH MATERIALIZED VIEW {view}; ANALYZE {view}")).await;
+        let refreshed = target.batch(&format!("{}; ANALYZE {view}", refresh(&view))).await;
         refreshed.map_err(|why| {
             Error::Refused(format!("cannot refresh the materialized view {view}, whose functions get an empty search_path: {why}"))
         })?;
     }
     Ok(())
+}
+
+/// A refresh runs as the view's owner, whose policies apply here as they did on the source.
+pub(crate) fn refresh(view: &str) -> String {
+    format!("SET LOCAL row_security = on; REFRESH MATERIALIZED VIEW {view}")
 }
 
 /// The filled materialized views. Each comes after all those that it reads.

@@ -12,18 +12,22 @@
 //! Every step can be repeated after a crash. The crate decides nothing: which side takes writes is
 //! in the cluster's replicated state.
 
+pub mod after_rows;
 pub mod applicable;
 pub mod catalogs;
 pub mod compare;
 pub mod definitions;
 pub mod limits;
+pub mod owners_code;
 pub mod publication;
 pub mod rehearsal;
 pub mod resync;
+pub mod roles;
 pub mod schemas;
 pub mod sequences;
 pub mod subscription;
 pub mod table;
 pub mod timeouts;
+pub mod truncation;
 
 pub use table::Table;

@@ -31,7 +31,7 @@ pub const LOG_TAIL_BYTES: u64 = 64 * 1024;
 pub const OTHER_VERSION_MIN: u32 = 12;
 /// Most differences of definitions, or objects that cannot be restored, that a message names.
 pub const DIFFERENCES_SHOWN: usize = 30;
-/// Longest refresh of a materialized view in a rehearsal. Without rows, few views need any time.
+/// Longest refresh of a materialized view in a rehearsal. A missing name shows with the first row.
 pub const REHEARSED_REFRESH_MAX: Duration = Duration::from_secs(10);
 /// Interval of looks for schema changes that a stream does not carry.
 pub const CATALOGS_EVERY: Duration = Duration::from_secs(10);

@@ -85,8 +85,8 @@ pub async fn publish(db: &Session, name: &str, tables: &[Table]) -> Result<(), E
 
 /// A table as `CREATE PUBLICATION` names it.
 pub fn clause(table: &Table) -> String {
-    match table.filter {
-        Some(_) => format!("TABLE {}", table.rows()),
+    match &table.filter {
+        Some(filter) => format!("TABLE ONLY {} WHERE ({filter})", table.name),
         None => format!("TABLE ONLY {}", table.name),
     }
 }

@@ -2,19 +2,31 @@
 
 use quorate_core::copies::ChosenTable;
 use quorate_logical::definitions::without_psql;
+use quorate_logical::dump;
 use quorate_sql::{Conninfo, Error, Server, Session};
+use tokio_postgres::error::SqlState;
 
 use crate::limits::REHEARSED_REFRESH_MAX;
 use crate::schemas::{self, at_most};
 use crate::table::json;
 use crate::{definitions, sequences};
 
-/// What `pg_restore` writes before each object.
-const HEADER: &str = "\n--\n-- Name: ";
-
 /// The classes of SQLSTATEs whose errors do not depend on rows: a name or a right is missing, or a
 /// feature is not supported.
 const OF_DEFINITIONS: [&str; 3] = ["42", "3F", "0A"];
+
+/// The errors that a `search_path` can cause. A setting that nobody has set gives the last one too.
+const MISSING_NAMES: [SqlState; 3] =
+    [SqlState::UNDEFINED_TABLE, SqlState::UNDEFINED_FUNCTION, SqlState::UNDEFINED_OBJECT];
+const OF_SETTING: &str = "configuration parameter";
+
+/// A sentence for each materialized view that cannot be refreshed.
+pub struct FailingViews {
+    /// Those whose functions do not find a name.
+    pub by_search_path: Vec<String>,
+    /// Those that may only need something of their usual session.
+    pub others: Vec<String>,
+}
 
 /// Gives an empty server the roles of a server of this node, with all their powers.
 ///
@@ -49,15 +61,14 @@ pub async fn load(target: &Session, script: &str) -> Result<Vec<String>, Error> 
 pub async fn rejected_objects(server: &Server, script: &str) -> Result<Vec<String>, Error> {
     let session = server.open().await?;
     let script = without_psql(script);
-    let mut entries = script.split(HEADER);
+    let (settings, entries) = dump::entries(&script);
     let mut found = Vec::new();
-    session.batch(entries.next().unwrap_or_default()).await?;
+    session.batch(settings).await?;
     session.batch("SET synchronous_commit = off").await?;
     for entry in entries {
-        let (title, sql) = entry.split_once('\n').unwrap_or((entry, ""));
-        match session.batch(sql).await {
+        match session.batch(entry.sql).await {
             Err(Error::Sql { message, .. }) => {
-                found.push(format!("{} cannot be restored: {message}", object_of(title)));
+                found.push(format!("{entry} cannot be restored: {message}"));
             }
             other => other?,
         }
@@ -65,43 +76,49 @@ pub async fn rejected_objects(server: &Server, script: &str) -> Result<Vec<Strin
     Ok(at_most(found, "objects that cannot be restored"))
 }
 
-/// The object in a title such as `by_name; Type: INDEX; Schema: public; Owner: app`.
-fn object_of(title: &str) -> String {
-    let (name, rest) = title.split_once("; Type: ").unwrap_or((title, ""));
-    let (kind, rest) = rest.split_once("; Schema: ").unwrap_or((rest, ""));
-    match rest.split("; Owner: ").next().filter(|schema| !["", "-"].contains(schema)) {
-        Some(schema) => format!("{} {name} in schema {schema}", kind.to_lowercase()),
-        None => format!("{} {name}", kind.to_lowercase()),
-    }
-}
-
-/// The source's filled materialized views that a target without rows cannot refresh.
+/// The source's filled materialized views that a target cannot refresh. A view that the target has
+/// filled keeps its rows.
 ///
 /// # Errors
 /// Any [`Error`].
-pub async fn failing_views(source: &Session, target: &Session) -> Result<Vec<String>, Error> {
-    let mut found = Vec::new();
+pub async fn failing_views(source: &Session, target: &Session) -> Result<FailingViews, Error> {
+    let mut by_search_path = Vec::new();
+    let mut others = Vec::new();
     let most = REHEARSED_REFRESH_MAX.as_millis();
     for view in definitions::filled_views(source).await? {
-        let sql = format!("SET LOCAL statement_timeout = {most}; REFRESH MATERIALIZED VIEW {view}");
-        match target.batch(&sql).await {
+        let is_filled = "SELECT relispopulated FROM pg_class WHERE oid = $1::regclass";
+        let is_filled: bool = target.value(is_filled, &[&view]).await?;
+        let sql =
+            format!("BEGIN; SET LOCAL statement_timeout = {most}; {}", definitions::refresh(&view));
+        let refreshed = target.batch(&sql).await;
+        // Later views may read this one.
+        target.batch(if is_filled { "ROLLBACK" } else { "COMMIT" }).await?;
+        match refreshed {
             Err(Error::Sql { message, code, .. }) => {
                 let is_lasting = OF_DEFINITIONS.iter().any(|class| code.code().starts_with(class));
-                found.extend(is_lasting.then(|| {
-                    format!(
-                        "{} cannot refresh the materialized view {view}: {message}. Its functions \
-                         get an empty search_path, unless ALTER FUNCTION … SET gives them one",
-                        target.server.name
-                    )
-                }));
+                let lacks_name = MISSING_NAMES.contains(&code) && !message.contains(OF_SETTING);
+                let server = &target.server.name;
+                let text =
+                    format!("{server} cannot refresh the materialized view {view}: {message}");
+                if lacks_name {
+                    by_search_path.push(format!(
+                        "{text}. Its functions get an empty search_path, unless ALTER FUNCTION … \
+                         SET gives them one"
+                    ));
+                } else if is_lasting {
+                    others.push(text);
+                }
             }
             other => other?,
         }
     }
-    Ok(at_most(found, "views that cannot be refreshed"))
+    let [by_search_path, others] =
+        [by_search_path, others].map(|it| at_most(it, "views that cannot be refreshed"));
+    Ok(FailingViews { by_search_path, others })
 }
 
-/// The differences that the chosen tables would have after the target has run a dump of some relations.
+/// The differences that the chosen tables would have after the target has run a dump of some relations,
+/// and the keys that would collide.
 ///
 /// # Errors
 /// [`Error::Sql`] if the target rejects the dump, or any other [`Error`].
@@ -110,25 +127,12 @@ pub async fn differences_after(
     target: &Session,
     chosen: &[ChosenTable],
     (script, relations): (&str, &[String]),
-) -> Result<Vec<String>, Error> {
+) -> Result<(Vec<String>, Option<String>), Error> {
     // Closing this session rolls its transaction back.
     let trial = target.server.open().await?;
     let creations = trial.list::<String>(definitions::SCHEMAS, &[&json(relations)]).await?.concat();
     trial.batch(&format!("BEGIN; {creations}\n{}", without_psql(script))).await?;
-    let mut found = schemas::of_copy(source, &trial, chosen).await?;
-    found.extend(sequences::colliding(source, &trial, chosen).await?);
-    trial.batch("ROLLBACK").await.map(|()| found)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_title_of_a_dump_names_its_object() {
-        let index = object_of("by_name; Type: INDEX; Schema: public; Owner: app");
-        assert_eq!(index, "index by_name in schema public");
-        let trigger = object_of("audit; Type: EVENT TRIGGER; Schema: -; Owner: app");
-        assert_eq!(trigger, "event trigger audit");
-    }
+    let found = schemas::of_copy(source, &trial, chosen).await?;
+    let colliding = sequences::colliding(source, &trial, chosen).await?;
+    trial.batch("ROLLBACK").await.map(|()| (found, colliding))
 }

@@ -3,15 +3,13 @@
 //! A new slot comes with a snapshot of exactly the commits before it. The target gets that snapshot's
 //! rows where its own differ, and the slot has all later changes. Applications never wait.
 
-use std::collections::BTreeSet;
-
 use postgres_protocol::escape::escape_literal;
 use quorate_logical::Connection;
 use quorate_sql::{Error, Server, Session};
 use tokio_postgres::config::Host;
 
 use crate::Table;
-use crate::compare::{bucket_sums, hash, in_buckets};
+use crate::compare::{Twins, hash, hash_of, in_buckets, row_text};
 use crate::subscription::Subscription;
 use crate::table::each;
 
@@ -41,41 +39,47 @@ pub async fn begin_anew(
 /// A table that was truncated after the snapshot looks empty. That is harmless, because the stream
 /// skips changes of missing rows, and then truncates too.
 async fn correct(source: &Session, target: &Session, table: &Table) -> Result<u64, Error> {
-    let sums = bucket_sums(table);
-    let (ours, theirs) = tokio::try_join!(source.list(&sums, &[]), target.list(&sums, &[]))?;
-    let [ours, theirs] = [ours, theirs].map(BTreeSet::<(u64, u64, String)>::from_iter);
-    let differing = ours.symmetric_difference(&theirs).map(|(bucket, ..)| *bucket);
-    let buckets = Vec::from_iter(BTreeSet::from_iter(differing));
+    let twins = Twins::open(source, target, table).await?;
+    let buckets = Vec::from_iter(twins.differing_buckets().await?.1.into_keys());
     if buckets.is_empty() {
         return Ok(0);
     }
-    let name = &table.name;
-    let hash = hash(table);
-    let rows = in_buckets(table, &buckets);
+    let chosen = in_buckets(table, &buckets);
     let columns = each(table.stored(), |_, column| column.name.clone());
+    // The rows stay text until the owner reads them, because a domain's check is the owner's code.
     let begin = format!(
-        "BEGIN; CREATE TEMP TABLE right_rows ON COMMIT DROP AS SELECT {columns} FROM {name} WITH NO DATA"
+        "BEGIN; CREATE TEMP TABLE right_row AS SELECT {columns} FROM {} WITH NO DATA;
+         CREATE TEMP TABLE right_rows (body text); CREATE TEMP TABLE wrong_hashes (hash bigint, rows bigint);
+         GRANT SELECT, INSERT ON pg_temp.right_rows, pg_temp.wrong_hashes TO PUBLIC",
+        table.name
     );
     target.batch(&begin).await?;
-    let read = format!("COPY (SELECT {columns} FROM {rows}) TO STDOUT");
-    source.pipe(&read, target, "COPY pg_temp.right_rows FROM STDIN").await?;
+    let read =
+        format!("SELECT {} FROM {} AND {chosen}", row_text(table), table.rows(&twins.source));
+    twins.source.pipe(&read, target, "COPY pg_temp.right_rows FROM STDIN").await?;
+    let rows = table.rows(&twins.target);
+    let hash = hash(table);
+    let right_hash = hash_of("body");
     // A table without a key can have equal rows, so their number counts.
-    let wrong = format!(
-        "CREATE TEMP TABLE wrong_hashes ON COMMIT DROP AS SELECT hash FROM (
-             SELECT {hash}, 1 FROM pg_temp.right_rows UNION ALL SELECT {hash}, -1 FROM {rows}
-         ) counted (hash, weight) GROUP BY hash HAVING sum(weight) <> 0;
-         ANALYZE pg_temp.wrong_hashes"
+    let find = format!(
+        "INSERT INTO pg_temp.wrong_hashes SELECT hash, count(*) FROM (
+             SELECT {right_hash}, 1 FROM pg_temp.right_rows UNION ALL SELECT {hash}, -1 FROM {rows} AND {chosen}
+         ) counted (hash, weight) GROUP BY hash HAVING sum(weight) <> 0"
     );
-    target.batch(&wrong).await?;
-    let is_wrong = format!("{hash} IN (TABLE pg_temp.wrong_hashes)");
+    twins.target.write(&find, "").await?;
+    target.batch("ANALYZE pg_temp.wrong_hashes").await?;
+    let wrong = "(SELECT hash FROM pg_temp.wrong_hashes)";
     let list = if columns.is_empty() { String::new() } else { format!("({columns})") };
     // All deletes come first, so that no unique index stops an insert.
-    let deleted = target.change(&format!("DELETE FROM ONLY {name} WHERE {is_wrong}")).await?;
+    twins.target.write(&format!("DELETE FROM {rows} AND {hash} IN {wrong}"), "").await?;
     let insert = format!(
-        "INSERT INTO {name} {list} OVERRIDING SYSTEM VALUE SELECT * FROM pg_temp.right_rows WHERE {is_wrong}"
+        "INSERT INTO {} {list} OVERRIDING SYSTEM VALUE SELECT (typed).* FROM (
+             SELECT body::pg_temp.right_row FROM pg_temp.right_rows WHERE {right_hash} IN {wrong} OFFSET 0) found (typed)",
+        twins.target.table()
     );
-    let inserted = target.change(&insert).await?;
-    target.batch("COMMIT").await.map(|()| deleted + inserted)
+    twins.target.write(&insert, "").await?;
+    target.batch("COMMIT").await?;
+    target.value("SELECT coalesce(sum(rows), 0) FROM pg_temp.wrong_hashes", &[]).await
 }
 
 /// Creates a slot on a server of this node. The session's transaction sees exactly the commits

@@ -39,7 +39,7 @@ pub async fn of_rehearsed_upgrade(
 ) -> Result<Vec<String>, Error> {
     let mut both = read_both(source, target).await?;
     for side in &mut both {
-        side.retain(|object| object.kind != "database");
+        side.retain(|object| !["database", "setting"].contains(&&*object.kind));
         side.ignore(|_, property| ["version", "column order"].contains(&property));
     }
     Ok(describe(&inventory::differences(&both[0], &both[1]), source, target))

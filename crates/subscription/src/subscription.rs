@@ -21,7 +21,10 @@ const LAG: &str = "
     SELECT greatest(pg_current_wal_lsn() - confirmed_flush_lsn, 0) FROM pg_replication_slots s
     WHERE slot_name = $1 AND to_jsonb(s) ->> 'wal_status' IS DISTINCT FROM 'lost'";
 
-const FORCES_POLICIES: &str = "
+/// From this version on, a subscription writes each table as its owner.
+pub(crate) const APPLIES_AS_OWNER: u32 = 16;
+
+pub(crate) const FORCES_POLICIES: &str = "
     EXISTS (SELECT FROM pg_class JOIN pg_roles r ON r.oid = relowner
         WHERE relrowsecurity AND relforcerowsecurity AND NOT rolsuper AND NOT rolbypassrls)";
 
@@ -107,7 +110,7 @@ impl Subscription<'_> {
             // `catch_up` relies on one worker that applies whole transactions in their order.
             options += ", streaming = off";
         }
-        if target.major >= 16 && target.value(FORCES_POLICIES, &[]).await? {
+        if target.major >= APPLIES_AS_OWNER && target.value(FORCES_POLICIES, &[]).await? {
             // As a table's owner, the worker would refuse every change of such a table.
             options += ", run_as_owner = true";
         }
@@ -172,9 +175,11 @@ impl Subscription<'_> {
     /// # Errors
     /// Any [`Error`].
     pub async fn look(self, watch: &mut Watch) -> Result<Status, Error> {
+        // Version 19 has other counters of errors.
         let counts = match self.target.major {
             ..15 => "",
-            15.. => ", 'errors', (SELECT apply_error_count + sync_error_count FROM pg_stat_subscription_stats WHERE subid = s.oid),
+            15.. => ", 'errors', (SELECT coalesce(sum(value::bigint), 0) FROM pg_stat_subscription_stats t, jsonb_each_text(to_jsonb(t))
+                          WHERE subid = s.oid AND key ~ '_error_count$'),
                  'rows', (SELECT coalesce(sum(tuples_processed), 0) FROM pg_stat_progress_copy
                           JOIN pg_stat_subscription USING (pid) WHERE subid = s.oid)",
         };

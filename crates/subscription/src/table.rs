@@ -1,7 +1,7 @@
 //! The tables that a stream carries. A partitioned table counts as its partitions.
 
 use quorate_core::copies::ChosenTable;
-use quorate_sql::{Error, Session};
+use quorate_sql::{Error, OwnerSession, Session};
 use serde::Deserialize;
 
 /// Whether the schema `n` is a user's. Quorate's own tables belong to one cluster.
@@ -95,8 +95,25 @@ impl Table {
     }
 
     /// The rows that travel, as what follows `FROM`.
-    pub fn rows(&self) -> String {
-        format!("ONLY {} WHERE ({})", self.name, self.filter.as_deref().unwrap_or("true"))
+    pub(crate) fn rows(&self, side: &OwnerSession<'_>) -> String {
+        format!("ONLY {} WHERE ({})", side.table(), self.condition())
+    }
+
+    /// The condition for the rows that travel.
+    pub fn condition(&self) -> &str {
+        self.filter.as_deref().unwrap_or("true")
+    }
+
+    /// Whether a database has a row in it that meets a condition.
+    ///
+    /// # Errors
+    /// Any [`Error`].
+    pub async fn has_row(&self, db: &Session, condition: &str) -> Result<bool, Error> {
+        let side = db.as_owner_of(&self.name).await?;
+        let query = format!("SELECT 1 FROM ONLY {} WHERE ({condition}) LIMIT 1", side.table());
+        let found = side.list::<u8>(&query, "").await;
+        side.end().await?;
+        Ok(!found?.is_empty())
     }
 }
 

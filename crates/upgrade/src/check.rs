@@ -14,10 +14,11 @@ use quorate_core::upgrade::Upgrade;
 use quorate_postgres::version_check::{Needs, lacks, rejected_settings};
 use quorate_postgres::{Settings, Trial};
 use quorate_sql::{Error, Server, Session};
-use quorate_subscription::{Table, applicable, catalogs};
+use quorate_subscription::{Table, applicable, catalogs, owners_code, truncation};
 
 use crate::limits::UPGRADE_STREAMS_MAX;
 use crate::pairs::databases;
+use crate::rehearsal::restricts_refresh;
 use crate::{citus, consumers, subscriptions};
 
 /// The uses that only PostgreSQL knows.
@@ -36,6 +37,12 @@ const OF_SERVER: &str = "
     FROM pg_database WHERE NOT datallowconn AND datname <> 'template0'
     UNION ALL SELECT format('pg_upgrade must log in as role %1$I: run ALTER ROLE %1$I LOGIN', rolname)
     FROM pg_roles WHERE oid = 10 AND NOT rolcanlogin";
+
+/// Before version 16, `CREATEROLE` gives power over all roles but superusers.
+const ROLE_MANAGERS: &str = "
+    SELECT format('from version 16 on, CREATEROLE manages only the roles that were granted WITH ADMIN OPTION, so these lose that right: %s',
+        string_agg(quote_ident(rolname), ', ' ORDER BY rolname))
+    FROM pg_roles WHERE rolcreaterole AND NOT rolsuper AND current_setting('server_version_num')::int < 160000 HAVING count(*) > 0";
 
 /// The columns whose types match `$1`. `pg_upgrade` skips `pg_catalog`, where Citus has such columns.
 const COLUMNS: &str = "
@@ -67,6 +74,7 @@ pub async fn on_writer(
     let mut found = combines(node, &admin, Operation::BeginUpgrade).await?;
     found.notes.extend(without_backup(node));
     found.obstacles.extend(admin.list::<String>(OF_SERVER, &[]).await?);
+    found.notes.extend(admin.list::<String>(ROLE_MANAGERS, &[]).await?);
     let jobs: Vec<String> = admin.list(JOBS, &[]).await?;
     if ask.simple {
         found.obstacles.extend(jobs)
@@ -93,7 +101,7 @@ pub async fn on_writer(
         needs.extensions.extend(db.list::<String>("SELECT extname FROM pg_extension", &[]).await?);
         let tables = Table::list(&db, &[]).await?;
         streams += usize::from(!tables.is_empty());
-        let Checked { mut obstacles, notes } = of_database(&db, &tables, ask.simple).await?;
+        let Checked { mut obstacles, notes } = of_database(&db, &tables, ask).await?;
         obstacles.extend(citus::obstacles(&db, ask.simple).await?);
         found.obstacles.extend(obstacles.iter().map(|why| format!("database {name}: {why}")));
         found.notes.extend(notes.iter().map(|note| format!("database {name}: {note}")));
@@ -117,7 +125,11 @@ fn without_backup(node: &Node) -> Option<String> {
     newest.is_none().then(|| note.to_owned())
 }
 
-async fn of_database(db: &Session, tables: &[Table], is_simple: bool) -> Result<Checked, Error> {
+async fn of_database(
+    db: &Session,
+    tables: &[Table],
+    ask: &BeginUpgradeRequest,
+) -> Result<Checked, Error> {
     let mut obstacles = subscriptions::obstacles(db).await?;
     let mut notes = Vec::new();
     // Version 16 has changed the format of aclitem.
@@ -133,7 +145,11 @@ async fn of_database(db: &Session, tables: &[Table], is_simple: bool) -> Result<
             "like any change of writer, the switch empties the unlogged tables {names}"
         ));
     }
-    if is_simple {
+    if restricts_refresh(db.major, ask.major) {
+        obstacles.extend(applicable::views(db).await?);
+    }
+    notes.extend(owners_code::in_restore(db).await?);
+    if ask.simple {
         obstacles.extend(applicable::functions_of_indexes(db, tables).await?);
         return Ok(Checked { obstacles, notes });
     }
@@ -141,6 +157,8 @@ async fn of_database(db: &Session, tables: &[Table], is_simple: bool) -> Result<
         applicable::changes(db, tables).await?.iter().map(|why| format!("{why}. Or use --simple")),
     );
     obstacles.extend(applicable::functions(db, tables).await?);
+    notes.extend(owners_code::in_subscription(db, db.major, tables).await?);
+    notes.extend(truncation::note(db, db, tables).await?);
     for column in db.list::<String>(COLUMNS, &["xid8?|pg_snapshot|txid_snapshot"]).await? {
         obstacles
             .push(format!("{column}, and a stream gives transactions other IDs: use --simple"));

@@ -6,13 +6,14 @@ use quorate_core::upgrade::Upgrade;
 use quorate_core::{Lsn, Term};
 use quorate_link::clock;
 use quorate_sql::Error;
-use quorate_subscription::compare;
 use quorate_subscription::subscription::{Has, Watch, failure};
+use quorate_subscription::{compare, rehearsal};
 use tokio::time::{sleep, timeout};
 
 use crate::context::Context;
 use crate::limits::{CATALOGS_EVERY, UPGRADE_LOOK};
 use crate::pairs::{self, Pair};
+use crate::rehearsal::restricts_refresh;
 use crate::rules::{self, Ends, Next, Spare};
 use crate::{build, hold, switch};
 
@@ -110,6 +111,15 @@ async fn verify(context: &Context<'_>, pairs: &[Pair]) -> Result<(), Error> {
     context.progress.step("comparing definitions");
     if let Some(differences) = pairs::differences(pairs).await? {
         return Err(fail(context, differences).await);
+    }
+    // The rehearsal had no rows, so it called no function that runs for each row.
+    for pair in pairs.iter().filter(|it| restricts_refresh(it.source.major, it.target.major)) {
+        context.progress.step(format!("trying the materialized views of database {}", pair.name));
+        let failing = rehearsal::failing_views(&pair.source, &pair.target).await?;
+        let failing = failing.by_search_path.join("; ");
+        if !failing.is_empty() {
+            return Err(fail(context, format!("in database {}, {failing}", pair.name)).await);
+        }
     }
     let mut rows = 0;
     for pair in pairs {

@@ -19,6 +19,11 @@ use crate::pairs::databases;
 /// From this version on, `REFRESH` ignores the session's `search_path`.
 const SAFE_REFRESH_VERSION: u32 = 17;
 
+/// Whether a materialized view that one version refreshes may fail on the other.
+pub(crate) fn restricts_refresh(from: u32, to: u32) -> bool {
+    from < SAFE_REFRESH_VERSION && to >= SAFE_REFRESH_VERSION
+}
+
 /// The obstacles that the upgrade to a version would meet.
 pub(crate) async fn rehearse(database: &Database, major: u32) -> Result<Checked, Error> {
     let writer = Server::local("the writer", database.admin.superuser_login("postgres"));
@@ -92,9 +97,11 @@ async fn compare(writer: &Session, new: &Spare) -> Result<Checked, Error> {
             within(&format!("after pg_upgrade, {difference}: drop it, or create it anew"))
         }));
         if target.major >= SAFE_REFRESH_VERSION {
-            found
-                .notes
-                .extend(rehearsal::failing_views(&source, &target).await?.iter().map(within));
+            let is_new = restricts_refresh(source.major, target.major);
+            let list = if is_new { &mut found.obstacles } else { &mut found.notes };
+            let views = rehearsal::failing_views(&source, &target).await?;
+            list.extend(views.by_search_path.iter().map(within));
+            found.notes.extend(views.others.iter().map(within));
         }
     }
     Ok(found)

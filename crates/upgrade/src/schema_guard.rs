@@ -1,6 +1,8 @@
 //! Rejects schema changes while an upgrade has a stream, which would not carry them.
 
+use quorate_core::upgrade::PREFIX;
 use quorate_sql::{Error, Session};
+use quorate_subscription::{Table, truncation};
 
 /// A concurrent build or drop has committed a part of its work before it ends.
 const GUARD: &str = "
@@ -34,9 +36,15 @@ const UNGUARD: &str = "
     DROP EVENT TRIGGER IF EXISTS quorate_upgrade_start, quorate_upgrade_drop, quorate_upgrade_end;
     DROP SCHEMA IF EXISTS quorate_upgrade CASCADE";
 
-/// Rejects schema changes in a database, or allows them again. Temporary objects stay free.
+/// Rejects schema changes in a database, and each `TRUNCATE` that would stop the stream, or allows
+/// them again. Temporary objects stay free.
 pub(crate) async fn guard(db: &Session, is_on: bool) -> Result<(), Error> {
-    db.batch(&format!("{UNGUARD}; {}", if is_on { GUARD } else { "" })).await
+    truncation::allow(db, PREFIX).await?;
+    if !is_on {
+        return db.batch(UNGUARD).await;
+    }
+    db.batch(&format!("{UNGUARD}; {GUARD}")).await?;
+    truncation::guard(db, db, PREFIX, &Table::list(db, &[]).await?).await
 }
 
 /// Whether a database rejects schema changes.

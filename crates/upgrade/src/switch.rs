@@ -147,13 +147,18 @@ fn way_out(record: &Upgrade) -> &'static str {
     }
 }
 
-/// Fails if the writer has something that no stream has carried. This is quick, and names no object.
+/// Fails if the writer has something that no stream has carried. This is quick, and names no table.
 pub(crate) async fn check_catalogs(record: &Upgrade, pairs: &[Pair]) -> Result<(), Error> {
     let mut now = fingerprints(pairs.iter().map(|pair| &pair.source).collect()).await?;
     if let Some(pair) = pairs.first() {
         now.extend(catalogs::of_roles_with_oids(&pair.source).await?);
     }
-    let mut found: Vec<_> = changed(&record.catalogs, &now).into_iter().cloned().collect();
+    let changes = changed(&record.catalogs, &now).into_iter().cloned();
+    let (mut found, shared): (Vec<_>, Vec<_>) =
+        changes.partition(|it| catalogs::is_of_database(it));
+    if let Some(pair) = pairs.first().filter(|_| !shared.is_empty()) {
+        found.extend(catalogs::shared_differences(&pair.source, &pair.target).await?);
+    }
     for pair in pairs {
         if catalogs::has_large_objects(&pair.source).await? {
             found.push(format!("the large objects of database {}", pair.name));

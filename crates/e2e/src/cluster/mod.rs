@@ -144,18 +144,27 @@ impl Cluster {
         self.binary.json(&self.node(node)?.dir, args)
     }
 
+    /// Runs a command that must succeed. Returns all that it has printed.
+    pub fn says(&self, node: &str, args: &[&str]) -> Result<String> {
+        let (status, said) = self.output(node, args)?;
+        anyhow::ensure!(status.success(), "{args:?} ended with {status}:\n{said}");
+        Ok(said)
+    }
+
     /// Runs a command that must fail, with all these words in its output.
     pub fn refuses(&self, node: &str, args: &[&str], words: &[&str]) -> Result<()> {
-        let mut command = std::process::Command::new(self.binary.path());
-        let output = command.args(args).arg("--dir").arg(self.node(node)?.dir()).output()?;
-        let said = String::from_utf8([output.stdout, output.stderr].concat())?;
-        let is_right = !output.status.success() && words.iter().all(|it| said.contains(it));
+        let (status, said) = self.output(node, args)?;
         anyhow::ensure!(
-            is_right,
-            "{args:?} ended with {}, and should refuse with {words:?}:\n{said}",
-            output.status
+            !status.success() && words.iter().all(|it| said.contains(it)),
+            "{args:?} ended with {status}, and should refuse with {words:?}:\n{said}"
         );
         Ok(())
+    }
+
+    fn output(&self, node: &str, args: &[&str]) -> Result<(std::process::ExitStatus, String)> {
+        let mut command = std::process::Command::new(self.binary.path());
+        let output = command.args(args).arg("--dir").arg(self.node(node)?.dir()).output()?;
+        Ok((output.status, String::from_utf8([output.stdout, output.stderr].concat())?))
     }
 
     /// Repeats a command until it succeeds. The cluster may refuse it for a moment, such as a

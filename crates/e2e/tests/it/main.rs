@@ -47,6 +47,7 @@ mod moves;
 mod network;
 mod operations;
 mod overlap;
+mod owners_code;
 mod patching;
 mod plain;
 mod planned_work;

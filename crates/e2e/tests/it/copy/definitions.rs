@@ -134,7 +134,6 @@ fn a_check_restores_the_schema_and_refreshes_its_views() -> Result<()> {
     old.sql(&[
         "CREATE ROLE admin SUPERUSER",
         "\\connect shop",
-        "SET ROLE admin",
         "CREATE FUNCTION note() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END';
          CREATE EVENT TRIGGER audit ON sql_drop EXECUTE FUNCTION note();
          CREATE FOREIGN DATA WRAPPER files; CREATE TABLE t (id int PRIMARY KEY);
@@ -142,6 +141,7 @@ fn a_check_restores_the_schema_and_refreshes_its_views() -> Result<()> {
              AS $$DECLARE n bigint; BEGIN EXECUTE 'SELECT count(*) FROM ' || 't' INTO n; RETURN n; END$$;
          CREATE MATERIALIZED VIEW totals AS SELECT total(); INSERT INTO t VALUES (1);
          CREATE MATERIALIZED VIEW shares AS SELECT 1 / count(*) AS share FROM t",
+        "ALTER EVENT TRIGGER audit OWNER TO admin; ALTER FOREIGN DATA WRAPPER files OWNER TO admin",
     ])?;
     let start = ["copy", "start", "--from", &conninfo(&old, "postgres"), "--check"];
     let words = ["event trigger audit cannot be restored", "wrapper files cannot be restored"];

@@ -11,6 +11,7 @@ use serde_json::Value;
 
 mod definitions;
 mod outward;
+mod rights_and_answers;
 
 const SHOP: &str = "
     CREATE EXTENSION citext; CREATE TYPE mood AS ENUM ('good', 'bad'); CREATE SCHEMA \"Odd Name\";
@@ -49,7 +50,7 @@ pub(crate) fn plain(cluster: &Cluster) -> Result<PlainServer> {
     Ok(server)
 }
 
-fn in_shop(server: &PlainServer, sql: &str) -> Result<String> {
+pub(crate) fn in_shop(server: &PlainServer, sql: &str) -> Result<String> {
     server.sql(&["\\connect shop shop", sql])
 }
 

@@ -101,7 +101,7 @@ fn wait_settled(cluster: &Cluster) -> Result<Value> {
 }
 
 /// Waits until the other version can take over.
-fn wait_ready(cluster: &Cluster) -> Result<Value> {
+pub(crate) fn wait_ready(cluster: &Cluster) -> Result<Value> {
     let report = wait_settled(cluster)?;
     ensure!(report["stage"] == "ready", "{report}\n{}", cluster.portrait());
     Ok(report)

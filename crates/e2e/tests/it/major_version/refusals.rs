@@ -5,6 +5,17 @@ use quorate_e2e::{Scenario, limits};
 
 use super::{LEFT, MAJOR, check_ended, session, upgradable, upgrade};
 
+const REPORT_AND_LINES: &str = "
+    CREATE FUNCTION total() RETURNS bigint LANGUAGE sql AS 'SELECT count(*) FROM t';
+    CREATE VIEW totals AS SELECT total(); CREATE MATERIALIZED VIEW report AS TABLE totals;
+    CREATE TABLE batches (id int PRIMARY KEY); CREATE TABLE lines (batch int REFERENCES batches) PARTITION BY LIST (batch);
+    CREATE TABLE all_lines PARTITION OF lines DEFAULT";
+
+/// Neither the function's text nor a refresh without rows shows that it relies on `search_path`.
+const HIDDEN_NAME: &str = "
+    CREATE FUNCTION share(int) RETURNS int LANGUAGE plpgsql AS $$BEGIN EXECUTE 'TABLE t'; RETURN $1; END$$;
+    INSERT INTO t VALUES (7); CREATE MATERIALIZED VIEW shares AS SELECT share(n) FROM t";
+
 #[test]
 #[ignore = "pg18, pg-old"]
 fn nothing_that_a_stream_lacks_is_lost_in_a_switch() -> Result<()> {
@@ -23,14 +34,17 @@ fn nothing_that_a_stream_lacks_is_lost_in_a_switch() -> Result<()> {
     run(
         "CREATE TABLE t (n int, f regproc, x xid8); INSERT INTO t VALUES (1); SELECT lo_create(7)",
     )?;
-    let all = [
+    run(REPORT_AND_LINES)?;
+    let mut all = vec![
         "slot other",
         "t.f has the type regproc",
         "t.x has the type xid8",
         "large objects",
         "setting db_user_namespace",
     ];
+    all.extend((old.as_str() < "17").then_some("ALTER FUNCTION public.total() SET search_path"));
     cluster.refuses("n1", &["upgrade", "prepare", "18"], &all)?;
+    run("ALTER FUNCTION total SET search_path = public")?;
     cluster.refuses("n1", &["upgrade", "prepare", &old], &["name a newer version"])?;
     run("SELECT pg_drop_replication_slot('other'), lo_unlink(7); ALTER TABLE t DROP f, DROP x")?;
     run(
@@ -54,6 +68,16 @@ fn nothing_that_a_stream_lacks_is_lost_in_a_switch() -> Result<()> {
     }
     for (change, words, undo) in [
         ("CREATE ROLE late", "a role", "DROP ROLE late"),
+        (
+            "GRANT CONNECT ON DATABASE postgres TO app",
+            "grants CONNECT to app only on",
+            "REVOKE CONNECT ON DATABASE postgres FROM app",
+        ),
+        (
+            "GRANT CREATE ON TABLESPACE pg_default TO app",
+            "a tablespace (pg_default)",
+            "REVOKE CREATE ON TABLESPACE pg_default FROM app",
+        ),
         ("SELECT lo_create(7)", "large objects", "SELECT lo_unlink(7)"),
         // This one shows only while clients are held.
         (
@@ -78,7 +102,8 @@ fn nothing_that_a_stream_lacks_is_lost_in_a_switch() -> Result<()> {
     cluster.refuses("n1", &only_of_18, &[&format!("PostgreSQL {old} rejects file_copy_method")])?;
 
     scenario.step("switched; the node restarts, and goes back");
-    db.simple("UPDATE t SET n = 3")?.ok()?;
+    ensure!(db.simple("TRUNCATE batches, lines")?.code() == "55000", "it would end the way back");
+    db.simple("UPDATE t SET n = 3; TRUNCATE lines")?.ok()?;
     cluster.kill_quorate("n1")?;
     cluster.restart("n1")?;
     cluster.wait_healthy_within(limits::REJOIN)?;
@@ -86,6 +111,7 @@ fn nothing_that_a_stream_lacks_is_lost_in_a_switch() -> Result<()> {
     upgrade(&cluster, &["back"])?;
     upgrade(&cluster, &["abandon"])?;
     ensure!(session(&cluster, "n1", "postgres")?.value("SELECT sum(n) FROM t")? == "3");
+    session(&cluster, "n1", "postgres")?.simple("TRUNCATE batches, lines")?.ok()?;
     check_ended(&cluster, &old)
 }
 
@@ -115,6 +141,13 @@ fn a_check_rehearses_and_a_switch_compares() -> Result<()> {
     .ok()?;
     cluster.refuses("n1", &simple, &["PostgreSQL 18 lacks unique index one of public.t"])?;
     db.simple("REINDEX INDEX one")?.ok()?;
+    if old.as_str() < "17" {
+        db.simple(HIDDEN_NAME)?.ok()?;
+        let prepare = ["upgrade", "prepare", "18", "--no-rehearsal"];
+        cluster.refuses("n1", &prepare, &["cannot refresh the materialized view public.shares"])?;
+        upgrade(&cluster, &["abandon"])?;
+        db.simple("DROP MATERIALIZED VIEW shares; TRUNCATE t")?.ok()?;
+    }
     db.simple("CREATE PUBLICATION inserts FOR ALL TABLES WITH (publish = insert)")?.ok()?;
     upgrade(&cluster, &["prepare", "18"])?;
 

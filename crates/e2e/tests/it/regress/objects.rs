@@ -116,7 +116,7 @@ impl Database {
             let lines = obstacles.iter().filter_map(|it| it.as_str()).flat_map(str::lines);
             let removals: Vec<_> = lines.filter_map(removal).collect();
             ensure!(!removals.is_empty(), "no object is named in {answer:#}");
-            println!("the check names {} obstacles, such as {}", obstacles.len(), obstacles[0]);
+            obstacles.iter().for_each(|obstacle| println!("refused: {obstacle}"));
             self.sql(&removals.join(";\n"))?;
         }
         bail!("the check keeps finding obstacles")

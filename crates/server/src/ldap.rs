@@ -15,12 +15,13 @@ use quorate_core::finding::Finding;
 use quorate_core::gateway::ldap::{Directory, Scope, USERNAME};
 use quorate_core::limits::LDAP_TIMEOUT_MS_MAX;
 use quorate_gateway::Bound;
-use rustls::{ClientConfig, RootCertStore};
+use quorate_sql::tls::{Roots, Verify};
+use rustls::ClientConfig;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::tls::{pem, provider};
+use crate::tls::pem;
 
 /// Connections from one node to one directory. Further logins wait for their turn.
 const CONNECTIONS_MAX: usize = 32;
@@ -219,9 +220,7 @@ impl Client {
         let build = async || {
             let settings = self.settings.clone();
             let roots = tokio::task::spawn_blocking(move || roots(&settings)).await??;
-            let builder = ClientConfig::builder_with_provider(provider());
-            let builder = builder.with_safe_default_protocol_versions()?;
-            Ok(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()))
+            Ok(Arc::new(roots.client_config(Verify::Full)?))
         };
         self.tls.get_or_try_init(build).await
     }
@@ -231,17 +230,19 @@ impl Client {
 pub(crate) fn check_settings(settings: &Directory) -> Result<()> {
     let is_filter = ldap3::parse_filter(filter(settings, NOBODY)).is_ok();
     ensure!(is_filter, "search_filter is no filter by RFC 4515, such as (uid={USERNAME})");
-    settings.ca.iter().try_for_each(|_| roots(settings).map(drop))
+    settings
+        .ca
+        .iter()
+        .try_for_each(|it| pem::certificates(it.as_bytes()).map(drop))
+        .context("cannot use ca")
 }
 
-fn roots(settings: &Directory) -> Result<RootCertStore> {
-    let certificates = match &settings.ca {
-        Some(text) => pem::certificates(text.as_bytes()).context("cannot use ca")?,
-        None => rustls_native_certs::load_native_certs().certs,
-    };
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(certificates);
-    Ok(roots)
+fn roots(settings: &Directory) -> Result<Roots> {
+    const SETTING: &str = "the directory's setting ca";
+    match &settings.ca {
+        Some(text) => Roots::from_pem(text.as_bytes(), SETTING).context("cannot use ca"),
+        None => Ok(Roots::system(SETTING)),
+    }
 }
 
 /// A role's name is one value, whatever characters it has.
@@ -261,10 +262,7 @@ fn bind_name(settings: &Directory, role: &str) -> String {
 fn explained(error: &anyhow::Error) -> String {
     let text =
         if error.is::<ldap3::LdapError>() { error.to_string() } else { format!("{error:#}") };
-    match text.contains("UnknownIssuer") {
-        true => format!("{text}: put its CA into the directory's setting ca"),
-        false => text,
-    }
+    quorate_sql::tls::explained(text)
 }
 
 #[cfg(test)]

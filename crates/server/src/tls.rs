@@ -7,7 +7,6 @@
 //! the cluster document ──┘
 //! ```
 
-mod chain;
 mod clients;
 mod own;
 pub(crate) mod pem;

@@ -2,19 +2,21 @@
 //! reach the same server with the same protection.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::io;
 
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
 use tokio_postgres::Config;
 use tokio_postgres::config::SslMode;
 
 use crate::limits::SILENCE_MAX;
+use crate::tls::{Roots, Verify};
 use crate::{Error, Server};
 
 /// PostgreSQL's default port.
 const PORT: u16 = 5432;
+
+/// The `sslrootcert` that stands for the system's CAs.
+const SYSTEM: &str = "system";
 
 /// The supported keywords, with libpq's environment variables.
 const KEYWORDS: [(&str, &str); 12] = [
@@ -40,7 +42,10 @@ impl Conninfo {
     /// Reads `key=value` pairs or a URL, with any keywords.
     pub fn read(text: &str) -> Option<Self> {
         let is_url = text.starts_with("postgres://") || text.starts_with("postgresql://");
-        if is_url { from_url(text) } else { from_pairs(text) }
+        let this = if is_url { from_url(text)? } else { from_pairs(text)? };
+        // That is libpq's default from version 16 on. Older ones would verify nothing without it.
+        let verifies = this.get("sslrootcert") == SYSTEM && this.get("sslmode").is_empty();
+        Some(if verifies { this.with("sslmode", "verify-full") } else { this })
     }
 
     /// The same for a string that names a database, and that libpq's programs get too.
@@ -149,17 +154,24 @@ impl Conninfo {
     /// [`Error::Refused`] for a bad `sslmode`, or a CA file that cannot be read.
     pub fn tls(&self) -> Result<(SslMode, ClientConfig), Error> {
         let roots = self.get("sslrootcert");
-        let mode = match self.get("sslmode") {
-            "disable" => SslMode::Disable,
-            "" | "allow" | "prefer" => SslMode::Prefer,
-            "verify-ca" | "verify-full" if roots.is_empty() => {
-                return Err(bad("this sslmode needs sslrootcert, a file on every data node"));
+        let (mode, demanded) = match self.get("sslmode") {
+            "verify-full" => (SslMode::Require, Some(Verify::Full)),
+            // Anybody can get a certificate from a public CA.
+            _ if roots == SYSTEM => {
+                return Err(bad("sslrootcert=system needs sslmode=verify-full"));
             }
-            "require" | "verify-ca" | "verify-full" => SslMode::Require,
-            _ => return Err(bad("use sslmode disable, prefer, require or verify-full")),
+            "verify-ca" => (SslMode::Require, Some(Verify::Ca)),
+            "require" => (SslMode::Require, None),
+            "" | "allow" | "prefer" => (SslMode::Prefer, None),
+            "disable" => (SslMode::Disable, None),
+            _ => return Err(bad("use sslmode disable, prefer, require, verify-ca or verify-full")),
         };
+        if demanded.is_some() && roots.is_empty() {
+            return Err(bad("this sslmode needs sslrootcert, a file on every data node"));
+        }
+        let roots = if mode == SslMode::Disable { "" } else { roots };
         let unusable = |why| bad(&format!("cannot use sslrootcert {roots}: {why}"));
-        Ok((mode, tls(roots).map_err(unusable)?))
+        Ok((mode, tls(roots, demanded).map_err(unusable)?))
     }
 }
 
@@ -167,21 +179,16 @@ fn bad(why: &str) -> Error {
     Error::Refused(format!("the connection string is not usable: {why}"))
 }
 
-/// Like libpq, this checks the server's certificate only if there is a CA file.
-fn tls(roots: &str) -> Result<ClientConfig, Box<dyn std::error::Error>> {
-    if roots.is_empty() {
-        return Ok(crate::unverified_tls(rustls::DEFAULT_VERSIONS)?);
-    }
-    let mut store = RootCertStore::empty();
-    store.add_parsable_certificates(
-        CertificateDer::pem_file_iter(roots)?.collect::<Result<Vec<_>, _>>()?,
-    );
-    let builder =
-        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-    Ok(builder
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(store)
-        .with_no_client_auth())
+/// Like libpq, this checks the server's chain in every mode if the CA file exists.
+fn tls(file: &str, demanded: Option<Verify>) -> io::Result<ClientConfig> {
+    let roots = if file == SYSTEM {
+        Roots::system("sslrootcert")
+    } else if demanded.is_some() || std::fs::exists(file)? {
+        Roots::from_pem(&std::fs::read(file)?, "sslrootcert")?
+    } else {
+        return crate::unverified_tls(rustls::DEFAULT_VERSIONS);
+    };
+    roots.client_config(demanded.unwrap_or(Verify::Ca))
 }
 
 fn from_pairs(mut rest: &str) -> Option<Conninfo> {

@@ -38,7 +38,7 @@ impl Error {
                 code: error.code().clone(),
             };
         }
-        let cause = std::error::Error::source(error).map(ToString::to_string);
+        let cause = std::error::Error::source(error).map(crate::tls::explained);
         Self::Connection { server, why: cause.unwrap_or_else(|| error.to_string()) }
     }
 

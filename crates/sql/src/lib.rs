@@ -14,7 +14,7 @@ mod login;
 mod owner;
 mod session;
 mod settings;
-mod tls;
+pub mod tls;
 
 pub use conninfo::Conninfo;
 pub use error::Error;

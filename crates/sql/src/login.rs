@@ -167,11 +167,16 @@ async fn encrypt(
         }
         _ => return Err(LoginError::Unacceptable("the port does not answer as PostgreSQL does")),
     }
-    let name = match to.get("sslrootcert") {
-        "" => ServerName::from(tcp.peer_addr()?.ip()),
-        _ => ServerName::try_from(host.to_owned()).map_err(io::Error::other)?,
+    // Proxies of hosted servers choose the database by this name.
+    let name = match ServerName::try_from(host.to_owned()) {
+        Ok(name) => name,
+        Err(error) if to.get("sslmode") == "verify-full" => {
+            return Err(io::Error::other(error).into());
+        }
+        Err(_) => ServerName::from(tcp.peer_addr()?.ip()),
     };
-    let tls = TlsConnector::from(Arc::new(config)).connect(name, tcp).await?;
+    let tls = TlsConnector::from(Arc::new(config)).connect(name, tcp).await;
+    let tls = tls.map_err(|error| io::Error::new(error.kind(), crate::tls::explained(error)))?;
     let certificate = tls.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     let binding = certificate.and_then(|der| Binding::of_certificate(der));
     Ok((Box::new(tls), binding))

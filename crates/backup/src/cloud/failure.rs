@@ -26,7 +26,7 @@ const SECRET_BYTES_MIN: usize = 6;
 pub(super) fn describe(error: &object_store::Error, secrets: &[String]) -> Remote {
     let first: &(dyn Error + 'static) = error;
     let chain = || std::iter::successors(Some(first), |error| (*error).source());
-    let deepest = chain().last().unwrap_or(first).to_string();
+    let deepest = quorate_sql::tls::explained(chain().last().unwrap_or(first));
     let (cause, words) = match deepest.strip_prefix(STATUS) {
         Some(answer) => answered(answer),
         None if chain().any(|error| error.is::<HttpError>()) => {

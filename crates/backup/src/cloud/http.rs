@@ -11,7 +11,7 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_LENGTH, HeaderValue, USER_AGENT};
 use hyper::{Method, Response};
-use hyper_rustls::{ConfigBuilderExt, HttpsConnector, HttpsConnectorBuilder};
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector as TcpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
@@ -20,7 +20,7 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
     HttpResponseBody, HttpService,
 };
-use rustls::{ClientConfig, RootCertStore};
+use quorate_sql::tls::{Roots, Verify};
 use tokio::time::{Duration, timeout};
 
 use super::request_body::{RequestBody, unless_stalled};
@@ -49,18 +49,14 @@ impl HttpConnector for Http {
 }
 
 impl Pool {
-    fn new() -> Result<Self, rustls::Error> {
-        let ring = Arc::new(rustls::crypto::ring::default_provider());
+    fn new() -> io::Result<Self> {
         let tls =
-            ClientConfig::builder_with_provider(ring).with_safe_default_protocol_versions()?;
-        // A host without roots can still use an http:// endpoint.
-        let trusting = tls.clone().with_native_roots();
-        let tls = trusting.unwrap_or_else(|_| tls.with_root_certificates(RootCertStore::empty()));
+            Roots::system("the system's store or SSL_CERT_FILE").client_config(Verify::Full)?;
         let mut tcp = TcpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(CONNECT_MAX));
-        let connector = HttpsConnectorBuilder::new().with_tls_config(tls.with_no_client_auth());
+        let connector = HttpsConnectorBuilder::new().with_tls_config(tls);
         let connector = connector.https_or_http().enable_http1().wrap_connector(tcp);
         let mut client = Client::builder(TokioExecutor::new());
         client.pool_timer(TokioTimer::new()).pool_idle_timeout(CONNECTION_IDLE_MAX);

@@ -12,9 +12,8 @@ use quorate_server::config::Config;
 use quorate_server::lock;
 use quorate_server::web::client::{Ask, ask, read};
 use quorate_server::web::problem::Problem;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use quorate_sql::tls::{Roots, Verify, explained};
+use rustls::pki_types::ServerName;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
@@ -169,23 +168,15 @@ async fn encrypted(global: &Global, host: &str, tcp: TcpStream) -> Result<TlsStr
             Identity::load(&config.identity_dir()).context(hint)?.trusted_pem().into_bytes()
         }
     };
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(&authority) {
-        roots.add(certificate?)?;
-    }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let mut config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+    let roots = Roots::from_pem(&authority, "--ca").context("cannot use --ca")?;
+    let mut config = roots.client_config(Verify::Full)?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     let name = host.rsplit_once(':').map_or(host, |(name, _)| name).trim_matches(['[', ']']);
     let name = ServerName::try_from(name.to_owned())
         .with_context(|| format!("{name:?} is not a host name or address"))?;
     let connector = TlsConnector::from(Arc::new(config));
     connector.connect(name, tcp).await.map_err(|e| {
-        let hint = "Check --ca, and that --url has a name in the node's certificate";
-        Failure::Unreachable(format!("this command does not trust {host}: {e}. {hint}")).into()
+        Failure::Unreachable(format!("this command does not trust {host}: {}", explained(e))).into()
     })
 }
 

@@ -10,6 +10,7 @@ use quorate_core::finding::Finding;
 use quorate_core::gateway::Gateway;
 use quorate_core::human_readable::clock;
 use quorate_sql::handshake_signatures;
+use quorate_sql::tls::chain;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -21,9 +22,10 @@ use rustls::{
 };
 use sha2::{Digest, Sha256};
 use x509_parser::certificate::X509Certificate;
+use x509_parser::prelude::{ParsedExtension, X509Version};
 
 use super::revocation::{self, RevocationList};
-use super::{chain, pem, provider, unix_millis};
+use super::{pem, provider, unix_millis};
 use crate::config::TlsFile;
 
 /// How long before a list's expiry a finding appears, unless that is over a quarter of its life.
@@ -176,15 +178,15 @@ impl ClientCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
         let (leaf, trusted) = (parse(end_entity)?, parse_all(&self.trust.authorities)?);
-        let suits_rustls = chain::suits_rustls(&leaf, &trusted);
+        let suits_rustls = suits_rustls(&leaf, &trusted);
         if suits_rustls {
             self.usual.verify_client_cert(end_entity, intermediates, now)?;
         }
         let sent = parse_all(&intermediates[..intermediates.len().min(chain::CHAIN_MAX)])?;
         let now = now.as_secs() as i64;
-        let chain = chain::find(leaf, &sent, &trusted, now)?;
+        let chain = chain::find(leaf, &sent, &trusted, now).map_err(|it| it.fault)?;
         if !suits_rustls {
-            chain::check_unrestricted(&chain)?;
+            check_unrestricted(&chain)?;
         }
         let lists: Vec<_> = self.trust.lists.iter().map(Arc::as_ref).collect();
         revocation::check(&lists, &chain, now)?;
@@ -220,4 +222,30 @@ fn parse<'a>(der: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, Fault> 
 
 fn parse_all<'a>(all: &'a [CertificateDer<'_>]) -> Result<Vec<X509Certificate<'a>>, Fault> {
     all.iter().map(parse).collect()
+}
+
+/// Whether rustls can verify it. It also rejects a trusted certificate that a client shows itself.
+fn suits_rustls(leaf: &X509Certificate<'_>, trusted: &[X509Certificate<'_>]) -> bool {
+    leaf.version() == X509Version::V3 && trusted.iter().all(|it| it.as_raw() != leaf.as_raw())
+}
+
+/// For a chain that rustls has not verified: rejects every restriction that [`chain`] does not
+/// evaluate, and certificates for other purposes.
+fn check_unrestricted(chain: &[X509Certificate<'_>]) -> Result<(), Fault> {
+    for extension in chain.iter().flat_map(|it| it.extensions()) {
+        match extension.parsed_extension() {
+            ParsedExtension::ExtendedKeyUsage(usage) if !usage.client_auth => {
+                return Err(Fault::InvalidPurpose);
+            }
+            ParsedExtension::BasicConstraints(_)
+            | ParsedExtension::KeyUsage(_)
+            | ParsedExtension::ExtendedKeyUsage(_) => {}
+            ParsedExtension::ParseError { .. } => return Err(Fault::BadEncoding),
+            other if extension.critical || matches!(other, ParsedExtension::NameConstraints(_)) => {
+                return Err(Fault::UnhandledCriticalExtension);
+            }
+            _ => {}
+        }
+    }
+    Ok(())
 }

@@ -3,16 +3,16 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::http::request::Builder;
 use hyper::{Method, Request, Uri};
 use hyper_util::rt::TokioIo;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use quorate_sql::tls::{Roots, Verify, explained};
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -64,7 +64,8 @@ impl Address {
         }
         let name = ServerName::try_from(self.host.clone())?;
         let config = tokio::task::spawn_blocking(move || client_config(ca.as_deref())).await??;
-        Client::over(TlsConnector::from(config).connect(name, stream).await?).await
+        let stream = TlsConnector::from(config).connect(name, stream).await;
+        Client::over(stream.map_err(|error| anyhow!(explained(error)))?).await
     }
 
     /// The head of a request that posts JSON.
@@ -101,15 +102,10 @@ pub(crate) fn client_config(ca: Option<&Path>) -> Result<Arc<ClientConfig>> {
             "this host has no CA certificates: install ca-certificates, or set ca to a CA file",
         )?,
     };
-    let mut roots = RootCertStore::empty();
-    let read = || format!("cannot read {}", bundle.display());
-    for certificate in CertificateDer::pem_file_iter(&bundle).with_context(read)? {
-        // A bundle can contain certificates that rustls cannot use.
-        let _ = roots.add(certificate.with_context(read)?);
-    }
-    if roots.is_empty() {
-        bail!("{} holds no CA certificate in PEM format", bundle.display());
-    }
-    let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
-    Ok(Arc::new(config))
+    let text =
+        std::fs::read(&bundle).with_context(|| format!("cannot read {}", bundle.display()))?;
+    let setting = if ca.is_some() { "the receiver's CA file" } else { "the system's store" };
+    let roots = Roots::from_pem(&text, setting)
+        .with_context(|| format!("cannot use {}", bundle.display()))?;
+    Ok(Arc::new(roots.client_config(Verify::Full)?))
 }

@@ -112,7 +112,7 @@ fn a_servers_certificate_is_checked_against_the_named_ca() -> Result<()> {
     let password = ("PGPASSWORD", server.login().password.as_str());
     let stranger = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
     std::fs::write(&ca_file, stranger.cert.pem())?;
-    refused(init(&mut follower, &["--follow", &source], password), "invalid peer certificate")?;
+    refused(init(&mut follower, &["--follow", &source], password), "not trusted")?;
     let printed = std::process::Command::new(server.binary().path())
         .args(["ca", "--dir"])
         .arg(server.node("n1")?.dir())

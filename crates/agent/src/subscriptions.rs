@@ -86,6 +86,7 @@ impl Subscriptions {
             }
             memory.failures.clear();
             self.report(Vec::new());
+            use_writer_timers(database, false).await;
             if database.status().is_some() && looked.is_none_or(|at| at.elapsed() >= RETRY_AFTER) {
                 list(database).await;
                 looked = Some(Instant::now());
@@ -115,13 +116,7 @@ impl Subscriptions {
             self.report(findings.chain(facts.unguarded().filter(|_| !is_hidden)).collect());
         }
         // Also after a failure: a publisher keeps its WAL until it gets a confirmation.
-        if database.is_silent() && self.serves() {
-            let database = Arc::clone(database);
-            let written = tokio::task::spawn_blocking(move || database.end_silence()).await;
-            if !written.unwrap_or(false) {
-                sleep(RETRY_AFTER).await;
-            }
-        }
+        use_writer_timers(database, self.serves()).await;
     }
 
     fn serves(&self) -> bool {
@@ -130,6 +125,18 @@ impl Subscriptions {
 
     fn report(&self, findings: Vec<Finding>) {
         *self.findings.lock().unwrap_or_else(PoisonError::into_inner) = findings;
+    }
+}
+
+/// Writes the settings apart from the promotion, so that a failover does not wait for them.
+async fn use_writer_timers(database: &Arc<Database>, serves: bool) {
+    if !database.needs_writer_timers(serves) {
+        return;
+    }
+    let shared = Arc::clone(database);
+    let _ = tokio::task::spawn_blocking(move || shared.use_writer_timers(serves)).await;
+    if database.needs_writer_timers(serves) {
+        sleep(RETRY_AFTER).await;
     }
 }
 

@@ -335,6 +335,20 @@ pub const FEATURES: &[Feature] = &[
         },
     },
     Feature {
+        format: 19,
+        name: "PostgreSQL's timeouts and intervals of replication in the cluster document",
+        is_used: |change| {
+            let timers = [
+                "wal_receiver_status_interval",
+                "wal_receiver_timeout",
+                "wal_retrieve_retry_interval",
+                "wal_sender_timeout",
+            ];
+            let mut names = documents(change).into_iter().flat_map(|d| d.postgresql.keys());
+            names.any(|name| timers.iter().any(|timer| name.eq_ignore_ascii_case(timer)))
+        },
+    },
+    Feature {
         format: 6,
         name: "the consistency level `fresh`",
         is_used: |change| documents(change).iter().any(|d| d.gateway.uses_fresh()),
@@ -545,13 +559,14 @@ mod tests {
     }
 
     #[test]
-    fn of_postgresqls_settings_only_max_wal_senders_needs_format_5() {
+    fn settings_that_older_releases_own_need_a_newer_format() {
         let format = |name: &str| {
             let mut document = Document::default();
             document.postgresql.insert(name.to_owned(), "10".to_owned());
             needed(&Change::SetDocument { expect_version: 1, document }, FEATURES).map(|f| f.format)
         };
         assert_eq!((format("max_wal_senders"), format("max_connections")), (Some(5), None));
+        assert_eq!(format("wal_receiver_timeout"), Some(19));
     }
 
     #[test]

@@ -45,6 +45,8 @@ pub struct Settings {
     /// Whether the server reports its position to a sender of WAL or changes only when that asks
     /// for it. Reload.
     pub is_silent: bool,
+    /// Whether the server has a standby's short timers, which its promotion needs too. Reload.
+    pub in_recovery: bool,
     /// Parameters that fit this host only. `parameters` override them.
     pub sized: Vec<(&'static str, String)>,
     /// Parameters that the users chose, by PostgreSQL's names.
@@ -99,6 +101,7 @@ impl Default for Settings {
             wal_keep_megabytes: 512,
             max_slot_wal_keep_megabytes: None,
             is_silent: false,
+            in_recovery: true,
             sized: Vec::new(),
             parameters: BTreeMap::new(),
         }
@@ -121,6 +124,9 @@ const WRITTEN: &str = "# Written by Quorate";
 pub(crate) const CITUS_HOST: &str = "citus.local_hostname";
 
 const WAL_SENDERS: &str = "max_wal_senders";
+
+/// Keeps the lag of standbys and copies up to date, and ends no connection.
+const STATUS_INTERVAL: (&str, &str) = ("wal_receiver_status_interval", "1s");
 
 /// Ends each line whose value fits this host only.
 const SIZED: &str = " # sized for this host";
@@ -276,7 +282,6 @@ fn chosen(settings: &Settings) -> Vec<(&'static str, String)> {
     let on = |b: bool| if b { "on" } else { "off" }.to_owned();
     let megabytes = |m: Option<u32>| m.map_or("-1".to_owned(), |m| format!("{m}MB"));
     let delay = settings.max_standby_streaming_delay;
-    let unless_silent = |time: &str| if settings.is_silent { "0" } else { time }.to_owned();
     vec![
         ("wal_level", settings.wal_level.name().to_owned()),
         ("max_replication_slots", settings.max_replication_slots.to_string()),
@@ -290,12 +295,25 @@ fn chosen(settings: &Settings) -> Vec<(&'static str, String)> {
         ("recovery_min_apply_delay", format!("{}ms", settings.apply_delay.as_millis())),
         ("wal_keep_size", megabytes(Some(settings.wal_keep_megabytes))),
         ("max_slot_wal_keep_size", megabytes(settings.max_slot_wal_keep_megabytes)),
-        ("wal_retrieve_retry_interval", "5ms".to_owned()),
-        ("wal_receiver_status_interval", unless_silent("1s")),
-        // After half of this time, a worker pings its publisher, and that reports its position too.
-        ("wal_receiver_timeout", unless_silent("10s")),
-        ("wal_sender_timeout", "10s".to_owned()),
     ]
+}
+
+/// PostgreSQL has one set of timers for a standby's walreceiver and for subscriptions. The users'
+/// values are meant for subscriptions, and these override them for a while.
+fn receiver_timers(settings: &Settings) -> BTreeMap<&'static str, &'static str> {
+    let mut timers = BTreeMap::new();
+    if settings.in_recovery {
+        timers.extend([
+            ("wal_retrieve_retry_interval", "5ms"),
+            STATUS_INTERVAL,
+            ("wal_receiver_timeout", "10s"),
+        ]);
+    }
+    if settings.is_silent {
+        // After half of its timeout, a worker pings its publisher, and that reports its position too.
+        timers.extend([(STATUS_INTERVAL.0, "0"), ("wal_receiver_timeout", "0")]);
+    }
+    timers
 }
 
 impl WalLevel {
@@ -343,6 +361,7 @@ fn render(options: &ServerOptions, settings: &Settings) -> Result<String, Error>
         let _ = writeln!(text, "{name} = '{value}'{SIZED}");
     }
     line(&mut text, WAL_SENDERS, &settings.max_wal_senders.to_string());
+    line(&mut text, STATUS_INTERVAL.0, STATUS_INTERVAL.1);
     // Overrides postgresql.conf. A cluster document of an earlier release may hide warnings, too.
     line(&mut text, log_level::NAME, log_level::CEILING);
     for (name, value) in &settings.parameters {
@@ -357,6 +376,9 @@ fn render(options: &ServerOptions, settings: &Settings) -> Result<String, Error>
             let reason = "the value must be one line".to_owned();
             return Err(Error::Setting { name: (*name).to_owned(), reason });
         }
+        line(&mut text, name, value);
+    }
+    for (name, value) in receiver_timers(settings) {
         line(&mut text, name, value);
     }
     Ok(text)

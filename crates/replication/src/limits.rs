@@ -79,3 +79,5 @@ pub const STREAM_PAUSE: Duration = Duration::from_millis(10);
 pub const STREAM_BATCH_BYTES: usize = 64 * 1024;
 /// How long streams do not pause after somebody has waited for replay.
 pub const HURRY_FOR: Duration = Duration::from_secs(1);
+/// The `wal_sender_timeout` of Quorate's own streams of WAL. The server's value is for users' clients.
+pub const SENDER_TIMEOUT: &str = "10s";

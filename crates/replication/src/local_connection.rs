@@ -40,6 +40,7 @@ impl Connection {
             ("user", user),
             ("replication", "true"),
             ("application_name", application_name),
+            ("wal_sender_timeout", limits::SENDER_TIMEOUT),
         ]);
         this.stream.write_all(&startup.encode()).await.map_err(Error::io(DOING))?;
         loop {

@@ -183,8 +183,9 @@ async fn admit<S: Stream>(
     let read = async {
         loop {
             match startup::parse(&buf)? {
-                Some((FirstPacket::Startup(startup), used)) => {
+                Some((FirstPacket::Startup(mut startup), used)) => {
                     buf.advance(used);
+                    startup.set("wal_sender_timeout", limits::SENDER_TIMEOUT);
                     return Ok(match refusal(&startup, peer, purpose) {
                         Some(because) => Admitted::No(because),
                         None => Admitted::Yes(renamed(startup, peer), buf),

@@ -39,6 +39,8 @@ pub(super) struct Files {
     has_subscriptions: bool,
     /// Whether the server was promoted with subscriptions, and may not confirm to publishers yet.
     is_silent: bool,
+    /// True until the server's promotion is known to be complete.
+    in_recovery: bool,
 }
 
 impl Files {
@@ -53,11 +55,13 @@ impl Files {
             checkpoint_bytes: None,
             has_subscriptions: true,
             is_silent: false,
+            in_recovery: true,
         }
     }
 
     fn set_part(&mut self, part: Part) {
         self.part = part;
+        self.in_recovery = true;
         self.is_silent = part == Part::Writer && self.has_subscriptions;
     }
 }
@@ -127,7 +131,8 @@ impl Database {
     pub(super) fn write(&self, settings: &Settings, part: Part) -> Result<(), Error> {
         let mut written = self.lock_written();
         written.set_part(part);
-        let settings = Settings { is_silent: written.is_silent, ..settings.clone() };
+        let settings =
+            Settings { is_silent: written.is_silent, in_recovery: true, ..settings.clone() };
         quorate_postgres::write_settings(&self.options, &settings)?;
         written.settings = Some(settings);
         Ok(())
@@ -154,6 +159,7 @@ impl Database {
         let mut settings = before.clone();
         change(&mut settings);
         settings.is_silent = written.is_silent;
+        settings.in_recovery = written.in_recovery;
         if settings == *before {
             return;
         }
@@ -184,18 +190,25 @@ impl Database {
         self.lock_written().has_subscriptions = has_subscriptions;
     }
 
-    /// Whether subscriptions confirm only when their publishers ask. A new writer may be the only node
-    /// with their last transactions.
-    pub(crate) fn is_silent(&self) -> bool {
-        self.lock_written().settings.as_ref().is_some_and(|settings| settings.is_silent)
+    /// Whether [`Self::use_writer_timers`] has something to change.
+    pub(crate) fn needs_writer_timers(&self, serves: bool) -> bool {
+        let is_promoted = self.status().is_some_and(|server| !server.in_recovery);
+        if !is_promoted && !serves {
+            return false;
+        }
+        let written = self.lock_written();
+        let is_due = |now: &Settings| now.in_recovery || serves && now.is_silent;
+        written.part == Part::Writer && written.settings.as_ref().is_some_and(is_due)
     }
 
-    /// Lets subscriptions confirm, once a commit quorum holds all earlier WAL. Returns whether the
-    /// server's files have that setting.
-    pub(crate) fn end_silence(&self) -> bool {
-        self.lock_written().is_silent = false;
+    /// Ends the standby's timers on a promoted server. Its subscriptions may confirm once it `serves`,
+    /// because until then it may be the only node with their last transactions.
+    pub(crate) fn use_writer_timers(&self, serves: bool) {
+        let mut written = self.lock_written();
+        written.in_recovery = written.part == Part::Standby;
+        written.is_silent &= !serves;
+        drop(written);
         self.change_settings(|_| {});
-        !self.is_silent()
     }
 
     /// Stores the progress of WAL archiving, `None` if it is off.

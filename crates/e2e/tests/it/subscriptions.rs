@@ -20,6 +20,12 @@ const WORKER_WAITS: &str = "SELECT count(*) FROM pg_stat_activity
     JOIN pg_stat_subscription USING (pid) WHERE wait_event = 'SyncRep'";
 const WORKER_STREAMS: &str =
     "SELECT count(*) FROM pg_stat_subscription WHERE latest_end_lsn IS NOT NULL";
+const TIMERS: &str = "SELECT concat_ws(' ', current_setting('wal_receiver_timeout'),
+    current_setting('wal_retrieve_retry_interval'), current_setting('wal_sender_timeout'))";
+const OWN_TIMERS: &str = "[postgresql]
+    wal_receiver_timeout = '7min'
+    wal_retrieve_retry_interval = '1s'
+    wal_sender_timeout = '9min'";
 /// The statement that findings and obstacles give.
 pub(crate) const REMEDY: &str = "SET (synchronous_commit = on)";
 
@@ -139,6 +145,13 @@ fn rows_that_only_the_writer_has_come_again_after_a_failover() -> Result<()> {
     let mut cluster = Cluster::of(3).start()?;
     let publisher = Publisher::start(&cluster)?;
     let writer = cluster.wait_healthy()?.writer.context("no writer")?;
+    wait_value(&cluster, TIMERS, "1min 5s 1min")?;
+    cluster.apply(&writer, OWN_TIMERS)?;
+    wait_value(&cluster, TIMERS, "7min 1s 9min")?;
+    let standby = cluster.node(&cluster.others(&writer)[0])?.socket_dir();
+    cluster.wait_until(limits::RECOVER, "a standby keeps its receiver's timers", || {
+        (local::one(&standby, TIMERS).ok()? == "10s 5ms 9min").then_some(())
+    })?;
     cluster.partition_for(&cluster.others(&writer).join(" "), &Affected::Only(["wal"].into()));
     let position = publisher.insert(100)?;
     wait_one(&cluster, std::slice::from_ref(&writer), WORKER_WAITS)?;
@@ -151,6 +164,7 @@ fn rows_that_only_the_writer_has_come_again_after_a_failover() -> Result<()> {
     cluster.heal();
     cluster.wait_other_writer(&writer)?;
     publisher.check(&cluster)?;
+    wait_value(&cluster, TIMERS, "7min 1s 9min")?;
     cluster.wait_until(limits::RECOVER, "the rows are confirmed", || {
         publisher.has_confirmation(&position).ok()?.then_some(())
     })?;

@@ -15,13 +15,6 @@ use super::commands::{Answer, READ_SETTING, put_query};
 use crate::limits;
 use crate::session::commit_floor;
 
-/// Gives a consumer PostgreSQL's default timeout, unless another was set for it. The cluster's own
-/// value is for standbys. A subscriber answers a keepalive only when it has processed everything
-/// sent before.
-const CONSUMER_TIMEOUT: &str = "SELECT pg_catalog.set_config(name, '60s', false) \
-                                FROM pg_catalog.pg_settings WHERE name = 'wal_sender_timeout' \
-                                AND source IN ('default', 'configuration file')";
-
 /// Opens a connection; returns it with the server's messages so far. Logical ones have a `floor`
 /// for `synchronous_commit`. They must begin at or above it, because a RESET returns to the value
 /// of the beginning.
@@ -36,7 +29,6 @@ pub(super) async fn open(
     if !greeted(&mut server, &mut greeting).await? {
         return Ok((server, greeting));
     }
-    ask(&mut server, CONSUMER_TIMEOUT).await?;
     let value = ask(&mut server, READ_SETTING).await?.value;
     if !value.is_some_and(|value| commit_floor::is_below(&value, floor)) {
         return Ok((server, greeting));
@@ -53,9 +45,7 @@ pub(super) async fn open(
     drop(server);
     let mut server = connected(socket, &startup.encode()).await?;
     greeting.clear();
-    if greeted(&mut server, &mut greeting).await? {
-        ask(&mut server, CONSUMER_TIMEOUT).await?;
-    }
+    greeted(&mut server, &mut greeting).await?;
     Ok((server, greeting))
 }
 

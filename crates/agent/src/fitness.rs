@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_core::fitness::{Defect, Fitness};
+use quorate_core::fitness::{Defect, Fitness, Unchecked};
 use quorate_core::{Change, State};
-use quorate_postgres::{HostCheck, preloaded_libraries};
+use quorate_postgres::{Admin, HostCheck, preloaded_libraries};
 use tokio::time::{sleep, timeout};
 
 use crate::database::Database;
 use crate::limits::{
-    DEFECTS_MAX, FITNESS_DATABASES, FITNESS_EVERY, FITNESS_JOIN_WAIT, FITNESS_RETRY,
+    DEFECTS_MAX, FITNESS_DATABASES, FITNESS_EVERY, FITNESS_JOIN_WAIT, FITNESS_RETRY, UNCHECKED_MAX,
 };
 use crate::node::Node;
 
@@ -23,11 +23,13 @@ pub struct Checks {
 
 #[derive(Debug, Default)]
 struct Known {
-    /// The start of the server in which all databases were last opened. A running server keeps the
+    /// The start of the server in which all databases were last tried. A running server keeps the
     /// collations' libraries with which it started.
-    complete_in: Option<u64>,
+    tried_in: Option<u64>,
     /// The needs and defects of all databases together.
     all: HostCheck,
+    unchecked: Vec<Unchecked>,
+    collation_libraries: Option<String>,
     archive_error: Option<String>,
 }
 
@@ -41,9 +43,11 @@ impl Checks {
         let start = start_of(database);
         let known = self.lock();
         let archive = known.archive_error.clone().map(|error| Defect::Archive { error });
+        let is_checking = known.tried_in.is_none() || start.is_some() && start != known.tried_in;
         Fitness {
-            is_checking: known.complete_in.is_none()
-                || start.is_some() && start != known.complete_in,
+            is_checking,
+            unchecked: known.unchecked.clone(),
+            collation_libraries: known.collation_libraries.clone(),
             defects: known.all.defects.iter().take(DEFECTS_MAX).cloned().chain(archive).collect(),
         }
     }
@@ -78,11 +82,14 @@ pub(crate) async fn run(node: Arc<Node>) {
     loop {
         let seen = occasion(&node.parts.consensus.state());
         let start = start_of(&database);
+        let mut has_new_failure = false;
         if let Some(start) = start {
-            node.fitness.rounds.lock().await.check(&node, &database, start).await;
+            let mut rounds = node.fitness.rounds.lock().await;
+            Box::pin(rounds.check(&node, &database, start)).await;
+            has_new_failure = rounds.failures.values().any(|it| !it.is_repeated);
         }
         let own = node.fitness.report(&database);
-        let is_settled = !own.is_checking && record_baseline(&node, own.as_baseline()).await;
+        let is_settled = !own.is_checking && record_baseline(&node, &own).await && !has_new_failure;
         let restarted = async {
             while start_of(&database).is_none_or(|now| Some(now) == start) {
                 // `database` holds the sender.
@@ -98,8 +105,14 @@ pub(crate) async fn run(node: Arc<Node>) {
 }
 
 /// Records a serving writer's defects. Returns false if this node may have to do that soon.
-async fn record_baseline(node: &Node, defects: Vec<Defect>) -> bool {
+async fn record_baseline(node: &Node, own: &Fitness) -> bool {
     let state = node.parts.consensus.state();
+    let mut defects = BTreeSet::from_iter(own.as_baseline());
+    if !own.is_complete() {
+        // They may be those of an unchecked database.
+        defects.extend(state.baseline.defects.iter().cloned());
+    }
+    let defects: Vec<_> = defects.into_iter().take(DEFECTS_MAX).collect();
     if state.baseline.defects == defects {
         return true;
     }
@@ -119,54 +132,109 @@ struct Rounds {
     /// Each database's last result, and the start of the server that gave it.
     results: BTreeMap<String, (u64, HostCheck)>,
     due: Vec<String>,
-    /// The start of the server in the last round.
-    tried_in: Option<u64>,
+    /// The start of the server that the following fields describe.
+    start: Option<u64>,
+    /// By database. `None` stands for their list.
+    failures: BTreeMap<Option<String>, Failure>,
+    has_listed: bool,
+    collation_libraries: Option<String>,
+}
+
+/// A check whose last attempt has failed.
+#[derive(Debug)]
+struct Failure {
+    error: String,
+    /// A single failure is not reported, because the database may just have been dropped.
+    is_repeated: bool,
 }
 
 impl Rounds {
-    /// Opens all databases that this server has not opened yet, and a few others.
     async fn check(&mut self, node: &Node, database: &Database, start: u64) {
         let admin = &database.admin;
-        let Ok(Ok(names)) = timeout(FITNESS_EVERY, admin.databases_to_check()).await else {
-            return;
-        };
+        if self.start != Some(start) {
+            let results = std::mem::take(&mut self.results);
+            *self = Self { results, start: Some(start), ..Self::default() };
+        }
+        let known = self.collation_libraries.clone();
+        let libraries =
+            async { if known.is_some() { known } else { admin.collation_libraries().await } };
+        // In parallel, because a winner's clients may be waiting.
+        let (libraries, ()) = tokio::join!(libraries, self.open(node, admin, start));
+        self.collation_libraries = libraries;
+        // A server that has stopped fails every check.
+        if start_of(database) == Some(start) {
+            self.publish(&mut node.fitness.lock());
+            node.wake.notify_one();
+        }
+    }
+
+    /// Opens the databases that have failed or that this server has not opened yet, and a few others.
+    async fn open(&mut self, node: &Node, admin: &Admin, start: u64) {
+        let Some(names) = self.note(None, admin.databases_to_check().await) else { return };
+        self.has_listed = true;
         let existing: BTreeSet<_> = names.iter().collect();
         self.results.retain(|name, _| existing.contains(name));
+        self.failures.retain(|name, _| name.as_ref().is_some_and(|it| existing.contains(it)));
         if self.due.is_empty() {
             self.due.clone_from(&names);
         }
         let turn = self.due.split_off(self.due.len().saturating_sub(FITNESS_DATABASES));
         let preloaded = preloaded_libraries(&node.parts.consensus.state().document().postgresql);
-        let mut has_failed = false;
         for name in &names {
-            if self.results.get(name).is_some_and(|(of, _)| *of == start) && !turn.contains(name) {
+            let key = Some(name.clone());
+            let has_failed = self.failures.contains_key(&key);
+            if self.has_result(name) && !has_failed && !turn.contains(name) {
                 continue;
             }
-            match timeout(FITNESS_EVERY, admin.check_host(name, &preloaded)).await {
-                Ok(Ok(check)) => {
-                    note_defects(node, &check.defects);
-                    self.results.insert(name.clone(), (start, check));
+            let attempt = async {
+                if has_failed {
+                    admin.check_unblocked(name).await?;
                 }
-                failure => {
-                    tracing::debug!(database = name, ?failure, "cannot check this host");
-                    has_failed = true;
-                }
+                admin.check_host(name, &preloaded).await
+            };
+            if let Some(check) = self.note(key, attempt.await) {
+                note_defects(node, &check.defects);
+                self.results.insert(name.clone(), (start, check));
             }
         }
-        let mut all = HostCheck::default();
+    }
+
+    /// Whether the running server has opened a database.
+    fn has_result(&self, name: &str) -> bool {
+        self.results.get(name).is_some_and(|(of, _)| Some(*of) == self.start)
+    }
+
+    /// Keeps an attempt's error, or forgets the former one.
+    fn note<T>(&mut self, database: Option<String>, result: Result<T, String>) -> Option<T> {
+        let is_repeated = self.failures.remove(&database).is_some();
+        result.map_err(|error| self.failures.insert(database, Failure { error, is_repeated })).ok()
+    }
+
+    fn publish(&self, known: &mut Known) {
+        known.all = HostCheck::default();
         for (_, check) in self.results.values().cloned() {
-            all.collations.extend(check.collations);
-            all.libraries.extend(check.libraries);
-            all.defects.extend(check.defects);
+            known.all.collations.extend(check.collations);
+            known.all.libraries.extend(check.libraries);
+            known.all.defects.extend(check.defects);
         }
-        // One database that stays closed, as by a lock, must not keep all reads from this node.
-        let is_repeated = self.tried_in.replace(start) == Some(start);
-        let mut known = node.fitness.lock();
-        known.all = all;
-        if !has_failed || is_repeated {
-            known.complete_in = Some(start);
+        known.collation_libraries.clone_from(&self.collation_libraries);
+        known.unchecked.clear();
+        let mut has_tried_all = true;
+        for (database, failure) in &self.failures {
+            let has_earlier_result =
+                database.as_ref().map_or(self.has_listed, |it| self.has_result(it));
+            has_tried_all &= failure.is_repeated || has_earlier_result;
+            known.unchecked.extend(failure.is_repeated.then(|| Unchecked {
+                database: database.clone(),
+                error: failure.error.clone(),
+                has_earlier_result,
+            }));
         }
-        node.wake.notify_one();
+        known.unchecked.sort_by_key(|it| it.has_earlier_result);
+        known.unchecked.truncate(UNCHECKED_MAX);
+        if has_tried_all {
+            known.tried_in = self.start;
+        }
     }
 }
 

@@ -107,7 +107,7 @@ pub const ALTERED_EVERY: Duration = Duration::from_secs(5);
 pub const ALTERED_MAX: usize = 32;
 /// How much of the file with these parameters is read.
 pub const ALTERED_BYTES_MAX: u64 = 1024 * 1024;
-/// How often a node checks that its host suits the databases, and how long one database may take.
+/// How often a node checks that its host suits the databases.
 pub const FITNESS_EVERY: Duration = Duration::from_secs(10);
 /// How soon it repeats a check that is incomplete.
 pub const FITNESS_RETRY: Duration = Duration::from_secs(1);
@@ -117,6 +117,8 @@ pub const FITNESS_DATABASES: usize = 4;
 pub const FITNESS_JOIN_WAIT: Duration = Duration::from_secs(3);
 /// How many defects of its host a node reports.
 pub const DEFECTS_MAX: usize = 16;
+/// How many databases it names that it cannot check.
+pub const UNCHECKED_MAX: usize = 4;
 /// How often the writer's node checks whether a validation query is due.
 pub const VALIDATE_EVERY: Duration = Duration::from_millis(250);
 /// Pause before the result of a validation query is proposed again.

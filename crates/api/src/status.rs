@@ -92,13 +92,13 @@ impl ClusterStatus {
         self.findings.iter().find(|finding| finding.id == id)
     }
 
-    /// Whether a standby gets no reads, because its host differs from the writer's.
+    /// Whether a standby gets no reads, because its host differs from the writer's, or may.
     pub fn is_unfit_for_reads(&self, node: NodeId) -> bool {
-        let defects = |node: NodeId| {
-            Some(self.nodes.get(&node)?.status.as_ref()?.vitals.fitness.as_baseline())
-        };
+        let fitness = |node: NodeId| Some(&self.nodes.get(&node)?.status.as_ref()?.vitals.fitness);
+        let defects = |node: NodeId| Some(fitness(node)?.as_baseline());
         let of_writer = self.writer.and_then(defects).unwrap_or_default();
         self.sorts_differently(node)
+            || fitness(node).is_some_and(|it| !it.is_checking && !it.is_complete())
             || defects(node).iter().flatten().any(|it| !of_writer.contains(it))
     }
 

@@ -10,8 +10,8 @@ use crate::because::list;
 use crate::coordinator::ClusterView;
 use crate::fitness::{Defect, Harm, harm, is_checked, why_unfit};
 
-/// How long clients wait for the winner's check, or for a node that would spare them some errors.
-/// Only the danger of wrong answers holds them longer.
+/// How long clients wait for a node that would spare them some errors. Only the danger of wrong
+/// answers holds them longer.
 const BETTER_HOST_WAIT: Duration = Duration::from_secs(10);
 
 /// The next step of a node that has promoted, and does not serve yet.
@@ -57,8 +57,12 @@ fn compare_with_others(view: &ClusterView<'_>, since: Duration) -> Admission {
         return Admission::Serve;
     }
     let is_patient = since < BETTER_HOST_WAIT;
-    if !is_checked(view, me) && is_patient {
-        return Admission::Wait("checking the collations and libraries of this host".to_owned());
+    // The check ends, because each database has a time limit.
+    if !is_checked(view, me) {
+        let way_out = if is_patient { "" } else { ". `quorate failover --allow-unfit` skips that" };
+        return Admission::Wait(format!(
+            "checking the collations and libraries of this host{way_out}"
+        ));
     }
     let Some(why) = why_unfit(view, me) else { return Admission::Serve };
     let own = harm(view, me);
@@ -66,9 +70,18 @@ fn compare_with_others(view: &ClusterView<'_>, since: Duration) -> Admission {
         let is_sound = view.status(*node).is_some_and(|status| status.symptoms.is_sound())
             && !view.is_withdrawn(*node);
         harm(view, *node) < own
-            && (own == Harm::WrongAnswers || is_patient && view.hears(*node) && is_sound)
+            && (own >= Harm::Unknown || is_patient && view.hears(*node) && is_sound)
     };
-    let better: Vec<_> = others.into_iter().filter(is_worth_waiting).collect();
+    let better: Vec<_> = others.iter().copied().filter(is_worth_waiting).collect();
+    // Of two such hosts either may be the fit one, so a handover would gain nothing.
+    let is_undecided = own == Harm::Unknown && others.iter().any(|it| harm(view, *it) == own);
+    if better.is_empty() && is_undecided {
+        return Admission::Wait(format!(
+            "{why}. No other node is known to be fit, and {me} serves nobody. `quorate failover \
+             --allow-unfit` accepts {me}, or another node with --to: choose one with the last \
+             writer's distribution"
+        ));
+    }
     if better.is_empty() {
         return Admission::Serve;
     }

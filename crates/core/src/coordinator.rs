@@ -133,7 +133,7 @@ impl ClusterView<'_> {
     fn successors(&self, writer: NodeId) -> impl Iterator<Item = &NodeStatus> {
         let is_other = move |node: &NodeId| *node != writer && !self.state.paused;
         let others = self.could_report().into_iter().filter(is_other);
-        let fit = others.filter(|node| harm(self, *node) < Harm::WrongAnswers);
+        let fit = others.filter(|node| harm(self, *node) < Harm::Unknown);
         fit.filter_map(|node| self.status(node))
     }
 
@@ -475,7 +475,7 @@ pub(crate) fn choose(
                 // It may have been lost since it reported.
                 view.hears(**n),
                 has_room(view, **n),
-                (authority.preferred == Some(**n), harm(view, **n) < Harm::WrongAnswers),
+                (authority.preferred == Some(**n), harm(view, **n) < Harm::Unknown),
                 !leaving(n),
                 (
                     view.status(**n).is_some_and(|s| !s.symptoms.has_bad_disk()),

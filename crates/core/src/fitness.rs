@@ -8,6 +8,9 @@
 //!
 //! A node is *unfit* by a difference, not by a defect: one that the writer shares gets no worse in a
 //! failover. The baseline is replicated because it matters most when the writer is gone.
+//!
+//! A database that a node could not check may use any collation. Only the versions of the host's
+//! libraries can show then that the node sorts like the writer.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -22,10 +25,25 @@ pub const FITNESS_FORMAT: u32 = 19;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Fitness {
-    /// Whether some databases have not been opened since PostgreSQL started.
+    /// Whether some databases have not been tried since PostgreSQL started.
     pub is_checking: bool,
     /// What it has found, collations first.
     pub defects: Vec<Defect>,
+    /// The checks that keep failing, first those without an earlier result.
+    pub unchecked: Vec<Unchecked>,
+    /// The versions of glibc and ICU. Hosts with the same text sort alike in every collation.
+    pub collation_libraries: Option<String>,
+}
+
+/// A check that failed for a reason that says nothing about the host, such as a locked catalog.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+pub struct Unchecked {
+    /// `None`: the databases could not be listed.
+    pub database: Option<String>,
+    /// The reason.
+    pub error: String,
+    /// Whether it has succeeded since PostgreSQL started. That result still counts.
+    pub has_earlier_result: bool,
 }
 
 /// Something that the data needs, and that a host lacks or has in another version.
@@ -74,8 +92,10 @@ pub enum Harm {
     None,
     /// WAL would not reach the archive.
     Archive,
-    /// Some logins or statements would fail.
+    /// Some logins or statements would fail, or may.
     Errors,
+    /// A database is unchecked, and the host may sort differently.
+    Unknown,
     /// Indexes would miss rows and admit duplicates, without any error.
     WrongAnswers,
 }
@@ -104,9 +124,27 @@ impl Fitness {
         self.defects.iter().filter_map(name).collect()
     }
 
-    /// Whether the check is complete, and has found nothing.
+    /// Whether each database has been checked since PostgreSQL started.
+    pub fn is_complete(&self) -> bool {
+        !self.is_checking && self.unchecked.iter().all(|it| it.has_earlier_result)
+    }
+
+    /// Whether there is nothing to report.
     pub fn is_clean(&self) -> bool {
         *self == Self::default()
+    }
+}
+
+impl Unchecked {
+    /// The failure as a sentence about a node.
+    pub fn sentence(&self, node: impl std::fmt::Display) -> String {
+        let error = &self.error;
+        match &self.database {
+            Some(name) => format!(
+                "{node} cannot check the collations and libraries of database {name}: {error}"
+            ),
+            None => format!("{node} cannot list the databases to check their collations: {error}"),
+        }
     }
 }
 
@@ -172,18 +210,50 @@ fn version_words(version: Option<&str>) -> String {
 ///
 /// There are none while a member runs an older release, because no writer can record a baseline then.
 pub fn differences(view: &ClusterView<'_>, node: NodeId) -> Vec<Difference> {
-    let Some(fitness) = view.status(node).map(|status| &status.vitals.fitness) else {
+    let Some(fitness) = report(view, node).filter(|_| !has_older_member(view)) else {
         return Vec::new();
     };
-    if has_older_member(view) {
-        return Vec::new();
+    let mut all = known_differences(view, node, fitness);
+    if let Some(unchecked) = fitness.unchecked.iter().find(|it| !it.has_earlier_result) {
+        let (harm, doubt) = match has_libraries_of_writer(view, fitness) {
+            true => (Harm::Errors, ""),
+            false => (Harm::Unknown, ". Its glibc or ICU may differ from the last writer's"),
+        };
+        all.push(Difference { harm, sentence: unchecked.sentence(node) + doubt });
     }
+    all.sort_by_key(|difference| std::cmp::Reverse(difference.harm));
+    all
+}
+
+fn report<'a>(view: &'a ClusterView<'_>, node: NodeId) -> Option<&'a Fitness> {
+    view.status(node).map(|status| &status.vitals.fitness)
+}
+
+/// Whether a host has the collation libraries of every node that may have been the writer, or those
+/// of one that is known to sort like the writer.
+fn has_libraries_of_writer(view: &ClusterView<'_>, own: &Fitness) -> bool {
+    let equal = |node: NodeId| {
+        report(view, node).filter(|it| it.collation_libraries == own.collation_libraries)
+    };
+    let is_proof = |node: NodeId| {
+        equal(node).filter(|it| it.is_complete()).is_some_and(|fitness| {
+            known_differences(view, node, fitness).iter().all(|it| it.harm < Harm::WrongAnswers)
+        })
+    };
+    let document = view.state.document();
+    let mut writers = view.state.data_nodes().filter(|node| document.node(*node).may_write());
+    own.collation_libraries.is_some()
+        && (writers.all(|node| equal(node).is_some()) || view.state.data_nodes().any(is_proof))
+}
+
+fn known_differences(view: &ClusterView<'_>, node: NodeId, fitness: &Fitness) -> Vec<Difference> {
     let baseline = &view.state.baseline.defects;
     let own = fitness.defects.iter().filter(|defect| !baseline.contains(defect));
     let mut all: Vec<_> =
         own.map(|it| Difference { harm: it.harm(), sentence: it.sentence(node) }).collect();
     // New index entries are in the writer's order, even if this node agrees with the catalog.
-    for defect in baseline.iter().filter(|it| !fitness.is_checking && !fitness.defects.contains(it))
+    for defect in
+        baseline.iter().filter(|it| fitness.is_complete() && !fitness.defects.contains(it))
     {
         if let Defect::Collation { needed: Collation { provider, locale, .. }, actual } = defect {
             let sentence = format!(
@@ -194,7 +264,6 @@ pub fn differences(view: &ClusterView<'_>, node: NodeId) -> Vec<Difference> {
             all.push(Difference { harm: Harm::WrongAnswers, sentence });
         }
     }
-    all.sort_by_key(|difference| std::cmp::Reverse(difference.harm));
     all
 }
 
@@ -219,6 +288,7 @@ pub fn answers_alike(view: &ClusterView<'_>, node: NodeId) -> bool {
     is_checked(view, node) && harm(view, node) < Harm::Errors
 }
 
+/// Whether a node has tried each database. Those that failed are among its differences.
 pub(crate) fn is_checked(view: &ClusterView<'_>, node: NodeId) -> bool {
-    view.status(node).is_some_and(|status| !status.vitals.fitness.is_checking)
+    report(view, node).is_some_and(|fitness| !fitness.is_checking)
 }

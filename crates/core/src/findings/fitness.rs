@@ -3,7 +3,7 @@
 use super::Scene;
 use crate::NodeId;
 use crate::finding::Finding;
-use crate::fitness::{Defect, Harm, differences};
+use crate::fitness::{Defect, Fitness, Harm, differences};
 use crate::status::Doing;
 
 const AREA: &str = "hosts";
@@ -18,7 +18,16 @@ pub(super) fn find(scene: &Scene<'_>, all: &mut Vec<Finding>) {
         all.extend(of_defects("locale-missing", node, locales));
         let archive = defects.iter().filter(|it| it.harm() == Harm::Archive);
         all.extend(of_defects("archive-unusable", node, archive));
+        all.extend(unchecked(node, &status.vitals.fitness));
     }
+}
+
+fn unchecked(node: NodeId, fitness: &Fitness) -> Option<Finding> {
+    let sentences: Vec<_> = fitness.unchecked.iter().map(|it| it.sentence(node)).collect();
+    let remedy = "If a catalog is locked, find the transaction in the writer's pg_locks or \
+                  pg_prepared_xacts, and end it. The node tries again by itself";
+    let finding = || Finding::new(AREA, "database-unchecked", sentences.join("; "));
+    (!sentences.is_empty()).then(|| finding().about(node).remedy(remedy))
 }
 
 /// One finding for all defects of a kind.

@@ -13,6 +13,7 @@ use quorate_e2e::{Cluster, Scenario, limits, local};
 
 use crate::backups::{archive, now, restore, write};
 use crate::common::ask;
+use crate::subscriptions::shop;
 
 const SHOP: &str = "CREATE DATABASE shop TEMPLATE template0 LOCALE 'xx_XX.utf8'";
 const PEOPLE: &str = "CREATE COLLATION \"it's\" (locale = 'xx_XX.utf8'); \
@@ -44,7 +45,8 @@ fn cluster_of(hosts: [Host; 3]) -> Result<Cluster> {
     let oom_file = "/proc/self/oom_score_adj";
     let mut cluster = Cluster::of(3).env("n1", "PG_OOM_ADJUST_FILE", oom_file).start()?;
     let script = "cp -r /usr/lib/locale/C.utf8 xx_XX.utf8 && \
-        echo 'const char *gnu_get_libc_version(void) { return \"9.9\"; }' | \
+        echo 'const char *gnu_get_libc_version(void) { return \"9.9\"; } \
+              long confstr(int name, char *to) { if (to) __builtin_strcpy(to, \"9.9\"); return 4; }' | \
         cc -x c -shared -fPIC -o newer.so - && chmod -R a+rX xx_XX.utf8 newer.so";
     ensure!(Command::new("sh").args(["-c", script]).current_dir(cluster.dir()).status()?.success());
     cluster.power_loss()?;
@@ -182,7 +184,54 @@ fn a_missing_locale_is_found_by_join_and_by_the_standby() -> Result<()> {
         let said = finding(&cluster, "locale-missing", "n3").ok()?;
         (said.contains("database shop") && said.contains("it's")).then_some(said)
     })?);
-    cluster.refuses("n2", &["switchover", "--to", "n3"], &["cannot open"])
+    cluster.refuses("n2", &["switchover", "--to", "n3"], &["cannot open"])?;
+    archive(&cluster, "")?;
+    cluster.command("n1", &["backup"])?;
+    let words = ["cannot open database shop", "--allow-unfit", "data is unchanged"];
+    cluster.refuses("n3", &["restore", "--replace", "--yes"], &words)
+}
+
+#[test]
+#[ignore = "long, 2 min"]
+fn a_locked_catalog_is_reported_and_stops_only_hosts_that_differ() -> Result<()> {
+    let scenario = Scenario::new("a prepared transaction locks a catalog, and all nodes restart");
+    let mut cluster = cluster_of([Host::Usual; 3])?;
+    let restart_all = |cluster: &mut Cluster| {
+        cluster.power_loss()?;
+        ["n1", "n2", "n3"].into_iter().try_for_each(|name| cluster.restart(name).map(drop))
+    };
+    archive(&cluster, "[postgresql]\nmax_prepared_transactions = '2'")?;
+    write(&cluster, SHOP)?;
+    cluster.command("n1", &["backup"])?;
+    restart_all(&mut cluster)?;
+    cluster.wait_healthy()?;
+    shop(&cluster, "BEGIN; LOCK pg_depend; PREPARE TRANSACTION 'stuck'")?;
+    write(&cluster, "CREATE TABLE later ()")?;
+    let words = ["database shop: a catalog is locked", "--allow-unfit", "data is unchanged"];
+    cluster.refuses("n2", &["restore", "--replace", "--yes"], &words)?;
+
+    let term = cluster.term();
+    restart_all(&mut cluster)?;
+    let writer = cluster.wait_writer_after(term)?;
+    let standby = cluster.others(&writer).remove(0);
+    scenario.step(finding(&cluster, "database-unchecked", &writer)?);
+    finding(&cluster, "database-unchecked", &standby)?;
+    cluster.refuses("n2", &["switchover", "--to", &standby], &["cannot check"])?;
+
+    equip(&cluster, cluster.node("n3")?.dir(), Host::NewerGlibc)?;
+    restart_all(&mut cluster)?;
+    scenario.step(cluster.wait_until(limits::REJOIN, "the winner waits", || {
+        finding(&cluster, "writer-down", "").ok().filter(|why| why.contains("No other node"))
+    })?);
+    let waiting = ask(&cluster, "n2", "/api/status").context("no status")?;
+    let other = if waiting["writer"] == "n1" { "n2" } else { "n1" };
+    cluster.command_until_done("n2", &["failover", "--allow-unfit", "--to", other])?;
+    shop(&cluster, "ROLLBACK PREPARED 'stuck'")?;
+    finding(&cluster, "collation-differs", "n3")?;
+    cluster.wait_until(limits::REJOIN, "all databases are checked", || {
+        let all = ask(&cluster, "n2", "/api/status")?["findings"].to_string();
+        (!all.contains("database-unchecked")).then_some(())
+    })
 }
 
 #[test]

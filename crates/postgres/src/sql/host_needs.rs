@@ -1,17 +1,34 @@
 //! What a database needs from its host: locales, collations and shared libraries.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use quorate_core::fitness::{Collation, Defect};
+use tokio::process::Command;
+use tokio::time::timeout;
 use tokio_postgres::SimpleQueryRow;
-use tokio_postgres::error::SqlState;
+use tokio_postgres::error::{DbError, SqlState};
 
+use super::access::{DATABASE, TEMPLATE};
 use super::connection::Pool;
 use super::{Admin, literal};
 use crate::Error;
 
 /// Most characters of PostgreSQL's message in a defect, which travels in heartbeats.
 const ERROR_CHARS_MAX: usize = 200;
+
+/// Longest time for one step of a check, such as one database.
+const STEP_WAIT: Duration = Duration::from_secs(10);
+
+/// A prepared transaction can lock a catalog for ever.
+const LOCK_WAIT: &str = "SET lock_timeout = '2s';";
+
+const LOCKED: &str = "a catalog is locked";
+
+/// Empty without ICU.
+const ICU_VERSION: &str = "
+SELECT concat((SELECT pg_collation_actual_version(min(oid)) FROM pg_collation
+               WHERE collprovider = 'i'))";
 
 /// One database for each default collation comes first, so that a difference shows early.
 const DATABASES: &str = "
@@ -54,9 +71,45 @@ impl Admin {
     /// The databases that accept connections. A session in a template would hinder its users.
     ///
     /// # Errors
-    /// [`Error::Connect`], [`Error::Sql`].
-    pub async fn databases_to_check(&self) -> Result<Vec<String>, Error> {
-        Ok(first_column(&self.questions.ask("list the databases", DATABASES).await?.rows).collect())
+    /// The reason, in a few words.
+    pub async fn databases_to_check(&self) -> Result<Vec<String>, String> {
+        let answer = step(self.questions.ask("list the databases", DATABASES)).await?;
+        Ok(first_column(&answer.rows).collect())
+    }
+
+    /// The versions of glibc and of ICU's collations, which need no user's database.
+    pub async fn collation_libraries(&self) -> Option<String> {
+        // PostgreSQL reports glibc's version only for a collation, and a catalog may have none.
+        let mut getconf = Command::new("getconf");
+        crate::environment::set(getconf.as_std_mut(), "getconf", &self.options.environment);
+        crate::tool::become_user(getconf.as_std_mut(), self.options.run_as.as_ref());
+        getconf.arg("GNU_LIBC_VERSION").kill_on_drop(true);
+        // It prints nothing with another C library, whose collations have no versions.
+        let glibc = timeout(STEP_WAIT, getconf.output()).await.ok()?.ok()?.stdout;
+        let sql = format!("{LOCK_WAIT}{ICU_VERSION}");
+        for database in [DATABASE, TEMPLATE] {
+            let pool = Pool::of_database(&self.options, &self.superuser, database);
+            if let Ok(row) = step(pool.row("find the version of ICU", &sql)).await {
+                let glibc = String::from_utf8_lossy(&glibc);
+                return Some(format!("{}, ICU {}", glibc.trim(), row.get(0)?));
+            }
+        }
+        None
+    }
+
+    /// Checks that no session waits for a catalog of a database. A login that does so ignores all
+    /// timeouts and outlives its client, so repeated attempts would use up the connections.
+    ///
+    /// # Errors
+    /// The reason, in a few words.
+    pub async fn check_unblocked(&self, database: &str) -> Result<(), String> {
+        let sql = format!(
+            "SELECT 1 FROM pg_locks JOIN pg_database d ON d.oid = database \
+             WHERE NOT granted AND locktype = 'relation' AND relation < 16384 AND datname = {}",
+            literal(database)
+        );
+        let waiting = step(self.questions.ask("look for locks", &sql)).await?;
+        if waiting.rows.is_empty() { Ok(()) } else { Err(LOCKED.to_owned()) }
     }
 
     /// Those of these libraries that this host lacks, with this `dynamic_library_path`.
@@ -78,15 +131,20 @@ impl Admin {
     /// ones. Only a superuser may look at those files. It reads only catalogs, and loads no library.
     ///
     /// # Errors
-    /// [`Error::Connect`] and [`Error::Sql`], unless the host is the cause.
+    /// The reason in a few words, unless the host is the cause.
     pub async fn check_host(
         &self,
         database: &str,
         preloaded: &[String],
-    ) -> Result<HostCheck, Error> {
+    ) -> Result<HostCheck, String> {
+        step(Box::pin(self.read_needs(database, preloaded))).await
+    }
+
+    async fn read_needs(&self, database: &str, preloaded: &[String]) -> Result<HostCheck, Error> {
         let pool = Pool::of_database(&self.options, &self.superuser, database);
         let mut check = HostCheck::default();
-        let collations = match pool.ask("list the collations in use", COLLATIONS).await {
+        let sql = format!("{LOCK_WAIT}{COLLATIONS}");
+        let collations = match pool.ask("list the collations in use", &sql).await {
             Ok(answer) => answer.rows,
             Err(error) => {
                 check.defects.insert(blame_host(format!("database {database}"), error)?);
@@ -153,11 +211,7 @@ pub(crate) fn missing_libraries(names: &BTreeSet<String>) -> String {
 
 /// The defect behind an error, or the error if it says nothing about the host.
 fn blame_host(subject: String, error: Error) -> Result<Defect, Error> {
-    let said = match &error {
-        Error::Connect(source) | Error::Sql { source, .. } => source.as_db_error(),
-        _ => None,
-    };
-    let Some(said) = said else { return Err(error) };
+    let Some(said) = server_error(&error) else { return Err(error) };
     let is_host = match *said.code() {
         // "database locale is incompatible with operating system" has no code of its own.
         SqlState::INTERNAL_ERROR => said.routine() == Some("CheckMyDatabase"),
@@ -169,6 +223,23 @@ fn blame_host(subject: String, error: Error) -> Result<Defect, Error> {
     }
     let text = said.detail().unwrap_or(said.message()).trim_end_matches('.');
     Ok(Defect::Locale { subject, error: text.chars().take(ERROR_CHARS_MAX).collect() })
+}
+
+/// Limits the time of a step, and shortens its error for a heartbeat.
+async fn step<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, String> {
+    let silent = |_| format!("no answer within {} s", STEP_WAIT.as_secs());
+    timeout(STEP_WAIT, work).await.map_err(silent)?.map_err(|error| match server_error(&error) {
+        Some(said) if *said.code() == SqlState::LOCK_NOT_AVAILABLE => LOCKED.to_owned(),
+        Some(said) => said.message().chars().take(ERROR_CHARS_MAX).collect(),
+        None => error.to_string(),
+    })
+}
+
+fn server_error(error: &Error) -> Option<&DbError> {
+    match error {
+        Error::Connect(source) | Error::Sql { source, .. } => source.as_db_error(),
+        _ => None,
+    }
 }
 
 fn first_column(rows: &[SimpleQueryRow]) -> impl Iterator<Item = String> + '_ {

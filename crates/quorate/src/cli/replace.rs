@@ -28,8 +28,8 @@ use super::{Global, config, operate};
 
 const UNCHANGED: &str = "the cluster's data is unchanged";
 
-const OTHER_COLLATIONS: &str = "the restored indexes were built with other versions of collations. \
-    Stop the applications, repeat the command with --allow-unfit, and run REINDEX before you start them";
+const ACCEPT_UNFIT: &str = "To replace the data anyway, stop the applications, repeat the command \
+    with --allow-unfit, and follow that advice before you start them";
 
 /// Seconds to wait for the new writer.
 const WRITER_WAIT: u64 = 300;
@@ -74,7 +74,8 @@ pub(super) async fn replace(global: &Global, args: &RestoreArgs) -> Result<()> {
     let prepared = async {
         let shown = source.restore(global, &into).await?;
         tablespaces = shown.tablespaces.clone();
-        anyhow::ensure!(args.allow_unfit || !shown.sorts_differently, OTHER_COLLATIONS);
+        let doubts = shown.doubts.join("; ");
+        anyhow::ensure!(args.allow_unfit || doubts.is_empty(), "{doubts}. {ACCEPT_UNFIT}");
         replacement::keep_wal(&node).await.map_err(hinted)?;
         let lost_bytes = decide(global, args, &document, &shown).await?;
         let timeline = replacement::seal(&node).await.map_err(hinted)?;

@@ -74,7 +74,7 @@ pub struct RestoreArgs {
     /// Default: the programs of this host's node, or the installed programs.
     #[arg(long)]
     pub postgres_bin: Option<PathBuf>,
-    /// With --replace: go on although this host sorts text differently than the restored indexes.
+    /// With --replace: go on although this host lacks a locale, or may sort text differently.
     #[arg(long, requires = "replace")]
     pub(super) allow_unfit: bool,
 }

@@ -2,7 +2,7 @@
 
 use quorate_core::admission::{Admission, admit};
 use quorate_core::candidates::candidates;
-use quorate_core::fitness::{Collation, Defect, answers_alike};
+use quorate_core::fitness::{Collation, Defect, Unchecked, answers_alike};
 
 use super::*;
 
@@ -17,6 +17,14 @@ fn newer_icu() -> Defect {
 impl Seen {
     fn has(&mut self, name: &str, defect: Defect) {
         self.status(name).vitals.fitness.defects.push(defect);
+    }
+
+    fn cannot_check(&mut self, name: &str, libraries: &str) {
+        let database = Some("shop".to_owned());
+        let fitness = &mut self.status(name).vitals.fitness;
+        fitness.unchecked =
+            vec![Unchecked { database, error: "locked".into(), has_earlier_result: false }];
+        fitness.collation_libraries = Some(libraries.to_owned());
     }
 
     fn view_of(&mut self, me: &str) -> ClusterView<'_> {
@@ -99,5 +107,45 @@ fn a_winner_that_lacks_a_library_waits_only_briefly() {
     assert_eq!(admit(&seen.view_of("a"), Duration::ZERO), Admission::Resign);
     seen.writes("a", &[]);
     assert!(matches!(admit(&seen.view_of("a"), Duration::ZERO), Admission::Wait(_)));
+    assert_eq!(admit(&seen.view_of("a"), LONG), Admission::Serve);
+}
+
+#[test]
+fn a_winner_finishes_its_check_however_long() {
+    let mut seen = Seen::serving();
+    seen.status("a").vitals.fitness.is_checking = true;
+    assert!(matches!(admit(&seen.view_of("a"), LONG), Admission::Wait(_)));
+    seen.state.baseline.allowed = Some(Term(4));
+    assert_eq!(admit(&seen.view_of("a"), LONG), Admission::Serve);
+}
+
+#[test]
+fn a_standby_is_unfit_until_it_has_checked_each_database_once() {
+    let mut seen = Seen::serving();
+    seen.cannot_check("b", "old");
+    assert_eq!(seen.eligible(), [node("c")]);
+    assert!(!answers_alike(&seen.view_of("a"), node("b")));
+    seen.status("b").vitals.fitness.unchecked[0].has_earlier_result = true;
+    assert!(answers_alike(&seen.view_of("a"), node("b")));
+}
+
+#[test]
+fn a_winner_with_an_unchecked_database_serves_only_if_it_sorts_like_the_last_writer() {
+    let mut seen = Seen::serving();
+    seen.cannot_check("a", "old");
+    assert_eq!(admit(&seen.view_of("a"), LONG), Admission::Resign);
+    seen.cannot_check("b", "old");
+    seen.cannot_check("c", "old");
+    seen.state.baseline.defects = vec![newer_icu()];
+    assert_eq!(admit(&seen.view_of("a"), Duration::ZERO), Admission::Serve, "equal hosts");
+    seen.state.baseline.defects.clear();
+    seen.cannot_check("b", "new");
+    assert!(matches!(admit(&seen.view_of("a"), LONG), Admission::Wait(_)), "either may be right");
+    seen.status("c").vitals.fitness.unchecked.clear();
+    seen.lose("c");
+    assert_eq!(admit(&seen.view_of("a"), LONG), Admission::Serve, "a fit node was equal");
+    seen.cannot_check("a", "new");
+    assert!(matches!(admit(&seen.view_of("a"), LONG), Admission::Wait(_)));
+    seen.state.baseline.allowed = Some(Term(4));
     assert_eq!(admit(&seen.view_of("a"), LONG), Admission::Serve);
 }

@@ -47,8 +47,8 @@ pub(in crate::cli) struct Destination {
 
 /// A restored server that runs.
 pub(in crate::cli) struct Shown {
-    /// Whether this host has other versions of collations than the restored catalogs record.
-    pub(in crate::cli) sorts_differently: bool,
+    /// Why this host may lack the restored data's locales, or their recorded versions.
+    pub(in crate::cli) doubts: Vec<String>,
     pub(in crate::cli) past: Past,
     pub(in crate::cli) backup: BackupId,
     /// The directories of tablespaces that do not lie beside the data directory.
@@ -179,9 +179,8 @@ impl Source {
                     let (backup, target) = (self.plan.backup.id, self.target.clone());
                     let timeline = self.archive.catalog.listing.lineage.timeline;
                     let tablespaces = places;
-                    let changed = Box::pin(super::collations::changed(&past)).await;
-                    let sorts_differently = changed.is_some();
-                    changed.into_iter().for_each(&mut note);
+                    let doubts = Box::pin(super::collations::doubts(&past)).await;
+                    doubts.iter().cloned().for_each(&mut note);
                     let shown = Shown {
                         past,
                         backup,
@@ -190,7 +189,7 @@ impl Source {
                         timeline,
                         copied,
                         notes,
-                        sorts_differently,
+                        doubts,
                     };
                     if !global.json {
                         println!("{}", shown.text());

@@ -120,6 +120,8 @@ impl Admin {
     pub(crate) async fn configure(&self) -> Result<(), Error> {
         let wait = ENROL_LOCK_WAIT.as_millis().to_string();
         let own = [
+            // A table's code may create a temporary type with the name of a built-in one.
+            ("search_path", "pg_catalog, pg_temp"),
             ("synchronous_commit", "on"),
             ("jit", "off"),
             ("standard_conforming_strings", "on"),
@@ -127,7 +129,9 @@ impl Admin {
             // Event triggers leave this session's changes alone. It calls `quorate.adapt` itself.
             ("quorate.adapting", "on"),
         ];
-        let set = |(name, value): &(&str, &str)| format!("SET {name} = {};", escape_literal(value));
+        let set = |(name, value): &(&str, &str)| {
+            format!("SELECT pg_catalog.set_config('{name}', {}, false);", escape_literal(value))
+        };
         let all: String = TEXT_SETTINGS.iter().chain(&own).map(set).collect();
         Ok(self.0.batch_execute(&all).await?)
     }

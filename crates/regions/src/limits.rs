@@ -84,6 +84,8 @@ pub const BACKGROUND_PAUSE: u32 = 19;
 pub const COMPARE_PAUSE_MAX: Duration = Duration::from_secs(20);
 /// Greatest replication lag at which a joining region begins to take writes.
 pub const JOIN_LAG_MAX: Duration = Duration::from_secs(15);
+/// Longest wait of a joining region until the others read their new slots.
+pub const JOIN_READERS_WAIT: Duration = Duration::from_secs(10);
 /// Most conflicts that one request returns, and that the judge reads for one key.
 pub const CONFLICTS_MAX: u32 = 1000;
 /// Most parked rows that one request returns.

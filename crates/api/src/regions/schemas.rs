@@ -48,6 +48,9 @@ pub struct RegionSchemasCheckRequest {
 pub struct RegionSchemasChecked {
     /// Everything that must change first, each with its remedy.
     pub obstacles: Vec<String>,
+    /// What the operator should know, although it stops nothing.
+    #[serde(default)]
+    pub notes: Vec<String>,
     /// The tables, each with the rule that it would get, in words.
     pub tables: BTreeMap<String, String>,
 }

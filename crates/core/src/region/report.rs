@@ -40,6 +40,11 @@ pub struct RegionReport {
     pub key_collisions: BTreeMap<String, u64>,
     /// For each other region: the objects whose definitions differed at the last comparison.
     pub differences: BTreeMap<String, Vec<String>>,
+    /// The work that follows the copy of rows, such as "building the indexes of public.orders".
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub finishing: Option<String>,
+    /// The materialized views that the join could not fill, and that nobody has refreshed since.
+    pub unfilled_views: Vec<String>,
     /// Set if the regions exchange whole schemas.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schemas: Option<SchemaReport>,

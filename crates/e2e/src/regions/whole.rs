@@ -8,7 +8,9 @@ use super::{Region, Regions};
 use crate::{Builder, postgres};
 
 /// The definitions of the schema `public`, in words that all versions of PostgreSQL share.
-const DEFINITIONS: &str = "SELECT array_to_string(ARRAY(SELECT unnest(quorate.definitions('{public}')) ORDER BY 1), E'\\n')";
+const DEFINITIONS: &str = r#"
+    SELECT array_to_string(ARRAY(
+        SELECT regexp_replace(unnest(quorate.definitions('{public}')), '"|pg_catalog[.]', '', 'g') ORDER BY 1), E'\n')"#;
 
 const TABLES: &str = "SELECT coalesce(string_agg(name, ' '), '') FROM quorate.exchanged";
 

@@ -262,6 +262,9 @@ async fn join(global: &Global, address: String, name: String, token: Option<Stri
     }
     let report = wait(global, "join", |report| report.stage == RegionStage::Active).await?;
     let text = format!("region {name} has copied the rows, and takes writes");
+    if let Some(problem) = text::unfilled_views(&report) {
+        anyhow::bail!("{text}, but {problem}");
+    }
     print_result(global, &text, json!(report));
     Ok(())
 }

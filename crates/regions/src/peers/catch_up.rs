@@ -86,6 +86,7 @@ async fn refill(
         if bulk::suits(db, &table).await? {
             let loaded = bulk::load(region, (source, connection), db, &table).await;
             let is_loaded = loaded.map_err(|error| error.in_table(&table.name))?;
+            bulk::build_indexes(region, db, &table.name, is_loaded).await?;
             bulk::record(db, &table.name, is_loaded.then_some(quiet_until)).await?;
         }
     }

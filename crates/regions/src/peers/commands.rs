@@ -7,6 +7,13 @@ use quorate_core::region::slot_of;
 use crate::Error;
 use crate::home::Admin;
 
+/// A joining region has nothing to send yet. With a slot, PostgreSQL would decode all loaded rows once for
+/// each peer, write them to disk, and keep their WAL.
+const IS_LOADING: &str = "
+    SELECT to_json(stage = 'joining' AND NOT EXISTS (SELECT FROM quorate.progress WHERE heard > 0)
+        AND EXISTS (SELECT FROM quorate.exchanged WHERE relid NOT IN (SELECT relid FROM quorate.loaded)))
+    FROM quorate.home";
+
 impl Admin {
     /// Creates a peer's slot unless a usable one exists. The peer notices a new slot, and copies what
     /// it has missed. Waits for running transactions.
@@ -22,6 +29,9 @@ impl Admin {
             Some(false) => return Ok(()),
             Some(true) => self.drop_slot(peer).await?,
             None => {}
+        }
+        if self.json(IS_LOADING, &[]).await? {
+            return Ok(());
         }
         let announce = "UPDATE quorate.region SET slot_made = quorate.micros(clock_timestamp())
                         WHERE name = $1 AND heir IS NULL AND (SELECT stage FROM quorate.home) <> 'removed'";

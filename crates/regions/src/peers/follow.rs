@@ -24,6 +24,9 @@ use crate::schema::{PUBLICATION, types};
 use crate::upkeep::bulk;
 use crate::{Error, Region, upkeep};
 
+/// A joining peer has no rows of its own.
+const CANCEL_COPIES: &str = "DELETE FROM quorate.copy WHERE region = $1";
+
 /// A peer's answer to `quorate.hello`.
 #[derive(Deserialize)]
 struct Hello {
@@ -166,7 +169,7 @@ impl<'a> Link<'a> {
     /// Closes what the stream cannot bring, or schedules that, and starts the stream.
     async fn start(&mut self) -> Result<(Applier<'a>, Stream), Error> {
         let (region, source, name) = (self.region, self.source, &self.peer.name);
-        let hello = self.hello(true).await?;
+        let hello = self.wait_for_slot().await?;
         let rules = KnownRules { digest: hello.rules.clone(), at: hello.now };
         let mut applier = Applier::open(region, name, rules).await?;
         let has_schemas = applier.changes() > 0 || self.questions.has_schemas().await?;
@@ -200,8 +203,7 @@ impl<'a> Link<'a> {
         {
             return Err(Error::Refused(format!("{name} has replaced the slot for this region")));
         } else if hello.stage == RegionStage::Joining {
-            let has_nothing = "DELETE FROM quorate.copy WHERE region = $1";
-            applier.db.query(has_nothing, &[Some(name)]).await?;
+            applier.db.query(CANCEL_COPIES, &[Some(name)]).await?;
         } else if has_gap {
             tracing::info!(
                 region = name,
@@ -211,6 +213,21 @@ impl<'a> Link<'a> {
         }
         tracing::info!(region = name, %from, "receiving another region's changes");
         Ok((applier, stream))
+    }
+
+    /// A joining peer creates the slot once it has loaded its tables, which is no problem to report.
+    async fn wait_for_slot(&mut self) -> Result<Hello, Error> {
+        let mut hello = self.hello(true).await?;
+        if hello.confirmed.is_none() {
+            self.region.home.admin().await?.0.execute(CANCEL_COPIES, &[&self.peer.name]).await?;
+            report(self.region, self.peer, |stream| stream.problem = None);
+        }
+        while hello.confirmed.is_none() {
+            sleep(TICK / 2).await;
+            check_own(self.region)?;
+            hello = self.hello(true).await?;
+        }
+        Ok(hello)
     }
 
     /// Asks for the peer's state, and fails unless the stream may run.
@@ -249,7 +266,7 @@ impl<'a> Link<'a> {
         if !own.has_schemas && hello.rules != self.rules {
             return Err(self.other_rules().await?);
         }
-        if hello.confirmed.is_none() {
+        if hello.confirmed.is_none() && !(frees_slot && hello.stage == RegionStage::Joining) {
             return Err(Error::Refused(format!("{name} is creating the slot for this region")));
         }
         if !own.has_schemas {

@@ -21,8 +21,18 @@ use super::{Member, Token};
 use crate::error::from_json;
 use crate::home::{Admin, single};
 use crate::limits::PASSWORD_BYTES;
-use crate::schema::ENCODING;
+use crate::schema::{ENCODING, plain_names};
 use crate::{Error, Home};
+
+/// The increments of a region's sequences. Every release answers this.
+const INCREMENTS: &str =
+    "SELECT coalesce(json_object_agg(seqrelid::regclass, seqincrement), '{}') FROM pg_sequence";
+
+/// A table from a region's dump has that region's steps already.
+const ACCEPT_STEPS: &str = "
+    SELECT quorate.accept_steps(ARRAY(
+        SELECT seq FROM quorate.sequences(quorate.relid($1)) JOIN pg_sequence ON seqrelid = seq
+        WHERE $2::text::jsonb -> seq::text = to_jsonb(seqincrement)))";
 
 /// A connection to the region that made a token, which would accept this cluster.
 pub struct Invitation {
@@ -33,6 +43,8 @@ pub struct Invitation {
     encoding: String,
     /// The tables of `[regions.tables]`.
     tables: BTreeMap<String, Offered>,
+    /// The answer to [`INCREMENTS`].
+    increments: Option<String>,
     /// The whole schemas.
     offer: Option<Received>,
 }
@@ -166,7 +178,10 @@ impl Invitation {
             offer = from_json(single(answer.map_err(Error::peer(address))?).as_deref())?;
         }
         let tables = if offer.is_some() { BTreeMap::new() } else { tables };
-        Ok(Self { connection, address: address.to_owned(), from, encoding, tables, offer })
+        let answer = connection.query(INCREMENTS, &[]).await;
+        let increments = single(answer.map_err(Error::peer(address))?);
+        let address = address.to_owned();
+        Ok(Self { connection, address, from, encoding, tables, increments, offer })
     }
 
     /// Whether the regions exchange whole schemas.
@@ -261,13 +276,14 @@ impl Invitation {
             let table = admin.fit(name, rule).await?;
             let ours = "SELECT to_json(quorate.full_definition(quorate.relid($1)))";
             let ours: String = admin.json(ours, &[name]).await?;
-            if ours != *theirs {
+            if plain_names(&ours) != plain_names(theirs) {
                 return Err(Error::Refused(format!(
                     "table {name} differs between the regions: make the definitions equal\n\
                      here: {ours}\nin {}: {theirs}",
                     self.from
                 )));
             }
+            admin.0.execute(ACCEPT_STEPS, &[name, &self.increments]).await?;
             admin.set_rule(name, Some(rule)).await?;
             if !admin.is_empty(&table).await? {
                 return Err(Error::Refused(format!(

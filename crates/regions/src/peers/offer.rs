@@ -11,11 +11,17 @@ use crate::{Error, Home};
 const LOCAL_KINDS: [&str; 5] =
     ["EVENT TRIGGER ", "SERVER ", "FOREIGN SERVER ", "FOREIGN DATA WRAPPER ", "USER MAPPING "];
 
-/// Such a check may reject old rows when a new region inserts them.
-const UNPROVEN_CHECKS: &str = "
-    SELECT to_json(string_agg(pg_describe_object(c.tableoid, c.oid, 0), ', ')) FROM pg_constraint c
-    WHERE contype = 'c' AND NOT convalidated AND (quorate.root_of(conrelid) IN (SELECT relid FROM quorate.exchanged)
-        OR contypid IN (SELECT id FROM quorate.used_objects(NULL)))";
+/// Fails with all that keeps any cluster from joining. Only whole schemas bring their checks along.
+const REJECT_OBSTACLES: &str = "
+    SELECT quorate.reject_join(ARRAY(
+        SELECT quorate.join_obstacles()
+        UNION ALL SELECT 'it could not store old rows that violate a check that is NOT VALID: validate or drop '
+            || pg_describe_object(c.tableoid, c.oid, 0)
+        FROM pg_constraint c WHERE contype = 'c' AND NOT convalidated AND quorate.has_schemas()
+            AND (quorate.root_of(conrelid) IN (SELECT relid FROM quorate.exchanged) OR contypid IN (SELECT id FROM quorate.used_objects(NULL)))))";
+
+const EXPECT_EMPTY_VIEWS: &str = "
+    INSERT INTO quorate.unfilled SELECT oid, true FROM pg_class WHERE relkind = 'm' AND $1::text::jsonb ? quorate.name_of(oid)";
 
 const STORE: &str = "
     WITH outdated AS (DELETE FROM quorate.offer)
@@ -64,8 +70,10 @@ impl Admin {
     /// Begins an offer, if the regions exchange whole schemas.
     ///
     /// # Errors
-    /// [`Error::Refused`] in another region than the schema region, or during a migration.
+    /// [`Error::Refused`] in another region than the schema region, during a migration, or with
+    /// the obstacles to any join.
     pub async fn offer(&self, home: &Home) -> Result<Option<Offer>, Error> {
+        self.0.batch_execute(REJECT_OBSTACLES).await?;
         let Some(state) = self.json::<Option<Value>>("SELECT quorate.offer_state()", &[]).await?
         else {
             return Ok(None);
@@ -78,11 +86,6 @@ impl Admin {
             return Err(Error::Refused(
                 "a migration is under way: get the token afterwards".to_owned(),
             ));
-        }
-        if let Some(checks) = self.json::<Option<String>>(UNPROVEN_CHECKS, &[]).await? {
-            return Err(Error::Refused(format!(
-                "a new region could not store old rows that violate a check that is NOT VALID: validate or drop {checks}"
-            )));
         }
         let outside = Vec::deserialize(&state["outside"]).unwrap_or_default();
         Ok(Some(Offer { state, outside }))
@@ -133,6 +136,7 @@ impl Received {
             .0
             .execute("SELECT quorate.prepare_offer($1::text::jsonb)", &[&offer.to_string()])
             .await?;
+        admin.0.batch_execute("SELECT quorate.begin_restore()").await?;
         admin.0.batch_execute(&without_psql(&self.script)).await.map_err(|error| match error.into() {
             Error::Sql { message, .. } => Error::Refused(format!(
                 "cannot create the other regions' schema here: {message}. This cluster needs their \
@@ -142,7 +146,10 @@ impl Received {
         })?;
         admin.0.batch_execute("RESET ALL").await?;
         admin.configure().await?;
-        Ok(admin.0.execute(ACCEPT, &[&self.state.to_string()]).await.map(drop)?)
+        admin.0.execute(ACCEPT, &[&self.state.to_string()]).await?;
+        admin.0.execute(EXPECT_EMPTY_VIEWS, &[&self.rest["empty_views"].to_string()]).await?;
+        admin.0.batch_execute("SELECT quorate.end_restore(); RESET ALL").await?;
+        admin.configure().await
     }
 }
 

@@ -11,7 +11,7 @@ use super::Member;
 use super::follow::reach;
 use crate::home::Admin;
 use crate::limits::DIFFERENCES_SHOWN;
-use crate::schema::stored_rule;
+use crate::schema::{plain_names, stored_rule};
 use crate::{Error, Region};
 
 const MOVE: &str = "
@@ -27,17 +27,16 @@ impl Region {
         let admin = self.home.admin().await?;
         admin.begin_change().await?;
         let schemas = Vec::from_iter(&request.schemas);
-        let ours: BTreeSet<String> =
-            admin.json("SELECT to_json(quorate.definitions($1))", &[&schemas]).await?;
+        let plain = |all: Vec<String>| BTreeSet::from_iter(all.iter().map(|it| plain_names(it)));
+        let ours = plain(admin.json("SELECT to_json(quorate.definitions($1))", &[&schemas]).await?);
         let (ask, mut obstacles) = ("SELECT quorate.definitions_for_peer($1)", Vec::new());
-        for (peer, answer) in
-            self.ask_all::<(bool, BTreeSet<String>)>(&admin, ask, &schemas).await?
-        {
+        for (peer, answer) in self.ask_all::<(bool, Vec<String>)>(&admin, ask, &schemas).await? {
             let Some((true, theirs)) = answer else {
                 obstacles
                     .push(format!("region {peer} has nodes of an older Quorate: upgrade them"));
                 continue;
             };
+            let theirs = plain(theirs);
             let only_here = ours.difference(&theirs).map(|it| format!("{peer} lacks {it}"));
             let only_there = theirs.difference(&ours).map(|it| format!("only {peer} has {it}"));
             let differences =
@@ -69,6 +68,7 @@ impl Region {
         let send = "SELECT to_json(quorate.send_rule($1::text::jsonb))";
         let added: Vec<String> = admin.json(send, &[&detail.to_string()]).await?;
         if !added.is_empty() {
+            admin.0.batch_execute("SELECT quorate.leave_nothing_deferred()").await?;
             let (ask, added) = ("SELECT quorate.filled_tables($1)", Vec::from_iter(&added));
             for (peer, filled) in self.ask_all::<Vec<String>>(&admin, ask, &added).await? {
                 if let Some(table) = filled.unwrap_or_default().first() {

@@ -14,15 +14,17 @@ use super::follow::follow;
 use super::{Member, seal};
 use crate::apply::TURN;
 use crate::home::{Admin, application_name};
-use crate::limits::{JOIN_LAG_MAX, TICK, TOMBSTONE_KEEP};
+use crate::limits::{JOIN_LAG_MAX, JOIN_READERS_WAIT, TICK, TOMBSTONE_KEEP};
 use crate::region::{Own, micros};
 use crate::rules::removal::{self, Step};
+use crate::upkeep::bulk::{self, Finishing};
 use crate::{Error, Region};
 
 const READ: &str = "
     SELECT json_build_object('stage', stage, 'password', password, 'members', quorate.members(),
         'is_cut', coalesce(cut_until > clock_timestamp(), false), 'rules', rules, 'horizon', horizon,
         'unsent_after', unsent_after, 'has_schemas', quorate.has_schemas(), 'is_upgraded', is_upgraded,
+        'unfilled_views', quorate.unfilled_views(),
         'former_names', quorate.former_names()::text,
         'has_new_tables', EXISTS (SELECT FROM quorate.exchanged WHERE NOT is_copied),
         'progress', (SELECT coalesce(json_object_agg(region, p), '{}') FROM (
@@ -38,7 +40,16 @@ const END_COPY: &str = "
     UPDATE quorate.exchanged SET is_copied = true
     WHERE NOT is_copied AND name NOT IN (SELECT table_name FROM quorate.copy);
     DELETE FROM quorate.loaded;
+    DELETE FROM quorate.built;
     UPDATE quorate.home SET stage = 'active' WHERE stage = 'joining'";
+
+/// A peer whose stream begins after the join cannot know that it has missed nothing, and compares all rows.
+const AWAITS_READERS: &str = "
+    SELECT to_json(stage = 'joining' AND EXISTS (
+        SELECT FROM quorate.region r LEFT JOIN pg_replication_slots ON slot_name = quorate.slot_of(r.name)
+        WHERE heir IS NULL AND NOT EXISTS (SELECT FROM pg_stat_replication WHERE pid = active_pid AND flush_lsn IS NOT NULL)
+            AND (slot_made < quorate.micros(now()) - $1) IS NOT TRUE))
+    FROM quorate.home";
 
 /// The region's state in its database.
 #[derive(Deserialize)]
@@ -56,6 +67,7 @@ struct Stored {
     former_names: Option<String>,
     horizon: i64,
     has_new_tables: bool,
+    unfilled_views: Vec<String>,
     progress: BTreeMap<String, Progress>,
     now: i64,
 }
@@ -171,6 +183,7 @@ fn publish(region: &Region, stored: &Stored, password: String) {
     shared.views.retain(|name, _| is_peer(name));
     let report = &mut shared.report;
     report.stage = stored.stage;
+    report.unfilled_views.clone_from(&stored.unfilled_views);
     report.peers.retain(|name, _| is_peer(name));
     report.differences.retain(|name, _| is_peer(name));
     let millis = |at: i64| u64::try_from(at / 1000).ok().filter(|at| *at > 0);
@@ -258,8 +271,8 @@ async fn change(region: &Region, admin: &Admin, stored: &Stored) -> Result<(), E
     };
     let is_due = stored.has_new_tables || stored.stage == RegionStage::Joining;
     if is_due && !stored.is_copying() && stored.peers().all(is_current) {
-        admin.0.batch_execute(END_COPY).await?;
-        tracing::info!("this region has copied the other regions' rows, and takes writes");
+        let ended = Box::pin(end_copy(region, admin)).await;
+        region.note("finish the copied tables", ended.err().as_ref());
     }
     // No row that any region still compares has a version from these origins.
     let unused =
@@ -269,6 +282,28 @@ async fn change(region: &Region, admin: &Admin, stored: &Stored) -> Result<(), E
     if stored.members.iter().any(|member| member.removal == Some(Step::Done)) {
         admin.0.execute(unused, &[&(stored.horizon - micros(TOMBSTONE_KEEP))]).await?;
     }
+    Ok(())
+}
+
+/// Builds what the copied tables lack, and lets them take writes.
+async fn end_copy(region: &Region, admin: &Admin) -> Result<(), Error> {
+    let unbuilt: Vec<String> = admin.json("SELECT to_json(quorate.unbuilt_tables())", &[]).await?;
+    if !unbuilt.is_empty() {
+        let mut db = region.home.session("indexes").await?;
+        for name in &unbuilt {
+            bulk::build_indexes(region, &mut db, name, true)
+                .await
+                .map_err(|error| error.in_table(name))?;
+        }
+        // The streams may have waited meanwhile, so the next round looks at their lag again.
+        return Ok(());
+    }
+    if admin.json(AWAITS_READERS, &[&micros(JOIN_READERS_WAIT)]).await? {
+        return Ok(());
+    }
+    let _shown = Finishing::show(region, "filling the materialized views".to_owned());
+    admin.0.batch_execute(END_COPY).await?;
+    tracing::info!("this region has copied the other regions' rows, and takes writes");
     Ok(())
 }
 

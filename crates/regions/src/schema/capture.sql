@@ -77,6 +77,37 @@ BEGIN
         WHERE quorate.is_inside(o.type, o.schema, a.object_names) AND NOT quorate.is_in_extension(classid, objid) LIMIT 1);
 END $$;
 
+-- Describes a function, type or relation that other regions may lack, in an expression that PostgreSQL evaluates
+-- once and records no dependency for: USING of a column's new type, or a partition's bounds.
+CREATE OR REPLACE FUNCTION quorate.passing_use(statement text, outline text, path text[]) RETURNS text LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    expressions text := substring(outline FROM '(?: type .* using | for values ).*');
+    qualified constant text := '(?:([^ ]+) [.] )?([^ ]+)';
+BEGIN
+    IF expressions IS NULL THEN
+        RETURN NULL;
+    END IF;
+    RETURN (
+        WITH named (kind, parts) AS (
+            SELECT 'function', regexp_matches(expressions, qualified || '(?= [(])', 'g')
+            UNION SELECT 'type', regexp_matches(expressions, '(?:: :| as) ' || qualified, 'g')
+            UNION SELECT 'type', regexp_matches(expressions, qualified || '(?= '')', 'g')
+            UNION SELECT 'relation', regexp_matches(statement, 'val[[:space:](]+''(?:([^''.]+)[.])?([^''.]+)''', 'gi'))
+        SELECT format('%s %s', kind, array_to_string(parts, '.'))
+        FROM named, replace(btrim(parts[1], '"'), chr(1), ' ') schema, replace(btrim(parts[2], '"'), chr(1), ' ') given, LATERAL (
+            SELECT tableoid, oid, pronamespace FROM pg_proc WHERE kind = 'function' AND proname = given::name
+            UNION ALL SELECT tableoid, oid, typnamespace FROM pg_type WHERE kind = 'type' AND typname = given::name
+            UNION ALL SELECT tableoid, oid, relnamespace FROM pg_class WHERE kind = 'relation' AND relname IN (given::name, lower(given)::name)
+        ) objects (class, id, namespace) JOIN pg_namespace n ON n.oid = namespace
+        WHERE nspname = ANY (CASE WHEN schema IS NULL THEN path || '{pg_catalog}' ELSE ARRAY[schema] END)
+            OR n.oid = pg_my_temp_schema() AND coalesce(schema = 'pg_temp', kind <> 'function')
+        GROUP BY kind, parts
+        -- Of several functions with one name, the statement may mean any. A temporary object hides all others.
+        HAVING bool_or(n.oid = pg_my_temp_schema()) OR NOT bool_or(id < 16384 OR quorate.is_whole(nspname) OR quorate.is_in_extension(class, id))
+        UNION ALL SELECT 'a temporary object' WHERE expressions ~ ' "?pg_temp(_[0-9]+)?"? [.] ' OR statement ~* '''pg_temp(_[0-9]+)?[.]'
+        LIMIT 1);
+END $$;
+
 CREATE OR REPLACE FUNCTION quorate.cannot_travel(why text, remedy text) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     RAISE 'cannot send this change to the other regions: %', why USING ERRCODE = 'feature_not_supported', HINT = remedy;
@@ -249,15 +280,15 @@ RETURN (
     FROM pg_class WHERE oid = created);
 
 -- What another region needs to run a statement as this one did. `summary` is for messages, so it lacks
--- the strings. `roles` has the roles that the statement may name.
+-- the strings. `roles` has the roles that the statement may name. Nothing records a dependency on initdb's role 10.
 CREATE OR REPLACE FUNCTION quorate.statement_detail(statement text, outline text, author text, path text[], is_standard boolean) RETURNS jsonb
 LANGUAGE sql STABLE
 RETURN jsonb_build_object('role', author, 'is_superuser', quorate.is_superuser(author),
     'summary', left(regexp_replace(regexp_replace(left(statement, 2000), '''[^'']*(''|$)|[$][[:alnum:]_]*[$].*', '…', 'g'), '[[:space:]]+', ' ', 'g'), 120),
     'roles', ARRAY(
         SELECT rolname FROM pg_roles r
-        WHERE (rolname = author::name OR rolname = ANY (string_to_array(replace(outline, '"', ''), ' ')::name[]))
-            AND EXISTS (SELECT FROM pg_shdepend WHERE (refclassid, refobjid) = ('pg_authid'::regclass, r.oid))),
+        WHERE (rolname = author::name OR replace(rolname, ' ', chr(1)) = ANY (string_to_array(replace(outline, '"', ''), ' ')))
+            AND (r.oid = 10 OR EXISTS (SELECT FROM pg_shdepend WHERE (refclassid, refobjid) = ('pg_authid'::regclass, r.oid)))),
     'settings', jsonb_build_object('standard_conforming_strings', is_standard::text, 'check_function_bodies', 'off',
         'search_path', (SELECT concat_ws(', ', string_agg(quote_ident(s), ', '), 'pg_temp') FROM unnest(path) s WHERE NOT starts_with(s, 'pg_temp')))
         || (SELECT jsonb_object_agg(name, current_setting(name)) FROM unnest(ARRAY[
@@ -303,6 +334,15 @@ BEGIN
     IF tag IN ('CREATE TABLE', 'ALTER TABLE') AND quorate.has_moving_bounds(statement, outline) THEN
         PERFORM quorate.cannot_travel('each region would compute other bounds for the partition', 'Write the bounds as constants.');
     END IF;
+    IF tag IN ('CREATE TABLE', 'ALTER TABLE') THEN
+        PERFORM quorate.cannot_travel(format('it uses %s, which is outside the exchanged schemas', used),
+            'Create that object in an exchanged schema, and drop it afterwards.')
+        FROM quorate.passing_use(statement, outline, path) used WHERE used IS NOT NULL;
+    END IF;
+    PERFORM quorate.check_increment(outline);
+    -- Taking a right away must work however the roles differ.
+    detail := detail || jsonb_build_object('only_removes', tag ~ '^(REVOKE|DROP )',
+        'rights', quorate.describe_roles(ARRAY(SELECT jsonb_array_elements_text(detail -> 'roles')) || (detail ->> 'role')));
     breaking := breaking || quorate.check_type_change(outline);
     IF is_copy THEN
         statement := quorate.create_table_sql(created[1]);
@@ -377,6 +417,8 @@ DECLARE
 BEGIN
     PERFORM set_config('quorate.has_adapted', 'off', true);
     PERFORM quorate.reject_repack() WHERE TG_TAG = 'CREATE TRIGGER';
+    PERFORM quorate.check_increment(current_query())
+    WHERE TG_TAG IN ('ALTER SEQUENCE', 'ALTER TABLE') AND NOT quorate.has_schemas() AND NOT quorate.is_own_change();
     IF NOT quorate.has_schemas() OR quorate.is_own_change() OR quorate.is_local_change(TG_TAG) THEN
         RETURN;
     ELSIF TG_TAG IN ('CREATE EXTENSION', 'ALTER EXTENSION') THEN

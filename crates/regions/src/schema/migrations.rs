@@ -15,7 +15,7 @@ use crate::home::Admin;
 /// The version that this program uses. Quorate 0.2.0 stores none, which counts as version 0.
 const VERSION: i32 = 3;
 /// The revision of that version. Quorate 0.3.0 stores none, and ignores it.
-const REVISION: i32 = 3;
+const REVISION: i32 = 4;
 
 /// The objects that version 2 adds or replaces.
 const VERSION_2: [&str; 9] = [
@@ -31,7 +31,7 @@ const VERSION_2: [&str; 9] = [
 ];
 
 /// The objects that version 3 adds or replaces, most of them for whole schemas.
-const VERSION_3: [&str; 21] = [
+const VERSION_3: [&str; 23] = [
     include_str!("plan.sql"),
     include_str!("names.sql"),
     include_str!("statements.sql"),
@@ -51,12 +51,14 @@ const VERSION_3: [&str; 21] = [
     include_str!("replay.sql"),
     include_str!("adopt.sql"),
     include_str!("offer.sql"),
+    include_str!("roles.sql"),
+    include_str!("join.sql"),
     include_str!("bulk.sql"),
     include_str!("grants.sql"),
 ];
 
 /// The objects that have changed since Quorate 0.3.0.
-const REVISED: [&str; 11] = [
+const REVISED: [&str; 17] = [
     include_str!("keys.sql"),
     include_str!("misfits.sql"),
     include_str!("steps.sql"),
@@ -64,6 +66,12 @@ const REVISED: [&str; 11] = [
     include_str!("hold.sql"),
     include_str!("capture.sql"),
     include_str!("replay.sql"),
+    include_str!("table_sql.sql"),
+    include_str!("large_objects.sql"),
+    include_str!("roles.sql"),
+    include_str!("join.sql"),
+    include_str!("restore.sql"),
+    include_str!("derived.sql"),
     include_str!("revision.sql"),
     include_str!("column_type.sql"),
     REPLICA_IDENTITIES,

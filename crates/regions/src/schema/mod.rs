@@ -29,6 +29,12 @@ const OBJECTS: [&str; 5] = [
 
 const LOCK: &str = "LOCK quorate.exchanged IN EXCLUSIVE MODE";
 
+/// A definition as every version of PostgreSQL writes it. Each quotes its own keywords, and only some
+/// give the type `json` its schema.
+pub(crate) fn plain_names(definition: &str) -> String {
+    definition.replace('"', "").replace("pg_catalog.", "")
+}
+
 impl Admin {
     /// Begins a transaction that may change the exchanged tables. Creates Quorate's objects unless
     /// they exist. After an error, the connection must be dropped or rolled back.

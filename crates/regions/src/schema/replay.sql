@@ -7,13 +7,20 @@ CREATE OR REPLACE FUNCTION quorate.run_statement(statement text, detail jsonb) R
 DECLARE
     author text := detail ->> 'role';
     missing text;
+    differences text;
 BEGIN
-    -- Roles belong to a cluster. One without any privilege is enough to own objects and to get grants.
+    -- Roles belong to a cluster, and no password travels. Releases before 0.5.0 send only the names.
+    PERFORM quorate.create_roles(detail -> 'rights', false);
     FOR missing IN SELECT name FROM jsonb_array_elements_text(detail -> 'roles') name WHERE to_regrole(quote_ident(name)) IS NULL LOOP
         EXECUTE format('CREATE ROLE %I', missing);
     END LOOP;
     IF quorate.is_superuser(author) AND NOT (detail ->> 'is_superuser')::boolean THEN
         RAISE 'role % is a superuser here, but not in the region that made the change: give it the same attributes', author;
+    END IF;
+    SELECT string_agg(what || ': ' || remedy, '; ') INTO differences FROM quorate.role_differences(detail -> 'rights', quorate.schema_region(), false)
+    WHERE (detail -> 'only_removes')::boolean IS NOT TRUE;
+    IF differences IS NOT NULL THEN
+        RAISE '%', differences;
     END IF;
     CREATE FUNCTION quorate.as_author(statement text, settings jsonb) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET quorate.adapting = 'off' AS $body$
@@ -70,6 +77,8 @@ BEGIN
         WHERE oid = to_regprocedure(one.detail ->> 'function') AND jsonb_typeof(one.detail -> 'function_settings') = 'array';
     ELSIF one.kind = 'empty' THEN
         PERFORM quorate.empty(quorate.relid(one.detail ->> 'table'));
+    ELSIF one.kind = 'resent' THEN
+        PERFORM quorate.build_indexes(detail ->> 'table', true) FROM quorate.change WHERE number = wanted - 1 AND NOT lacks_rows;
     ELSIF one.kind = 'schemas' THEN
         PERFORM quorate.adopt(one.detail);
     ELSIF one.kind = 'rule' THEN
@@ -77,7 +86,7 @@ BEGIN
     ELSIF one.kind = 'release' AND was_resumed THEN
         -- This region has written during the migration, so its rows may differ from the others'.
         PERFORM quorate.need_copy(NULL, NULL);
-    ELSIF one.kind NOT IN ('hold', 'release', 'move', 'resent') THEN
+    ELSIF one.kind NOT IN ('hold', 'release', 'move') THEN
         RAISE 'the change is of an unknown kind: upgrade Quorate in this region';
     END IF;
     PERFORM quorate.pass_positions(one.detail -> 'positions') WHERE one.kind = 'release';

@@ -7,17 +7,33 @@
 -- The steps that Quorate has set. An owner's increment may be a multiple of 64 too.
 CREATE TABLE IF NOT EXISTS quorate.stepped (seq regclass PRIMARY KEY, step bigint NOT NULL);
 
--- The step that a sequence needs. A dump of a region has the step 64, and so may the tables of a joining one.
+-- The step that a sequence needs. CREATE TABLE … LIKE gives a new identity column the step of the old one.
 CREATE OR REPLACE FUNCTION quorate.step_of(given regclass) RETURNS numeric LANGUAGE sql STABLE
 RETURN (
     SELECT seqincrement::numeric * CASE
-        WHEN seqincrement = 64 OR (seqrelid::regclass, seqincrement) IN (TABLE quorate.stepped) THEN 1
-        WHEN seqincrement % 64 = 0 AND NOT quorate.has_schemas() AND (SELECT stage FROM quorate.home) = 'joining' THEN 1
+        WHEN (seqrelid::regclass, seqincrement) IN (TABLE quorate.stepped) THEN 1
+        WHEN seqincrement = 64 AND EXISTS (
+            SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, seqrelid, 'i') AND age(xmin) <= 0) THEN 1
         ELSE 64 END
     FROM pg_sequence WHERE seqrelid = given);
 
+-- Rejects the ending statement if it names an increment that Quorate would take for its own step.
+CREATE OR REPLACE FUNCTION quorate.check_increment(statement text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    one record;
+BEGIN
+    SELECT seqrelid::regclass AS seq, seqincrement AS step INTO one
+    FROM pg_event_trigger_ddl_commands() JOIN pg_sequence ON (classid, objid) = ('pg_class'::regclass, seqrelid)
+    WHERE quorate.step_of(seqrelid) = seqincrement AND statement ~* format('increment[[:space:]]+(by)?[[:space:]+0]*%s[[:>:]]', seqincrement);
+    IF FOUND THEN
+        RAISE 'cannot give sequence % the increment %: regions would take it for their own step, and blocks of keys would overlap', one.seq, one.step
+            USING ERRCODE = 'feature_not_supported', HINT = format(
+                'For the step %s, write INCREMENT BY %s. For blocks of %1$s keys, set INCREMENT BY %3$s first, and then %1$s.', one.step, one.step / 64, one.step + 1);
+    END IF;
+END $$;
+
 -- A region's place within a step. The factor is the increment, rounded up to leave 1 as its remainder by
--- 64. The blocks of the numbers below 32 never overlap.
+-- 64. The blocks of the numbers below 32 never overlap, and later regions allow no blocks.
 CREATE OR REPLACE FUNCTION quorate.offset_of(step bigint, number int) RETURNS bigint LANGUAGE sql IMMUTABLE
 RETURN number * ((step / 64 + 62) / 64 * 64 + 1) % step;
 
@@ -53,7 +69,12 @@ RETURN (
         THEN format('sequence %s of table %s must ascend from 0 or more, without CYCLE', seq, exchanged)
         WHEN (seqmax - drawn) / quorate.step_of(seq) < 10000000
         THEN format('sequence %s of table %s would have fewer than ten million values for each region: '
-            'make the column and the sequence bigint', seq, exchanged) END
+            'make the column and the sequence bigint', seq, exchanged) || CASE WHEN seqincrement % 64 = 0 AND seqincrement <> quorate.step_of(seq)
+                THEN format('. If its increment is a region''s step, as in a dump, set it back to %s', seqincrement / 64) ELSE '' END
+        WHEN quorate.step_of(seq) > 64 AND EXISTS (
+            SELECT FROM jsonb_array_elements(quorate.members()) m WHERE (m -> 'number')::int >= 32 AND m ->> 'heir' IS NULL)
+        THEN format('sequence %s of table %s gives blocks of keys, which would overlap because more than 32 regions have joined: '
+            'give the sequence and its applications an increment of 1', seq, exchanged) END
     FROM pg_sequence WHERE seqrelid = seq);
 
 CREATE OR REPLACE FUNCTION quorate.greatest_value(exchanged regclass, name text) RETURNS bigint LANGUAGE sql
@@ -162,10 +183,12 @@ DECLARE
     repeats boolean;
     drawn bigint;
 BEGIN
-    SELECT seqincrement, seqincrement % 64 <> 0 OR seqincrement < 0 OR seqcycle INTO step, repeats FROM pg_sequence WHERE seqrelid = seq;
+    SELECT seqincrement, seqcycle OR s.step IS DISTINCT FROM seqincrement INTO step, repeats
+    FROM pg_sequence LEFT JOIN quorate.stepped s ON s.seq = seqrelid WHERE seqrelid = align_sequence.seq;
     IF repeats THEN
         RAISE 'cannot insert into %: sequence % could give the same value in two regions', exchanged, seq
-            USING ERRCODE = 'QR020', HINT = 'Make the sequence bigint, ascending from 0 or more, and NO CYCLE.';
+            USING ERRCODE = 'QR020', HINT = coalesce('The ' || quorate.sequence_problem(exchanged, seq, 0) || '.',
+                'Make the sequence bigint, ascending from 0 or more, and NO CYCLE.');
     ELSIF FOUND THEN
         drawn := quorate.position_of(seq);
     END IF;

@@ -2,14 +2,14 @@
 -- columns may change. It is SQL itself, because an event trigger enrols a new table.
 
 -- Joins a template for each column of the key: %1$s is its number from 1, %2$s its name, %3$s its type.
-CREATE FUNCTION quorate.each_key(exchanged regclass, template text, separator text DEFAULT ', ') RETURNS text
+CREATE OR REPLACE FUNCTION quorate.each_key(exchanged regclass, template text, separator text DEFAULT ', ') RETURNS text
 LANGUAGE sql STABLE
 RETURN (SELECT string_agg(format(template, k, quorate.quoted(name), format_type(atttypid, -1)), separator ORDER BY k)
         FROM unnest(quorate.key(exchanged)) WITH ORDINALITY key (name, k) JOIN quorate.columns(exchanged) ON attname = name);
 
 -- The query of `quorate.states`. Parameters: the key before the first one, the last key, the horizon, and
 -- the most keys. `only_recent` leaves out the plain rows from before the horizon.
-CREATE FUNCTION quorate.states_sql(e quorate.exchanged, only_recent boolean) RETURNS text LANGUAGE plpgsql STABLE AS $$
+CREATE OR REPLACE FUNCTION quorate.states_sql(e quorate.exchanged, only_recent boolean) RETURNS text LANGUAGE plpgsql STABLE AS $$
 DECLARE
     own text := quorate.each_key(e.relid, 't.%2$s');
     names text := quorate.each_key(e.relid, 'key%1$s');
@@ -44,12 +44,12 @@ BEGIN
 END $$;
 
 -- The commit timestamp of the row `t`. Most rows that lack one are older than all saved ones too.
-CREATE FUNCTION quorate.commit_time_sql() RETURNS text LANGUAGE sql STABLE
+CREATE OR REPLACE FUNCTION quorate.commit_time_sql() RETURNS text LANGUAGE sql STABLE
 RETURN format('coalesce(pg_xact_commit_timestamp(t.xmin), CASE WHEN age(t.xmin) <= age(%L::xid) THEN quorate.saved_time_of(t.xmin) END)',
     (SELECT first FROM quorate.commit_time ORDER BY saved_at, first LIMIT 1));
 
 -- The query of `quorate.last_key`: the greatest key that `quorate.states` would return.
-CREATE FUNCTION quorate.last_key_sql(e quorate.exchanged) RETURNS text LANGUAGE sql STABLE
+CREATE OR REPLACE FUNCTION quorate.last_key_sql(e quorate.exchanged) RETURNS text LANGUAGE sql STABLE
 RETURN format($sql$
     SELECT jsonb_build_array(%1$s)::text
     FROM ((SELECT %2$s FROM %3$s t WHERE %4$s ORDER BY %5$s LIMIT 1)
@@ -60,7 +60,7 @@ RETURN format($sql$
     quorate.each_key((e).relid, 'key%1$s'), (e).id);
 
 -- The statements that give merged columns the values that the other regions will compute, or null.
-CREATE FUNCTION quorate.merging_sql(e quorate.exchanged) RETURNS text LANGUAGE sql STABLE
+CREATE OR REPLACE FUNCTION quorate.merging_sql(e quorate.exchanged) RETURNS text LANGUAGE sql STABLE
 RETURN (
     SELECT string_agg(format(CASE kind
             WHEN 'max' THEN 'NEW.%1$s := greatest(NEW.%1$s%2$s, OLD.%1$s);'
@@ -71,11 +71,11 @@ RETURN (
     WHERE kind <> 'counter');
 
 -- Whether the trigger's row OLD or NEW may leave its region.
-CREATE FUNCTION quorate.travels_sql(exchanged regclass, which text) RETURNS text LANGUAGE sql STABLE
+CREATE OR REPLACE FUNCTION quorate.travels_sql(exchanged regclass, which text) RETURNS text LANGUAGE sql STABLE
 RETURN coalesce('(SELECT ' || quorate.travels(exchanged) || ' FROM (SELECT ' || which || '.*) t)', 'true');
 
 -- The statements that check a row's owner, or an integer key that a sequence may have given.
-CREATE FUNCTION quorate.checks_sql(e quorate.exchanged) RETURNS text LANGUAGE plpgsql STABLE AS $$
+CREATE OR REPLACE FUNCTION quorate.checks_sql(e quorate.exchanged) RETURNS text LANGUAGE plpgsql STABLE AS $$
 DECLARE
     key text[] := quorate.key(e.relid);
     serial text := (SELECT k FROM unnest(key) k WHERE k IN (SELECT name FROM quorate.sequences(e.relid) WHERE is_integer) LIMIT 1);
@@ -110,7 +110,7 @@ BEGIN
 END $$;
 
 -- The merged columns of the trigger's row OLD or NEW, as JSON.
-CREATE FUNCTION quorate.merged_sql(e quorate.exchanged, which text) RETURNS text LANGUAGE sql STABLE
+CREATE OR REPLACE FUNCTION quorate.merged_sql(e quorate.exchanged, which text) RETURNS text LANGUAGE sql STABLE
 RETURN (
     SELECT string_agg(format('jsonb_build_object(%L, %s)', name, format(CASE kind
             WHEN 'set' THEN 'ARRAY(SELECT format(''%%s'', e) FROM unnest(%1$s) e WHERE e IS NOT NULL)'
@@ -120,7 +120,7 @@ RETURN (
 
 -- The body of the row trigger. It waits for the clock, checks the owner, and writes tombstones and parts.
 -- Most keys have no record, and the first query finds that out cheaply.
-CREATE FUNCTION quorate.written_sql(e quorate.exchanged) RETURNS text LANGUAGE plpgsql STABLE AS $$
+CREATE OR REPLACE FUNCTION quorate.written_sql(e quorate.exchanged) RETURNS text LANGUAGE plpgsql STABLE AS $$
 DECLARE
     -- Every role may use the function of a partitioned table, so it must refuse the rows of any other.
     own_rows_only text := CASE WHEN quorate.scan(e.relid) LIKE 'ONLY %' THEN '' ELSE format($sql$
@@ -133,6 +133,9 @@ DECLARE
                 TG_RELID::regclass USING ERRCODE = 'feature_not_supported';
         END IF;$sql$;
 BEGIN
+    IF quorate.oid_columns(e.relid) <> '{}' THEN
+        checks := checks || format(' PERFORM quorate.check_large_objects(TG_RELID, OLD, NEW) WHERE %s;', quorate.travels_sql(e.relid, 'NEW'));
+    END IF;
     IF quorate.key(e.relid) = '{}' THEN
         RETURN format('BEGIN %s IF TG_OP <> ''INSERT'' THEN PERFORM quorate.check_keyless(TG_RELID); END IF; RETURN NULL; END',
             checks);

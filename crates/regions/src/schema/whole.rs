@@ -24,6 +24,13 @@ const ADOPT: &str = "
     WITH outdated AS (DELETE FROM quorate.offer)
     SELECT quorate.adopt(detail), quorate.log_change('schemas', NULL, detail) FROM (SELECT $1::text::jsonb) new (detail)";
 
+/// The obstacles and the notes that depend on which tables the survey would exchange.
+const AFTER_SURVEY: &str = "
+    SELECT json_build_array(ARRAY(SELECT quorate.large_object_problems()), ARRAY(
+        SELECT quorate.superuser_code()
+        UNION ALL SELECT format('column %I of %s will reject references to large objects, which reach no other region', attname, name)
+        FROM quorate.exchanged, unnest(quorate.oid_columns(relid)) attname WHERE NOT EXISTS (SELECT FROM pg_largeobject_metadata)))";
+
 /// Each table's rule, unless its rows stay local, and whether it has no key.
 type Tables = BTreeMap<String, (Option<TableRule>, bool)>;
 
@@ -96,9 +103,10 @@ impl Admin {
         let survey =
             "SELECT json_build_array(obstacles, tables) FROM quorate.survey($1::text::jsonb)";
         let (found, tables): (Vec<String>, Tables) = self.json(survey, &[&proposal]).await?;
+        let (large_objects, notes): (Vec<String>, _) = self.json(AFTER_SURVEY, &[]).await?;
         self.0.batch_execute("ROLLBACK TO survey").await?;
-        obstacles.extend(found);
-        Ok((proposal, RegionSchemasChecked { obstacles, tables: in_words(tables) }))
+        obstacles.extend(found.into_iter().chain(large_objects));
+        Ok((proposal, RegionSchemasChecked { obstacles, notes, tables: in_words(tables) }))
     }
 }
 

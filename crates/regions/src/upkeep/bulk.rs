@@ -1,4 +1,4 @@
-//! Loads empty tables with `COPY`.
+//! Loads empty tables with `COPY`, and builds their indexes afterwards.
 //!
 //! The rows count as older than all others. That is right for those from before the horizon, which all
 //! regions have. The copy that follows needs to read only the later ones, and gives them their versions.
@@ -46,13 +46,20 @@ pub(crate) async fn load_all(
             .await?;
         if source.is_upgraded && suits(&mut db, &table).await? {
             db.batch("SAVEPOINT load").await?;
+            db.query("SELECT quorate.suspend_indexes($1)", &[Some(&name)]).await?;
             source.run(&mut connection, "BEGIN").await?;
-            match load(region, (source, &mut connection), &mut db, &table).await {
+            let mut loaded = load(region, (source, &mut connection), &mut db, &table).await;
+            if matches!(loaded, Ok(_) | Err(Error::Sql { .. })) {
+                source.run(&mut connection, "COMMIT").await?;
+            }
+            if let Ok(has_all_rows) = loaded {
+                loaded = build_indexes(region, &mut db, &name, has_all_rows).await.and(loaded);
+            }
+            match loaded {
                 // A constraint may reject old rows, which the copy then parks.
                 Err(Error::Sql { .. }) => db.batch("ROLLBACK TO load").await?,
                 loaded => is_loaded = loaded?,
             }
-            source.run(&mut connection, "COMMIT").await?;
             questions.check_types(&mut db, std::slice::from_ref(&name), &[]).await?;
         }
         record(&mut db, &name, is_loaded.then_some(0)).await?;
@@ -60,6 +67,34 @@ pub(crate) async fn load_all(
     }
     *repairs = Some(db);
     Ok(())
+}
+
+/// Builds the indexes and the statistics of a table that has just got its rows. See `schema/derived.sql`.
+pub(crate) async fn build_indexes(
+    region: &Region,
+    db: &mut Connection,
+    name: &str,
+    has_all_rows: bool,
+) -> Result<(), Error> {
+    let _shown = Finishing::show(region, format!("building the indexes of {name}"));
+    let build = format!("SELECT quorate.build_indexes($1, {has_all_rows})");
+    Ok(db.query(&build, &[Some(name)]).await.map(drop)?)
+}
+
+/// Shows the work that follows a copy in the region's report, until it is dropped.
+pub(crate) struct Finishing<'a>(&'a Region);
+
+impl<'a> Finishing<'a> {
+    pub(crate) fn show(region: &'a Region, work: String) -> Self {
+        region.shared().report.finishing = Some(work);
+        Self(region)
+    }
+}
+
+impl Drop for Finishing<'_> {
+    fn drop(&mut self) {
+        self.0.shared().report.finishing = None;
+    }
 }
 
 /// Records a load. No change that is still under way is older than `since`, or than the horizon.

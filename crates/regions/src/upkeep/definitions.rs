@@ -31,6 +31,11 @@ const STATE: &str = "
 
 const SCHEMAS: &str = "SELECT to_json(ARRAY(SELECT quote_ident(name) FROM quorate.whole_schema))";
 
+/// The differences that this region knows without asking.
+const UNSHARED: &str = "
+    SELECT to_json(ARRAY(SELECT quorate.large_object_problems()
+        UNION ALL SELECT format('the join could not fill materialized view %s', unnest(quorate.unfilled_views()))))";
+
 /// The last comparison with a peer.
 pub(crate) struct Compared {
     begun: Instant,
@@ -115,13 +120,16 @@ async fn differences(
     source: &Source,
     is_asked: bool,
 ) -> Result<Option<Vec<String>>, Error> {
+    let admin = region.home.admin().await?;
+    let mut beside: Vec<String> = admin.json(UNSHARED, &[]).await?;
     if !region.own().has_schemas {
-        return Ok(Some(Vec::new()));
+        return Ok(Some(beside));
     }
-    let (admin, mut connection) = (region.home.admin().await?, source.connect().await?);
+    let mut connection = source.connect().await?;
     if !source.ask::<bool>(&mut connection, IS_COMPARABLE, &[]).await? {
-        return Ok(Some(Vec::new()));
+        return Ok(Some(beside));
     }
+    beside.extend(role_differences(&admin, source, &mut connection).await?);
     let settings = format!("SET jit = off; SET lock_timeout = {}", ENROL_LOCK_WAIT.as_millis());
     source.run(&mut connection, &settings).await?;
     let (here, there) = states(&admin, source, &mut connection).await?;
@@ -148,11 +156,28 @@ async fn differences(
         all.retain(|object| travels(object, &schemas));
         // Each region installs its own PostgreSQL's version of an extension.
         all.ignore(|object, property| object.kind == "extension" && property == "version");
+        // Locales have other names on other hosts, and a cluster's own roles need CONNECT.
+        all.ignore(|object, property| object.kind == "database" && property != "owner");
         Ok::<_, Error>(all)
     };
     let found = inventory::differences(&read(here.major, ours)?, &read(there.major, theirs)?);
     let words = found.iter().map(|it| it.describe(&region.home.region, &source.peer));
-    Ok(Some(words.take(DIFFERENCES_SHOWN).collect()))
+    Ok(Some(words.chain(beside).take(DIFFERENCES_SHOWN).collect()))
+}
+
+/// Releases before 0.5.0 do not describe their roles.
+async fn role_differences(
+    admin: &Admin,
+    source: &Source,
+    connection: &mut Connection,
+) -> Result<Vec<String>, Error> {
+    let has_roles = "SELECT to_json(to_regproc('quorate.roles_for_peer') IS NOT NULL)";
+    if !source.ask::<bool>(connection, has_roles, &[]).await? {
+        return Ok(Vec::new());
+    }
+    let theirs: Value = source.ask(connection, "SELECT quorate.roles_for_peer()", &[]).await?;
+    let compare = "SELECT to_json(ARRAY(SELECT what FROM quorate.role_differences($1::text::jsonb, $2, false)))";
+    admin.json(compare, &[&theirs.to_string(), &source.peer]).await
 }
 
 async fn states(
@@ -173,7 +198,7 @@ fn travels(object: &Object, schemas: &[String]) -> bool {
         schemas.iter().filter_map(rest).any(|rest| rest.starts_with(then))
     };
     match kind.as_str() {
-        "extension" | "cast" => true,
+        "extension" | "cast" | "database" | "setting" => true,
         "schema" => schemas.contains(name),
         "default acl" => {
             name.split_once(" in schema ").is_none_or(|(_, rest)| is_inside(rest, " on "))
@@ -215,6 +240,7 @@ mod tests {
             ("", "schema", "public", true),
             ("", "schema", "reports", false),
             ("", "extension", "citext", true),
+            ("", "setting", "search_path", true),
             ("", "event trigger", "watch", false),
             ("", "default acl", "for role shop on tables", true),
             ("", "default acl", "for role shop in schema public on tables", true),

@@ -11,6 +11,8 @@ use crate::major_version::{
     running, session, sixteen_and_eighteen, upgrade, use_new_programs, wait_ready,
 };
 
+mod regions;
+
 const PROBES: &str = include_str!("probes.sql");
 /// The places whose functions run when a row is written.
 const OF_WRITES: [&str; 5] = ["check", "domain", "generated", "index", "plan"];

@@ -15,7 +15,7 @@ const SEQUENCES: &str = "
     CREATE TRIGGER give_key BEFORE INSERT ON triggered FOR EACH ROW EXECUTE FUNCTION give_key();
     CREATE FUNCTION next_key() RETURNS bigint LANGUAGE sql AS $$ SELECT nextval('by_function') $$;
     CREATE TABLE called (id bigint PRIMARY KEY DEFAULT next_key());
-    CREATE TABLE given (id bigint PRIMARY KEY)";
+    CREATE TABLE given (id bigint PRIMARY KEY); CREATE SEQUENCE blocks INCREMENT 64 OWNED BY called.id";
 const TABLES: &str = "serial triggered called given";
 
 #[test]
@@ -26,6 +26,9 @@ fn sequences_stay_on_their_offset() -> Result<()> {
          partition: every insert survives or is rejected",
     );
     let regions = pair(SEQUENCES, &latest_for(TABLES))?;
+    regions
+        .wait_for("SELECT increment_by FROM pg_sequences WHERE sequencename = 'blocks'", "4096")?;
+    regions["us"].rejects("ALTER SEQUENCE serial_id_seq INCREMENT 64", "would overlap")?;
     regions.cut_off("eu");
     for region in &regions.all {
         let insert = "INSERT INTO serial DEFAULT VALUES";

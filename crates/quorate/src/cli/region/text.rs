@@ -24,6 +24,8 @@ pub fn status(report: &RegionReport) -> String {
     };
     let mut lines = vec![format!("region {}, database {}: {stage}", report.name, report.database)];
     lines.extend(report.problem.iter().map(|problem| format!("PROBLEM: {problem}")));
+    lines.extend(report.finishing.clone());
+    lines.extend(unfilled_views(report).map(|problem| format!("PROBLEM: {problem}")));
     lines.extend(report.peers.iter().map(|(name, peer)| stream(name, peer)));
     lines.extend(report.removed.iter().map(|(name, it)| removal(name, it)));
     lines.push(String::new());
@@ -56,10 +58,20 @@ pub fn status(report: &RegionReport) -> String {
     printable(&lines)
 }
 
+/// The materialized views that a join has left unreadable, with the remedy.
+pub fn unfilled_views(report: &RegionReport) -> Option<String> {
+    let problem = format!(
+        "the join could not fill {}: run REFRESH MATERIALIZED VIEW in this region, which shows the cause",
+        list(&report.unfilled_views)
+    );
+    (!report.unfilled_views.is_empty()).then(|| printable(&[problem]))
+}
+
 /// `quorate region check`.
 pub fn checked(checked: &RegionSchemasChecked) -> String {
     let mut lines = rules(&checked.tables);
     lines.push(String::new());
+    lines.extend(checked.notes.iter().map(|note| format!("NOTE: {note}")));
     lines.extend(checked.obstacles.iter().map(|obstacle| format!("OBSTACLE: {obstacle}")));
     if checked.obstacles.is_empty() {
         lines.push("no obstacles".to_owned());
@@ -75,7 +87,8 @@ fn rules(tables: &BTreeMap<String, String>) -> Vec<String> {
 /// The streams, while a command waits.
 pub fn progress(report: &RegionReport) -> String {
     let streams = report.peers.iter().map(|(name, peer)| stream(name, peer));
-    let lines: Vec<_> = report.problem.iter().cloned().chain(streams).collect();
+    let lines: Vec<_> =
+        report.problem.iter().chain(&report.finishing).cloned().chain(streams).collect();
     if lines.is_empty() { "starting".to_owned() } else { printable(&lines) }
 }
 

@@ -277,7 +277,7 @@ fn join(rig: &mut Rig, options: &Options) -> Result<Rows> {
         options.megabytes
     );
     Ok(vec![
-        row(&what, [format!("{}, {ratio:.2} ×", seconds(ours.0)), seconds(theirs.0)], "2 ×"),
+        row(&what, [format!("{}, {ratio:.2} ×", seconds(ours.0)), seconds(theirs.0)], "1.5 ×"),
         row("growth of the joining region's process", [growth, String::new()], "at most 100 MB"),
         row(
             "writes in the other regions before: p99, longest",

@@ -48,7 +48,8 @@ fn the_check_lists_every_obstacle_and_changes_nothing() -> Result<()> {
 fn regions_with_single_tables_are_converted() -> Result<()> {
     let scenario =
         Scenario::new("two regions with [regions.tables] begin to exchange their whole schema");
-    let schema = "CREATE TABLE t (id int PRIMARY KEY, n bigint NOT NULL); CREATE TABLE cache (id int PRIMARY KEY)";
+    let schema = "CREATE TABLE t (id int PRIMARY KEY, n bigint NOT NULL); CREATE TABLE cache (id int PRIMARY KEY);
+        CREATE FUNCTION size(json) RETURNS int RETURN 1";
     let regions = crate::regions::pair(schema, &latest_for("t"))?;
     let (us, eu) = (&regions["us"], &regions["eu"]);
     eu.run(

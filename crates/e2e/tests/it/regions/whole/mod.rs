@@ -10,6 +10,7 @@ mod commands;
 mod derived;
 mod failing;
 mod faults;
+mod join;
 mod keys;
 mod privileges;
 mod random;

@@ -9,7 +9,11 @@ use super::pair;
 const SCHEMA: &str = "
     CREATE TABLE t (id serial PRIMARY KEY, a text, n int); CREATE TABLE log (line text);
     INSERT INTO t (a, n) SELECT g, g FROM generate_series(1, 50) g;
-    CREATE SCHEMA own; CREATE TABLE own.t (id int PRIMARY KEY)";
+    CREATE TABLE parts (id int PRIMARY KEY, t int REFERENCES t) PARTITION BY LIST (id);
+    CREATE TABLE part PARTITION OF parts FOR VALUES IN (1); INSERT INTO parts VALUES (1, 1);
+    CREATE TABLE pieces (id int PRIMARY KEY REFERENCES parts) PARTITION BY LIST (id);
+    CREATE TABLE piece PARTITION OF pieces FOR VALUES IN (1); INSERT INTO pieces VALUES (1);
+    CREATE SCHEMA own; CREATE FUNCTION own.two() RETURNS int RETURN 2; CREATE TABLE own.t (id int PRIMARY KEY)";
 
 /// Each is one query.
 const ADDITIVE: [&str; 11] = [
@@ -30,7 +34,7 @@ const ADDITIVE: [&str; 11] = [
     "ALTER TABLE t DISABLE TRIGGER ALL; UPDATE t SET m = 'high'; ALTER TABLE t ENABLE TRIGGER ALL",
 ];
 
-const QUIET: [&str; 10] = [
+const QUIET: [&str; 11] = [
     "ALTER TABLE t ADD token uuid DEFAULT gen_random_uuid() UNIQUE",
     "ALTER TABLE t ADD made timestamptz NOT NULL DEFAULT now()",
     "ALTER TABLE t ALTER n TYPE numeric USING n + random()",
@@ -40,10 +44,21 @@ const QUIET: [&str; 10] = [
     "ALTER TYPE mood RENAME VALUE 'high' TO 'fine'",
     "ALTER TABLE odd RENAME TO even",
     "TRUNCATE snapshot",
+    "TRUNCATE parts CASCADE",
     "DROP TABLE moment",
 ];
 
-const IMPOSSIBLE: [(&str, &str); 10] = [
+const IMPOSSIBLE: [(&str, &str); 14] = [
+    (
+        "CREATE FUNCTION pg_temp.f(text) RETURNS int RETURN 1; ALTER TABLE t ALTER a TYPE int USING pg_temp.f(a)",
+        "it uses function pg_temp.f",
+    ),
+    ("CREATE DOMAIN pg_temp.d text; ALTER TABLE t ALTER a TYPE text USING a::d", "it uses type d"),
+    (
+        "CREATE TEMP SEQUENCE s; ALTER TABLE t ALTER a TYPE int USING nextval('s')",
+        "it uses relation s",
+    ),
+    ("ALTER TABLE t ALTER a TYPE int USING own.two()", "it uses function own.two"),
     ("ALTER TABLE done ALTER id TYPE int USING id + 1", "cannot give new values to the key"),
     ("CREATE VIEW w AS TABLE own.t", "needs table own.t, which is outside"),
     ("CREATE TABLE u (LIKE own.t)", "LIKE names a table outside"),

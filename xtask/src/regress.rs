@@ -16,8 +16,8 @@ use crate::setup::{
 /// Options of `cargo xtask regress`.
 #[derive(Debug, Args)]
 pub struct Regress {
-    /// Directory with PostgreSQL's source, of the installed major version. The tests are built
-    /// there.
+    /// Directory with PostgreSQL's source, of the installed minor version: a newer one's tests can
+    /// crash the server. The tests are built there.
     #[arg(value_name = "DIR")]
     source: PathBuf,
     /// Test this program instead of building one.

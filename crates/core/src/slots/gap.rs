@@ -195,9 +195,12 @@ fn lost_wal(view: &GapView<'_>, record: &SlotRecord) -> Option<&'static str> {
 
 fn carried(view: &GapView<'_>, name: &str, spec: &SlotSpec, record: &SlotRecord) -> Because {
     let (from, me) = (record.node, view.me);
+    let occasion = match from == me {
+        true => format!("in a new term of {me}"),
+        false => format!("after the change of writer from {from} to {me}"),
+    };
     let text = format!(
-        "slot {name} continues after the change of writer from {from} to {me}: {} ({}) can \
-         continue",
+        "slot {name} continues {occasion}: {} ({}) can continue",
         spec.consumer, spec.owner
     );
     Because::new("slot-12", text)

@@ -179,14 +179,13 @@ fn bad(why: &str) -> Error {
     Error::Refused(format!("the connection string is not usable: {why}"))
 }
 
-/// Like libpq, this checks the server's chain in every mode if the CA file exists.
+/// Like libpq, this checks the server's chain in every mode if there is a CA file. libpq may ignore a
+/// missing one, but then a failover to a node without it would end the checks in silence.
 fn tls(file: &str, demanded: Option<Verify>) -> io::Result<ClientConfig> {
-    let roots = if file == SYSTEM {
-        Roots::system("sslrootcert")
-    } else if demanded.is_some() || std::fs::exists(file)? {
-        Roots::from_pem(&std::fs::read(file)?, "sslrootcert")?
-    } else {
-        return crate::unverified_tls(rustls::DEFAULT_VERSIONS);
+    let roots = match file {
+        "" => return crate::unverified_tls(rustls::DEFAULT_VERSIONS),
+        SYSTEM => Roots::system("sslrootcert"),
+        _ => Roots::from_pem(&std::fs::read(file)?, "sslrootcert")?,
     };
     roots.client_config(demanded.unwrap_or(Verify::Ca))
 }
@@ -267,6 +266,12 @@ mod tests {
             let error = read.and_then(|it| it.server()).err().unwrap().to_string();
             assert!(!error.contains("secret"), "{error}");
         }
+    }
+
+    #[test]
+    fn a_missing_ca_file_never_switches_the_check_off() {
+        let login = Conninfo::read("host=a sslmode=require sslrootcert=/no/such.crt").unwrap();
+        assert!(login.tls().unwrap_err().to_string().contains("cannot use sslrootcert"));
     }
 
     proptest! {

@@ -30,7 +30,6 @@ const CASES: &str = "
     usual         manual     require     db.test       not trusted
     usual         manual     verify-ca   db.test       not trusted
     usual         usual      verify-ca   db.test       not trusted
-    usual         missing    require     db.test       accepted
     usual         missing    verify-ca   db.test       cannot use sslrootcert
     v1            ca         verify-full db.test       accepted
     v1            ca         verify-full other.test    is not for

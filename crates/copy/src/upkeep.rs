@@ -116,7 +116,7 @@ pub(crate) async fn look(
     Ok((look, problem))
 }
 
-/// Stops this cluster's subscription, which would try to connect hundreds of times a second.
+/// Stops this cluster's subscription while nothing watches it.
 pub(crate) async fn pause(context: &Context<'_>) -> Result<(), Error> {
     let copy = context.copy;
     if !copy.writes_here() {

@@ -10,6 +10,14 @@ const TRIGGERS: &str = "
     SELECT format('trigger %I of table %s would also fire for each copied change: make it an ordinary one with ENABLE TRIGGER',
         tgname, tgrelid::regclass) FROM pg_trigger WHERE tgenabled IN ('A', 'R') AND $1::jsonb ? tgrelid::regclass::text";
 
+/// A worker builds its rows without `tableoid`, which is column -6. A generated column would get
+/// another value, and a check could fail.
+const TABLE_OID: &str = "
+    SELECT DISTINCT format('table %s uses tableoid in a generated column or a check, and a subscription gives it another value: drop that expression',
+        relid::regclass)
+    FROM (SELECT adrelid, adbin FROM pg_attrdef UNION ALL SELECT conrelid, conbin FROM pg_constraint) e (relid, tree)
+    WHERE tree::text ~ ':varattno -6 ' AND $1::jsonb ? relid::regclass::text";
+
 /// A worker has an empty `search_path`. This reads the functions of checks, indexes and generated
 /// columns for a user's name without its schema. Calling them would run their code with our rights.
 const SEARCH_PATH: &str = r"
@@ -55,7 +63,9 @@ const NOT_VALID: &str = "
 /// # Errors
 /// Any [`Error`].
 pub async fn changes(db: &Session, tables: &[Table]) -> Result<Vec<String>, Error> {
-    let mut found: Vec<String> = db.list(TRIGGERS, &[&json(&Table::names(tables))]).await?;
+    let names = json(&Table::names(tables));
+    let mut found: Vec<String> = db.list(TRIGGERS, &[&names]).await?;
+    found.extend(db.list::<String>(TABLE_OID, &[&names]).await?);
     found.extend(publication::obstacles(db, tables).await?);
     for table in tables {
         let is_whole_row = !table.has_identity || table.identity == "FULL";

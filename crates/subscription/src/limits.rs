@@ -11,8 +11,8 @@ pub const CATCH_UP_WAIT: Duration = Duration::from_secs(60);
 /// Interval of looks at a stream that catches up.
 pub const CATCH_UP_LOOK: Duration = Duration::from_millis(5);
 /// Time without a worker after which a stream counts as stopped. By default, PostgreSQL starts a
-/// worker only every 5 s.
-pub const WORKER_WAIT: Duration = Duration::from_secs(12);
+/// worker only every 5 s, and version 15 can take twice that.
+pub const WORKER_WAIT: Duration = Duration::from_secs(15);
 /// Groups into which a comparison hashes a table's rows. They fit the default `work_mem`.
 pub const BUCKETS: u64 = 1 << 14;
 /// Most rows of differing groups whose hashes one pass reads.

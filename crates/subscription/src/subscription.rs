@@ -115,7 +115,7 @@ impl Subscription<'_> {
             options += ", run_as_owner = true";
         }
         if target.server.is_local() {
-            // Quorate's servers would start a failing worker again every few milliseconds.
+            // `catch_up` then fails at once, instead of waiting for a worker that never gets on.
             options += ", disable_on_error = true";
         }
         let mut sql = format!(
@@ -194,9 +194,7 @@ impl Subscription<'_> {
         };
         look.lag_bytes = self.source.value(LAG, &[self.name]).await?;
         look.is_failing = watch.see(&look, Instant::now());
-        // A failure to connect does not disable a subscription.
-        let is_spinning = look.is_failing && !look.has_worker && self.target.server.is_local();
-        if look.is_enabled && (is_spinning || look.lag_bytes.is_none()) {
+        if look.is_enabled && look.lag_bytes.is_none() {
             disable(self.target, self.name).await?;
         } else if !look.is_enabled && look.lag_bytes.is_some() {
             self.enable().await?;

@@ -30,11 +30,12 @@ const OBSTACLES: &str = "
     CREATE FUNCTION known(int) RETURNS boolean LANGUAGE sql AS 'SELECT count(*) > $1 FROM users';
     CREATE FUNCTION moody() RETURNS text LANGUAGE sql AS 'SELECT NULL::text'; CREATE MATERIALIZED VIEW moods AS SELECT moody();
     CREATE OR REPLACE FUNCTION moody() RETURNS text LANGUAGE sql AS 'SELECT NULL::mood::text';
+    CREATE TABLE placed (id int PRIMARY KEY, home regclass GENERATED ALWAYS AS (tableoid) STORED);
     CREATE TABLE odd (n int CHECK (known(n)), body json); ALTER TABLE odd ADD CONSTRAINT late CHECK (n > 0) NOT VALID";
 
 const REMEDIES: &str = "
     SELECT lo_unlink(7); TRUNCATE cache; ALTER FUNCTION known SET search_path = public; ALTER FUNCTION moody SET search_path = public;
-    ALTER TABLE odd ADD PRIMARY KEY (n), VALIDATE CONSTRAINT late";
+    ALTER TABLE odd ADD PRIMARY KEY (n), VALIDATE CONSTRAINT late; ALTER TABLE placed DROP home";
 
 /// A server with the database `shop`, which belongs to `shop`, who is no superuser.
 pub(crate) fn plain(cluster: &Cluster) -> Result<PlainServer> {
@@ -126,6 +127,7 @@ fn a_database_moves_in_by_three_commands() -> Result<()> {
             "public.moody() names mood",
             "VALIDATE CONSTRAINT late",
             "for type json",
+            "public.placed uses tableoid",
         ],
     )?;
     old.sql(&["ALTER ROLE shop REPLICATION"])?;

@@ -10,56 +10,24 @@ use quorate_wire::frame::{self, put, put_cstr};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::limits;
-use crate::listener::gateway::Shared;
-use crate::listener::login_settings::Known;
-use crate::listener::worker::Worker;
 use crate::net::buffered_socket::End;
 use crate::pool::account::Account;
-use crate::pool::pause;
+use crate::pool::logins::Known;
 use crate::pool::server::Reported;
-use crate::session::client::{Handle, State};
-use crate::session::settings::Settings;
+use crate::protocol::settings::Settings;
+use crate::worker::console_command::{Ask, Row, What};
+use crate::worker::handle::{Handle, State};
+use crate::worker::shared::Shared;
+use crate::worker::thread::Worker;
+use crate::{limits, metrics};
 
 mod clients;
 mod config;
+mod pause;
 mod pools;
 mod stats;
 
-pub(crate) use stats::{Periods, watch};
-
-/// A command that every thread of the gateway answers.
-#[derive(Clone)]
-pub(crate) struct Ask {
-    what: What,
-    answers: mpsc::UnboundedSender<Vec<Row>>,
-}
-
-type Row = Vec<String>;
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum What {
-    Pools,
-    Nodes,
-    Clients,
-    Servers,
-    Stats,
-    Totals,
-    Counters,
-    Latency,
-    Databases,
-    Config,
-    Version,
-    Lists,
-    Help,
-    Pause(Option<String>),
-    /// Counts the server connections that `PAUSE` waits for.
-    InUse(Option<String>),
-    Resume(Option<String>),
-    Reload,
-    Reconnect(Option<String>),
-    Kill(String),
-}
+pub(crate) use stats::watch;
 
 /// The parameters that a client of the console gets at login.
 pub(crate) fn known() -> Known {
@@ -269,8 +237,8 @@ fn parse(statement: &str) -> Result<What, Report> {
 
 fn columns(what: &What) -> Vec<&'static str> {
     let columns: &[&str] = match what {
-        What::Stats => return stats::columns(),
-        What::Totals => return stats::columns_of_totals(),
+        What::Stats => return metrics::stats::columns(),
+        What::Totals => return metrics::stats::columns_of_totals(),
         What::Pools => pools::COLUMNS,
         What::Nodes => pools::COLUMNS_OF_NODES,
         What::Clients => &[
@@ -309,40 +277,38 @@ fn columns(what: &What) -> Vec<&'static str> {
     columns.to_vec()
 }
 
-impl Ask {
-    /// Runs the command on this thread.
-    pub(crate) fn answer(&self, worker: &Rc<Worker>) {
-        let rows = match &self.what {
-            What::Clients => clients::clients(worker),
-            What::Servers => clients::servers(worker),
-            What::Pause(name) => {
-                worker.hold_back(name.as_deref(), true);
-                Vec::new()
-            }
-            What::Resume(name) => {
-                worker.hold_back(name.as_deref(), false);
-                Vec::new()
-            }
-            What::InUse(name) => in_use(worker, name.as_deref()),
-            // Other code answers these, once for all threads. `RELOAD` does nothing: changes of the
-            // cluster document apply at once.
-            What::Pools
-            | What::Nodes
-            | What::Databases
-            | What::Lists
-            | What::Stats
-            | What::Totals
-            | What::Config
-            | What::Version
-            | What::Help
-            | What::Counters
-            | What::Latency
-            | What::Reload => Vec::new(),
-            What::Reconnect(name) => reconnect(worker, name.as_deref()),
-            What::Kill(id) => kill(worker, id),
-        };
-        let _ = self.answers.send(rows);
-    }
+/// Runs a command on this thread.
+pub(crate) fn run(ask: &Ask, worker: &Rc<Worker>) {
+    let rows = match &ask.what {
+        What::Clients => clients::clients(worker),
+        What::Servers => clients::servers(worker),
+        What::Pause(name) => {
+            worker.hold_back(name.as_deref(), true);
+            Vec::new()
+        }
+        What::Resume(name) => {
+            worker.hold_back(name.as_deref(), false);
+            Vec::new()
+        }
+        What::InUse(name) => in_use(worker, name.as_deref()),
+        // Other code answers these, once for all threads. `RELOAD` does nothing: changes of the
+        // cluster document apply at once.
+        What::Pools
+        | What::Nodes
+        | What::Databases
+        | What::Lists
+        | What::Stats
+        | What::Totals
+        | What::Config
+        | What::Version
+        | What::Help
+        | What::Counters
+        | What::Latency
+        | What::Reload => Vec::new(),
+        What::Reconnect(name) => reconnect(worker, name.as_deref()),
+        What::Kill(id) => kill(worker, id),
+    };
+    let _ = ask.answers.send(rows);
 }
 
 const HELP: &[&str] = &[

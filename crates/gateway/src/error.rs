@@ -3,6 +3,7 @@
 use std::io;
 
 use quorate_wire::Retry;
+use quorate_wire::backend::Report;
 
 /// A failure around a session. Rejected logins and fenced sessions are values, not errors.
 #[derive(Debug, thiserror::Error)]
@@ -58,4 +59,9 @@ impl Error {
             Error::Wire { source, .. } => source.hint(),
         }
     }
+}
+
+/// The same with severity FATAL: the connection ends with it.
+pub(crate) fn fatal(report: Report) -> Report {
+    Report { severity: quorate_wire::backend::Severity::Fatal, ..report }
 }

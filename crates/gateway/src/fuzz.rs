@@ -4,11 +4,12 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use crate::listener::gateway::{self, Shared};
-use crate::listener::tls::TlsSource;
-use crate::listener::worker::Worker;
+use crate::listener::gateway;
 use crate::net::buffered_socket::Io;
+use crate::net::tls::TlsSource;
 use crate::stream::BoxStream;
+use crate::worker::shared::Shared;
+use crate::worker::thread::Worker;
 use crate::world::World;
 
 /// One thread of a gateway, run on the caller's thread.

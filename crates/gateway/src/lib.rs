@@ -10,6 +10,7 @@
 //! Invariant (R12): a response leaves its server's node only if the [`Gate`] lets it, asked *after*
 //! PostgreSQL produced the response.
 
+mod client;
 mod console;
 pub mod error;
 pub mod failover;
@@ -22,6 +23,7 @@ mod metrics;
 mod net;
 pub mod nodes;
 mod pool;
+mod protocol;
 mod read_options;
 mod relay;
 mod replication;
@@ -31,6 +33,7 @@ pub use quorate_replication::sabotage;
 mod session;
 mod stream;
 mod transaction;
+mod worker;
 mod world;
 
 pub use error::Error;
@@ -38,16 +41,16 @@ pub use listener::gateway::{Door, Gateway};
 pub use listener::meter::Meter;
 pub use listener::port::{Listener, Port};
 pub use listener::proxy::Proxies;
-pub use listener::tls::{Tls, TlsSource};
 pub use metrics::counters::{AccountMetrics, Metrics, PoolMetrics, RouteMetrics};
 pub use metrics::latency::Latency;
+pub use net::tls::{Tls, TlsSource};
 pub use nodes::clients::{Identity, Signal};
 pub use nodes::sessions::{Ask, Asked, Ended, Sessions};
 pub use pool::shortage::Shortage;
 pub use quorate_replication::gate::{CommitWatch, Gate, Verdict};
 pub use quorate_wire::Retry;
-pub use session::drain::Remaining;
 pub use stream::{BoxFuture, BoxStream, Stream};
+pub use worker::drain::Remaining;
 pub use world::{
     Bound, Broken, Distance, Fate, Found, Local, Made, Replica, Role, Token, Transaction, View,
     World, Writer,

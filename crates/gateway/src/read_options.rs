@@ -164,3 +164,15 @@ pub(crate) fn milliseconds(text: &str) -> Option<u64> {
     };
     number.parse::<u64>().ok()?.checked_mul(factor)
 }
+
+/// Lets a session write although the disk is almost full.
+pub(crate) const WRITES_WHEN_FULL: &str = "quorate.allow_writes_when_full";
+
+/// Reads a boolean, as PostgreSQL spells it.
+pub(crate) fn flag(text: &str) -> Option<bool> {
+    Some(match text.to_ascii_lowercase().as_str() {
+        "on" | "true" | "yes" | "1" => true,
+        "off" | "false" | "no" | "0" => false,
+        _ => return None,
+    })
+}

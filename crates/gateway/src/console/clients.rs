@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use super::Row;
-use crate::listener::port::SOCKET;
-use crate::listener::worker::Worker;
 use crate::metrics::counters::{AccountMetrics, Metrics, PoolMetrics};
+use crate::net::address::SOCKET;
 use crate::pool::account::Account;
-use crate::pool::server::Part;
-use crate::session::client::{Handle, Linked, State};
+use crate::pool::server::{Linked, Part};
+use crate::worker::handle::{Handle, State};
+use crate::worker::thread::Worker;
 
 pub(super) fn clients(worker: &Worker) -> Vec<Row> {
     let now = worker.now();

@@ -1,115 +1,18 @@
 //! `SHOW STATS` and `SHOW STATS_TOTALS`, as exporters for PgBouncer read them: a row for each
 //! database, summed over roles and threads. `SHOW COUNTERS` has all other counters.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use super::Row;
 use crate::limits;
-use crate::listener::gateway::Shared;
-use crate::metrics::counters::{AccountMetrics, Metrics};
-use crate::metrics::latency::Latency;
-
-/// A sum, and its average over the last period.
-struct Stat {
-    /// PgBouncer's names of the sum in `SHOW STATS` and in `SHOW STATS_TOTALS`.
-    total: &'static str,
-    sum: &'static str,
-    /// PgBouncer's name of the average.
-    average: &'static str,
-    /// The sum that the average is divided by: an index into [`STATS`], or `None` for an average
-    /// per second.
-    each: Option<usize>,
-    of: fn(&AccountMetrics) -> u64,
-}
-
-const XACT_COUNT: usize = 0;
-const QUERY_COUNT: usize = 1;
-
-/// In the order of the columns. Times are in microseconds.
-const STATS: [Stat; 7] = [
-    Stat {
-        total: "total_xact_count",
-        sum: "xact_count",
-        average: "avg_xact_count",
-        each: None,
-        of: |a| counter(a, "transactions"),
-    },
-    Stat {
-        total: "total_query_count",
-        sum: "query_count",
-        average: "avg_query_count",
-        each: None,
-        of: |a| counter(a, "queries"),
-    },
-    Stat {
-        total: "total_received",
-        sum: "bytes_received",
-        average: "avg_recv",
-        each: None,
-        of: |a| counter(a, "received_bytes"),
-    },
-    Stat {
-        total: "total_sent",
-        sum: "bytes_sent",
-        average: "avg_sent",
-        each: None,
-        of: |a| counter(a, "sent_bytes"),
-    },
-    Stat {
-        total: "total_xact_time",
-        sum: "xact_time",
-        average: "avg_xact_time",
-        each: Some(XACT_COUNT),
-        of: |a| a.routes.iter().map(|route| &route.transaction).map(Latency::sum_us).sum(),
-    },
-    Stat {
-        total: "total_query_time",
-        sum: "query_time",
-        average: "avg_query_time",
-        each: Some(QUERY_COUNT),
-        of: |a| counter(a, "query_microseconds"),
-    },
-    Stat {
-        total: "total_wait_time",
-        sum: "wait_time",
-        average: "avg_wait_time",
-        each: None,
-        of: |a| a.pools.values().map(|pool| pool.queue.sum_us()).sum(),
-    },
-];
-
-fn counter(account: &AccountMetrics, name: &str) -> u64 {
-    account.counters.get(name).copied().unwrap_or_default()
-}
-
-type Values = [u64; STATS.len()];
-
-/// The last complete period.
-#[derive(Default)]
-pub(crate) struct Periods(Mutex<Period>);
-
-#[derive(Default)]
-struct Period {
-    /// Sums at the end of the period, by database.
-    sums: BTreeMap<String, Values>,
-    averages: BTreeMap<String, Values>,
-}
-
-pub(super) fn columns() -> Vec<&'static str> {
-    let totals = STATS.iter().map(|stat| stat.total);
-    ["database"].into_iter().chain(totals).chain(STATS.iter().map(|stat| stat.average)).collect()
-}
-
-pub(super) fn columns_of_totals() -> Vec<&'static str> {
-    ["database"].into_iter().chain(STATS.iter().map(|stat| stat.sum)).collect()
-}
+use crate::metrics::stats::{Values, sums};
+use crate::worker::shared::Shared;
 
 pub(super) async fn rows(shared: &Shared) -> Vec<Row> {
     let sums = sums(&shared.metrics().await);
-    let period = shared.periods.0.lock().unwrap_or_else(PoisonError::into_inner);
+    let averages = shared.periods.averages();
     let row = |(database, values): (String, Values)| {
-        let averages = period.averages.get(&database).copied().unwrap_or_default();
+        let averages = averages.get(&database).copied().unwrap_or_default();
         let values = values.iter().chain(&averages).map(u64::to_string);
         [database.clone()].into_iter().chain(values).collect()
     };
@@ -123,55 +26,11 @@ pub(super) async fn totals(shared: &Shared) -> Vec<Row> {
     sums(&shared.metrics().await).into_iter().map(row).collect()
 }
 
-fn sums(metrics: &Metrics) -> BTreeMap<String, Values> {
-    let mut sums = BTreeMap::<String, Values>::new();
-    for account in metrics.accounts.iter().chain(&metrics.gone) {
-        let sum = sums.entry(account.database.clone()).or_default();
-        sum.iter_mut().zip(&STATS).for_each(|(sum, stat)| *sum += (stat.of)(account));
-    }
-    sums
-}
-
 /// Ends a period every [`limits::STATS_PERIOD`].
 pub(crate) async fn watch(shared: Arc<Shared>) {
     loop {
         tokio::time::sleep(limits::STATS_PERIOD).await;
         let sums = sums(&shared.metrics().await);
-        let mut period = shared.periods.0.lock().unwrap_or_else(PoisonError::into_inner);
-        period.ends(sums);
-    }
-}
-
-impl Period {
-    fn ends(&mut self, sums: BTreeMap<String, Values>) {
-        let average = |(database, now): (&String, &Values)| {
-            let before = self.sums.get(database).copied().unwrap_or_default();
-            // Sums can go down if a thread did not answer in time.
-            let more: Values = std::array::from_fn(|at| now[at].saturating_sub(before[at]));
-            let each =
-                |stat: &Stat| stat.each.map_or(limits::STATS_PERIOD.as_secs(), |at| more[at]);
-            let averages = std::array::from_fn(|at| more[at] / each(&STATS[at]).max(1));
-            (database.clone(), averages)
-        };
-        self.averages = sums.iter().map(average).collect();
-        self.sums = sums;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn averages_cover_the_last_period() {
-        let of = |values: Values| BTreeMap::from([("shop".to_owned(), values)]);
-        let mut period = Period::default();
-        period.ends(of([60, 120, 0, 600, 6_000, 1_200, 60]));
-        assert_eq!(period.averages, of([1, 2, 0, 10, 100, 10, 1]));
-        period.ends(of([180, 240, 0, 600, 6_120, 1_200, 60]));
-        assert_eq!(period.averages, of([2, 2, 0, 0, 1, 0, 0]));
-        // The gateway has dropped the unused accounts.
-        period.ends(of([0; 7]));
-        assert_eq!(period.averages, of([0; 7]));
+        shared.periods.end(sums);
     }
 }

@@ -1,8 +1,5 @@
-//! Handling of clients whose server is lost, fenced or cut off.
+//! The answers for clients whose server is lost, or that get none.
 
-pub(crate) mod cut_off;
-pub(crate) mod follower;
-pub(crate) mod lost_transactions;
-pub(crate) mod move_to_writer;
+pub(crate) mod no_server;
 pub(crate) mod repeated_read;
 pub(crate) mod server_lost;

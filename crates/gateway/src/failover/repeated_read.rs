@@ -6,10 +6,10 @@
 
 use quorate_wire::backend::Report;
 
+use crate::client::Client;
+use crate::client::message_group::Group;
 use crate::failover::server_lost;
-use crate::relay::message_group::Group;
-use crate::routing::read_only;
-use crate::session::client::Client;
+use crate::protocol::rejected_writes;
 
 /// Whether an interrupted group may have come to a commit.
 pub(crate) fn may_have_committed(client: &Client, group: &Group) -> bool {
@@ -28,7 +28,7 @@ pub(crate) fn may_write(client: &Client) -> bool {
 
 /// Whether this error of a repetition leaves the outcome unknown.
 pub(crate) fn is_unknown(client: &Client, code: &[u8]) -> bool {
-    client.repeats_read && (code == read_only::CODE || may_write(client))
+    client.repeats_read && (code == rejected_writes::CODE || may_write(client))
 }
 
 pub(crate) fn unknown() -> Report {

@@ -1,120 +1,25 @@
-//! Answers clients whose server connection was lost, and decides what can be repeated elsewhere.
+//! Answers clients whose server connection was lost.
 //!
 //! No answer calls work undone that may have happened, or done what was undone. Nothing that may
 //! have happened is repeated.
 
 use std::rc::Rc;
 
-use quorate_core::NodeId;
-use quorate_wire::backend::{Fields, Report, Status};
-use quorate_wire::frame::{HEADER, put};
-use quorate_wire::sql::Access;
+use quorate_wire::backend::{Report, Status};
+use quorate_wire::frame::put;
 
+use crate::client::local_answers::ready;
+use crate::client::outcome::{After, End};
+use crate::client::{Client, Lost, sequences};
 use crate::failover::repeated_read;
-use crate::listener::worker::Worker;
 use crate::metrics::counters::count;
-use crate::pool::connect;
 use crate::pool::server::{Part, Server};
-use crate::relay::message_group::Group;
-use crate::relay::pending_answers::{Kind, Undo};
-use crate::relay::transaction::Relay;
-use crate::routing::{monotonic_reads, read_only};
-use crate::session::client::{Client, Lost};
-use crate::session::client_loop::End;
-use crate::session::sequences;
+use crate::protocol::exchange::{Kind, Undo};
+use crate::routing::monotonic_reads;
 use crate::transaction::{Ending, Pin, TransactionState};
+use crate::worker::connect;
+use crate::worker::thread::Worker;
 use crate::world::{Fate, Transaction};
-
-/// The next step for a message group after its server answered or was lost.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum After {
-    /// Nothing: the client has its answer.
-    Done,
-    /// Repeat it: it had no effect.
-    Again,
-    /// Repeat it: the connection had died before anything was sent.
-    Stale,
-    /// Repeat it on the writer.
-    OnWriter,
-    /// Repeat it on the writer, as a read.
-    ReadOnWriter,
-    /// Repeat it, if possible on another replica than this one.
-    Elsewhere(NodeId),
-    /// Nothing: the client has disconnected.
-    Left,
-}
-
-/// How to repeat a group after an error that the client has not seen. `None`: send the error to the
-/// client.
-pub(crate) fn refused(relay: &mut Relay<'_>, code: [u8; 5], group: &Group) -> Option<After> {
-    let account = &relay.client.account;
-    if relay.server.part == Part::Replica {
-        // A conflict with replay, or a shutdown. Other replicas may have neither.
-        let is_interrupted = matches!(&code, b"40001" | b"40P01") || code.starts_with(b"57P");
-        if is_interrupted || is_fault_of_host(code) {
-            return Some(After::Elsewhere(relay.server.node));
-        }
-        // A replica keeps a lock until it replays the rollback, which no floor covers.
-        if &code == b"55P03" && relay.client.floor_from.borrow().is_some() {
-            return Some(After::ReadOnWriter);
-        }
-        if may_lack_recent_ddl(relay, code)
-            && group.access == Access::Read
-            && !relay.client.reads.spares_writer()
-            && read_only::allows_writer(relay.client, group).is_ok()
-        {
-            return Some(After::ReadOnWriter);
-        }
-        return match &code {
-            // Read-only clients get such errors: the writer would not help them.
-            _ if relay.client.only_reads.is_some() => None,
-            // The statement writes, although it looked like a read.
-            b"25006" => {
-                account.remember_refused(group.fingerprint);
-                count(&account.counters.refused);
-                Some(After::OnWriter)
-            }
-            // A function that needs a writer, or a mode that standbys lack.
-            b"55000" | b"0A000" | b"XX000" => Some(After::OnWriter),
-            _ => None,
-        };
-    }
-    // Tables may have changed since this statement was prepared. If it fails when prepared again,
-    // the error is real.
-    if !is_stale(code) || relay.reused.is_empty() {
-        return None;
-    }
-    for statement in std::mem::take(&mut relay.reused) {
-        relay.server.prepared.perhaps(&statement);
-    }
-    Some(After::Again)
-}
-
-/// Whether an error is about the files of one host: a missing library or dictionary, a failed read
-/// from its disk, or corrupt data.
-fn is_fault_of_host(code: [u8; 5]) -> bool {
-    matches!(&code, [b'5', b'8', ..] | b"F0000" | b"XX001" | b"XX002")
-}
-
-/// Whether the error may only mean that the replica has not replayed a recent `CREATE`, `ALTER` or
-/// `GRANT`.
-///
-/// True for errors about names, types and rights. PostgreSQL mostly finds these before it runs a
-/// query, so repeating a wrong query costs little. Malformed values are wrong on every server,
-/// except those of enums.
-fn may_lack_recent_ddl(relay: &Relay<'_>, code: [u8; 5]) -> bool {
-    match &code {
-        // Syntax errors, and names that are too long or reserved, are the same on every server.
-        b"42601" | b"42602" | b"42622" | b"42939" => false,
-        b"3D000" | b"3F000" => true,
-        b"22P02" => {
-            let stash = &relay.server.end.stash;
-            let fields = stash.get(HEADER..).and_then(|body| Fields::parse(body).ok());
-            fields.is_some_and(|fields| fields.is_about_enum())
-        }
-        _ => code.starts_with(b"42"),
-    }
-}
 
 /// SQLSTATE of a session that an administrator ended, by `pg_terminate_backend` or by stopping the
 /// server.
@@ -130,15 +35,6 @@ pub(crate) async fn is_up(worker: &Rc<Worker>, client: &Client, server: &Server)
 pub(crate) fn dismissed() -> Report {
     Report::error("57014", "an operator terminated this statement (pg_terminate_backend)")
         .detail("The connection to the gateway stays open.")
-}
-
-/// Whether a statement that was prepared earlier may fail with this code only because it is
-/// outdated.
-pub(crate) fn is_stale(code: [u8; 5]) -> bool {
-    // A value may not fit the column's new type.
-    code.starts_with(b"42")
-        || code.starts_with(b"22")
-        || matches!(&code, b"0A000" | b"26000" | b"XX000")
 }
 
 /// PostgreSQL's command tag for a committed transaction.
@@ -193,11 +89,9 @@ pub(crate) async fn lost(
     let has_only_prepared = progress.is_idle() && awaits_nothing(client, &server);
     if !server.exchange.owes_client() && !is_implicit || has_only_prepared {
         return match (pinned, in_block) {
-            (Some(because), _) => {
-                Err(End::ServerDescription(Box::new(session_lost(why, because, in_block))))
-            }
+            (Some(because), _) => Err(End::Error(Box::new(session_lost(why, because, in_block)))),
             (None, false) if sets || block.has_residue() => {
-                Err(End::ServerDescription(Box::new(session_lost(why, made, false))))
+                Err(End::Error(Box::new(session_lost(why, made, false))))
             }
             (None, true) => {
                 client.lost = Some(Lost::Untold(undone(why)));
@@ -239,9 +133,7 @@ pub(crate) async fn lost(
     {
         let held = std::mem::take(&mut client.held);
         client.end.out.extend_from_slice(&held);
-        return Err(End::ServerDescription(Box::new(session_and_work_lost(
-            &outcome, why, because,
-        ))));
+        return Err(End::Error(Box::new(session_and_work_lost(&outcome, why, because))));
     }
     answer_open_requests(client, &mut server, (&outcome, progress.leaves_block_open()), why);
     // Frees the connection's place in the pool before the wait for the client.
@@ -249,7 +141,7 @@ pub(crate) async fn lost(
     match stays {
         Some(because) => {
             let _ = client.end.drain().await;
-            Err(End::ServerDescription(Box::new(session_lost(why, because, false))))
+            Err(End::Error(Box::new(session_lost(why, because, false))))
         }
         None => Ok(After::Done),
     }
@@ -424,15 +316,6 @@ fn answer_as_done(client: &mut Client, owed: &[Kind], tag: &[u8], status: Status
             Kind::CopyEnd => {}
         }
     }
-}
-
-pub(crate) fn ready(client: &mut Client, status: Status) {
-    let letter: &[u8] = match status {
-        Status::Idle => b"I",
-        Status::InTransaction => b"T",
-        Status::Failed => b"E",
-    };
-    put(&mut client.end.out, b'Z', |out| out.extend_from_slice(letter));
 }
 
 pub(crate) fn undone(why: &str) -> Report {

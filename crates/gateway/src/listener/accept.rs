@@ -9,13 +9,15 @@ use quorate_wire::backend::Report;
 use rustix::net::{self, RecvFlags, Shutdown};
 
 use crate::limits;
-use crate::listener::gateway::{Shared, client};
-use crate::listener::port::{Accepted, OpenListener, Shown};
+use crate::listener::gateway::client;
+use crate::listener::port::{Accepted, OpenListener};
 use crate::listener::proxy::{self, Proxies, Unnamed};
 use crate::listener::startup;
-use crate::listener::worker::Worker;
+use crate::net::address::Shown;
 use crate::net::buffered_socket::Io;
 use crate::net::socket::send;
+use crate::worker::shared::Shared;
+use crate::worker::thread::Worker;
 
 pub(super) async fn run(
     worker: Rc<Worker>,

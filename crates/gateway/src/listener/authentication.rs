@@ -11,11 +11,11 @@ use quorate_wire::frame;
 use quorate_wire::scram::{Exchange, NONCE};
 use quorate_wire::verifier::{ITERATIONS, Verifier};
 
-use crate::listener::gateway::Shared;
 use crate::listener::startup::{Hello, Refused};
-use crate::listener::worker::Worker;
 use crate::net::buffered_socket::Io;
-use crate::replication::wal_client;
+use crate::session::wal_client;
+use crate::worker::shared::Shared;
+use crate::worker::thread::Worker;
 use crate::world::{Bound, Found, Role};
 use crate::{Error, limits};
 

@@ -3,52 +3,20 @@
 
 use std::rc::Rc;
 
-use bytes::{Bytes, BytesMut};
 use quorate_wire::Startup;
 use quorate_wire::backend::Report;
-use quorate_wire::frame::{put, put_cstr};
 
+use crate::error::fatal;
 use crate::limits;
-use crate::listener::connect_privilege;
 use crate::listener::startup::Refused;
-use crate::listener::worker::Worker;
 use crate::pool::account::Account;
-use crate::pool::server::{Answer, Reported, Server};
-use crate::relay::pending_answers::PARAMETER;
-use crate::routing::{read_only, server_connection};
-use crate::session::settings::Settings;
-use crate::session::{commit_floor, directives};
-
-/// A setting that a client asks for in its first packet: lower-case name and value.
-pub(crate) type Wish = (Box<[u8]>, Box<[u8]>);
-
-/// How a client logs in: whether on the read-only port, and with which settings.
-pub(crate) type How = (bool, Vec<Wish>);
-
-/// A client's login settings, and the parameters that are reported to it.
-#[derive(Debug, Default)]
-pub(crate) struct Known {
-    /// The settings it asked for.
-    pub(crate) settings: Rc<Settings>,
-    /// The parameters that a server with these settings reports.
-    pub(crate) reported: Reported,
-    /// That server's [warnings at login](Server::warnings).
-    pub(crate) warnings: BytesMut,
-}
-
-impl Known {
-    /// The ParameterStatus message for a setting that returns to its value at login.
-    pub(crate) fn login_parameter(&self, name: &[u8]) -> Option<Bytes> {
-        self.settings.get(&name.to_ascii_lowercase())?;
-        let value = self.reported.get(name)?;
-        let mut message = BytesMut::new();
-        put(&mut message, PARAMETER, |out| {
-            put_cstr(out, name);
-            put_cstr(out, value);
-        });
-        Some(message.freeze())
-    }
-}
+use crate::pool::logins::{Known, check_floor};
+use crate::pool::server::{Answer, Server};
+use crate::protocol::settings::{Settings, Wish};
+use crate::relay::directives;
+use crate::routing::read_only;
+use crate::worker::thread::Worker;
+use crate::worker::{connect_privilege, server_connection};
 
 /// Checks a client's login settings on a server, which also reports the parameters that the client
 /// must know. The result is remembered.
@@ -89,15 +57,6 @@ pub(crate) async fn known(
     Ok(known)
 }
 
-/// Rejects login settings that put `synchronous_commit` below its floor, or hide warnings from the log.
-pub(crate) fn check_floor(account: &Account, wishes: &[Wish]) -> Result<(), Report> {
-    let floor = account.spec().floor;
-    match wishes.iter().find_map(|(name, value)| commit_floor::asked(name, value, floor)) {
-        Some(lowers) => Err(fatal(lowers.report(floor))),
-        None => Ok(()),
-    }
-}
-
 /// A server connection with these settings.
 async fn made(
     worker: &Rc<Worker>,
@@ -124,11 +83,6 @@ async fn made(
             }
         }
     }
-}
-
-/// The same with severity FATAL: the connection ends with it.
-pub(crate) fn fatal(report: Report) -> Report {
-    Report { severity: quorate_wire::backend::Severity::Fatal, ..report }
 }
 
 /// The error for a login setting that the server rejects.
@@ -222,15 +176,6 @@ fn is_reserved(user: &[u8]) -> bool {
     let skipped = user.iter().take_while(|b| b.is_ascii_whitespace() || matches!(b, b'"' | b'\''));
     let user = &user[skipped.count()..];
     user.get(..RESERVED.len()).is_some_and(|start| start.eq_ignore_ascii_case(RESERVED))
-}
-
-/// Whether PostgreSQL reads this value of `replication` as false.
-pub(crate) fn is_false(value: &[u8]) -> bool {
-    let is_prefix_of = |word: &str, least: usize| {
-        value.len() >= least
-            && word.as_bytes().get(..value.len()).is_some_and(|w| w.eq_ignore_ascii_case(value))
-    };
-    value == b"0" || is_prefix_of("false", 1) || is_prefix_of("no", 1) || is_prefix_of("off", 2)
 }
 
 #[cfg(test)]

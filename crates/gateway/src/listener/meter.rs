@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::listener::gateway::Shared;
 use crate::metrics::counters::Metrics;
 use crate::pool::shortage::Shortage;
+use crate::worker::shared::Shared;
 
 /// Reads a gateway's counters. Clones share their state. After the gateway's end, it reads nothing.
 #[derive(Clone)]

@@ -1,21 +1,19 @@
 //! The TCP ports and Unix sockets on which clients arrive.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::io;
+use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
-use std::{fmt, io};
 
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 
 use crate::limits;
 use crate::listener::proxy::Proxies;
+use crate::net::address::SOCKET;
 use crate::net::buffered_socket::Io;
 use crate::net::local_socket::LocalStream;
 use crate::net::socket::ClientStream;
-
-/// Stands for the address of a client on a Unix socket, in output. No decision depends on it.
-pub(crate) const SOCKET: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 /// An address where clients connect.
 pub struct Port {
@@ -46,9 +44,6 @@ pub(crate) enum Accepted {
     Tcp(TcpStream),
     Unix(LocalStream),
 }
-
-/// A client's address for the log file.
-pub(crate) struct Shown(pub(crate) SocketAddr);
 
 impl Port {
     /// A TCP port for reads and writes.
@@ -113,11 +108,5 @@ impl From<Accepted> for Io {
             Accepted::Tcp(tcp) => Io::Tcp(ClientStream::new(tcp)),
             Accepted::Unix(unix) => Io::Local(unix),
         }
-    }
-}
-
-impl fmt::Display for Shown {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0 == SOCKET { f.write_str("[local]") } else { self.0.fmt(f) }
     }
 }

@@ -8,29 +8,30 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, BytesMut};
 use quorate_wire::backend::{AUTHENTICATION, KEY_DATA, Report};
 use quorate_wire::frame::{put, put_cstr};
-use quorate_wire::startup::{VERSION_3_0, VERSION_3_2};
-use quorate_wire::{CancelKey, FirstPacket, Startup, startup};
+use quorate_wire::startup::{self, VERSION_3_2};
+use quorate_wire::{CancelKey, FirstPacket, Startup};
 use rustix::net::sockopt;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use crate::failover::{cut_off, follower};
-use crate::listener::gateway::{Place, Shared};
-use crate::listener::login_settings::Known;
-use crate::listener::port::Shown;
+use crate::client::Client;
 use crate::listener::subject::Subject;
-use crate::listener::tls::Tls;
-use crate::listener::worker::Worker;
-use crate::listener::{authentication, cancel, login_settings, tls};
+use crate::listener::{authentication, login_settings};
 use crate::metrics::counters::count;
+use crate::net::address::Shown;
 use crate::net::buffered_socket::{End, Io};
+use crate::net::tls::{self, Tls};
 use crate::net::wakeup::TaskWaker;
 use crate::pool::account::Account;
-use crate::replication::wal_client;
-use crate::routing::read_only;
-use crate::session::client::{Client, Handle, State};
-use crate::session::{cleanup, drain};
-use crate::{Error, limits};
+use crate::pool::logins::Known;
+use crate::pool::replication_places;
+use crate::protocol::rejected_writes;
+use crate::session::{cleanup, wal_client};
+use crate::worker::handle::{Handle, State};
+use crate::worker::shared::{Place, Shared};
+use crate::worker::thread::Worker;
+use crate::worker::{cancel, cut_off, drain, follower};
+use crate::{Error, error, limits};
 
 /// A connection whose first packet was read.
 pub(crate) struct Hello {
@@ -96,7 +97,7 @@ pub(crate) async fn enter(
     };
     let follows = worker.view().follows.clone();
     hello.of_follower = follows.is_some();
-    hello.by_port = follows.or_else(|| writes_at.as_deref().map(read_only::of_port));
+    hello.by_port = follows.or_else(|| writes_at.as_deref().map(rejected_writes::of_port));
     let startup = match std::mem::replace(&mut hello.first, FirstPacket::Ssl) {
         FirstPacket::Startup(mut startup)
             if hello.of_group && startup.get("replication").is_none() =>
@@ -335,7 +336,7 @@ async fn admit(
     };
     let physical = kind == Some(wal_client::Kind::Physical);
     let database = match physical {
-        true => wal_client::DATABASE.to_owned(),
+        true => replication_places::DATABASE.to_owned(),
         false => utf8("database").filter(|d| !d.is_empty()).unwrap_or_else(|| user.clone()),
     };
     if let Some(report) = cut_off::refusal(&worker.view()) {
@@ -387,7 +388,7 @@ async fn admit(
     let account = worker.account(&database, &user);
     let reads_only = hello.by_port.is_some() || account.spec().only_reads.is_some();
     let admitted = match (account.refusal(), kind) {
-        (Some(stopped), _) => Err(login_settings::fatal(stopped).into()),
+        (Some(stopped), _) => Err(error::fatal(stopped).into()),
         (None, Some(kind)) => admit_replication(&account, kind, startup, reads_only),
         (None, None) => {
             let known = login_settings::known(worker, &account, startup, reads_only).await;
@@ -531,9 +532,4 @@ fn handle(
         secret: bytes::Bytes::copy_from_slice(cancel::secret(&handle.secret, version)),
     };
     (handle, key)
-}
-
-/// Whether this protocol version has cancel keys of only 4 bytes.
-pub(crate) fn has_short_key(version: u32) -> bool {
-    version <= VERSION_3_0
 }

@@ -3,3 +3,4 @@
 pub(crate) mod counters;
 pub(crate) mod latency;
 pub(crate) mod route;
+pub(crate) mod stats;

@@ -2,6 +2,7 @@
 
 pub(crate) mod clients;
 pub mod remote;
+pub(crate) mod server_messages;
 pub mod sessions;
 pub(crate) mod stream_header;
 pub(crate) mod wal_waits;

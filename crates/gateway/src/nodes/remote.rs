@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 
 use crate::nodes::clients::{Identity, Signal};
 use crate::nodes::stream_header;
-use crate::pool::evict::Eviction;
+use crate::pool::eviction::Eviction;
 use crate::stream::{BoxStream, Stream};
 use crate::world::{Fate, Role, Transaction, World};
 use crate::{Error, limits};

@@ -14,37 +14,18 @@ use tokio::time::timeout;
 
 use crate::net::local_socket::LocalStream;
 use crate::nodes::clients::{Identity, Signal};
+use crate::nodes::server_messages::{Scan, Then};
 use crate::nodes::stream_header::{self, Opening};
 use crate::nodes::wal_waits;
-use crate::pool::evict::Eviction;
+use crate::pool::eviction::Eviction;
 use crate::pool::fence::Fence;
 use crate::pool::server::Part;
-use crate::relay::pending_answers::POSITION;
-use crate::relay::server_messages::{Scan, Then};
+use crate::protocol::exchange::POSITION;
 use crate::replication::wal_sender;
+pub use crate::stream::Ended;
 use crate::stream::{BoxFuture, Stream};
 use crate::world::{Local, World};
 use crate::{Error, floors, limits};
-
-/// How a stream from another gateway ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ended {
-    /// The other gateway closed it.
-    Client,
-    /// The local server closed it.
-    Server,
-    /// The gate closed, or [`Sessions::cut_all`] ended the session.
-    Cut,
-    /// It never began: this node does not serve such streams now, or has no room.
-    Refused,
-    /// It was a request, and was answered.
-    Answered,
-    /// It was a cancel request.
-    Cancel {
-        /// Whether the request was passed on.
-        forwarded: bool,
-    },
-}
 
 /// A request from another node's gateway to this node's gateway.
 #[derive(Debug, Clone)]

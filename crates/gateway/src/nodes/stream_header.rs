@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::Error;
 use crate::nodes::clients::{Identity, Signal};
-use crate::pool::evict::Eviction;
+use crate::pool::eviction::Eviction;
 use crate::pool::server::Part;
 use crate::world::{Fate, Role, Transaction};
 

@@ -12,19 +12,19 @@ use quorate_wire::backend::Report;
 use quorate_wire::sql::Shapes;
 
 use crate::limits;
-use crate::listener::connect_privilege::Rights;
-use crate::listener::login_settings::{How, Known};
 use crate::metrics::counters::{Counters, Times};
+use crate::pool::catalog_queries::Bookmark;
 use crate::pool::connections::Pool;
+use crate::pool::function_catalog::Catalog;
+use crate::pool::logins::{How, Known, Rights};
+use crate::pool::sequence_values::Habits;
 use crate::pool::server::{Reported, Server};
 use crate::pool::thread_share::Share;
+use crate::pool::writer_only::WriterOnly;
+use crate::protocol::rejected_writes;
+use crate::protocol::result_limits::Cap;
+use crate::protocol::settings::Settings;
 use crate::read_options::milliseconds;
-use crate::routing::read_only;
-use crate::routing::writer_only::WriterOnly;
-use crate::session::catalog_queries::Bookmark;
-use crate::session::function_catalog::Catalog;
-use crate::session::sequences::Habits;
-use crate::session::settings::Settings;
 
 /// The settings of an account's pools and clients. Limits are one thread's share.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl Spec {
             consistency: pool.consistency,
             on_replicas: pool.on_replicas,
             read_from: pool.read_from,
-            only_reads: pool.only_reads.map(read_only::of_rule),
+            only_reads: pool.only_reads.map(rejected_writes::of_rule),
             max_staleness_ms: wanted.max_staleness_ms,
             set: Rc::default(),
             statement_timeout_ms: pool.statement_timeout_ms,
@@ -105,6 +105,12 @@ impl Spec {
         let set = self.set.get(b"statement_timeout").and_then(|v| std::str::from_utf8(v).ok());
         let set = set.and_then(milliseconds).filter(|ms| *ms > 0);
         self.statement_timeout_ms.map(|limit| limit.min(set.unwrap_or(limit)))
+    }
+
+    /// The limits on each statement, if the pool has any.
+    pub(crate) fn cap(&self) -> Option<Box<Cap>> {
+        let limits = [self.rows_max, self.bytes_max, self.statement_timeout_ms];
+        limits.iter().any(Option::is_some).then(|| Cap::new(self.rows_max, self.bytes_max))
     }
 
     /// Whether the statements of this account must be watched while they run.

@@ -11,16 +11,15 @@ use quorate_core::NodeId;
 use crate::limits;
 use crate::metrics::latency::Histogram;
 use crate::pool::account::Spec;
+use crate::pool::sequence_values::{Drawer, Drawn, Kept};
 use crate::pool::server::{Part, Server};
 use crate::pool::shortage::Short;
-use crate::session::sequences::{Drawer, Drawn, Kept};
-use crate::session::settings::Settings;
+use crate::protocol::settings::Settings;
+use pinned::{Pinned, Tenure};
+use wait_queue::Waiter;
 
 mod pinned;
 mod wait_queue;
-
-use pinned::{Pinned, Tenure};
-use wait_queue::Waiter;
 
 /// Idle connections. They stay in boxes, so that moving one moves only a pointer.
 #[allow(clippy::vec_box)]

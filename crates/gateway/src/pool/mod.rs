@@ -1,17 +1,19 @@
-//! Connections to servers: opened, lent to a client for a transaction, closed.
+//! Connections to servers, their pools, and what each account knows about its database.
 
 pub(crate) mod account;
+pub(crate) mod account_metrics;
 pub(crate) mod accounts;
-pub(crate) mod checkout;
-pub(crate) mod connect;
+pub(crate) mod catalog_queries;
 pub(crate) mod connections;
-pub(crate) mod evict;
+pub(crate) mod eviction;
 pub(crate) mod fence;
-pub(crate) mod last_connection;
+pub(crate) mod function_catalog;
+pub(crate) mod logins;
 pub(crate) mod pause;
-pub(crate) mod readings;
+pub(crate) mod replication_places;
 pub(crate) mod retired_accounts;
+pub(crate) mod sequence_values;
 pub(crate) mod server;
 pub(crate) mod shortage;
 pub(crate) mod thread_share;
-pub(crate) mod vacate;
+pub(crate) mod writer_only;

@@ -7,8 +7,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::metrics::counters::AccountMetrics;
 use crate::pool::account::Account;
+use crate::pool::account_metrics;
 use crate::pool::accounts::AccountName;
-use crate::pool::readings;
 
 #[derive(Default)]
 pub(crate) struct Census(Mutex<Known>);
@@ -45,7 +45,7 @@ impl Census {
         let name = (account.database.clone(), account.user.clone());
         let Some(had) = known.accounts.get_mut(&name) else { return true };
         had.threads -= 1;
-        let mut counted = readings::account(account, 0);
+        let mut counted = account_metrics::account(account, 0);
         // The thread no longer pauses it or has pools for it.
         counted.paused = false;
         counted.pools.values_mut().for_each(|pool| pool.size = 0);

@@ -18,11 +18,10 @@ use crate::net::buffered_socket::{End, Io, Scratch};
 use crate::net::wakeup::TaskWaker;
 use crate::pool::connections::Place;
 use crate::pool::fence::Fence;
-use crate::relay::pending_answers::{Cuts, Exchange, Kind, Stop, Undo};
-use crate::session::client::Linked;
-use crate::session::prepared_statements::{Described, Prepared, Statement};
-use crate::session::sequences::{Drawn, Kept};
-use crate::session::settings::Settings;
+use crate::pool::sequence_values::{Drawn, Kept};
+use crate::protocol::exchange::{Cuts, Exchange, Kind, Stop, Undo};
+use crate::protocol::prepared_statements::{Described, Prepared, Statement};
+use crate::protocol::settings::Settings;
 use crate::world::Token;
 
 /// SQL for the ID of the role that a session was opened for.
@@ -543,6 +542,17 @@ impl Server {
             out.extend_from_slice(b"\0");
         });
     }
+}
+
+/// A server connection that a client uses.
+pub(crate) struct Linked {
+    pub(crate) control: Rc<ConnectionControl>,
+    pub(crate) key: quorate_wire::CancelKey,
+    pub(crate) node: quorate_core::NodeId,
+    pub(crate) here: bool,
+    pub(crate) part: Part,
+    /// Milliseconds of the worker's clock.
+    pub(crate) opened: u64,
 }
 
 #[cfg(test)]

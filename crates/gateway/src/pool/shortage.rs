@@ -2,12 +2,13 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::{Mutex, PoisonError};
 
 use quorate_core::NodeId;
 
 use crate::limits;
-use crate::listener::worker::Worker;
+use crate::pool::account::Account;
 
 /// A pool that lacks server connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,10 +42,10 @@ pub(crate) struct Shortages(Mutex<BTreeMap<u32, Vec<Shortage>>>);
 
 impl Shortages {
     /// Replaces a thread's report.
-    pub(crate) fn update(&self, worker: &Worker, now: u64) {
+    pub(crate) fn update(&self, thread: u32, accounts: &[Rc<Account>], now: u64) {
         let is_recent = |at: Option<u64>| at.is_some_and(|at| now < at + limits::SHORTAGE_KEPT_MS);
         let mut found = Vec::new();
-        for account in worker.accounts() {
+        for account in accounts {
             for pool in account.pools() {
                 let is_server_full = is_recent(pool.short.rejected.get());
                 let waits_long = pool.longest_wait_ms(now) >= limits::SHORTAGE_WAIT_MS;
@@ -60,7 +61,7 @@ impl Shortages {
                 }
             }
         }
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(worker.index, found);
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(thread, found);
     }
 
     /// One for each pool, summed over the threads.

@@ -7,19 +7,20 @@ use quorate_wire::backend::Report;
 use quorate_wire::frame::put;
 use quorate_wire::sql::{Script, Verb};
 
+use crate::client::message_group::shows_token;
+use crate::client::sequences;
 use crate::failover::server_lost;
 use crate::limits;
 use crate::pool::server::{Part, Server, Unnamed};
+use crate::protocol::commit_floor::Lowers;
+use crate::protocol::exchange::Kind;
+use crate::protocol::prepared_statements::Statement;
 use crate::read_options::Directive;
+use crate::relay::Relay;
+use crate::relay::directives::{no_token, wrong_setting};
 use crate::relay::own_statements::Before;
-use crate::relay::pending_answers::Kind;
 use crate::relay::statement_effects::GIVEN_UP;
-use crate::relay::transaction::Relay;
 use crate::routing::{disk_full, named_node};
-use crate::session::commit_floor::Lowers;
-use crate::session::directives::{no_token, shows_token, wrong_setting};
-use crate::session::prepared_statements::Statement;
-use crate::session::sequences;
 use crate::transaction::Abort;
 use crate::transaction::statements::{commits, rolls_back};
 

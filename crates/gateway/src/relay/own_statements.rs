@@ -12,8 +12,8 @@ use bytes::BufMut;
 use quorate_wire::frame::{put, put_cstr};
 
 use crate::pool::server::Server;
-use crate::relay::pending_answers::{Kind, Undo};
-use crate::relay::transaction::Relay;
+use crate::protocol::exchange::{Kind, Undo};
+use crate::relay::Relay;
 
 /// What follows a statement of the gateway. Except before `Execute` and `Error`, no unanswered
 /// request may begin or end a transaction.

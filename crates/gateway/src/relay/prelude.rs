@@ -10,16 +10,15 @@ use quorate_wire::frame::{put, put_cstr};
 use quorate_wire::sql::{Leaves, Script};
 
 use crate::limits;
-use crate::listener::signal::{self, Search, Signal};
-use crate::pool::last_connection;
 use crate::pool::server::Part;
-use crate::relay::pending_answers::{Kind, Undo};
-use crate::relay::process_ids::{Mentions, Pids, Purpose, Use};
+use crate::protocol::exchange::{Kind, Undo};
+use crate::protocol::prepared_statements::Statement;
+use crate::protocol::process_ids::{Mentions, Pids, Purpose, Use};
 use crate::relay::stand_in::{self, StandIn};
 use crate::relay::to_server::Up;
-use crate::relay::transaction::Relay;
-use crate::session::prepared_statements::Statement;
+use crate::relay::{Relay, last_connection};
 use crate::transaction::statements::may_pin;
+use crate::worker::signal::{self, Search, Signal};
 
 /// The work for the client's next Query or Bind message, and its results.
 #[derive(Default)]

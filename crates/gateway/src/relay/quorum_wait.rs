@@ -9,11 +9,11 @@ use quorate_wire::backend::Status;
 use quorate_wire::sql::{Leaves, Script, Verb, Why};
 
 use crate::failover::server_lost::has_begun_block;
+use crate::pool::function_catalog::Catalog;
 use crate::pool::server::{Part, Server};
-use crate::relay::transaction::Relay;
+use crate::protocol::commit_floor;
+use crate::relay::Relay;
 use crate::routing::monotonic_reads::skips_copies;
-use crate::session::commit_floor;
-use crate::session::function_catalog::Catalog;
 use crate::transaction::statements::contains;
 use crate::transaction::{Ending, hidden_warnings};
 

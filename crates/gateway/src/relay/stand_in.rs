@@ -21,12 +21,12 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::limits;
-use crate::listener::cancel;
-use crate::listener::signal::{self, Signal, Target};
-use crate::listener::worker::Worker;
 use crate::pool::account::Account;
-use crate::pool::evict::{self, Limit};
+use crate::pool::eviction::Limit;
 use crate::pool::server::{Gone, Server};
+use crate::worker::signal::{self, Signal, Target};
+use crate::worker::thread::Worker;
+use crate::worker::{cancel, evict};
 
 /// A process that waits for a signal. It ends soon after this is dropped.
 pub(crate) struct StandIn {

@@ -7,12 +7,12 @@ use quorate_wire::frame::put;
 use quorate_wire::sql::{Deallocate, Leaves, Script, Verb, Why};
 
 use crate::pool::server::Part;
-use crate::pool::vacate;
-use crate::relay::pending_answers::{Kind, Undo};
-use crate::relay::transaction::Relay;
-use crate::session::prepared_statements::Statement;
+use crate::protocol::exchange::{Kind, Undo};
+use crate::protocol::prepared_statements::Statement;
+use crate::relay::Relay;
 use crate::transaction::statements::is_plain;
 use crate::transaction::{Context, Pin, Request};
+use crate::worker::vacate;
 
 /// Servers deallocate this statement in place of a client's, which other clients may still use.
 pub(crate) const GIVEN_UP: &[u8] = b"quorate_gone";

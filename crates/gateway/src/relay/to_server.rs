@@ -8,16 +8,14 @@ use quorate_wire::backend::Status;
 use quorate_wire::frame::{HEADER, body_len, put, take_cstr};
 use quorate_wire::sql::{Leaves, Script, Verb};
 
-use crate::failover::move_to_writer::Needs;
+use crate::client::message_group::{self, Group, Peeked};
 use crate::limits;
 use crate::pool::server::Part;
-use crate::relay::message_group::{self, Group, Peeked};
-use crate::relay::pending_answers::{Kind, Undo};
-use crate::relay::prelude;
+use crate::protocol::commit_floor;
+use crate::protocol::exchange::{Kind, Undo};
 use crate::relay::quorum_wait::Lowered;
 use crate::relay::statement_effects::{DEALLOCATE, frees_names};
-use crate::relay::transaction::Relay;
-use crate::session::commit_floor;
+use crate::relay::{Relay, prelude};
 
 mod statements;
 
@@ -458,4 +456,13 @@ pub(crate) fn put_bind(
 /// A query without its terminating zero.
 fn text(body: &[u8]) -> &[u8] {
     body.strip_suffix(b"\0").unwrap_or(body)
+}
+
+/// Why a replica must not serve the next statement of its transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Needs {
+    /// The statement may write, or leaves session state.
+    Writer,
+    /// The client now requires data that the replica may lack.
+    NewerData,
 }

@@ -5,8 +5,8 @@ use quorate_wire::backend::Status;
 use quorate_wire::sql::Script;
 
 use crate::pool::server::Part;
+use crate::relay::Relay;
 use crate::relay::own_statements::Before;
-use crate::relay::transaction::Relay;
 use crate::transaction::IdQuery;
 
 /// The name of the prepared query.

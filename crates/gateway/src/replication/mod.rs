@@ -1,4 +1,3 @@
-//! Replication clients, such as `pg_receivewal` and logical subscribers.
+//! Serves replication clients from this node's server, such as `pg_receivewal` and logical subscribers.
 
-pub(crate) mod wal_client;
 pub(crate) mod wal_sender;

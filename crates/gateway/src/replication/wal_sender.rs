@@ -13,7 +13,6 @@
 //! session ([`commands`], [`login`]).
 
 use bytes::{BufMut, Bytes, BytesMut};
-use commands::{Answer, Commands, Judge, Question};
 use quorate_core::Lsn;
 use quorate_wire::backend::{
     AUTHENTICATION, COPY_BOTH, COPY_DATA, COPY_IN, ERROR, KEY_DATA, NOTICE, READY, Report,
@@ -26,11 +25,11 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::nodes::sessions::Ended;
 use crate::pool::fence::Fence;
-use crate::stream::Stream;
+use crate::stream::{Ended, Stream};
 use crate::world::{Local, World};
 use crate::{Error, limits};
+use commands::{Answer, Commands, Judge, Question};
 
 mod commands;
 mod login;

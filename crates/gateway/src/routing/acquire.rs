@@ -8,21 +8,19 @@ use quorate_core::gateway::{Consistency, PoolMode, ReadFrom};
 use quorate_wire::backend::Report;
 use quorate_wire::sql::Access;
 
-use crate::failover::follower;
+use crate::client::history::position;
+use crate::client::message_group::Group;
+use crate::client::{Client, sequences};
 use crate::limits;
-use crate::listener::worker::Worker;
 use crate::metrics::route::{Because, Route};
-use crate::pool::pause;
 use crate::pool::server::{Part, Server};
-use crate::relay::message_group::Group;
-use crate::routing::monotonic_reads::{self, position};
 use crate::routing::read_route::{self, Way};
-use crate::routing::server_connection::{
-    Acquired, Missed, any, no_writer, pool_full, replica, writer,
+use crate::routing::{fresh, monotonic_reads, named_node, read_only};
+use crate::worker::server_connection::{
+    self, Acquired, Missed, any, no_writer, pool_full, replica, writer,
 };
-use crate::routing::{fresh, named_node, read_only, replay};
-use crate::session::client::Client;
-use crate::session::sequences;
+use crate::worker::thread::Worker;
+use crate::worker::{follower, replay};
 use crate::world::{Replica, View};
 
 /// Chooses the server for a group.
@@ -64,7 +62,9 @@ fn wanted(client: &Client, view: &View, worker: &Worker, group: &Group) -> Way {
         true => (None, (0, 0)),
         false => (position(client, view).ok().flatten(), (worker.view_age_ms(), worker.turn())),
     };
-    let has = |r: &Replica| token.is_some_and(|token| replay::has(worker, client, r, token));
+    let has = |r: &Replica| {
+        token.is_some_and(|token| replay::has(worker, client.sighting.as_ref(), r, token))
+    };
     match (read_route::read(&client.reads, token, view, now, load, has), token) {
         (Way::Writer(Because::NotReplayed) | Way::Nobody, Some(token))
             if client.fallback.get().is_none() =>
@@ -82,7 +82,9 @@ fn wanted(client: &Client, view: &View, worker: &Worker, group: &Group) -> Way {
 /// Whether a replica is known to meet the client's level now. Never at `fresh`.
 fn is_suitable(worker: &Worker, client: &Client, view: &View, node: NodeId) -> bool {
     let token = position(client, view).ok().flatten();
-    let has = |r: &Replica| token.is_some_and(|token| replay::has(worker, client, r, token));
+    let has = |r: &Replica| {
+        token.is_some_and(|token| replay::has(worker, client.sighting.as_ref(), r, token))
+    };
     read_route::goes_on(&client.reads, token, view, (node, worker.view_age_ms()), has)
 }
 
@@ -113,7 +115,8 @@ async fn admit(
             return None;
         };
         let deadline = tokio::time::Instant::now() + limits::REPLAY_WAIT;
-        let Some(reached) = replay::reach(worker, client, server, (token, deadline)).await else {
+        let Some(reached) = replay::reach(worker, &client.account, server, (token, deadline)).await
+        else {
             client.fallback.set(Some(Because::NotReplayed));
             return None;
         };
@@ -174,7 +177,7 @@ async fn find(
     let mut tries = 0;
     loop {
         if client.account.paused.get() {
-            Box::pin(pause::resumed(worker, &client.account)).await?;
+            Box::pin(server_connection::resumed(worker, &client.account)).await?;
             view = worker.view();
         }
         if (group.acts_there || group.node().is_some())

@@ -3,27 +3,17 @@
 //!
 //! New transactions are made read-only, so PostgreSQL decides what is a write. In transactions that
 //! began earlier, the gateway rejects statements that surely write. Reads, settings and the ends of
-//! transactions continue. A session can write nevertheless, to make room: see [`SETTING`].
+//! transactions continue. A session can write nevertheless, to make room: see
+//! [`crate::read_options::WRITES_WHEN_FULL`].
 
 use bytes::Bytes;
 use quorate_wire::backend::Report;
 use quorate_wire::sql::{CopyKind, Script, Verb, Why};
 
-use crate::listener::worker::Worker;
+use crate::client::Client;
 use crate::pool::server::{Part, Server};
-use crate::session::client::Client;
-
-/// Lets a session write although the disk is almost full.
-pub(crate) const SETTING: &str = "quorate.allow_writes_when_full";
-
-/// Reads a boolean, as PostgreSQL spells it.
-pub(crate) fn flag(text: &str) -> Option<bool> {
-    Some(match text.to_ascii_lowercase().as_str() {
-        "on" | "true" | "yes" | "1" => true,
-        "off" | "false" | "no" | "0" => false,
-        _ => return None,
-    })
-}
+use crate::read_options::flag;
+use crate::worker::thread::Worker;
 
 /// Whether a new transaction on this server must be read-only.
 pub(crate) fn stops(worker: &Worker, client: &Client, server: &Server) -> bool {

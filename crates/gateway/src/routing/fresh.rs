@@ -12,16 +12,17 @@ use quorate_replication::Shown;
 use quorate_wire::sql::Access;
 use tokio::time::{Instant, timeout};
 
+use crate::client::Client;
+use crate::client::message_group::Group;
 use crate::floors::Source;
 use crate::limits;
-use crate::listener::worker::Worker;
 use crate::metrics::route::Because;
 use crate::pool::server::{Part, Server};
-use crate::relay::message_group::Group;
+use crate::pool::writer_only;
 use crate::routing::monotonic_reads::skips_copies;
 use crate::routing::read_route::{self, Way};
-use crate::routing::{replay, writer_only};
-use crate::session::client::Client;
+use crate::worker::replay;
+use crate::worker::thread::Worker;
 use crate::world::{Replica, Token, View};
 
 /// Chooses the server for a read.
@@ -71,7 +72,7 @@ fn judge(client: &Client, source: &Source) -> Result<(), Because> {
     if !writer_only.knows(change) {
         return Err(Because::NewDefinitions);
     }
-    if let Some(because) = writer_only.obstacle(client) {
+    if let Some(because) = writer_only.obstacle(&client.end.stash, &|name| client.known(name)) {
         return Err(because);
     }
     client.judged_at.set(Some(change.lsn));
@@ -122,7 +123,7 @@ pub(crate) fn admit_at_once(
     let judged_at = client.judged_at.get().or(client.only_reads.as_ref().map(|_| Lsn(0)))?;
     let floor = Token { term: source.term(), lsn: source.floor_now()?.max(judged_at) };
     let replica = view.replicas.iter().find(|replica| replica.node == node)?;
-    replay::has(worker, client, replica, floor).then_some(source)
+    replay::has(worker, client.sighting.as_ref(), replica, floor).then_some(source)
 }
 
 /// The first wait: until the replica has replayed every commit that the writer may show.
@@ -152,13 +153,16 @@ pub(crate) async fn admit(
         }
     };
     let is_it = |r: &&Replica| r.node == server.node && r.incarnation == server.incarnation;
-    let has_floor =
-        view.replicas.iter().find(is_it).is_some_and(|r| replay::has(worker, client, r, floor));
+    let has_floor = view
+        .replicas
+        .iter()
+        .find(is_it)
+        .is_some_and(|r| replay::has(worker, client.sighting.as_ref(), r, floor));
     #[cfg(feature = "sabotage")]
     let has_floor = has_floor || crate::sabotage::is("fresh-replay");
     let server = match has_floor {
         true => Some(server),
-        false => replay::reach(worker, client, server, (floor, deadline)).await,
+        false => replay::reach(worker, &client.account, server, (floor, deadline)).await,
     };
     let server = server.ok_or(Because::NotReplayed)?;
     let Some(change) = unknown else { return Ok((server, source)) };

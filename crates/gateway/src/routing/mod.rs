@@ -7,6 +7,3 @@ pub(crate) mod monotonic_reads;
 pub(crate) mod named_node;
 pub(crate) mod read_only;
 pub(crate) mod read_route;
-pub(crate) mod replay;
-pub(crate) mod server_connection;
-pub(crate) mod writer_only;

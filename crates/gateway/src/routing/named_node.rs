@@ -11,18 +11,17 @@ use quorate_wire::frame::{HEADER, body_len};
 use quorate_wire::sql::statements;
 use tokio::time::timeout;
 
+use crate::client::Client;
+use crate::client::message_group::{Group, first_text};
 use crate::limits;
-use crate::listener::worker::Worker;
 use crate::metrics::route::{Because, Route};
 use crate::pool::server::{Part, Server};
-use crate::pool::{connect, evict};
-use crate::relay::message_group::Group;
-use crate::relay::process_ids::is_announced;
+use crate::protocol::process_ids::is_announced;
 use crate::routing::acquire::record_replica;
-use crate::routing::server_connection::{Acquired, Missed, pool_full, replica};
 use crate::routing::{monotonic_reads, read_only};
-use crate::session::client::Client;
-use crate::session::directives::first_text;
+use crate::worker::server_connection::{Acquired, Missed, pool_full, replica};
+use crate::worker::thread::Worker;
+use crate::worker::{connect, evict};
 
 /// A connection to the server that a group is meant for. `None`: the usual routing applies.
 pub(crate) async fn acquire(

@@ -6,38 +6,22 @@
 //! blocks, and each time in a transaction that was made read-only.
 
 use std::rc::Rc;
-use std::sync::Arc;
 
-use bytes::{BufMut, Bytes, BytesMut};
 use quorate_core::gateway::Consistency;
-use quorate_wire::backend::{ERROR, Fields, Report};
-use quorate_wire::frame::put;
+use quorate_wire::backend::Report;
 use quorate_wire::sql::Access;
 
+use crate::client::Client;
+use crate::client::message_group::Group;
 use crate::limits;
-use crate::listener::login_settings::Known;
-use crate::listener::worker::{Held, Worker};
+use crate::pool::logins::Known;
 use crate::pool::server::{Gone, Server};
-use crate::relay::message_group::Group;
 use crate::routing::fresh;
-use crate::session::client::Client;
+use crate::worker::thread::{Held, Worker};
 use crate::world::View;
-
-/// SQLSTATE of a write where nothing may be written.
-pub(crate) const CODE: [u8; 5] = *b"25006";
 
 /// The setting that is reported as `on` to such sessions.
 pub(crate) const SETTING: &[u8] = b"default_transaction_read_only";
-
-/// The hint about writes for clients of the read-only port.
-pub(crate) fn of_port(writes_at: &str) -> Arc<str> {
-    format!("This port is read-only. Send writes to {writes_at}.").into()
-}
-
-/// The hint about writes for roles that this rule of `gateway.pools` makes read-only.
-pub(crate) fn of_rule(at: usize) -> Arc<str> {
-    format!("The pool rule gateway.pools[{at}] makes this role read-only (only_reads).").into()
-}
 
 /// Whether only a replica may serve a group. For read-only clients, that is everything but reads
 /// outside of a block.
@@ -127,23 +111,4 @@ pub(crate) fn reported(known: &mut Known) {
     for name in [SETTING, b"in_hot_standby"] {
         known.reported.insert(name.into(), b"on"[..].into());
     }
-}
-
-/// Adds the hint about writes to PostgreSQL's rejection of a write, unless it has a hint.
-pub(crate) fn hinted(
-    code: [u8; 5],
-    body: Option<&[u8]>,
-    only_reads: Option<&str>,
-) -> Option<Bytes> {
-    let (body, only_reads) = (body?, only_reads.filter(|_| code == CODE)?);
-    let given = Fields::parse(body).ok()?.get(b'H').is_some();
-    let fields = body.strip_suffix(b"\0").filter(|_| !given)?;
-    let mut message = BytesMut::new();
-    put(&mut message, ERROR, |out| {
-        out.put_slice(fields);
-        out.put_u8(b'H');
-        out.put_slice(only_reads.as_bytes());
-        out.put_slice(b"\0\0");
-    });
-    Some(message.freeze())
 }

@@ -5,13 +5,13 @@ use std::rc::Rc;
 use quorate_wire::backend::Status;
 use quorate_wire::frame::put;
 
+use crate::client::Client;
 use crate::limits;
-use crate::listener::cancel;
-use crate::listener::worker::Worker;
+use crate::pool::sequence_values::{Drawn, Kept};
 use crate::pool::server::{Gone, Server};
-use crate::relay::pending_answers::{Kind, Undo};
-use crate::session::client::Client;
-use crate::session::sequences::{Drawn, Kept};
+use crate::protocol::exchange::{Kind, Undo};
+use crate::worker::cancel;
+use crate::worker::thread::Worker;
 
 /// Lets a server finish a request whose answer nobody wants, and puts it back. If that left state
 /// in the session, the state is cleared before the request runs elsewhere.

@@ -6,18 +6,19 @@ use std::rc::Rc;
 use bytes::{BufMut, BytesMut};
 use quorate_core::gateway::{PoolMode, SynchronousCommit};
 
+use crate::client::history::{self, Unsure};
+use crate::client::{Client, sequences};
 use crate::limits;
-use crate::listener::worker::Worker;
+use crate::pool::sequence_values::Drawn;
 use crate::pool::server::{Answer, Gone, Part, Server, Unnamed};
-use crate::routing::monotonic_reads::{self, Unsure};
-use crate::routing::read_only;
-use crate::session::client::Client;
-use crate::session::sequences::{self, Drawn};
-use crate::session::settings::put_literal;
-use crate::session::{catalog_reads, commit_floor};
+use crate::protocol::commit_floor;
+use crate::protocol::settings::{TOKEN, put_literal};
+use crate::routing::{monotonic_reads, read_only};
+use crate::session::catalog_changes;
 use crate::transaction::{
     ChangedSettings, Cleanup, Outcome, Pin, Residue, SettingsToRead, TransactionState, Unlisted,
 };
+use crate::worker::thread::Worker;
 
 /// The use of the server connection after cleanup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -122,7 +123,7 @@ async fn tidy_up(
         // Unknown code may have deallocated prepared statements.
         server.prepared.doubt_all();
     }
-    catalog_reads::follow(worker, client, server, &cleanup).await?;
+    catalog_changes::follow(worker, client, server, &cleanup).await?;
     if cleanup.inspects {
         server.asks_xid = false;
         Box::pin(look(client, server, &cleanup, pin)).await?;
@@ -190,14 +191,6 @@ async fn reset(server: &mut Server) -> Result<(), Gone> {
             Ok(())
         }
     }
-}
-
-/// The setting that hands a token over to a session.
-pub(crate) const TOKEN: &[u8] = b"quorate.token";
-
-/// Whether later reads of the session must see what it saw; what it wrote they must see anyway.
-pub(crate) fn sees(client: &Client, transaction: &TransactionState) -> bool {
-    client.reads.consistency.keeps_sight() || transaction.keeps_sight()
 }
 
 /// After DISCARD ALL, the client and the server's session begin anew. Prepared statements were
@@ -379,12 +372,12 @@ pub(crate) fn take_token(worker: &Worker, client: &mut Client) {
     if let Some(text) = client.settings.get(TOKEN) {
         let text = std::str::from_utf8(text).unwrap_or_default();
         let view = worker.view();
-        let taken = monotonic_reads::token_from(text, &view.cluster);
+        let taken = history::token_from(text, &view.cluster);
         if taken.is_none() {
             (client.token, client.reach, client.unsure) = (None, None, None);
             client.sighting = None;
         }
-        monotonic_reads::takes(client, &view, taken);
+        history::takes(client, &view, taken);
         // From here on the gateway keeps it for the session.
         client.settings = client.settings.with([(TOKEN, None)]);
     }

@@ -7,46 +7,33 @@ use bytes::BytesMut;
 use quorate_core::NodeId;
 use quorate_core::gateway::ReadFrom;
 use quorate_wire::Error;
-use quorate_wire::backend::{Report, Status};
-use quorate_wire::frame::{HEADER, body_len};
+use quorate_wire::backend::Report;
 use quorate_wire::sql::Access;
 
-use crate::failover::cut_off::last_word;
-use crate::failover::lost_transactions::{after_loss, closes_first, turn_away};
-use crate::failover::server_lost::{self, After};
-use crate::failover::{move_to_writer, repeated_read};
+use crate::client::message_group::Group;
+use crate::client::outcome::{After, End};
+use crate::client::{Client, local_answers, planned_work};
+use crate::failover::no_server::turn_away;
+use crate::failover::{repeated_read, server_lost};
 use crate::floors::Source;
-use crate::limits;
-use crate::listener::login_settings;
-use crate::listener::worker::Worker;
 use crate::metrics::counters::count;
 use crate::metrics::route::Because;
 use crate::net::buffered_socket::consume;
-use crate::pool::checkout::{self, settings};
 use crate::pool::server::{Part, Server};
 use crate::read_options::Directive;
-use crate::relay::fast_path::{self, Begun, Brief};
-use crate::relay::message_group::{self, Group};
-use crate::relay::result_limits::Cap;
-use crate::relay::transaction::{Event, Holds, Relay};
+use crate::relay::{Event, Holds, Relay, retry};
 use crate::routing::{disk_full, fresh};
 use crate::session::abandoned::{finish, leave};
-use crate::session::client::{Client, State};
+use crate::session::checkout::{self, Unset, settings};
+use crate::session::fast_path::{self, Begun, Brief};
+use crate::session::lost_transactions::after_loss;
 use crate::session::next_group::next;
-use crate::session::settings::Unset;
-use crate::session::{cleanup, deferred_block, drain, transaction_times};
+use crate::session::{cleanup, deferred_block, move_to_writer, transaction_times};
 use crate::transaction::TransactionState;
-
-/// How a session ended.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum End {
-    /// The client left.
-    Left,
-    /// The client gets this error, and the connection is closed.
-    ServerDescription(Box<Report>),
-    /// The connection is closed without an error, because the client has got half a message.
-    Cut,
-}
+use crate::worker::cut_off::last_word;
+use crate::worker::handle::State;
+use crate::worker::thread::Worker;
+use crate::{error, limits};
 
 /// Serves a client until it leaves.
 pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client) -> End {
@@ -55,10 +42,10 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client) -> End {
         let mut group = match next(worker, client).await {
             Ok(Some(group)) => group,
             Ok(None) => return End::Left,
-            Err(error) => return End::ServerDescription(Box::new(protocol(&error))),
+            Err(error) => return End::Error(Box::new(protocol(&error))),
         };
-        if client.handle.killed.get() || drain::must_leave(worker, client) {
-            return End::ServerDescription(Box::new(last_word(worker, &client.handle)));
+        if client.handle.killed.get() || planned_work::must_leave(worker, client) {
+            return End::Error(Box::new(last_word(worker, &client.handle)));
         }
         let served = if client.lost.is_some() {
             Box::pin(after_loss(worker, client, &group)).await
@@ -68,7 +55,7 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client) -> End {
                 None => {}
                 Some(Ok(None)) => continue,
                 Some(Ok(Some(routed))) => group = routed,
-                Some(Err(error)) => return End::ServerDescription(Box::new(protocol(&error))),
+                Some(Err(error)) => return End::Error(Box::new(protocol(&error))),
             }
             transaction_times::begins(client, worker.micros());
             client.fallback.set(None);
@@ -87,40 +74,6 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client) -> End {
 pub(crate) fn protocol(error: &Error) -> Report {
     Report::fatal("08P01", format!("the client violated the PostgreSQL protocol: {error}"))
         .hint("Check that the driver speaks the PostgreSQL protocol, version 3.")
-}
-
-/// Answers a group with an error, without a server.
-pub(crate) fn refuse(client: &mut Client, group: &Group, report: &Report, status: Status) {
-    let closed = closes_first(client);
-    if let [b'Q', ..] | [b'P', _, _, _, _, 0, ..] = client.end.stash[..] {
-        // In PostgreSQL, these drop the unnamed statement even if they fail.
-        client.drops_unnamed();
-    }
-    client.end.out.extend_from_slice(&report.encode());
-    let len = group.len.saturating_sub(closed).min(client.end.stash.len());
-    // A simple query within a failed pipeline is ignored up to the Sync, like the rest.
-    let of_pipeline = !group.is_extended && !matches!(client.end.stash.first(), Some(b'Q' | b'F'));
-    let ends_query = (group.whole || group.is_call) && !of_pipeline;
-    if ends_query && len + closed == group.len {
-        consume(&mut client.end.stash, len);
-        server_lost::ready(client, status);
-        client.end.slim();
-        return;
-    }
-    // A long simple query has no Sync behind it: it is dropped by its own length.
-    if let Some(header) = client.end.stash.first_chunk::<HEADER>()
-        && matches!(header[0], b'Q' | b'F')
-        && let Ok(body) = body_len(header)
-    {
-        let total = HEADER + body;
-        let there = total.min(client.end.stash.len());
-        consume(&mut client.end.stash, there);
-        client.left = total - there;
-        client.passing = false;
-        server_lost::ready(client, status);
-        return;
-    }
-    client.skipping = Some(status);
 }
 
 /// Serves one transaction, or one statement outside of a block. `first` is what the fast path has
@@ -184,7 +137,7 @@ async fn once(
     refused: bool,
 ) -> Result<After, End> {
     if client.handle.killed.get() {
-        return Err(End::ServerDescription(Box::new(last_word(worker, &client.handle))));
+        return Err(End::Error(Box::new(last_word(worker, &client.handle))));
     }
     if let Some(report) = group.directive.and_then(Directive::trouble) {
         turn_away(worker, client, group, report);
@@ -192,10 +145,8 @@ async fn once(
     }
     if group.only_prepares {
         let statements = &mut worker.statements.borrow_mut();
-        let done = message_group::prepared(client, statements, group);
-        return done
-            .map(|()| After::Done)
-            .map_err(|e| End::ServerDescription(Box::new(protocol(&e))));
+        let done = local_answers::prepared(client, statements, group);
+        return done.map(|()| After::Done).map_err(|e| End::Error(Box::new(protocol(&e))));
     }
     let mut begun = match begun {
         Some(begun) if !begun.ahead.is_empty() => begun,
@@ -279,7 +230,7 @@ pub(crate) async fn linked(
     // A replica may still cancel what it has begun to answer.
     server.exchange.to_the_end = guarded && (group.many || !on_writer);
     let spec = client.account.spec();
-    server.exchange.cap = Cap::of(&spec);
+    server.exchange.cap = spec.cap();
     // A result is only known to be too large once it is there, so nothing may be sent behind it.
     // And a comment is for its own group, not for the groups behind it.
     let one_at_a_time = !on_writer
@@ -322,9 +273,7 @@ pub(crate) async fn linked(
                     }
                     Ok(cleanup::Next::Keep) if !on_writer || reads_only => {
                         drop(server);
-                        return Err(End::ServerDescription(Box::new(move_to_writer::stays(
-                            client,
-                        ))));
+                        return Err(End::Error(Box::new(move_to_writer::stays(client))));
                     }
                     Ok(cleanup::Next::Keep) => {
                         // Settings that were reset return to this client's login values.
@@ -344,7 +293,7 @@ pub(crate) async fn linked(
                             relay.client.read_settings();
                         }
                         // The limits may have changed.
-                        let cap = Cap::of(&relay.client.account.spec());
+                        let cap = relay.client.account.spec().cap();
                         relay.one_at_a_time = cap.is_some();
                         relay.server.exchange.cap = cap;
                         relay.quorum_wait = relay.quorum_wait.next(relay.server);
@@ -372,9 +321,7 @@ pub(crate) async fn linked(
                 }
             }
             Event::Prelude => Box::pin(relay.run_prelude()).await,
-            Event::Signalled => {
-                Box::pin(relay.pass_signals_on()).await.map_err(End::ServerDescription)?
-            }
+            Event::Signalled => Box::pin(relay.pass_signals_on()).await.map_err(End::Error)?,
             Event::CancelledWait(len) => {
                 tracing::info!(
                     "PostgreSQL cancelled a commit's wait for standbys: the gateway answers the \
@@ -388,15 +335,14 @@ pub(crate) async fn linked(
             }
             Event::Stopped => {
                 let report = client.account.refusal();
-                let report =
-                    report.map_or_else(|| last_word(worker, &client.handle), login_settings::fatal);
+                let report = report.map_or_else(|| last_word(worker, &client.handle), error::fatal);
                 Box::pin(leave(worker, client, server)).await;
-                return Err(End::ServerDescription(Box::new(report)));
+                return Err(End::Error(Box::new(report)));
             }
             Event::Elsewhere(needs) => {
                 return Box::pin(move_to_writer::goes_on(worker, client, server, needs)).await;
             }
-            Event::Refused(code) => match server_lost::refused(&mut relay, code, group) {
+            Event::Refused(code) => match retry::refused(&mut relay, code, group) {
                 Some(after) => {
                     relay.rewind();
                     Box::pin(finish(client, server)).await;
@@ -423,12 +369,12 @@ pub(crate) async fn linked(
             }
             Event::ClientBroken(error) => {
                 drop(server);
-                return Err(End::ServerDescription(Box::new(protocol(&error))));
+                return Err(End::Error(Box::new(protocol(&error))));
             }
             Event::ServerLost(_) | Event::Cut
                 if relay.client.handle.terminated.get() && !relay.server.exchange.is_inside() =>
             {
-                return Err(End::ServerDescription(Box::new(last_word(worker, &client.handle))));
+                return Err(End::Error(Box::new(last_word(worker, &client.handle))));
             }
             Event::ServerLost(_) | Event::Cut => {
                 if relay.server.pooled && matches!(event, Event::ServerLost(_)) {

@@ -19,22 +19,21 @@ use quorate_wire::backend::Status;
 use quorate_wire::frame::{HEADER, body_len};
 use quorate_wire::sql::{Access, Isolation, Modes, Verb};
 
-use crate::failover::lost_transactions::{answer, begin_tag, closes, turn_away};
-use crate::failover::server_lost::{self, After};
+use crate::client::local_answers::{answer, begin_tag, closes};
+use crate::client::message_group::{Group, Peeked, first_text, look};
+use crate::client::outcome::After;
+use crate::client::{Client, DeferredBlock, Lost};
+use crate::failover::no_server::turn_away;
+use crate::failover::server_lost;
 use crate::limits;
-use crate::listener::connect_privilege;
-use crate::listener::worker::Worker;
 use crate::pool::server::Server;
-use crate::relay::message_group::{Group, Peeked, look};
 use crate::routing::fresh;
-use crate::session::client::{Client, DeferredBlock, Lost};
 use crate::session::client_loop::unused;
-use crate::session::directives::first_text;
 use crate::transaction::statements::is_plain_read;
+use crate::worker::connect_privilege;
+use crate::worker::thread::Worker;
 
 const SYNC: &[u8] = b"S\0\0\0\x04";
-/// The ReadyForQuery message outside of a block.
-const READY_IDLE: &[u8] = b"Z\0\0\0\x05I";
 
 /// Answers a group that needs no server. Otherwise returns the group as the routing must see it.
 pub(crate) fn serve(
@@ -157,19 +156,7 @@ fn ending(client: &Client, group: &Group) -> Option<&'static [u8]> {
     }
 }
 
-impl DeferredBlock {
-    /// Gives a replica's complete answer the status of this block. False if it has no such end.
-    pub(crate) fn adopt(&mut self, answer: &mut [u8], has_failed: bool) -> bool {
-        let is_complete = answer.ends_with(READY_IDLE);
-        if let Some(status) = answer.last_mut().filter(|_| is_complete) {
-            *status = if has_failed { b'E' } else { b'T' };
-            self.has_read = true;
-        }
-        is_complete
-    }
-}
-
-/// Does that for the answer that a relay has held back. An error aborts the block.
+/// Adopts the answer that a relay has held back. An error aborts the block.
 pub(crate) fn adopt_held(client: &mut Client) -> bool {
     let has_failed = client.transaction.progress().has_failed();
     let Some(block) = &mut client.deferred else { return true };

@@ -6,13 +6,11 @@ use std::task::Poll;
 use quorate_wire::Error;
 use quorate_wire::frame::{HEADER, body_len};
 
-use crate::failover::server_lost;
+use crate::client::message_group::{Group, peek};
+use crate::client::{Client, local_answers, planned_work};
 use crate::limits;
-use crate::listener::worker::Worker;
 use crate::net::buffered_socket::{Scratch, consume};
-use crate::relay::message_group::{Group, peek};
-use crate::session::client::Client;
-use crate::session::drain;
+use crate::worker::thread::Worker;
 
 /// Waits for the next group of messages. Holds little memory while it waits.
 pub(super) async fn next(worker: &Rc<Worker>, client: &mut Client) -> Result<Option<Group>, Error> {
@@ -35,7 +33,7 @@ pub(super) async fn next(worker: &Rc<Worker>, client: &mut Client) -> Result<Opt
             }
         }
         let read = std::future::poll_fn(|cx| {
-            if client.handle.killed.get() || drain::must_leave(worker, client) {
+            if client.handle.killed.get() || planned_work::must_leave(worker, client) {
                 return Poll::Ready(Ok(None));
             }
             if client.end.poll_drain(cx)?.is_pending() {
@@ -96,7 +94,7 @@ fn discard(client: &mut Client) -> Result<(), Error> {
             }
             (b'S', Some(status)) => {
                 client.skipping = None;
-                server_lost::ready(client, status);
+                local_answers::ready(client, status);
             }
             _ => {}
         }

@@ -3,16 +3,14 @@
 //! Reads the clock twice for a transaction whose answer comes in one piece: at its first request,
 //! and at the answer.
 
+use crate::client::Client;
+use crate::client::message_group::first_text;
+use crate::client::planned_work::LastTransaction;
 use crate::limits;
-use crate::listener::port::Shown;
 use crate::metrics::counters::count;
+use crate::net::address::Shown;
 use crate::pool::server::Server;
-use crate::session::client::Client;
-use crate::session::directives::first_text;
-use crate::session::drain::LastTransaction;
-
-/// Microseconds of the worker's clock.
-pub(crate) type Micros = u64;
+use crate::worker::thread::Micros;
 
 /// Notes that a transaction begins, and keeps its text if that may be logged.
 #[inline]

@@ -1,17 +1,16 @@
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-use super::*;
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_core::Term;
 use quorate_wire::CancelKey;
 
+use super::*;
 use crate::net::buffered_socket::{End, Io};
-use crate::pool::server::Reported;
-use crate::relay::pending_answers::Exchange;
-use crate::session::client::Linked;
-use crate::session::prepared_statements::Prepared;
+use crate::pool::server::{Linked, Reported};
+use crate::protocol::exchange::Exchange;
+use crate::protocol::prepared_statements::Prepared;
 
 const PART: Part = Part::Writer(Term(1));
 

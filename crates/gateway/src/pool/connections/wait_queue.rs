@@ -7,9 +7,9 @@ use std::time::Instant;
 
 use super::{Full, Had, Place, Pool};
 use crate::net::wakeup::TaskWaker;
+use crate::pool::sequence_values::Kept;
 use crate::pool::server::{Part, Server};
-use crate::session::sequences::Kept;
-use crate::session::settings::Settings;
+use crate::protocol::settings::Settings;
 
 /// A client that waits for a connection.
 pub(super) struct Waiter {

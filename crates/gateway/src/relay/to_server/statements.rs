@@ -7,12 +7,12 @@ use quorate_wire::Error;
 use quorate_wire::frame::{put, take_cstr};
 
 use super::Message;
+use crate::client::message_group;
 use crate::pool::server::Unnamed;
-use crate::relay::message_group;
-use crate::relay::pending_answers::{Kind, Undo, Whose};
+use crate::protocol::commit_floor;
+use crate::protocol::exchange::{Kind, Undo, Whose};
+use crate::relay::Relay;
 use crate::relay::quorum_wait::Lowered;
-use crate::relay::transaction::Relay;
-use crate::session::commit_floor;
 use crate::transaction::Pin;
 
 impl Relay<'_> {

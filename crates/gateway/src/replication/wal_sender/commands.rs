@@ -1,7 +1,7 @@
 //! Client to server, one command at a time, with the floor of `synchronous_commit`.
 //!
 //! A text that would go below the floor is rejected by the same rules as in any session
-//! ([`crate::session::commit_floor`]): the server gets a statement that fails in its place, and the
+//! ([`crate::protocol::commit_floor`]): the server gets a statement that fails in its place, and the
 //! client gets the reason. If a text lowers the setting in a way that the gateway cannot see, the
 //! gateway raises the setting again before the next transaction begins.
 
@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::Steps;
 use crate::limits;
-use crate::session::commit_floor::{self, Lowers};
+use crate::protocol::commit_floor::{self, Lowers};
 use crate::world::{View, World};
 
 /// Reads the setting.

@@ -13,7 +13,7 @@ use tokio::net::UnixStream;
 
 use super::commands::{Answer, READ_SETTING, put_query};
 use crate::limits;
-use crate::session::commit_floor;
+use crate::protocol::commit_floor;
 
 /// Opens a connection; returns it with the server's messages so far. Logical ones have a `floor`
 /// for `synchronous_commit`. They must begin at or above it, because a RESET returns to the value

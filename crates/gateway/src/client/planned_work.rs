@@ -1,0 +1,40 @@
+//! What planned work asks of a session between two transactions: to leave a gateway that drains, or
+//! to begin no further long transaction before a switchover.
+
+use quorate_core::drain::LONG_TRANSACTION;
+
+use crate::client::Client;
+use crate::worker::drain::is_concerned;
+use crate::worker::thread::{Micros, Worker};
+
+/// How long an idle client stays after its last answer. Drivers take an error that arrives together
+/// with that answer for a part of it, or for a notice.
+const LINGER: Micros = 100_000;
+
+/// A session's last transaction.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct LastTransaction {
+    pub(crate) ended: Micros,
+    pub(crate) took: Micros,
+}
+
+/// Whether a client that has no transaction on a server must leave now.
+#[inline]
+pub(crate) fn must_leave(worker: &Worker, client: &Client) -> bool {
+    worker.is_draining()
+        && is_concerned(&client.handle)
+        && client.deferred.is_none()
+        && client.lost.is_none()
+        && client.skipping.is_none()
+        && (!client.end.stash.is_empty() || worker.micros() >= client.last.ended + LINGER)
+}
+
+/// Whether a client's next transaction waits for the switchover, because its last one was long. A
+/// few such clients would otherwise never leave a quiet moment. The wait ends after `hold_ms`.
+#[inline]
+pub(crate) fn yields(worker: &Worker, client: &Client) -> bool {
+    u128::from(client.last.took) >= LONG_TRANSACTION.as_micros() && {
+        let view = worker.view();
+        view.seeks_quiet && worker.micros() < client.last.ended + 1000 * view.wanted.hold_ms
+    }
+}

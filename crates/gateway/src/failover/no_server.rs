@@ -1,0 +1,38 @@
+//! Errors for requests that no server takes.
+
+use quorate_wire::backend::{Report, Status};
+
+use crate::client::local_answers::{answer, begin_tag, refuse};
+use crate::client::message_group::Group;
+use crate::client::{Client, Lost};
+use crate::failover::repeated_read;
+use crate::worker::thread::Worker;
+
+/// Reports an error for a group that no server takes.
+///
+/// A BEGIN succeeds all the same, and the client's next statement gets the error: the client may
+/// have sent statements behind the BEGIN already, and they must not run outside of a block.
+/// Besides, PostgreSQL never rejects a BEGIN, and some drivers would not end a block whose BEGIN
+/// has failed.
+pub(crate) fn turn_away(worker: &Worker, client: &mut Client, group: &Group, report: Report) {
+    let report = repeated_read::error(client, report);
+    let is_in_block = client.deferred.take().is_some();
+    if group.only_begins && group.whole && !is_in_block {
+        let tag = begin_tag(client);
+        let around = (Status::Idle, Status::InTransaction);
+        // This cannot fail: the group was parsed before.
+        if answer(worker, client, group, tag, around).unwrap_or(true) {
+            client.lost = Some(Lost::Untold(report));
+        }
+    } else if group.opens || is_in_block {
+        fail_block(client, group, report);
+    } else {
+        refuse(client, group, &report, Status::Idle);
+    }
+}
+
+/// Answers a group with the error by which the client's block is lost.
+pub(crate) fn fail_block(client: &mut Client, group: &Group, report: Report) {
+    refuse(client, group, &report, Status::Failed);
+    client.lost = Some(Lost::Told(report));
+}

@@ -1,0 +1,333 @@
+//! Enforces the floor under `synchronous_commit`: no client can set it so low that its own
+//! acknowledged commits could be lost.
+//!
+//! Each text is checked for all ways to set it: `SET`, `SET LOCAL`, `set_config`, an update of
+//! `pg_settings`, the code of `DO` or of a function, and `SET` clauses of `CREATE FUNCTION` and
+//! `ALTER ROLE`. A text may hide the setting, for example in a computed name. Then the gateway
+//! itself waits for a quorum (`relay/quorum_wait.rs`), and raises the value after the transaction.
+//!
+//! The same check keeps `log_min_messages` under [its ceiling](log_level).
+//!
+//! This module is pure: it does no IO.
+
+use std::rc::Rc;
+
+use quorate_core::gateway::SynchronousCommit;
+use quorate_core::log_level;
+use quorate_wire::backend::Report;
+use quorate_wire::sql::{Leaves, Script, Verb};
+
+use crate::protocol::settings::Settings;
+use crate::transaction::statements::{contains, positions};
+
+/// The name of the setting.
+pub(crate) const NAME: &[u8] = b"synchronous_commit";
+
+/// How a text lowers the setting too far.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Lowers {
+    /// To this value.
+    To(SynchronousCommit),
+    /// To a value that the text does not show.
+    Unseen,
+    /// It may hide warnings from PostgreSQL's log instead.
+    Logging,
+}
+
+impl Lowers {
+    pub(crate) fn report(self, floor: SynchronousCommit) -> Report {
+        let floor = floor.as_str();
+        let report = Report::error("42501", "permission denied to lower synchronous_commit");
+        match self {
+            Lowers::To(value) => report
+                .detail(format!(
+                    "\"{}\" is below \"{floor}\", the lowest value that this cluster allows.",
+                    value.as_str()
+                ))
+                .hint(
+                    "Remove the setting, or ask the operator to lower \
+                     gateway.synchronous_commit_floor.",
+                ),
+            Lowers::Unseen => report
+                .detail(format!(
+                    "The lowest value that this cluster allows is \"{floor}\". The statement does \
+                     not show which value it sets."
+                ))
+                .hint("Write the value as a plain literal: SET synchronous_commit = on."),
+            Lowers::Logging => {
+                Report::error("42501", "permission denied to raise log_min_messages")
+                    .detail(format!("{}.", log_level::REASON))
+                    .hint("Use warning or a lower level, written as a plain literal.")
+            }
+        }
+    }
+}
+
+/// Whether a text sets a value below the floor.
+pub(crate) fn lowers(script: &Script, sql: &[u8], floor: SynchronousCommit) -> Option<Lowers> {
+    if !may_set(script) {
+        return None;
+    }
+    let level = log_level::NAME.as_bytes();
+    let may_hide = |value: Option<_>| value.is_none_or(|it| log_level::hides_warnings(level, it));
+    if assignments(script, sql, level).any(may_hide) {
+        return Some(Lowers::Logging);
+    }
+    if floor == SynchronousCommit::Off {
+        return None;
+    }
+    // PostgreSQL rejects unknown values, but a value may be spelled with escapes.
+    assignments(script, sql, NAME).find_map(|value| match value.and_then(parse) {
+        Some(value) => (value < floor).then_some(Lowers::To(value)),
+        None => Some(Lowers::Unseen),
+    })
+}
+
+/// The values that a text gives to a setting, with `None` for each that it does not show.
+fn assignments<'a>(
+    script: &'a Script,
+    sql: &'a [u8],
+    name: &'a [u8],
+) -> impl Iterator<Item = Option<&'a [u8]>> {
+    let updates = script.leaves.has(Leaves::UNKNOWN_SETTING) && contains(sql, b"pg_settings");
+    positions(sql, name).filter_map(move |at| {
+        let rest = &sql[at + name.len()..];
+        let is_in_longer_name =
+            sql[..at].last().into_iter().chain(rest.first()).any(|b| is_word(*b));
+        match assigned_value(rest, script.configures) {
+            _ if is_in_longer_name => None,
+            Assigned::Nothing => updates.then_some(None),
+            Assigned::Unseen => Some(None),
+            Assigned::Value(value) => Some(Some(value)),
+        }
+    })
+}
+
+/// Whether a value bound to a call of `set_config` names one of the two settings.
+pub(crate) fn named_by(values: &[u8], floor: SynchronousCommit) -> Option<Lowers> {
+    if floor != SynchronousCommit::Off && contains(values, NAME) {
+        return Some(Lowers::Unseen);
+    }
+    contains(values, log_level::NAME.as_bytes()).then_some(Lowers::Logging)
+}
+
+/// Whether a client asks for a forbidden value when it connects.
+pub(crate) fn asked(name: &[u8], value: &[u8], floor: SynchronousCommit) -> Option<Lowers> {
+    if name == NAME {
+        return parse(value).filter(|value| *value < floor).map(Lowers::To);
+    }
+    log_level::hides_warnings(name, value).then_some(Lowers::Logging)
+}
+
+fn parse(value: &[u8]) -> Option<SynchronousCommit> {
+    SynchronousCommit::from_setting(str::from_utf8(value).ok()?)
+}
+
+/// Whether a value, as PostgreSQL shows it, is below the floor.
+pub(crate) fn is_below(value: &[u8], floor: SynchronousCommit) -> bool {
+    parse(value).is_some_and(|value| value < floor)
+}
+
+/// The same settings, with `synchronous_commit` raised to the floor.
+pub(crate) fn raised(settings: &Rc<Settings>, floor: SynchronousCommit) -> Rc<Settings> {
+    match settings.get(NAME) {
+        Some(value) if is_below(value, floor) => {
+            settings.with([(NAME, Some(floor.as_str().as_bytes()))])
+        }
+        _ => Rc::clone(settings),
+    }
+}
+
+/// Whether a text can change settings. Most cannot, and need no second reading.
+fn may_set(script: &Script) -> bool {
+    script.configures
+        || script.statements != 1
+        || script.leaves.has(Leaves::UNKNOWN.with(Leaves::UNKNOWN_SETTING))
+        || !script.first.is_plain()
+            && !matches!(
+                script.first,
+                Verb::Begin(_)
+                    | Verb::Commit { .. }
+                    | Verb::Rollback { .. }
+                    | Verb::Savepoint
+                    | Verb::Release
+                    | Verb::RollbackTo
+                    | Verb::Show(_)
+                    | Verb::Reset(_)
+                    | Verb::Copy(_)
+                    | Verb::Empty
+            )
+}
+
+/// The value that SQL text assigns after the setting's name.
+enum Assigned<'a> {
+    Nothing,
+    Value(&'a [u8]),
+    Unseen,
+}
+
+fn assigned_value(rest: &[u8], configures: bool) -> Assigned<'_> {
+    // Closing quotes after the name. Within a string literal they are doubled.
+    let quote = rest.iter().take_while(|b| matches!(b, b'\'' | b'"')).count();
+    let rest = skip_blanks(&rest[quote..]);
+    let value = match rest {
+        [b'=', value @ ..] => skip_blanks(value),
+        // PL/pgSQL's assignment.
+        [b':', b'=', value @ ..] => skip_blanks(value),
+        [t, o, value @ ..]
+            if [*t, *o].eq_ignore_ascii_case(b"to")
+                && !value.first().is_some_and(|b| is_word(*b)) =>
+        {
+            skip_blanks(value)
+        }
+        [b',', value @ ..] if configures || quote > 0 => {
+            let value = skip_blanks(value);
+            return match first_word(value) {
+                Some(word) => Assigned::Value(word),
+                // In a query that lists settings, another name follows.
+                None if configures => Assigned::Unseen,
+                None => Assigned::Nothing,
+            };
+        }
+        _ => return Assigned::Nothing,
+    };
+    match first_word(value) {
+        Some(word) if word.eq_ignore_ascii_case(b"default") => Assigned::Nothing,
+        Some(word) => Assigned::Value(word),
+        None => Assigned::Unseen,
+    }
+}
+
+/// The first word, quoted or not.
+fn first_word(text: &[u8]) -> Option<&[u8]> {
+    let quote = text.iter().take_while(|b| matches!(b, b'\'' | b'"')).count();
+    let text = &text[quote..];
+    let len = text.iter().take_while(|b| is_word(**b)).count();
+    let (word, rest) = text.split_at(len);
+    let closed = quote == 0 || matches!(rest.first(), Some(b'\'' | b'"'));
+    (len > 0 && closed).then_some(word)
+}
+
+/// Skips blanks and comments.
+fn skip_blanks(mut text: &[u8]) -> &[u8] {
+    loop {
+        text = text.trim_ascii_start();
+        let end = match text {
+            [b'-', b'-', ..] => text.iter().position(|b| *b == b'\n').map(|at| at + 1),
+            [b'/', b'*', ..] => comment(text),
+            _ => return text,
+        };
+        text = &text[end.unwrap_or(text.len())..];
+    }
+}
+
+/// The length of a comment, nested ones included.
+fn comment(text: &[u8]) -> Option<usize> {
+    let (mut depth, mut at) = (0, 0);
+    loop {
+        match text.get(at..at + 2)? {
+            b"/*" => (depth, at) = (depth + 1, at + 2),
+            b"*/" if depth == 1 => return Some(at + 2),
+            b"*/" => (depth, at) = (depth - 1, at + 2),
+            _ => at += 1,
+        }
+    }
+}
+
+fn is_word(b: u8) -> bool {
+    b.is_ascii_alphanumeric() || b == b'_' || b >= 0x80
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_wire::sql::{Options, classify};
+
+    fn judged(sql: &str, floor: SynchronousCommit) -> Option<Lowers> {
+        lowers(&classify(sql.as_bytes(), &Options::default()), sql.as_bytes(), floor)
+    }
+
+    #[test]
+    fn finds_every_way_to_lower_it() {
+        use SynchronousCommit::{Local, Off, On, RemoteWrite};
+        for (sql, value) in [
+            ("SET synchronous_commit = off", Off),
+            ("set local Synchronous_Commit to 'OFF'", Off),
+            ("SET SESSION synchronous_commit TO local;", Local),
+            ("SET \"synchronous_commit\"=0", Off),
+            ("SET synchronous_commit /* why */ TO -- so\n remote_write", RemoteWrite),
+            ("BEGIN; SET LOCAL synchronous_commit = off; COMMIT", Off),
+            ("SET synchronous_commit = /* /* */ on */ off", Off),
+            ("SET synchronous_commit = /*/ on */ off", Off),
+            ("SELECT set_config('synchronous_commit', 'off', true)", Off),
+            (
+                "INSERT INTO t SELECT pg_catalog.set_config('synchronous_commit','local',false)",
+                Local,
+            ),
+            (
+                "WITH a AS (INSERT INTO t VALUES (1)) SELECT set_config('synchronous_commit', 'no', true)",
+                Off,
+            ),
+            ("DO $$ BEGIN SET LOCAL synchronous_commit = off; END $$", Off),
+            ("DO $$ BEGIN EXECUTE 'SET synchronous_commit = ''off'''; END $$", Off),
+            (
+                "CREATE FUNCTION f() RETURNS int LANGUAGE sql SET synchronous_commit = off AS 'SELECT 1'",
+                Off,
+            ),
+            ("ALTER ROLE app SET synchronous_commit TO off", Off),
+            ("PREPARE p AS SELECT set_config('synchronous_commit', 'off', true)", Off),
+        ] {
+            assert_eq!(judged(sql, On), Some(Lowers::To(value)), "{sql}");
+            assert_eq!(judged(sql, Off), None, "{sql}");
+        }
+        for sql in [
+            "SELECT set_config('synchronous_commit', $1, true)",
+            "SELECT set_config('synchronous_commit', 'o' || 'ff', true)",
+            "SET synchronous_commit = U&'\\006fff'",
+            "SET synchronous_commit = E'\\157ff'",
+            "SET synchronous_commit = $$off$$",
+            "UPDATE pg_settings SET setting = 'off' WHERE name = 'synchronous_commit'",
+            "WITH a AS (SELECT 1) UPDATE pg_settings SET setting = 'off' \
+             WHERE name = 'synchronous_commit'",
+        ] {
+            assert_eq!(judged(sql, On), Some(Lowers::Unseen), "{sql}");
+        }
+    }
+
+    #[test]
+    fn no_statement_hides_warnings_from_the_log() {
+        for (sql, is_rejected) in [
+            ("SET log_min_messages = ERROR", true),
+            ("ALTER ROLE app IN DATABASE shop SET log_min_messages TO 'log'", true),
+            ("ALTER SYSTEM SET log_min_messages = panic", true),
+            ("SELECT set_config('log_min_messages', $1, true)", true),
+            ("SET log_min_messages = debug1", false),
+            ("ALTER ROLE app RESET log_min_messages", false),
+        ] {
+            let expected = is_rejected.then_some(Lowers::Logging);
+            assert_eq!(judged(sql, SynchronousCommit::Off), expected, "{sql}");
+        }
+    }
+
+    #[test]
+    fn statements_that_keep_the_floor_pass() {
+        for sql in [
+            "SET synchronous_commit = on",
+            "SET synchronous_commit TO 'remote_apply'",
+            "SET LOCAL synchronous_commit = DEFAULT",
+            "RESET synchronous_commit",
+            "SHOW synchronous_commit",
+            "SELECT set_config('synchronous_commit', 'on', false)",
+            "SELECT set_config('app.user', 'off', false)",
+            "SET my.synchronous_commit_not = off",
+            "INSERT INTO words VALUES ('SET synchronous_commit = off')",
+            "SELECT name FROM pg_settings WHERE name IN ('synchronous_commit', 'off')",
+            "SELECT current_setting('synchronous_commit')",
+            "SELECT 1",
+        ] {
+            assert_eq!(judged(sql, SynchronousCommit::On), None, "{sql}");
+        }
+        let sql = "SET synchronous_commit = remote_write";
+        assert_eq!(judged(sql, SynchronousCommit::RemoteWrite), None);
+    }
+}

@@ -1,0 +1,11 @@
+//! The state of PostgreSQL's protocol between a client and a server. Pure: no IO and no clock.
+
+pub(crate) mod command_tag;
+pub(crate) mod commit_floor;
+pub(crate) mod exchange;
+pub(crate) mod prepared_statements;
+pub(crate) mod process_ids;
+pub(crate) mod rejected_writes;
+pub(crate) mod result_limits;
+pub(crate) mod row_description;
+pub(crate) mod settings;

@@ -1,0 +1,98 @@
+//! Limits that an operator can impose on active clients: a stop, a wait while the writer changes, a
+//! maximum result size, and a pool's `statement_timeout_ms`.
+//!
+//! PostgreSQL gets the timeout when a connection is opened, and usually ends the statement first.
+//! But a session can lift PostgreSQL's timeout, so the gateway also checks the time. The worker
+//! wakes the relay for that check once per tick.
+
+use quorate_wire::frame::put;
+
+use super::{Event, Relay};
+use crate::client::planned_work;
+use crate::pool::server::Part;
+use crate::protocol::exchange::{Exchange, Kind, Undo};
+use crate::protocol::result_limits::{self, Cap, TooLarge};
+use crate::worker::{cancel, drain};
+
+impl Relay<'_> {
+    /// Applies the operator's limits to the client.
+    pub(super) fn governed(&mut self) -> Option<Event> {
+        if self.client.account.stopped.get() && self.client.is_pinned() && self.is_between() {
+            return Some(Event::Stopped);
+        }
+        let spec = self.client.account.spec();
+        let limit_ms = spec.statement_timeout_ms?;
+        let exchange = &mut self.server.exchange;
+        if exchange.cap.is_none() {
+            // The limit was set after this transaction began. Limits on results do not apply yet:
+            // they would count what was sent already.
+            exchange.cap = Some(Cap::new(None, None));
+            self.one_at_a_time = true;
+        }
+        let now = self.worker.coarse();
+        if exchange.cap.as_ref().is_none_or(|cap| cap.looked == now) {
+            return None;
+        }
+        let under_way = under_way(exchange);
+        let overdue = |cap: &mut Box<Cap>| cap.is_overdue(under_way, now, limit_ms);
+        if exchange.cap.as_mut().is_some_and(overdue) {
+            self.too_large(TooLarge::Cancel);
+        }
+        None
+    }
+
+    /// Whether a pinned client waits for the next writer, as all others do. Ends it in a drain.
+    #[inline]
+    pub(super) fn waits_for_writer(&mut self) -> Result<bool, Event> {
+        let waited = std::mem::take(&mut self.held);
+        if self.client.is_pinned() && self.ahead.is_empty() && self.is_between() {
+            if planned_work::must_leave(self.worker, self.client) {
+                return Err(Event::Stopped);
+            }
+            let is_held =
+                self.worker.holds_pinned() || planned_work::yields(self.worker, self.client);
+            self.held = is_held && matches!(self.server.part, Part::Writer(_))
+                || self.worker.is_draining() && drain::is_concerned(&self.client.handle);
+        }
+        if waited && !self.held && self.client.end.io.is_left() {
+            // The client gave up waiting, and may have repeated its request elsewhere.
+            return Err(Event::ClientLeft);
+        }
+        Ok(self.held)
+    }
+
+    /// Ends a statement that is beyond its limits, or its transaction block.
+    pub(super) fn too_large(&mut self, what: TooLarge) {
+        match what {
+            TooLarge::Cancel => {
+                self.cancelling = true;
+                cancel::statement(self.worker, &self.server.linked);
+            }
+            TooLarge::Fail => {
+                self.server.exchange.sent(Kind::Query, false, Undo::Nothing);
+                put(&mut self.server.end.out, b'Q', |out| {
+                    out.extend_from_slice(result_limits::FAILS);
+                    out.extend_from_slice(b"\0");
+                });
+            }
+        }
+    }
+}
+
+/// How many statements the server may be running. PostgreSQL holds back the answers to several that
+/// came together, so nobody sees which of them runs.
+fn under_way(exchange: &Exchange) -> u32 {
+    let ended = exchange.cap.as_ref().map_or(0, |cap| cap.ended);
+    let (mut works, mut statements) = (false, 0u32);
+    for kind in exchange.owed() {
+        // A lone Sync waits for copies of a commit. PostgreSQL's own timeout does not count that
+        // either.
+        works |= !matches!(kind, Kind::Sync | Kind::CopyEnd);
+        statements += match kind {
+            Kind::Query => exchange.query_statements.saturating_sub(ended),
+            Kind::Execute => 1,
+            _ => 0,
+        };
+    }
+    if works { statements.max(1) } else { 0 }
+}

@@ -1,0 +1,351 @@
+//! A fast path for single reads outside of a server's transaction block, whose answer mostly arrives in one
+//! piece.
+//!
+//! It decides nothing differently from a [`Relay`](crate::relay::Relay). Everything
+//! unusual, in the request or in the answer, continues there.
+
+use std::rc::Rc;
+use std::task::{Context, Poll};
+
+use bytes::{BufMut, BytesMut};
+use quorate_core::gateway::PoolMode;
+use quorate_replication::gate::Verdict;
+use quorate_wire::backend::Status;
+use quorate_wire::frame::{HEADER, body_len, put, take_cstr};
+use quorate_wire::sql::Access;
+
+use crate::client::message_group::Group;
+use crate::client::outcome::After;
+use crate::client::{Client, planned_work};
+use crate::limits;
+use crate::metrics::counters::add;
+use crate::net::buffered_socket::{Scratch, consume};
+use crate::pool::server::Server;
+use crate::protocol::exchange::whole;
+use crate::protocol::prepared_statements::Statement;
+use crate::relay::to_server::put_bind;
+use crate::routing::{acquire, fresh, monotonic_reads};
+use crate::session::client_loop::{link, release};
+use crate::session::{checkout, transaction_times};
+use crate::transaction::statements::is_plain_read;
+use crate::worker::thread::Worker;
+
+/// The result of the fast path.
+pub(crate) enum Brief {
+    /// The client has its answer.
+    Answered,
+    /// The relay continues: from the beginning, or with this connection.
+    GoesOn(Option<Begun>),
+    /// There was no connection; what to do instead.
+    Failed(After),
+}
+
+/// A connection that a relay continues with. Unread parts of the answer are in the server's stash.
+pub(crate) struct Begun {
+    pub(crate) server: Box<Server>,
+    /// The part of the request that was already sent.
+    pub(crate) ahead: BytesMut,
+}
+
+impl From<Box<Server>> for Begun {
+    fn from(server: Box<Server>) -> Self {
+        Self { server, ahead: BytesMut::new() }
+    }
+}
+
+/// Serves a group, as long as everything about it is usual.
+pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client, group: &Group) -> Brief {
+    let Some(asks) = Asks::of(client, group) else { return Brief::GoesOn(None) };
+    if !is_ordinary(worker, client) {
+        return Brief::GoesOn(None);
+    }
+    let mut server = match acquire::at_once(worker, client, group) {
+        Some(server) => server,
+        None => match checkout::server(worker, client, group, None, (0, &[])).await {
+            // Settings and functions may have changed during the wait.
+            Ok(server)
+                if client.account.was_refused(group.fingerprint)
+                    || !is_ordinary(worker, client) =>
+            {
+                return Brief::GoesOn(Some(server.into()));
+            }
+            Ok(server) => server,
+            Err(after) => return Brief::Failed(after),
+        },
+    };
+    let opens_block = client.deferred.is_some() && fresh::witness(client, &server).is_none();
+    if opens_block || !asks.suits(client, &mut server) {
+        return Brief::GoesOn(Some(server.into()));
+    }
+    link(client, &server);
+    let passed_on = ask(worker, client, &mut server, asks).await;
+    *client.handle.linked.borrow_mut() = None;
+    if let Err(ahead) = passed_on {
+        return Brief::GoesOn(Some(Begun { server, ahead }));
+    }
+    let now = worker.micros();
+    let took = client.handle.began.get().map_or(0, |began| now.saturating_sub(began));
+    client.account.counters.answered(took);
+    fresh::note_duration(client, &server, group, took);
+    client.account.counters.served(client.route.get());
+    transaction_times::ends(client, &server, None, now);
+    release(worker, client, server);
+    Brief::Answered
+}
+
+/// The kinds of requests that the fast path can send.
+enum Asks {
+    /// A simple query.
+    Query,
+    /// A prepared statement, run with messages of the extended protocol.
+    Prepared(Rc<Statement>),
+}
+
+impl Asks {
+    fn of(client: &mut Client, group: &Group) -> Option<Self> {
+        let plain = group.whole
+            && group.access == Access::Read
+            && group.texts == 1
+            && group.directive.is_none()
+            && group.len == client.end.stash.len()
+            && group.len <= limits::BRIEF_MAX
+            && !(group.many || group.shows || group.recalls || group.only_prepares);
+        if !plain {
+            return None;
+        }
+        if !group.is_extended {
+            let (_, script) = client.peeked.query.as_ref()?;
+            return is_plain_read(script).then_some(Self::Query);
+        }
+        let statement = client.peeked.statement.take()?;
+        let shared = client.account.spec().reuse_unnamed
+            && statement.parse_len() <= limits::SHARED_MAX
+            && !statement.noisy.get();
+        (is_plain_read(&statement.script) && shared).then_some(Self::Prepared(statement))
+    }
+
+    /// Whether this connection needs no preparation for the request.
+    fn suits(&self, client: &Client, server: &mut Server) -> bool {
+        Rc::ptr_eq(&server.applied, &client.settings)
+            && client.late.get().is_none()
+            && !server.forced
+            && match self {
+                Self::Query => true,
+                Self::Prepared(statement) => {
+                    !server.has_unnamed(statement) && server.prepared.is_there(statement)
+                }
+            }
+    }
+}
+
+/// Whether neither the client nor its account needs special treatment.
+fn is_ordinary(worker: &Worker, client: &Client) -> bool {
+    let account = &client.account;
+    let spec = account.spec();
+    let functions = account.functions();
+    !client.is_pinned()
+        && !planned_work::yields(worker, client)
+        && client.is_up_to_date(&spec)
+        && client.only_reads.is_none()
+        && (client.unsure.is_none() || monotonic_reads::takes_any(client))
+        && client.end.out.is_empty()
+        && client.end.io.is_watchable()
+        && !client.handle.raise.get()
+        && !client.reads.consistency.keeps_sight()
+        && !worker.is_full()
+        && !account.governed.get()
+        && !account.paused.get()
+        && spec.mode == PoolMode::Transaction
+        && spec.rows_max.is_none()
+        && spec.bytes_max.is_none()
+        && !account.lacks_functions(worker.coarse(), limits::FUNCTIONS_OLD_MS)
+        && !functions.hidden_writes
+        && !functions.suspect_views
+}
+
+/// Sends the request and passes the answer on. If the relay must continue, returns what was sent.
+async fn ask(
+    worker: &Worker,
+    client: &mut Client,
+    server: &mut Server,
+    asks: Asks,
+) -> Result<(), BytesMut> {
+    let mut asked = None;
+    let passed_on = std::future::poll_fn(|cx| {
+        let asked = match &asked {
+            Some(asked) => asked,
+            None => {
+                server.control.follow(cx.waker());
+                asked.insert(request(cx, worker, client, server, &asks))
+            }
+        };
+        if !asked.all {
+            return Poll::Ready(false);
+        }
+        answered(cx, worker, client, server, asked.parsed)
+    });
+    let passed_on = passed_on.await;
+    let Some(Asked { sent, parsed, .. }) = asked.filter(|asked| asked.sent > 0) else {
+        return Err(BytesMut::new());
+    };
+    if !passed_on {
+        let mut ahead = BytesMut::new();
+        match &asks {
+            Asks::Query => ahead.put_slice(&client.end.stash),
+            Asks::Prepared(statement) => {
+                compose(&client.end.stash, &statement.name, |_| true, &mut ahead);
+            }
+        }
+        ahead.truncate(sent);
+        return Err(ahead);
+    }
+    let len = client.end.stash.len();
+    add(&client.account.counters.received, len as u64);
+    consume(&mut client.end.stash, len);
+    client.end.slim();
+    match asks {
+        Asks::Query => (client.unnamed, server.unnamed) = (None, None),
+        Asks::Prepared(statement) if parsed => {
+            client.gives_unnamed(&statement);
+        }
+        Asks::Prepared(_) => {}
+    }
+    Ok(())
+}
+
+/// How much of a request was sent.
+struct Asked {
+    sent: usize,
+    /// Whether that was all of it.
+    all: bool,
+    /// Whether the client's Parse was left out, because the server has the statement.
+    parsed: bool,
+}
+
+fn request(
+    cx: &mut Context<'_>,
+    worker: &Worker,
+    client: &Client,
+    server: &mut Server,
+    asks: &Asks,
+) -> Asked {
+    let mut send = |request: &[u8], parsed| {
+        // If sending fails, the relay finds the same error.
+        let _ = server.end.send(cx, request);
+        let left = server.end.out.len();
+        server.end.out.clear();
+        Asked { sent: request.len() - left, all: left == 0, parsed }
+    };
+    let Asks::Prepared(statement) = asks else { return send(&client.end.stash, false) };
+    let mut room = worker.spare();
+    let here = server.prepared.told(statement);
+    let as_described = |name: &[u8]| here.is_some() && here == client.takes(name);
+    let asked = match compose(&client.end.stash, &statement.name, as_described, &mut room) {
+        Some(parsed) => send(&room, parsed),
+        None => Asked { sent: 0, all: false, parsed: false },
+    };
+    worker.keep_spare(room);
+    asked
+}
+
+/// Waits for the answer. False if the relay must continue.
+fn answered(
+    cx: &mut Context<'_>,
+    worker: &Worker,
+    client: &mut Client,
+    server: &mut Server,
+    parsed: bool,
+) -> Poll<bool> {
+    if server.control.is_cut() || server.control.is_silent() || client.account.governed.get() {
+        return Poll::Ready(false);
+    }
+    // A request to another node may still be partly unsent.
+    if server.end.poll_drain(cx).is_pending() {
+        return Poll::Pending;
+    }
+    let mut scratch = Scratch::take();
+    let n = match server.end.io.poll_read(cx, &mut scratch) {
+        // Notices if the client disconnects or sends something.
+        Poll::Pending if client.end.io.poll_disturbed(cx) => return Poll::Ready(false),
+        Poll::Pending => return Poll::Pending,
+        Poll::Ready(read) => read.unwrap_or(0),
+    };
+    add(&client.account.counters.sent, n as u64);
+    let answer = &mut scratch[..n];
+    // R12: check after PostgreSQL produced the bytes, before they leave.
+    let passes = server.fence.as_ref().is_none_or(|fence| fence.check() == Verdict::Pass);
+    let whole = whole(answer).filter(|whole| passes && whole.status == Status::Idle);
+    let Some(whole) = whole.filter(|whole| {
+        server.exchange.position = whole.position;
+        fresh::may_leave(client, server)
+    }) else {
+        server.end.stash.extend_from_slice(answer);
+        return Poll::Ready(false);
+    };
+    if let Some(block) = &mut client.deferred {
+        block.adopt(answer, false);
+    }
+    // A client that is gone shows at the next read.
+    let _ = pass_on(cx, worker, client, whole.without_position(answer), parsed);
+    Poll::Ready(true)
+}
+
+/// Passes the answer on, after a ParseComplete if the Parse was left out.
+fn pass_on(
+    cx: &mut Context<'_>,
+    worker: &Worker,
+    client: &mut Client,
+    answer: &[u8],
+    parsed: bool,
+) -> std::io::Result<()> {
+    if !parsed {
+        return client.end.send(cx, answer);
+    }
+    let mut room = worker.spare();
+    put(&mut room, b'1', |_| {});
+    room.put_slice(answer);
+    let sent = client.end.send(cx, &room);
+    worker.keep_spare(room);
+    sent
+}
+
+/// Rewrites the group into the messages that a relay would send for the server's statement `name`.
+/// Returns whether a Parse was left out, or `None` if the messages are unusual.
+///
+/// `as_described`: whether the client's statement of this name is, on this server, what the client
+/// was told about it. This must hold unless the group contains the Parse.
+fn compose(
+    group: &[u8],
+    name: &[u8],
+    as_described: impl Fn(&[u8]) -> bool,
+    out: &mut BytesMut,
+) -> Option<bool> {
+    let (mut rest, mut parsed, mut bound) = (group, false, false);
+    loop {
+        let header = rest.first_chunk::<HEADER>()?;
+        let (message, behind) = rest.split_at_checked(HEADER + body_len(header).ok()?)?;
+        let body = &message[HEADER..];
+        match header[0] {
+            b'P' if !parsed && !bound && body.first() == Some(&0) => parsed = true,
+            b'B' if !bound => {
+                bound = true;
+                let mut values = body;
+                let portal = take_cstr(&mut values, "a Bind message").ok()?;
+                let of = take_cstr(&mut values, "a Bind message").ok()?;
+                let suits = if parsed { of.is_empty() } else { as_described(of) };
+                if !suits {
+                    return None;
+                }
+                put_bind(out, body.len() - of.len() + name.len(), (portal, name, values));
+            }
+            b'D' if bound && body.first() == Some(&b'P') => out.put_slice(message),
+            b'E' if bound => out.put_slice(message),
+            b'S' if bound => {
+                out.put_slice(message);
+                return behind.is_empty().then_some(parsed);
+            }
+            _ => return None,
+        }
+        rest = behind;
+    }
+}

@@ -1,0 +1,113 @@
+//! Cancel requests: any gateway of the cluster passes them to the server that works for the client.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use quorate_wire::startup::VERSION_3_0;
+use quorate_wire::{CancelKey, FirstPacket};
+use tokio::time::timeout;
+
+use crate::limits;
+use crate::nodes::{remote, sessions, stream_header};
+use crate::pool::server::Linked;
+use crate::worker::handle::{Handle, State};
+use crate::worker::shared::Shared;
+use crate::worker::thread::Worker;
+
+/// The part of a client's secret that fits into a cancel key of its protocol version.
+pub(crate) fn secret(secret: &[u8; 32], version: u32) -> &[u8] {
+    if has_short_key(version) { &secret[..4] } else { secret }
+}
+
+/// Handles a cancel request for any client of the cluster. Returns when the request is done:
+/// closing the connection is its only answer.
+pub(crate) async fn request(worker: &Rc<Worker>, shared: &Arc<Shared>, key: CancelKey) {
+    if shared.cancel(key.clone()).await {
+        return;
+    }
+    // No client of this gateway has the key. The key does not show which gateway issued it: ask
+    // all.
+    let asked = async {
+        let Ok(_turn) = worker.cancels.acquire().await else { return false };
+        remote::cancel(&worker.world, &key).await
+    };
+    if !timeout(limits::CANCEL_WAIT, asked).await.unwrap_or(false) {
+        tracing::info!("ignored a cancel request: no gateway knows its key");
+    }
+}
+
+/// Cancels what a client of this thread waits for. False if no client here has the key.
+pub(crate) async fn here(worker: &Rc<Worker>, key: &CancelKey) -> bool {
+    let handle = worker.clients.borrow().get(&(key.pid as u32)).cloned();
+    let Some(handle) = handle else { return false };
+    let right = matches!(key.secret.len(), 4 | 32)
+        && equal_in_constant_time(&handle.secret[..key.secret.len()], &key.secret);
+    if right {
+        client(worker, &handle).await;
+    }
+    right
+}
+
+/// Cancels what a client waits for. Returns whether the request is surely done.
+pub(crate) async fn client(worker: &Rc<Worker>, handle: &Handle) -> bool {
+    let linked = handle.linked.borrow().clone();
+    match linked {
+        Some(linked) if !linked.control.asks.get() => return sent(worker, &linked).await,
+        None if handle.state.get() == State::Waiting => {
+            handle.cancelled.set(true);
+            handle.task_waker.ring();
+        }
+        Some(_) | None => {}
+    }
+    true
+}
+
+/// Cancels the statement that runs on a server connection of this thread.
+pub(crate) fn statement(worker: &Rc<Worker>, linked: &Rc<Linked>) {
+    tokio::task::spawn_local(sent(worker, linked));
+}
+
+/// Sends a cancel request for a server connection of this thread. Until it is done, the connection
+/// serves no other client: the request would hit that client's statement. Returns whether it is
+/// surely done.
+pub(crate) fn sent(worker: &Rc<Worker>, linked: &Rc<Linked>) -> impl Future<Output = bool> + use<> {
+    linked.control.cancels.set(linked.control.cancels.get() + 1);
+    let (worker, linked) = (Rc::clone(worker), Rc::clone(linked));
+    async move {
+        let done = timeout(limits::CANCEL_WAIT, forward(&worker, &linked)).await.unwrap_or(false);
+        if !done {
+            tracing::debug!("closing a server connection: a cancel request may still reach it");
+            linked.control.cancel_lost.set(true);
+        }
+        linked.control.cancels.set(linked.control.cancels.get() - 1);
+        linked.control.wake();
+        done
+    }
+}
+
+/// Whether the request is surely done.
+async fn forward(worker: &Rc<Worker>, linked: &Linked) -> bool {
+    let packet = FirstPacket::Cancel(linked.key.clone()).encode();
+    if linked.here {
+        if let Some(local) = worker.world.local() {
+            sessions::cancel(&*worker.world, &local, linked.key.pid, &packet).await;
+        }
+        return true;
+    }
+    let Ok(mut stream) = worker.world.dial(linked.node).await else { return true };
+    if remote::ask(&mut stream, &stream_header::cancel(&linked.key)).await.is_err() {
+        return false;
+    }
+    // The other node closes the stream after it has sent the signal.
+    tokio::io::AsyncReadExt::read_to_end(&mut stream, &mut Vec::new()).await.is_ok()
+}
+
+/// Compares two secrets in constant time.
+fn equal_in_constant_time(a: &[u8], b: &[u8]) -> bool {
+    a.len() == b.len() && a.iter().zip(b).fold(0, |all, (x, y)| all | (x ^ y)) == 0
+}
+
+/// Whether this protocol version has cancel keys of only 4 bytes.
+fn has_short_key(version: u32) -> bool {
+    version <= VERSION_3_0
+}

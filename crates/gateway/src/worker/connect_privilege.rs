@@ -1,0 +1,156 @@
+//! Checks the `CONNECT` privilege and the settings of the role and the database at login.
+//! PostgreSQL reads these only for a new connection, but clients get pooled connections.
+//!
+//! The gateway asks the writer when a client logs in, at most once per [`limits::ROLE_AGE_MS`].
+//! Queries never wait for this check.
+
+use std::rc::Rc;
+
+use quorate_wire::backend::Report;
+use tokio::time::timeout;
+
+use crate::error::fatal;
+use crate::limits;
+use crate::pool::account::Account;
+use crate::pool::server::Answer;
+use crate::protocol::settings::Settings;
+use crate::worker::server_connection;
+use crate::worker::thread::Worker;
+
+/// Notes the role's ID from a new connection to the writer. If it has changed, the name belongs to
+/// another role now. Clients of the former role are disconnected: they must not continue with the
+/// new role's rights.
+pub(crate) fn learn_role(worker: &Worker, account: &Rc<Account>, role: &[u8]) {
+    let is_same = account.rights.is_of(role);
+    account.rights.role.replace(Some(role.into()));
+    if !is_same {
+        tracing::info!(
+            user = %account.user, database = %account.database,
+            "another role has this user name now: the gateway disconnects the former role's clients"
+        );
+        account.renew(worker.now());
+        let clients = worker.clients.borrow();
+        let theirs = clients.values().filter(|client| Rc::ptr_eq(&client.account, account));
+        theirs.for_each(|client| client.cut());
+    }
+}
+
+/// Returns whether the role may connect; whether the database accepts connections; a hash of
+/// everything else that matters to new connections; the settings, of which the last counts; the
+/// session's role; and the isolation level with which sessions begin. If that role was dropped or
+/// renamed, its connections do not suit the account any more.
+const QUERY: &[u8] = b"SELECT \
+pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT'), d.datallowconn, \
+pg_catalog.md5(pg_catalog.concat_ws(' ', r.oid, d.datconnlimit, r.rolconnlimit, d.datcollversion, \
+(SELECT pg_catalog.string_agg(pg_catalog.concat_ws(' ', setdatabase, setrole, setconfig), ' ' \
+ORDER BY setdatabase, setrole) FROM pg_catalog.pg_db_role_setting \
+WHERE setdatabase IN (0, d.oid) AND setrole IN (0, r.oid)))), \
+(SELECT pg_catalog.string_agg(one, pg_catalog.chr(10) ORDER BY setrole <> 0, setdatabase <> 0) \
+FROM pg_catalog.pg_db_role_setting, pg_catalog.unnest(setconfig) AS one \
+WHERE setdatabase IN (0, d.oid) AND setrole IN (0, r.oid)), session_user, \
+(SELECT reset_val FROM pg_catalog.pg_settings WHERE name = 'default_transaction_isolation') \
+FROM pg_catalog.pg_database d, pg_catalog.pg_roles r \
+WHERE d.datname = pg_catalog.current_database() AND r.rolname = session_user";
+
+/// Checks whether a client may log in, as PostgreSQL checks it for new connections.
+pub(crate) async fn look(worker: &Rc<Worker>, account: &Rc<Account>) -> Result<(), Report> {
+    if refresh(worker, account, limits::ROLE_AGE_MS) {
+        // All logins meanwhile wait for the same answer. If all connections are busy, it comes too
+        // late for them and counts for later ones.
+        let _ = timeout(limits::RIGHTS_WAIT, account.rights.answered.notified()).await;
+    }
+    account.rights.refusal.borrow().clone().map_or(Ok(()), Err)
+}
+
+/// Whether the account's sessions are known to begin with the isolation level `READ COMMITTED`. The
+/// server's own default may change at any time, so this keeps asking while it is needed.
+pub(crate) fn is_read_committed(worker: &Rc<Worker>, account: &Rc<Account>) -> bool {
+    refresh(worker, account, limits::ISOLATION_AGE_MS / 2);
+    account
+        .rights
+        .read_committed
+        .get()
+        .is_some_and(|at| worker.now() < at + limits::ISOLATION_AGE_MS)
+}
+
+/// Asks the writer in the background, unless it was asked within this time. Returns whether an answer
+/// is to come.
+fn refresh(worker: &Rc<Worker>, account: &Rc<Account>, age_ms: u64) -> bool {
+    let (rights, now) = (&account.rights, worker.now());
+    let known = rights.looked.get().is_some_and(|at| now < at + age_ms);
+    // During a pause, clients do not wait for this: they get the outcome after it.
+    if known || account.paused.get() || worker.view().writer.is_none() {
+        return false;
+    }
+    if !rights.asking.replace(true) {
+        let (worker, account) = (Rc::clone(worker), Rc::clone(account));
+        tokio::task::spawn_local(async move {
+            let answer = ask(&worker, &account).await;
+            let rights = &account.rights;
+            if let Some(refusal) = answer {
+                *rights.refusal.borrow_mut() = refusal;
+            }
+            rights.looked.set(Some(now));
+            rights.asking.set(false);
+            rights.answered.notify_waiters();
+        });
+    }
+    true
+}
+
+/// Asks the writer: the error for logins, or `Some(None)` if clients may log in. `None` when there
+/// was no answer.
+async fn ask(worker: &Rc<Worker>, account: &Rc<Account>) -> Option<Option<Report>> {
+    let name = account.user.as_bytes();
+    let name = name.get(..limits::NAME_MAX).unwrap_or(name);
+    for again in [true, false] {
+        let mut server = match server_connection::writer(worker, account, &Rc::default()).await {
+            Ok(server) => server,
+            // A temporary problem rejects no login; clients that need a connection get it reported.
+            Err(report) if report.code.starts_with("53") || report.code.starts_with("57") => {
+                return None;
+            }
+            Err(report) => return Some(Some(fatal(*report))),
+        };
+        let answer = server.ask_catalog(QUERY).await.ok()?;
+        if again && answer.column(0, 4) != Some(name) {
+            account.renew(worker.now());
+            continue;
+        }
+        account.put(server);
+        let set = answer.column(0, 2)?;
+        let before = account.rights.set.replace(Some(set.into()));
+        let has_changed = before.is_some_and(|before| *before != *set);
+        if has_changed {
+            account.renew(worker.now());
+        }
+        // A connection from before a change still has the former default.
+        let is_read_committed = !has_changed && answer.column(0, 5) == Some(b"read committed");
+        account.rights.read_committed.set(is_read_committed.then(|| worker.now()));
+        let set = settings(answer.column(0, 3).unwrap_or_default());
+        account.begins_with(set, worker.now());
+        return Some(refusal(&answer, &account.database));
+    }
+    None
+}
+
+/// From lines of `name=value`.
+fn settings(lines: &[u8]) -> Rc<Settings> {
+    let pairs = lines.split(|b| *b == b'\n').filter_map(|line| {
+        let at = line.iter().position(|b| *b == b'=')?;
+        Some((&line[..at], Some(&line[at + 1..])))
+    });
+    Rc::<Settings>::default().with(pairs)
+}
+
+/// PostgreSQL's own messages.
+fn refusal(answer: &Answer, database: &str) -> Option<Report> {
+    if answer.column(0, 1) == Some(b"f") {
+        let message = format!("database \"{database}\" is not currently accepting connections");
+        return Some(Report::fatal("55000", message));
+    }
+    (answer.column(0, 0) == Some(b"f")).then(|| {
+        Report::fatal("42501", format!("permission denied for database \"{database}\""))
+            .detail("User does not have CONNECT privilege.")
+    })
+}

@@ -1,0 +1,66 @@
+//! What a thread knows about each of its clients.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use crate::net::wakeup::TaskWaker;
+use crate::pool::account::Account;
+use crate::pool::server::Linked;
+use crate::transaction::{Pin, Unlisted};
+use crate::worker::thread::Micros;
+
+/// The part of a client that other tasks of its thread see and change.
+pub(crate) struct Handle {
+    pub(crate) id: u32,
+    pub(crate) secret: [u8; 32],
+    pub(crate) account: Rc<Account>,
+    pub(crate) address: std::net::SocketAddr,
+    pub(crate) application: RefCell<Box<[u8]>>,
+    pub(crate) encrypted: bool,
+    /// It uses the read-only port.
+    pub(crate) by_port: bool,
+    /// Whether the cluster did not lead at its login.
+    pub(crate) of_follower: bool,
+    /// Whether it comes from another group of shards.
+    pub(crate) of_group: bool,
+    /// Milliseconds of the worker's clock.
+    pub(crate) since: u64,
+    pub(crate) state: Cell<State>,
+    /// When the current transaction began.
+    pub(crate) began: Cell<Option<Micros>>,
+    pub(crate) pin: Cell<Option<Pin>>,
+    /// Its session state that the server cannot list.
+    pub(crate) unlisted: Cell<Unlisted>,
+    /// The server connection in use, for cancel requests.
+    pub(crate) linked: RefCell<Option<Rc<Linked>>>,
+    /// Set to end its wait for a server connection.
+    pub(crate) cancelled: Cell<bool>,
+    /// Set to end the session.
+    pub(crate) killed: Cell<bool>,
+    /// Set with `killed` by `pg_terminate_backend`: the client gets only one error.
+    pub(crate) terminated: Cell<bool>,
+    /// The floor under `synchronous_commit` has changed since the session's settings were made.
+    pub(crate) raise: Cell<bool>,
+    /// Wakes the session while it waits for its client.
+    pub(crate) task_waker: TaskWaker,
+}
+
+impl Handle {
+    /// Ends a client's session, whatever the client is doing.
+    pub(crate) fn cut(&self) {
+        self.killed.set(true);
+        if let Some(linked) = self.linked.borrow().as_ref() {
+            linked.control.cut();
+        }
+        self.task_waker.ring();
+    }
+}
+
+/// A client's current activity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum State {
+    Idle,
+    Waiting,
+    Active,
+    Replicating,
+}

@@ -1,0 +1,20 @@
+//! A thread of the gateway: it follows the cluster, opens connections for its pools, and can reach
+//! each of its clients by a handle.
+
+pub(crate) mod cancel;
+pub(crate) mod catalog_reads;
+pub(crate) mod connect;
+pub(crate) mod connect_privilege;
+pub(crate) mod console_command;
+pub(crate) mod cut_off;
+pub(crate) mod drain;
+pub(crate) mod evict;
+pub(crate) mod follower;
+pub(crate) mod handle;
+pub(crate) mod readings;
+pub(crate) mod replay;
+pub(crate) mod server_connection;
+pub(crate) mod shared;
+pub(crate) mod signal;
+pub(crate) mod thread;
+pub(crate) mod vacate;

@@ -1,0 +1,319 @@
+//! Gets a connection to the writer or to a certain replica: an idle one of the pool, or a new one.
+//! Waits while the cluster has no writer, or while all connections of the pool are in use.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use quorate_core::NodeId;
+use quorate_wire::backend::Report;
+
+use crate::limits;
+use crate::metrics::counters::count;
+use crate::pool::account::Account;
+use crate::pool::connections::{Full, Had, Pool};
+use crate::pool::server::{Gone, Part, Server};
+use crate::protocol::settings::Settings;
+use crate::worker::thread::Worker;
+use crate::worker::{cut_off, evict, follower};
+use crate::world::{View, Writer};
+
+/// A connection, or the error for the client.
+pub(crate) type Acquired = Result<Box<Server>, Box<Report>>;
+
+/// A connection to the writer; waits for a writer.
+pub(crate) async fn writer(
+    worker: &Rc<Worker>,
+    account: &Rc<Account>,
+    settings: &Rc<Settings>,
+) -> Acquired {
+    wait_for_server(worker, account, settings, false).await
+}
+
+/// A connection to a replica, or else to the writer; waits until there is one.
+pub(crate) async fn any(
+    worker: &Rc<Worker>,
+    account: &Rc<Account>,
+    settings: &Rc<Settings>,
+) -> Acquired {
+    wait_for_server(worker, account, settings, true).await
+}
+
+async fn wait_for_server(
+    worker: &Rc<Worker>,
+    account: &Rc<Account>,
+    settings: &Rc<Settings>,
+    replicas_first: bool,
+) -> Acquired {
+    let mut since = None;
+    let mut refused = None;
+    let mut tries = 0;
+    loop {
+        if account.paused.get() {
+            Box::pin(resumed(worker, account)).await?;
+        }
+        if replicas_first && let Some(server) = any_replica(worker, account, settings).await {
+            return Ok(server);
+        }
+        let view = worker.view();
+        if let Some(at) = view.writer {
+            match connection(worker, account, settings, at, since).await {
+                Ok(server) if account.paused.get() => {
+                    account.put(server);
+                    continue;
+                }
+                Ok(server) => return Ok(server),
+                Err(Failed::Report(report)) => return Err(report),
+                Err(Failed::Later(why)) => refused = Some(no_writer(&view, Some(why))),
+                Err(Failed::Full(why)) => refused = Some(no_connection(account, at, &why)),
+            }
+            tries += 1;
+        }
+        let follows = if replicas_first { follower::no_replica } else { follower::no_writer };
+        if let Some(refusal) = follows(&view).or_else(|| cut_off::refusal(&view)) {
+            return Err(Box::new(refusal));
+        }
+        let since = *since.get_or_insert_with(|| worker.now());
+        if worker.now() >= since + view.wanted.hold_ms {
+            return Err(Box::new(refused.unwrap_or_else(|| no_writer(&view, None))));
+        }
+        let Some(_held) = worker.hold(view.wanted.held_max as usize) else {
+            return Err(Box::new(
+                Report::error("53300", "too many transactions are waiting for a writer")
+                    .hint("Try again in a moment."),
+            ));
+        };
+        worker.changed(if tries > 0 { worker.pause(tries) } else { limits::LOOK_AGAIN }).await;
+    }
+}
+
+/// The error when no writer can serve a client.
+pub(crate) fn no_writer(view: &View, refused: Option<String>) -> Report {
+    let report = match view.writer.is_some() && refused.is_some() {
+        true => Report::error("57P03", "cannot connect to the writer now"),
+        false => Report::error("57P03", "the cluster has no writer now"),
+    };
+    let because = match (refused, view.because.as_str()) {
+        (Some(refused), _) => Some(refused),
+        (None, "") => None,
+        (None, because) => Some(because.to_owned()),
+    };
+    let report = match because {
+        Some(because) => report.detail(because),
+        None => report,
+    };
+    report.hint("Nothing ran. Try again in a moment; quorate status shows the reason.")
+}
+
+fn no_connection(account: &Account, at: Writer, because: &str) -> Report {
+    let pool = account.pool(at.node);
+    let detail = match pool.apart() {
+        0 => because.to_owned(),
+        _ => format!("{because}. {}", kept_by_pinned(account, &pool)),
+    };
+    Report::error("53300", "PostgreSQL accepts no more connections").detail(detail).hint(
+        "Nothing ran. The pools and pinned clients of all gateways together must stay below \
+         max_connections and the CONNECTION LIMIT of the role or database. Lower \
+         gateway.pool.size, or raise the limit in PostgreSQL.",
+    )
+}
+
+/// Why there is no connection.
+enum Failed {
+    /// The client gets this error.
+    Report(Box<Report>),
+    /// It may work in a moment.
+    Later(String),
+    /// PostgreSQL has reached a limit on connections.
+    Full(String),
+}
+
+/// A connection to this writer. `held`: since when the client has been waiting for a writer.
+async fn connection(
+    worker: &Rc<Worker>,
+    account: &Rc<Account>,
+    settings: &Rc<Settings>,
+    at: Writer,
+    held: Option<u64>,
+) -> Result<Box<Server>, Failed> {
+    let pool = account.pool(at.node);
+    let part = Part::Writer(at.term);
+    let spec = account.spec();
+    let came = worker.now();
+    let mut no_room = None;
+    loop {
+        let left = (came + spec.wait_ms).saturating_sub(worker.now());
+        let wait = (|| worker.now(), left);
+        match pool.take(part, settings, spec.waiting_max, wait, held.or(Some(came))).await {
+            // The gate closes before the view changes: an answer to anything sent now would be cut
+            // off.
+            Had::Server(server) if server.is_over() => {
+                return Err(Failed::Later("the writer's term has just ended".to_owned()));
+            }
+            Had::Server(server) => return Ok(server),
+            Had::Place(place) => {
+                match Box::pin(evict::open(worker, account, &pool, at.here, part)).await {
+                    Ok(mut server) => {
+                        place.fill(&mut server);
+                        return Ok(server);
+                    }
+                    Err(gone) => match failed(gone, account) {
+                        Failed::Full(why) if pool.is_cut_short(worker.now()) => no_room = Some(why),
+                        failed => return Err(failed),
+                    },
+                }
+            }
+            Had::Full(full) => {
+                let told = match no_room.filter(|_| full == Full::Expired) {
+                    Some(why) => no_connection(account, at, &why),
+                    None => pool_full(account, full),
+                };
+                return Err(Failed::Report(Box::new(told)));
+            }
+        }
+    }
+}
+
+/// The error when a pool has no free connection.
+pub(crate) fn pool_full(account: &Account, full: Full) -> Report {
+    match full {
+        Full::Expired => {
+            count(&account.counters.expired);
+            let spec = account.spec();
+            Report::error("53300", "no server connection was free in time")
+                .detail(format!(
+                    "All {} server connections of role {} to database {} were busy for {} ms.",
+                    spec.size, account.user, account.database, spec.wait_ms
+                ))
+                .hint("Nothing ran. Raise gateway.pool.size, or shorten transactions.")
+        }
+        Full::Crowded => {
+            Report::error("53300", "too many clients are waiting for a server connection")
+                .hint("Nothing ran. Raise gateway.pool.size or gateway.pool.waiting_max.")
+        }
+    }
+}
+
+/// Classifies a failed attempt to open a connection.
+fn failed(gone: Gone, account: &Account) -> Failed {
+    tracing::debug!("cannot connect to a server: {}", gone.sentence());
+    let Gone::Refused(body) = &gone else { return Failed::Later(gone.sentence()) };
+    let fields = quorate_wire::backend::Fields::parse(body);
+    let code = fields.as_ref().map_or("", |f| f.code());
+    if code == "53300" {
+        return Failed::Full(gone.sentence());
+    }
+    // Starting, stopping or out of some resource: try again.
+    if code.starts_with("57P") || code.starts_with("53") || code.is_empty() {
+        return Failed::Later(gone.sentence());
+    }
+    tracing::info!(
+        user = %account.user, database = %account.database,
+        "PostgreSQL rejected the gateway's server connection: {}", gone.sentence()
+    );
+    let message = fields.map(|f| f.message().to_owned()).unwrap_or_default();
+    let code = match code {
+        "3D000" => "3D000",
+        "42501" => "42501",
+        "28000" => "28000",
+        "28P01" => "28P01",
+        _ => "08004",
+    };
+    Failed::Report(Box::new(Report::error(code, message)))
+}
+
+/// A connection to any replica, if there is one.
+async fn any_replica(
+    worker: &Rc<Worker>,
+    account: &Rc<Account>,
+    settings: &Rc<Settings>,
+) -> Option<Box<Server>> {
+    let view = worker.view();
+    for r in &view.replicas {
+        let which = (r.node, r.incarnation);
+        match replica(worker, (account, settings), &view, which).await {
+            Ok(server) => return Some(server),
+            Err(Missed::Away) => {}
+            Err(Missed::Full(_)) => return None,
+        }
+    }
+    None
+}
+
+/// Why there is no connection to a replica.
+pub(crate) enum Missed {
+    /// The replica is unreachable, or has restarted.
+    Away,
+    /// All connections to the replica are in use.
+    Full(Full),
+}
+
+/// A connection to this start of a replica.
+pub(crate) async fn replica(
+    worker: &Rc<Worker>,
+    (account, settings): (&Rc<Account>, &Rc<Settings>),
+    view: &View,
+    (node, incarnation): (NodeId, u64),
+) -> Result<Box<Server>, Missed> {
+    let found = view.replicas.iter().find(|r| r.node == node);
+    let here = found.ok_or(Missed::Away)?.here;
+    let pool = account.pool(node);
+    let spec = account.spec();
+    let wait = || (|| worker.now(), spec.wait_ms);
+    loop {
+        match pool.take(Part::Replica, settings, spec.waiting_max, wait(), None).await {
+            // The view describes an earlier start of that server.
+            Had::Server(server) if server.incarnation != incarnation => drop(server),
+            Had::Server(server) => return Ok(server),
+            Had::Place(place) => {
+                let opening = Box::pin(evict::open(worker, account, &pool, here, Part::Replica));
+                let mut server = match opening.await {
+                    Ok(server) => server,
+                    Err(gone) => {
+                        if let Failed::Full(_) = failed(gone, account) {
+                            // The pool shares its present connections for a while.
+                            pool.is_cut_short(worker.now());
+                        }
+                        return Err(Missed::Away);
+                    }
+                };
+                place.fill(&mut server);
+                let meant = server.incarnation == incarnation;
+                return if meant { Ok(server) } else { Err(Missed::Away) };
+            }
+            Had::Full(full) => return Err(Missed::Full(full)),
+        }
+    }
+}
+
+/// Waits for the end of a pause, up to `hold_ms`.
+pub(crate) async fn resumed(worker: &Worker, account: &Account) -> Result<(), Box<Report>> {
+    let wanted = worker.view().wanted.clone();
+    let until = worker.now() + wanted.hold_ms;
+    let Some(_held) = worker.hold(wanted.held_max as usize) else {
+        let report = Report::error("53300", "too many transactions are waiting for a pause to end");
+        return Err(Box::new(report.hint("Try again in a moment.")));
+    };
+    while account.paused.get() {
+        let left = until.saturating_sub(worker.now());
+        if left == 0 {
+            let message = format!("database \"{}\" is paused", account.database);
+            return Err(Box::new(
+                Report::error("57P03", message)
+                    .detail("An operator has run PAUSE in the console of this gateway.")
+                    .hint("Nothing ran. Try again after the operator has run RESUME."),
+            ));
+        }
+        worker.changed(Duration::from_millis(left)).await;
+    }
+    Ok(())
+}
+
+/// A sentence about a pool's pinned clients, for errors.
+pub(crate) fn kept_by_pinned(account: &Account, pool: &Pool) -> String {
+    format!(
+        "Connections of role {} to database {} that pinned clients keep through this gateway: {}.",
+        account.user,
+        account.database,
+        pool.apart()
+    )
+}

@@ -1,0 +1,525 @@
+//! A thread of a gateway: its clients, its connections to servers, and what both share.
+//!
+//! Clients and servers of one transaction live on one thread, so that a query wakes nobody else and
+//! nothing on its way is locked.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::rc::{self, Rc};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::BytesMut;
+use quorate_core::NodeId;
+use quorate_core::gateway::Gateway;
+use quorate_core::gateway::access::{AccessRule, AccessRules, Action};
+use quorate_core::replay::Pace;
+use tokio::sync::{Notify, Semaphore};
+
+use crate::floors::Floors;
+use crate::limits;
+use crate::nodes::wal_waits::WalWaits;
+use crate::pool::account::Account;
+use crate::pool::accounts::Accounts;
+use crate::pool::server::{ConnectionControl, Part, Server};
+use crate::pool::thread_share::Share;
+use crate::protocol::prepared_statements::Statements;
+use crate::worker::handle::{Handle, State};
+use crate::worker::replay::Replays;
+use crate::worker::shared::Shared;
+use crate::worker::{connect, cut_off, drain};
+use crate::world::{Found, View, World};
+
+/// A cached role lookup and its time.
+type Looked = (Found, u64);
+
+/// A connection that is cut when its server's role in the cluster changes.
+struct Tracked {
+    control: rc::Weak<ConnectionControl>,
+    part: Part,
+    node: NodeId,
+    here: bool,
+}
+
+/// Microseconds of `CLOCK_MONOTONIC`, which never goes back. Cheaper than `Instant` where mostly
+/// differences count.
+fn micros() -> u64 {
+    let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
+    now.tv_sec as u64 * 1_000_000 + now.tv_nsec as u64 / 1000
+}
+
+/// A thread of a gateway.
+pub(crate) struct Worker {
+    pub(crate) world: Arc<dyn World>,
+    /// This thread's own copy: each query reads it, and a shared one would cost more.
+    view: RefCell<Rc<View>>,
+    rules: RefCell<Rc<AccessRules>>,
+    pub(crate) statements: RefCell<Statements>,
+    accounts: RefCell<Accounts>,
+    pub(crate) clients: RefCell<HashMap<u32, Rc<Handle>>>,
+    next_client: Cell<u32>,
+    /// Places for connections being opened to each server. So a new writer is not flooded, and a
+    /// silent server does not delay connections to others.
+    dials: RefCell<HashMap<NodeId, Rc<Semaphore>>>,
+    /// Places for cancel requests that other gateways are asked about.
+    pub(crate) cancels: Semaphore,
+    /// Lets one pool at a time ask other threads and nodes for the place of an idle connection.
+    pub(crate) evictions: Semaphore,
+    /// Limits the tasks of [`crate::worker::vacate`].
+    pub(crate) vacating: Semaphore,
+    /// The gateway that the thread belongs to.
+    pub(crate) shared: Weak<Shared>,
+    /// How many transactions wait for a writer, on all threads of the gateway.
+    held: Arc<AtomicUsize>,
+    news: Notify,
+    /// Since when no writer is known, by the coarse clock.
+    no_writer: Cell<Option<u64>>,
+    /// Connections in use and idle, to be cut when their server's role in the cluster changes.
+    servers: RefCell<Vec<Tracked>>,
+    roles: RefCell<HashMap<Box<str>, Looked>>,
+    /// Places for lookups of roles: the first for names without any login so far, which anybody can
+    /// invent.
+    lookups: [Semaphore; 2],
+    pub(crate) floors: Floors,
+    pub(crate) wal_waits: WalWaits,
+    pub(crate) replays: Replays,
+    spare: Cell<BytesMut>,
+    /// When the thread began.
+    started: u64,
+    coarse: Cell<u64>,
+    random: Cell<u64>,
+    turn: Cell<usize>,
+    pub(crate) index: u32,
+}
+
+impl Worker {
+    pub(crate) fn new(shared: &Arc<Shared>, (index, threads): (u32, u32)) -> Rc<Self> {
+        let world = Arc::clone(&shared.world);
+        let (held, census) = (Arc::clone(&shared.held), Arc::clone(&shared.census));
+        let view = world.view();
+        let rules = AccessRules::new(&view.wanted).unwrap_or_else(|_| nobody());
+        Rc::new(Self {
+            world,
+            rules: RefCell::new(Rc::new(rules)),
+            view: RefCell::new(Rc::new(View::clone(&view))),
+            statements: RefCell::default(),
+            accounts: RefCell::new(Accounts::new(Share::new(index, threads), census)),
+            clients: RefCell::default(),
+            // An arbitrary start: `pg_basebackup` names its slot after this number, and the slots
+            // of the whole cluster need different names.
+            next_client: Cell::new(micros() as u32),
+            dials: RefCell::default(),
+            cancels: Semaphore::new(limits::CANCELS_MAX),
+            evictions: Semaphore::new(1),
+            vacating: Semaphore::new(limits::VACATING_MAX),
+            shared: Arc::downgrade(shared),
+            held,
+            news: Notify::new(),
+            no_writer: Cell::new(None),
+            servers: RefCell::default(),
+            roles: RefCell::default(),
+            lookups: [(); 2].map(|()| Semaphore::new(limits::LOOKUPS_MAX)),
+            floors: Floors::default(),
+            wal_waits: WalWaits::default(),
+            replays: Replays::default(),
+            spare: Cell::default(),
+            started: micros(),
+            coarse: Cell::new(0),
+            turn: Cell::new(0),
+            random: Cell::new(0x9E37_79B9_7F4A_7C15 ^ u64::from(index)),
+            index,
+        })
+    }
+
+    /// This worker's current view of the cluster.
+    pub(crate) fn view(&self) -> Rc<View> {
+        Rc::clone(&self.view.borrow())
+    }
+
+    /// Whether writes have stopped because the writer's disk is almost full.
+    pub(crate) fn is_full(&self) -> bool {
+        self.view.borrow().full.is_some()
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.view.borrow().draining.is_some()
+    }
+
+    pub(crate) fn pace(&self) -> Pace {
+        self.view.borrow().pace
+    }
+
+    /// The access rules for logins.
+    pub(crate) fn rules(&self) -> Rc<AccessRules> {
+        Rc::clone(&self.rules.borrow())
+    }
+
+    /// The number of reads that replicas got, by which equal replicas take turns.
+    pub(crate) fn turn(&self) -> usize {
+        self.turn.get()
+    }
+
+    /// Counts a read that a replica gets.
+    pub(crate) fn turned(&self) {
+        self.turn.set(self.turn.get().wrapping_add(1));
+    }
+
+    /// Milliseconds since the view was made, rounded up.
+    pub(crate) fn view_age_ms(&self) -> u64 {
+        self.view.borrow().made.0.elapsed().as_millis() as u64 + 1
+    }
+
+    /// Microseconds since the thread began.
+    pub(crate) fn micros(&self) -> u64 {
+        micros() - self.started
+    }
+
+    /// Milliseconds since the thread began.
+    pub(crate) fn now(&self) -> u64 {
+        self.micros() / 1000
+    }
+
+    /// The time of the last tick, in milliseconds; costs nothing.
+    pub(crate) fn coarse(&self) -> u64 {
+        self.coarse.get()
+    }
+
+    /// An empty buffer.
+    pub(crate) fn spare(&self) -> BytesMut {
+        let mut spare = self.spare.take();
+        spare.clear();
+        spare
+    }
+
+    /// Keeps a buffer for later use.
+    pub(crate) fn keep_spare(&self, buffer: BytesMut) {
+        self.spare.set(buffer);
+    }
+
+    /// Whether to look up the outcome of a COMMIT whose answer was lost.
+    pub(crate) fn resolves(&self) -> bool {
+        self.view.borrow().wanted.resolve_commits
+    }
+
+    /// The account of a database and a role.
+    pub(crate) fn account(&self, database: &str, user: &str) -> Rc<Account> {
+        self.accounts.borrow_mut().get(database, user, &self.view.borrow().wanted)
+    }
+
+    /// Pauses or resumes the transactions of a database, or of all.
+    pub(crate) fn hold_back(&self, database: Option<&str>, paused: bool) {
+        self.accounts.borrow_mut().pause(database, paused);
+        self.news.notify_waiters();
+    }
+
+    /// Notes that a login was rejected after it had got an account.
+    pub(crate) fn refused(&self, account: Rc<Account>) {
+        self.accounts.borrow_mut().refused(account);
+    }
+
+    /// All accounts, in order.
+    pub(crate) fn accounts(&self) -> Vec<Rc<Account>> {
+        self.accounts.borrow().all()
+    }
+
+    /// Places for connections that are being opened to a server.
+    pub(crate) fn dials(&self, node: NodeId) -> Rc<Semaphore> {
+        let places = || Rc::new(Semaphore::new(limits::DIALS_MAX));
+        Rc::clone(self.dials.borrow_mut().entry(node).or_insert_with(places))
+    }
+
+    /// A number for a new client.
+    pub(crate) fn client_id(&self) -> u32 {
+        let clients = self.clients.borrow();
+        loop {
+            let id = self.next_client.get().wrapping_add(1) & limits::CLIENT_ID_MASK;
+            self.next_client.set(id);
+            let id = id | (self.index + 1) << limits::CLIENT_ID_BITS;
+            if !clients.contains_key(&id) {
+                return id;
+            }
+        }
+    }
+
+    /// A place among the transactions that wait for a writer.
+    pub(crate) fn hold(&self, max: usize) -> Option<Held<'_>> {
+        let more = |held| (held < max).then_some(held + 1);
+        self.held.fetch_update(Relaxed, Relaxed, more).ok().map(|_| Held(self))
+    }
+
+    /// Whether pinned clients may begin no transaction, because no writer is known. A writer that
+    /// hands over can finish its work then. But a writer may also be just out of reach, so they
+    /// wait no longer than other clients.
+    pub(crate) fn holds_pinned(&self) -> bool {
+        let hold_ms = self.view.borrow().wanted.hold_ms;
+        self.no_writer.get().is_some_and(|since| self.coarse() < since.saturating_add(hold_ms))
+    }
+
+    /// Waits until the cluster has changed, at most so long.
+    pub(crate) async fn changed(&self, at_most: Duration) {
+        let _ = tokio::time::timeout(at_most, self.news.notified()).await;
+    }
+
+    /// How long to wait before another attempt: longer each time, and not the same for everybody.
+    pub(crate) fn pause(&self, tries: u32) -> Duration {
+        let mut x = self.random.get();
+        x ^= x << 13;
+        x ^= x >> 7;
+        x ^= x << 17;
+        self.random.set(x);
+        let max =
+            limits::RETRY_PAUSE.saturating_mul(1 << tries.min(6)).min(limits::RETRY_PAUSE_MAX);
+        let half = max / 2;
+        half + Duration::from_micros(x % (half.as_micros().max(1) as u64))
+    }
+
+    /// Tracks a connection, to cut it when its server's role in the cluster changes.
+    pub(crate) fn follow(&self, server: &Server) {
+        self.follow_reins(&server.control, server.part, (server.node, server.here));
+    }
+
+    /// The same for a connection with these control.
+    pub(crate) fn follow_reins(
+        &self,
+        control: &Rc<ConnectionControl>,
+        part: Part,
+        (node, here): (NodeId, bool),
+    ) {
+        let mut servers = self.servers.borrow_mut();
+        if servers.len() >= limits::FOLLOWED_SWEPT {
+            servers.retain(|s| s.control.strong_count() > 0);
+        }
+        servers.push(Tracked { control: Rc::downgrade(control), part, node, here });
+    }
+
+    /// Looks up a role; what is known may be [`limits::ROLE_AGE_MS`] old.
+    pub(crate) async fn role(&self, name: &str) -> Result<Found, String> {
+        self.looked_up(name, false).await
+    }
+
+    /// The same, but asks again if the known answer is from a standby.
+    pub(crate) async fn role_again(&self, name: &str) -> Result<Found, String> {
+        self.looked_up(name, true).await
+    }
+
+    /// Whether the access rules ask for memberships that a lookup has not brought.
+    pub(crate) fn lacks_groups(&self, found: &Found) -> bool {
+        self.rules.borrow().uses_groups()
+            && found.role.as_ref().is_some_and(|it| it.groups.is_none())
+    }
+
+    async fn looked_up(&self, name: &str, again: bool) -> Result<Found, String> {
+        let known = || {
+            let roles = self.roles.borrow();
+            let (found, at) = roles.get(name)?;
+            let holds = self.now() < at + limits::ROLE_AGE_MS && (found.sure || !again);
+            (holds && !self.lacks_groups(found)).then(|| found.clone())
+        };
+        // While the writer changes, there may be no server that answers.
+        let until = self.now() + self.view().wanted.hold_ms.min(limits::ROLE_WAIT_MS);
+        let mut tries = 0;
+        loop {
+            if let Some(found) = known() {
+                return Ok(found);
+            }
+            let answer = {
+                // Anybody can cause lookups. And clients that reconnect together often need the
+                // same one.
+                let is_known = self.accounts.borrow().have_served(name);
+                let _turn = self.lookups[usize::from(is_known)].acquire().await;
+                if let Some(found) = known() {
+                    return Ok(found);
+                }
+                let asked = self.now();
+                let answer = self.asked_role(name).await;
+                if let Ok(found) = &answer {
+                    // A standby may have answered, some time after the writer did not.
+                    let at = if found.sure { asked } else { self.now() };
+                    let mut roles = self.roles.borrow_mut();
+                    if roles.len() >= limits::ROLES_MAX {
+                        roles.clear();
+                    }
+                    roles.insert(name.into(), (found.clone(), at));
+                }
+                answer
+            };
+            match answer {
+                Ok(found) if !self.lacks_groups(&found) => return Ok(found),
+                late if self.now() >= until => return late,
+                _ => self.changed(self.pause(tries)).await,
+            }
+            tries += 1;
+        }
+    }
+
+    /// Asks for a role; gives up when the writer changes.
+    async fn asked_role(&self, name: &str) -> Result<Found, String> {
+        let answer = self.world.role(name.to_owned());
+        let Some(writer) = self.view().writer else { return answer.await };
+        tokio::select! {
+            biased;
+            answer = answer => answer,
+            () = connect::left(self, writer.node, Part::Writer(writer.term)) => {
+                Err("the writer is about to change".to_owned())
+            }
+        }
+    }
+
+    /// Follows changes in the cluster.
+    pub(crate) async fn watch(self: Rc<Self>) {
+        let mut changes = self.world.changes();
+        loop {
+            let before = self.view().writer;
+            self.take_view();
+            if self.view().writer != before {
+                connect::fill(&self);
+            }
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    fn take_view(&self) {
+        let view = self.world.view();
+        let before = self.view.replace(Rc::new(View::clone(&view)));
+        if before.wanted != view.wanted {
+            // The settings were validated. If the rules are invalid all the same, the old ones
+            // stay.
+            match AccessRules::new(&view.wanted) {
+                Ok(rules) => *self.rules.borrow_mut() = Rc::new(rules),
+                Err(problems) => tracing::error!(?problems, "ignored an invalid gateway.access"),
+            }
+            let now = self.now();
+            for account in self.accounts() {
+                account.configure(&view.wanted, now);
+            }
+            if before.wanted.synchronous_commit_floor < view.wanted.synchronous_commit_floor {
+                self.clients.borrow().values().for_each(|client| client.raise.set(true));
+            }
+            self.stop();
+        }
+        self.cut(&view);
+        cut_off::send_away(self);
+        if before.follows.is_some() != view.follows.is_some() {
+            self.clients.borrow().values().for_each(|client| client.cut());
+        }
+        if before.writer != view.writer {
+            for pool in self.accounts().iter().flat_map(|a| a.pools()) {
+                pool.retry_all();
+            }
+            self.no_writer.set(view.writer.is_none().then(|| self.coarse()));
+        }
+        let plans = |view: &View| (view.draining, view.seeks_quiet);
+        if before.writer != view.writer || view.writer.is_none() || plans(&before) != plans(&view) {
+            self.wake(|client| client.pin.get().is_some());
+        }
+        self.news.notify_waiters();
+    }
+
+    /// Ends clients with a server connection whose account an operator has disabled.
+    fn stop(&self) {
+        for client in self.clients.borrow().values().filter(|c| c.account.stopped.get()) {
+            let Some(linked) = client.linked.borrow().clone() else { continue };
+            match client.state.get() {
+                // A replication connection has no transaction whose end could be awaited.
+                State::Replicating => linked.control.cut(),
+                State::Idle | State::Waiting | State::Active => linked.control.wake(),
+            }
+        }
+    }
+
+    /// Wakes clients with a server connection, so that they notice a change.
+    fn wake(&self, which: impl Fn(&Handle) -> bool) {
+        for client in self.clients.borrow().values().filter(|client| which(client)) {
+            if let Some(linked) = client.linked.borrow().as_ref() {
+                linked.control.wake();
+            }
+        }
+    }
+
+    /// Cuts connections to servers whose role in the cluster has changed.
+    fn cut(&self, view: &View) {
+        let local = self.world.local();
+        self.servers.borrow_mut().retain(|s| {
+            let Some(control) = s.control.upgrade() else { return false };
+            let over = match (s.part, s.here, &local) {
+                (Part::Writer(term), true, Some(local)) => local.gate.term() != Some(term),
+                (Part::Writer(term), ..) => view.term > term,
+                (Part::Replica, true, Some(local)) => local.reads.term().is_none(),
+                (Part::Replica, ..) => false,
+            };
+            let over = over || !s.here && view.lost.contains(&s.node);
+            if over {
+                control.cut();
+            }
+            control.set_silent(s.part == Part::Replica && view.silent.contains(&s.node));
+            !over
+        });
+    }
+
+    /// Checks timeouts of waiting clients, and idle connections.
+    pub(crate) async fn tick(self: Rc<Self>) {
+        let mut ticks = 0u64;
+        loop {
+            tokio::time::sleep(limits::TICK).await;
+            let now = self.now();
+            let held = self.holds_pinned();
+            self.coarse.set(now);
+            if self.is_draining() {
+                drain::nudge(&self);
+            }
+            if held && !self.holds_pinned() || self.is_draining() || self.view().seeks_quiet {
+                self.wake(|client| client.pin.get().is_some());
+            }
+            ticks += 1;
+            let mut limited = false;
+            for account in self.accounts() {
+                let spec = account.spec();
+                limited |= spec.statement_timeout_ms.is_some();
+                for pool in account.pools() {
+                    pool.expire(now);
+                    pool.end_holds(now);
+                    pool.set_apart(now);
+                    pool.look_for_room(now);
+                    pool.give_reserve(now);
+                    if ticks.is_multiple_of(limits::TICKS_PER_LOOK) {
+                        pool.retire_idle(now, &spec);
+                    }
+                }
+            }
+            if limited {
+                // Wakes clients whose statements may have run for too long.
+                self.wake(|client| client.account.governed.get());
+            }
+            if ticks.is_multiple_of(limits::TICKS_PER_LOOK) {
+                self.accounts.borrow_mut().sweep(now);
+                connect::fill(&self);
+                if let Some(shared) = self.shared.upgrade() {
+                    shared.shortages.update(self.index, &self.accounts(), now);
+                }
+            }
+        }
+    }
+}
+
+/// Rules that reject every login.
+fn nobody() -> AccessRules {
+    let access = vec![AccessRule::for_all(Action::Reject)];
+    let gateway = Gateway { access, ..Gateway::default() };
+    AccessRules::new(&gateway).unwrap_or_else(|_| unreachable!("one rule without any condition"))
+}
+
+/// A place among the transactions that wait for a writer.
+pub(crate) struct Held<'a>(&'a Worker);
+
+impl Drop for Held<'_> {
+    fn drop(&mut self) {
+        self.0.held.fetch_sub(1, Relaxed);
+    }
+}
+
+/// Microseconds of the worker's clock.
+pub(crate) type Micros = u64;

@@ -89,7 +89,7 @@ pub(crate) fn answer(
             b'Q' => {
                 executed = true;
                 put(out, b'C', |out| out.extend_from_slice(tag));
-                client.drops_unnamed();
+                client.statements.remove_unnamed();
                 ready(client, after);
             }
             b'P' => {
@@ -97,8 +97,8 @@ pub(crate) fn answer(
                 let statements = &mut worker.statements.borrow_mut();
                 let (name, statement) = message_group::parse(client, statements, &message.body)?;
                 match name {
-                    b"" => client.gives_unnamed(&statement),
-                    name => client.statements.insert(name.into(), statement),
+                    b"" => client.statements.insert_unnamed(&statement),
+                    name => client.statements.insert(name, statement),
                 }
             }
             b'B' => put(out, b'2', |_| {}),
@@ -129,7 +129,7 @@ pub(crate) fn refuse(client: &mut Client, group: &Group, report: &Report, status
     let closed = closes_first(client);
     if let [b'Q', ..] | [b'P', _, _, _, _, 0, ..] = client.end.stash[..] {
         // In PostgreSQL, these drop the unnamed statement even if they fail.
-        client.drops_unnamed();
+        client.statements.remove_unnamed();
     }
     client.end.out.extend_from_slice(&report.encode());
     let len = group.len.saturating_sub(closed).min(client.end.stash.len());
@@ -173,7 +173,7 @@ pub(crate) fn prepared(
             continue;
         }
         let (name, statement) = parse(client, statements, &message.body)?;
-        client.statements.insert(name.into(), statement);
+        client.statements.insert(name, statement);
         frame::put(&mut client.end.out, b'1', |_| {});
     }
     client.end.slim();

@@ -352,7 +352,7 @@ fn bind(
     if parsed.contains(&name) {
         return Ok(());
     }
-    match client.known(name) {
+    match client.statements.get(name) {
         Some(statement) => {
             group.add(&statement.script, &statement.text);
             if copies(&statement.script) {
@@ -408,11 +408,7 @@ pub(crate) fn first_text(client: &Client) -> Option<(Vec<u8>, Script)> {
         }
         b'B' => {
             let name = body.split(|b| *b == 0).nth(1)?;
-            let known = match name {
-                b"" => client.unnamed.as_ref(),
-                name => client.statements.get(name).map(|mine| &mine.statement),
-            };
-            let known = known?;
+            let known = client.statements.get(name)?;
             return Some((known.text.to_vec(), known.script));
         }
         _ => return None,

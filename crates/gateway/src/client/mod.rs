@@ -8,12 +8,12 @@ pub(crate) mod outcome;
 pub(crate) mod pacing;
 pub(crate) mod planned_work;
 pub(crate) mod sequences;
+pub(crate) mod transaction_times;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use bytes::BytesMut;
 use quorate_core::gateway::{Consistency, ReadFrom};
 use quorate_core::{Lsn, NodeId, Term};
 use quorate_wire::backend::Status;
@@ -29,8 +29,9 @@ use crate::net::buffered_socket::End;
 use crate::pool::account::{Account, Spec};
 use crate::pool::logins::Known;
 use crate::pool::server::Server;
-use crate::protocol::prepared_statements::{ClientStatement, Described, Named, Statement};
+use crate::protocol::holdback::Holdback;
 use crate::protocol::settings::{ENCODING, Settings};
+use crate::protocol::statement_names::StatementNames;
 use crate::read_options::{self, Directive, ReadOptions, consistency, milliseconds};
 use crate::transaction::{Pin, TransactionState};
 use crate::worker::handle::Handle;
@@ -45,13 +46,7 @@ pub(crate) struct Client {
     /// Bytes that are missing of a partly read message, and whether these go to the server.
     pub(crate) left: usize,
     pub(crate) passing: bool,
-    /// Its prepared statements by name.
-    pub(crate) statements: Named,
-    /// The statement without a name, and how many of these the client has prepared.
-    pub(crate) unnamed: Option<Rc<Statement>>,
-    pub(crate) unnamed_count: u64,
-    /// The description of the unnamed statement that the client received.
-    unnamed_told: Option<Rc<Described>>,
+    pub(crate) statements: StatementNames,
     pub(crate) settings: Rc<Settings>,
     /// The settings of its login, to which `RESET` returns.
     pub(crate) startup: Rc<Settings>,
@@ -118,12 +113,9 @@ pub(crate) struct Client {
     pub(crate) last: LastTransaction,
     /// It is in a transaction block that no server has begun yet.
     pub(crate) deferred: Option<Box<DeferredBlock>>,
-    /// Answers kept back while the request may still be repeated elsewhere.
-    pub(crate) held: BytesMut,
+    pub(crate) holdback: Holdback,
     /// Cached findings about the current message group.
     pub(crate) peeked: Peeked,
-    /// The current group, in case it must be repeated.
-    pub(crate) replay: BytesMut,
 }
 
 /// The state of a client whose transaction block was lost with the server.
@@ -168,11 +160,8 @@ impl Client {
             handle,
             left: 0,
             passing: false,
-            statements: Named::default(),
-            unnamed: None,
-            unnamed_count: 0,
+            statements: StatementNames::default(),
             defined_code: false,
-            unnamed_told: None,
             settings: Rc::clone(&startup),
             startup,
             greeted,
@@ -208,9 +197,8 @@ impl Client {
             repeats_read: false,
             pacing: Pacing::default(),
             deferred: None,
-            held: BytesMut::new(),
+            holdback: Holdback::default(),
             peeked: Peeked::default(),
-            replay: BytesMut::new(),
             account,
         };
         client.read_settings();
@@ -296,60 +284,6 @@ impl Client {
     /// Whether a rule for its role keeps it off the writer, whatever it asks for.
     pub(crate) fn is_kept_off_writer(&self) -> bool {
         self.spec.only_reads.is_some() && self.reads.spares_writer()
-    }
-
-    /// Its statement of this name; the empty name is that of the unnamed statement.
-    pub(crate) fn known(&self, name: &[u8]) -> Option<&Rc<Statement>> {
-        match name {
-            b"" => self.unnamed.as_ref(),
-            name => Some(&self.statements.get(name)?.statement),
-        }
-    }
-
-    /// The description that the client received of its prepared statement `name`.
-    pub(crate) fn takes(&self, name: &[u8]) -> Option<&Rc<Described>> {
-        match name {
-            b"" => self.unnamed_told.as_ref(),
-            name => self.statements.get(name)?.told.as_ref(),
-        }
-    }
-
-    /// Records that it was told about its statement of this name, if the statement is still `of`.
-    pub(crate) fn tell(&mut self, name: &[u8], of: &Rc<Statement>, told: &Rc<Described>) {
-        match name {
-            b"" if self.unnamed.as_ref().is_some_and(|s| Rc::ptr_eq(s, of)) => {
-                self.unnamed_told = Some(Rc::clone(told));
-            }
-            b"" => {}
-            name => self.statements.tell(name, of, told),
-        }
-    }
-
-    /// Replaces its statement of this name by the same text, prepared under other settings.
-    pub(crate) fn renew(&mut self, name: &[u8], statement: &Rc<Statement>) {
-        match name {
-            b"" => self.unnamed = Some(Rc::clone(statement)),
-            name => self.statements.renew(name, statement),
-        }
-    }
-
-    /// Records a new unnamed statement, which was not described yet.
-    pub(crate) fn gives_unnamed(&mut self, statement: &Rc<Statement>) {
-        self.unnamed = Some(Rc::clone(statement));
-        self.unnamed_told = None;
-        self.unnamed_count += 1;
-    }
-
-    /// Drops its unnamed statement, and returns it.
-    pub(crate) fn drops_unnamed(&mut self) -> Option<ClientStatement> {
-        let told = self.unnamed_told.take();
-        self.unnamed.take().map(|statement| ClientStatement { statement, told })
-    }
-
-    /// Restores its unnamed statement.
-    pub(crate) fn has_unnamed(&mut self, mine: Option<ClientStatement>) {
-        let (statement, told) = mine.map(|mine| (mine.statement, mine.told)).unzip();
-        (self.unnamed, self.unnamed_told) = (statement, told.flatten());
     }
 
     /// Identifies what the meaning of a text depends on: role, database, settings and definitions.

@@ -112,7 +112,7 @@ pub(crate) async fn lost(
         // The client may have the answer to its BEGIN, but not yet the end of that group.
         let open = in_block || progress.leaves_block_open();
         let status = if open { Status::InTransaction } else { Status::Idle };
-        let held = std::mem::take(&mut client.held);
+        let held = client.holdback.take_answer();
         client.end.out.extend_from_slice(&held);
         answer_as_done(client, &owed, b"", status);
         if open {
@@ -131,7 +131,7 @@ pub(crate) async fn lost(
     if let Some(because) = stays
         && !(matches!(outcome, Outcome::Done(_)) && is_single_statement(&owed))
     {
-        let held = std::mem::take(&mut client.held);
+        let held = client.holdback.take_answer();
         client.end.out.extend_from_slice(&held);
         return Err(End::Error(Box::new(session_and_work_lost(&outcome, why, because))));
     }
@@ -227,7 +227,7 @@ fn answer_open_requests(
     (outcome, opens): (&Outcome, bool),
     why: &str,
 ) {
-    let held = std::mem::take(&mut client.held);
+    let held = client.holdback.take_answer();
     client.end.out.extend_from_slice(&held);
     let owed: Vec<Kind> = server.exchange.owed().collect();
     // A COMMIT or ROLLBACK that was only bound has not ended the block.
@@ -284,7 +284,7 @@ fn answer_open_requests(
         given_up -= usize::from(!keeps);
         keeps
     });
-    undone.into_iter().rev().for_each(|undo| client.undo(undo));
+    undone.into_iter().rev().for_each(|undo| client.statements.undo(undo));
 }
 
 /// Whether the requests belong to a single statement.

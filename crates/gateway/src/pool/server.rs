@@ -432,9 +432,9 @@ impl Server {
         let mut cuts = Cuts::default();
         loop {
             // Answers to a client that has left are dropped.
-            let is_heard = self.exchange.owed().next().is_none();
+            let is_for_client = self.exchange.owed().next().is_none();
             let (used, stop) = self.exchange.take(&self.end.stash, &mut cuts, false)?;
-            if is_heard && !cuts.is_empty() {
+            if is_for_client && !cuts.is_empty() {
                 self.unasked.extend_from_slice(cuts.join(&self.end.stash, &mut BytesMut::new()));
             }
             cuts.clear();
@@ -518,19 +518,21 @@ impl Server {
     }
 
     /// Adds the message that prepares a statement under a name, with the parameter types that the
-    /// client was `told`.
+    /// client knows.
     pub(crate) fn put_parse(
         out: &mut BytesMut,
         name: &[u8],
         statement: &Statement,
-        told: Option<&Described>,
+        description: Option<&Described>,
     ) {
         put(out, b'P', |out| {
             out.extend_from_slice(name);
             out.extend_from_slice(b"\0");
             out.extend_from_slice(&statement.text);
             out.extend_from_slice(b"\0");
-            out.extend_from_slice(told.map_or(&statement.types, |told| &told.parameters));
+            out.extend_from_slice(
+                description.map_or(&statement.types, |description| &description.parameters),
+            );
         });
     }
 

@@ -32,7 +32,7 @@ use crate::metrics::route::Because;
 use crate::pool::account::Account;
 use crate::pool::catalog_queries::{Bookmark, CALLS};
 use crate::pool::server::{Answer, Gone, Server};
-use crate::protocol::prepared_statements::Statement;
+use crate::protocol::statement_names::StatementNames;
 use crate::world::Token;
 
 const DEFINITIONS: &str = include_str!("writer_only/definitions.sql");
@@ -71,11 +71,7 @@ impl WriterOnly {
     }
 
     /// Why a client's request needs the writer, if it may reach such code.
-    pub(crate) fn obstacle<'a>(
-        &self,
-        request: &[u8],
-        statements: &impl Fn(&[u8]) -> Option<&'a Rc<Statement>>,
-    ) -> Option<Because> {
+    pub(crate) fn obstacle(&self, request: &[u8], statements: &StatementNames) -> Option<Because> {
         let known = self.known.borrow();
         let Some((_, reach)) = known.as_ref() else { return Some(Because::VolatileCode) };
         if !is_reached(request, statements, &reach.all, names::has_time_constant) {
@@ -87,9 +83,9 @@ impl WriterOnly {
 }
 
 /// Whether a request has one of these names, or parameters for which `in_values` holds.
-fn is_reached<'a>(
+fn is_reached(
     mut messages: &[u8],
-    statements: &impl Fn(&[u8]) -> Option<&'a Rc<Statement>>,
+    statements: &StatementNames,
     names: &Names,
     in_values: impl Fn(&[u8]) -> bool,
 ) -> bool {
@@ -107,7 +103,7 @@ fn is_reached<'a>(
                 (text, rest)
             }
             (b'B', _) if in_values(rest) => return true,
-            (b'B', Some(name)) if parsed != Some(name) => match statements(name) {
+            (b'B', Some(name)) if parsed != Some(name) => match statements.get(name) {
                 Some(statement) => (&*statement.text, &*statement.types),
                 None => return true,
             },

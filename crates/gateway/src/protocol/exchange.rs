@@ -19,9 +19,10 @@ use quorate_wire::frame::{HEADER, body_len, take_cstr};
 
 use crate::limits;
 use crate::protocol::command_tag::changed_rows;
-use crate::protocol::prepared_statements::{ClientStatement, Described, Named, Statement};
+use crate::protocol::prepared_statements::{Described, Statement};
 use crate::protocol::result_limits::{Cap, TooLarge};
 use crate::protocol::settings::Wish;
+use crate::protocol::statement_names::{ClientStatement, Named};
 use crate::protocol::{rejected_writes, row_description};
 use crate::world::Token;
 use pipeline::Pipeline;
@@ -115,7 +116,7 @@ pub(crate) enum Undo {
     /// The client still has the statement of this name.
     Close {
         name: Box<[u8]>,
-        mine: ClientStatement,
+        entry: ClientStatement,
     },
     /// The client still has all these statements.
     CloseAll(Box<Named>),
@@ -156,7 +157,7 @@ pub(crate) struct Seen {
     /// Corrections for requests that the server did not execute.
     pub(crate) undo: Vec<Undo>,
     /// Descriptions of statements.
-    pub(crate) told: Vec<ServerDescription>,
+    pub(crate) descriptions: Vec<ServerDescription>,
     /// A result is above the pool's limit: what to do about it.
     pub(crate) too_large: Option<TooLarge>,
     /// The server has dropped all its prepared statements, and is about to prepare these.
@@ -381,7 +382,8 @@ impl Exchange {
             let ours = self.expect.front().is_some_and(|e| e.ours);
             let seen = rest.get(HEADER..HEADER + len);
             if seen.is_none()
-                && (must_be_complete(tag, len, ours) || matches!(tag, b't' | b'T') && self.tells())
+                && (must_be_complete(tag, len, ours)
+                    || matches!(tag, b't' | b'T') && self.expects_description())
             {
                 return Ok((at, Stop::More));
             }
@@ -410,7 +412,9 @@ impl Exchange {
             ERROR if fields().is_some_and(|f| is_fatal(&f)) => {
                 fields().map(|f| Stop::Fatal(sqlstate(&f), f.message().to_owned()))
             }
-            ERROR if guarded && self.is_heard() && (!self.seen.answered || self.to_the_end) => {
+            ERROR
+                if guarded && self.is_for_client() && (!self.seen.answered || self.to_the_end) =>
+            {
                 Some(Stop::Refused(fields().map_or(*b"XX000", |f| sqlstate(&f))))
             }
             _ => None,
@@ -419,7 +423,7 @@ impl Exchange {
 
     /// Whether an error reaches the client. It does if the current group is the client's, even if
     /// the failed request was the gateway's.
-    fn is_heard(&self) -> bool {
+    fn is_for_client(&self) -> bool {
         let end = self.expect.iter().find(|e| matches!(e.kind, Kind::Sync | Kind::Query));
         end.is_none_or(|e| !e.ours)
     }
@@ -491,13 +495,18 @@ impl Exchange {
                             let parameters = std::mem::take(&mut self.parameters);
                             let columns = row_description::mark(seen.unwrap_or_default());
                             let is = Rc::new(Described { parameters, columns });
-                            self.seen.told.push(ServerDescription { statement, name, shared, is });
+                            self.seen.descriptions.push(ServerDescription {
+                                statement,
+                                name,
+                                shared,
+                                is,
+                            });
                         }
                         _ => {}
                     }
                 }
             }
-            b't' if self.tells() => self.parameters = seen.unwrap_or_default().into(),
+            b't' if self.expects_description() => self.parameters = seen.unwrap_or_default().into(),
             COPY_IN | COPY_BOTH => {
                 self.seen.answered |= !ours;
                 self.copy_in();
@@ -531,7 +540,7 @@ impl Exchange {
     fn error(&mut self, body: Option<&[u8]>) -> Result<bool, Error> {
         (self.copying, self.undone) = (false, true);
         let code = body.and_then(|b| Fields::parse(b).ok()).map_or(*b"XX000", |f| sqlstate(&f));
-        let ours = !self.is_heard();
+        let ours = !self.is_for_client();
         let hinted = rejected_writes::hinted(code, body, self.only_reads.as_deref())
             .or_else(|| self.full.clone().filter(|_| code == rejected_writes::CODE));
         if self.expect.front().is_none_or(|e| e.kind == Kind::Query) {

@@ -3,9 +3,12 @@
 pub(crate) mod command_tag;
 pub(crate) mod commit_floor;
 pub(crate) mod exchange;
+pub(crate) mod flow;
+pub(crate) mod holdback;
 pub(crate) mod prepared_statements;
 pub(crate) mod process_ids;
 pub(crate) mod rejected_writes;
 pub(crate) mod result_limits;
 pub(crate) mod row_description;
 pub(crate) mod settings;
+pub(crate) mod statement_names;

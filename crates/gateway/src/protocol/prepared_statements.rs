@@ -59,12 +59,12 @@ const UNKNOWN: [u8; 4] = 705u32.to_be_bytes();
 /// Whether a text has a parameter without a type among these.
 fn infers(text: &[u8], types: &[u8]) -> bool {
     let given = types.get(2..).unwrap_or_default().chunks_exact(4);
-    let told = given.take_while(|of| **of != [0; 4] && **of != UNKNOWN).count();
+    let typed = given.take_while(|of| **of != [0; 4] && **of != UNKNOWN).count();
     // A match inside of a string does no harm.
     text.split(|byte| *byte == b'$').skip(1).any(|behind| {
         let digits = behind.iter().take_while(|byte| byte.is_ascii_digit()).count();
         let number = std::str::from_utf8(&behind[..digits]).unwrap_or_default();
-        digits > 0 && number.parse::<usize>().is_ok_and(|n| n > told)
+        digits > 0 && number.parse::<usize>().is_ok_and(|n| n > typed)
     })
 }
 
@@ -139,119 +139,6 @@ impl Statements {
     }
 }
 
-/// A statement that a client has.
-#[derive(Debug, Clone)]
-pub(crate) struct ClientStatement {
-    pub(crate) statement: Rc<Statement>,
-    /// Its description, if the client got one.
-    pub(crate) told: Option<Rc<Described>>,
-}
-
-/// The statements that a client has by name.
-#[derive(Debug, Default)]
-pub(crate) struct Named {
-    known: HashMap<Box<[u8]>, ClientStatement>,
-    /// The bytes of statements that are too long for the gateway to keep. Only the client's server
-    /// has these.
-    long: HashMap<Box<[u8]>, usize>,
-    /// Bytes of names and texts. A text counts for each client that has it, although it is stored
-    /// once.
-    bytes: usize,
-}
-
-impl Named {
-    pub(crate) fn get(&self, name: &[u8]) -> Option<&ClientStatement> {
-        self.known.get(name)
-    }
-
-    pub(crate) fn has(&self, name: &[u8]) -> bool {
-        self.known.contains_key(name)
-    }
-
-    /// Whether a name is in use, also by statements that only the server keeps.
-    pub(crate) fn is_taken(&self, name: &[u8]) -> bool {
-        self.has(name) || self.long.contains_key(name)
-    }
-
-    /// Whether only the client's server has one of them.
-    pub(crate) fn has_long(&self) -> bool {
-        !self.long.is_empty()
-    }
-
-    /// Whether there is no room for another one.
-    pub(crate) fn is_full(&self) -> bool {
-        self.known.len() >= limits::NAMED_MAX || self.bytes >= limits::NAMED_BYTES_MAX
-    }
-
-    pub(crate) fn insert(&mut self, name: Box<[u8]>, statement: Rc<Statement>) {
-        self.put_back(name, ClientStatement { statement, told: None });
-    }
-
-    /// Counts a statement that only the server keeps. False if the name is taken.
-    pub(crate) fn insert_long(&mut self, name: &[u8], len: usize) -> bool {
-        let is_free = !self.is_taken(name);
-        if is_free {
-            self.bytes += len;
-            self.long.insert(name.into(), len);
-        }
-        is_free
-    }
-
-    /// Stops counting a statement that only the server keeps.
-    pub(crate) fn remove_long(&mut self, name: &[u8]) {
-        self.bytes -= self.long.remove(name).unwrap_or(0);
-    }
-
-    /// Restores a statement whose removal was not carried out.
-    pub(crate) fn put_back(&mut self, name: Box<[u8]>, mine: ClientStatement) {
-        self.remove(&name);
-        self.bytes += name.len() + mine.statement.parse_len();
-        self.known.insert(name, mine);
-    }
-
-    /// Replaces a statement by the same text under other settings.
-    pub(crate) fn renew(&mut self, name: &[u8], statement: &Rc<Statement>) {
-        if let Some(mine) = self.known.get_mut(name) {
-            mine.statement = Rc::clone(statement);
-        }
-    }
-
-    /// Notes the description that the client gets for a name, if the name still means this
-    /// statement.
-    pub(crate) fn tell(&mut self, name: &[u8], of: &Rc<Statement>, told: &Rc<Described>) {
-        if let Some(mine) = self.known.get_mut(name).filter(|m| Rc::ptr_eq(&m.statement, of)) {
-            mine.told = Some(Rc::clone(told));
-        }
-    }
-
-    /// Forgets the description that the client got for this name.
-    pub(crate) fn untell(&mut self, name: &[u8]) {
-        if let Some(mine) = self.known.get_mut(name) {
-            mine.told = None;
-        }
-    }
-
-    pub(crate) fn remove(&mut self, name: &[u8]) -> Option<ClientStatement> {
-        self.remove_long(name);
-        let mine = self.known.remove(name)?;
-        self.bytes -= name.len() + mine.statement.parse_len();
-        Some(mine)
-    }
-
-    /// All there are, by name.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Box<[u8]>, &ClientStatement)> {
-        self.known.iter()
-    }
-
-    /// Removes all statements except those of these names.
-    pub(crate) fn retain(&mut self, keep: impl Fn(&[u8]) -> bool) {
-        self.known.retain(|name, _| keep(name));
-        self.long.retain(|name, _| keep(name));
-        let known = self.known.iter().map(|(name, mine)| name.len() + mine.statement.parse_len());
-        self.bytes = known.chain(self.long.values().copied()).sum();
-    }
-}
-
 /// The statements that a server has, the least recently used one first to go.
 #[derive(Debug, Default)]
 pub(crate) struct Prepared {
@@ -271,7 +158,7 @@ struct Known {
     /// When it was made, by the same clock.
     made: u64,
     /// The server's description of it.
-    told: Option<Rc<Described>>,
+    description: Option<Rc<Described>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -319,17 +206,22 @@ impl Prepared {
     }
 
     /// Notes the server's description of the statement that was prepared at this time.
-    pub(crate) fn tell(&mut self, statement: &Rc<Statement>, made: u64, told: &Rc<Described>) {
+    pub(crate) fn set_description(
+        &mut self,
+        statement: &Rc<Statement>,
+        made: u64,
+        description: &Rc<Described>,
+    ) {
         let known = self.known.get_mut(&Rc::as_ptr(statement));
         if let Some(known) = known.filter(|known| known.made == made) {
-            known.told = Some(Rc::clone(told));
+            known.description = Some(Rc::clone(description));
         }
     }
 
     /// The server's description of the statement, if it has sent one.
-    pub(crate) fn told(&self, statement: &Rc<Statement>) -> Option<&Rc<Described>> {
+    pub(crate) fn description(&self, statement: &Rc<Statement>) -> Option<&Rc<Described>> {
         let known = self.known.get(&Rc::as_ptr(statement));
-        known.filter(|known| known.state != State::Perhaps)?.told.as_ref()
+        known.filter(|known| known.state != State::Perhaps)?.description.as_ref()
     }
 
     /// Marks a statement as possibly out of date: its next Parse prepares it anew.
@@ -365,7 +257,7 @@ impl Prepared {
     fn set(&mut self, statement: &Rc<Statement>, state: State) {
         self.clock += 1;
         let (used, made) = (self.clock, self.clock);
-        let known = Known { statement: Rc::clone(statement), used, made, state, told: None };
+        let known = Known { statement: Rc::clone(statement), used, made, state, description: None };
         if self.known.insert(Rc::as_ptr(statement), known).is_none() {
             self.bytes += statement.parse_len();
         }
@@ -415,6 +307,12 @@ impl Prepared {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl Statement {
+        pub(crate) fn of_text(text: &str) -> Rc<Self> {
+            Statements::default().intern((text.as_bytes(), &[0, 0], 0), &options())
+        }
+    }
 
     fn options() -> sql::Options<'static> {
         sql::Options { standard_strings: true, functions: &sql::NoFunctions, whole: true }
@@ -479,23 +377,5 @@ mod tests {
         prepared.clear();
         all.iter().for_each(|s| prepared.insert(s));
         assert!(prepared.evict(500, 8 * len).is_empty(), "what is gone does not count");
-    }
-
-    #[test]
-    fn names_count_until_they_are_given_up() {
-        let mut statements = Statements::default();
-        let statement = statements.intern((b"SELECT 1", &[0, 0], 0), &options());
-        let mut named = Named::default();
-        let name = |i: usize| Box::from(i.to_string().as_bytes());
-        for _ in 0..2 {
-            (0..limits::NAMED_MAX).for_each(|i| named.insert(name(i), Rc::clone(&statement)));
-            assert!(named.is_full());
-            assert!(named.remove(b"7").is_some() && named.remove(b"7").is_none());
-            assert!(!named.is_full());
-        }
-        named.retain(|name| name == b"1");
-        assert_eq!(named.bytes, 1 + statement.parse_len());
-        named.remove(b"1");
-        assert_eq!(named.bytes, 0);
     }
 }

@@ -11,6 +11,7 @@ use super::{Event, Relay};
 use crate::client::planned_work;
 use crate::pool::server::Part;
 use crate::protocol::exchange::{Exchange, Kind, Undo};
+use crate::protocol::flow::Wait;
 use crate::protocol::result_limits::{self, Cap, TooLarge};
 use crate::worker::{cancel, drain};
 
@@ -27,7 +28,7 @@ impl Relay<'_> {
             // The limit was set after this transaction began. Limits on results do not apply yet:
             // they would count what was sent already.
             exchange.cap = Some(Cap::new(None, None));
-            self.one_at_a_time = true;
+            self.flow.stop_pipelining();
         }
         let now = self.worker.coarse();
         if exchange.cap.as_ref().is_none_or(|cap| cap.looked == now) {
@@ -44,28 +45,33 @@ impl Relay<'_> {
     /// Whether a pinned client waits for the next writer, as all others do. Ends it in a drain.
     #[inline]
     pub(super) fn waits_for_writer(&mut self) -> Result<bool, Event> {
-        let waited = std::mem::take(&mut self.held);
+        let waited = self.flow.waits_for(Wait::Writer);
+        self.flow.end(Wait::Writer);
         if self.client.is_pinned() && self.ahead.is_empty() && self.is_between() {
             if planned_work::must_leave(self.worker, self.client) {
                 return Err(Event::Stopped);
             }
             let is_held =
                 self.worker.holds_pinned() || planned_work::yields(self.worker, self.client);
-            self.held = is_held && matches!(self.server.part, Part::Writer(_))
-                || self.worker.is_draining() && drain::is_concerned(&self.client.handle);
+            if is_held && matches!(self.server.part, Part::Writer(_))
+                || self.worker.is_draining() && drain::is_concerned(&self.client.handle)
+            {
+                self.flow.begin(Wait::Writer);
+                return Ok(true);
+            }
         }
-        if waited && !self.held && self.client.end.io.is_left() {
+        if waited && self.client.end.io.is_left() {
             // The client gave up waiting, and may have repeated its request elsewhere.
             return Err(Event::ClientLeft);
         }
-        Ok(self.held)
+        Ok(false)
     }
 
     /// Ends a statement that is beyond its limits, or its transaction block.
     pub(super) fn too_large(&mut self, what: TooLarge) {
         match what {
             TooLarge::Cancel => {
-                self.cancelling = true;
+                self.flow.begin(Wait::Cancel);
                 cancel::statement(self.worker, &self.server.linked);
             }
             TooLarge::Fail => {

@@ -8,12 +8,12 @@
 //! | no transaction      | opens one, in which PostgreSQL 18 answers   | ends that again   |
 //! |                     | simple queries without committing them      |                   |
 
-use bytes::BufMut;
+use bytes::{BufMut, BytesMut};
 use quorate_wire::frame::{put, put_cstr};
 
 use crate::pool::server::Server;
-use crate::protocol::exchange::{Kind, Undo};
-use crate::relay::Relay;
+use crate::protocol::exchange::{Exchange, Kind, Undo};
+use crate::protocol::flow::{Flow, Wait};
 
 /// What follows a statement of the gateway. Except before `Execute` and `Error`, no unanswered
 /// request may begin or end a transaction.
@@ -33,10 +33,10 @@ pub(crate) enum Before {
     Pause,
 }
 
-impl Relay<'_> {
+impl Server {
     /// Prepares a statement of the gateway.
     pub(crate) fn prepare_own(&mut self, name: &[u8], text: &[u8]) {
-        let Server { exchange, end, .. } = &mut *self.server;
+        let Server { exchange, end, .. } = self;
         // The server may have it from an earlier transaction.
         exchange.sent(Kind::Close, true, Undo::Nothing);
         Server::put_close(&mut end.out, name);
@@ -50,49 +50,103 @@ impl Relay<'_> {
 
     /// Runs such a statement after everything sent so far. Returns whether the client's next message
     /// must wait for the answer.
-    pub(crate) fn run_own(&mut self, name: &[u8], before: Before) -> bool {
-        let exchange = &self.server.exchange;
-        let syncs = match before {
-            Before::Execute | Before::Error => false,
-            _ if exchange.is_implicit() => false,
-            Before::Pause => true,
-            #[cfg(feature = "sabotage")]
-            _ if crate::sabotage::is("own-statements") => false,
-            Before::Query | Before::Messages | Before::Commit => !exchange.is_in_block(),
-        };
-        // A simple query destroys the unnamed portal. Otherwise, that portal may be the client's.
-        let portal = if before == Before::Query { b"" } else { name };
-        execute(self.server, name, portal);
-        let Server { exchange, end, .. } = &mut *self.server;
-        if syncs {
-            exchange.sent(Kind::Sync, true, Undo::Nothing);
-            put(&mut end.out, b'S', |_| {});
-            // If the statement fails, the client gets the error for its next message.
-            self.barrier = true;
-        } else if matches!(before, Before::Commit | Before::Pause) {
-            put(&mut end.out, b'H', |_| {});
+    pub(crate) fn run_own(&mut self, name: &[u8], before: Before, flow: &mut Flow) -> bool {
+        run(&mut self.exchange, &mut self.end.out, flow, name, before)
+    }
+
+    /// Without a Sync, the server may keep outstanding answers until a Flush asks for them.
+    #[cold]
+    pub(crate) fn flush(&mut self) {
+        if self.exchange.lacks_sync() {
+            put(&mut self.end.out, b'H', |_| {});
         }
-        syncs
     }
 }
 
-fn execute(Server { exchange, end, .. }: &mut Server, name: &[u8], portal: &[u8]) {
+fn run(
+    exchange: &mut Exchange,
+    out: &mut BytesMut,
+    flow: &mut Flow,
+    name: &[u8],
+    before: Before,
+) -> bool {
+    let syncs = match before {
+        Before::Execute | Before::Error => false,
+        _ if exchange.is_implicit() => false,
+        Before::Pause => true,
+        #[cfg(feature = "sabotage")]
+        _ if crate::sabotage::is("own-statements") => false,
+        Before::Query | Before::Messages | Before::Commit => !exchange.is_in_block(),
+    };
+    // A simple query destroys the unnamed portal. Otherwise, that portal may be the client's.
+    let portal = if before == Before::Query { b"" } else { name };
+    execute(exchange, out, name, portal);
+    if syncs {
+        exchange.sent(Kind::Sync, true, Undo::Nothing);
+        put(out, b'S', |_| {});
+        // If the statement fails, the client gets the error for its next message.
+        flow.begin(Wait::Barrier);
+    } else if matches!(before, Before::Commit | Before::Pause) {
+        put(out, b'H', |_| {});
+    }
+    syncs
+}
+
+fn execute(exchange: &mut Exchange, out: &mut BytesMut, name: &[u8], portal: &[u8]) {
     exchange.sent(Kind::Bind, true, Undo::Nothing);
-    put(&mut end.out, b'B', |out| {
+    put(out, b'B', |out| {
         put_cstr(out, portal);
         put_cstr(out, name);
         out.put_slice(&[0; 6]);
     });
     exchange.sent(Kind::Execute, true, Undo::Nothing);
-    put(&mut end.out, b'E', |out| {
+    put(out, b'E', |out| {
         put_cstr(out, portal);
         out.put_u32(0);
     });
     if !portal.is_empty() {
         exchange.sent(Kind::Close, true, Undo::Nothing);
-        put(&mut end.out, b'C', |out| {
+        put(out, b'C', |out| {
             out.put_u8(b'P');
             put_cstr(out, portal);
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_wire::frame;
+
+    use super::*;
+    use crate::protocol::flow::Pipelining;
+
+    /// The tags of the messages for a statement, after the client's requests had these answers.
+    fn sent(requests: &[Kind], answers: &[&str], before: Before) -> String {
+        let (mut exchange, mut out) = (Exchange::default(), BytesMut::new());
+        let mut flow = Flow::new(Pipelining::Allowed);
+        exchange.send_all(requests);
+        exchange.receive(answers);
+        let waits = run(&mut exchange, &mut out, &mut flow, b"own", before);
+        let messages = std::iter::from_fn(|| frame::take(&mut out, 100).unwrap());
+        let tags: String = messages.map(|message| char::from(message.tag)).collect();
+        assert_eq!([waits, flow.waits_for(Wait::Barrier)], [tags.ends_with('S'); 2]);
+        tags
+    }
+
+    #[test]
+    fn a_statement_neither_opens_nor_commits_a_transaction() {
+        // Without a transaction, in a block, and in an implicit transaction.
+        for (before, idle, block, implicit) in [
+            (Before::Execute, "BEC", "BEC", "BEC"),
+            (Before::Error, "BEC", "BEC", "BEC"),
+            (Before::Query, "BES", "BE", "BE"),
+            (Before::Messages, "BECS", "BEC", "BEC"),
+            (Before::Commit, "BECS", "BECH", "BECH"),
+            (Before::Pause, "BECS", "BECS", "BECH"),
+        ] {
+            assert_eq!(sent(&[], &[], before), idle);
+            assert_eq!(sent(&[Kind::Query], &["CBEGIN\0", "ZT"], before), block);
+            assert_eq!(sent(&[Kind::Execute], &["CINSERT 0 1\0"], before), implicit);
+        }
     }
 }

@@ -9,20 +9,31 @@ use quorate_wire::backend::{Report, Status};
 use quorate_wire::frame::{put, put_cstr};
 use quorate_wire::sql::{Leaves, Script};
 
+use crate::client::Client;
 use crate::limits;
-use crate::pool::server::Part;
+use crate::pool::server::{Part, Server};
 use crate::protocol::exchange::{Kind, Undo};
 use crate::protocol::prepared_statements::Statement;
 use crate::protocol::process_ids::{Mentions, Pids, Purpose, Use};
+use crate::relay::last_connection;
 use crate::relay::stand_in::{self, StandIn};
 use crate::relay::to_server::Up;
-use crate::relay::{Relay, last_connection};
 use crate::transaction::statements::may_pin;
 use crate::worker::signal::{self, Search, Signal};
+use crate::worker::thread::Worker;
+
+/// That work for the statements on one server connection.
+#[derive(Default)]
+pub(crate) struct Preludes {
+    /// For the client's next message.
+    next: Option<Box<Prelude>>,
+    /// Processes that receive the signals of unanswered statements.
+    stand_ins: Vec<StandIn>,
+}
 
 /// The work for the client's next Query or Bind message, and its results.
 #[derive(Default)]
-pub(crate) struct Prelude {
+struct Prelude {
     mentions: Mentions,
     needs_room: bool,
     is_done: bool,
@@ -37,14 +48,22 @@ pub(crate) fn may_need(script: &Script) -> bool {
     script.names_processes || may_pin(script)
 }
 
-impl Relay<'_> {
+impl Preludes {
     /// Why a message must not be passed on yet. `bind` is the part of a Bind after the names.
     #[cold]
-    pub(crate) fn needs_prelude(&mut self, script: &Script, sql: &[u8], bind: &[u8]) -> Option<Up> {
-        if let Some(prelude) = &self.prelude {
+    pub(crate) fn before(
+        &mut self,
+        worker: &Worker,
+        client: &Client,
+        server: &mut Server,
+        script: &Script,
+        sql: &[u8],
+        bind: &[u8],
+    ) -> Option<Up> {
+        if let Some(prelude) = &self.next {
             return (!prelude.is_done).then_some(Up::Prelude);
         }
-        let (client, exchange) = (&*self.client, &self.server.exchange);
+        let exchange = &server.exchange;
         let shares = client.account.spec().mode == PoolMode::Transaction && !client.is_pinned();
         let mut prelude = Prelude::default();
         if script.names_processes && client.standard_strings && client.lexable {
@@ -58,8 +77,8 @@ impl Relay<'_> {
                 prelude.mentions = Mentions::of(sql, bind, shares && !in_block);
             }
         }
-        let stays_here = self.server.part != Part::Replica && client.only_reads.is_none();
-        if let Some(place) = &mut self.server.place
+        let stays_here = server.part != Part::Replica && client.only_reads.is_none();
+        if let Some(place) = &mut server.place
             && shares
             && stays_here
             && may_pin(script)
@@ -67,88 +86,38 @@ impl Relay<'_> {
             place.claim();
             if script.leaves.has(Leaves::ADVISORY) {
                 // Candidates of an election wait for such a lock for days.
-                place.pin(self.worker.now());
+                place.pin(worker.now());
             }
-            prelude.needs_room = place.pool().may_starve(self.worker.now());
+            prelude.needs_room = place.pool().may_starve(worker.now());
         }
         if prelude.mentions.is_empty() && !prelude.needs_room {
             return None;
         }
-        self.prelude = Some(Box::new(prelude));
+        self.next = Some(Box::new(prelude));
         Some(Up::Prelude)
     }
 
     /// Does that work.
-    pub(crate) async fn run_prelude(&mut self) {
-        let Some(mut prelude) = self.prelude.take() else { return };
-        prelude.refusal = self.work(&mut prelude).await.err();
+    pub(crate) async fn run(&mut self, worker: &Rc<Worker>, client: &Client, server: &Server) {
+        let Some(mut prelude) = self.next.take() else { return };
+        prelude.refusal = work(worker, client, server, &mut prelude).await.err();
         prelude.is_done = true;
-        self.prelude = Some(prelude);
-    }
-
-    async fn work(&self, prelude: &mut Prelude) -> Result<(), Box<Report>> {
-        if prelude.needs_room {
-            last_connection::replace(self.worker, self.client, self.server).await?;
-        }
-        let uses = prelude.mentions.uses();
-        if uses.len() > limits::STAND_INS_MAX {
-            let why = format!("a statement may name at most {} clients", limits::STAND_INS_MAX);
-            return Err(stand_in::impossible("54000", &why));
-        }
-        for named in uses {
-            let pid = self.process_for(named, &mut prelude.stand_ins).await?;
-            prelude.pids.extend(pid.map(|pid| (named, pid)));
-        }
-        Ok(())
-    }
-
-    /// The process of this server that a statement gets in place of an announced ID. Without one,
-    /// PostgreSQL itself reports that the ID is unknown.
-    async fn process_for(
-        &self,
-        (id, purpose): Use,
-        stand_ins: &mut Vec<StandIn>,
-    ) -> Result<Option<i32>, Box<Report>> {
-        if id == self.client.handle.id && purpose != Purpose::Terminate {
-            return Ok(Some(self.server.key.pid));
-        }
-        let (target, most) = match (signal::find(self.worker, id).await, purpose) {
-            (Search::Found(target), Purpose::Observe) => {
-                let here = target.client.process.filter(|(node, _)| *node == self.server.node);
-                return Ok(here.map(|(_, pid)| pid));
-            }
-            (Search::Nobody, _) | (_, Purpose::Observe) => return Ok(None),
-            (Search::Several, _) => {
-                return Err(stand_in::impossible("22023", "several gateways have announced it"));
-            }
-            (Search::Unanswered(node), _) => {
-                let why =
-                    format!("the gateway of {node} does not answer, or runs an older version");
-                return Err(stand_in::impossible("57P03", &why));
-            }
-            (Search::Found(target), Purpose::Cancel) => (target, Signal::Cancel),
-            (Search::Found(target), Purpose::Terminate) => (target, Signal::Terminate),
-        };
-        let caller = (&*self.client.account, &*self.server);
-        let stand_in = StandIn::start(self.worker, caller, target, most).await?;
-        let pid = stand_in.pid;
-        stand_ins.push(stand_in);
-        Ok(Some(pid))
+        self.next = Some(prelude);
     }
 
     /// The error for the present message, if that work has failed.
-    pub(crate) fn prelude_refusal(&mut self) -> Option<Report> {
-        let prelude = self.prelude.as_mut()?;
+    pub(crate) fn take_refusal(&mut self) -> Option<Report> {
+        let prelude = self.next.as_mut()?;
         let refusal = prelude.refusal.take()?;
         prelude.stand_ins.clear();
         Some(*refusal)
     }
 
     /// The body of the present Query or Bind message with real process IDs, if it differs.
-    pub(crate) fn with_real_pids(&self, tag: u8, body: &[u8]) -> Option<Vec<u8>> {
-        let Prelude { mentions, pids, .. } = self.prelude.as_deref()?;
+    pub(crate) fn with_real_pids(&self, client: &Client, tag: u8, body: &[u8]) -> Option<Vec<u8>> {
+        let Prelude { mentions, pids, .. } = self.next.as_deref()?;
         if tag == b'Q' {
-            return mentions.text(body, pids, self.client.handle.id);
+            return mentions.text(body, pids, client.handle.id);
         }
         let values = body.splitn(3, |byte| *byte == 0).nth(2)?;
         Some([&body[..body.len() - values.len()], &mentions.bind(values, pids)?].concat())
@@ -156,28 +125,42 @@ impl Relay<'_> {
 
     /// Whether the text of a statement that is bound next needs other process IDs. The server then
     /// gets such a text as its unnamed statement.
-    pub(crate) fn prepares_with_real_pids(&mut self, name: &[u8], statement: &Statement) -> bool {
-        let own = self.client.handle.id;
-        let text =
-            self.prelude.as_ref().and_then(|p| p.mentions.text(&statement.text, &p.pids, own));
+    pub(crate) fn prepares_with_real_pids(
+        &self,
+        client: &Client,
+        server: &mut Server,
+        name: &[u8],
+        statement: &Statement,
+    ) -> bool {
+        let own = client.handle.id;
+        let text = self.next.as_ref().and_then(|p| p.mentions.text(&statement.text, &p.pids, own));
         let Some(text) = text else { return false };
-        let told = self.client.takes(name).map(Rc::clone);
-        self.server.unnamed = None;
-        self.server.exchange.sent(Kind::Parse, true, Undo::Nothing);
-        put(&mut self.server.end.out, b'P', |out| {
+        let description = client.statements.description(name).map(Rc::clone);
+        server.unnamed = None;
+        server.exchange.sent(Kind::Parse, true, Undo::Nothing);
+        put(&mut server.end.out, b'P', |out| {
             out.put_u8(0);
             put_cstr(out, &text);
-            out.put_slice(told.as_ref().map_or(&statement.types, |told| &told.parameters));
+            out.put_slice(
+                description
+                    .as_ref()
+                    .map_or(&statement.types, |description| &description.parameters),
+            );
         });
         true
     }
 
     /// Ends the prelude of a message that was handled.
     #[inline]
-    pub(crate) fn end_prelude(&mut self) {
-        if let Some(prelude) = self.prelude.take() {
+    pub(crate) fn after_message(&mut self) {
+        if let Some(prelude) = self.next.take() {
             self.stand_ins.extend(prelude.stand_ins);
         }
+    }
+
+    /// Whether an unanswered statement may signal other clients.
+    pub(crate) fn has_signals(&self) -> bool {
+        !self.stand_ins.is_empty()
     }
 
     /// Whether these bytes of the server must wait until signals have reached their clients.
@@ -199,4 +182,60 @@ impl Relay<'_> {
         }
         Ok(())
     }
+}
+
+async fn work(
+    worker: &Rc<Worker>,
+    client: &Client,
+    server: &Server,
+    prelude: &mut Prelude,
+) -> Result<(), Box<Report>> {
+    if prelude.needs_room {
+        last_connection::replace(worker, client, server).await?;
+    }
+    let uses = prelude.mentions.uses();
+    if uses.len() > limits::STAND_INS_MAX {
+        let why = format!("a statement may name at most {} clients", limits::STAND_INS_MAX);
+        return Err(stand_in::impossible("54000", &why));
+    }
+    for named in uses {
+        let pid = process_for(worker, client, server, named, &mut prelude.stand_ins).await?;
+        prelude.pids.extend(pid.map(|pid| (named, pid)));
+    }
+    Ok(())
+}
+
+/// The process of this server that a statement gets in place of an announced ID. Without one,
+/// PostgreSQL itself reports that the ID is unknown.
+async fn process_for(
+    worker: &Rc<Worker>,
+    client: &Client,
+    server: &Server,
+    (id, purpose): Use,
+    stand_ins: &mut Vec<StandIn>,
+) -> Result<Option<i32>, Box<Report>> {
+    if id == client.handle.id && purpose != Purpose::Terminate {
+        return Ok(Some(server.key.pid));
+    }
+    let (target, most) = match (signal::find(worker, id).await, purpose) {
+        (Search::Found(target), Purpose::Observe) => {
+            let here = target.client.process.filter(|(node, _)| *node == server.node);
+            return Ok(here.map(|(_, pid)| pid));
+        }
+        (Search::Nobody, _) | (_, Purpose::Observe) => return Ok(None),
+        (Search::Several, _) => {
+            return Err(stand_in::impossible("22023", "several gateways have announced it"));
+        }
+        (Search::Unanswered(node), _) => {
+            let why = format!("the gateway of {node} does not answer, or runs an older version");
+            return Err(stand_in::impossible("57P03", &why));
+        }
+        (Search::Found(target), Purpose::Cancel) => (target, Signal::Cancel),
+        (Search::Found(target), Purpose::Terminate) => (target, Signal::Terminate),
+    };
+    let caller = (&*client.account, server);
+    let stand_in = StandIn::start(worker, caller, target, most).await?;
+    let pid = stand_in.pid;
+    stand_ins.push(stand_in);
+    Ok(Some(pid))
 }

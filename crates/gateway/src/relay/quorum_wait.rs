@@ -8,18 +8,26 @@
 use quorate_wire::backend::Status;
 use quorate_wire::sql::{Leaves, Script, Verb, Why};
 
+use crate::client::Client;
 use crate::failover::server_lost::has_begun_block;
 use crate::pool::function_catalog::Catalog;
 use crate::pool::server::{Part, Server};
 use crate::protocol::commit_floor;
-use crate::relay::Relay;
 use crate::routing::monotonic_reads::skips_copies;
 use crate::transaction::statements::contains;
 use crate::transaction::{Ending, hidden_warnings};
+use crate::worker::thread::Worker;
+
+/// Holds a server's answers back while they may report such a commit.
+pub(crate) struct QuorumWait {
+    reasons: Reasons,
+    /// The number of stashed bytes of the server that have waited, and may leave.
+    cleared: usize,
+}
 
 /// The reasons for such a wait.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct QuorumWait {
+struct Reasons {
     lowered: Lowered,
     uses_sequence: bool,
     /// See [`hidden_warnings`].
@@ -37,17 +45,27 @@ pub(crate) enum Lowered {
 }
 
 impl QuorumWait {
-    /// The reasons that hold at the beginning of the next transaction on this connection.
-    pub(crate) fn next(self, server: &Server) -> Self {
-        let lowered = match self.lowered {
+    pub(crate) fn new(server: &Server) -> Self {
+        let reasons = Reasons { hides_warnings: server.hides_warnings(), ..Reasons::default() };
+        Self { reasons, cleared: 0 }
+    }
+
+    /// How many of the server's next bytes need no further check.
+    pub(crate) fn take_cleared(&mut self) -> usize {
+        std::mem::take(&mut self.cleared)
+    }
+
+    /// Keeps the reasons that outlast a transaction.
+    pub(crate) fn next_transaction(&mut self, server: &Server) {
+        let lowered = match self.reasons.lowered {
             Lowered::WhilePinned => Lowered::WhilePinned,
             Lowered::Nowhere | Lowered::InTransaction => Lowered::Nowhere,
         };
-        Self { lowered, uses_sequence: false, hides_warnings: server.hides_warnings() }
+        self.reasons = Reasons { lowered, ..Self::new(server).reasons };
     }
 
     pub(crate) fn may_be(&mut self, lowered: Lowered) {
-        self.lowered = self.lowered.max(lowered);
+        self.reasons.lowered = self.reasons.lowered.max(lowered);
     }
 
     /// Records a statement that is sent.
@@ -74,48 +92,54 @@ impl QuorumWait {
         // These return only values that they have written to a row.
         let stores = is_single && matches!(script.first, Verb::Insert | Verb::Update | Verb::Merge);
         let draws = script.leaves.has(Leaves::SEQUENCE) || script.because == Why::View;
-        self.uses_sequence |= draws && !stores;
-        self.hides_warnings |= hidden_warnings::may_hide(script, sql, server.quiet)
+        self.reasons.uses_sequence |= draws && !stores;
+        self.reasons.hides_warnings |= hidden_warnings::may_hide(script, sql, server.quiet)
             || runs_code && catalog.hides_warnings;
     }
-}
 
-impl Relay<'_> {
     /// Whether these bytes of the server must wait for a quorum.
     #[inline]
-    pub(crate) fn awaits_quorum(&self, answer: &[u8]) -> bool {
-        self.quorum_wait != QuorumWait::default()
-            && self.may_commit_alone()
-            && self.server.exchange.reports_success(answer)
+    pub(crate) fn is_needed(
+        &self,
+        worker: &Worker,
+        client: &Client,
+        server: &Server,
+        answer: &[u8],
+    ) -> bool {
+        self.reasons != Reasons::default()
+            && self.may_commit_alone(worker, client, server)
+            && server.exchange.reports_success(answer)
     }
 
     #[cold]
-    fn may_commit_alone(&self) -> bool {
-        let (transaction, exchange) = (&self.client.transaction, &self.server.exchange);
+    fn may_commit_alone(&self, worker: &Worker, client: &Client, server: &Server) -> bool {
+        let (transaction, exchange) = (&client.transaction, &server.exchange);
         let ending = transaction.progress().ending();
         let is_in_block = exchange.status != Status::Idle && !exchange.is_implicit()
-            || has_begun_block(self.server, transaction);
+            || has_begun_block(server, transaction);
         let may_commit = !is_in_block || ending.is_some();
-        if !may_commit || !transaction.may_change_data() || self.server.part == Part::Replica {
+        if !may_commit || !transaction.may_change_data() || server.part == Part::Replica {
             return false;
         }
         // Before a lone COMMIT, the gateway has asked whether the transaction has written.
         let has_written = transaction.has_id().filter(|_| ending == Some(Ending::Commit));
-        let QuorumWait { lowered, uses_sequence, hides_warnings } = self.quorum_wait;
-        let is_lowered = lowered != Lowered::Nowhere && !skips_copies(self.client);
+        let Reasons { lowered, uses_sequence, hides_warnings } = self.reasons;
+        let is_lowered = lowered != Lowered::Nowhere && !skips_copies(client);
         is_lowered && has_written != Some(false)
             || uses_sequence && has_written != Some(true)
-            || hides_warnings && self.worker.view().older_writer
+            || hides_warnings && worker.view().older_writer
     }
 
     /// Waits until the stashed bytes of the server may leave. False if they never may.
-    pub(crate) async fn hold(&mut self) -> bool {
-        let (server, world) = (&*self.server, &*self.worker.world);
+    pub(crate) async fn hold(&mut self, worker: &Worker, client: &Client, server: &Server) -> bool {
+        let world = &*worker.world;
         let is_held = match server.part {
-            Part::Writer(term) if self.awaits_quorum(&server.end.stash) => match server.here {
-                true => world.replicate_wal().await,
-                false => self.worker.wal_waits.wait(world, server.node, term).await,
-            },
+            Part::Writer(term) if self.is_needed(worker, client, server, &server.end.stash) => {
+                match server.here {
+                    true => world.replicate_wal().await,
+                    false => worker.wal_waits.wait(world, server.node, term).await,
+                }
+            }
             Part::Writer(_) | Part::Replica => true,
         };
         self.cleared = server.end.stash.len();

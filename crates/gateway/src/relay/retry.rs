@@ -48,13 +48,7 @@ pub(crate) fn refused(relay: &mut Relay<'_>, code: [u8; 5], group: &Group) -> Op
     }
     // Tables may have changed since this statement was prepared. If it fails when prepared again,
     // the error is real.
-    if !is_stale(code) || relay.reused.is_empty() {
-        return None;
-    }
-    for statement in std::mem::take(&mut relay.reused) {
-        relay.server.prepared.perhaps(&statement);
-    }
-    Some(After::Again)
+    (is_stale(code) && relay.preparer.discard_reused(relay.server)).then_some(After::Again)
 }
 
 /// Whether an error is about the files of one host: a missing library or dictionary, a failed read

@@ -9,14 +9,12 @@ use quorate_wire::sql::{Deallocate, Leaves, Script, Verb, Why};
 use crate::pool::server::Part;
 use crate::protocol::exchange::{Kind, Undo};
 use crate::protocol::prepared_statements::Statement;
-use crate::relay::Relay;
+use crate::relay::{Relay, directives, own_answers};
 use crate::transaction::statements::is_plain;
 use crate::transaction::{Context, Pin, Request};
 use crate::worker::vacate;
 
-/// Servers deallocate this statement in place of a client's, which other clients may still use.
-pub(crate) const GIVEN_UP: &[u8] = b"quorate_gone";
-/// The command for that, with its terminating zero.
+/// The command that deallocates [`own_answers::GIVEN_UP`], with its terminating zero.
 pub(crate) const DEALLOCATE: &[u8] = b"DEALLOCATE quorate_gone\0";
 
 fn frees_all_names(script: &Script) -> bool {
@@ -31,10 +29,10 @@ pub(crate) fn frees_names(script: &Script) -> bool {
 
 impl Relay<'_> {
     /// Records what a text does to the transaction, the session and the server connection.
-    pub(crate) fn notes(&mut self, script: &Script, sql: &[u8]) {
+    pub(crate) fn record_effects(&mut self, script: &Script, sql: &[u8]) {
         let on_replica = self.server.part == Part::Replica;
         if on_replica {
-            self.asks(script, sql);
+            directives::record_requirement(self.worker, self.client, script, sql);
         }
         let client = &mut *self.client;
         let catalog = client.account.functions();
@@ -52,12 +50,12 @@ impl Relay<'_> {
             self.quorum_wait.after(script, sql, &catalog, self.server);
         }
         if !is_plain {
-            self.notes_session((script, sql), requests);
+            self.record_session_effects((script, sql), requests);
         }
     }
 
     /// Does what follows from a text that is not plain.
-    fn notes_session(&mut self, (script, sql): (&Script, &[u8]), requests: Vec<Request>) {
+    fn record_session_effects(&mut self, (script, sql): (&Script, &[u8]), requests: Vec<Request>) {
         if self.server.part != Part::Replica && self.client.only_reads.is_none() {
             vacate::before(self.worker, self.server.node, script, sql);
         }
@@ -79,12 +77,14 @@ impl Relay<'_> {
                 }
             }
         }
-        self.copies |= matches!(script.first, Verb::Copy(_)) || script.statements > 1;
-        self.notes_connection(script);
+        if matches!(script.first, Verb::Copy(_)) || script.statements > 1 {
+            self.flow.after_copy();
+        }
+        self.record_connection_effects(script);
     }
 
     /// Records what a text does to the connection and its prepared statements.
-    fn notes_connection(&mut self, script: &Script) {
+    fn record_connection_effects(&mut self, script: &Script) {
         let leaves = script.leaves;
         // A loaded library does not harm the next client.
         let library = script.statements == 1 && matches!(script.first, Verb::Load);
@@ -96,7 +96,7 @@ impl Relay<'_> {
             self.server.prepared.doubt_all();
         }
         if frees_all_names(script) || script.statements > 1 && leaves.has(Leaves::CLEARS_PREPARED) {
-            self.barrier_due = true;
+            self.flow.barrier_after_group();
             self.server.prepared.doubt_all();
         }
     }
@@ -119,19 +119,19 @@ impl Relay<'_> {
     }
 
     /// Records that the client learns the columns of a statement.
-    pub(crate) fn tells_of(&mut self, statement: Option<&Statement>) {
+    pub(crate) fn record_description(&mut self, statement: Option<&Statement>) {
         self.client.transaction.after_description(statement.map(|statement| &statement.script));
     }
 
     /// Whether a text is `DEALLOCATE` for a statement that the client prepared by protocol. Other
-    /// clients may still use this statement. So the server deallocates [`GIVEN_UP`] instead, which
+    /// clients may still use this statement. So the server deallocates `GIVEN_UP` instead, which
     /// this prepares.
     pub(crate) fn deallocates(&mut self, script: &Script, sql: &[u8]) -> bool {
         let Verb::Deallocate(Deallocate::One(name)) = &script.first else { return false };
         self.client.statements.remove_long(&name.text(sql));
         let is_one = script.statements == 1 && self.client.statements.has(&name.text(sql));
         if is_one {
-            self.makes_given_up();
+            own_answers::prepare_given_up(self.server);
         }
         is_one
     }
@@ -152,36 +152,15 @@ impl Relay<'_> {
         true
     }
 
-    /// Makes sure that the server has [`GIVEN_UP`].
-    pub(crate) fn makes_given_up(&mut self) {
-        // An empty statement can be prepared even in a failed block.
-        self.prepare_own(GIVEN_UP, b"");
-    }
-
     /// Drops the client's statements that a text frees. Returns how to restore them if the text
     /// fails.
     pub(crate) fn frees(&mut self, script: &Script, sql: &[u8]) -> Undo {
         if let Verb::Deallocate(Deallocate::One(name)) = &script.first {
-            return self.gives_up(&name.text(sql)).unwrap_or(Undo::Nothing);
+            return self.client.statements.remove(&name.text(sql)).unwrap_or(Undo::Nothing);
         }
         if !frees_all_names(script) {
             return Undo::Nothing;
         }
-        let had = std::mem::take(&mut self.client.statements);
-        if self.guarded {
-            let had = had.iter().map(|(name, mine)| (name.clone(), Some(mine.clone())));
-            self.names.extend(had);
-        }
-        Undo::CloseAll(Box::new(had))
-    }
-
-    /// Drops a statement of the client. Returns how to restore it if the request is not executed.
-    pub(crate) fn gives_up(&mut self, name: &[u8]) -> Option<Undo> {
-        let mine = self.client.statements.remove(name)?;
-        self.names_open = true;
-        if self.guarded {
-            self.names.push((name.into(), Some(mine.clone())));
-        }
-        Some(Undo::Close { name: name.into(), mine })
+        self.client.statements.remove_all()
     }
 }

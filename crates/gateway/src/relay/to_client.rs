@@ -6,18 +6,21 @@ use std::task::{Context, Poll};
 
 use bytes::BytesMut;
 use quorate_replication::gate::Verdict;
-use quorate_wire::backend::Status;
+use quorate_wire::backend::{Fields, Status};
 use quorate_wire::frame::put;
 
-use super::{Event, Holds, Relay};
+use super::{Event, Relay};
+use crate::client::Client;
 use crate::failover::server_lost;
 use crate::limits;
 use crate::metrics::counters::add;
 use crate::net::buffered_socket::{Scratch, consume};
 use crate::pool::fence::Fence;
 use crate::pool::server::ended;
-use crate::protocol::exchange::Stop;
+use crate::protocol::exchange::{Coming, Stop, Undo};
+use crate::relay::prepare::described_types;
 use crate::relay::retry;
+use crate::transaction::Abort;
 
 impl Relay<'_> {
     /// Server to client; returns whether anything moved.
@@ -68,28 +71,32 @@ impl Relay<'_> {
     /// Handles bytes of the server; returns how many. On an event, the rest is stashed.
     fn answers(&mut self, cx: &mut Context<'_>, input: &[u8]) -> Result<usize, Event> {
         // R12: asked after PostgreSQL produced the bytes, before they leave.
-        if std::mem::take(&mut self.cleared) < input.len() {
+        if self.quorum_wait.take_cleared() < input.len() {
             match self.server.fence.as_ref().map_or(Verdict::Pass, Fence::check) {
-                Verdict::Pass if !self.awaits_quorum(input) => {}
+                Verdict::Pass
+                    if !self.quorum_wait.is_needed(
+                        self.worker,
+                        self.client,
+                        self.server,
+                        input,
+                    ) => {}
                 Verdict::Pass | Verdict::Hold => return Err(self.keep(input, Event::Hold)),
                 Verdict::Cut => return Err(Event::Cut),
             }
         }
-        if !self.stand_ins.is_empty() && self.awaits_signals(input) {
+        if self.preludes.has_signals() && self.preludes.awaits_signals(input) {
             return Err(self.keep(input, Event::Signalled));
         }
-        if self.first.is_none() && self.client.handle.began.get().is_some() {
-            self.first = Some(self.now());
-        }
+        self.usage.before_answer(self.worker, self.client);
         let exchange = &mut self.server.exchange;
-        if !self.guarded && self.client.held.is_empty() && exchange.takes_whole(input) {
+        if self.client.holdback.is_transparent() && exchange.takes_whole(input) {
             let sent = self.client.end.send(cx, input);
             if self.settle_end() {
                 self.client.transaction.continues();
             }
             return sent.map(|()| input.len()).map_err(|_| Event::ClientLeft);
         }
-        let stops_at_error = self.guarded && self.holds != Holds::AllWithError;
+        let stops_at_error = self.client.holdback.stops_at_error();
         let (used, stop) = match exchange.take(input, &mut self.cuts, stops_at_error) {
             Ok(taken) => taken,
             Err(error) => return Err(Event::ServerLost(error.to_string())),
@@ -101,34 +108,13 @@ impl Relay<'_> {
         self.settle_seen();
         sent.map_err(|_| Event::ClientLeft)?;
         match stop {
-            Stop::More if self.is_oversized() => Err(Event::Oversized),
+            Stop::More if self.client.holdback.is_oversized() => Err(Event::Oversized),
             Stop::More => Ok(used),
-            Stop::Fatal(code, why) => {
-                self.dismissed = code == server_lost::DISMISSED;
-                Err(Event::ServerLost(why))
-            }
+            Stop::Fatal(server_lost::DISMISSED, why) => Err(Event::Terminated(why)),
+            Stop::Fatal(_, why) => Err(Event::ServerLost(why)),
             Stop::Refused(code) => Err(self.keep(&input[used..], Event::Refused(code))),
             Stop::CancelledWait(len) => Err(self.keep(&input[used..], Event::CancelledWait(len))),
         }
-    }
-
-    fn is_oversized(&self) -> bool {
-        !matches!(self.holds, Holds::Beginning(_))
-            && self.client.held.len() > limits::FRESH_ANSWER_MAX
-    }
-
-    /// From here on, the request cannot be repeated.
-    pub(crate) fn unguard(&mut self) {
-        self.guarded = false;
-        self.server.exchange.to_the_end = false;
-        self.worker.keep_spare(std::mem::take(&mut self.client.replay));
-    }
-
-    /// Sends an answer that was held back to its end.
-    pub(crate) async fn release(&mut self) {
-        self.unguard();
-        // A client that is gone shows at the next read.
-        let _ = std::future::poll_fn(|cx| Poll::Ready(self.reply(cx, &[]))).await;
     }
 
     /// Stashes what is left to handle after an event.
@@ -139,65 +125,38 @@ impl Relay<'_> {
 
     /// Sends the parts for the client, or holds them back until the answer has surely begun.
     pub(super) fn reply(&mut self, cx: &mut Context<'_>, input: &[u8]) -> io::Result<()> {
-        let exchange = &self.server.exchange;
-        let begun = exchange.seen.ready || exchange.seen.answered && !exchange.to_the_end;
-        if let Holds::Beginning(most) = self.holds
-            && self.guarded
-            && (begun || self.client.held.len() > most)
-        {
-            self.unguard();
+        if self.client.holdback.is_due(&self.server.exchange) {
+            self.stop_holding();
         }
-        if self.cuts.is_empty() && (self.guarded || self.client.held.is_empty()) {
+        let Client { holdback, end, .. } = &mut *self.client;
+        if self.cuts.is_empty() && holdback.is_transparent() {
             return Ok(());
         }
         self.room.clear();
-        let bytes = self.cuts.join(input, &mut self.room);
-        if self.guarded {
-            self.client.held.extend_from_slice(bytes);
-            return Ok(());
-        }
-        if !self.client.held.is_empty() {
-            let held = std::mem::take(&mut self.client.held);
-            // One write for both where that is cheap.
-            if held.len() + bytes.len() <= limits::CHUNK {
-                let mut both = held;
-                both.extend_from_slice(bytes);
-                return self.client.end.send(cx, &both);
-            }
-            self.client.end.send(cx, &held)?;
-        }
-        self.client.end.send(cx, bytes)
+        holdback.pass(self.cuts.join(input, &mut self.room), |bytes| end.send(cx, bytes))
     }
 
     /// Notes the end of an answer, if there was one; returns whether a transaction is still open.
     fn settle_end(&mut self) -> bool {
         if self.server.exchange.seen.ready {
-            self.answered();
+            self.usage.after_query(self.worker, self.client);
         }
-        let seen = &mut self.server.exchange.seen;
-        if seen.ready {
-            seen.answered = false;
-            self.pausing = false;
-        }
-        if !(std::mem::take(&mut seen.ready) | std::mem::take(&mut seen.ours)) {
+        if !self.flow.after_ready(&mut self.server.exchange) {
             return false;
         }
-        let quiet = self.server.exchange.is_quiet();
-        self.barrier &= !quiet;
-        self.names_open &= !quiet;
-        if quiet {
-            self.client.transaction.abort.settle(self.server.exchange.status == Status::Failed);
-        }
-        quiet && self.server.exchange.status != Status::Idle
+        let status = self.server.exchange.status;
+        self.client.statements.after_last_answer();
+        self.client.transaction.abort.settle(status == Status::Failed);
+        status != Status::Idle
     }
 
     /// Notes everything else that the server's messages said.
     fn settle_seen(&mut self) {
         let goes_on = self.settle_end();
-        for told in std::mem::take(&mut self.server.exchange.seen.told) {
-            self.told(&told);
+        for description in std::mem::take(&mut self.server.exchange.seen.descriptions) {
+            described_types::store(self.client, self.server, &description);
         }
-        self.learns = self.learns && self.server.exchange.owes_word();
+        self.flow.after_answers(&mut self.server.exchange);
         let seen = &mut self.server.exchange.seen;
         if let Some(coming) = seen.forgot.take() {
             if std::mem::take(&mut seen.discarded) {
@@ -215,7 +174,7 @@ impl Relay<'_> {
         }
         let seen = &mut self.server.exchange.seen;
         if let Some(error) = seen.our_error.take() {
-            self.question_failed(&error);
+            self.own_query_failed(&error);
         }
         let seen = &mut self.server.exchange.seen;
         // Here the gateway only asks for transaction IDs. Their rows begin with two bytes of count
@@ -227,10 +186,6 @@ impl Relay<'_> {
             // After the IDs, which belong to the transaction that has ended.
             self.client.transaction.continues();
         }
-        if std::mem::take(&mut seen.left_out) {
-            // The ignored query gets no answer that anything could wait for.
-            (self.pausing, self.barrier) = (false, false);
-        }
         if std::mem::take(&mut seen.lacks_sync) {
             put(&mut self.server.end.out, b'S', |_| {});
         }
@@ -240,17 +195,56 @@ impl Relay<'_> {
             // Whether the unnamed statement exists depends on where in the pipeline the error was.
             self.server.unnamed = None;
             if retry::is_stale(code) {
-                self.reused.iter().for_each(|s| self.server.prepared.doubt(s));
+                self.preparer.doubt_reused(self.server);
             }
         }
         if failed {
-            self.forget_taken_over();
-            self.forget_question();
+            self.client.statements.forget_adopted();
+            self.drop_id_queries();
         }
         let seen = &mut self.server.exchange.seen;
         if !seen.undo.is_empty() {
             let undo = std::mem::take(&mut seen.undo);
             self.undo(undo);
+        }
+    }
+
+    /// Notes that the server has forgotten all prepared statements, except those that it was sent
+    /// since.
+    fn forget_statements(&mut self, coming: &[Coming]) {
+        let named = |n: &[u8]| coming.iter().any(|(_, name)| name.as_deref() == Some(n));
+        self.client.statements.retain(named);
+        self.server.forget_statements();
+        let statements = coming.iter().filter_map(|(statement, _)| statement.as_ref());
+        statements.for_each(|statement| self.server.prepared.insert(statement));
+    }
+
+    /// Notes that the gateway's own query has failed, and with it the client's transaction block.
+    fn own_query_failed(&mut self, error: &[u8]) {
+        self.drop_id_queries();
+        let why = Fields::parse(error).map(|fields| (fields.code(), fields.message()));
+        // With 25P02 the block had failed before, as the client knows.
+        if !matches!(why, Ok(("25P02", _))) {
+            tracing::info!(?why, "the gateway's own statement made a client's transaction fail");
+            self.client.transaction.abort = Abort::Unreported;
+        }
+    }
+
+    /// Forgets the queries for the transaction's ID that are under way: they get no answer, and
+    /// their prepared statement may be gone.
+    fn drop_id_queries(&mut self) {
+        if self.client.transaction.drop_id_queries() {
+            self.server.asks_xid = false;
+        }
+    }
+
+    /// Corrects the notes about requests that were not carried out, the last one first.
+    pub(super) fn undo(&mut self, undo: Vec<Undo>) {
+        for undo in undo.into_iter().rev() {
+            if let Undo::Parse { statement, .. } | Undo::Closed(statement) = &undo {
+                self.server.prepared.perhaps(statement);
+            }
+            self.client.statements.undo(undo);
         }
     }
 }

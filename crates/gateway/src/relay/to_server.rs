@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use bytes::{BufMut, BytesMut};
 use quorate_wire::Error;
-use quorate_wire::backend::Status;
+use quorate_wire::backend::{Report, Status};
 use quorate_wire::frame::{HEADER, body_len, put, take_cstr};
 use quorate_wire::sql::{Leaves, Script, Verb};
 
@@ -13,9 +13,11 @@ use crate::limits;
 use crate::pool::server::Part;
 use crate::protocol::commit_floor;
 use crate::protocol::exchange::{Kind, Undo};
+use crate::protocol::flow::Wait;
+use crate::relay::prepare::described_types::{self, Columns};
 use crate::relay::quorum_wait::Lowered;
-use crate::relay::statement_effects::{DEALLOCATE, frees_names};
-use crate::relay::{Relay, prelude};
+use crate::relay::statement_effects::DEALLOCATE;
+use crate::relay::{Relay, directives, own_answers, prelude, transaction_id};
 
 mod statements;
 
@@ -30,8 +32,17 @@ pub(crate) enum Up {
     Left,
     /// A replica must not serve the group that begins here.
     Elsewhere(Needs),
-    /// The next message needs a [`prelude::Prelude`].
+    /// The next message needs a [`prelude`].
     Prelude,
+}
+
+/// Why a replica must not serve the next statement of its transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Needs {
+    /// The statement may write, or leaves session state.
+    Writer,
+    /// The client now requires data that the replica may lack.
+    NewerData,
 }
 
 /// A message of a client, as much of it as is there.
@@ -84,11 +95,11 @@ impl Relay<'_> {
                 at += n;
             }
             let full = self.server.end.out.len() >= limits::PENDING_MAX;
-            if self.client.left > 0 || full || self.is_barred() || self.pauses() {
+            if self.client.left > 0 || full || self.awaits_answer() {
                 return Ok((at, Up::More));
             }
             if self.server.exchange.owes_most() {
-                self.ask_for_answers();
+                self.server.flush();
                 return Ok((at, Up::Waits));
             }
             let rest = &input[at..];
@@ -105,13 +116,23 @@ impl Relay<'_> {
             if let Some(up) = self.before(&message) {
                 return Ok((at, up));
             }
-            if self.must_wait(&message)
-                || self.asks_before(&message)
-                || tag == b'B' && self.learns_before(message.body, &rest[n..])
-            {
+            if self.must_wait(&message) || self.sends_own_before(&message) {
                 return Ok((at, Up::Waits));
             }
-            if !self.looked_at && self.server.part == Part::Replica && !self.server.exchange.skips()
+            let columns = match tag {
+                b'B' => {
+                    let Self { worker, client, server, preparer, .. } = self;
+                    preparer.before_bind(worker, client, server, message.body, &rest[n..])
+                }
+                _ => Columns::AsExpected,
+            };
+            if columns == Columns::Unknown {
+                self.flow.begin(Wait::Description);
+                return Ok((at, Up::Waits));
+            }
+            if !self.flow.is_routed()
+                && self.server.part == Part::Replica
+                && !self.server.exchange.skips()
             {
                 let Some(group) = self.next_group(rest)? else { return Ok((at, Up::More)) };
                 if let Some(needs) = self.belongs_elsewhere(&group) {
@@ -119,20 +140,20 @@ impl Relay<'_> {
                     let owes = self.server.exchange.owed().next().is_some();
                     return Ok((at, if owes { Up::Waits } else { Up::Elsewhere(needs) }));
                 }
-                self.looked_at = true;
+                self.flow.after_routing();
             }
             self.client.left = HEADER + len - n;
             // The rest of a message is passed on only if its beginning is.
             self.client.passing = false;
             at += n;
-            match self.with_real_pids(tag, message.body) {
-                None => self.message(message)?,
+            match self.preludes.with_real_pids(self.client, tag, message.body) {
+                None => self.message(message, columns)?,
                 Some(body) => {
                     self.client.peeked.query = None;
-                    self.message(Message { tag, len: body.len(), body: &body })?;
+                    self.message(Message { tag, len: body.len(), body: &body }, columns)?;
                 }
             }
-            self.end_prelude();
+            self.preludes.after_message();
         }
     }
 
@@ -143,11 +164,12 @@ impl Relay<'_> {
             _ if self.server.exchange.skips() => None,
             b'Q' if message.is_whole() => {
                 let script = Some(self.script(message)).filter(prelude::may_need)?;
-                self.needs_prelude(&script, text(message.body), b"")
+                let Self { worker, client, server, preludes, .. } = self;
+                preludes.before(worker, client, server, &script, text(message.body), b"")
             }
             b'B' => {
                 let mut parts = message.body.splitn(3, |byte| *byte == 0);
-                let statement = self.client.known(parts.nth(1)?)?;
+                let statement = self.client.statements.get(parts.nth(1)?)?;
                 let statement =
                     prelude::may_need(&statement.script).then(|| Rc::clone(statement))?;
                 let values = parts.next().filter(|_| message.is_whole());
@@ -157,7 +179,9 @@ impl Relay<'_> {
                 {
                     return Some(Up::More);
                 }
-                self.needs_prelude(&statement.script, &statement.text, values.unwrap_or_default())
+                let Self { worker, client, server, preludes, .. } = self;
+                let values = values.unwrap_or_default();
+                preludes.before(worker, client, server, &statement.script, &statement.text, values)
             }
             _ => None,
         }
@@ -178,14 +202,6 @@ impl Relay<'_> {
         }
     }
 
-    /// Without a Sync, the server may keep outstanding answers until a Flush asks for them.
-    #[cold]
-    pub(crate) fn ask_for_answers(&mut self) {
-        if self.server.exchange.lacks_sync() {
-            put(&mut self.server.end.out, b'H', |_| {});
-        }
-    }
-
     fn next_group(&mut self, input: &[u8]) -> Result<Option<Group>, Error> {
         let statements = &mut self.worker.statements.borrow_mut();
         message_group::look(self.client, statements, input, &mut Peeked::default())
@@ -198,7 +214,7 @@ impl Relay<'_> {
         if self.server.exchange.status != Status::InTransaction {
             return None;
         }
-        if self.lacks(group) {
+        if directives::needs_newer_data(self.worker, self.client, self.server, group) {
             return Some(Needs::NewerData);
         }
         let moves =
@@ -214,7 +230,9 @@ impl Relay<'_> {
         // Many answers may be outstanding, so they are searched only where it matters.
         let looks = match message.tag {
             b'Q' | b'P' | b'B' => true,
-            b'D' | b'C' => self.names_open || message.body.starts_with(b"S\0"),
+            b'D' | b'C' => {
+                self.client.statements.has_unanswered_changes() || message.body.starts_with(b"S\0")
+            }
             _ => false,
         };
         if !looks || !self.server.exchange.owes_end() {
@@ -241,8 +259,9 @@ impl Relay<'_> {
             }
             b'B' => {
                 let name = strings.nth(1).unwrap_or_default();
-                self.client.known(name).is_some_and(|statement| clears(&statement.script))
-                    || (self.names_open || name.is_empty()) && self.server.exchange.decides(name)
+                self.client.statements.get(name).is_some_and(|statement| clears(&statement.script))
+                    || (self.client.statements.has_unanswered_changes() || name.is_empty())
+                        && self.server.exchange.decides(name)
             }
             b'D' | b'C' => {
                 let name = strings.next().and_then(|said| said.strip_prefix(b"S"));
@@ -254,19 +273,22 @@ impl Relay<'_> {
 
     /// Whether a query waits, because the gateway first sets the session's token, or asks for the
     /// ID of its transaction.
-    fn asks_before(&mut self, message: &Message<'_>) -> bool {
+    fn sends_own_before(&mut self, message: &Message<'_>) -> bool {
         if message.tag != b'Q' {
             return false;
         }
         let script = self.script(message);
-        if self.sends_token_before(&script, text(message.body)) {
+        let sql = text(message.body);
+        let Self { worker, client, server, flow, .. } = self;
+        if directives::sends_token_before(worker, client, server, flow, &script, sql) {
             return true;
         }
-        let in_block = self.server.exchange.status == Status::InTransaction;
-        in_block && self.client.transaction.looks_for_id() && self.ask_before(&script)
+        server.exchange.status == Status::InTransaction
+            && client.transaction.looks_for_id()
+            && transaction_id::before_query(worker, client, server, flow, &script)
     }
 
-    fn message(&mut self, message: Message<'_>) -> Result<(), Error> {
+    fn message(&mut self, message: Message<'_>, columns: Columns) -> Result<(), Error> {
         if self.server.exchange.skips() && message.tag != b'S' {
             self.client.peeked.query = None;
             return Ok(());
@@ -277,29 +299,21 @@ impl Relay<'_> {
                 self.server.exchange.sent(Kind::Query, false, Undo::Nothing);
                 self.client.transaction.after_function_call();
                 self.quorum_wait.may_be(Lowered::InTransaction);
-                self.ends_group();
+                self.flow.end_group();
                 self.pass(message);
             }
             b'P' => self.parse(message)?,
-            b'B' => self.bind(message)?,
+            b'B' => self.bind(message, columns)?,
             b'D' => self.describe(message)?,
             b'C' => self.close(message)?,
-            b'E' => {
-                self.send_token_for(message.body);
-                self.client.transaction.after_execute(self.binds, message.body.first() != Some(&0));
-                let frees = self.frees.take();
-                let undo = frees.map_or(Undo::Nothing, |s| self.frees(&s.script, &s.text));
-                self.server.exchange.sent(Kind::Execute, false, undo);
-                self.pass(message);
-            }
+            b'E' => self.execute(message),
             b'S' => self.sync(message),
             b'c' | b'f' => {
                 self.server.exchange.sent(Kind::CopyEnd, false, Undo::Nothing);
                 self.pass(message);
             }
             b'H' => {
-                // The next messages belong to the same transaction, but perhaps not on a replica.
-                self.looked_at &= self.server.part != Part::Replica;
+                self.flow.after_flush(self.server.part == Part::Replica);
                 self.pass(message);
             }
             b'd' => self.pass(message),
@@ -325,36 +339,58 @@ impl Relay<'_> {
         let sql = text(message.body);
         let script = self.script(&message);
         self.client.peeked.query = None;
-        self.drops_unnamed();
+        self.client.statements.remove_unnamed();
         self.server.unnamed = None;
-        if let Some(lowers) = commit_floor::lowers(&script, sql, self.client.account.spec().floor) {
-            self.below_floor(lowers);
-            self.server.exchange.sent(Kind::Sync, false, Undo::Nothing);
-            put(&mut self.server.end.out, b'S', |_| {});
-            self.ends_group();
-            return;
+        let floor = self.client.account.spec().floor;
+        if let Some(lowers) = commit_floor::lowers(&script, sql, floor) {
+            return self.reject_query(&lowers.report(floor));
         }
         if let Some(report) = self.rejection(&script, sql) {
-            self.fail(&report);
-            self.server.exchange.sent(Kind::Sync, false, Undo::Nothing);
-            put(&mut self.server.end.out, b'S', |_| {});
-            self.ends_group();
-            return;
+            return self.reject_query(&report);
         }
-        self.notes(&script, sql);
+        self.record_effects(&script, sql);
         self.server.exchange.query_statements = message.extrapolate(script.statements);
         let in_pipeline = self.server.exchange.lacks_sync();
         // Only the answer shows whether an implicit transaction outlasts this query.
-        self.barrier_due |= self.binds || self.server.exchange.is_implicit();
+        if self.flow.has_bind() || self.server.exchange.is_implicit() {
+            self.flow.barrier_after_group();
+        }
         let deallocates = message.is_whole() && self.deallocates(&script, sql);
         let undo = if deallocates { self.frees(&script, sql) } else { Undo::Nothing };
         self.server.exchange.sent(Kind::Query, false, undo);
-        self.ends_group();
+        self.flow.end_group();
         match deallocates {
             true => put(&mut self.server.end.out, b'Q', |out| out.put_slice(DEALLOCATE)),
             false => self.pass(message),
         }
-        self.ask_behind_or_later(in_pipeline);
+        let Self { worker, client, server, flow, .. } = self;
+        transaction_id::after_group(worker, client, server, flow, in_pipeline);
+    }
+
+    fn execute(&mut self, message: Message<'_>) {
+        let Self { worker, client, server, flow, token_reads, .. } = self;
+        token_reads.before_execute(worker, client, server, flow, message.body);
+        client.transaction.after_execute(flow.has_bind(), message.body.first() != Some(&0));
+        let frees = self.preparer.take_bound_deallocation();
+        let undo = frees.map_or(Undo::Nothing, |s| self.frees(&s.script, &s.text));
+        self.server.exchange.sent(Kind::Execute, false, undo);
+        self.pass(message);
+    }
+
+    /// Answers a simple query with an error of the gateway.
+    fn reject_query(&mut self, report: &Report) {
+        own_answers::fail(self.server, report);
+        self.server.exchange.sent(Kind::Sync, false, Undo::Nothing);
+        put(&mut self.server.end.out, b'S', |_| {});
+        self.flow.end_group();
+    }
+
+    /// The error for a text that must not reach the server.
+    #[inline]
+    fn rejection(&mut self, script: &Script, sql: &[u8]) -> Option<Report> {
+        own_answers::aborted(self.client, self.server, &mut self.flow, script)
+            .or_else(|| self.preludes.take_refusal())
+            .or_else(|| own_answers::forbidden(self.worker, self.client, self.server, script, sql))
     }
 
     fn sync(&mut self, message: Message<'_>) {
@@ -366,44 +402,45 @@ impl Relay<'_> {
         {
             // Right after a simple query, PostgreSQL 18 answers a Sync without committing the implicit
             // transaction. Any Parse in between makes it commit.
-            self.makes_given_up();
+            own_answers::prepare_given_up(self.server);
         }
         self.server.exchange.sent(Kind::Sync, false, Undo::Nothing);
-        self.ends_group();
+        self.flow.end_group();
         self.pass(message);
-        self.ask_behind_or_later(false);
+        transaction_id::after_group(self.worker, self.client, self.server, &mut self.flow, false);
     }
 
-    fn bind(&mut self, message: Message<'_>) -> Result<(), Error> {
+    fn bind(&mut self, message: Message<'_>, columns: Columns) -> Result<(), Error> {
         const WHAT: &str = "a Bind message";
-        self.binds = true;
+        self.flow.after_bind();
         let mut rest = message.body;
         let portal = take_cstr(&mut rest, WHAT)?;
         let name = take_cstr(&mut rest, WHAT)?;
         if !portal.is_empty() && self.server.part == Part::Replica {
             self.client.transaction.after_named_portal();
         }
-        if std::mem::take(&mut self.relied_on) {
-            self.changed();
+        if columns == Columns::Changed {
+            described_types::reject_changed(self.server);
             return Ok(());
         }
-        let known = self.client.known(name).cloned();
+        let known = self.client.statements.get(name).cloned();
         match &known {
             Some(statement) => {
                 let floor = || self.client.account.spec().floor;
                 if statement.script.configures
                     && let Some(lowers) = commit_floor::named_by(rest, floor())
                 {
-                    self.below_floor(lowers);
+                    own_answers::fail(self.server, &lowers.report(floor()));
                     return Ok(());
                 }
                 if let Some(report) = self.rejection(&statement.script, &statement.text) {
-                    self.fail(&report);
+                    own_answers::fail(self.server, &report);
                     return Ok(());
                 }
-                self.ask_in_pipeline(&statement.script);
-                self.notes(&statement.script, &statement.text);
-                self.note_portal(portal, statement);
+                let Self { worker, client, server, flow, .. } = self;
+                transaction_id::in_pipeline(worker, client, server, flow, &statement.script);
+                self.record_effects(&statement.script, &statement.text);
+                self.token_reads.after_bind(portal, statement);
                 if statement.script.configures && !message.is_whole() {
                     self.quorum_wait.may_be(Lowered::InTransaction);
                 }
@@ -411,21 +448,24 @@ impl Relay<'_> {
             None => self.client.transaction.after_unknown(),
         }
         let is_replaced = known.as_deref().is_some_and(|known| {
-            self.deallocates_bound(known) || self.prepares_with_real_pids(name, known)
+            self.deallocates_bound(known)
+                || self.preludes.prepares_with_real_pids(self.client, self.server, name, known)
         });
         let server_name = if is_replaced {
             Box::default()
-        } else if let Some(server_name) = self.name_on_server(name) {
+        } else if let Some(server_name) =
+            self.preparer.name_on_server(self.client, self.server, name)
+        {
             server_name
         } else {
-            if self.is_foreign(name) {
-                self.unknown(name);
+            if own_answers::is_foreign(self.client, self.server, name) {
+                own_answers::reject_unknown(self.server, name);
             } else {
                 self.extended(Kind::Bind, message);
             }
             return Ok(());
         };
-        self.frees = known.filter(|known| frees_names(&known.script));
+        self.preparer.after_bind(known);
         self.server.exchange.sent(Kind::Bind, false, Undo::Nothing);
         self.client.passing = true;
         let len = message.len - name.len() + server_name.len();
@@ -456,13 +496,4 @@ pub(crate) fn put_bind(
 /// A query without its terminating zero.
 fn text(body: &[u8]) -> &[u8] {
     body.strip_suffix(b"\0").unwrap_or(body)
-}
-
-/// Why a replica must not serve the next statement of its transaction.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Needs {
-    /// The statement may write, or leaves session state.
-    Writer,
-    /// The client now requires data that the replica may lack.
-    NewerData,
 }

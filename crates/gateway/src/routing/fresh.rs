@@ -72,7 +72,7 @@ fn judge(client: &Client, source: &Source) -> Result<(), Because> {
     if !writer_only.knows(change) {
         return Err(Because::NewDefinitions);
     }
-    if let Some(because) = writer_only.obstacle(&client.end.stash, &|name| client.known(name)) {
+    if let Some(because) = writer_only.obstacle(&client.end.stash, &client.statements) {
         return Err(because);
     }
     client.judged_at.set(Some(change.lsn));

@@ -12,7 +12,7 @@ use quorate_wire::sql::Access;
 
 use crate::client::message_group::Group;
 use crate::client::outcome::{After, End};
-use crate::client::{Client, local_answers, planned_work};
+use crate::client::{Client, local_answers, planned_work, transaction_times};
 use crate::failover::no_server::turn_away;
 use crate::failover::{repeated_read, server_lost};
 use crate::floors::Source;
@@ -20,15 +20,17 @@ use crate::metrics::counters::count;
 use crate::metrics::route::Because;
 use crate::net::buffered_socket::consume;
 use crate::pool::server::{Part, Server};
+use crate::protocol::flow::Pipelining;
+use crate::protocol::holdback::Holds;
 use crate::read_options::Directive;
-use crate::relay::{Event, Holds, Relay, retry};
+use crate::relay::{Event, Relay, retry};
 use crate::routing::{disk_full, fresh};
 use crate::session::abandoned::{finish, leave};
 use crate::session::checkout::{self, Unset, settings};
 use crate::session::fast_path::{self, Begun, Brief};
 use crate::session::lost_transactions::after_loss;
 use crate::session::next_group::next;
-use crate::session::{cleanup, deferred_block, move_to_writer, transaction_times};
+use crate::session::{cleanup, deferred_block, move_to_writer};
 use crate::transaction::TransactionState;
 use crate::worker::cut_off::last_word;
 use crate::worker::handle::State;
@@ -180,7 +182,7 @@ async fn once(
         // The connection ended before the group was sent.
         client.deferred = opened;
     }
-    *client.handle.linked.borrow_mut() = None;
+    unlink(client);
     after
 }
 
@@ -192,6 +194,12 @@ pub(crate) fn unused(server: &Server) -> After {
 pub(crate) fn link(client: &Client, server: &Server) {
     client.handle.state.set(State::Active);
     *client.handle.linked.borrow_mut() = Some(Rc::clone(&server.linked));
+}
+
+/// Must follow each relay, before the client gets another connection.
+pub(crate) fn unlink(client: &mut Client) {
+    *client.handle.linked.borrow_mut() = None;
+    client.statements.commit();
 }
 
 /// Relays until the transaction is over, or longer if the client is pinned. Rare futures are boxed,
@@ -221,12 +229,18 @@ pub(crate) async fn linked(
         client.account.put(server);
         return Ok(fall_back(client, Because::NotVisible));
     }
-    // An earlier group must not be repeated in place of this one.
-    client.replay = BytesMut::new();
+    let mut request = BytesMut::new();
     if guarded {
-        client.replay = worker.spare();
-        client.replay.extend_from_slice(&client.end.stash[..group.len]);
+        request = worker.spare();
+        request.extend_from_slice(&client.end.stash[..group.len]);
     }
+    let holds = match witness {
+        Some(_) => Holds::All,
+        None if !guarded => Holds::Nothing,
+        None if group.many => Holds::Beginning(limits::HELD_MAX),
+        None => Holds::Beginning(limits::HELD_READ_MAX),
+    };
+    client.holdback.begin(holds, request);
     // A replica may still cancel what it has begun to answer.
     server.exchange.to_the_end = guarded && (group.many || !on_writer);
     let spec = client.account.spec();
@@ -243,10 +257,8 @@ pub(crate) async fn linked(
         true => Some(repeated_read::unknown().encode().freeze()),
         false => disk_full::refusal(worker, server.forced),
     };
-    let mut relay = Relay::new(client, &mut server, worker, guarded, one_at_a_time);
-    relay.ahead = ahead;
-    let held_max = if group.many { limits::HELD_MAX } else { limits::HELD_READ_MAX };
-    relay.holds = if witness.is_some() { Holds::All } else { Holds::Beginning(held_max) };
+    let pipelining = if one_at_a_time { Pipelining::OneAtATime } else { Pipelining::Allowed };
+    let mut relay = Relay::new(client, &mut server, worker, pipelining, ahead);
     loop {
         let event = relay.run().await;
         match event {
@@ -262,10 +274,7 @@ pub(crate) async fn linked(
                     Box::pin(finish(client, server)).await;
                     return Ok(fall_back(client, because));
                 }
-                relay.client.account.counters.served(relay.client.route.get());
-                let last = relay.stamp.unwrap_or_else(|| worker.micros());
-                relay.record_write(last);
-                transaction_times::ends(relay.client, relay.server, relay.first.take(), last);
+                relay.end_transaction();
                 match cleanup::tidy(worker, relay.client, relay.server).await {
                     Ok(cleanup::Next::Release) => {
                         release(worker, client, server);
@@ -292,17 +301,8 @@ pub(crate) async fn linked(
                         if group.directive.is_some() {
                             relay.client.read_settings();
                         }
-                        // The limits may have changed.
-                        let cap = relay.client.account.spec().cap();
-                        relay.one_at_a_time = cap.is_some();
-                        relay.server.exchange.cap = cap;
-                        relay.quorum_wait = relay.quorum_wait.next(relay.server);
-                        relay.token_portals.clear();
+                        relay.next_transaction();
                         relay.client.repeats_read = false;
-                        relay.asked = false;
-                        relay.barrier = false;
-                        relay.reused.clear();
-                        relay.since_made = relay.server.prepared.now();
                         relay.client.transaction = TransactionState::new(false, true);
                         relay.client.handle.state.set(State::Idle);
                         if relay.client.pacing.is_due() && relay.client.end.out.is_empty() {
@@ -354,8 +354,8 @@ pub(crate) async fn linked(
                     turn_away(worker, client, group, repeated_read::unknown());
                     return Ok(After::Done);
                 }
-                None if witness.is_some() => relay.holds = Holds::AllWithError,
-                None => relay.unguard(),
+                None if witness.is_some() => relay.client.holdback.accept_error(),
+                None => relay.stop_holding(),
             },
             Event::Oversized => {
                 // The connection ends, so that the replica stops its work.
@@ -371,29 +371,30 @@ pub(crate) async fn linked(
                 drop(server);
                 return Err(End::Error(Box::new(protocol(&error))));
             }
-            Event::ServerLost(_) | Event::Cut
+            Event::ServerLost(_) | Event::Terminated(_) | Event::Cut
                 if relay.client.handle.terminated.get() && !relay.server.exchange.is_inside() =>
             {
                 return Err(End::Error(Box::new(last_word(worker, &client.handle))));
             }
-            Event::ServerLost(_) | Event::Cut => {
-                if relay.server.pooled && matches!(event, Event::ServerLost(_)) {
+            Event::ServerLost(_) | Event::Terminated(_) | Event::Cut => {
+                if relay.server.pooled && !matches!(event, Event::Cut) {
                     // Other idle connections may have died with this one, which shows only when
                     // they are used. A client that tries again would meet one after the other.
                     relay.client.account.pool(relay.server.node).retire(|_| false);
                 }
-                if relay.consumed == 0 && relay.ahead.is_empty() {
+                if relay.has_sent_nothing() {
                     relay.rewind();
                     return Ok(unused(&server));
                 }
                 // On a writer, a statement classified as a read may still have written.
                 let wrote = on_writer && relay.client.transaction.may_write();
-                if relay.guarded && repeatable && !wrote {
+                if relay.client.holdback.is_active() && repeatable && !wrote {
                     // A new request may have met a connection that had ended before.
                     let began = relay.client.handle.began.get();
                     let age = began.map_or(0, |began| worker.micros().saturating_sub(began));
                     let age = Duration::from_micros(age);
-                    let dismissed = relay.dismissed && age >= limits::DISMISSED_AFTER;
+                    let dismissed =
+                        matches!(event, Event::Terminated(_)) && age >= limits::DISMISSED_AFTER;
                     relay.rewind();
                     client.repeats_read |=
                         on_writer && repeated_read::may_have_committed(client, group);
@@ -403,7 +404,10 @@ pub(crate) async fn linked(
                     }
                     return Ok(After::Again);
                 }
-                let why = if let Event::ServerLost(why) = &event { why } else { CUT };
+                let why = match &event {
+                    Event::ServerLost(why) | Event::Terminated(why) => why,
+                    _ => CUT,
+                };
                 return Box::pin(server_lost::lost(worker, client, server, why)).await;
             }
         }
@@ -421,11 +425,9 @@ async fn confirm(relay: &mut Relay<'_>, group: &Group, source: &Source) -> Resul
         relay.rewind();
         return confirmed;
     }
-    relay.release().await;
-    let now = relay.worker.micros();
+    let now = relay.release().await;
     let took = relay.client.handle.began.get().map_or(0, |began| now.saturating_sub(began));
     fresh::note_duration(relay.client, relay.server, group, took);
-    relay.stamp = Some(now);
     Ok(())
 }
 

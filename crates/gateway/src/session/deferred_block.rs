@@ -160,7 +160,7 @@ fn ending(client: &Client, group: &Group) -> Option<&'static [u8]> {
 pub(crate) fn adopt_held(client: &mut Client) -> bool {
     let has_failed = client.transaction.progress().has_failed();
     let Some(block) = &mut client.deferred else { return true };
-    let is_adopted = block.adopt(&mut client.held, has_failed);
+    let is_adopted = block.adopt(client.holdback.answer_mut(), has_failed);
     if is_adopted && has_failed {
         client.lost = client.deferred.take().map(|block| Lost::Failed { begin: block.begin });
     }

@@ -16,7 +16,7 @@ use quorate_wire::sql::Access;
 
 use crate::client::message_group::Group;
 use crate::client::outcome::After;
-use crate::client::{Client, planned_work};
+use crate::client::{Client, planned_work, transaction_times};
 use crate::limits;
 use crate::metrics::counters::add;
 use crate::net::buffered_socket::{Scratch, consume};
@@ -25,8 +25,8 @@ use crate::protocol::exchange::whole;
 use crate::protocol::prepared_statements::Statement;
 use crate::relay::to_server::put_bind;
 use crate::routing::{acquire, fresh, monotonic_reads};
+use crate::session::checkout;
 use crate::session::client_loop::{link, release};
-use crate::session::{checkout, transaction_times};
 use crate::transaction::statements::is_plain_read;
 use crate::worker::thread::Worker;
 
@@ -204,9 +204,12 @@ async fn ask(
     consume(&mut client.end.stash, len);
     client.end.slim();
     match asks {
-        Asks::Query => (client.unnamed, server.unnamed) = (None, None),
+        Asks::Query => {
+            client.statements.remove_unnamed();
+            server.unnamed = None;
+        }
         Asks::Prepared(statement) if parsed => {
-            client.gives_unnamed(&statement);
+            client.statements.insert_unnamed(&statement);
         }
         Asks::Prepared(_) => {}
     }
@@ -238,8 +241,8 @@ fn request(
     };
     let Asks::Prepared(statement) = asks else { return send(&client.end.stash, false) };
     let mut room = worker.spare();
-    let here = server.prepared.told(statement);
-    let as_described = |name: &[u8]| here.is_some() && here == client.takes(name);
+    let here = server.prepared.description(statement);
+    let as_described = |name: &[u8]| here.is_some() && here == client.statements.description(name);
     let asked = match compose(&client.end.stash, &statement.name, as_described, &mut room) {
         Some(parsed) => send(&room, parsed),
         None => Asked { sent: 0, all: false, parsed: false },

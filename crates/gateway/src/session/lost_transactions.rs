@@ -19,7 +19,7 @@ use crate::failover::no_server::{fail_block, turn_away};
 use crate::limits;
 use crate::metrics::route::{Because, Route};
 use crate::session::checkout::{Unset, settings};
-use crate::session::client_loop::{link, linked, protocol};
+use crate::session::client_loop::{link, linked, protocol, unlink};
 use crate::transaction::statements::commits;
 use crate::transaction::{Abort, TransactionState};
 use crate::worker::server_connection::writer;
@@ -138,7 +138,7 @@ async fn in_failed_block(
             client.handle.began.set(Some(worker.micros()));
             let group = Group { access: Access::Write, whole: false, ..*group };
             let after = linked(worker, client, server.into(), &group, limits::RETRIES_MAX).await;
-            *client.handle.linked.borrow_mut() = None;
+            unlink(client);
             if after? != After::Done {
                 client.lost = Some(lost);
             }

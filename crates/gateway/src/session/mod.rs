@@ -10,5 +10,4 @@ pub(crate) mod fast_path;
 pub(crate) mod lost_transactions;
 pub(crate) mod move_to_writer;
 mod next_group;
-pub(crate) mod transaction_times;
 pub(crate) mod wal_client;

@@ -17,7 +17,7 @@ use crate::relay::to_server::Needs;
 use crate::routing::{monotonic_reads, read_only};
 use crate::session::checkout::{Unset, settings};
 use crate::session::cleanup;
-use crate::session::client_loop::{CUT, link, linked};
+use crate::session::client_loop::{CUT, link, linked, unlink};
 use crate::transaction::{Pin, Recording, SettingsToRead, TransactionState};
 use crate::worker::thread::Worker;
 
@@ -32,7 +32,7 @@ pub(crate) async fn goes_on(
     needs: Needs,
 ) -> Result<After, End> {
     // The connection may soon serve another client, which a cancel request must not hit.
-    *client.handle.linked.borrow_mut() = None;
+    unlink(client);
     let block = std::mem::take(&mut client.transaction);
     // Restored once the replica has reported what the transaction saw.
     let before = client.unsure;

@@ -212,7 +212,7 @@ async fn attempt(
     key: &CancelKey,
 ) -> Result<LoggedIn, Report> {
     let control = Rc::<ConnectionControl>::default();
-    worker.follow_reins(&control, Part::Writer(writer.term), (writer.node, writer.here));
+    worker.track(&control, Part::Writer(writer.term), (writer.node, writer.here));
     let again = |why: String| Report::fatal("57P03", why).hint("Try again in a moment.");
     let mut server = stream(worker, writer).await.map_err(again)?;
     let lost = |_: std::io::Error| gone("the gateway lost the server");

@@ -277,11 +277,11 @@ impl Worker {
 
     /// Tracks a connection, to cut it when its server's role in the cluster changes.
     pub(crate) fn follow(&self, server: &Server) {
-        self.follow_reins(&server.control, server.part, (server.node, server.here));
+        self.track(&server.control, server.part, (server.node, server.here));
     }
 
-    /// The same for a connection with these control.
-    pub(crate) fn follow_reins(
+    /// The same for a connection with this control.
+    pub(crate) fn track(
         &self,
         control: &Rc<ConnectionControl>,
         part: Part,

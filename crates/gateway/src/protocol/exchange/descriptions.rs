@@ -67,12 +67,12 @@ impl Exchange {
     }
 
     /// Whether the next answer describes a statement.
-    pub(super) fn tells(&self) -> bool {
+    pub(super) fn expects_description(&self) -> bool {
         matches!(self.expect.front(), Some(Expect { undo: Undo::ServerDescription { .. }, .. }))
     }
 
     /// Whether a description that the gateway requested is still missing.
-    pub(crate) fn owes_word(&self) -> bool {
+    pub(crate) fn owes_description(&self) -> bool {
         self.expect.iter().any(|e| e.ours && matches!(e.undo, Undo::ServerDescription { .. }))
     }
 

@@ -3,6 +3,23 @@ use bytes::{BufMut, BytesMut};
 use proptest::prelude::*;
 use quorate_wire::frame::put;
 
+impl Exchange {
+    /// Records requests of the client.
+    pub(crate) fn send_all(&mut self, kinds: &[Kind]) {
+        kinds.iter().for_each(|kind| self.sent(*kind, false, Undo::Nothing));
+    }
+
+    /// Reads messages of the server, each written as its tag and its body.
+    pub(crate) fn receive(&mut self, messages: &[&str]) {
+        let mut bytes = BytesMut::new();
+        for text in messages.iter().map(|text| text.as_bytes()) {
+            message(&mut bytes, text[0], &text[1..]);
+        }
+        let taken = self.take(&bytes, &mut Cuts::default(), false).unwrap();
+        assert_eq!(taken, (bytes.len(), Stop::More));
+    }
+}
+
 /// A request, with the number of rows in its answer.
 #[derive(Debug, Clone, Copy)]
 struct Request {

@@ -11,8 +11,9 @@ use crate::client::message_group;
 use crate::pool::server::Unnamed;
 use crate::protocol::commit_floor;
 use crate::protocol::exchange::{Kind, Undo, Whose};
-use crate::relay::Relay;
+use crate::relay::prepare::{self, described_types};
 use crate::relay::quorum_wait::Lowered;
+use crate::relay::{Relay, own_answers, transaction_id};
 use crate::transaction::Pin;
 
 impl Relay<'_> {
@@ -21,10 +22,10 @@ impl Relay<'_> {
         let name = message.body.split(|byte| *byte == 0).next().unwrap_or_default();
         let mut whose = Whose::Ours;
         if name.is_empty() {
-            self.drops_unnamed();
+            self.client.statements.remove_unnamed();
             self.server.unnamed = Some(Unnamed::Long);
         } else if self.client.statements.is_full() {
-            return self.too_many_statements();
+            return own_answers::reject_too_many(self.server);
         } else if self.client.statements.insert_long(name, message.len) {
             whose = Whose::Named(name.into());
         }
@@ -43,56 +44,59 @@ impl Relay<'_> {
         let worker = Rc::clone(self.worker);
         let (name, statement) =
             message_group::parse(self.client, &mut worker.statements.borrow_mut(), message.body)?;
-        self.tells_of(Some(&statement));
+        self.record_description(Some(&statement));
         let floor = self.client.account.spec().floor;
         let lowers = || commit_floor::lowers(&statement.script, &statement.text, floor);
-        let aborted = self.unreported_abort(&statement.script);
+        let aborted = own_answers::unreported_abort(self.client, &statement.script);
         if let Some(report) = aborted.or_else(|| Some(lowers()?.report(floor))) {
             if name.is_empty() {
                 // As in PostgreSQL, a Bind after the failed Parse must not run the former statement.
-                self.drops_unnamed();
+                self.client.statements.remove_unnamed();
                 self.server.unnamed = None;
             }
-            self.fail(&report);
+            own_answers::fail(self.server, &report);
             return Ok(());
         }
         // Not at the Bind, when the answer to this Parse would be outstanding.
-        self.ask_in_pipeline(&statement.script);
+        let Self { worker, client, server, flow, .. } = self;
+        transaction_id::in_pipeline(worker, client, server, flow, &statement.script);
         if name.is_empty() {
-            self.drops_unnamed();
-            self.client.gives_unnamed(&statement);
-            if self.may_share(&statement) {
-                self.prepare(&statement, Whose::Unnamed(self.client.unnamed_count));
+            self.client.statements.insert_unnamed(&statement);
+            if prepare::may_share(self.client, self.server, &statement) {
+                self.preparer.prepare(
+                    self.client,
+                    self.server,
+                    &statement,
+                    self.client.statements.present_unnamed(),
+                );
             } else {
-                self.prepare_unnamed(&statement, false);
+                prepare::prepare_unnamed(self.client, self.server, &statement, false);
             }
             return Ok(());
         }
         if self.client.statements.is_taken(name) {
-            self.duplicate(name, &statement);
+            own_answers::reject_duplicate(self.server, name, &statement);
             return Ok(());
         }
         if self.client.statements.is_full() {
-            self.too_many_statements();
+            own_answers::reject_too_many(self.server);
             return Ok(());
         }
-        self.client.statements.insert(name.into(), Rc::clone(&statement));
-        self.names_open = true;
-        if self.guarded {
-            self.names.push((name.into(), None));
-        }
-        self.prepare(&statement, Whose::Named(name.into()));
+        self.client.statements.insert(name, Rc::clone(&statement));
+        self.preparer.prepare(self.client, self.server, &statement, Whose::Named(name.into()));
         Ok(())
     }
 
     pub(super) fn describe(&mut self, message: Message<'_>) -> Result<(), Error> {
         if let Some((b'S', mut rest)) = message.body.split_first().map(|(k, r)| (*k, r)) {
             let name = take_cstr(&mut rest, "a Describe message")?;
-            self.renew(name);
-            let statement = self.client.known(name).cloned();
-            self.tells_of(statement.as_deref());
-            self.has_as_told(name);
-            if let (Some(server_name), Some(statement)) = (self.name_on_server(name), statement) {
+            self.preparer.renew(self.worker, self.client, self.server, name);
+            let statement = self.client.statements.get(name).cloned();
+            self.record_description(statement.as_deref());
+            described_types::before_describe(self.client, self.server, name);
+            if let (Some(server_name), Some(statement)) =
+                (self.preparer.name_on_server(self.client, self.server, name), statement)
+            {
                 let shared =
                     (!server_name.is_empty()).then(|| self.server.prepared.made(&statement));
                 let undo = Undo::ServerDescription { statement, name: Some(name.into()), shared };
@@ -104,8 +108,8 @@ impl Relay<'_> {
                 });
                 return Ok(());
             }
-            if self.is_foreign(name) {
-                self.unknown(name);
+            if own_answers::is_foreign(self.client, self.server, name) {
+                own_answers::reject_unknown(self.server, name);
                 return Ok(());
             }
         }
@@ -117,12 +121,12 @@ impl Relay<'_> {
         if let Some((b'S', mut rest)) = message.body.split_first().map(|(k, r)| (*k, r)) {
             let name = take_cstr(&mut rest, "a Close message")?;
             if name.is_empty() {
-                self.drops_unnamed();
+                self.client.statements.remove_unnamed();
                 self.server.unnamed = None;
-            } else if let Some(undo) = self.gives_up(name) {
+            } else if let Some(undo) = self.client.statements.remove(name) {
                 self.server.exchange.sent(Kind::Closed, false, undo);
                 return Ok(());
-            } else if self.is_foreign(name) {
+            } else if own_answers::is_foreign(self.client, self.server, name) {
                 self.server.exchange.sent(Kind::Closed, false, Undo::Nothing);
                 return Ok(());
             }

@@ -6,9 +6,11 @@ use quorate_wire::frame::{self, HEADER, body_len, put};
 use quorate_wire::sql::statements;
 
 use crate::client::Client;
-use crate::client::message_group::{self, Group, first_text, parse};
+use crate::client::message_group::{self, first_text, parse};
 use crate::limits;
 use crate::net::buffered_socket::consume;
+use crate::protocol::group::{Group, LastMessage};
+use crate::protocol::partial_message::PartialMessage;
 use crate::protocol::prepared_statements::Statements;
 use crate::worker::thread::Worker;
 
@@ -134,8 +136,9 @@ pub(crate) fn refuse(client: &mut Client, group: &Group, report: &Report, status
     client.end.out.extend_from_slice(&report.encode());
     let len = group.len.saturating_sub(closed).min(client.end.stash.len());
     // A simple query within a failed pipeline is ignored up to the Sync, like the rest.
-    let of_pipeline = !group.is_extended && !matches!(client.end.stash.first(), Some(b'Q' | b'F'));
-    let ends_query = (group.whole || group.is_call) && !of_pipeline;
+    let of_pipeline =
+        !group.is_extended() && !matches!(client.end.stash.first(), Some(b'Q' | b'F'));
+    let ends_query = (group.whole || group.last == LastMessage::FunctionCall) && !of_pipeline;
     if ends_query && len + closed == group.len {
         consume(&mut client.end.stash, len);
         ready(client, status);
@@ -150,8 +153,7 @@ pub(crate) fn refuse(client: &mut Client, group: &Group, report: &Report, status
         let total = HEADER + body;
         let there = total.min(client.end.stash.len());
         consume(&mut client.end.stash, there);
-        client.left = total - there;
-        client.passing = false;
+        client.partial = PartialMessage::new(total - there);
         ready(client, status);
         return;
     }

@@ -15,10 +15,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use quorate_core::gateway::{Consistency, ReadFrom};
-use quorate_core::{Lsn, NodeId, Term};
+use quorate_core::{Lsn, NodeId};
 use quorate_wire::backend::Status;
 
-use crate::client::history::{Shown, Unsure, Xid, farther};
+use crate::client::history::History;
 use crate::client::message_group::Peeked;
 use crate::client::pacing::Pacing;
 use crate::client::planned_work::LastTransaction;
@@ -28,24 +28,21 @@ use crate::metrics::route::{Because, Route};
 use crate::net::buffered_socket::End;
 use crate::pool::account::{Account, Spec};
 use crate::pool::logins::Known;
-use crate::pool::server::Server;
+use crate::protocol::dialect::Dialect;
 use crate::protocol::holdback::Holdback;
+use crate::protocol::partial_message::PartialMessage;
 use crate::protocol::settings::{ENCODING, Settings};
 use crate::protocol::statement_names::StatementNames;
 use crate::read_options::{self, Directive, ReadOptions, consistency, milliseconds};
 use crate::transaction::{Pin, TransactionState};
 use crate::worker::handle::Handle;
-use crate::worker::replay::Sighting;
-use crate::world::{Replica, Token, View};
 
 /// A client's session.
 pub(crate) struct Client {
     pub(crate) end: End,
     pub(crate) account: Rc<Account>,
     pub(crate) handle: Rc<Handle>,
-    /// Bytes that are missing of a partly read message, and whether these go to the server.
-    pub(crate) left: usize,
-    pub(crate) passing: bool,
+    pub(crate) partial: PartialMessage,
     pub(crate) statements: StatementNames,
     pub(crate) settings: Rc<Settings>,
     /// The settings of its login, to which `RESET` returns.
@@ -53,49 +50,22 @@ pub(crate) struct Client {
     /// The settings and the parameters reported to the client at login.
     pub(crate) greeted: Rc<Known>,
     pub(crate) transaction: TransactionState,
-    /// The last WAL position that it saw on replicas, or got as a token.
-    pub(crate) token: Option<Token>,
-    /// A WAL position at or after all its work on the writer: everything acknowledged at that time,
-    /// or, if its server was lost, the end of the writer's WAL.
-    pub(crate) reach: Option<Token>,
-    /// A replica has shown commits of transactions below this ID. The writer may not show them yet.
-    pub(crate) ahead: Cell<Option<Xid>>,
-    /// Set if its reads must see more than `token` and `reach`: a server was lost before it
-    /// reported how far the session's work went.
-    pub(crate) unsure: Option<Unsure>,
-    /// The term whose writer the session's last replica was known to follow. The data that the
-    /// replica showed belongs to the history of this term.
-    pub(crate) history: Cell<Term>,
-    /// The replica that showed it the data of `token`.
-    pub(crate) sighting: Option<Sighting>,
+    pub(crate) history: History,
     pub(crate) reads: ReadOptions,
-    /// For a fresh read on a replica: the writer whose floor that replica has replayed.
-    pub(crate) floor_from: RefCell<Option<Source>>,
-    /// For the same read: the last change of the system catalogs by which it was judged.
-    pub(crate) judged_at: Cell<Option<Lsn>>,
-    /// Why a replica has failed its current read, which therefore waits for no other replica.
-    pub(crate) fallback: Cell<Option<Because>>,
+    pub(crate) replica_read: ReplicaRead,
+    pub(crate) dialect: Dialect,
     /// Its settings name a consistency level.
     names_level: bool,
     /// The pool's settings that `reads` was derived from.
     spec: Rc<Spec>,
     /// The server of the current transaction, and why.
     pub(crate) route: Cell<Route>,
-    /// The replica that serves it and how late this is, in milliseconds, if the client must be
-    /// warned of that.
-    pub(crate) late: Cell<Option<(NodeId, u64)>>,
-    /// When it was last warned.
-    pub(crate) warned: Option<u64>,
     /// The beginning of its statement, to be logged if the transaction is slow.
-    pub(crate) told: Option<Box<[u8]>>,
+    pub(crate) logged_text: Option<Box<[u8]>>,
     /// Set if it only reads: the hint that it gets with a rejected write.
     pub(crate) only_reads: Option<Arc<str>>,
     /// The same hint, if it uses the read-only port.
     by_port: Option<Arc<str>>,
-    /// `standard_conforming_strings`.
-    pub(crate) standard_strings: bool,
-    /// The SQL lexer can read its encoding.
-    pub(crate) lexable: bool,
     /// The gateway must read the catalog for this client when its series of DDL ends.
     pub(crate) defined_code: bool,
     /// Its transactions are serializable by default.
@@ -118,13 +88,29 @@ pub(crate) struct Client {
     pub(crate) peeked: Peeked,
 }
 
+/// What the routing has found out about a client's read on a replica.
+#[derive(Default)]
+pub(crate) struct ReplicaRead {
+    /// For a fresh read on a replica: the writer whose floor that replica has replayed.
+    pub(crate) floor_from: RefCell<Option<Source>>,
+    /// For the same read: the last change of the system catalogs by which it was judged.
+    pub(crate) judged_at: Cell<Option<Lsn>>,
+    /// Why a replica has failed its current read, which therefore waits for no other replica.
+    pub(crate) fallback: Cell<Option<Because>>,
+    /// The replica that serves it and how late this is, in milliseconds, if the client must be
+    /// warned of that.
+    pub(crate) late: Cell<Option<(NodeId, u64)>>,
+    /// When it was last warned.
+    pub(crate) warned: Option<u64>,
+}
+
 /// The state of a client whose transaction block was lost with the server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Lost {
     /// The client has yet to get this error.
-    Untold(quorate_wire::backend::Report),
+    Unreported(quorate_wire::backend::Report),
     /// The client got this error, but may have ignored it. An attempt to commit gets it again.
-    Told(quorate_wire::backend::Report),
+    Reported(quorate_wire::backend::Report),
     /// The transaction was an implicit one. The client's next request gets this error, which ends it.
     Implicit(quorate_wire::backend::Report),
     /// The client's own statement has failed on a replica, and the block ends as on PostgreSQL.
@@ -158,19 +144,13 @@ impl Client {
             spec,
             end,
             handle,
-            left: 0,
-            passing: false,
+            partial: PartialMessage::default(),
             statements: StatementNames::default(),
             defined_code: false,
             settings: Rc::clone(&startup),
             startup,
             greeted,
             transaction: TransactionState::default(),
-            token: None,
-            reach: None,
-            ahead: Cell::new(None),
-            unsure: None,
-            history: Cell::new(Term(0)),
             reads: ReadOptions {
                 consistency: Consistency::default(),
                 read_from: ReadFrom::default(),
@@ -178,18 +158,13 @@ impl Client {
                 sticky: None,
                 when_full: false,
             },
-            sighting: None,
-            floor_from: RefCell::new(None),
-            judged_at: Cell::new(None),
-            fallback: Cell::new(None),
+            history: History::default(),
+            replica_read: ReplicaRead::default(),
+            dialect: Dialect::new(None, None),
             names_level: false,
             route: Cell::new(Route::Replica),
-            late: Cell::new(None),
-            warned: None,
             last: LastTransaction::default(),
-            told: None,
-            standard_strings: true,
-            lexable: true,
+            logged_text: None,
             serializable: false,
             values: Values::default(),
             skipping: None,
@@ -229,8 +204,7 @@ impl Client {
         self.reads.when_full = text(read_options::WRITES_WHEN_FULL.as_bytes())
             .and_then(read_options::flag)
             == Some(true);
-        self.standard_strings = text(b"standard_conforming_strings") != Some("off");
-        self.lexable = text(b"client_encoding").is_none_or(is_lexable);
+        self.dialect = Dialect::new(text(b"standard_conforming_strings"), text(b"client_encoding"));
         // `ALTER ROLE` keeps the spelling.
         self.serializable = text(b"default_transaction_isolation")
             .is_some_and(|level| level.eq_ignore_ascii_case("serializable"));
@@ -299,28 +273,6 @@ impl Client {
         }
     }
 
-    /// Records what a replica has shown. The replica may follow another writer by now.
-    pub(crate) fn saw(&mut self, shown: &Shown, server: &Server, view: &View) {
-        let is_it = |r: &&Replica| r.node == server.node && r.incarnation == server.incarnation;
-        let follows = view.replicas.iter().find(is_it).map(|r| r.term);
-        let token = Token { term: follows.unwrap_or(self.history.get()), lsn: shown.lsn };
-        let had = self.sighting.filter(|had| had.is_of(server.node, server.incarnation));
-        let reached = had.map_or(shown.replayed, |had| had.lsn.max(shown.replayed));
-        let showed_all = self.token.is_none_or(|before| before.lsn <= reached);
-        self.sighting = showed_all.then(|| Sighting::new(server, shown.lsn));
-        // Needed even if the token did not move: the writer may not yet show all that is
-        // acknowledged.
-        self.ahead.set(crate::client::history::ahead(self, view).max(Some(shown.below)));
-        self.token = farther(self.token, Some(token), view);
-    }
-
-    /// Records which term's history a replica shows, if the replica is known to follow a writer.
-    pub(crate) fn served_by(&self, node: NodeId, view: &View) {
-        if let Some(replica) = view.replicas.iter().find(|r| r.node == node) {
-            self.history.set(replica.term);
-        }
-    }
-
     /// Lets the client change its server again.
     pub(crate) fn unpin(&self) {
         self.handle.pin.set(None);
@@ -336,17 +288,6 @@ impl Client {
 fn hash(key: &str) -> u64 {
     let step = |h: u64, b: u8| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3);
     key.bytes().fold(0xcbf2_9ce4_8422_2325, step)
-}
-
-/// Whether the encoding never uses a byte below 0x80 as part of a longer character.
-fn is_lexable(encoding: &str) -> bool {
-    const SUCH: [&str; 11] = [
-        "UTF8", "UNICODE", "SQLASCII", "LATIN", "ISO8859", "WIN125", "WIN866", "WIN874", "KOI8",
-        "EUC", "MULE",
-    ];
-    let plain: String = encoding.chars().filter(char::is_ascii_alphanumeric).collect();
-    let plain = plain.to_ascii_uppercase();
-    SUCH.iter().any(|name| plain.starts_with(name))
 }
 
 /// The ReadyForQuery message outside of a block.

@@ -9,9 +9,9 @@ use quorate_wire::backend::Report;
 use quorate_wire::sql::Access;
 
 use crate::client::Client;
-use crate::client::message_group::Group;
 use crate::pool::sequence_values::{Drawer, Drawn, Kept};
 use crate::pool::server::{Gone, Part, Server};
+use crate::protocol::group::Group;
 use crate::worker::thread::Worker;
 
 /// A prediction of whether a client asks for its sequence values after a transaction.
@@ -67,13 +67,13 @@ pub(crate) async fn prepare(
         // changed.
         return if has_foreign_values(client, server) { forget(server).await } else { Ok(()) };
     }
-    if group.access != Access::Write || group.tells_nothing {
+    if group.access != Access::Write || group.only.uses_setting {
         return Ok(());
     }
-    if group.recalls_too {
+    if group.any.reads_last_value {
         client.account.recalls.set(true);
     }
-    if group.recalls {
+    if group.only.reads_last_value {
         client.values.next = Next::AsksAgain;
     } else {
         client.values.in_progress = group.fingerprint;

@@ -17,10 +17,10 @@ use crate::worker::thread::Micros;
 pub(crate) fn begins(client: &mut Client, now: Micros) {
     client.handle.began.set(Some(now));
     let spec = client.account.spec();
-    client.told = None;
+    client.logged_text = None;
     if spec.log_statements && spec.slow_ms > 0 {
         let text = first_text(client).map(|(text, _)| text);
-        client.told = text.map(|mut text| {
+        client.logged_text = text.map(|mut text| {
             text.truncate(limits::TOLD_MAX);
             text.into()
         });
@@ -31,7 +31,7 @@ pub(crate) fn begins(client: &mut Client, now: Micros) {
 pub(crate) fn ends(client: &mut Client, server: &Server, first: Option<Micros>, last: Micros) {
     let Some(began) = client.handle.began.take() else { return };
     // The next transaction of a pinned client has another text.
-    let told = client.told.take();
+    let told = client.logged_text.take();
     let total = last.saturating_sub(began);
     client.last = LastTransaction { ended: last, took: total };
     let first = first.map_or(total, |first| first.saturating_sub(began));

@@ -3,9 +3,9 @@
 use quorate_wire::backend::{Report, Status};
 
 use crate::client::local_answers::{answer, begin_tag, refuse};
-use crate::client::message_group::Group;
 use crate::client::{Client, Lost};
 use crate::failover::repeated_read;
+use crate::protocol::group::Group;
 use crate::worker::thread::Worker;
 
 /// Reports an error for a group that no server takes.
@@ -17,14 +17,14 @@ use crate::worker::thread::Worker;
 pub(crate) fn turn_away(worker: &Worker, client: &mut Client, group: &Group, report: Report) {
     let report = repeated_read::error(client, report);
     let is_in_block = client.deferred.take().is_some();
-    if group.only_begins && group.whole && !is_in_block {
+    if group.only.begins && group.whole && !is_in_block {
         let tag = begin_tag(client);
         let around = (Status::Idle, Status::InTransaction);
         // This cannot fail: the group was parsed before.
         if answer(worker, client, group, tag, around).unwrap_or(true) {
-            client.lost = Some(Lost::Untold(report));
+            client.lost = Some(Lost::Unreported(report));
         }
-    } else if group.opens || is_in_block {
+    } else if group.block.stays_open || is_in_block {
         fail_block(client, group, report);
     } else {
         refuse(client, group, &report, Status::Idle);
@@ -34,5 +34,5 @@ pub(crate) fn turn_away(worker: &Worker, client: &mut Client, group: &Group, rep
 /// Answers a group with the error by which the client's block is lost.
 pub(crate) fn fail_block(client: &mut Client, group: &Group, report: Report) {
     refuse(client, group, &report, Status::Failed);
-    client.lost = Some(Lost::Told(report));
+    client.lost = Some(Lost::Reported(report));
 }

@@ -7,8 +7,8 @@
 use quorate_wire::backend::Report;
 
 use crate::client::Client;
-use crate::client::message_group::Group;
 use crate::failover::server_lost;
+use crate::protocol::group::Group;
 use crate::protocol::rejected_writes;
 
 /// Whether an interrupted group may have come to a commit.
@@ -17,8 +17,8 @@ pub(crate) fn may_have_committed(client: &Client, group: &Group) -> bool {
     if crate::sabotage::is("repeat") {
         return false;
     }
-    let stays_in_block = group.opens && !group.ends;
-    !stays_in_block && !group.tells_nothing && client.only_reads.is_none()
+    let stays_in_block = group.block.stays_open && !group.block.ends;
+    !stays_in_block && !group.only.uses_setting && client.only_reads.is_none()
 }
 
 /// Whether the client's database is known to have code by which a read can write.

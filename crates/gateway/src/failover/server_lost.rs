@@ -70,7 +70,7 @@ pub(crate) async fn lost(
         // The last sequence values of the session are lost, too.
         sequences::moves_on(client);
     }
-    client.passing = false;
+    client.partial.abandon();
     if server.exchange.is_inside() {
         return Err(End::Cut);
     }
@@ -94,7 +94,7 @@ pub(crate) async fn lost(
                 Err(End::Error(Box::new(session_lost(why, made, false))))
             }
             (None, true) => {
-                client.lost = Some(Lost::Untold(undone(why)));
+                client.lost = Some(Lost::Unreported(undone(why)));
                 Ok(After::Done)
             }
             (None, false) => Ok(After::Done),
@@ -116,7 +116,7 @@ pub(crate) async fn lost(
         client.end.out.extend_from_slice(&held);
         answer_as_done(client, &owed, b"", status);
         if open {
-            client.lost = Some(Lost::Untold(undone(why)));
+            client.lost = Some(Lost::Unreported(undone(why)));
         }
         return Ok(After::Done);
     }
@@ -149,7 +149,9 @@ pub(crate) async fn lost(
 
 /// Whether the client has the answers to all that it has sent, and expects no error now.
 fn awaits_nothing(client: &Client, server: &Server) -> bool {
-    server.exchange.owed().next().is_none() && !server.exchange.skips() && client.left == 0
+    server.exchange.owed().next().is_none()
+        && !server.exchange.skips()
+        && client.partial.is_complete()
 }
 
 fn may_have_written(client: &Client, server: &Server, block: &TransactionState) -> bool {
@@ -240,7 +242,7 @@ fn answer_open_requests(
     };
     let report = match outcome {
         Outcome::Done(tag) if is_single_statement(&owed) => {
-            client.lost = opens.then(|| Lost::Told(undone(why)));
+            client.lost = opens.then(|| Lost::Reported(undone(why)));
             return answer_as_done(client, &owed, tag, status);
         }
         Outcome::Done(_) | Outcome::Unknown => unknown(why),
@@ -272,8 +274,8 @@ fn answer_open_requests(
     }
     // Drivers drop an error that answers no request, so that one waits for the next request.
     client.lost = match (status == Status::Failed, told) {
-        (true, true) => Some(Lost::Told(report)),
-        (true, false) => Some(Lost::Untold(report)),
+        (true, true) => Some(Lost::Reported(report)),
+        (true, false) => Some(Lost::Unreported(report)),
         (false, true) => None,
         (false, false) => Some(Lost::Implicit(report)),
     };

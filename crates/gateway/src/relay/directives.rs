@@ -7,11 +7,10 @@ use quorate_core::gateway::{Consistency, ReadFrom};
 use quorate_wire::backend::{Report, Status};
 use quorate_wire::sql::Script;
 
-use crate::client::Client;
-use crate::client::history::{self, position};
-use crate::client::message_group::{Group, shows_token};
+use crate::client::{Client, history};
 use crate::pool::server::Server;
 use crate::protocol::flow::Flow;
+use crate::protocol::group::{Group, shows_token};
 use crate::protocol::prepared_statements::Statement;
 use crate::protocol::settings::TOKEN;
 use crate::read_options::{self, Directive, assignment, consistency, milliseconds};
@@ -66,7 +65,7 @@ fn send_token(
     flow: &mut Flow,
     before: Before,
 ) -> bool {
-    let token = history::token_text(client, &worker.view());
+    let token = client.history.token_text(&worker.view());
     let told = [(TOKEN, Some(token.as_bytes()))];
     server.applied = server.applied.with(told);
     // A SET is no query: statements that must come before any query may still follow.
@@ -116,7 +115,7 @@ pub(crate) fn record_requirement(
     if name == TOKEN {
         // If the SET is rolled back, a token that the session keeps does no harm.
         let view = worker.view();
-        history::takes(client, &view, history::token_from(value, &view.cluster));
+        client.history.add_token(&view, history::token_from(value, &view.cluster));
     }
     let asked = client.transaction.reads(client.reads);
     let asked = client.asked_with(asked, Directive::of_setting(&name, value));
@@ -131,25 +130,26 @@ pub(crate) fn needs_newer_data(
     server: &Server,
     group: &Group,
 ) -> bool {
-    if group.ours {
+    if group.any.sets_option {
         // A group that only makes such a setting is checked together with the next one.
         return group.many || group.texts > 1;
     }
     let before = client.transaction.reads(client.reads);
     let asked = group.directive.map_or(before, |said| client.asked_with(before, said));
     let asks = client.transaction.is_replica_unchecked() || asked != before;
-    if !asks || group.tells_nothing || group.ends && !group.many {
+    if !asks || group.only.uses_setting || group.block.ends && !group.many {
         return false;
     }
     let view = worker.view();
     let here = (server.node, worker.view_age_ms());
-    let has_replayed = |r: &Replica, token| replay::has(worker, client.sighting.as_ref(), r, token);
+    let has_replayed =
+        |r: &Replica, token| replay::has(worker, client.history.sighting(), r, token);
     let has = |token: Option<_>| {
         goes_on(&asked, token, &view, here, |r| token.is_some_and(|token| has_replayed(r, token)))
     };
-    let is_known = client.unsure.is_none()
+    let is_known = client.history.unsure().is_none()
         || matches!(asked.consistency, Consistency::Eventual | Consistency::Bounded);
-    let has_passed = is_known && position(client, &view).is_ok_and(has);
+    let has_passed = is_known && client.history.position(&view).is_ok_and(has);
     client.transaction.after_replica_check(has_passed);
     !has_passed
 }

@@ -7,13 +7,13 @@ use quorate_wire::backend::Report;
 use quorate_wire::frame::put;
 use quorate_wire::sql::{Script, Verb};
 
-use crate::client::message_group::shows_token;
 use crate::client::{Client, sequences};
 use crate::failover::server_lost;
 use crate::limits;
 use crate::pool::server::{Part, Server, Unnamed};
 use crate::protocol::exchange::Kind;
 use crate::protocol::flow::Flow;
+use crate::protocol::group::shows_token;
 use crate::protocol::prepared_statements::Statement;
 use crate::read_options::Directive;
 use crate::relay::directives::{no_token, wrong_setting};
@@ -38,7 +38,7 @@ pub(crate) fn forbidden(
     script: &Script,
     sql: &[u8],
 ) -> Option<Report> {
-    if client.unsure.is_some() && shows_token(script, sql) {
+    if client.history.unsure().is_some() && shows_token(script, sql) {
         return Some(no_token());
     }
     let said = script.directive.map(|said| Directive::parse(said.of(sql)));

@@ -66,7 +66,7 @@ impl Preludes {
         let exchange = &server.exchange;
         let shares = client.account.spec().mode == PoolMode::Transaction && !client.is_pinned();
         let mut prelude = Prelude::default();
-        if script.names_processes && client.standard_strings && client.lexable {
+        if script.names_processes && client.dialect.is_standard() {
             // Whether a block is open shows only after the earlier answers.
             if exchange.owes_end() {
                 return Some(Up::Waits);

@@ -4,10 +4,10 @@ use quorate_wire::backend::Fields;
 use quorate_wire::frame::HEADER;
 use quorate_wire::sql::Access;
 
-use crate::client::message_group::Group;
 use crate::client::outcome::After;
 use crate::metrics::counters::count;
 use crate::pool::server::Part;
+use crate::protocol::group::Group;
 use crate::relay::Relay;
 use crate::routing::read_only;
 
@@ -22,7 +22,7 @@ pub(crate) fn refused(relay: &mut Relay<'_>, code: [u8; 5], group: &Group) -> Op
             return Some(After::Elsewhere(relay.server.node));
         }
         // A replica keeps a lock until it replays the rollback, which no floor covers.
-        if &code == b"55P03" && relay.client.floor_from.borrow().is_some() {
+        if &code == b"55P03" && relay.client.replica_read.floor_from.borrow().is_some() {
             return Some(After::ReadOnWriter);
         }
         if may_lack_recent_ddl(relay, code)

@@ -39,7 +39,7 @@ impl Relay<'_> {
         let context = Context {
             on_replica,
             only_reads: client.only_reads.is_some(),
-            is_readable: client.standard_strings && client.lexable,
+            is_readable: client.dialect.is_standard(),
             may_hide_write: catalog.hidden_writes || client.account.was_refused(script.fingerprint),
             functions: &*catalog,
             setters: &catalog.makers,

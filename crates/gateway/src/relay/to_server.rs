@@ -8,12 +8,14 @@ use quorate_wire::backend::{Report, Status};
 use quorate_wire::frame::{HEADER, body_len, put, take_cstr};
 use quorate_wire::sql::{Leaves, Script, Verb};
 
-use crate::client::message_group::{self, Group, Peeked};
+use crate::client::message_group::{self, Peeked};
 use crate::limits;
 use crate::pool::server::Part;
 use crate::protocol::commit_floor;
 use crate::protocol::exchange::{Kind, Undo};
 use crate::protocol::flow::Wait;
+use crate::protocol::group::Group;
+use crate::protocol::partial_message::PartialMessage;
 use crate::relay::prepare::described_types::{self, Columns};
 use crate::relay::quorum_wait::Lowered;
 use crate::relay::statement_effects::DEALLOCATE;
@@ -86,16 +88,11 @@ impl Relay<'_> {
     pub(crate) fn upstream(&mut self, input: &[u8]) -> Result<(usize, Up), Error> {
         let mut at = 0;
         loop {
-            if self.client.left > 0 {
-                let n = self.client.left.min(input.len() - at);
-                if self.client.passing {
-                    self.server.end.out.put_slice(&input[at..at + n]);
-                }
-                self.client.left -= n;
-                at += n;
+            if !self.client.partial.is_complete() {
+                at += self.client.partial.take(&input[at..], &mut self.server.end.out);
             }
             let full = self.server.end.out.len() >= limits::PENDING_MAX;
-            if self.client.left > 0 || full || self.awaits_answer() {
+            if !self.client.partial.is_complete() || full || self.awaits_answer() {
                 return Ok((at, Up::More));
             }
             if self.server.exchange.owes_most() {
@@ -142,9 +139,7 @@ impl Relay<'_> {
                 }
                 self.flow.after_routing();
             }
-            self.client.left = HEADER + len - n;
-            // The rest of a message is passed on only if its beginning is.
-            self.client.passing = false;
+            self.client.partial = PartialMessage::new(HEADER + len - n);
             at += n;
             match self.preludes.with_real_pids(self.client, tag, message.body) {
                 None => self.message(message, columns)?,
@@ -217,11 +212,11 @@ impl Relay<'_> {
         if directives::needs_newer_data(self.worker, self.client, self.server, group) {
             return Some(Needs::NewerData);
         }
-        let moves =
-            group.elsewhere && self.client.transaction.recording().moves_with(group.only_modes);
-        let writes =
-            self.client.only_reads.is_none() && (group.prepares || group.acts_there || moves);
-        (group.stays || writes).then_some(Needs::Writer)
+        let moves = group.any.needs_writer
+            && self.client.transaction.recording().moves_with(group.only.sets_modes);
+        let writes = self.client.only_reads.is_none()
+            && (group.any.prepares || group.any.acts_on_server || moves);
+        (group.any.pins || writes).then_some(Needs::Writer)
     }
 
     /// Whether a message must wait for outstanding answers, because it clears statements that they
@@ -325,7 +320,7 @@ impl Relay<'_> {
 
     /// Sends a message as it is; the rest of its body follows as it comes.
     fn pass(&mut self, message: Message<'_>) {
-        self.client.passing = true;
+        self.client.partial.pass_on();
         put_header(&mut self.server.end.out, message.tag, message.len);
         self.server.end.out.put_slice(message.body);
     }
@@ -467,7 +462,7 @@ impl Relay<'_> {
         };
         self.preparer.after_bind(known);
         self.server.exchange.sent(Kind::Bind, false, Undo::Nothing);
-        self.client.passing = true;
+        self.client.partial.pass_on();
         let len = message.len - name.len() + server_name.len();
         let out = &mut self.server.end.out;
         put_bind(out, len, (portal, &server_name, rest));

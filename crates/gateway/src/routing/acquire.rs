@@ -8,12 +8,11 @@ use quorate_core::gateway::{Consistency, PoolMode, ReadFrom};
 use quorate_wire::backend::Report;
 use quorate_wire::sql::Access;
 
-use crate::client::history::position;
-use crate::client::message_group::Group;
 use crate::client::{Client, sequences};
 use crate::limits;
 use crate::metrics::route::{Because, Route};
 use crate::pool::server::{Part, Server};
+use crate::protocol::group::Group;
 use crate::routing::read_route::{self, Way};
 use crate::routing::{fresh, monotonic_reads, named_node, read_only};
 use crate::worker::server_connection::{
@@ -60,14 +59,16 @@ fn wanted(client: &Client, view: &View, worker: &Worker, group: &Group) -> Way {
     let load = |node| client.account.load(node);
     let (token, now) = match view.replicas.is_empty() {
         true => (None, (0, 0)),
-        false => (position(client, view).ok().flatten(), (worker.view_age_ms(), worker.turn())),
+        false => {
+            (client.history.position(view).ok().flatten(), (worker.view_age_ms(), worker.turn()))
+        }
     };
     let has = |r: &Replica| {
-        token.is_some_and(|token| replay::has(worker, client.sighting.as_ref(), r, token))
+        token.is_some_and(|token| replay::has(worker, client.history.sighting(), r, token))
     };
     match (read_route::read(&client.reads, token, view, now, load, has), token) {
         (Way::Writer(Because::NotReplayed) | Way::Nobody, Some(token))
-            if client.fallback.get().is_none() =>
+            if client.replica_read.fallback.get().is_none() =>
         {
             let is_prompt = |r: &Replica| {
                 (view.writer.is_some() || view.follows.is_some())
@@ -81,9 +82,9 @@ fn wanted(client: &Client, view: &View, worker: &Worker, group: &Group) -> Way {
 
 /// Whether a replica is known to meet the client's level now. Never at `fresh`.
 fn is_suitable(worker: &Worker, client: &Client, view: &View, node: NodeId) -> bool {
-    let token = position(client, view).ok().flatten();
+    let token = client.history.position(view).ok().flatten();
     let has = |r: &Replica| {
-        token.is_some_and(|token| replay::has(worker, client.sighting.as_ref(), r, token))
+        token.is_some_and(|token| replay::has(worker, client.history.sighting(), r, token))
     };
     read_route::goes_on(&client.reads, token, view, (node, worker.view_age_ms()), has)
 }
@@ -102,10 +103,12 @@ async fn admit(
     let is_fresh = client.reads.consistency == Consistency::Fresh;
     if is_fresh && !is_lost {
         let admitted = fresh::admit(worker, client, server).await;
-        let admitted = admitted.inspect_err(|because| client.fallback.set(Some(*because))).ok()?;
+        let admitted = admitted
+            .inspect_err(|because| client.replica_read.fallback.set(Some(*because)))
+            .ok()?;
         (server, source) = (admitted.0, Some(admitted.1));
     } else if is_lost || !is_suitable(worker, client, &view, node) {
-        let token = position(client, &view).ok().flatten().filter(|_| !is_lost);
+        let token = client.history.position(&view).ok().flatten().filter(|_| !is_lost);
         let only_lacks_replay =
             read_route::goes_on(&client.reads, None, &view, (node, worker.view_age_ms()), |_| {
                 false
@@ -117,13 +120,13 @@ async fn admit(
         let deadline = tokio::time::Instant::now() + limits::REPLAY_WAIT;
         let Some(reached) = replay::reach(worker, &client.account, server, (token, deadline)).await
         else {
-            client.fallback.set(Some(Because::NotReplayed));
+            client.replica_read.fallback.set(Some(Because::NotReplayed));
             return None;
         };
         server = reached;
     }
     record_replica(worker, client, node, &view);
-    client.floor_from.replace(source);
+    client.replica_read.floor_from.replace(source);
     Some(server)
 }
 
@@ -139,10 +142,12 @@ pub(crate) async fn acquire(
     if let Some(stopped) = account.refusal() {
         return Err(Box::new(stopped));
     }
-    if let Some(only_reads) = client.only_reads.as_ref().filter(|_| group.stays || group.prepares) {
+    if let Some(only_reads) =
+        client.only_reads.as_ref().filter(|_| group.any.pins || group.any.prepares)
+    {
         return Err(Box::new(read_only::keeps_nothing(only_reads)));
     }
-    if group.recalls && account.spec().mode == PoolMode::Transaction {
+    if group.only.reads_last_value && account.spec().mode == PoolMode::Transaction {
         match sequences::recall(worker, client) {
             Some(server) => {
                 client.route.set(Route::Writer(Because::Writes));
@@ -180,7 +185,7 @@ async fn find(
             Box::pin(server_connection::resumed(worker, &client.account)).await?;
             view = worker.view();
         }
-        if (group.acts_there || group.node().is_some())
+        if (group.any.acts_on_server || group.node().is_some())
             && let Some(named) = Box::pin(named_node::acquire(worker, client, group)).await
         {
             return named;
@@ -193,15 +198,15 @@ async fn find(
             Way::Writer(_) | Way::Nobody
                 if view.follows.is_some()
                     && client.only_reads.is_some()
-                    && (group.ours || group.tells_nothing)
+                    && (group.any.sets_option || group.only.uses_setting)
                     && !group.many =>
             {
                 client.route.set(Route::Replica);
                 return Box::pin(any(worker, &client.account, &client.settings)).await;
             }
             Way::Writer(because) if view.follows.is_some() => {
-                let reads =
-                    client.only_reads.is_some() && (group.access != Access::Write || group.begins);
+                let reads = client.only_reads.is_some()
+                    && (group.access != Access::Write || group.block.begins);
                 match (because, follower::no_writer(&view)) {
                     (Because::NotReplayed | Because::NoReplica, _) if reads => {
                         Box::new(follower::too_late())
@@ -301,7 +306,7 @@ pub(crate) fn at_once(worker: &Worker, client: &Client, group: &Group) -> Option
             // The view describes an earlier start of that server.
             (server.incarnation == incarnation).then(|| {
                 record_replica(worker, client, node, &view);
-                client.floor_from.replace(source);
+                client.replica_read.floor_from.replace(source);
                 server
             })
         }
@@ -369,19 +374,19 @@ fn no_replica(client: &Client, view: &View, group: &Group) -> Report {
 
 /// Whether a group reads stored data: then its server must have what the session wrote or saw.
 pub(crate) fn looks_back(group: &Group) -> bool {
-    let ours = group.ours && !group.many;
-    (group.access == Access::Read || group.begins) && !group.tells_nothing && !ours
+    let ours = group.any.sets_option && !group.many;
+    (group.access == Access::Read || group.block.begins) && !group.only.uses_setting && !ours
 }
 
 /// The error for such a group if a failover lost what the session wrote or saw.
 fn history_lost(client: &Client, view: &View, group: &Group) -> Option<Report> {
     let any = client.reads.consistency == Consistency::Eventual;
-    if any || !looks_back(group) { None } else { position(client, view).err() }
+    if any || !looks_back(group) { None } else { client.history.position(view).err() }
 }
 
 /// A free connection to the present writer, for a session that need not wait for any commit.
 fn at_hand(client: &Client, view: &View, group: &Group) -> Option<Box<Server>> {
-    let writer = view.writer.filter(|_| client.ahead.get().is_none())?;
+    let writer = view.writer.filter(|_| !client.history.is_ahead())?;
     let (pool, part) = (client.account.pool(writer.node), Part::Writer(writer.term));
     if client.values.keeps && group.access == Access::Write && pool.is_awaited() {
         // The client does not need the connection that is reserved for it, and others wait.
@@ -397,9 +402,9 @@ fn at_hand(client: &Client, view: &View, group: &Group) -> Option<Box<Server>> {
 pub(super) fn record_replica(worker: &Worker, client: &Client, node: NodeId, view: &View) {
     worker.turned();
     client.route.set(Route::Replica);
-    client.floor_from.take();
-    client.served_by(node, view);
-    client.late.set(lateness(view, node));
+    client.replica_read.floor_from.take();
+    client.history.served_by(node, view);
+    client.replica_read.late.set(lateness(view, node));
 }
 
 /// How late a replica is, if its contract is broken and says that readers are warned.

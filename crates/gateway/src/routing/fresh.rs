@@ -13,12 +13,12 @@ use quorate_wire::sql::Access;
 use tokio::time::{Instant, timeout};
 
 use crate::client::Client;
-use crate::client::message_group::Group;
 use crate::floors::Source;
 use crate::limits;
 use crate::metrics::route::Because;
 use crate::pool::server::{Part, Server};
 use crate::pool::writer_only;
+use crate::protocol::group::Group;
 use crate::routing::monotonic_reads::skips_copies;
 use crate::routing::read_route::{self, Way};
 use crate::worker::replay;
@@ -62,7 +62,7 @@ pub(crate) fn way(client: &Client, view: &View, worker: &Worker, group: &Group) 
 
 /// Checks by the present definitions that a read reaches no code that only the writer may run.
 fn judge(client: &Client, source: &Source) -> Result<(), Because> {
-    client.judged_at.set(None);
+    client.replica_read.judged_at.set(None);
     // The writer would reject such a client's writes, too.
     if client.only_reads.is_some() {
         return Ok(());
@@ -75,7 +75,7 @@ fn judge(client: &Client, source: &Source) -> Result<(), Because> {
     if let Some(because) = writer_only.obstacle(&client.end.stash, &client.statements) {
         return Err(because);
     }
-    client.judged_at.set(Some(change.lsn));
+    client.replica_read.judged_at.set(Some(change.lsn));
     Ok(())
 }
 
@@ -88,11 +88,11 @@ pub(crate) fn lasting_obstacle(client: &Client, view: &View, group: &Group) -> O
         Some(Because::LargeOrSlow)
     } else if has_async_commits(client, view) {
         Some(Because::AsyncCommits)
-    } else if client.ahead.get().is_some() {
+    } else if client.history.is_ahead() {
         // At a weaker level, the session may have seen commits beyond the floor.
         Some(Because::NotVisible)
     } else {
-        client.fallback.get()
+        client.replica_read.fallback.get()
     }
 }
 
@@ -120,10 +120,11 @@ pub(crate) fn admit_at_once(
     node: NodeId,
 ) -> Option<Source> {
     let source = worker.floors.of(&worker.world, view.writer?)?;
-    let judged_at = client.judged_at.get().or(client.only_reads.as_ref().map(|_| Lsn(0)))?;
+    let judged_at =
+        client.replica_read.judged_at.get().or(client.only_reads.as_ref().map(|_| Lsn(0)))?;
     let floor = Token { term: source.term(), lsn: source.floor_now()?.max(judged_at) };
     let replica = view.replicas.iter().find(|replica| replica.node == node)?;
-    replay::has(worker, client.sighting.as_ref(), replica, floor).then_some(source)
+    replay::has(worker, client.history.sighting(), replica, floor).then_some(source)
 }
 
 /// The first wait: until the replica has replayed every commit that the writer may show.
@@ -141,7 +142,7 @@ pub(crate) async fn admit(
             Err(Because::NewDefinitions) => source.catalog_changed(),
             judged => judged.map(|()| None)?,
         };
-        let change = unknown.map(|change| change.lsn).or(client.judged_at.get());
+        let change = unknown.map(|change| change.lsn).or(client.replica_read.judged_at.get());
         let floor = Token { term: source.term(), lsn: lsn.max(change.unwrap_or_default()) };
         Ok((floor, source, unknown))
     };
@@ -157,7 +158,7 @@ pub(crate) async fn admit(
         .replicas
         .iter()
         .find(is_it)
-        .is_some_and(|r| replay::has(worker, client.sighting.as_ref(), r, floor));
+        .is_some_and(|r| replay::has(worker, client.history.sighting(), r, floor));
     #[cfg(feature = "sabotage")]
     let has_floor = has_floor || crate::sabotage::is("fresh-replay");
     let server = match has_floor {
@@ -176,7 +177,7 @@ pub(crate) fn witness(client: &Client, server: &Server) -> Option<Source> {
     if crate::sabotage::is("fresh-hold") {
         return None;
     }
-    (server.part == Part::Replica).then(|| client.floor_from.borrow().clone())?
+    (server.part == Part::Replica).then(|| client.replica_read.floor_from.borrow().clone())?
 }
 
 /// The ceiling of a server's last answer, if it belongs to the history of that writer.
@@ -203,7 +204,7 @@ fn check(client: &Client, shown: &Shown) -> Result<(), Because> {
     if shown.is_asynchronous(&client.account.database) {
         return Err(Because::AsyncCommits);
     }
-    match client.judged_at.get() {
+    match client.replica_read.judged_at.get() {
         Some(change) if shown.catalog_changed != Some(change) => Err(Because::NewDefinitions),
         _ => Ok(()),
     }

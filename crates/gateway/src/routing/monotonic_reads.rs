@@ -8,19 +8,15 @@
 
 use std::rc::Rc;
 
-use quorate_core::authority::ancestry::end_of;
 use quorate_core::gateway::{Consistency, SynchronousCommit};
 use quorate_core::{Lsn, NodeId};
 use quorate_wire::backend::Report;
 
 use crate::client::Client;
-use crate::client::history::{
-    HINT_CONTINUES, HISTORY_LOST, Shown, Unsure, Xid, ahead, in_present_wal, is_beyond, position,
-    present,
-};
-use crate::client::message_group::Group;
+use crate::client::history::{HISTORY_LOST, Shown, Xid, present};
 use crate::limits;
 use crate::pool::server::{Answer, Gone, Part, Server};
+use crate::protocol::group::Group;
 use crate::routing::acquire::{looks_back, present_writer};
 use crate::transaction::TransactionState;
 use crate::worker::server_connection::{self, Acquired, replica};
@@ -59,16 +55,16 @@ fn xid(answer: &Answer, row: usize, column: usize) -> Option<Xid> {
 /// have all WAL up to that position.
 /// If history is lost already, that stays noted, and the next read reports it.
 pub(crate) fn moves(worker: &Worker, client: &mut Client, server: &Server) {
-    if position(client, &worker.view()).is_ok() {
+    if client.history.position(&worker.view()).is_ok() {
         let here = || server.here.then(|| worker.world.acknowledged());
         match server.exchange.position.or_else(here).filter(|at| at.lsn > Lsn(0)) {
-            Some(at) => client.reach = client.reach.max(Some(at)),
+            Some(at) => client.history.wrote_up_to(at),
             // The writer's node was fenced after the answer, and reports no position.
-            None => client.unsure = client.unsure.or(Some(Unsure::Wrote)),
+            None => client.history.wrote_unreported(),
         }
         // A pinned client reads its writes on its own connection.
         if skips_copies(client) && !client.is_pinned() {
-            client.unsure = client.unsure.or(Some(Unsure::Wrote));
+            client.history.wrote_unreported();
         }
     }
 }
@@ -89,10 +85,10 @@ pub(crate) fn unsure(client: &mut Client, server: &Server, block: &TransactionSt
     match server.part {
         // The client may have committed a transaction before the block that was rolled back.
         Part::Writer(_) if sees(client, block) || block.may_write() => {
-            client.unsure = client.unsure.or(Some(Unsure::Wrote));
+            client.history.wrote_unreported();
         }
         Part::Replica if sees(client, block) => {
-            client.unsure = Some(Unsure::Saw(client.history.get(), server.node));
+            client.history.saw_unreported(server.node);
         }
         Part::Writer(_) | Part::Replica => {}
     }
@@ -105,12 +101,12 @@ pub(crate) async fn find_position(
     client: &mut Client,
     group: &Group,
 ) -> Result<(), Box<Report>> {
-    let needs = group.shows || !takes_any(client) && looks_back(group);
-    let Some(unsure) = client.unsure.filter(|_| needs) else {
+    let needs = group.any.shows_token || !takes_any(client) && looks_back(group);
+    if !needs || client.history.unsure().is_none() {
         return Ok(());
-    };
+    }
     if worker.view().follows.is_some() {
-        client.unsure = None;
+        client.history.forget_unreported(None);
         let message = "history lost: this session's replica is gone, and others may have less";
         return Err(Box::new(Report::error(HISTORY_LOST, message).hint("Nothing ran. Try again.")));
     }
@@ -134,60 +130,13 @@ pub(crate) async fn find_position(
         };
         let writer = server.node;
         client.account.put(server);
-        client.unsure = None;
-        let view = worker.view();
-        let here = Some(Token { term, lsn: shown.lsn });
-        let is_lost = position(client, &view).is_err();
-        if let Unsure::Saw(history, replica) = unsure {
-            let last = view.ends.last().is_some_and(|(last, _)| *last == history);
-            // A replica that became the writer has everything that it showed before.
-            if history < term && !(last && writer == replica) {
-                return Err(Box::new(replica_and_writer_lost()));
-            }
-            client.ahead.set(ahead(client, &view).max(Some(shown.below)));
-        }
-        match unsure {
-            _ if is_lost => {}
-            Unsure::Wrote => client.reach = client.reach.max(here),
-            // A replica may have shown a commit before its acknowledgement. If that is lost, the
-            // session gets an error.
-            Unsure::Saw(..) => client.token = client.token.max(here),
-        }
-        return Ok(());
+        return client.history.bound_unreported((writer, term), &shown, &worker.view());
     }
     Err(Box::new(
         Report::error("57P03", "the writer did not report the end of its WAL")
             .detail("This session must see all commits that it made or saw on a lost server.")
             .hint("Nothing ran. Try again in a moment."),
     ))
-}
-
-/// After a session has got the error that part of its history is lost: continues with the rest.
-pub(crate) fn accept_loss(worker: &Worker, client: &mut Client, told: &Report) {
-    let view = worker.view();
-    let Some(writer) = view.writer.filter(|_| told.code == HISTORY_LOST) else { return };
-    let left = |token: Token| {
-        let token = in_present_wal(token, &view);
-        end_of(&view.ends, token.term).filter(|end| is_beyond(token.lsn, *end))
-    };
-    if let Some(end) = client.token.and_then(left).or_else(|| client.reach.and_then(left)) {
-        client.token = Some(Token { term: writer.term, lsn: end });
-        (client.reach, client.sighting) = (None, None);
-        client.ahead.set(None);
-        // Later positions were not noted while the lost one was the furthest.
-        client.unsure = Some(Unsure::Wrote);
-    }
-}
-
-/// The error for a session that read from a replica, after the loss of this replica and then of the
-/// writer: nobody knows whether the data was kept.
-fn replica_and_writer_lost() -> Report {
-    let message = "history lost: a failover may have lost commits that this session had seen";
-    Report::error(HISTORY_LOST, message)
-        .detail(
-            "The gateway lost the session's replica before learning the replica's WAL position.",
-        )
-        .hint(HINT_CONTINUES)
 }
 
 /// A connection to the writer, once it shows whatever the session has seen.
@@ -197,10 +146,11 @@ pub(crate) async fn writer(worker: &Rc<Worker>, client: &Client, group: &Group) 
     let mut committed: Option<Vec<Xid>> = None;
     let mut tries = 0;
     // A group that only makes a `quorate.` setting reads nothing.
-    let held = (!group.ours || group.many) && !takes_any(client);
-    while let Some(below) = ahead(client, &worker.view()).filter(|_| held) {
+    let held = (!group.any.sets_option || group.many) && !takes_any(client);
+    while let Some(below) = client.history.ahead(&worker.view()).filter(|_| held) {
         let view = worker.view();
-        let Some(token) = client.token.map(|token| present(token, &view)).transpose()? else {
+        let Some(token) = client.history.token().map(|token| present(token, &view)).transpose()?
+        else {
             break;
         };
         // Without a writer there is nothing to wait for: the next one has all that is not lost.
@@ -212,7 +162,7 @@ pub(crate) async fn writer(worker: &Rc<Worker>, client: &Client, group: &Group) 
                         left.retain(|xid| committed.contains(xid));
                     }
                     if left.is_empty() {
-                        client.ahead.set(None);
+                        client.history.writer_caught_up();
                         return Ok(server);
                     }
                     // Other clients may use the connection meanwhile, perhaps to finish these
@@ -286,7 +236,7 @@ async fn told(
     for which in by_progress(&view) {
         let of = (&client.account, &client.settings);
         let Ok(mut server) = replica(worker, of, &view, which).await else { continue };
-        let sighting = client.sighting.filter(|seen| seen.is_of(which.0, which.1));
+        let sighting = client.history.sighting().filter(|seen| seen.is_of(which.0, which.1));
         let lsn =
             if sighting.is_some_and(|seen| seen.lsn >= token.lsn) { Lsn(0) } else { token.lsn };
         match committed(&mut server, lsn, xids).await {

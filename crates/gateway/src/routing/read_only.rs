@@ -12,10 +12,10 @@ use quorate_wire::backend::Report;
 use quorate_wire::sql::Access;
 
 use crate::client::Client;
-use crate::client::message_group::Group;
 use crate::limits;
 use crate::pool::logins::Known;
 use crate::pool::server::{Gone, Server};
+use crate::protocol::group::Group;
 use crate::routing::fresh;
 use crate::worker::thread::{Held, Worker};
 use crate::world::View;
@@ -26,14 +26,14 @@ pub(crate) const SETTING: &[u8] = b"default_transaction_read_only";
 /// Whether only a replica may serve a group. For read-only clients, that is everything but reads
 /// outside of a block.
 fn is_bound(client: &Client, group: &Group) -> bool {
-    let lone_read = group.access == Access::Read && !group.begins && !group.ends;
+    let lone_read = group.access == Access::Read && !group.block.begins && !group.block.ends;
     client.only_reads.is_some() && !lone_read
 }
 
 /// Whether a group waits for a replica, as others wait for a writer. One that every replica rejects
 /// need not wait.
 pub(crate) fn needs_replica(client: &Client, group: &Group) -> bool {
-    is_bound(client, group) && !group.elsewhere
+    is_bound(client, group) && !group.any.needs_writer
 }
 
 /// Whether waiting may help: a replica may be able to serve the group later.
@@ -75,7 +75,7 @@ pub(crate) fn allows_writer(client: &Client, group: &Group) -> Result<(), Box<Re
     let Some(only_reads) = client.only_reads.as_ref().filter(|_| is_bound(client, group)) else {
         return Ok(());
     };
-    let code = if group.elsewhere { "25006" } else { "57P03" };
+    let code = if group.any.needs_writer { "25006" } else { "57P03" };
     let report = Report::error(code, "no replica can answer this read-only client now")
         .hint(only_reads.to_string());
     Err(Box::new(match client.is_kept_off_writer() {

@@ -10,13 +10,13 @@ use quorate_core::human_readable::seconds;
 use quorate_wire::backend::Report;
 use quorate_wire::sql::Access;
 
-use crate::client::message_group::Group;
 use crate::client::outcome::After;
 use crate::client::{Client, planned_work, sequences};
 use crate::failover::no_server::turn_away;
 use crate::limits;
 use crate::pool::server::{Gone, Part, Server};
 use crate::protocol::commit_floor::raised;
+use crate::protocol::group::Group;
 use crate::protocol::settings::Settings;
 use crate::routing::acquire::acquire;
 use crate::routing::{disk_full, monotonic_reads, read_only};
@@ -120,7 +120,7 @@ async fn found(
     at_hand: Option<Box<Server>>,
     failed: &[NodeId],
 ) -> Acquired {
-    if client.unsure.is_some() {
+    if client.history.unsure().is_some() {
         Box::pin(monotonic_reads::find_position(worker, client, group)).await?;
     }
     if let Some(server) = at_hand {
@@ -134,7 +134,7 @@ async fn found(
     }
     let acquired = acquire(worker, client, group, failed).await;
     if let Err(report) = &acquired {
-        monotonic_reads::accept_loss(worker, client, report);
+        client.history.accept_loss(&worker.view(), report);
     }
     acquired
 }
@@ -168,12 +168,12 @@ fn cancelled() -> Report {
 /// Warns a client when its replica is later than the contract allows: now and then, as it may read
 /// often.
 fn warn(worker: &Worker, client: &mut Client) {
-    let Some((node, late_ms)) = client.late.take() else { return };
+    let Some((node, late_ms)) = client.replica_read.late.take() else { return };
     let now = worker.now();
-    if client.warned.is_some_and(|at| now < at + limits::WARN_AGAIN_MS) {
+    if client.replica_read.warned.is_some_and(|at| now < at + limits::WARN_AGAIN_MS) {
         return;
     }
-    client.warned = Some(now);
+    client.replica_read.warned = Some(now);
     let late = seconds(Duration::from_millis(late_ms));
     let limits = worker.view().replicas.iter().find(|r| r.node == node).and_then(|r| {
         let broken = r.broken.as_ref()?;

@@ -6,8 +6,7 @@ use std::rc::Rc;
 use bytes::{BufMut, BytesMut};
 use quorate_core::gateway::{PoolMode, SynchronousCommit};
 
-use crate::client::history::{self, Unsure};
-use crate::client::{Client, sequences};
+use crate::client::{Client, history, sequences};
 use crate::limits;
 use crate::pool::sequence_values::Drawn;
 use crate::pool::server::{Answer, Gone, Part, Server, Unnamed};
@@ -98,11 +97,11 @@ async fn tidy_up(
         Part::Writer(_) => monotonic_reads::moves(worker, client, server),
         Part::Replica => {
             match Box::pin(monotonic_reads::shown(server)).await? {
-                Some(shown) => client.saw(&shown, server, &worker.view()),
-                None => client.unsure = Some(Unsure::Saw(client.history.get(), server.node)),
+                Some(shown) => client.history.saw(&shown, server, &worker.view()),
+                None => client.history.saw_unreported(server.node),
             }
             // For the next transaction, in case the client keeps this connection.
-            client.served_by(server.node, &worker.view());
+            client.history.served_by(server.node, &worker.view());
         }
     }
     if cleanup.is_discarded {
@@ -160,7 +159,7 @@ async fn tidy_up(
     }
     if pin.is_some() && monotonic_reads::skips_copies(client) {
         // On its own connection, the client could read everything that it wrote.
-        client.unsure = client.unsure.or(Some(Unsure::Wrote));
+        client.history.wrote_unreported();
     }
     // The client's own `RESET ALL` may have been bound, but never executed.
     let needs_reset = had_unlisted || is_unlistable || client.account.functions().makes_others;
@@ -374,10 +373,9 @@ pub(crate) fn take_token(worker: &Worker, client: &mut Client) {
         let view = worker.view();
         let taken = history::token_from(text, &view.cluster);
         if taken.is_none() {
-            (client.token, client.reach, client.unsure) = (None, None, None);
-            client.sighting = None;
+            client.history.reset();
         }
-        history::takes(client, &view, taken);
+        client.history.add_token(&view, taken);
         // From here on the gateway keeps it for the session.
         client.settings = client.settings.with([(TOKEN, None)]);
     }

@@ -10,7 +10,6 @@ use quorate_wire::Error;
 use quorate_wire::backend::Report;
 use quorate_wire::sql::Access;
 
-use crate::client::message_group::Group;
 use crate::client::outcome::{After, End};
 use crate::client::{Client, local_answers, planned_work, transaction_times};
 use crate::failover::no_server::turn_away;
@@ -21,6 +20,7 @@ use crate::metrics::route::Because;
 use crate::net::buffered_socket::consume;
 use crate::pool::server::{Part, Server};
 use crate::protocol::flow::Pipelining;
+use crate::protocol::group::{Group, Messages};
 use crate::protocol::holdback::Holds;
 use crate::read_options::Directive;
 use crate::relay::{Event, Relay, retry};
@@ -52,7 +52,7 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client) -> End {
         let served = if client.lost.is_some() {
             Box::pin(after_loss(worker, client, &group)).await
         } else {
-            let is_concerned = group.begins || client.deferred.is_some();
+            let is_concerned = group.block.begins || client.deferred.is_some();
             match is_concerned.then(|| deferred_block::serve(worker, client, &group)) {
                 None => {}
                 Some(Ok(None)) => continue,
@@ -60,7 +60,7 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client) -> End {
                 Some(Err(error)) => return End::Error(Box::new(protocol(&error))),
             }
             transaction_times::begins(client, worker.micros());
-            client.fallback.set(None);
+            client.replica_read.fallback.set(None);
             match fast_path::serve(worker, client, &group).await {
                 Brief::Answered => continue,
                 Brief::GoesOn(begun) => transaction(worker, client, &group, Ok(begun)).await,
@@ -145,7 +145,7 @@ async fn once(
         turn_away(worker, client, group, report);
         return Ok(After::Done);
     }
-    if group.only_prepares {
+    if group.messages == Messages::KnownParses {
         let statements = &mut worker.statements.borrow_mut();
         let done = local_answers::prepared(client, statements, group);
         return done.map(|()| After::Done).map_err(|e| End::Error(Box::new(protocol(&e))));
@@ -170,7 +170,7 @@ async fn once(
     link(client, &begun.server);
     let refused = refused || client.account.was_refused(group.fingerprint);
     let wrote = client.only_reads.is_none() && refused;
-    client.transaction = TransactionState::new(wrote, group.tells_nothing && !opens);
+    client.transaction = TransactionState::new(wrote, group.only.uses_setting && !opens);
     let opened = client.deferred.take_if(|_| opens);
     if opens {
         client.transaction.after_deferred_begin();
@@ -215,14 +215,14 @@ pub(crate) async fn linked(
     let alone = client.end.stash.len() == group.len;
     let reads_only = client.only_reads.is_some();
     // Such a group has no lasting effect, so it may run twice.
-    let repeatable = group.access == Access::Read || group.only_begins || reads_only && !on_writer;
+    let repeatable = group.access == Access::Read || group.only.begins || reads_only && !on_writer;
     let guarded = group.whole
         // No other server may answer for a named replica.
         && (on_writer || group.node().is_none())
         && retries < limits::RETRIES_MAX
         && (!on_writer || alone)
         && group.len <= limits::REPLAY_MAX
-        && (repeatable || group.is_extended && group.plain);
+        && (repeatable || group.is_extended() && group.plain);
     let witness = fresh::witness(client, &server);
     if witness.is_some() && !guarded {
         // Too many attempts have failed to allow for one more.
@@ -433,7 +433,7 @@ async fn confirm(relay: &mut Relay<'_>, group: &Group, source: &Source) -> Resul
 
 /// Lets the writer repeat a fresh read.
 fn fall_back(client: &Client, because: Because) -> After {
-    client.fallback.set(Some(because));
+    client.replica_read.fallback.set(Some(because));
     After::Again
 }
 

@@ -20,13 +20,14 @@ use quorate_wire::frame::{HEADER, body_len};
 use quorate_wire::sql::{Access, Isolation, Modes, Verb};
 
 use crate::client::local_answers::{answer, begin_tag, closes};
-use crate::client::message_group::{Group, Peeked, first_text, look};
+use crate::client::message_group::{Peeked, first_text, look};
 use crate::client::outcome::After;
 use crate::client::{Client, DeferredBlock, Lost};
 use crate::failover::no_server::turn_away;
 use crate::failover::server_lost;
 use crate::limits;
 use crate::pool::server::Server;
+use crate::protocol::group::{BlockChange, Group, Messages};
 use crate::routing::fresh;
 use crate::session::client_loop::unused;
 use crate::transaction::statements::is_plain_read;
@@ -44,7 +45,7 @@ pub(crate) fn serve(
     if client.deferred.is_none() {
         return Ok((!defer(worker, client, group)?).then_some(*group));
     }
-    if group.only_closes && group.whole {
+    if group.messages == Messages::Closes && group.whole {
         closes(client, group, Status::InTransaction);
         return Ok(None);
     }
@@ -57,7 +58,12 @@ pub(crate) fn serve(
     Ok(Some(match is_plain_query(group, &client.peeked) {
         true => *group,
         // The server is chosen as for the block's `BEGIN`.
-        false => Group { access: Access::Write, begins: true, directive: None, ..*group },
+        false => Group {
+            access: Access::Write,
+            block: BlockChange { begins: true, ..group.block },
+            directive: None,
+            ..*group
+        },
     }))
 }
 
@@ -71,7 +77,7 @@ fn defer(worker: &Rc<Worker>, client: &mut Client, group: &Group) -> Result<bool
     if !is_plain || script.statements != 1 || !is_read_committed(worker, client) {
         return Ok(false);
     }
-    let len = match group.only_begins && !group.many {
+    let len = match group.only.begins && !group.many {
         true => Some(group.len),
         false => before_query(worker, client, group)?,
     };
@@ -112,7 +118,7 @@ fn is_read_committed(worker: &Rc<Worker>, client: &Client) -> bool {
 
 /// The length of a `BEGIN` that shares its group with one query, as JDBC sends it.
 fn before_query(worker: &Worker, client: &Client, group: &Group) -> Result<Option<usize>, Error> {
-    if !group.is_extended || group.texts != 2 {
+    if !group.is_extended() || group.texts != 2 {
         return Ok(None);
     }
     let (messages, mut len) = (&client.end.stash[..group.len], 0);
@@ -125,14 +131,14 @@ fn before_query(worker: &Worker, client: &Client, group: &Group) -> Result<Optio
     let (statements, mut peeked) = (&mut worker.statements.borrow_mut(), Peeked::default());
     let first = look(client, statements, &[&messages[..len], SYNC].concat(), &mut peeked)?;
     let rest = look(client, statements, &messages[len..], &mut peeked)?;
-    let is_pair = first.is_some_and(|first| first.only_begins && !first.keeps_portal)
+    let is_pair = first.is_some_and(|first| first.only.begins && !first.any.keeps_portal)
         && rest.is_some_and(|rest| is_plain_query(&rest, &peeked));
     Ok(is_pair.then_some(len))
 }
 
 /// Whether a group is one query that leaves nothing in its block.
 fn is_plain_query(group: &Group, peeked: &Peeked) -> bool {
-    let script = match group.is_extended {
+    let script = match group.is_extended() {
         true => peeked.statement.as_ref().map(|statement| &statement.script),
         false => peeked.query.as_ref().map(|(_, script)| script),
     };
@@ -140,13 +146,13 @@ fn is_plain_query(group: &Group, peeked: &Peeked) -> bool {
         && group.access == Access::Read
         && group.texts == 1
         && group.directive.is_none()
-        && !(group.many || group.keeps_portal)
+        && !(group.many || group.any.keeps_portal)
         && script.is_some_and(is_plain_read)
 }
 
 /// The command tag, if a group only ends its block.
 fn ending(client: &Client, group: &Group) -> Option<&'static [u8]> {
-    if !(group.ends && group.whole && group.texts == 1) || group.many {
+    if !(group.block.ends && group.whole && group.texts == 1) || group.many {
         return None;
     }
     match first_text(client)?.1.first {

@@ -14,7 +14,6 @@ use quorate_wire::backend::Status;
 use quorate_wire::frame::{HEADER, body_len, put, take_cstr};
 use quorate_wire::sql::Access;
 
-use crate::client::message_group::Group;
 use crate::client::outcome::After;
 use crate::client::{Client, planned_work, transaction_times};
 use crate::limits;
@@ -22,6 +21,7 @@ use crate::metrics::counters::add;
 use crate::net::buffered_socket::{Scratch, consume};
 use crate::pool::server::Server;
 use crate::protocol::exchange::whole;
+use crate::protocol::group::{Group, Messages};
 use crate::protocol::prepared_statements::Statement;
 use crate::relay::to_server::put_bind;
 use crate::routing::{acquire, fresh, monotonic_reads};
@@ -109,11 +109,14 @@ impl Asks {
             && group.directive.is_none()
             && group.len == client.end.stash.len()
             && group.len <= limits::BRIEF_MAX
-            && !(group.many || group.shows || group.recalls || group.only_prepares);
+            && !(group.many
+                || group.any.shows_token
+                || group.only.reads_last_value
+                || group.messages == Messages::KnownParses);
         if !plain {
             return None;
         }
-        if !group.is_extended {
+        if !group.is_extended() {
             let (_, script) = client.peeked.query.as_ref()?;
             return is_plain_read(script).then_some(Self::Query);
         }
@@ -127,7 +130,7 @@ impl Asks {
     /// Whether this connection needs no preparation for the request.
     fn suits(&self, client: &Client, server: &mut Server) -> bool {
         Rc::ptr_eq(&server.applied, &client.settings)
-            && client.late.get().is_none()
+            && client.replica_read.late.get().is_none()
             && !server.forced
             && match self {
                 Self::Query => true,
@@ -147,7 +150,7 @@ fn is_ordinary(worker: &Worker, client: &Client) -> bool {
         && !planned_work::yields(worker, client)
         && client.is_up_to_date(&spec)
         && client.only_reads.is_none()
-        && (client.unsure.is_none() || monotonic_reads::takes_any(client))
+        && (client.history.unsure().is_none() || monotonic_reads::takes_any(client))
         && client.end.out.is_empty()
         && client.end.io.is_watchable()
         && !client.handle.raise.get()

@@ -12,12 +12,13 @@ use quorate_wire::frame::{HEADER, body_len};
 use quorate_wire::sql::{Access, Verb};
 
 use crate::client::local_answers::{answer, closes, refuse};
-use crate::client::message_group::{Group, first_text, first_verb};
+use crate::client::message_group::{first_text, first_verb};
 use crate::client::outcome::{After, End};
 use crate::client::{Client, Lost};
 use crate::failover::no_server::{fail_block, turn_away};
 use crate::limits;
 use crate::metrics::route::{Because, Route};
+use crate::protocol::group::Group;
 use crate::session::checkout::{Unset, settings};
 use crate::session::client_loop::{link, linked, protocol, unlink};
 use crate::transaction::statements::commits;
@@ -34,13 +35,13 @@ pub(crate) async fn after_loss(
     let Some(lost) = client.lost.take() else { return Ok(()) };
     #[cfg(feature = "sabotage")]
     let lost = match lost {
-        Lost::Told(_) if crate::sabotage::is("lost-block") => {
+        Lost::Reported(_) if crate::sabotage::is("lost-block") => {
             Lost::Failed { begin: b"BEGIN".into() }
         }
         lost => lost,
     };
     let status =
-        if matches!(lost, Lost::Untold(_)) { Status::InTransaction } else { Status::Failed };
+        if matches!(lost, Lost::Unreported(_)) { Status::InTransaction } else { Status::Failed };
     let is_implicit = matches!(lost, Lost::Implicit(_));
     // Drivers expect no error for these. But a Sync would commit an implicit transaction.
     if tags(client, group).all(|tag| matches!(tag, b'C' | b'H') || tag == b'S' && !is_implicit) {
@@ -57,13 +58,17 @@ pub(crate) async fn after_loss(
     match lost {
         Lost::Implicit(report) => turn_away(worker, client, group, report),
         // After a failed COMMIT the client is outside of any block.
-        Lost::Untold(report) | Lost::Told(report) if may_commit && runs_first(client, group) => {
+        Lost::Unreported(report) | Lost::Reported(report)
+            if may_commit && runs_first(client, group) =>
+        {
             refuse(client, group, &report, Status::Idle);
         }
-        Lost::Untold(report) if !is_harmless => fail_block(client, group, report),
-        Lost::Told(report) if may_commit && !is_harmless => fail_block(client, group, report),
+        Lost::Unreported(report) if !is_harmless => fail_block(client, group, report),
+        Lost::Reported(report) if may_commit && !is_harmless => fail_block(client, group, report),
         // "No such savepoint" would replace the error for which applications retry.
-        Lost::Told(report) if first == Some(Verb::RollbackTo) => fail_block(client, group, report),
+        Lost::Reported(report) if first == Some(Verb::RollbackTo) => {
+            fail_block(client, group, report)
+        }
         lost if ends && (group.whole || only_prepares) && group.texts == 1 => {
             let ended = answer(worker, client, group, b"ROLLBACK\0", (status, Status::Idle));
             if !ended.map_err(|e| End::Error(Box::new(protocol(&e))))? {

@@ -6,13 +6,13 @@ use quorate_wire::backend::Report;
 use quorate_wire::sql::Access;
 
 use crate::client::history::Unsure;
-use crate::client::message_group::Group;
 use crate::client::outcome::{After, End};
 use crate::client::{Client, Lost};
 use crate::failover::server_lost;
 use crate::limits;
 use crate::metrics::route::{Because, Route};
 use crate::pool::server::{Gone, Server};
+use crate::protocol::group::Group;
 use crate::relay::to_server::Needs;
 use crate::routing::{monotonic_reads, read_only};
 use crate::session::checkout::{Unset, settings};
@@ -35,7 +35,7 @@ pub(crate) async fn goes_on(
     unlink(client);
     let block = std::mem::take(&mut client.transaction);
     // Restored once the replica has reported what the transaction saw.
-    let before = client.unsure;
+    let before = client.history.unsure();
     monotonic_reads::unsure(client, &server, &block);
     let carried = block.repeated();
     let (lacks, reads_only) = (needs == Needs::NewerData, client.only_reads.is_some());
@@ -70,7 +70,7 @@ pub(crate) async fn goes_on(
     let server = match moved {
         Ok(server) => server,
         Err(report) => {
-            client.lost = Some(Lost::Untold(*report));
+            client.lost = Some(Lost::Unreported(*report));
             return Ok(After::Done);
         }
     };
@@ -82,7 +82,7 @@ pub(crate) async fn goes_on(
         Box::pin(linked(worker, client, server.into(), &group, limits::RETRIES_MAX)).await?;
     if after != After::Done {
         // The new connection died before anything ran, and the transaction with it.
-        client.lost = Some(Lost::Untold(server_lost::undone(CUT)));
+        client.lost = Some(Lost::Unreported(server_lost::undone(CUT)));
     }
     Ok(After::Done)
 }
@@ -162,8 +162,8 @@ async fn roll_back(
     let late = |_| Gone::Lost("the replica did not answer in time".to_owned());
     let (again, seen) = tokio::time::timeout(limits::FINISH_WAIT, ended).await.map_err(late)??;
     if let Some(seen) = seen {
-        client.saw(&seen, &server, &worker.view());
-        client.unsure = before;
+        client.history.saw(&seen, &server, &worker.view());
+        client.history.forget_unreported(before);
     }
     if !looks && !client.is_pinned() {
         account.put(server);

@@ -6,10 +6,12 @@ use std::task::Poll;
 use quorate_wire::Error;
 use quorate_wire::frame::{HEADER, body_len};
 
-use crate::client::message_group::{Group, peek};
+use crate::client::message_group::peek;
 use crate::client::{Client, local_answers, planned_work};
 use crate::limits;
 use crate::net::buffered_socket::{Scratch, consume};
+use crate::protocol::group::{Group, LastMessage};
+use crate::protocol::partial_message::PartialMessage;
 use crate::worker::thread::Worker;
 
 /// Waits for the next group of messages. Holds little memory while it waits.
@@ -24,10 +26,11 @@ pub(super) async fn next(worker: &Rc<Worker>, client: &mut Client) -> Result<Opt
                 Err(std::io::Error { .. }) => return Ok(None),
             }
         }
-        if client.skipping.is_none() && client.left == 0 && !client.end.stash.is_empty() {
+        if client.skipping.is_none() && client.partial.is_complete() && !client.end.stash.is_empty()
+        {
             let found = peek(client, &mut worker.statements.borrow_mut())?;
             match found {
-                Some(group) if group.leaves => return Ok(None),
+                Some(group) if group.last == LastMessage::Terminate => return Ok(None),
                 Some(group) => return Ok(Some(group)),
                 None => {}
             }
@@ -76,10 +79,10 @@ async fn heard(client: &mut Client) -> std::io::Result<bool> {
 /// rest of a COPY whose server was lost. Drops also the rest of a message that no server gets.
 fn discard(client: &mut Client) -> Result<(), Error> {
     loop {
-        let n = client.left.min(client.end.stash.len());
+        let n = client.partial.skip(client.end.stash.len());
         consume(&mut client.end.stash, n);
-        client.left -= n;
-        let Some(header) = client.end.stash.first_chunk::<HEADER>().filter(|_| client.left == 0)
+        let Some(header) =
+            client.end.stash.first_chunk::<HEADER>().filter(|_| client.partial.is_complete())
         else {
             break;
         };
@@ -98,7 +101,7 @@ fn discard(client: &mut Client) -> Result<(), Error> {
             }
             _ => {}
         }
-        client.left = HEADER + len;
+        client.partial = PartialMessage::new(HEADER + len);
     }
     client.end.slim();
     Ok(())

@@ -22,7 +22,7 @@ pub enum Ended {
     Client,
     /// The local server closed it.
     Server,
-    /// The gate closed, or [`Sessions::cut_all`] ended the session.
+    /// The gate closed, or [`crate::Sessions::cut_all`] ended the session.
     Cut,
     /// It never began: this node does not serve such streams now, or has no room.
     Refused,

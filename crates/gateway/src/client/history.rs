@@ -75,8 +75,8 @@ impl History {
         Ok(token.max(reach.transpose()?))
     }
 
-    /// The field `ahead`, unless it is a transaction ID of a former major version. Call this before the
-    /// session's token changes.
+    /// The bound on transactions that the writer may not show yet, unless it is an ID of a former
+    /// major version. Call this before the session's token changes.
     pub(crate) fn ahead(&self, view: &View) -> Option<Xid> {
         if self.token.is_some_and(|token| in_present_wal(token, view) != token) {
             self.ahead.set(None);

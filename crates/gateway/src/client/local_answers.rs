@@ -14,6 +14,7 @@ use crate::protocol::partial_message::PartialMessage;
 use crate::protocol::prepared_statements::Statements;
 use crate::worker::thread::Worker;
 
+/// Sends a ReadyForQuery.
 pub(crate) fn ready(client: &mut Client, status: Status) {
     let letter: &[u8] = match status {
         Status::Idle => b"I",

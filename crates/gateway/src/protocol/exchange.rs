@@ -22,7 +22,6 @@ use crate::protocol::command_tag::changed_rows;
 use crate::protocol::prepared_statements::{Described, Statement};
 use crate::protocol::result_limits::{Cap, TooLarge};
 use crate::protocol::settings::Wish;
-use crate::protocol::statement_names::{ClientStatement, Named};
 use crate::protocol::{rejected_writes, row_description};
 use crate::world::Token;
 use pipeline::Pipeline;
@@ -32,12 +31,14 @@ mod cuts;
 mod descriptions;
 mod owed;
 mod pipeline;
+mod request;
 mod size_limit;
 mod success;
 mod whole;
 
 pub(crate) use cuts::{Cuts, SpareCuts};
 pub(crate) use descriptions::ServerDescription;
+pub(crate) use request::{Kind, Undo, Whose};
 pub(crate) use whole::whole;
 
 /// The tag of ParameterStatus.
@@ -60,66 +61,6 @@ pub(crate) struct Expect {
     /// Whether the gateway sent it for itself: the client never sees the answer.
     ours: bool,
     undo: Undo,
-}
-
-/// The kind of a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
-    /// A simple query or a function call, answered up to ReadyForQuery.
-    Query,
-    Parse,
-    /// A Parse that was not sent, because the server has the statement already.
-    Parsed,
-    Bind,
-    Describe,
-    /// Describe for a statement, not a portal.
-    DescribeStatement,
-    Execute,
-    Close,
-    /// A Close that was not sent, because other clients use the statement.
-    Closed,
-    /// The end of copy data. It has no answer of its own.
-    CopyEnd,
-    Sync,
-}
-
-/// Whom a statement is prepared for.
-#[derive(Debug)]
-pub(crate) enum Whose {
-    /// The gateway, for a statement that the client already has.
-    Ours,
-    /// The client, as its unnamed statement with this number. A later one replaces it.
-    Unnamed(u64),
-    /// The client, under this name.
-    Named(Box<[u8]>),
-}
-
-/// The correction to the gateway's records if the server did not execute a request.
-#[derive(Debug)]
-pub(crate) enum Undo {
-    Nothing,
-    /// The server may lack this statement, and the client does not have it.
-    Parse {
-        statement: Rc<Statement>,
-        whose: Whose,
-    },
-    /// The server may still have this statement.
-    Closed(Rc<Statement>),
-    /// The server has the statement, but the client does not.
-    Parsed(Whose),
-    /// Nothing. The answer describes a statement: see [`ServerDescription`].
-    ServerDescription {
-        statement: Rc<Statement>,
-        name: Option<Box<[u8]>>,
-        shared: Option<u64>,
-    },
-    /// The client still has the statement of this name.
-    Close {
-        name: Box<[u8]>,
-        entry: ClientStatement,
-    },
-    /// The client still has all these statements.
-    CloseAll(Box<Named>),
 }
 
 /// Why [`Exchange::take`] stopped.
@@ -350,13 +291,13 @@ impl Exchange {
     }
 
     /// Reads bytes of the server, and adds what the client gets to `cuts`. Returns how many bytes
-    /// were used, and why it stopped. With `guarded`, it stops before an error that would begin the
-    /// client's answer.
+    /// were used, and why it stopped. With `stops_at_error`, it stops before an error that would
+    /// begin the client's answer.
     pub(crate) fn take(
         &mut self,
         input: &[u8],
         cuts: &mut Cuts,
-        guarded: bool,
+        stops_at_error: bool,
     ) -> Result<(usize, Stop), Error> {
         if self.takes_whole(input) {
             cuts.pass(0, input.len());
@@ -387,7 +328,7 @@ impl Exchange {
             {
                 return Ok((at, Stop::More));
             }
-            if let Some(stop) = self.stops(tag, len, seen, guarded) {
+            if let Some(stop) = self.stops(tag, len, seen, stops_at_error) {
                 return Ok((at, stop));
             }
             self.passing = self.within_cap(tag, len, seen, ours)?;
@@ -403,7 +344,13 @@ impl Exchange {
         }
     }
 
-    fn stops(&self, tag: u8, len: usize, seen: Option<&[u8]>, guarded: bool) -> Option<Stop> {
+    fn stops(
+        &self,
+        tag: u8,
+        len: usize,
+        seen: Option<&[u8]>,
+        stops_at_error: bool,
+    ) -> Option<Stop> {
         let fields = || seen.and_then(|body| Fields::parse(body).ok());
         match tag {
             NOTICE if fields().is_some_and(|f| f.is_cancelled_sync_wait()) => {
@@ -413,7 +360,9 @@ impl Exchange {
                 fields().map(|f| Stop::Fatal(sqlstate(&f), f.message().to_owned()))
             }
             ERROR
-                if guarded && self.is_for_client() && (!self.seen.answered || self.to_the_end) =>
+                if stops_at_error
+                    && self.is_for_client()
+                    && (!self.seen.answered || self.to_the_end) =>
             {
                 Some(Stop::Refused(fields().map_or(*b"XX000", |f| sqlstate(&f))))
             }

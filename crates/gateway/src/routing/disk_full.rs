@@ -12,7 +12,6 @@ use quorate_wire::sql::{CopyKind, Script, Verb, Why};
 
 use crate::client::Client;
 use crate::pool::server::{Part, Server};
-use crate::read_options::flag;
 use crate::worker::thread::Worker;
 
 /// Whether a new transaction on this server must be read-only.
@@ -62,6 +61,7 @@ mod tests {
     use quorate_wire::sql::{Options, classify};
 
     use super::*;
+    use crate::read_options::flag;
 
     #[test]
     fn only_sure_writes_are_stopped() {

@@ -20,7 +20,7 @@ use crate::protocol::group::Group;
 use crate::protocol::settings::Settings;
 use crate::routing::acquire::acquire;
 use crate::routing::{disk_full, monotonic_reads, read_only};
-use crate::session::client_loop::unused;
+use crate::session::attempt::unused;
 use crate::worker::handle::{Handle, State};
 use crate::worker::server_connection::Acquired;
 use crate::worker::thread::Worker;
@@ -91,7 +91,7 @@ pub(crate) async fn server(
             });
         }
         Err(unset) => {
-            let report = unset.told(client);
+            let report = unset.report(client);
             turn_away(worker, client, group, report);
             return Err(After::Done);
         }
@@ -225,7 +225,7 @@ impl From<Gone> for Unset {
 impl Unset {
     /// The error for the client. If its settings were rejected, its session returns to those of the
     /// login.
-    pub(crate) fn told(self, client: &mut Client) -> Report {
+    pub(crate) fn report(self, client: &mut Client) -> Report {
         match self {
             Unset::Gone(_) => {
                 Report::error("57P03", "the gateway lost the server before sending the statement")

@@ -29,7 +29,7 @@ use crate::limits;
 use crate::pool::server::Server;
 use crate::protocol::group::{BlockChange, Group, Messages};
 use crate::routing::fresh;
-use crate::session::client_loop::unused;
+use crate::session::attempt::unused;
 use crate::transaction::statements::is_plain_read;
 use crate::worker::connect_privilege;
 use crate::worker::thread::Worker;

@@ -25,8 +25,8 @@ use crate::protocol::group::{Group, Messages};
 use crate::protocol::prepared_statements::Statement;
 use crate::relay::to_server::put_bind;
 use crate::routing::{acquire, fresh, monotonic_reads};
+use crate::session::attempt::{link, release};
 use crate::session::checkout;
-use crate::session::client_loop::{link, release};
 use crate::transaction::statements::is_plain_read;
 use crate::worker::thread::Worker;
 

@@ -19,8 +19,8 @@ use crate::failover::no_server::{fail_block, turn_away};
 use crate::limits;
 use crate::metrics::route::{Because, Route};
 use crate::protocol::group::Group;
+use crate::session::attempt::{link, linked, protocol, unlink};
 use crate::session::checkout::{Unset, settings};
-use crate::session::client_loop::{link, linked, protocol, unlink};
 use crate::transaction::statements::commits;
 use crate::transaction::{Abort, TransactionState};
 use crate::worker::server_connection::writer;
@@ -128,7 +128,7 @@ async fn in_failed_block(
         };
         match failed.await {
             Ok(_) => Ok(server),
-            Err(unset) => Err(Box::new(Unset::told(unset, client))),
+            Err(unset) => Err(Box::new(Unset::report(unset, client))),
         }
     };
     match doomed.await {

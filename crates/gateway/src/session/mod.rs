@@ -1,6 +1,7 @@
 //! A client's loop: find a server for each transaction, relay, clean up.
 
 mod abandoned;
+pub(crate) mod attempt;
 pub(crate) mod catalog_changes;
 pub(crate) mod checkout;
 pub(crate) mod cleanup;

@@ -15,9 +15,9 @@ use crate::pool::server::{Gone, Server};
 use crate::protocol::group::Group;
 use crate::relay::to_server::Needs;
 use crate::routing::{monotonic_reads, read_only};
+use crate::session::attempt::{CUT, link, linked, unlink};
 use crate::session::checkout::{Unset, settings};
 use crate::session::cleanup;
-use crate::session::client_loop::{CUT, link, linked, unlink};
 use crate::transaction::{Pin, Recording, SettingsToRead, TransactionState};
 use crate::worker::thread::Worker;
 
@@ -112,7 +112,7 @@ async fn reopen_on_writer(
             // A connection that died while it was idle. There are only as many as the pool had.
             Err(Unset::Gone(_)) if server.pooled => {}
             Err(Unset::Gone(_)) if tries < limits::RETRIES_MAX => tries += 1,
-            Err(unset) => return Err(Box::new(Unset::told(unset, client))),
+            Err(unset) => return Err(Box::new(Unset::report(unset, client))),
         }
     }
 }

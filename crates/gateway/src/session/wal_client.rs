@@ -20,7 +20,7 @@ use crate::pool::logins;
 use crate::pool::server::{ConnectionControl, Linked, Part};
 use crate::protocol::settings::Wish;
 use crate::replication::wal_sender;
-use crate::session::client_loop::CUT;
+use crate::session::attempt::CUT;
 use crate::stream::BoxStream;
 use crate::transaction::Pin;
 use crate::worker::cut_off::{self, last_word};

@@ -7,8 +7,6 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use quorate_core::NodeId;
 use tokio::time::timeout;
 
 use crate::limits;
@@ -88,6 +86,8 @@ pub(crate) fn here(worker: &Worker, eviction: &Eviction) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use quorate_core::NodeId;
     use quorate_core::gateway::Gateway;
     use quorate_wire::backend::Report;
     use quorate_wire::frame::HEADER;

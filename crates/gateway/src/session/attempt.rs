@@ -1,0 +1,335 @@
+//! One attempt at a transaction on a server connection: starts the relay, and acts on its events.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use quorate_wire::Error;
+use quorate_wire::backend::Report;
+use quorate_wire::sql::Access;
+
+use crate::client::Client;
+use crate::client::outcome::{After, End};
+use crate::failover::no_server::turn_away;
+use crate::failover::{repeated_read, server_lost};
+use crate::floors::Source;
+use crate::metrics::route::Because;
+use crate::net::buffered_socket::consume;
+use crate::pool::server::{Part, Server};
+use crate::protocol::flow::Pipelining;
+use crate::protocol::group::Group;
+use crate::protocol::holdback::Holds;
+use crate::relay::{Event, Relay, retry};
+use crate::routing::{disk_full, fresh};
+use crate::session::abandoned::{finish, leave};
+use crate::session::checkout::{Unset, settings};
+use crate::session::fast_path::Begun;
+use crate::session::{cleanup, deferred_block, move_to_writer};
+use crate::transaction::TransactionState;
+use crate::worker::cut_off::last_word;
+use crate::worker::handle::State;
+use crate::worker::thread::Worker;
+use crate::{error, limits};
+
+/// Relays until the transaction is over, or longer if the client is pinned. Rare futures are boxed,
+/// as in [`cleanup`], because every waiting client has memory for the others.
+pub(crate) async fn linked(
+    worker: &Rc<Worker>,
+    client: &mut Client,
+    Begun { mut server, ahead }: Begun,
+    group: &Group,
+    retries: u32,
+) -> Result<After, End> {
+    let on_writer = matches!(server.part, Part::Writer(_));
+    let witness = fresh::witness(client, &server);
+    let holds = match (may_hold_back(client, &server, group, retries), &witness) {
+        (true, Some(_)) => Holds::All,
+        (true, None) if group.many => Holds::Beginning(limits::HELD_MAX),
+        (true, None) => Holds::Beginning(limits::HELD_READ_MAX),
+        (false, None) => Holds::Nothing,
+        (false, Some(_)) => {
+            // Too many attempts have failed to allow for one more.
+            client.account.put(server);
+            return Ok(fall_back(client, Because::NotVisible));
+        }
+    };
+    let pipelining = begin(worker, client, &mut server, group, holds);
+    let mut relay = Relay::new(client, &mut server, worker, pipelining, ahead);
+    loop {
+        let event = relay.run().await;
+        match event {
+            Event::Hold => {
+                if !Box::pin(relay.hold()).await {
+                    relay.server.control.cut();
+                }
+            }
+            Event::Quiet => {
+                if let Some(source) = &witness
+                    && let Err(because) = Box::pin(confirm(&mut relay, group, source)).await
+                {
+                    Box::pin(finish(client, server)).await;
+                    return Ok(fall_back(client, because));
+                }
+                relay.end_transaction();
+                match cleanup::tidy(worker, relay.client, relay.server).await {
+                    Ok(cleanup::Next::Release) => {
+                        release(worker, client, server);
+                        return Ok(After::Done);
+                    }
+                    Ok(cleanup::Next::Keep) if !on_writer || relay.client.only_reads.is_some() => {
+                        drop(server);
+                        return Err(End::Error(Box::new(move_to_writer::stays(client))));
+                    }
+                    Ok(cleanup::Next::Keep) => {
+                        // Settings that were reset return to this client's login values.
+                        match Box::pin(settings(relay.client, relay.server)).await {
+                            Ok(()) => {}
+                            Err(Unset::Wrong(why)) => {
+                                tracing::info!("cannot restore a client's settings: {why}");
+                                Unset::Wrong(why).report(relay.client);
+                            }
+                            Err(Unset::Gone(gone)) => {
+                                let why = gone.sentence();
+                                return Box::pin(server_lost::lost(worker, client, server, &why))
+                                    .await;
+                            }
+                        }
+                        stay_linked(&mut relay, group);
+                        if relay.client.pacing.is_due() && relay.client.end.out.is_empty() {
+                            Box::pin(relay.client.pacing.wait(worker)).await;
+                            // It has given up waiting, and may repeat its request elsewhere.
+                            if relay.client.end.io.is_left() {
+                                Box::pin(leave(worker, client, server)).await;
+                                return Err(End::Left);
+                            }
+                        }
+                    }
+                    Err(gone) => {
+                        let why = gone.sentence();
+                        return Box::pin(server_lost::lost(worker, client, server, &why)).await;
+                    }
+                }
+            }
+            Event::Prelude => Box::pin(relay.run_prelude()).await,
+            Event::Signalled => Box::pin(relay.pass_signals_on()).await.map_err(End::Error)?,
+            Event::CancelledWait(len) => {
+                tracing::info!(
+                    "PostgreSQL cancelled a commit's wait for standbys: the gateway answers the \
+                     client once a commit quorum holds the commit"
+                );
+                if !worker.world.settled().await {
+                    return Box::pin(server_lost::lost(worker, client, server, CUT)).await;
+                }
+                let stash = &mut relay.server.end.stash;
+                consume(stash, len);
+            }
+            Event::Stopped => {
+                let report = client.account.refusal();
+                let report = report.map_or_else(|| last_word(worker, &client.handle), error::fatal);
+                Box::pin(leave(worker, client, server)).await;
+                return Err(End::Error(Box::new(report)));
+            }
+            Event::Elsewhere(needs) => {
+                return Box::pin(move_to_writer::goes_on(worker, client, server, needs)).await;
+            }
+            Event::Refused(code) => match retry::refused(&mut relay, code, group) {
+                Some(after) => {
+                    relay.rewind();
+                    Box::pin(finish(client, server)).await;
+                    return Ok(after);
+                }
+                None if repeated_read::is_unknown(relay.client, &code) => {
+                    relay.rewind();
+                    Box::pin(finish(client, server)).await;
+                    turn_away(worker, client, group, repeated_read::unknown());
+                    return Ok(After::Done);
+                }
+                None if witness.is_some() => relay.client.holdback.accept_error(),
+                None => relay.stop_holding(),
+            },
+            Event::Oversized => {
+                // The connection ends, so that the replica stops its work.
+                relay.rewind();
+                client.account.remember_heavy(group.fingerprint);
+                return Ok(fall_back(client, Because::LargeOrSlow));
+            }
+            Event::ClientLeft => {
+                Box::pin(leave(worker, client, server)).await;
+                return Err(End::Left);
+            }
+            Event::ClientBroken(error) => {
+                drop(server);
+                return Err(End::Error(Box::new(protocol(&error))));
+            }
+            Event::ServerLost(_) | Event::Terminated(_) | Event::Cut
+                if relay.client.handle.terminated.get() && !relay.server.exchange.is_inside() =>
+            {
+                return Err(End::Error(Box::new(last_word(worker, &client.handle))));
+            }
+            Event::ServerLost(_) | Event::Terminated(_) | Event::Cut => {
+                if let Some((after, is_terminated)) = take_back(&mut relay, group, &event) {
+                    if is_terminated && Box::pin(server_lost::is_up(worker, client, &server)).await
+                    {
+                        turn_away(worker, client, group, server_lost::dismissed());
+                        return Ok(After::Done);
+                    }
+                    return Ok(after);
+                }
+                let why = match &event {
+                    Event::ServerLost(why) | Event::Terminated(why) => why,
+                    _ => CUT,
+                };
+                return Box::pin(server_lost::lost(worker, client, server, why)).await;
+            }
+        }
+    }
+}
+
+/// Whether a group has no lasting effect, so that it may run twice.
+fn is_repeatable(client: &Client, server: &Server, group: &Group) -> bool {
+    group.access == Access::Read
+        || group.only.begins
+        || client.only_reads.is_some() && server.part == Part::Replica
+}
+
+/// Whether another attempt may follow this one, so that its answer is worth holding back.
+fn may_hold_back(client: &Client, server: &Server, group: &Group, retries: u32) -> bool {
+    let on_writer = matches!(server.part, Part::Writer(_));
+    group.whole
+        // No other server may answer for a named replica.
+        && (on_writer || group.node().is_none())
+        && retries < limits::RETRIES_MAX
+        && (!on_writer || client.end.stash.len() == group.len)
+        && group.len <= limits::REPLAY_MAX
+        && (is_repeatable(client, server, group) || group.is_extended() && group.plain)
+}
+
+/// Sets up the client's holdback and the server's exchange.
+fn begin(
+    worker: &Worker,
+    client: &mut Client,
+    server: &mut Server,
+    group: &Group,
+    holds: Holds,
+) -> Pipelining {
+    let on_writer = matches!(server.part, Part::Writer(_));
+    let mut request = BytesMut::new();
+    if holds != Holds::Nothing {
+        request = worker.spare();
+        request.extend_from_slice(&client.end.stash[..group.len]);
+    }
+    client.holdback.begin(holds, request);
+    // A replica may still cancel what it has begun to answer.
+    server.exchange.to_the_end = holds != Holds::Nothing && (group.many || !on_writer);
+    let spec = client.account.spec();
+    server.exchange.cap = spec.cap();
+    // A result is only known to be too large once it is there, so nothing may be sent behind it.
+    // And a comment is for its own group, not for the groups behind it.
+    let one_at_a_time = !on_writer
+        || server.exchange.cap.is_some()
+        || client.only_reads.is_some()
+        || group.directive.is_some()
+        || client.repeats_read;
+    server.exchange.only_reads = client.only_reads.clone();
+    server.exchange.full = match client.repeats_read {
+        true => Some(repeated_read::unknown().encode().freeze()),
+        false => disk_full::refusal(worker, server.forced),
+    };
+    if one_at_a_time { Pipelining::OneAtATime } else { Pipelining::Allowed }
+}
+
+/// Lets a pinned client wait for its next transaction on the same connection.
+fn stay_linked(relay: &mut Relay<'_>, group: &Group) {
+    if group.directive.is_some() {
+        relay.client.read_settings();
+    }
+    relay.next_transaction();
+    relay.client.repeats_read = false;
+    relay.client.transaction = TransactionState::new(false, true);
+    relay.client.handle.state.set(State::Idle);
+}
+
+/// After the loss of the server: takes the attempt back, if it had no effect. Returns how to go on,
+/// and whether an administrator may have meant to end this very request.
+#[cold]
+fn take_back(relay: &mut Relay<'_>, group: &Group, event: &Event) -> Option<(After, bool)> {
+    if relay.server.pooled && !matches!(event, Event::Cut) {
+        // Other idle connections may have died with this one, which shows only when
+        // they are used. A client that tries again would meet one after the other.
+        relay.client.account.pool(relay.server.node).retire(|_| false);
+    }
+    if relay.has_sent_nothing() {
+        relay.rewind();
+        return Some((unused(relay.server), false));
+    }
+    let on_writer = matches!(relay.server.part, Part::Writer(_));
+    // On a writer, a statement classified as a read may still have written.
+    let wrote = on_writer && relay.client.transaction.may_write();
+    if wrote
+        || !relay.client.holdback.is_active()
+        || !is_repeatable(relay.client, relay.server, group)
+    {
+        return None;
+    }
+    // A new request may have met a connection that had ended before.
+    let began = relay.client.handle.began.get();
+    let age = began.map_or(0, |began| relay.worker.micros().saturating_sub(began));
+    let is_old = Duration::from_micros(age) >= limits::DISMISSED_AFTER;
+    relay.rewind();
+    relay.client.repeats_read |=
+        on_writer && repeated_read::may_have_committed(relay.client, group);
+    Some((After::Again, is_old && matches!(event, Event::Terminated(_))))
+}
+
+/// Sends a replica's answer to a fresh read once the writer shows the same commits. Otherwise takes
+/// the attempt back.
+async fn confirm(relay: &mut Relay<'_>, group: &Group, source: &Source) -> Result<(), Because> {
+    let confirmed = fresh::confirm(relay.worker, relay.client, relay.server, source).await;
+    let adopt =
+        |()| deferred_block::adopt_held(relay.client).then_some(()).ok_or(Because::NotOneQuery);
+    let confirmed = confirmed.and_then(adopt);
+    if confirmed.is_err() {
+        relay.rewind();
+        return confirmed;
+    }
+    let now = relay.release().await;
+    let took = relay.client.handle.began.get().map_or(0, |began| now.saturating_sub(began));
+    fresh::note_duration(relay.client, relay.server, group, took);
+    Ok(())
+}
+
+/// Lets the writer repeat a fresh read.
+fn fall_back(client: &Client, because: Because) -> After {
+    client.replica_read.fallback.set(Some(because));
+    After::Again
+}
+
+pub(crate) fn link(client: &Client, server: &Server) {
+    client.handle.state.set(State::Active);
+    *client.handle.linked.borrow_mut() = Some(Rc::clone(&server.linked));
+}
+
+/// Must follow each relay, before the client gets another connection.
+pub(crate) fn unlink(client: &mut Client) {
+    *client.handle.linked.borrow_mut() = None;
+    client.statements.commit();
+}
+
+/// Puts a connection back after it has served a transaction.
+pub(crate) fn release(worker: &Worker, client: &Client, mut server: Box<Server>) {
+    server.used = worker.now();
+    client.account.put(server);
+}
+
+/// The next step when a server is lost before anything was sent to it.
+pub(crate) fn unused(server: &Server) -> After {
+    if server.pooled { After::Stale } else { After::Again }
+}
+
+pub(crate) fn protocol(error: &Error) -> Report {
+    Report::fatal("08P01", format!("the client violated the PostgreSQL protocol: {error}"))
+        .hint("Check that the driver speaks the PostgreSQL protocol, version 3.")
+}
+
+/// The reason that clients get when the gateway has cut their server connection.
+pub(crate) const CUT: &str = "the writer changed, or the server is unreachable";

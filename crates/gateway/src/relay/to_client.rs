@@ -102,7 +102,11 @@ impl Relay<'_> {
             Err(error) => return Err(Event::ServerLost(error.to_string())),
         };
         exchange.virtual_answers(&mut self.cuts);
-        let sent = self.reply(cx, input);
+        let sent = match stop {
+            // The request may be repeated after this error, so nothing is released now.
+            Stop::Refused(_) => self.send_or_hold(cx, input),
+            Stop::More | Stop::Fatal(..) | Stop::CancelledWait(_) => self.reply(cx, input),
+        };
         self.cuts.clear();
         // Noted even if the client has left: the server connection may serve others.
         self.settle_seen();
@@ -128,6 +132,11 @@ impl Relay<'_> {
         if self.client.holdback.is_due(&self.server.exchange) {
             self.stop_holding();
         }
+        self.send_or_hold(cx, input)
+    }
+
+    #[inline]
+    fn send_or_hold(&mut self, cx: &mut Context<'_>, input: &[u8]) -> io::Result<()> {
         let Client { holdback, end, .. } = &mut *self.client;
         if self.cuts.is_empty() && holdback.is_transparent() {
             return Ok(());

@@ -32,6 +32,7 @@ in_both_modes! {
     the_state_of_a_sequence_is_read_on_the_writer
     functions_are_not_read_from_a_late_standby
     a_standby_that_stops_serving_is_left
+    a_conflict_just_beyond_the_held_rows_gets_one_answer
     a_replay_conflict_after_the_first_row_stays_hidden
     statements_that_a_standby_cannot_prepare_run_on_the_writer
     several_statements_of_which_a_standby_rejects_one_run_on_the_writer
@@ -676,6 +677,31 @@ async fn a_replay_conflict_after_the_first_row_stays_hidden(mode: Mode) -> Resul
         let three = say(&mut raw, "SELECT * FROM three", extended).await?.ok();
         let rows: Vec<&str> = three.rows.iter().map(|row| &row[0]).collect();
         assert_eq!(rows, ["1 writer", "2 writer", "3 writer"]);
+    }
+    Ok(())
+}
+
+async fn a_conflict_just_beyond_the_held_rows_gets_one_answer(mode: Mode) -> Result<()> {
+    let (door, mut raw) = reading(mode, PoolMode::Transaction).await?;
+    // The notice sends just more rows than the gateway holds back, and the error comes alone.
+    made(
+        &door,
+        "CREATE FUNCTION clash(i int) RETURNS text STABLE LANGUAGE plpgsql AS $$ BEGIN
+             IF i = 12 AND pg_is_in_recovery() THEN
+                 RAISE NOTICE 'rows'; PERFORM pg_sleep(0.3); RAISE SQLSTATE '40001';
+             END IF;
+             RETURN repeat('x', 1000);
+         END $$;
+         CREATE VIEW twelve AS SELECT clash(i) FROM generate_series(1, 12) i;",
+    )
+    .await?;
+    for extended in [false, true] {
+        let answer = say(&mut raw, "SELECT * FROM twelve", extended).await?;
+        // If the rows have arrived in more pieces, they have left before the error.
+        match answer.rows.len() {
+            11 => assert_eq!(answer.code(), "40001"),
+            _ => assert_eq!(answer.ok().rows.len(), 12),
+        }
     }
     Ok(())
 }

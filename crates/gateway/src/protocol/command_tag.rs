@@ -1,6 +1,7 @@
 //! Reads the tag of a CommandComplete message.
 
 /// The rows that a command tag reports as changed.
+#[inline]
 pub(crate) fn changed_rows(tag: &[u8]) -> u64 {
     // INSERT, UPDATE, DELETE, MERGE and COPY. Other tags with these letters end without a number.
     let ([b'I' | b'U' | b'D' | b'C', rest @ .., 0] | [b'M', b'E', rest @ .., 0]) = tag else {

@@ -4,6 +4,7 @@ use quorate_wire::backend::{DATA_ROW, READY, Status};
 use quorate_wire::frame::{HEADER, body_len};
 
 use super::{Exchange, Kind, POSITION};
+use crate::protocol::command_tag;
 use crate::world::Token;
 
 impl Exchange {
@@ -16,9 +17,12 @@ impl Exchange {
         if !alone || !self.expect.front().is_some_and(asked) {
             return false;
         }
-        let Some(Whole { status, position: None }) = whole(input) else { return false };
+        let Some(Whole { status, position: None, changed_rows }) = whole(input) else {
+            return false;
+        };
         self.expect.pop_front();
         self.status = status;
+        self.changed_rows = self.changed_rows.saturating_add(changed_rows);
         self.pipeline = self.pipeline.after_query(status);
         (self.copying, self.copies, self.undone) = (false, false, false);
         (self.seen.ready, self.seen.answered) = (true, true);
@@ -31,6 +35,7 @@ pub(crate) struct Whole {
     pub(crate) status: Status,
     /// What another node has added before the ReadyForQuery.
     pub(crate) position: Option<Token>,
+    changed_rows: u64,
 }
 
 /// Bytes of a ReadyForQuery, and of a position.
@@ -52,7 +57,7 @@ impl Whole {
 /// `None` unless `answer` is a whole one.
 #[inline(always)]
 pub(crate) fn whole(answer: &[u8]) -> Option<Whole> {
-    let (mut rest, mut position) = (answer, None);
+    let (mut rest, mut position, mut changed_rows) = (answer, None, 0u64);
     loop {
         let header = rest.first_chunk::<HEADER>()?;
         let (message, behind) = rest.split_at_checked(HEADER + body_len(header).ok()?)?;
@@ -62,12 +67,15 @@ pub(crate) fn whole(answer: &[u8]) -> Option<Whole> {
             b'2' | b'T' | b'n' | DATA_ROW => rest = behind,
             // CommandComplete. The effects of `DISCARD` and `DEALLOCATE` must be recorded, so they
             // do not match.
-            b'C' if body.first() != Some(&b'D') => rest = behind,
+            b'C' if body.first() != Some(&b'D') => {
+                changed_rows = changed_rows.saturating_add(command_tag::changed_rows(body));
+                rest = behind;
+            }
             POSITION if behind.len() == READY_LEN && behind[0] == READY => {
                 (rest, position) = (behind, Some(Token::parse(body)?));
             }
             READY if behind.is_empty() => {
-                return Some(Whole { status: Status::parse(body).ok()?, position });
+                return Some(Whole { status: Status::parse(body).ok()?, position, changed_rows });
             }
             _ => return None,
         }
@@ -91,6 +99,14 @@ mod tests {
             put(&mut out, *tag, |out| out.extend_from_slice(body));
         }
         out
+    }
+
+    #[test]
+    fn its_changed_rows_count_for_pacing() {
+        let mut exchange = Exchange::default();
+        exchange.send_all(&[Kind::Query]);
+        assert!(exchange.takes_whole(&answer(&[(b'C', b"INSERT 0 500\0"), (READY, b"I")])));
+        assert_eq!(exchange.changed_rows, 500);
     }
 
     #[test]

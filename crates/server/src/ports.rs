@@ -46,7 +46,7 @@ pub(crate) fn open(config: &Config) -> Result<(Vec<Port>, Vec<SocketFile>)> {
     for (at, what, writes_at) in
         [(listen.gateway, "applications", None)].into_iter().chain(read_only)
     {
-        let listener = TcpListener::bind(at).with_context(|| cannot_listen(what, at))?;
+        let listener = bind(at).with_context(|| cannot_listen(what, at))?;
         add(Listener::Tcp(listener), &writes_at);
         for dir in &listen.socket.0 {
             let path = socket_path(dir, at.port());
@@ -68,10 +68,18 @@ pub(crate) fn socket_path(dir: &Path, port: u16) -> PathBuf {
     dir.join(format!(".s.PGSQL.{port}"))
 }
 
+/// The standard library's queue holds 128 connections, and the clients of a lost gateway all come at
+/// once. Each that finds no room waits a second for its next SYN. A second `listen` changes the size.
+fn bind(at: SocketAddr) -> std::io::Result<TcpListener> {
+    let listener = TcpListener::bind(at)?;
+    net::listen(&listener, BACKLOG)?;
+    Ok(listener)
+}
+
 /// `[::]` would otherwise claim the port of `0.0.0.0` too.
 fn bind_one_family(at: SocketAddr) -> std::io::Result<TcpListener> {
     if at.is_ipv4() {
-        return TcpListener::bind(at);
+        return bind(at);
     }
     let socket =
         net::socket_with(AddressFamily::INET6, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
@@ -122,4 +130,24 @@ fn remove_stale(path: &Path) -> Result<()> {
         UnixStream::connect(path).is_err_and(|it| it.kind() == ErrorKind::ConnectionRefused);
     ensure!(is_dead, "another server uses it. Stop that, or choose another port or directory");
     Ok(fs::remove_file(path)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpStream;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_port_queues_hundreds_of_connections() -> Result<()> {
+        let allowed: usize = fs::read_to_string("/proc/sys/net/core/somaxconn")?.trim().parse()?;
+        let listener = bind("127.0.0.1:0".parse()?)?;
+        for queued in 0..allowed.min(300) {
+            let client =
+                TcpStream::connect_timeout(&listener.local_addr()?, Duration::from_secs(5));
+            ensure!(client.is_ok(), "the queue is full with {queued} connections");
+        }
+        Ok(())
+    }
 }

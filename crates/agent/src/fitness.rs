@@ -62,8 +62,9 @@ pub async fn needs(node: &Node) -> HostCheck {
     if let Some(database) = &node.parts.database
         && let Some(start) = start_of(database)
     {
-        let round = async { node.fitness.rounds.lock().await.check(node, database, start).await };
-        let _ = timeout(FITNESS_JOIN_WAIT, Box::pin(round)).await;
+        let round =
+            async { Box::pin(node.fitness.rounds.lock().await.check(node, database, start)).await };
+        let _ = timeout(FITNESS_JOIN_WAIT, round).await;
     }
     node.fitness.lock().all.clone()
 }

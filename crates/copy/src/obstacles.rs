@@ -88,7 +88,7 @@ pub(crate) async fn of_move_in(
     let mut found = [
         as_source(source).await?,
         as_target(here).await?,
-        applicable::rows_and_changes(source, tables).await?,
+        applicable::rows_and_changes(source, here, tables).await?,
     ]
     .concat();
     found.extend(
@@ -199,7 +199,7 @@ pub(crate) async fn of_copy_out(
     let mut found = [
         as_source(here).await?,
         as_target(target).await?,
-        applicable::rows_and_changes(here, tables).await?,
+        applicable::rows_and_changes(here, target, tables).await?,
     ]
     .concat();
     found.extend(rights(target, Table::names(tables)).await?);

@@ -116,7 +116,7 @@ async fn sync_all_tables(context: &Context<'_>) -> Result<(Sides, Vec<Table>), E
     let new = publication::unpublished(&sides.source, &prefix, &tables).await?;
     if !new.is_empty() {
         let new: Vec<_> = new.into_iter().cloned().collect();
-        refuse_all(&applicable::rows_and_changes(&sides.source, &new).await?)?;
+        refuse_all(&applicable::rows_and_changes(&sides.source, &sides.target, &new).await?)?;
         for side in [&sides.source, &sides.target] {
             boundary::guard(side, &prefix, &new).await?;
         }

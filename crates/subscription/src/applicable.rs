@@ -52,6 +52,13 @@ const REFRESHED: &str = "
             JOIN pg_class c ON (c.tableoid, c.oid, relkind) = (refclassid, refobjid, 'v'))
     SELECT oid::regclass::text FROM read";
 
+const VERSION: &str = "current_setting('server_version_num')::int";
+
+/// From version 16 on, a worker may search such an index, with NULL for the column that it did not get.
+const INDEXED_GENERATED: &str = "
+    SELECT DISTINCT indrelid::regclass::text FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY (indkey[1:])
+    WHERE attgenerated <> ''";
+
 const NOT_VALID: &str = "
     SELECT format('the copy would reject old rows that violate check %1$I: run ALTER TABLE %2$s VALIDATE CONSTRAINT %1$I, or drop it until the copy is finished',
         conname, conrelid::regclass)
@@ -59,17 +66,25 @@ const NOT_VALID: &str = "
         AND to_jsonb(c) ->> 'conenforced' IS DISTINCT FROM 'false'";
 
 /// What keeps a subscription from carrying the changes of these tables, apart from [`functions`].
+/// `other_version` is the `server_version_num` of the stream's other side.
 ///
 /// # Errors
 /// Any [`Error`].
-pub async fn changes(db: &Session, tables: &[Table]) -> Result<Vec<String>, Error> {
+pub async fn changes(
+    db: &Session,
+    other_version: u32,
+    tables: &[Table],
+) -> Result<Vec<String>, Error> {
     let names = json(&Table::names(tables));
     let mut found: Vec<String> = db.list(TRIGGERS, &[&names]).await?;
     found.extend(db.list::<String>(TABLE_OID, &[&names]).await?);
     found.extend(publication::obstacles(db, tables).await?);
+    let both_skip = [db.value(VERSION, &[]).await?, other_version].into_iter().all(skips_generated);
+    let indexed: Vec<String> = db.list(INDEXED_GENERATED, &[]).await?;
     for table in tables {
         let is_whole_row = !table.has_identity || table.identity == "FULL";
-        let mut identity = table.columns.iter().filter(|column| is_whole_row || column.is_key);
+        let all_count = is_whole_row && (!both_skip || indexed.contains(&table.name));
+        let mut identity = table.columns.iter().filter(|column| all_count || column.is_key);
         if let Some(column) = identity.find(|column| column.is_generated) {
             found.push(format!(
                 "the generated column {} would identify the rows of table {}, which a subscription cannot \
@@ -82,12 +97,25 @@ pub async fn changes(db: &Session, tables: &[Table]) -> Result<Vec<String>, Erro
     Ok(found)
 }
 
+/// Whether a version leaves generated columns out when a whole row is the identity. Before May 2023 a
+/// subscriber missed such rows, and from 18 on a publisher rejects their updates.
+fn skips_generated(version: u32) -> bool {
+    matches!(
+        (version / 10_000, version % 10_000),
+        (12, 15..) | (13, 11..) | (14, 8..) | (15, 3..) | (16 | 17, _)
+    )
+}
+
 /// The same with those functions, and what keeps it from loading the present rows.
 ///
 /// # Errors
 /// Any [`Error`].
-pub async fn rows_and_changes(db: &Session, tables: &[Table]) -> Result<Vec<String>, Error> {
-    let mut found = changes(db, tables).await?;
+pub async fn rows_and_changes(
+    db: &Session,
+    target: &Session,
+    tables: &[Table],
+) -> Result<Vec<String>, Error> {
+    let mut found = changes(db, target.value(VERSION, &[]).await?, tables).await?;
     found.extend(functions(db, tables).await?);
     found.extend(db.list::<String>(NOT_VALID, &[&json(&Table::names(tables))]).await?);
     Ok(found)
@@ -136,5 +164,16 @@ async fn without_equality(db: &Session, table: &Table) -> Option<String> {
             "a subscription could not find the rows of table {name} ({message}): give it a primary key"
         )),
         Ok(()) | Err(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_some_versions_carry_generated_columns_without_a_key() {
+        let versions = [140_007, 140_008, 150_002, 150_003, 170_000, 180_000];
+        assert_eq!(versions.map(skips_generated), [false, true, false, true, true, false]);
     }
 }

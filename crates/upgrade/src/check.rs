@@ -154,7 +154,10 @@ async fn of_database(
         return Ok(Checked { obstacles, notes });
     }
     obstacles.extend(
-        applicable::changes(db, tables).await?.iter().map(|why| format!("{why}. Or use --simple")),
+        applicable::changes(db, ask.major * 10_000, tables)
+            .await?
+            .iter()
+            .map(|why| format!("{why}. Or use --simple")),
     );
     obstacles.extend(applicable::functions(db, tables).await?);
     notes.extend(owners_code::in_subscription(db, db.major, tables).await?);

@@ -84,10 +84,10 @@ impl Flow {
         if self.waits_for(Wait::Barrier) {
             return Some(Wait::Barrier);
         }
+        // PostgreSQL ignores the Sync of a group whose COPY reads data, and then owes no end.
         let waits = self.waits_for(Wait::PreviousGroup)
-&& (self.pipelining == Pipelining::OneAtATime || is_serial())
-// PostgreSQL ignores the Sync of a group whose COPY reads data.
-&& exchange.owes_end();
+            && (self.pipelining == Pipelining::OneAtATime || is_serial())
+            && exchange.owes_end();
         waits.then_some(Wait::PreviousGroup)
     }
 

@@ -122,6 +122,11 @@ impl Snapshot {
                 values.push(if is_shown { escape_identifier(name) } else { "NULL".to_owned() });
                 types.push(if is_shown { type_name } else { "text".to_owned() });
             }
+            // A table may have no columns, but a scan needs one.
+            if values.is_empty() {
+                values.push("NULL".to_owned());
+                types.push("text".to_owned());
+            }
             let owner = self.owners.get(&id).ok_or(Error::Unreadable)?;
             let from = source(&owner.table(), layout);
             let query = format!("SELECT {} FROM {from} WHERE {filter}", values.join(", "));

@@ -58,7 +58,9 @@ fn copies_and_streams_use_a_table_as_its_owner() -> Result<()> {
         observe(&logs, &OF_WRITES, || cluster.says("n1", &["copy", "start", "--from", &other]))?;
     ensure!(said.contains("as a superuser, so you must trust their owners: shop"), "{said}");
     let mut here = session(&cluster, "n1", "shop")?;
-    let stream = ["--database", "shop", "--tables", "probed,many", "--owner", "team"];
+    let bare = "SET LOCAL ROLE shop; CREATE TABLE bare (); ALTER TABLE bare REPLICA IDENTITY FULL;
+                INSERT INTO bare DEFAULT VALUES";
+    let stream = ["--database", "shop", "--tables", "probed,many,bare", "--owner", "team"];
     for (name, change) in [("plain", "SELECT"), ("forced", FORCE_POLICIES)] {
         in_shop(&old, change)?;
         here.simple(change)?.ok()?;
@@ -67,11 +69,13 @@ fn copies_and_streams_use_a_table_as_its_owner() -> Result<()> {
         here.simple(damage)?.ok()?;
         let result = observe(&logs, &OF_WRITES, || copy(&cluster, &["verify", "--repair"]))?;
         ensure!(result.to_string().contains("\"repaired\":1"), "{result}");
+        here.simple(bare)?.ok()?;
         let events = observe(&logs, &["plan"], || {
             cluster.command("n1", &[&["stream", "create", name], &stream[..]].concat())?;
             cluster.says("n1", &["stream", "read", name, "--no-follow"])
         })?;
-        assert_eq!(events.matches("\"after\":{").count(), 10_003);
+        assert_eq!(events.matches("\"after\":{").count(), 10_004);
+        here.simple("DROP TABLE bare")?.ok()?;
     }
     observe(&logs, &["view"], || copy(&cluster, &["switch", "--no-way-back"]))?;
     copy(&cluster, &["finish"])?;

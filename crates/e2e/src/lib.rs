@@ -20,6 +20,7 @@ pub mod cable;
 pub mod check;
 pub mod cluster;
 pub mod compare;
+pub mod flushes;
 pub mod ledger;
 pub mod limits;
 pub mod local;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use quorate_e2e::limits;
+use rustix::process::Pid;
 
 /// Its path in Debian's package.
 const DEBIAN: &str = "/usr/sbin/haproxy";
@@ -46,6 +47,11 @@ impl HaProxy {
     /// Where it listens.
     pub(crate) fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Its process.
+    pub(crate) fn pid(&self) -> Pid {
+        Pid::from_child(&self.child)
     }
 
     /// Its version.

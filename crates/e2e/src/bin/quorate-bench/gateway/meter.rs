@@ -15,7 +15,7 @@ use serde::Serialize;
 use super::rig::Via;
 
 /// The beginning of the names of the gateway's threads.
-const GATEWAY_THREADS: &str = "gateway";
+pub(crate) const GATEWAY_THREADS: &str = "gateway";
 
 /// The clocks of all involved processes, at one moment.
 #[derive(Debug, Clone)]
@@ -120,7 +120,7 @@ impl Meters {
 }
 
 /// Time of the running threads whose names begin like this. `None` if there are none.
-fn threads(pid: Pid, begin: &str) -> Option<Duration> {
+pub(crate) fn threads(pid: Pid, begin: &str) -> Option<Duration> {
     let tasks = fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero())).ok()?;
     let named = tasks.flatten().map(|task| task.path()).filter(|task| {
         fs::read_to_string(task.join("comm")).is_ok_and(|name| name.starts_with(begin))
@@ -144,7 +144,7 @@ fn server(data: &Path) -> Result<Duration> {
 }
 
 /// Time that all processors were busy since the start.
-fn machine() -> Result<Duration> {
+pub(crate) fn machine() -> Result<Duration> {
     let text = fs::read_to_string("/proc/stat")?;
     let line = text.lines().next().context("/proc/stat is empty")?;
     let ticks: Vec<u64> = line.split_whitespace().filter_map(|n| n.parse().ok()).collect();

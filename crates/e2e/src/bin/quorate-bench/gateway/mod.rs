@@ -38,7 +38,6 @@ pub(crate) mod meter;
 mod peers;
 mod pgbench;
 mod pgbouncer;
-mod slow_flush;
 
 mod report;
 mod results;

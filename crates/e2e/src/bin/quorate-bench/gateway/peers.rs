@@ -3,8 +3,10 @@
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use quorate_e2e::plain_server::PlainServer;
+use quorate_e2e::postgres;
+use rustix::process::Pid;
 
 use super::Options;
 use super::haproxy::HaProxy;
@@ -50,6 +52,24 @@ impl Primary {
         self.server.socket_dir().join("data")
     }
 
+    /// Offers TLS with a new certificate. Returns the settings with which PgBouncer uses that too.
+    fn offer_tls(&self) -> Result<String> {
+        // PostgreSQL's default names.
+        let [key, certificate] = ["server.key", "server.crt"].map(|it| self.data_dir().join(it));
+        let mut openssl = postgres::as_postgres(Path::new("openssl"))?;
+        openssl.args(["req", "-x509", "-nodes", "-subj", "/CN=localhost"]);
+        openssl.args(["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"]);
+        openssl.arg("-keyout").arg(&key).arg("-out").arg(&certificate);
+        let status = openssl.status().context("cannot run openssl: install that package")?;
+        ensure!(status.success(), "openssl ended with {status}");
+        self.server.sql(&["ALTER SYSTEM SET ssl = on", "SELECT pg_reload_conf()"])?;
+        Ok(format!(
+            "client_tls_sslmode = require\nclient_tls_key_file = {}\nclient_tls_cert_file = {}\n",
+            key.display(),
+            certificate.display()
+        ))
+    }
+
     /// Resets the tables before runs that write.
     pub(crate) fn tidy(&self) -> Result<()> {
         let connect = format!("\\c {USER}");
@@ -57,40 +77,70 @@ impl Primary {
     }
 }
 
+/// Whether a connection between hosts has TLS.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Encryption {
+    Off,
+    On,
+}
+
+impl Encryption {
+    /// The value with which libpq accepts nothing else.
+    pub(crate) fn sslmode(self) -> &'static str {
+        match self {
+            Self::Off => "disable",
+            Self::On => "require",
+        }
+    }
+}
+
 /// HAProxy, PgBouncer, and a primary whose commits wait for one of two standbys.
 pub(crate) struct Stack {
     haproxy: HaProxy,
-    _pgbouncer: PgBouncer,
+    pgbouncer: PgBouncer,
     standbys: Vec<PlainServer>,
     pub(crate) primary: Primary,
 }
 
 impl Stack {
-    /// Starts all parts.
-    pub(crate) fn start(rig: &Rig, options: &Options, bin: &Path) -> Result<Self> {
-        let primary = Primary::start(rig, options, bin, "primary")?;
+    /// Starts all parts. With encryption, the standbys have TLS, and HAProxy passes the clients' TLS
+    /// through to PgBouncer.
+    pub(crate) fn start(rig: &Rig, options: &Options, bin: &Path, tls: Encryption) -> Result<Self> {
+        let sslmode = tls.sslmode();
+        let primary = Primary::start(rig, options, bin, &format!("primary-{sslmode}"))?;
+        let client_tls = match tls {
+            Encryption::Off => String::new(),
+            Encryption::On => primary.offer_tls()?,
+        };
         let port = primary.address.port();
         let standby = |name| {
             let mut settings = common_settings(rig)?;
             settings.push(format!(
-                "primary_conninfo=host=127.0.0.1 port={port} user=postgres application_name={name}"
+                "primary_conninfo=host=127.0.0.1 port={port} user=postgres application_name={name} \
+                 sslmode={sslmode}"
             ));
-            primary.server.standby(&rig.dir().join(name), &settings)
+            primary.server.standby(&rig.dir().join(format!("{name}-{sslmode}")), &settings)
         };
         let standbys = STANDBYS.into_iter().map(standby).collect::<Result<_>>()?;
         let rule = format!("ANY 1 ({})", STANDBYS.join(", "));
         let set = format!("ALTER SYSTEM SET synchronous_standby_names = '{rule}'");
         primary.server.sql(&[&set, "SELECT pg_reload_conf()"])?;
         let dir = primary.server.socket_dir();
+        let program = options.pgbouncer.as_deref();
         let pgbouncer =
-            PgBouncer::start(options.pgbouncer.as_deref(), dir, (dir, port), options.pool, 1000)?;
+            PgBouncer::start(program, dir, (dir, port), options.pool, 1000, &client_tls)?;
         let haproxy = HaProxy::start(dir, pgbouncer.address())?;
-        Ok(Self { haproxy, _pgbouncer: pgbouncer, standbys, primary })
+        Ok(Self { haproxy, pgbouncer, standbys, primary })
     }
 
     /// Where clients connect.
     pub(crate) fn address(&self) -> SocketAddr {
         self.haproxy.address()
+    }
+
+    /// The processes of HAProxy and PgBouncer.
+    pub(crate) fn proxies(&self) -> Vec<Pid> {
+        vec![self.haproxy.pid(), self.pgbouncer.pid()]
     }
 
     /// The data directories of all its servers.

@@ -34,6 +34,7 @@ impl PgBouncer {
         socket: (&Path, u16),
         pool: u32,
         clients: usize,
+        more_settings: &str,
     ) -> Result<Self> {
         let program = program.unwrap_or(Path::new(DEBIAN)).to_owned();
         ensure!(
@@ -45,7 +46,7 @@ impl PgBouncer {
         let users = dir.join("pgbouncer.users");
         readable(&users, &format!("\"{USER}\" \"{PASSWORD}\"\n"))?;
         let ini = dir.join("pgbouncer.ini");
-        readable(&ini, &settings(&users, socket, port, pool, clients))?;
+        readable(&ini, &(settings(&users, socket, port, pool, clients) + more_settings))?;
         let log = std::fs::File::create(dir.join("pgbouncer.log"))?;
         let mut command = postgres::as_postgres(&program)?;
         command.arg(&ini).stdout(log.try_clone()?).stderr(log);

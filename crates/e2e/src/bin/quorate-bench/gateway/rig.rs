@@ -81,14 +81,17 @@ pub(crate) struct Route {
     pub(crate) via: Via,
     /// The address for clients.
     pub(crate) address: Address,
+    /// pgbench's `sslmode`.
+    pub(crate) sslmode: &'static str,
     /// The cluster document that it needs.
     document: Option<String>,
 }
 
 impl Route {
-    /// Through a proxy, with any cluster document.
+    /// Through a proxy, without TLS, with any cluster document.
     pub(crate) fn to(label: &str, via: Via, address: SocketAddr) -> Self {
-        Self { label: label.to_owned(), via, address: Address::Tcp(address), document: None }
+        let address = Address::Tcp(address);
+        Self { label: label.to_owned(), via, address, sslmode: "disable", document: None }
     }
 }
 
@@ -135,6 +138,7 @@ impl Rig {
             options.pool,
             // More than the number of clients, because several cases open them.
             options.idle_clients + 1000,
+            "",
         )?;
         let bare = Bare::start(&socket_dir)?;
         let document = RefCell::new(document);
@@ -147,6 +151,7 @@ impl Rig {
             label: label.to_owned(),
             via,
             address,
+            sslmode: "disable",
             document: None,
         };
         let socket = Address::Socket(self.socket_dir());
@@ -183,6 +188,11 @@ impl Rig {
     /// The data directories of all nodes.
     pub(crate) fn data_dirs(&self) -> Vec<PathBuf> {
         self.cluster.data_nodes_up().map(|node| node.data_dir()).collect()
+    }
+
+    /// The process of the writer's node.
+    pub(crate) fn writer_pid(&self) -> Option<Pid> {
+        self.cluster.node(&self.writer).ok()?.pid()
     }
 
     /// The processes of all nodes.
@@ -245,7 +255,7 @@ impl Rig {
             Via::Direct => None,
             Via::PgBouncer => Some(self.pgbouncer.pid()),
             Via::Bare => Some(self.bare.pid()),
-            Via::Quorate => self.cluster.node(&self.writer).ok()?.pid(),
+            Via::Quorate => self.writer_pid(),
         }
     }
 

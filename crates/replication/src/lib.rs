@@ -26,6 +26,7 @@ mod feedback;
 pub mod gate;
 pub mod limits;
 pub mod local_connection;
+mod local_socket;
 pub mod relay_socket;
 mod rounds;
 #[cfg(feature = "sabotage")]
@@ -43,6 +44,7 @@ pub use commits::{Commits, Shown};
 pub use early_reader::{EarlyReader, OpenSegment};
 pub use error::Error;
 pub use gate::{CommitWatch, Gate, Verdict};
+pub use local_socket::LocalSocket;
 pub use quorate_wire::Retry;
 pub use relay_socket::{RelayOptions, RelaySocket, Target};
 pub use rounds::Rounds;

@@ -21,7 +21,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::stream::{BoxFuture, BoxStream};
-use crate::{Ceiling, Error, limits};
+use crate::{Ceiling, Error, LocalSocket, limits};
 
 /// Opens tunnels to one writer in one term.
 pub trait Target: Send + Sync {
@@ -234,7 +234,7 @@ async fn relay(
                 tokio::select! {
                     biased;
                     () = changed(&mut aim, generation) => {}
-                    () = bridge(&mut client, &early, tunnel, &*target) => {
+                    () = bridge(client, &early, tunnel, &*target) => {
                         rest.ended(generation, opened);
                     }
                     never = target.beside() => match never {},
@@ -289,11 +289,11 @@ async fn left(client: &mut UnixStream, early: &mut Vec<u8>) {
     }
 }
 
-async fn bridge(client: &mut UnixStream, early: &[u8], mut tunnel: BoxStream, target: &dyn Target) {
+async fn bridge(client: UnixStream, early: &[u8], mut tunnel: BoxStream, target: &dyn Target) {
     let bridged = async {
         tunnel.write_all(early).await?;
         tunnel.flush().await?;
-        let (from_client, to_client) = client.split();
+        let (from_client, to_client) = tokio::io::split(LocalSocket::new(client)?);
         let (from_tunnel, to_tunnel) = tokio::io::split(tunnel);
         tokio::select! {
             passed = pass(from_client, to_tunnel, limits::FEEDBACK_CHUNK, Some(target), None) => passed,

@@ -24,7 +24,7 @@ use crate::feedback::Feedback;
 use crate::relay_socket::start_replication;
 use crate::stream::Stream;
 use crate::{Aggregator, Error, Level, LinkGuard, Positions, QUORATE_USER, VIRTUAL_STANDBY};
-use crate::{limits, local_connection};
+use crate::{LocalSocket, limits, local_connection};
 
 /// First byte of a command.
 const QUERY: u8 = b'Q';
@@ -122,10 +122,11 @@ pub async fn serve_wal<S: Stream>(mut stream: S, serve: Serve) -> Result<Ended, 
             }
         }
     };
-    let mut server = local_connection::connect(&pg_socket).await?;
+    let server = local_connection::connect(&pg_socket).await?;
     let doing = "opening a WAL tunnel";
+    let mut server = LocalSocket::new(server).map_err(Error::io(doing))?;
     server.write_all(&startup.encode()).await.map_err(Error::io(doing))?;
-    let (from_server, to_server) = server.split();
+    let (from_server, to_server) = tokio::io::split(server);
     let (from_peer, to_peer) = tokio::io::split(stream);
     let sent = AtomicU64::new(verified.0);
     let over = guard.as_mut().map(LinkGuard::over);

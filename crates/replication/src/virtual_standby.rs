@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::local_connection::Connection;
-use crate::{Aggregator, Commits, Error, Quorum, VIRTUAL_STANDBY, limits};
+use crate::{Aggregator, Commits, Error, LocalSocket, Quorum, VIRTUAL_STANDBY, limits};
 
 const RECEIVING: &str = "receiving WAL for the virtual standby";
 
@@ -144,21 +144,21 @@ impl VirtualStandby {
     ///
     /// One loop does both: WAL often releases commits by itself, and a second task would have to be
     /// woken for each of them.
-    async fn exchange(
-        &self,
-        Connection { mut stream, mut buf, .. }: Connection,
-    ) -> Result<(), Error> {
+    async fn exchange(&self, Connection { stream, mut buf }: Connection) -> Result<(), Error> {
+        let mut stream = LocalSocket::new(stream).map_err(Error::io(RECEIVING))?;
         let (mut splitter, mut out) = (Splitter::new(), BytesMut::new());
         let (mut released, mut reported) = (self.aggregator.watch(), Quorum::default());
         let mut repeat = limits::FEEDBACK_REPEAT_MIN;
         let mut timer = pin!(sleep(repeat));
         // Whether the next position waits for the timer.
         let mut is_delayed = false;
-        buf.reserve(limits::WAL_CHUNK);
+        let mut unread = buf.len();
+        buf.resize(unread.max(limits::WAL_CHUNK), 0);
         loop {
+            let bytes = &buf[..std::mem::take(&mut unread)];
             #[cfg(feature = "sabotage")]
-            crate::sabotage::flush_slowly(&buf).await;
-            let Some(is_asked) = self.take_all(&mut splitter, &mut buf)? else { return Ok(()) };
+            crate::sabotage::flush_slowly(bytes).await;
+            let Some(is_asked) = self.take_all(&mut splitter, bytes)? else { return Ok(()) };
             let quorum = *released.borrow_and_update();
             let quorum = if self.aggregator.is_withheld() { Quorum::default() } else { quorum };
             let repeats = timer.is_elapsed();
@@ -179,8 +179,9 @@ impl VirtualStandby {
             }
             reported = quorum;
             tokio::select! {
-                read = stream.read_buf(&mut buf) => {
-                    if read.map_err(Error::io(RECEIVING))? == 0 {
+                read = stream.read(&mut buf) => {
+                    unread = read.map_err(Error::io(RECEIVING))?;
+                    if unread == 0 {
                         return Err(Error::Closed { doing: RECEIVING });
                     }
                 }
@@ -193,9 +194,9 @@ impl VirtualStandby {
 
     /// Handles all bytes that were read. Returns whether the server asks for a status update, or
     /// `None` if it has ended the stream.
-    fn take_all(&self, splitter: &mut Splitter, buf: &mut BytesMut) -> Result<Option<bool>, Error> {
+    fn take_all(&self, splitter: &mut Splitter, bytes: &[u8]) -> Result<Option<bool>, Error> {
         let see = if self.commits.is_some() { limits::MESSAGE_MAX } else { XLOG_HEADER };
-        let (mut rest, mut is_asked) = (&buf[..], false);
+        let (mut rest, mut is_asked) = (bytes, false);
         loop {
             let step = splitter.step(rest, |tag| match tag {
                 COPY_DATA => see,
@@ -217,7 +218,6 @@ impl VirtualStandby {
                 },
             }
         }
-        buf.clear();
         Ok(Some(is_asked))
     }
 

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 
+use quorate_replication::LocalSocket;
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 
@@ -87,7 +88,7 @@ impl OpenListener {
             Self::Tcp(listener) => listener.accept().await.map(|(it, at)| (Accepted::Tcp(it), at)),
             Self::Unix(listener) => {
                 let (socket, _) = listener.accept().await?;
-                Ok((Accepted::Unix(LocalStream::new(socket)?), SOCKET))
+                Ok((Accepted::Unix(LocalStream::new(LocalSocket::new(socket)?)), SOCKET))
             }
         }
     }
@@ -97,7 +98,7 @@ impl Accepted {
     pub(crate) fn socket(&self) -> BorrowedFd<'_> {
         match self {
             Self::Tcp(tcp) => tcp.as_fd(),
-            Self::Unix(unix) => unix.arrivals.source.as_fd(),
+            Self::Unix(unix) => unix.source.arrivals().as_fd(),
         }
     }
 }

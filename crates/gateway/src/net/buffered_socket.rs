@@ -46,7 +46,7 @@ impl Io {
     ) -> Poll<io::Result<usize>> {
         match self {
             Io::Tcp(s) => s.poll_recv(cx, into),
-            Io::Local(s) => s.arrivals.poll_recv(cx, into),
+            Io::Local(s) => s.poll_recv(cx, into),
             Io::Tls(_) | Io::Far(_) => {
                 let mut buf = ReadBuf::new(into);
                 ready!(each!(self, s => Pin::new(s).poll_read(cx, &mut buf)))?;
@@ -88,7 +88,7 @@ impl Io {
         match self {
             Io::Tcp(s) => s.is_readable(),
             Io::Tls(s) => s.get_ref().0.tcp.try_io(Interest::READABLE, || Ok(())).is_ok(),
-            Io::Local(s) => s.arrivals.is_readable(),
+            Io::Local(s) => s.is_readable(),
             Io::Far(_) => false,
         }
     }
@@ -98,7 +98,7 @@ impl Io {
         match self {
             Io::Tcp(s) => s.poll_readable(cx),
             Io::Tls(s) => s.get_ref().0.tcp.poll_read_ready(cx).is_ready(),
-            Io::Local(s) => s.arrivals.poll_readable(cx),
+            Io::Local(s) => s.poll_readable(cx),
             Io::Far(_) => false,
         }
     }
@@ -106,7 +106,7 @@ impl Io {
     /// To be called before another task reads.
     pub(crate) fn hand_over(&self) {
         if let Io::Local(s) = self {
-            s.arrivals.hand_over();
+            s.hand_over();
         }
     }
 
@@ -123,7 +123,7 @@ impl Io {
             Io::Tcp(s) => &s.source,
             Io::Tls(s) => &s.get_ref().0.tcp,
             Io::Local(s) => {
-                let ready = std::pin::pin!(s.arrivals.source.readable()).poll(&mut cx);
+                let ready = std::pin::pin!(s.source.arrivals().readable()).poll(&mut cx);
                 return matches!(ready, Poll::Ready(Ok(it)) if it.ready().is_read_closed());
             }
             Io::Far(_) => return false,

@@ -3,13 +3,13 @@
 
 use std::cell::Cell;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use quorate_replication::LocalSocket;
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendFlags};
-use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::task::coop;
@@ -34,13 +34,13 @@ impl Source for TcpStream {
     }
 }
 
-impl<T: AsRawFd + AsFd> Source for AsyncFd<T> {
+impl Source for LocalSocket {
     fn try_read(&self, mut read: impl FnMut(BorrowedFd<'_>) -> io::Result<()>) -> io::Result<()> {
-        self.try_io(Interest::READABLE, |socket| read(socket.as_fd()))
+        self.arrivals().try_io(Interest::READABLE, |socket| read(socket.as_fd()))
     }
 
     fn poll_ready(&self, cx: &mut Context<'_>) -> bool {
-        self.poll_read_ready(cx).is_ready()
+        self.arrivals().poll_read_ready(cx).is_ready()
     }
 }
 

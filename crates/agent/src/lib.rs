@@ -45,6 +45,7 @@ pub mod symptoms;
 pub mod validation;
 pub mod visible_commits;
 pub mod wal_feed;
+mod wal_thread;
 pub mod wal_tunnel;
 pub mod warm;
 pub mod while_writer;

@@ -15,6 +15,7 @@ use tokio::time::sleep;
 use crate::limits::{HELLO_BYTES_MAX, OVERLAP_FAILED_RETRY, POSITION_POLL, TAIL_LINK_RETRY};
 use crate::node::Node;
 use crate::wal_feed::{Answer, Follow, Hello, greet};
+use crate::wal_thread;
 
 /// The writer's part. Runs until it is dropped, at the end of the term.
 pub(crate) async fn read_early_wal(node: Arc<Node>, term: Term, promoted: Promoted) {
@@ -61,8 +62,9 @@ pub(crate) async fn serve(node: &Node, peer: NodeId, term: Term, mut stream: Lin
     let is_answered = frame::write_json(&mut stream, &answer, HELLO_BYTES_MAX).await.is_ok();
     let (Some(link), Some(mut reigning), true) = (link, reigning, is_answered) else { return };
     tracing::info!(%peer, "a standby stores commits while this writer flushes them");
+    let sending = async { send_early_wal(stream.into_this_runtime()?, link).await };
     tokio::select! {
-        ended = send_early_wal(stream, link) => tracing::debug!(%peer, ?ended, "early WAL ended"),
+        ended = wal_thread::run(sending) => tracing::debug!(%peer, ?ended, "early WAL ended"),
         _ = reigning.closed.wait_for(|closed| *closed) => {}
     }
 }

@@ -13,6 +13,7 @@ use crate::database::{Database, Seam};
 use crate::limits::{CASCADE_LOOK, HELLO_BYTES_MAX, HELLO_WAIT};
 use crate::node::Node;
 use crate::wal_feed::{Answer, Hello, Lineage};
+use crate::wal_thread;
 use crate::writer_term::Reigning;
 
 /// Serves one WAL tunnel from another node.
@@ -69,7 +70,11 @@ pub async fn serve(node: Arc<Node>, peer: NodeId, mut stream: LinkStream) {
             }
         });
     }
-    match serve_wal(stream, serve).await {
+    let counts = matches!(serve.purpose, Purpose::Follow { .. });
+    let serving =
+        Box::pin(async { anyhow::Ok(serve_wal(stream.into_this_runtime()?, serve).await?) });
+    let ended = if counts { wal_thread::run(serving).await } else { serving.await };
+    match ended {
         Ok(Ended::FalseFeedback { claimed, possible }) => {
             tracing::error!(
                 %peer, %claimed, %possible,

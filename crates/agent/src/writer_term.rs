@@ -21,6 +21,7 @@ use crate::pacing::Pacing;
 use crate::perform::Message;
 use crate::switchover::Preparation;
 use crate::wal_feed::Lineage;
+use crate::wal_thread;
 
 /// The writer's state that WAL tunnels and sessions need during its term.
 #[derive(Debug, Clone)]
@@ -119,7 +120,7 @@ impl Reign {
             promoted,
             closed,
             standby: quorate_tasks::spawn("aggregator", standby),
-            early_reader: quorate_tasks::spawn("early-wal", early_reader),
+            early_reader: quorate_tasks::spawn("early-wal", wal_thread::run(early_reader)),
             log_levels: quorate_tasks::spawn("log-levels", log_levels),
             marker: None,
             pacing,
@@ -231,12 +232,13 @@ async fn run_standby(
     commits: Option<Arc<Commits>>,
     database: Arc<Database>,
 ) {
-    let Some(commits) = commits else { return standby.run().await };
+    let Some(commits) = commits else { return wal_thread::run(standby.run()).await };
     let look = || async {
         let failed = |error: &_| tracing::debug!(%error, "cannot get a snapshot from the writer");
         database.admin.snapshot().await.inspect_err(failed).ok()
     };
-    tokio::join!(standby.scanning(Arc::clone(&commits)).run(), commits.confirm(look));
+    let standby = standby.scanning(Arc::clone(&commits));
+    tokio::join!(wal_thread::run(standby.run()), commits.confirm(look));
 }
 
 /// A fault of this node's disk or server, if another node would most likely do better. Or a wrong

@@ -291,9 +291,10 @@ async fn forward(
             return Ok(Ended::Superseded);
         }
         send(&mut to, &chunk[..n]).await?;
-        if let Purpose::Follow { aggregator, .. } = purpose
-            && n < limits::STREAM_BATCH_BYTES
-        {
+        if n >= limits::STREAM_BATCH_BYTES {
+            // A standby that catches up shares this thread with those that commits wait for.
+            tokio::task::yield_now().await;
+        } else if let Purpose::Follow { aggregator, .. } = purpose {
             aggregator.pause_stream(peer).await;
         }
     }

@@ -6,6 +6,7 @@ mod backups;
 mod drills;
 mod follow;
 mod hosts;
+mod overlap;
 mod read_level;
 mod region;
 mod sizing;
@@ -179,7 +180,7 @@ fn copies(facts: &Facts<'_>, items: &mut Vec<Item>) {
     let short = [Rule::CommitsWait, Rule::ClusterDegraded].map(|rule| (rule, finding(facts, rule)));
     let timing = match short.into_iter().find_map(|(rule, told)| Some((rule, told?))) {
         Some((rule, told)) => refuted(format!("{said}. Problem: {told}"), todo(rule)),
-        None => proved(said),
+        None => Found(Verdict::Proved, said, overlap::suggestion(facts).unwrap_or_default()),
     };
     items.add("timing", "commits wait for copies as configured", timing);
     let loses = match document.targets.contradiction(document) {

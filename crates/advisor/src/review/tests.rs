@@ -424,6 +424,26 @@ fn fresh_is_suggested_for_a_busy_writer_beside_an_idle_replica() {
 }
 
 #[test]
+fn the_overlapped_flush_is_suggested_where_all_disks_are_slow() {
+    let suggests = |document: Document, disks: [Option<u64>; 3]| {
+        let mut status = cluster(&document);
+        for (name, disk_ms) in ["n1", "n2", "n3"].into_iter().zip(disks) {
+            said(&mut status, name).disk_ms = disk_ms;
+        }
+        let items = review(&facts(&status, &document));
+        let item = items.into_iter().find(|item| item.id == "timing").unwrap();
+        assert_eq!(item.verdict, Verdict::Proved, "`review --strict` must not demand it");
+        item.todo.contains("overlap_flush true")
+    };
+    let slow = [Some(2); 3];
+    assert!(suggests(careful(), slow));
+    assert!(!suggests(careful(), [Some(2), Some(0), Some(2)]));
+    assert!(!suggests(careful(), [Some(2), None, Some(2)]));
+    assert!(!suggests(Document { overlap_flush: true, ..careful() }, slow));
+    assert!(!suggests(Document { level: Level::Applied, ..careful() }, slow));
+}
+
+#[test]
 fn a_region_has_its_own_items() {
     use quorate_core::region::RegionSummary;
     let document = Document { regions: quorate_fixture::regions_spec(), ..careful() };

@@ -9,7 +9,7 @@ use quorate_core::state::State;
 use quorate_core::{NodeId, Term};
 use quorate_link::{LinkStream, frame};
 use quorate_postgres::Promoted;
-use quorate_replication::{EarlyReader, send_early_wal, store_early_wal};
+use quorate_replication::{EarlyReader, TailError, send_early_wal, store_early_wal};
 use tokio::time::sleep;
 
 use crate::limits::{HELLO_BYTES_MAX, OVERLAP_FAILED_RETRY, POSITION_POLL, TAIL_LINK_RETRY};
@@ -86,20 +86,19 @@ pub(crate) async fn receive_early_wal(follow: &Follow) -> Infallible {
 }
 
 async fn receive_once(follow: &Follow) {
-    let tail = match follow.database.open_tail().await {
-        Ok(tail) => tail,
-        Err(error) => {
-            tracing::warn!(%error, "cannot store early WAL: commits are safe, but may be slower");
-            return sleep(OVERLAP_FAILED_RETRY).await;
-        }
-    };
     let received = async {
+        let tail = follow.database.open_tail().await;
+        let tail = tail.map_err(|error| TailError::Store(io::Error::other(error)))?;
         match greet(&follow.links, follow.from, &Hello::Tail { term: follow.term }).await? {
-            (Answer::NotServing { because }, _) => Err(io::Error::other(because)),
+            (Answer::NotServing { because }, _) => Err(io::Error::other(because).into()),
             (_, stream) => store_early_wal(stream, tail, &follow.database.ceiling).await,
         }
     };
     let ended = received.await;
+    if let Err(TailError::Store(error)) = ended {
+        tracing::warn!(%error, "cannot store early WAL: commits are safe, but may be slower");
+        return sleep(OVERLAP_FAILED_RETRY).await;
+    }
     tracing::debug!(?ended, "early WAL ended");
     sleep(TAIL_LINK_RETRY).await;
 }

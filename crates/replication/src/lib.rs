@@ -50,7 +50,7 @@ pub use relay_socket::{RelayOptions, RelaySocket, Target};
 pub use rounds::Rounds;
 pub use serve::{Ended, Purpose, Serve, serve_wal};
 pub use stream::{BoxFuture, BoxStream, Stream};
-pub use tail_link::{Stored, TailStore, send_early_wal, store_early_wal};
+pub use tail_link::{Stored, TailError, TailStore, send_early_wal, store_early_wal};
 pub use virtual_standby::{StandbyState, VirtualStandby};
 
 /// The role that Quorate's own connections use. Applications must never log in as it.

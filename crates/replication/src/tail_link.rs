@@ -52,6 +52,17 @@ pub async fn send_early_wal(stream: impl Stream, link: TailGuard) -> io::Result<
     }
 }
 
+/// Why a standby's end has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum TailError {
+    /// The link broke.
+    #[error(transparent)]
+    Link(#[from] io::Error),
+    /// The tail did not take the WAL.
+    #[error(transparent)]
+    Store(io::Error),
+}
+
 /// The standby's end. No answer leaves after this future is dropped (R3), but a write that has begun
 /// goes on, and owns `tail` until its end.
 ///
@@ -61,7 +72,7 @@ pub async fn store_early_wal(
     mut stream: impl Stream,
     mut tail: impl TailStore,
     ceiling: &Ceiling,
-) -> io::Result<()> {
+) -> Result<(), TailError> {
     let mut bytes = Vec::new();
     loop {
         bytes.reserve(limits::WAL_CHUNK);
@@ -74,8 +85,9 @@ pub async fn store_early_wal(
         {}
         let store = move || (tail.store(&bytes), tail, bytes);
         let stored;
-        (stored, tail, bytes) = tokio::task::spawn_blocking(store).await?;
-        let (used, stored) = stored?;
+        (stored, tail, bytes) =
+            tokio::task::spawn_blocking(store).await.map_err(io::Error::from)?;
+        let (used, stored) = stored.map_err(TailError::Store)?;
         bytes.drain(..used);
         if let Some((run, end)) = stored {
             let answers_reads = [u8::from(ceiling.was_asked())];

@@ -4,9 +4,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use quorate_e2e::binary::Binary;
+use quorate_e2e::flushes::Flushes;
 use quorate_e2e::process::signal_all;
 use quorate_e2e::wire::{Session, framed, text};
-use quorate_e2e::{Builder, Cluster, Scenario, check, limits, local};
+use quorate_e2e::{Builder, Cluster, Scenario, check, limits, local, postgres};
 use rustix::process::{Pid, Signal};
 
 use crate::common::{flows, patient, settle};
@@ -86,6 +87,16 @@ impl Overlapped {
         Ok(self.ask(node, "SELECT count(*) FROM t WHERE id > 0")?.parse()?)
     }
 
+    fn wait_for_tails(&self, words: &str) -> Result<()> {
+        for standby in self.cluster.others(&self.writer) {
+            let tail = self.cluster.node(&standby)?.data_dir().join("pg_wal/quorate-tail");
+            self.cluster.wait_until(limits::RECOVER, "the tail has the row", || {
+                String::from_utf8_lossy(&std::fs::read(&tail).ok()?).find(words)
+            })?;
+        }
+        Ok(())
+    }
+
     fn wait_logged(&self, node: &str, words: &str) -> Result<()> {
         let node = self.cluster.node(node)?;
         self.cluster.wait_until(limits::REJOIN, words, || node.log().contains(words).then_some(()))
@@ -119,6 +130,61 @@ fn commits_that_only_tails_hold_survive_the_writer() -> Result<()> {
     it.cluster.check_logs()
 }
 
+/// Three nodes whose flushes, and those of their PostgreSQL, can fail.
+fn with_flushes(flushes: &Flushes) -> Builder {
+    let (variable, library) = flushes.preload();
+    let with = |builder: Builder, node| {
+        builder.postgres_bin(node, &flushes.bin_dir()).env(node, variable, &library)
+    };
+    ["n1", "n2", "n3"].into_iter().fold(Cluster::of(3), with)
+}
+
+#[test]
+fn a_tail_whose_flush_fails_confirms_nothing() -> Result<()> {
+    let _scenario = Scenario::new("the walreceivers hang, and fdatasync fails for both tails");
+    let flushes = Flushes::wrap(&postgres::bin_dir()?)?;
+    let mut it = Overlapped::start(with_flushes(&flushes))?;
+    let walreceivers = it.commit_into_tails()?;
+    flushes.fail("quorate-tail", Duration::from_millis(1))?;
+    it.session.send_bytes(&framed(b'Q', &text(&insert(ROWS + 1, ""))))?;
+    for standby in it.cluster.others(&it.writer) {
+        it.wait_logged(&standby, "cannot store early WAL")?;
+    }
+    ensure!(it.rows_on(&it.writer)? == ROWS, "the commit was released without a second copy");
+    signal_all(&walreceivers, Signal::CONT);
+    it.session.answer()?.ok()?;
+    check::copies_equal(&it.cluster)
+}
+
+#[test]
+#[ignore = "long"]
+fn wal_that_the_writer_fails_to_flush_is_not_released() -> Result<()> {
+    const EARLY: &str = "SELECT flush_lsn > pg_current_wal_flush_lsn() FROM pg_stat_replication \
+                         WHERE application_name = 'quorate'";
+    let _scenario = Scenario::new("both tails have a commit, and the writer's fdatasync fails");
+    let flushes = Flushes::wrap(&postgres::bin_dir()?)?;
+    let mut it = Overlapped::start(with_flushes(&flushes))?;
+    let term = it.cluster.term();
+    let segments = it.cluster.node(&it.writer)?.data_dir().canonicalize()?.join("pg_wal/0");
+    // PostgreSQL's own records must not be the first to meet the fault.
+    it.session.simple("BEGIN; INSERT INTO t VALUES (1, 'never flushed')")?.ok()?;
+    flushes.fail(&segments.to_string_lossy(), Duration::from_secs(8))?;
+    it.session.send_bytes(&framed(b'Q', &text("COMMIT")))?;
+    it.wait_for_tails("never flushed")?;
+    let mut answers = Vec::new();
+    it.cluster.wait_until(limits::REJOIN, "the writer's PostgreSQL ends", || {
+        it.ask(&it.writer, EARLY).map(|answer| answers.push(answer)).err()
+    })?;
+    answers.dedup();
+    ensure!(answers == ["f"], "released beyond the writer's flush: {answers:?}");
+    flushes.repair()?;
+    let new = it.cluster.wait_writer_after(term)?;
+    let is_acknowledged = it.session.answer().is_ok_and(|answer| answer.error().is_none());
+    ensure!(!is_acknowledged || it.rows_on(&new)? == 1, "the acknowledged row is missing");
+    it.cluster.wait_healthy()?;
+    check::copies_equal(&it.cluster)
+}
+
 #[test]
 #[ignore = "long, sabotage"]
 fn without_their_tails_standbys_lose_commits() -> Result<()> {
@@ -138,12 +204,7 @@ fn tails_survive_the_end_of_all_processes_and_a_recovery_by_hand() -> Result<()>
     it.commit_into_tails()?;
     // A commit waits only for the quicker tail.
     it.session.simple("INSERT INTO t VALUES (0, 'the last row')")?.ok()?;
-    for standby in it.cluster.others(&it.writer) {
-        let tail = it.cluster.node(&standby)?.data_dir().join("pg_wal/quorate-tail");
-        it.cluster.wait_until(limits::RECOVER, "the tail has the last row", || {
-            String::from_utf8_lossy(&std::fs::read(&tail).ok()?).find("the last row")
-        })?;
-    }
+    it.wait_for_tails("the last row")?;
     it.cluster.power_loss()?;
     let [alone, single] = &it.cluster.others(&it.writer)[..] else { anyhow::bail!("two standbys") };
     for node in [alone, single] {

@@ -6,6 +6,8 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_core::authority::{Authority, Phase};
+use quorate_core::document::Level;
+use quorate_core::gateway::SynchronousCommit;
 use quorate_core::node::{Data, Feed, Job, Server};
 use quorate_core::report::{self, Report};
 use quorate_core::state::State;
@@ -117,6 +119,14 @@ pub struct Follow {
 impl Target for Follow {
     fn ceiling(&self) -> Option<&Ceiling> {
         Some(&self.database.ceiling)
+    }
+
+    fn awaits_writes(&self) -> bool {
+        let state = Arc::clone(&self.database.states().borrow());
+        state.documents.back().is_none_or(|it| {
+            it.document.level == Level::Received
+                || it.document.gateway.synchronous_commit_floor < SynchronousCommit::On
+        })
     }
 
     fn open(&self) -> BoxFuture<'_, io::Result<BoxStream>> {

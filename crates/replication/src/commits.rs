@@ -52,6 +52,8 @@ struct State {
     asynchronous: Arc<[String]>,
     /// Readers wait until `visible` is here.
     wanted: Lsn,
+    /// No scanned commit after this position waits for its replay on standbys.
+    replay_awaited: Lsn,
 }
 
 impl Commits {
@@ -63,8 +65,9 @@ impl Commits {
         lease: (Arc<Gate>, Clock),
     ) -> Arc<Self> {
         let (scanner, ledger) = (CommitScanner::new(fork, segment_bytes), Ledger::new(fork));
-        let state =
-            Mutex::new(Some(State { scanner, ledger, asynchronous: Arc::default(), wanted: fork }));
+        let asynchronous = Arc::default();
+        let state = State { scanner, ledger, asynchronous, wanted: fork, replay_awaited: fork };
+        let state = Mutex::new(Some(state));
         let (changed, awaited) = (Notify::new(), Notify::new());
         Arc::new(Self { term, aggregator, lease, state, changed, awaited })
     }
@@ -203,14 +206,21 @@ impl Commits {
         self.lock().as_ref().map(|state| state.scanner.position())
     }
 
+    /// Whether a commit at `remote_apply` may wait for a replay position beyond this one.
+    pub(crate) fn awaits_replay_after(&self, position: Option<Lsn>) -> bool {
+        self.lock().as_ref().is_none_or(|state| position < Some(state.replay_awaited))
+    }
+
     /// Reads the next WAL.
     pub(crate) fn scan(&self, start: Lsn, bytes: &[u8]) {
-        let problem = self.lock().as_mut().and_then(|State { scanner, ledger, .. }| {
+        let problem = self.lock().as_mut().and_then(|state| {
+            let State { scanner, ledger, replay_awaited, .. } = state;
             if let Err(invalid) = scanner.push(start, bytes, |commit| ledger.add(commit)) {
                 return Some(invalid.to_string());
             }
             ledger.scanned_to(scanner.position());
             if scanner.awaits_replay() {
+                *replay_awaited = scanner.position();
                 self.aggregator.hurry();
             }
             ledger.is_overfull().then(|| "PostgreSQL has long confirmed no commits".to_owned())

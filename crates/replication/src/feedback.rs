@@ -1,7 +1,8 @@
-//! Passes a counted standby's feedback to its WAL sender.
+//! Passes a standby's feedback on, and thins out the reports that no commit waits for.
 //!
-//! A standby reports two or three times for each commit, and each report would wake that process. No
-//! commit waits for it, because the aggregator has the positions already. So of the reports within
+//! A standby reports three times for each commit: its write, its flush and its replay. Each report
+//! wakes every process on its way. The WAL sender needs none of them at once, because the aggregator
+//! has the positions already, and most clusters' commits wait for no write. Of such reports within
 //! [`limits::FEEDBACK_BATCH`], only the last one is passed on.
 
 use std::pin::Pin;
@@ -13,7 +14,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::{Error, limits};
 
-/// The stream to the WAL sender.
+/// The stream towards the WAL sender.
 pub(crate) struct Feedback<W> {
     to: W,
     /// The newest report that was not passed on.
@@ -30,6 +31,12 @@ impl<W: AsyncWrite + Unpin> Feedback<W> {
     /// Takes a report in place of those before it.
     pub(crate) fn hold(&mut self, update: StatusUpdate) {
         self.held = Some(update);
+    }
+
+    /// Passes on a report in place of one that is held.
+    pub(crate) async fn replace(&mut self, report: &[u8]) -> Result<(), Error> {
+        self.held = None;
+        self.pass(report).await
     }
 
     /// Resolves when [`Self::pass`] must be called. Cancel safe.

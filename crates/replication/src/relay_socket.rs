@@ -13,6 +13,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_core::{Lsn, TimelineId};
 use quorate_wire::Splitter;
+use quorate_wire::backend::COPY_DATA;
+use quorate_wire::replication::StatusUpdate;
 use rustix::fs::{Mode, OFlags};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixSocket, UnixStream};
@@ -20,6 +22,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::feedback::Feedback;
 use crate::stream::{BoxFuture, BoxStream};
 use crate::{Ceiling, Error, LocalSocket, limits};
 
@@ -37,6 +40,11 @@ pub trait Target: Send + Sync {
     /// Runs while a tunnel is open, and is dropped with it.
     fn beside(&self) -> BoxFuture<'_, Infallible> {
         Box::pin(std::future::pending())
+    }
+
+    /// Whether commits may wait for WAL that the local standby has written, but not flushed.
+    fn awaits_writes(&self) -> bool {
+        true
     }
 
     /// Counts the WAL that passes, if the client is a walreceiver.
@@ -296,8 +304,8 @@ async fn bridge(client: UnixStream, early: &[u8], mut tunnel: BoxStream, target:
         let (from_client, to_client) = tokio::io::split(LocalSocket::new(client)?);
         let (from_tunnel, to_tunnel) = tokio::io::split(tunnel);
         tokio::select! {
-            passed = pass(from_client, to_tunnel, limits::FEEDBACK_CHUNK, Some(target), None) => passed,
-            passed = pass(from_tunnel, to_client, limits::WAL_CHUNK, None, target.ceiling()) => passed,
+            passed = pass_requests(from_client, to_tunnel, target) => passed,
+            passed = pass_wal(from_tunnel, to_client, target.ceiling()) => passed,
         }
     };
     if let Err(error) = bridged.await {
@@ -305,25 +313,66 @@ async fn bridge(client: UnixStream, early: &[u8], mut tunnel: BoxStream, target:
     }
 }
 
-/// Copies all bytes until the source ends. Before they pass, the target learns of each request, and
-/// the ceiling of each piece of WAL.
-async fn pass(
+/// Passes on requests and feedback until the client ends. The target learns of each request first.
+async fn pass_requests(
+    mut from: impl AsyncRead + Unpin,
+    mut tunnel: impl AsyncWrite + Unpin,
+    target: &dyn Target,
+) -> io::Result<()> {
+    let mut buffer = vec![0; limits::FEEDBACK_CHUNK];
+    let mut to = Feedback::new(&mut tunnel);
+    // The flush and replay positions of the last report.
+    let mut reported = None;
+    loop {
+        let chunk = tokio::select! {
+            biased;
+            read = from.read(&mut buffer) => &buffer[..read?],
+            () = to.due() => {
+                to.pass(&[]).await.map_err(io::Error::other)?;
+                continue;
+            }
+        };
+        if chunk.is_empty() {
+            return tunnel.shutdown().await;
+        }
+        if let Some((timeline, from)) = asked_for(chunk) {
+            target.asked(timeline, from).await?;
+        }
+        let Some(report) = single_report(chunk) else {
+            to.pass(chunk).await.map_err(io::Error::other)?;
+            continue;
+        };
+        let positions = (report.flush, report.apply);
+        let is_only_written =
+            reported.replace(positions) == Some(positions) && report.write > report.flush;
+        if is_only_written && !report.reply && !target.awaits_writes() {
+            to.hold(report);
+        } else {
+            to.replace(chunk).await.map_err(io::Error::other)?;
+        }
+    }
+}
+
+/// The walreceiver's report, if the chunk has nothing else.
+fn single_report(chunk: &[u8]) -> Option<StatusUpdate> {
+    let (length, body) = chunk.strip_prefix(&[COPY_DATA])?.split_first_chunk()?;
+    if u32::from_be_bytes(*length) as usize != chunk.len() - 1 {
+        return None;
+    }
+    StatusUpdate::parse(body).ok()?
+}
+
+/// Copies all bytes until the tunnel ends. The ceiling learns of each piece of WAL before it passes.
+async fn pass_wal(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
-    size: usize,
-    target: Option<&dyn Target>,
     ceiling: Option<&Ceiling>,
 ) -> io::Result<()> {
-    let (mut chunk, mut stream) = (vec![0; size], Splitter::new());
+    let (mut chunk, mut stream) = (vec![0; limits::WAL_CHUNK], Splitter::new());
     loop {
         let n = from.read(&mut chunk).await?;
         if n == 0 {
             return to.shutdown().await;
-        }
-        if let Some(target) = target
-            && let Some((timeline, from)) = asked_for(&chunk[..n])
-        {
-            target.asked(timeline, from).await?;
         }
         if let Some(ceiling) = ceiling {
             ceiling.count(&mut stream, &chunk[..n]).map_err(io::Error::other)?;
@@ -365,7 +414,57 @@ impl Drop for Live<'_> {
 
 #[cfg(test)]
 mod tests {
+    use bytes::BytesMut;
+
     use super::*;
+
+    struct Writer {
+        awaits_writes: bool,
+    }
+
+    impl Target for Writer {
+        fn open(&self) -> BoxFuture<'_, io::Result<BoxStream>> {
+            Box::pin(std::future::pending())
+        }
+
+        fn awaits_writes(&self) -> bool {
+            self.awaits_writes
+        }
+    }
+
+    fn report(write: u64, flush: u64) -> Vec<u8> {
+        let mut bytes = BytesMut::new();
+        StatusUpdate { write: Lsn(write), flush: Lsn(flush), ..Default::default() }.put(&mut bytes);
+        bytes.into()
+    }
+
+    #[tokio::test]
+    async fn a_flush_replaces_the_report_of_its_write_unless_commits_wait_for_that() {
+        let (idle, written, flushed) = (&report(1, 1)[..], &report(2, 1)[..], &report(2, 2)[..]);
+        for (awaits_writes, expected) in
+            [(true, vec![idle, written, flushed]), (false, vec![idle, flushed])]
+        {
+            let mut passed = Vec::new();
+            let reports = idle.chain(written).chain(flushed);
+            pass_requests(reports, &mut passed, &Writer { awaits_writes }).await.unwrap();
+            assert_eq!(passed, expected.concat());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_write_is_reported_although_its_flush_hangs() {
+        let (idle, written) = (&report(1, 1)[..], &report(2, 1)[..]);
+        let (silence, _walreceiver) = tokio::io::duplex(1);
+        let (tunnel, mut writer) = tokio::io::duplex(limits::FEEDBACK_CHUNK);
+        let mut passed = vec![0; idle.len() + written.len()];
+        let reports = idle.chain(written).chain(silence);
+        tokio::select! {
+            _ = pass_requests(reports, tunnel, &Writer { awaits_writes: false }) => {}
+            _ = writer.read_exact(&mut passed) => {}
+            () = sleep(limits::STARTUP_WAIT) => {}
+        }
+        assert_eq!(passed, [idle, written].concat());
+    }
 
     #[test]
     fn the_request_of_a_walreceiver_is_understood() {

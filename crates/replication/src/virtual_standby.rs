@@ -139,8 +139,8 @@ impl VirtualStandby {
         }
     }
 
-    /// Reads WAL, and reports each released position at once. While fenced or withheld, only answers
-    /// requests, without a position.
+    /// Reads WAL, and reports each released position at once if a commit may wait for it. While fenced
+    /// or withheld, only answers requests, without a position.
     ///
     /// One loop does both: WAL often releases commits by itself, and a second task would have to be
     /// woken for each of them.
@@ -167,17 +167,17 @@ impl VirtualStandby {
                 timer.as_mut().reset(Instant::now() + repeat);
             }
             is_delayed &= !repeats;
-            let is_new = quorum != reported && !is_delayed;
+            let is_new = !is_delayed && self.is_news(quorum, reported);
             if is_asked || quorum.write.is_some() && (repeats || is_new) {
                 update(&quorum).put(&mut out);
                 let doing = "sending a status update to the local PostgreSQL";
                 stream.write_all_buf(&mut out).await.map_err(Error::io(doing))?;
+                reported = quorum;
                 if let Some(delay) = self.aggregator.commit_delay() {
                     timer.as_mut().reset(Instant::now() + delay);
                     is_delayed = true;
                 }
             }
-            reported = quorum;
             tokio::select! {
                 read = stream.read(&mut buf) => {
                     unread = read.map_err(Error::io(RECEIVING))?;
@@ -190,6 +190,13 @@ impl VirtualStandby {
                 () = &mut timer => {}
             }
         }
+    }
+
+    /// Whether a commit may wait for the difference. Each report wakes the WAL sender.
+    fn is_news(&self, quorum: Quorum, reported: Quorum) -> bool {
+        let awaits_replay = |commits: &Arc<Commits>| commits.awaits_replay_after(reported.apply);
+        Quorum { apply: reported.apply, ..quorum } != reported
+            || quorum != reported && self.commits.as_ref().is_none_or(awaits_replay)
     }
 
     /// Handles all bytes that were read. Returns whether the server asks for a status update, or

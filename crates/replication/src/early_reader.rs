@@ -18,6 +18,7 @@ use rustix::io::{Errno, ReadWriteFlags};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+use crate::headroom::Headroom;
 use crate::{Aggregator, limits};
 
 /// Opens the segment of the writer's timeline that has the byte at a position. It may block.
@@ -53,6 +54,15 @@ impl EarlyReader {
     /// # Errors
     /// If the directory cannot be watched, or a segment cannot be read.
     pub async fn run(&self) -> io::Result<()> {
+        while self.aggregator.delivered(self.term).is_some() {
+            self.read_while_it_pays().await?;
+            Headroom::regained().await;
+        }
+        Ok(())
+    }
+
+    async fn read_while_it_pays(&self) -> io::Result<()> {
+        let mut headroom = Headroom::new();
         let writes = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
         inotify::add_watch(&writes, &self.dir, WatchFlags::MODIFY)?;
         #[expect(deprecated, reason = "sound for an `OwnedFd`, which keeps its descriptor open")]
@@ -61,6 +71,9 @@ impl EarlyReader {
         let mut present: Option<Segment> = None;
         loop {
             written(&writes, &mut buffer).await?;
+            if headroom.is_used_up() {
+                return Ok(());
+            }
             let Some(delivered) = self.aggregator.delivered(self.term) else { return Ok(()) };
             let last = Lsn(delivered.0.saturating_sub(1).max(self.fork.0));
             let begin = last.0 - last.0 % self.segment_bytes;

@@ -24,6 +24,7 @@ mod early_reader;
 pub mod error;
 mod feedback;
 pub mod gate;
+mod headroom;
 pub mod limits;
 pub mod local_connection;
 mod local_socket;

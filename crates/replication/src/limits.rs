@@ -73,6 +73,15 @@ pub const EARLY_READ_FIRST: usize = 16 * 1024;
 pub const EARLY_READS_MAX: usize = 4;
 /// Most flushed WAL that the reader of early WAL sends to catch up. It skips more than that.
 pub const EARLY_BEHIND_MAX: u64 = 128 * 1024;
+/// The time over which the host's idle share is measured. The kernel counts it in hundredths of a
+/// second.
+pub const HEADROOM_LOOK: Duration = Duration::from_millis(200);
+/// The overlapped flush steps aside if the host is busy for so many per cent of its time.
+pub const OVERLAP_ASIDE_FROM: u64 = 90;
+/// It returns below this share, which leaves room for its own work.
+pub const OVERLAP_BACK_UNDER: u64 = 75;
+/// With fewer writes to the WAL in a second, it costs too little to step aside.
+pub const OVERLAP_WRITES_MIN: f64 = 100.0;
 /// How long WAL for a standby's PostgreSQL gathers while commits need only its tail.
 pub const STREAM_PAUSE: Duration = Duration::from_millis(10);
 /// No pause follows this much WAL: a longer batch would gain nothing.

@@ -1,4 +1,4 @@
-//! PostgreSQL's settings that fit a host.
+//! Settings of PostgreSQL and of the gateway that fit a host.
 //!
 //! Each node sizes memory, WAL and parallel queries for its own host, so hosts may differ. A standby
 //! needs at least its writer's `max_connections` and `max_worker_processes`. These two are therefore
@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::gateway::Gateway;
 use crate::human_readable::bytes;
 use crate::shards::setting;
 
@@ -28,6 +29,18 @@ const CONNECTION_BYTES: u64 = 36 * MB;
 const WORKERS_MIN: u32 = 8;
 /// Every standby reserves shared memory for each worker, however small its host is.
 const WORKERS_MAX: u32 = 64;
+
+/// A pool's connections for each core: one runs while another waits for its client or its commit.
+const POOL_PER_CORE: u32 = 2;
+/// So many full pools fit `max_connections`: those of three gateways, and room for pinned clients
+/// and other roles.
+const POOLS_MIN: u32 = 5;
+/// Cores for each gateway thread. PostgreSQL needs the others.
+const CORES_PER_THREAD: u32 = 4;
+/// With fewer of a pool's connections each, threads would keep taking them from each other.
+const POOL_PER_THREAD_MIN: u32 = 8;
+/// Each gateway thread reads and keeps the catalog for itself.
+const THREADS_MAX: u32 = 8;
 
 /// A share of a resource, within bounds.
 struct Share {
@@ -90,6 +103,16 @@ impl Host {
     /// `max_worker_processes` of a cluster that begins on this host.
     pub fn workers(&self) -> u32 {
         WORKERS_MIN.saturating_add(self.cores).min(WORKERS_MAX)
+    }
+
+    /// The section `gateway` of a cluster that begins on this host.
+    pub fn gateway(&self) -> Gateway {
+        let mut gateway = Gateway::of_new_cluster();
+        let size = self.cores.saturating_mul(POOL_PER_CORE).max(gateway.pool.size);
+        gateway.pool.size = size.min(self.connections() / POOLS_MIN);
+        let threads = (self.cores / CORES_PER_THREAD).min(gateway.pool.size / POOL_PER_THREAD_MIN);
+        gateway.workers = threads.clamp(1, THREADS_MAX) as u8;
+        gateway
     }
 
     /// Bytes of `shared_buffers` that fit.
@@ -182,6 +205,25 @@ mod tests {
             line(2048 * GB, 256, 9000 * GB, 1024 * GB),
             "500 64 524288MB 1572864MB 16MB 256MB 2048MB 64 4 4 8192MB"
         );
+    }
+
+    #[test]
+    fn threads_and_pools_grow_with_the_cores_and_fit_the_connections() {
+        for (gigabytes, cores, threads, size) in [
+            (1, 1, 1, 20),
+            (16, 4, 1, 20),
+            (32, 8, 2, 20),
+            (64, 16, 4, 32),
+            (256, 64, 8, 100),
+            (2, 64, 2, 20),
+        ] {
+            let host = Host { memory: gigabytes * GB, cores, ..Host::default() };
+            let gateway = host.gateway();
+            assert_eq!((gateway.workers, gateway.pool.size), (threads, size), "{host:?}");
+            assert!(POOLS_MIN * size <= host.connections());
+        }
+        let existing = Gateway::default();
+        assert_eq!((existing.workers, existing.pool.size), (1, 20));
     }
 
     #[test]

@@ -29,11 +29,12 @@ impl Dial for NoPeers {
 /// The document of a cluster that begins on this host with an empty database. A small one has no
 /// `[defaults]`.
 pub fn new_document(is_small: bool) -> Document {
-    let defaults = match is_small {
-        true => Defaults::default(),
-        false => Defaults::of_new_cluster(quorate_postgres::host::measure(None)),
-    };
-    Document { defaults, gateway: Gateway::of_new_cluster(), ..Document::default() }
+    if is_small {
+        return Document { gateway: Gateway::of_new_cluster(), ..Document::default() };
+    }
+    let host = quorate_postgres::host::measure(None);
+    let gateway = host.map_or_else(Gateway::of_new_cluster, |host| host.gateway());
+    Document { defaults: Defaults::of_new_cluster(host), gateway, ..Document::default() }
 }
 
 /// Writes the consensus store and the promise of a cluster whose only member is this node.

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use quorate_core::NodeId;
 use quorate_core::document::Document;
 use quorate_core::limits::NODES_MAX;
+use quorate_core::shards::setting;
 use serde_json::Value;
 
 use crate::config::{self, Config, ConfigFile, Listen, host_and_port, is_ipv6_only};
@@ -159,6 +160,14 @@ fn read_document(path: &Path, new: Document) -> Result<Document> {
     }
     if given.get("defaults").is_none() {
         document.defaults = new.defaults;
+        // The threads, the pools and `max_connections` fit only together.
+        let has_sizes = setting(&document.postgresql, "max_connections").is_some()
+            || given.pointer("/gateway/workers").is_some()
+            || given.pointer("/gateway/pool/size").is_some();
+        if !has_sizes {
+            document.gateway.workers = new.gateway.workers;
+            document.gateway.pool.size = new.gateway.pool.size;
+        }
     }
     let problems: Vec<String> = document.validate().iter().map(ToString::to_string).collect();
     ensure!(problems.is_empty(), "{}", problems.join("; "));
@@ -197,6 +206,23 @@ mod tests {
             let mut listen = Listen { link, web, ..Listen::default() };
             follow_link_family(&mut listen);
             assert_eq!(listen.web.to_string(), expected);
+        }
+    }
+
+    #[test]
+    fn a_first_document_gets_the_hosts_pools_unless_it_has_sizes() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut new = Document::default();
+        new.gateway.workers = 4;
+        new.gateway.pool.size = 32;
+        for (text, expected) in [
+            ("[gateway]\nslow_ms = 5", (4, 32)),
+            ("[gateway.pool]\nsize = 2", (1, 2)),
+            ("[postgresql]\nmax_connections = '100'", (1, 20)),
+        ] {
+            std::fs::write(&file, text).unwrap();
+            let gateway = read_document(file.path(), new.clone()).unwrap().gateway;
+            assert_eq!((gateway.workers, gateway.pool.size), expected, "{text}");
         }
     }
 

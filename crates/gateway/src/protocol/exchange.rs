@@ -44,6 +44,9 @@ pub(crate) use whole::whole;
 /// The tag of ParameterStatus.
 pub(crate) const PARAMETER: u8 = b'S';
 
+/// The tag of FunctionCallResponse. Its body is that of a DataRow without the number of columns.
+const FUNCTION_RESULT: u8 = b'V';
+
 /// The tag of a message that PostgreSQL never sends: with it, another node reports a [`Token`]
 /// before each ReadyForQuery. A writer's covers all acknowledged commits, and a replica's is its
 /// ceiling.
@@ -396,6 +399,9 @@ impl Exchange {
                 self.seen.answered |= !ours;
                 return Ok(!ours);
             }
+            FUNCTION_RESULT if ours => {
+                self.seen.rows.extend(seen.map(|value| Bytes::from([&[0, 1], value].concat())));
+            }
             READY => return self.ready(seen.unwrap_or_default()),
             ERROR => return self.error(seen),
             PARAMETER => {
@@ -572,7 +578,7 @@ fn must_be_complete(tag: u8, len: usize, ours: bool) -> bool {
     match tag {
         READY | PARAMETER | POSITION => true,
         ERROR | NOTICE | b'A' | b'C' => len <= limits::REPORT_SEEN,
-        DATA_ROW => ours,
+        DATA_ROW | FUNCTION_RESULT => ours,
         _ => false,
     }
 }

@@ -7,6 +7,10 @@
 //! | an implicit one     | is harmless                                 | would commit it   |
 //! | no transaction      | opens one, in which PostgreSQL 18 answers   | ends that again   |
 //! |                     | simple queries without committing them      |                   |
+//!
+//! `pg_stat_activity` shows a session's last statement, and operators look there for what a blocker
+//! ran. So each statement here precedes one of the client. Where none may follow, the gateway sends a
+//! FunctionCall message, which leaves that text alone.
 
 use bytes::{BufMut, BytesMut};
 use quorate_wire::frame::{put, put_cstr};
@@ -29,8 +33,6 @@ pub(crate) enum Before {
     Messages,
     /// A statement that may commit. The server must send this answer first.
     Commit,
-    /// Nothing, until this is answered.
-    Pause,
 }
 
 impl Server {
@@ -54,6 +56,17 @@ impl Server {
         run(&mut self.exchange, &mut self.end.out, flow, name, before)
     }
 
+    /// Calls a function without arguments, within a block and between two groups. Its result counts
+    /// as a row of text. The client's next message waits for it.
+    pub(crate) fn call_own(&mut self, oid: u32, flow: &mut Flow) {
+        self.exchange.sent(Kind::Query, true, Undo::Nothing);
+        put(&mut self.end.out, b'F', |out| {
+            out.put_u32(oid);
+            out.put_slice(&[0; 6]);
+        });
+        flow.begin(Wait::Barrier);
+    }
+
     /// Without a Sync, the server may keep outstanding answers until a Flush asks for them.
     #[cold]
     pub(crate) fn flush(&mut self) {
@@ -73,7 +86,6 @@ fn run(
     let syncs = match before {
         Before::Execute | Before::Error => false,
         _ if exchange.is_implicit() => false,
-        Before::Pause => true,
         #[cfg(feature = "sabotage")]
         _ if crate::sabotage::is("own-statements") => false,
         Before::Query | Before::Messages | Before::Commit => !exchange.is_in_block(),
@@ -86,7 +98,7 @@ fn run(
         put(out, b'S', |_| {});
         // If the statement fails, the client gets the error for its next message.
         flow.begin(Wait::Barrier);
-    } else if matches!(before, Before::Commit | Before::Pause) {
+    } else if before == Before::Commit {
         put(out, b'H', |_| {});
     }
     syncs
@@ -142,7 +154,6 @@ mod tests {
             (Before::Query, "BES", "BE", "BE"),
             (Before::Messages, "BECS", "BEC", "BEC"),
             (Before::Commit, "BECS", "BECH", "BECH"),
-            (Before::Pause, "BECS", "BECS", "BECH"),
         ] {
             assert_eq!(sent(&[], &[], before), idle);
             assert_eq!(sent(&[Kind::Query], &["CBEGIN\0", "ZT"], before), block);

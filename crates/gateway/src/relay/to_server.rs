@@ -55,6 +55,8 @@ struct Message<'a> {
     len: usize,
     /// The body as far as it is there.
     body: &'a [u8],
+    /// The client's bytes after it.
+    behind: &'a [u8],
 }
 
 impl Message<'_> {
@@ -106,7 +108,7 @@ impl Relay<'_> {
                 return Ok((at, Up::More));
             }
             let n = (HEADER + len).min(rest.len());
-            let message = Message { tag, len, body: &rest[HEADER..n] };
+            let message = Message { tag, len, body: &rest[HEADER..n], behind: &rest[n..] };
             if tag == b'X' {
                 return Ok((at + n, Up::Left));
             }
@@ -145,7 +147,7 @@ impl Relay<'_> {
                 None => self.message(message, columns)?,
                 Some(body) => {
                     self.client.peeked.query = None;
-                    self.message(Message { tag, len: body.len(), body: &body }, columns)?;
+                    self.message(Message { len: body.len(), body: &body, ..message }, columns)?;
                 }
             }
             self.preludes.after_message();
@@ -345,13 +347,13 @@ impl Relay<'_> {
         }
         self.record_effects(&script, sql);
         self.server.exchange.query_statements = message.extrapolate(script.statements);
-        let in_pipeline = self.server.exchange.lacks_sync();
         // Only the answer shows whether an implicit transaction outlasts this query.
         if self.flow.has_bind() || self.server.exchange.is_implicit() {
             self.flow.barrier_after_group();
         }
         let deallocates = message.is_whole() && self.deallocates(&script, sql);
         let undo = if deallocates { self.frees(&script, sql) } else { Undo::Nothing };
+        let in_pipeline = self.server.exchange.lacks_sync();
         self.server.exchange.sent(Kind::Query, false, undo);
         self.flow.end_group();
         match deallocates {

@@ -14,12 +14,14 @@ use crate::worker::thread::Worker;
 /// The name of the prepared query.
 const NAME: &[u8] = b"quorate_xid";
 const TEXT: &[u8] = b"SELECT pg_catalog.pg_current_xact_id_if_assigned()";
+/// The OID of that function. PostgreSQL keeps those of built-in functions from release to release.
+const FUNCTION: u32 = 5060;
 
 /// Queries the ID after the client's messages, if these may have written.
 ///
 /// That costs one more answer, which wakes both sides. Where transactions mostly continue, the
-/// query is sent together with the next statement instead. It also waits `in_pipeline`: it ends
-/// in a Sync, but after an error the server must ignore everything up to the client's own Sync.
+/// query is sent together with the next statement instead. It also waits `in_pipeline`, because
+/// after an error the server ignores everything up to the client's Sync.
 #[inline]
 pub(crate) fn after_group(
     worker: &Worker,
@@ -59,7 +61,7 @@ pub(crate) fn before_query(
     query == IdQuery::Alone
 }
 
-/// Queries the ID before a Parse or a Bind of this text.
+/// Queries the ID before a Parse or a Bind of this text, if that is due. Returns whether it was.
 #[inline]
 pub(crate) fn in_pipeline(
     worker: &Worker,
@@ -67,21 +69,23 @@ pub(crate) fn in_pipeline(
     server: &mut Server,
     flow: &mut Flow,
     script: &Script,
-) {
+) -> bool {
     // Drivers may send Close messages first.
     if !client.transaction.looks_for_id()
         || !may_query_id(worker, server)
         || !server.exchange.owes_only_closes()
     {
-        return;
+        return false;
     }
     if client.transaction.follows_first_write() {
         client.account.note_continuation(!script.ends);
     }
-    if client.transaction.id_query_before(script).is_some() {
+    let is_due = client.transaction.id_query_before(script).is_some();
+    if is_due {
         let query = if script.ends { IdQuery::InPipeline } else { IdQuery::WithGroup };
         query_id(client, server, flow, query);
     }
+    is_due
 }
 
 fn may_query_id(worker: &Worker, server: &Server) -> bool {
@@ -94,17 +98,17 @@ fn may_query_id(worker: &Worker, server: &Server) -> bool {
 fn query_id(client: &mut Client, server: &mut Server, flow: &mut Flow, query: IdQuery) {
     let transaction = &mut client.transaction;
     transaction.after_id_query(query);
+    let before = match query {
+        IdQuery::WithNext => Before::Query,
+        IdQuery::WithGroup => Before::Messages,
+        IdQuery::InPipeline => Before::Commit,
+        IdQuery::Alone | IdQuery::Behind => return server.call_own(FUNCTION, flow),
+    };
     // Code that the gateway has not read may have deallocated the query.
     let hidden = client.account.functions().hidden_code();
     if !server.asks_xid || transaction.may_leave_state(hidden) {
         server.prepare_own(NAME, TEXT);
         server.asks_xid = true;
     }
-    let before = match query {
-        IdQuery::WithNext => Before::Query,
-        IdQuery::WithGroup => Before::Messages,
-        IdQuery::InPipeline => Before::Commit,
-        IdQuery::Alone | IdQuery::Behind => Before::Pause,
-    };
     server.run_own(NAME, before, flow);
 }

@@ -9,9 +9,9 @@
 /// How the query for the ID is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IdQuery {
-    /// After the client's messages, with its own Sync.
+    /// After the client's messages, as a function call.
     Behind,
-    /// Before the client's next query, with its own Sync.
+    /// Before the client's next query, as a function call.
     Alone,
     /// Together with the simple query after it.
     WithNext,

@@ -35,6 +35,7 @@ in_both_modes! {
     a_commit_right_after_a_write_is_answered_by_its_outcome
     a_failed_query_of_the_gateway_is_the_answer_to_the_next_statement
     a_block_continues_after_code_that_deallocates_everything
+    an_open_transaction_shows_its_clients_last_statement
     a_block_that_failed_with_the_gateways_query_is_not_reported_as_done
     copy_data_after_a_query_of_the_gateway_passes
     a_locked_table_does_not_block_logins
@@ -599,6 +600,50 @@ const FORGETS: &str = "CREATE TABLE forgets(i int);
         $$ BEGIN EXECUTE concat('DEAL', 'LOCATE quorate_xid'); RETURN NEW; END $$;
     CREATE TRIGGER forgets BEFORE INSERT ON forgets FOR EACH ROW EXECUTE FUNCTION forgets()";
 
+/// The same for the gateway's function call.
+const FORBIDS: &str = "CREATE TABLE forgets(i int);
+    REVOKE EXECUTE ON FUNCTION pg_current_xact_id_if_assigned FROM PUBLIC;
+    CREATE FUNCTION forbids() RETURNS trigger LANGUAGE plpgsql AS
+        $$ BEGIN SET LOCAL ROLE app; RETURN NEW; END $$;
+    CREATE TRIGGER forbids AFTER INSERT ON forgets FOR EACH ROW EXECUTE FUNCTION forbids()";
+
+async fn an_open_transaction_shows_its_clients_last_statement(mode: Mode) -> Result<()> {
+    const WRITE: &str = "DELETE FROM used";
+    const PREPARED: &str = "UPDATE used SET i = 2";
+    const SHOWN: &str = "SELECT query FROM pg_stat_activity \
+        WHERE datname = current_database() AND state = 'idle in transaction'";
+    let door = Door::with(mode, |wanted| wanted.pool.size = 1).await?;
+    door.define("CREATE TABLE used(i int)").await?;
+    let mut raw = door.raw().await?;
+    let simple = |sql| Say::new().query(sql);
+    let extended = |sql| Say::new().statement(sql).sync();
+    for more in [false, true] {
+        for say in [simple, extended] {
+            for (next, shown) in [
+                (Say::new(), WRITE),
+                (say("SELECT 2"), "SELECT 2"),
+                (say("SHOW quorate.token"), "SHOW quorate.token"),
+                // The server has this statement, so it need not get the Parse.
+                (Say::new().parse("", PREPARED).sync(), "used"),
+            ] {
+                get_used_to(&mut raw, more).await?;
+                raw.exchange(extended(PREPARED)).await?.ok();
+                raw.ask("BEGIN").await?.ok();
+                raw.exchange(say(WRITE)).await?.ok();
+                if !next.is_empty() {
+                    raw.exchange(next).await?.ok();
+                }
+                // After this, the server has answered the gateway too.
+                raw.exchange(Say::new().sync()).await?.ok();
+                let query = door.value(SHOWN).await?;
+                assert!(query.contains(shown), "{query} for {shown}, {more}");
+                raw.ask("COMMIT").await?.ok();
+            }
+        }
+    }
+    Ok(())
+}
+
 async fn a_failed_query_of_the_gateway_is_the_answer_to_the_next_statement(
     mode: Mode,
 ) -> Result<()> {
@@ -649,7 +694,7 @@ async fn a_block_that_failed_with_the_gateways_query_is_not_reported_as_done(
     mode: Mode,
 ) -> Result<()> {
     let door = Door::with(mode, |wanted| wanted.pool.size = 1).await?;
-    door.define(FORGETS).await?;
+    door.define(FORBIDS).await?;
     let mut raw = door.raw().await?;
     raw.ask("CREATE TABLE used(i int)").await?.ok();
     let insert = "INSERT INTO forgets VALUES (1)";

@@ -59,7 +59,12 @@ impl Relay<'_> {
         }
         // Not at the Bind, when the answer to this Parse would be outstanding.
         let Self { worker, client, server, flow, .. } = self;
-        transaction_id::in_pipeline(worker, client, server, flow, &statement.script);
+        if transaction_id::in_pipeline(worker, client, server, flow, &statement.script)
+            && !message.behind.starts_with(b"B")
+        {
+            // If this Parse were left out, `pg_stat_activity` would keep showing the query for the ID.
+            server.prepared.doubt(&statement);
+        }
         if name.is_empty() {
             self.client.statements.insert_unnamed(&statement);
             if prepare::may_share(self.client, self.server, &statement) {

@@ -162,6 +162,10 @@ pub const ROOM_AGAIN_MS: u64 = 1_000;
 /// one from each other for each transaction.
 pub const ROOM_IDLE_MS: u64 = 50;
 
+/// How often threads compare their demand for a pool while clients wait. A connection must be idle for
+/// as long before it closes for another thread, because a new one costs PostgreSQL a process.
+pub const BALANCE_INTERVAL: Duration = Duration::from_millis(20);
+
 /// Connections that are closed to make room for one: the backend of the first may end late.
 pub const EVICTIONS_MAX: u32 = 8;
 

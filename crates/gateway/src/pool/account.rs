@@ -14,7 +14,7 @@ use quorate_wire::sql::Shapes;
 use crate::limits;
 use crate::metrics::counters::{Counters, Times};
 use crate::pool::catalog_queries::Bookmark;
-use crate::pool::connections::Pool;
+use crate::pool::connections::{Pool, SharedPools};
 use crate::pool::function_catalog::Catalog;
 use crate::pool::logins::{How, Known, Rights};
 use crate::pool::sequence_values::Habits;
@@ -31,6 +31,8 @@ use crate::read_options::milliseconds;
 pub(crate) struct Spec {
     pub(crate) mode: PoolMode,
     pub(crate) size: usize,
+    /// The sum of all threads' `size`.
+    pub(crate) total: usize,
     /// Connections beyond `size`, for clients that have waited `reserve_after_ms`.
     pub(crate) reserve: usize,
     pub(crate) reserve_after_ms: u64,
@@ -73,6 +75,7 @@ impl Spec {
             // Read-only clients never keep a server connection.
             mode: if pool.only_reads.is_some() { PoolMode::Transaction } else { spec.mode },
             size: share.of_size(spec.size),
+            total: spec.size.max(share.threads) as usize,
             reserve: share.of(spec.reserve),
             reserve_after_ms: spec.reserve_after_ms,
             min_idle: share.of(spec.min_idle),
@@ -126,6 +129,8 @@ pub(crate) struct Account {
     share: Share,
     spec: RefCell<Rc<Spec>>,
     pools: RefCell<BTreeMap<NodeId, Rc<Pool>>>,
+    /// Set if the gateway has other threads.
+    shared_pools: OnceCell<Arc<SharedPools>>,
     /// Parameters and warnings of the latest new connection. Clients get them at login.
     reported: RefCell<Option<(Reported, Vec<u8>)>>,
     /// Answers to logins, by the settings that the client asked for and whether it only reads.
@@ -185,6 +190,7 @@ impl Account {
             governed: Cell::new(spec.watches_statements()),
             spec: RefCell::new(spec),
             pools: RefCell::default(),
+            shared_pools: OnceCell::new(),
             reported: RefCell::default(),
             logins: RefCell::default(),
             rights: Rights::default(),
@@ -277,6 +283,13 @@ impl Account {
         self.writer_only.get_or_init(|| other.writer_only());
     }
 
+    /// Lets a new account balance its pools with those of other threads.
+    pub(crate) fn share_pools(&self, pools: Arc<SharedPools>) {
+        if self.share.threads > 1 {
+            self.shared_pools.get_or_init(|| pools);
+        }
+    }
+
     pub(crate) fn bookmark(&self) -> Bookmark {
         self.bookmark.borrow().clone()
     }
@@ -328,7 +341,10 @@ impl Account {
         let spec = self.spec();
         let mut pools = self.pools.borrow_mut();
         Rc::clone(pools.entry(node).or_insert_with(|| {
-            let pool = Pool::new(node, spec.size);
+            let pool = match self.shared_pools.get() {
+                Some(shared) => shared.join(node, self.share),
+                None => Pool::new(node, spec.size),
+            };
             pool.resize(&spec);
             pool
         }))

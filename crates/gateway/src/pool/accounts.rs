@@ -40,8 +40,8 @@ impl Accounts {
         let next = self.known.range::<AccountName, _>((database.into(), "".into())..).next();
         let sibling = next.map(|(_, kept)| Rc::clone(&kept.account));
         let make = || {
-            self.census.add((database.into(), user.into()));
             let account = Account::new(database, user, wanted, self.share);
+            account.share_pools(self.census.add((database.into(), user.into())));
             account.paused.set(self.paused.holds(database));
             if let Some(sibling) = sibling.filter(|sibling| *sibling.database == *database) {
                 account.shares_database_with(&sibling);

@@ -15,9 +15,12 @@ use crate::pool::sequence_values::{Drawer, Drawn, Kept};
 use crate::pool::server::{Part, Server};
 use crate::pool::shortage::Short;
 use crate::protocol::settings::Settings;
+use balance::Member;
+pub(crate) use balance::SharedPools;
 use pinned::{Pinned, Tenure};
 use wait_queue::Waiter;
 
+mod balance;
 mod pinned;
 mod wait_queue;
 
@@ -38,6 +41,8 @@ pub(crate) struct Pool {
     pub(crate) short: Short,
     /// How many may exist, apart from those of pinned clients.
     pub(crate) size: Cell<usize>,
+    /// Set if the gateway has other threads, with which `size` is balanced.
+    member: Option<Member>,
     /// How many more may exist, for clients that have waited for `reserve_after_ms`.
     reserve: Cell<usize>,
     reserve_after_ms: Cell<u64>,
@@ -96,6 +101,7 @@ impl Drop for Place {
             // There is one connection less, so the server has room.
             pool.full_until.set(None);
         }
+        pool.yield_place();
         pool.next(None);
     }
 }
@@ -277,7 +283,7 @@ impl Pool {
         // only while clients wait.
         let open = self.counted();
         let wanted = self.size.get() + if self.is_awaited() { self.reserve.get() } else { 0 };
-        if open > wanted {
+        if open > wanted || self.must_yield() && !matches!(server.kept, Kept::Held(_)) {
             return;
         }
         self.next(Some(server));
@@ -285,15 +291,21 @@ impl Pool {
 
     /// Applies new limits.
     pub(crate) fn resize(&self, spec: &Spec) {
-        if spec.size > self.size.replace(spec.size) {
+        let size = self.member.as_ref().map_or(Some(spec.size), |member| member.resize(spec));
+        if size.is_some_and(|size| size > self.size.replace(size)) {
             self.retry_all();
         }
-        let surplus = Cell::new(self.counted().saturating_sub(spec.size));
-        if surplus.get() > 0 {
-            self.retire(|_| surplus.replace(surplus.get().saturating_sub(1)) == 0);
-        }
+        self.retire_surplus(|_| true);
         self.reserve.set(spec.reserve);
         self.reserve_after_ms.set(spec.reserve_after_ms);
+    }
+
+    /// Closes idle connections beyond the size.
+    fn retire_surplus(&self, may_close: impl Fn(&Server) -> bool) {
+        let surplus = Cell::new(self.counted().saturating_sub(self.size.get()));
+        if surplus.get() > 0 {
+            self.retire(|s| !may_close(s) || surplus.replace(surplus.get().saturating_sub(1)) == 0);
+        }
     }
 
     /// Replaces the connections opened so far, as soon as they are free.

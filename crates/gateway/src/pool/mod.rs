@@ -10,6 +10,7 @@ pub(crate) mod fence;
 pub(crate) mod function_catalog;
 pub(crate) mod logins;
 pub(crate) mod pause;
+mod quota;
 pub(crate) mod replication_places;
 pub(crate) mod retired_accounts;
 pub(crate) mod sequence_values;

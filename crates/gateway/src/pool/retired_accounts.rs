@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::metrics::counters::AccountMetrics;
 use crate::pool::account::Account;
 use crate::pool::account_metrics;
 use crate::pool::accounts::AccountName;
+use crate::pool::connections::SharedPools;
 
 #[derive(Default)]
 pub(crate) struct Census(Mutex<Known>);
@@ -25,14 +26,18 @@ struct Known {
 #[derive(Default)]
 struct Had {
     threads: usize,
+    pools: Arc<SharedPools>,
     /// Counters of threads that dropped the account.
     left: Option<AccountMetrics>,
 }
 
 impl Census {
-    /// Records that another thread has this account.
-    pub(crate) fn add(&self, name: AccountName) {
-        self.known().accounts.entry(name).or_default().threads += 1;
+    /// Records that another thread has this account. Returns the pools that these threads share.
+    pub(crate) fn add(&self, name: AccountName) -> Arc<SharedPools> {
+        let mut known = self.known();
+        let had = known.accounts.entry(name).or_default();
+        had.threads += 1;
+        Arc::clone(&had.pools)
     }
 
     /// Asks to drop an account from a thread. False while counters are being read: those of this

@@ -3,8 +3,8 @@
 /// One thread of several.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Share {
-    index: u32,
-    threads: u32,
+    pub(super) index: u32,
+    pub(super) threads: u32,
 }
 
 /// There is no other thread.

@@ -182,7 +182,7 @@ pub(crate) fn pool_full(account: &Account, full: Full) -> Report {
             Report::error("53300", "no server connection was free in time")
                 .detail(format!(
                     "All {} server connections of role {} to database {} were busy for {} ms.",
-                    spec.size, account.user, account.database, spec.wait_ms
+                    spec.total, account.user, account.database, spec.wait_ms
                 ))
                 .hint("Nothing ran. Raise gateway.pool.size, or shorten transactions.")
         }

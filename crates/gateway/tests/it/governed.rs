@@ -469,12 +469,12 @@ async fn all_threads_together_have_the_connections_of_a_pool(mode: Mode) -> Resu
     }
     let open = format!("SELECT count(*) FROM pg_stat_activity WHERE datname = '{}'", door.database);
     assert!(door.server.value(&open).await?.parse::<u32>()? <= 4);
-    // Without a connection of its own, a thread could serve no client.
+    // A pool may have a connection for each thread, whatever its size.
     door.want(|wanted| wanted.pool.size = 1);
-    eventually("each has one", async || {
+    eventually("the pool shrinks", async || {
         let nodes = console.ask("SHOW NODES").await.ok()?.rows;
         let mine = nodes.iter().find(|r| r[0] == door.database)?;
-        (&mine[7] == "3").then_some(())
+        (mine[7].parse::<u32>().ok()? <= 3).then_some(())
     })
     .await;
     for raw in &mut all {

@@ -38,6 +38,7 @@ mod sequences;
 mod settings;
 mod signals;
 mod starvation;
+mod threads;
 mod tokens;
 mod true_answers;
 

@@ -67,6 +67,9 @@ impl Pool {
                 gone: Cell::new(false),
             });
             self.queue_up(&waiter);
+            if let Some(member) = &self.member {
+                member.wake();
+            }
             let had = match Waiting(&waiter, self).await {
                 Given::Server(server) if server.part == part => Had::Server(server),
                 Given::Place(place) => Had::Place(place),

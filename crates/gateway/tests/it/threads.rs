@@ -1,0 +1,77 @@
+//! The threads of a gateway share the size of each pool.
+
+use anyhow::{Result, ensure};
+use quorate_gateway::limits::CLIENT_ID_BITS;
+use tokio::task::JoinSet;
+
+use crate::door::{Door, Mode, in_both_modes};
+use crate::raw::{Raw, Say};
+use crate::server::eventually;
+
+in_both_modes! {
+    no_client_waits_while_another_thread_has_an_idle_connection
+    a_busy_thread_does_not_starve_another
+}
+
+const SIZE: usize = 4;
+
+/// A gateway with two threads, and so many clients of each.
+async fn two_threads(mode: Mode, clients: usize) -> Result<(Door, [Vec<Raw>; 2])> {
+    let door = Door::with(mode, |wanted| {
+        wanted.workers = 2;
+        wanted.pool.size = SIZE as u32;
+        wanted.pool.wait_ms = 10_000;
+    })
+    .await?;
+    let mut threads = [Vec::new(), Vec::new()];
+    let mut logins = 0;
+    // Clients are distributed over the threads by chance.
+    while threads.iter().any(|thread| thread.len() < clients) {
+        logins += 1;
+        ensure!(logins < 5000, "a thread takes nobody");
+        let raw = door.raw().await?;
+        let thread = &mut threads[(raw.key.as_ref().unwrap().pid >> CLIENT_ID_BITS) as usize - 1];
+        thread.push(raw);
+        thread.truncate(clients);
+    }
+    Ok((door, threads))
+}
+
+async fn ask_each(clients: &mut [Raw], sql: &str) -> Result<()> {
+    for raw in clients {
+        raw.ask(sql).await?.ok();
+    }
+    Ok(())
+}
+
+async fn no_client_waits_while_another_thread_has_an_idle_connection(mode: Mode) -> Result<()> {
+    let (door, [mut one, mut other]) = two_threads(mode, SIZE).await?;
+    let open = format!("SELECT count(*) FROM pg_stat_activity WHERE datname = '{}'", door.database);
+    for _ in 0..3 {
+        ask_each(&mut one, "BEGIN; SELECT").await?;
+        other[0].say(Say::new().query("SELECT 1")).await?;
+        door.waiting(1).await;
+        assert!(other[0].is_silent().await, "the size holds for both threads together");
+        eventually("the other thread has closed its connections", async || {
+            (door.server.value(&open).await.ok()? == SIZE.to_string()).then_some(())
+        })
+        .await;
+        ask_each(&mut one[..1], "COMMIT").await?;
+        other[0].answer().await?.ok();
+        ask_each(&mut one[1..], "COMMIT").await?;
+        std::mem::swap(&mut one, &mut other);
+    }
+    Ok(())
+}
+
+async fn a_busy_thread_does_not_starve_another(mode: Mode) -> Result<()> {
+    let (door, [mut busy, mut other]) = two_threads(mode, 2 * SIZE).await?;
+    ask_each(&mut busy[..SIZE], "BEGIN; SELECT").await?;
+    ask_each(&mut busy[..SIZE], "COMMIT").await?;
+    let mut load = JoinSet::new();
+    for mut raw in busy {
+        load.spawn(async move { while raw.ask("SELECT pg_sleep(0.05)").await.is_ok() {} });
+    }
+    door.waiting(SIZE).await;
+    ask_each(&mut other[..SIZE / 2], "BEGIN; SELECT").await
+}

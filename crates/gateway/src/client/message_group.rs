@@ -9,7 +9,7 @@ use quorate_wire::sql::{self, Access, Script, Verb};
 
 use crate::client::Client;
 use crate::limits;
-use crate::protocol::group::{Group, LastMessage, Messages};
+use crate::protocol::group::{Effect, Group, LastMessage, Messages, Only};
 use crate::protocol::prepared_statements::{Statement, Statements};
 
 /// The body of an Execute message for the unnamed portal, without a limit of rows.
@@ -67,7 +67,7 @@ pub(crate) fn look(
         let (tag, len) = (header[0], body_len(header)?);
         let end = at + HEADER + len;
         // Such a text is too long to be prepared again elsewhere: the client keeps its connection.
-        group.any.pins |= tag == b'P' && len > limits::PARSE_MAX;
+        group.effects.add_if(Effect::Pins, tag == b'P' && len > limits::PARSE_MAX);
         if end > limits::GROUP_MAX {
             return Ok(Some(group.unseen(input.len())));
         }
@@ -102,7 +102,7 @@ pub(crate) fn look(
             }
             b'B' => {
                 bind(client, &parsed, body, (&mut group, peeked))?;
-                group.any.keeps_portal |= is_bound || body.first() != Some(&0);
+                group.effects.add_if(Effect::KeepsPortal, is_bound || body.first() != Some(&0));
                 is_bound = true;
             }
             b'F' => {
@@ -121,7 +121,7 @@ pub(crate) fn look(
             }
             b'E' => {
                 executes += 1;
-                group.any.keeps_portal |= !is_bound || body != ALL_ROWS_OF_UNNAMED;
+                group.effects.add_if(Effect::KeepsPortal, !is_bound || body != ALL_ROWS_OF_UNNAMED);
                 is_bound = false;
             }
             b'D' | b'C' | b'd' | b'c' | b'f' | b'p' => {}
@@ -133,8 +133,10 @@ pub(crate) fn look(
         if group.last != LastMessage::Unseen {
             group.len = at;
             group.many |= executes > 1;
-            group.any.keeps_portal |= is_bound;
-            group.only.reads_last_value &= executes == 1 || tag == b'Q';
+            group.effects.add_if(Effect::KeepsPortal, is_bound);
+            if group.only == Only::LastValue && executes != 1 && tag != b'Q' {
+                group.only = Only::Other;
+            }
             if closes {
                 group.messages = Messages::Closes;
             } else if prepares && !parsed.is_empty() {

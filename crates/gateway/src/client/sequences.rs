@@ -11,7 +11,7 @@ use quorate_wire::sql::Access;
 use crate::client::Client;
 use crate::pool::sequence_values::{Drawer, Drawn, Kept};
 use crate::pool::server::{Gone, Part, Server};
-use crate::protocol::group::Group;
+use crate::protocol::group::{Effect, Group, Only};
 use crate::worker::thread::Worker;
 
 /// A prediction of whether a client asks for its sequence values after a transaction.
@@ -67,13 +67,13 @@ pub(crate) async fn prepare(
         // changed.
         return if has_foreign_values(client, server) { forget(server).await } else { Ok(()) };
     }
-    if group.access != Access::Write || group.only.uses_setting {
+    if group.access != Access::Write || group.only.uses_setting() {
         return Ok(());
     }
-    if group.any.reads_last_value {
+    if group.has(Effect::ReadsLastValue) {
         client.account.recalls.set(true);
     }
-    if group.only.reads_last_value {
+    if group.only == Only::LastValue {
         client.values.next = Next::AsksAgain;
     } else {
         client.values.in_progress = group.fingerprint;

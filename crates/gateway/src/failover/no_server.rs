@@ -5,7 +5,7 @@ use quorate_wire::backend::{Report, Status};
 use crate::client::local_answers::{answer, begin_tag, refuse};
 use crate::client::{Client, Lost};
 use crate::failover::repeated_read;
-use crate::protocol::group::Group;
+use crate::protocol::group::{Group, Only};
 use crate::worker::thread::Worker;
 
 /// Reports an error for a group that no server takes.
@@ -17,7 +17,7 @@ use crate::worker::thread::Worker;
 pub(crate) fn turn_away(worker: &Worker, client: &mut Client, group: &Group, report: Report) {
     let report = repeated_read::error(client, report);
     let is_in_block = client.deferred.take().is_some();
-    if group.only.begins && group.whole && !is_in_block {
+    if group.only == Only::Begin && group.whole && !is_in_block {
         let tag = begin_tag(client);
         let around = (Status::Idle, Status::InTransaction);
         // This cannot fail: the group was parsed before.

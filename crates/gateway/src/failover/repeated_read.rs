@@ -18,7 +18,7 @@ pub(crate) fn may_have_committed(client: &Client, group: &Group) -> bool {
         return false;
     }
     let stays_in_block = group.block.stays_open && !group.block.ends;
-    !stays_in_block && !group.only.uses_setting && client.only_reads.is_none()
+    !stays_in_block && !group.only.uses_setting() && client.only_reads.is_none()
 }
 
 /// Whether the client's database is known to have code by which a read can write.

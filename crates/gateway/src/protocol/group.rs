@@ -20,8 +20,8 @@ pub(crate) struct Group {
     pub(crate) last: LastMessage,
     pub(crate) messages: Messages,
     pub(crate) block: BlockChange,
-    pub(crate) only: OnlyStatement,
-    pub(crate) any: AnyStatement,
+    pub(crate) only: Only,
+    pub(crate) effects: Effects,
     /// Nothing in it commits before its end: it only queries and changes rows.
     pub(crate) plain: bool,
     /// It executes several statements before it is answered.
@@ -67,38 +67,72 @@ pub(crate) struct BlockChange {
     pub(crate) stays_open: bool,
 }
 
-/// What a group's statement does, if it has only one.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct OnlyStatement {
-    /// It only begins a transaction block.
-    pub(crate) begins: bool,
-    /// It only makes or shows a setting, and so neither reads nor changes stored data.
-    pub(crate) uses_setting: bool,
-    /// It only changes the modes of a transaction.
-    pub(crate) sets_modes: bool,
-    /// It only uses `lastval` or `currval`.
-    pub(crate) reads_last_value: bool,
+/// The kind of a group's statement, if it has only one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Only {
+    Begin,
+    /// `SET`, `RESET` or `SHOW`, which neither read nor change stored data.
+    Setting,
+    /// Such a `SET` that changes the modes of its transaction.
+    ModeSetting,
+    /// Another change of these modes, such as `SET TRANSACTION`.
+    Modes,
+    /// A use of `lastval` or `currval`.
+    LastValue,
+    /// Any other statement, none, or several.
+    Other,
 }
 
-/// What at least one statement of a group does.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct AnyStatement {
+/// What a statement may do, as far as that limits which server can run its group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Effect {
     /// It may show the session's token.
-    pub(crate) shows_token: bool,
+    ShowsToken,
     /// It changes a setting of the gateway (`quorate.…`).
-    pub(crate) sets_option: bool,
+    SetsOption,
     /// It names a portal, or may leave rows in one: a later group of its block may use that.
-    pub(crate) keeps_portal: bool,
+    KeepsPortal,
     /// It leaves state for which a client must keep its connection.
-    pub(crate) pins: bool,
+    Pins,
     /// It uses SQL `PREPARE` or `EXECUTE`.
-    pub(crate) prepares: bool,
+    Prepares,
     /// A replica would reject it, or it would mean something else there.
-    pub(crate) needs_writer: bool,
+    NeedsWriter,
     /// It has effects only on the server that runs it, and a replica would run it.
-    pub(crate) acts_on_server: bool,
+    ActsOnServer,
     /// It uses `lastval` or `currval`.
-    pub(crate) reads_last_value: bool,
+    ReadsLastValue,
+}
+
+/// A set of effects, which only grows.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Effects(u16);
+
+impl Effects {
+    pub(crate) fn add_if(&mut self, effect: Effect, applies: bool) {
+        self.0 |= u16::from(applies) << effect as u16;
+    }
+}
+
+impl Only {
+    fn of(script: &Script, text: &[u8]) -> Self {
+        match (kinds::tells_nothing(script), kinds::sets_modes(script.first, text)) {
+            (true, true) => Self::ModeSetting,
+            (true, false) => Self::Setting,
+            (false, true) => Self::Modes,
+            (false, false) if matches!(script.first, Verb::Begin(_)) => Self::Begin,
+            (false, false) if script.recalls => Self::LastValue,
+            (false, false) => Self::Other,
+        }
+    }
+
+    pub(crate) fn uses_setting(self) -> bool {
+        matches!(self, Self::Setting | Self::ModeSetting)
+    }
+
+    pub(crate) fn sets_modes(self) -> bool {
+        matches!(self, Self::Modes | Self::ModeSetting)
+    }
 }
 
 impl Group {
@@ -111,14 +145,19 @@ impl Group {
             last: LastMessage::Unseen,
             messages: Messages::Other,
             block: BlockChange::default(),
-            only: OnlyStatement::default(),
-            any: AnyStatement::default(),
+            only: Only::Other,
+            effects: Effects::default(),
             plain: true,
             many: false,
             texts: 0,
             fingerprint: 0,
             directive: None,
         }
+    }
+
+    /// Whether any of its statements has this effect.
+    pub(crate) fn has(&self, effect: Effect) -> bool {
+        self.effects.0 & (1 << effect as u16) != 0
     }
 
     /// The node that the group's comment names.
@@ -133,28 +172,14 @@ impl Group {
 
     /// Records a text that the group prepares or runs.
     pub(crate) fn add(&mut self, script: &Script, text: &[u8]) {
-        if let Verb::Set(set) = &script.first {
-            self.any.sets_option |=
-                set.name.text(text).to_ascii_lowercase().starts_with(b"quorate.");
-        }
-        self.any.shows_token |= shows_token(script, text);
         self.texts += 1;
-        let alone = self.texts == 1 && script.statements == 1;
-        self.only.begins = alone && matches!(script.first, Verb::Begin(_));
-        self.only.uses_setting = alone && kinds::tells_nothing(script);
-        self.only.reads_last_value = alone && script.recalls;
-        self.any.reads_last_value |= script.recalls;
+        let is_alone = self.texts == 1 && script.statements == 1;
+        self.only = if is_alone { Only::of(script, text) } else { Only::Other };
         if script.access == Access::Write {
             self.access = Access::Write;
         }
         self.plain &= script.statements == 1 && script.first.is_plain();
-        self.any.pins |= kinds::stays(script, text);
-        self.any.prepares |= script.leaves.has(Leaves::PREPARED);
-        self.any.needs_writer |= script.access == Access::Write
-            && (script.statements > 1 || !kinds::is_neutral(script.first, text));
-        self.any.acts_on_server |=
-            script.access == Access::Write && kinds::acts_there(script, text);
-        self.only.sets_modes = alone && kinds::sets_modes(script.first, text);
+        self.add_effects(script, text);
         self.add_directive(script, text);
         if script.begins && self.texts > 1 && !self.block.begins {
             // Earlier statements belong to the same transaction, and a repetition could not
@@ -165,6 +190,23 @@ impl Group {
         self.block.begins |= script.begins;
         self.block.ends |= script.ends;
         self.fingerprint = self.fingerprint.rotate_left(7) ^ script.fingerprint;
+    }
+
+    fn add_effects(&mut self, script: &Script, text: &[u8]) {
+        let effects = &mut self.effects;
+        if let Verb::Set(set) = &script.first {
+            let name = set.name.text(text).to_ascii_lowercase();
+            effects.add_if(Effect::SetsOption, name.starts_with(b"quorate."));
+        }
+        effects.add_if(Effect::ShowsToken, shows_token(script, text));
+        effects.add_if(Effect::ReadsLastValue, script.recalls);
+        effects.add_if(Effect::Pins, kinds::stays(script, text));
+        effects.add_if(Effect::Prepares, script.leaves.has(Leaves::PREPARED));
+        if script.access == Access::Write {
+            let is_neutral = script.statements <= 1 && kinds::is_neutral(script.first, text);
+            effects.add_if(Effect::NeedsWriter, !is_neutral);
+            effects.add_if(Effect::ActsOnServer, kinds::acts_there(script, text));
+        }
     }
 
     /// Records what a text's comment asks for. One server serves the whole group, so it must
@@ -219,10 +261,10 @@ mod tests {
 
     #[test]
     fn a_second_statement_ends_what_held_for_the_only_one() {
-        assert!(group(&["SELECT lastval()"]).only.reads_last_value);
+        assert_eq!(group(&["SELECT lastval()"]).only, Only::LastValue);
         let both = group(&["SELECT lastval()", "BEGIN"]);
-        assert_eq!(both.only, OnlyStatement::default());
-        assert!(both.any.reads_last_value && both.block.stays_open);
+        assert_eq!(both.only, Only::Other);
+        assert!(both.has(Effect::ReadsLastValue) && both.block.stays_open);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use quorate_wire::sql::Script;
 use crate::client::{Client, history};
 use crate::pool::server::Server;
 use crate::protocol::flow::Flow;
-use crate::protocol::group::{Group, shows_token};
+use crate::protocol::group::{Effect, Group, shows_token};
 use crate::protocol::prepared_statements::Statement;
 use crate::protocol::settings::TOKEN;
 use crate::read_options::{self, Directive, assignment, consistency, milliseconds};
@@ -130,14 +130,14 @@ pub(crate) fn needs_newer_data(
     server: &Server,
     group: &Group,
 ) -> bool {
-    if group.any.sets_option {
+    if group.has(Effect::SetsOption) {
         // A group that only makes such a setting is checked together with the next one.
         return group.many || group.texts > 1;
     }
     let before = client.transaction.reads(client.reads);
     let asked = group.directive.map_or(before, |said| client.asked_with(before, said));
     let asks = client.transaction.is_replica_unchecked() || asked != before;
-    if !asks || group.only.uses_setting || group.block.ends && !group.many {
+    if !asks || group.only.uses_setting() || group.block.ends && !group.many {
         return false;
     }
     let view = worker.view();

@@ -14,7 +14,7 @@ use crate::pool::server::Part;
 use crate::protocol::commit_floor;
 use crate::protocol::exchange::{Kind, Undo};
 use crate::protocol::flow::Wait;
-use crate::protocol::group::Group;
+use crate::protocol::group::{Effect, Group};
 use crate::protocol::partial_message::PartialMessage;
 use crate::relay::prepare::described_types::{self, Columns};
 use crate::relay::quorum_wait::Lowered;
@@ -214,11 +214,11 @@ impl Relay<'_> {
         if directives::needs_newer_data(self.worker, self.client, self.server, group) {
             return Some(Needs::NewerData);
         }
-        let moves = group.any.needs_writer
-            && self.client.transaction.recording().moves_with(group.only.sets_modes);
+        let moves = group.has(Effect::NeedsWriter)
+            && self.client.transaction.recording().moves_with(group.only.sets_modes());
         let writes = self.client.only_reads.is_none()
-            && (group.any.prepares || group.any.acts_on_server || moves);
-        (group.any.pins || writes).then_some(Needs::Writer)
+            && (group.has(Effect::Prepares) || group.has(Effect::ActsOnServer) || moves);
+        (group.has(Effect::Pins) || writes).then_some(Needs::Writer)
     }
 
     /// Whether a message must wait for outstanding answers, because it clears statements that they

@@ -12,7 +12,7 @@ use crate::client::{Client, sequences};
 use crate::limits;
 use crate::metrics::route::{Because, Route};
 use crate::pool::server::{Part, Server};
-use crate::protocol::group::Group;
+use crate::protocol::group::{Effect, Group, Only};
 use crate::routing::read_route::{self, Way};
 use crate::routing::{fresh, monotonic_reads, named_node, read_only};
 use crate::worker::server_connection::{
@@ -142,12 +142,14 @@ pub(crate) async fn acquire(
     if let Some(stopped) = account.refusal() {
         return Err(Box::new(stopped));
     }
-    if let Some(only_reads) =
-        client.only_reads.as_ref().filter(|_| group.any.pins || group.any.prepares)
+    if let Some(only_reads) = client
+        .only_reads
+        .as_ref()
+        .filter(|_| group.has(Effect::Pins) || group.has(Effect::Prepares))
     {
         return Err(Box::new(read_only::keeps_nothing(only_reads)));
     }
-    if group.only.reads_last_value && account.spec().mode == PoolMode::Transaction {
+    if group.only == Only::LastValue && account.spec().mode == PoolMode::Transaction {
         match sequences::recall(worker, client) {
             Some(server) => {
                 client.route.set(Route::Writer(Because::Writes));
@@ -185,7 +187,7 @@ async fn find(
             Box::pin(server_connection::resumed(worker, &client.account)).await?;
             view = worker.view();
         }
-        if (group.any.acts_on_server || group.node().is_some())
+        if (group.has(Effect::ActsOnServer) || group.node().is_some())
             && let Some(named) = Box::pin(named_node::acquire(worker, client, group)).await
         {
             return named;
@@ -198,7 +200,7 @@ async fn find(
             Way::Writer(_) | Way::Nobody
                 if view.follows.is_some()
                     && client.only_reads.is_some()
-                    && (group.any.sets_option || group.only.uses_setting)
+                    && (group.has(Effect::SetsOption) || group.only.uses_setting())
                     && !group.many =>
             {
                 client.route.set(Route::Replica);
@@ -374,8 +376,8 @@ fn no_replica(client: &Client, view: &View, group: &Group) -> Report {
 
 /// Whether a group reads stored data: then its server must have what the session wrote or saw.
 pub(crate) fn looks_back(group: &Group) -> bool {
-    let ours = group.any.sets_option && !group.many;
-    (group.access == Access::Read || group.block.begins) && !group.only.uses_setting && !ours
+    let ours = group.has(Effect::SetsOption) && !group.many;
+    (group.access == Access::Read || group.block.begins) && !group.only.uses_setting() && !ours
 }
 
 /// The error for such a group if a failover lost what the session wrote or saw.

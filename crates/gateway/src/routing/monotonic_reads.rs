@@ -16,7 +16,7 @@ use crate::client::Client;
 use crate::client::history::{HISTORY_LOST, Shown, Xid, present};
 use crate::limits;
 use crate::pool::server::{Answer, Gone, Part, Server};
-use crate::protocol::group::Group;
+use crate::protocol::group::{Effect, Group};
 use crate::routing::acquire::{looks_back, present_writer};
 use crate::transaction::TransactionState;
 use crate::worker::server_connection::{self, Acquired, replica};
@@ -101,7 +101,7 @@ pub(crate) async fn find_position(
     client: &mut Client,
     group: &Group,
 ) -> Result<(), Box<Report>> {
-    let needs = group.any.shows_token || !takes_any(client) && looks_back(group);
+    let needs = group.has(Effect::ShowsToken) || !takes_any(client) && looks_back(group);
     if !needs || client.history.unsure().is_none() {
         return Ok(());
     }
@@ -146,7 +146,7 @@ pub(crate) async fn writer(worker: &Rc<Worker>, client: &Client, group: &Group) 
     let mut committed: Option<Vec<Xid>> = None;
     let mut tries = 0;
     // A group that only makes a `quorate.` setting reads nothing.
-    let held = (!group.any.sets_option || group.many) && !takes_any(client);
+    let held = (!group.has(Effect::SetsOption) || group.many) && !takes_any(client);
     while let Some(below) = client.history.ahead(&worker.view()).filter(|_| held) {
         let view = worker.view();
         let Some(token) = client.history.token().map(|token| present(token, &view)).transpose()?

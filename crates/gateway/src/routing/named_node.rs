@@ -16,7 +16,7 @@ use crate::client::message_group::first_text;
 use crate::limits;
 use crate::metrics::route::{Because, Route};
 use crate::pool::server::{Part, Server};
-use crate::protocol::group::Group;
+use crate::protocol::group::{Effect, Group};
 use crate::protocol::process_ids::is_announced;
 use crate::routing::acquire::record_replica;
 use crate::routing::{monotonic_reads, read_only};
@@ -61,7 +61,10 @@ async fn past_queue(worker: &Rc<Worker>, client: &Client) -> Option<Box<Server>>
 /// replica.
 fn suits_replica(client: &Client, group: &Group) -> bool {
     group.texts == 1
-        && !(group.many || group.block.begins || group.any.pins || group.any.prepares)
+        && !(group.many
+            || group.block.begins
+            || group.has(Effect::Pins)
+            || group.has(Effect::Prepares))
         && client.account.spec().mode == PoolMode::Transaction
 }
 

@@ -15,7 +15,7 @@ use crate::client::Client;
 use crate::limits;
 use crate::pool::logins::Known;
 use crate::pool::server::{Gone, Server};
-use crate::protocol::group::Group;
+use crate::protocol::group::{Effect, Group};
 use crate::routing::fresh;
 use crate::worker::thread::{Held, Worker};
 use crate::world::View;
@@ -33,7 +33,7 @@ fn is_bound(client: &Client, group: &Group) -> bool {
 /// Whether a group waits for a replica, as others wait for a writer. One that every replica rejects
 /// need not wait.
 pub(crate) fn needs_replica(client: &Client, group: &Group) -> bool {
-    is_bound(client, group) && !group.any.needs_writer
+    is_bound(client, group) && !group.has(Effect::NeedsWriter)
 }
 
 /// Whether waiting may help: a replica may be able to serve the group later.
@@ -75,7 +75,7 @@ pub(crate) fn allows_writer(client: &Client, group: &Group) -> Result<(), Box<Re
     let Some(only_reads) = client.only_reads.as_ref().filter(|_| is_bound(client, group)) else {
         return Ok(());
     };
-    let code = if group.any.needs_writer { "25006" } else { "57P03" };
+    let code = if group.has(Effect::NeedsWriter) { "25006" } else { "57P03" };
     let report = Report::error(code, "no replica can answer this read-only client now")
         .hint(only_reads.to_string());
     Err(Box::new(match client.is_kept_off_writer() {

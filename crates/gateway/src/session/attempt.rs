@@ -17,7 +17,7 @@ use crate::metrics::route::Because;
 use crate::net::buffered_socket::consume;
 use crate::pool::server::{Part, Server};
 use crate::protocol::flow::Pipelining;
-use crate::protocol::group::Group;
+use crate::protocol::group::{Group, Only};
 use crate::protocol::holdback::Holds;
 use crate::relay::{Event, Relay, retry};
 use crate::routing::{disk_full, fresh};
@@ -188,7 +188,7 @@ pub(crate) async fn linked(
 /// Whether a group has no lasting effect, so that it may run twice.
 fn is_repeatable(client: &Client, server: &Server, group: &Group) -> bool {
     group.access == Access::Read
-        || group.only.begins
+        || group.only == Only::Begin
         || client.only_reads.is_some() && server.part == Part::Replica
 }
 

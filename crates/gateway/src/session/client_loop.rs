@@ -151,7 +151,7 @@ async fn once(
     link(client, &begun.server);
     let refused = refused || client.account.was_refused(group.fingerprint);
     let wrote = client.only_reads.is_none() && refused;
-    client.transaction = TransactionState::new(wrote, group.only.uses_setting && !opens);
+    client.transaction = TransactionState::new(wrote, group.only.uses_setting() && !opens);
     let opened = client.deferred.take_if(|_| opens);
     if opens {
         client.transaction.after_deferred_begin();

@@ -27,7 +27,7 @@ use crate::failover::no_server::turn_away;
 use crate::failover::server_lost;
 use crate::limits;
 use crate::pool::server::Server;
-use crate::protocol::group::{BlockChange, Group, Messages};
+use crate::protocol::group::{BlockChange, Effect, Group, Messages, Only};
 use crate::routing::fresh;
 use crate::session::attempt::unused;
 use crate::transaction::statements::is_plain_read;
@@ -77,7 +77,7 @@ fn defer(worker: &Rc<Worker>, client: &mut Client, group: &Group) -> Result<bool
     if !is_plain || script.statements != 1 || !is_read_committed(worker, client) {
         return Ok(false);
     }
-    let len = match group.only.begins && !group.many {
+    let len = match group.only == Only::Begin && !group.many {
         true => Some(group.len),
         false => before_query(worker, client, group)?,
     };
@@ -131,7 +131,8 @@ fn before_query(worker: &Worker, client: &Client, group: &Group) -> Result<Optio
     let (statements, mut peeked) = (&mut worker.statements.borrow_mut(), Peeked::default());
     let first = look(client, statements, &[&messages[..len], SYNC].concat(), &mut peeked)?;
     let rest = look(client, statements, &messages[len..], &mut peeked)?;
-    let is_pair = first.is_some_and(|first| first.only.begins && !first.any.keeps_portal)
+    let is_pair = first
+        .is_some_and(|first| first.only == Only::Begin && !first.has(Effect::KeepsPortal))
         && rest.is_some_and(|rest| is_plain_query(&rest, &peeked));
     Ok(is_pair.then_some(len))
 }
@@ -146,7 +147,7 @@ fn is_plain_query(group: &Group, peeked: &Peeked) -> bool {
         && group.access == Access::Read
         && group.texts == 1
         && group.directive.is_none()
-        && !(group.many || group.any.keeps_portal)
+        && !(group.many || group.has(Effect::KeepsPortal))
         && script.is_some_and(is_plain_read)
 }
 

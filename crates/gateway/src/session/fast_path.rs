@@ -21,7 +21,7 @@ use crate::metrics::counters::add;
 use crate::net::buffered_socket::{Scratch, consume};
 use crate::pool::server::Server;
 use crate::protocol::exchange::whole;
-use crate::protocol::group::{Group, Messages};
+use crate::protocol::group::{Effect, Group, Messages, Only};
 use crate::protocol::prepared_statements::Statement;
 use crate::relay::to_server::put_bind;
 use crate::routing::{acquire, fresh, monotonic_reads};
@@ -110,8 +110,8 @@ impl Asks {
             && group.len == client.end.stash.len()
             && group.len <= limits::BRIEF_MAX
             && !(group.many
-                || group.any.shows_token
-                || group.only.reads_last_value
+                || group.has(Effect::ShowsToken)
+                || group.only == Only::LastValue
                 || group.messages == Messages::KnownParses);
         if !plain {
             return None;

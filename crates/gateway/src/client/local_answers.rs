@@ -154,11 +154,11 @@ pub(crate) fn refuse(client: &mut Client, group: &Group, report: &Report, status
         let total = HEADER + body;
         let there = total.min(client.end.stash.len());
         consume(&mut client.end.stash, there);
-        client.partial = PartialMessage::new(total - there);
+        client.input.partial = PartialMessage::new(total - there);
         ready(client, status);
         return;
     }
-    client.skipping = Some(status);
+    client.input.skipping = Some(status);
 }
 
 /// Answers a group that only prepares statements known to be valid. This needs no server.
@@ -171,7 +171,7 @@ pub(crate) fn prepared(
     while let Some(message) = frame::take(&mut left, limits::GROUP_MAX)? {
         if message.tag == b'S' {
             let status =
-                if client.deferred.is_some() { Status::InTransaction } else { Status::Idle };
+                if client.block.is_deferred() { Status::InTransaction } else { Status::Idle };
             ready(client, status);
             continue;
         }

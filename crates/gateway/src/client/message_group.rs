@@ -27,7 +27,7 @@ pub(crate) struct Peeked {
 /// Classifies a text, given the client's settings and the functions of its database.
 pub(crate) fn classify(client: &Client, text: &[u8], whole: bool) -> Script {
     let functions = client.account.functions();
-    let options = client.dialect.options(&*functions, whole);
+    let options = client.options.dialect.options(&*functions, whole);
     if options.standard_strings && options.whole {
         return client.account.shapes.borrow_mut().classify(text, &options);
     }
@@ -43,7 +43,7 @@ pub(crate) fn peek(
     let mut peeked = Peeked::default();
     let found = look(client, statements, &input, &mut peeked);
     client.end.stash = input;
-    client.peeked = peeked;
+    client.input.peeked = peeked;
     found
 }
 
@@ -172,7 +172,7 @@ pub(crate) fn intern(
     (text, types): (&[u8], &[u8]),
 ) -> Rc<Statement> {
     let functions = client.account.functions();
-    let options = client.dialect.options(&*functions, true);
+    let options = client.options.dialect.options(&*functions, true);
     let of = client.mark();
     statements.intern((text, types, of), &options)
 }

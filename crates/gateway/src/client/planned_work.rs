@@ -23,18 +23,17 @@ pub(crate) struct LastTransaction {
 pub(crate) fn must_leave(worker: &Worker, client: &Client) -> bool {
     worker.is_draining()
         && is_concerned(&client.handle)
-        && client.deferred.is_none()
-        && client.lost.is_none()
-        && client.skipping.is_none()
-        && (!client.end.stash.is_empty() || worker.micros() >= client.last.ended + LINGER)
+        && client.block.is_none()
+        && client.input.skipping.is_none()
+        && (!client.end.stash.is_empty() || worker.micros() >= client.recent.last.ended + LINGER)
 }
 
 /// Whether a client's next transaction waits for the switchover, because its last one was long. A
 /// few such clients would otherwise never leave a quiet moment. The wait ends after `hold_ms`.
 #[inline]
 pub(crate) fn yields(worker: &Worker, client: &Client) -> bool {
-    u128::from(client.last.took) >= LONG_TRANSACTION.as_micros() && {
+    u128::from(client.recent.last.took) >= LONG_TRANSACTION.as_micros() && {
         let view = worker.view();
-        view.seeks_quiet && worker.micros() < client.last.ended + 1000 * view.wanted.hold_ms
+        view.seeks_quiet && worker.micros() < client.recent.last.ended + 1000 * view.wanted.hold_ms
     }
 }

@@ -59,7 +59,7 @@ pub(crate) async fn prepare(
     server: &mut Server,
 ) -> Result<(), Gone> {
     client.values.next = Next::Other;
-    if server.part == Part::Replica || client.only_reads.is_some() {
+    if server.part == Part::Replica || client.options.only_reads.is_some() {
         return Ok(());
     }
     if client.account.spec().mode == PoolMode::Session {

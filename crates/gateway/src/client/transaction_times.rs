@@ -17,10 +17,10 @@ use crate::worker::thread::Micros;
 pub(crate) fn begins(client: &mut Client, now: Micros) {
     client.handle.began.set(Some(now));
     let spec = client.account.spec();
-    client.logged_text = None;
+    client.recent.logged_text = None;
     if spec.log_statements && spec.slow_ms > 0 {
         let text = first_text(client).map(|(text, _)| text);
-        client.logged_text = text.map(|mut text| {
+        client.recent.logged_text = text.map(|mut text| {
             text.truncate(limits::TOLD_MAX);
             text.into()
         });
@@ -31,11 +31,11 @@ pub(crate) fn begins(client: &mut Client, now: Micros) {
 pub(crate) fn ends(client: &mut Client, server: &Server, first: Option<Micros>, last: Micros) {
     let Some(began) = client.handle.began.take() else { return };
     // The next transaction of a pinned client has another text.
-    let told = client.logged_text.take();
+    let told = client.recent.logged_text.take();
     let total = last.saturating_sub(began);
-    client.last = LastTransaction { ended: last, took: total };
+    client.recent.last = LastTransaction { ended: last, took: total };
     let first = first.map_or(total, |first| first.saturating_sub(began));
-    let times = client.account.times.of(client.route.get());
+    let times = client.account.times.of(client.routing.route.get());
     times.transaction.note(total);
     times.first_byte.note(first);
     let spec = client.account.spec();
@@ -47,7 +47,7 @@ pub(crate) fn ends(client: &mut Client, server: &Server, first: Option<Micros>, 
 #[cold]
 fn slow(client: &Client, server: &Server, (first, total): (Micros, Micros), told: Option<&[u8]>) {
     count(&client.account.counters.slow);
-    let (part, because) = client.route.get().labels();
+    let (part, because) = client.routing.route.get().labels();
     let pinned = client.handle.pin.get().map(|pin| pin.label()).unwrap_or_default();
     tracing::info!(
         user = %client.account.user, database = %client.account.database,

@@ -16,13 +16,13 @@ use crate::worker::thread::Worker;
 /// has failed.
 pub(crate) fn turn_away(worker: &Worker, client: &mut Client, group: &Group, report: Report) {
     let report = repeated_read::error(client, report);
-    let is_in_block = client.deferred.take().is_some();
+    let is_in_block = client.block.take_deferred().is_some();
     if group.only == Only::Begin && group.whole && !is_in_block {
         let tag = begin_tag(client);
         let around = (Status::Idle, Status::InTransaction);
         // This cannot fail: the group was parsed before.
         if answer(worker, client, group, tag, around).unwrap_or(true) {
-            client.lost = Some(Lost::Unreported(report));
+            client.block.lose(Lost::Unreported(report));
         }
     } else if group.block.stays_open || is_in_block {
         fail_block(client, group, report);
@@ -34,5 +34,5 @@ pub(crate) fn turn_away(worker: &Worker, client: &mut Client, group: &Group, rep
 /// Answers a group with the error by which the client's block is lost.
 pub(crate) fn fail_block(client: &mut Client, group: &Group, report: Report) {
     refuse(client, group, &report, Status::Failed);
-    client.lost = Some(Lost::Reported(report));
+    client.block.lose(Lost::Reported(report));
 }

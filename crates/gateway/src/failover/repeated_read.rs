@@ -18,7 +18,7 @@ pub(crate) fn may_have_committed(client: &Client, group: &Group) -> bool {
         return false;
     }
     let stays_in_block = group.block.stays_open && !group.block.ends;
-    !stays_in_block && !group.only.uses_setting() && client.only_reads.is_none()
+    !stays_in_block && !group.only.uses_setting() && client.options.only_reads.is_none()
 }
 
 /// Whether the client's database is known to have code by which a read can write.
@@ -28,7 +28,7 @@ pub(crate) fn may_write(client: &Client) -> bool {
 
 /// Whether this error of a repetition leaves the outcome unknown.
 pub(crate) fn is_unknown(client: &Client, code: &[u8]) -> bool {
-    client.repeats_read && (code == rejected_writes::CODE || may_write(client))
+    client.routing.repeats_read && (code == rejected_writes::CODE || may_write(client))
 }
 
 pub(crate) fn unknown() -> Report {

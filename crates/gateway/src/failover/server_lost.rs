@@ -70,7 +70,7 @@ pub(crate) async fn lost(
         // The last sequence values of the session are lost, too.
         sequences::moves_on(client);
     }
-    client.partial.abandon();
+    client.input.partial.abandon();
     if server.exchange.is_inside() {
         return Err(End::Cut);
     }
@@ -94,7 +94,7 @@ pub(crate) async fn lost(
                 Err(End::Error(Box::new(session_lost(why, made, false))))
             }
             (None, true) => {
-                client.lost = Some(Lost::Unreported(undone(why)));
+                client.block.lose(Lost::Unreported(undone(why)));
                 Ok(After::Done)
             }
             (None, false) => Ok(After::Done),
@@ -116,7 +116,7 @@ pub(crate) async fn lost(
         client.end.out.extend_from_slice(&held);
         answer_as_done(client, &owed, b"", status);
         if open {
-            client.lost = Some(Lost::Unreported(undone(why)));
+            client.block.lose(Lost::Unreported(undone(why)));
         }
         return Ok(After::Done);
     }
@@ -151,12 +151,13 @@ pub(crate) async fn lost(
 fn awaits_nothing(client: &Client, server: &Server) -> bool {
     server.exchange.owed().next().is_none()
         && !server.exchange.skips()
-        && client.partial.is_complete()
+        && client.input.partial.is_complete()
 }
 
 fn may_have_written(client: &Client, server: &Server, block: &TransactionState) -> bool {
     let ran_on_writer = server.part != Part::Replica && !block.progress().is_idle();
-    block.may_write() || (ran_on_writer || client.repeats_read) && repeated_read::may_write(client)
+    block.may_write()
+        || (ran_on_writer || client.routing.repeats_read) && repeated_read::may_write(client)
 }
 
 /// Whether the first unanswered group began a block and no other group follows it. If that BEGIN
@@ -194,7 +195,7 @@ async fn outcome(
         }
         (true, Some(Ending::Other)) => Outcome::Unknown,
         (false, _) if !may_have_written(client, server, block) => Outcome::Undone,
-        (false, _) if client.only_reads.is_some() => Outcome::Undone,
+        (false, _) if client.options.only_reads.is_some() => Outcome::Undone,
         (false, _) => Outcome::Unknown,
     }
 }
@@ -242,7 +243,9 @@ fn answer_open_requests(
     };
     let report = match outcome {
         Outcome::Done(tag) if is_single_statement(&owed) => {
-            client.lost = opens.then(|| Lost::Reported(undone(why)));
+            if opens {
+                client.block.lose(Lost::Reported(undone(why)));
+            }
             return answer_as_done(client, &owed, tag, status);
         }
         Outcome::Done(_) | Outcome::Unknown => unknown(why),
@@ -269,16 +272,16 @@ fn answer_open_requests(
         if !server.exchange.skips() {
             client.end.out.extend_from_slice(&report.encode());
         }
-        client.skipping = Some(status);
+        client.input.skipping = Some(status);
         told = true;
     }
     // Drivers drop an error that answers no request, so that one waits for the next request.
-    client.lost = match (status == Status::Failed, told) {
-        (true, true) => Some(Lost::Reported(report)),
-        (true, false) => Some(Lost::Unreported(report)),
-        (false, true) => None,
-        (false, false) => Some(Lost::Implicit(report)),
-    };
+    match (status == Status::Failed, told) {
+        (true, true) => client.block.lose(Lost::Reported(report)),
+        (true, false) => client.block.lose(Lost::Unreported(report)),
+        (false, true) => {}
+        (false, false) => client.block.lose(Lost::Implicit(report)),
+    }
     // Names of statements that were not prepared become free again; those not closed stay.
     let mut undone = server.exchange.abandon();
     undone.retain(|undo| {

@@ -487,7 +487,7 @@ async fn complete_login(
     }
     let mut client = Client::new(hello.end, account, handle, known, hello.by_port);
     cleanup::take_token(worker, &mut client);
-    client.startup = Rc::clone(&client.settings);
+    client.login.settings = Rc::clone(&client.settings);
     Ok(Visitor::Client(Box::new(client)))
 }
 

@@ -117,8 +117,8 @@ pub(crate) fn record_requirement(
         let view = worker.view();
         client.history.add_token(&view, history::token_from(value, &view.cluster));
     }
-    let asked = client.transaction.reads(client.reads);
-    let asked = client.asked_with(asked, Directive::of_setting(&name, value));
+    let asked = client.transaction.reads(client.options.reads);
+    let asked = client.options.asked_with(asked, Directive::of_setting(&name, value));
     client.transaction.requires(asked);
 }
 
@@ -134,8 +134,8 @@ pub(crate) fn needs_newer_data(
         // A group that only makes such a setting is checked together with the next one.
         return group.many || group.texts > 1;
     }
-    let before = client.transaction.reads(client.reads);
-    let asked = group.directive.map_or(before, |said| client.asked_with(before, said));
+    let before = client.transaction.reads(client.options.reads);
+    let asked = group.directive.map_or(before, |said| client.options.asked_with(before, said));
     let asks = client.transaction.is_replica_unchecked() || asked != before;
     if !asks || group.only.uses_setting() || group.block.ends && !group.many {
         return false;

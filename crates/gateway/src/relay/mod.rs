@@ -245,7 +245,7 @@ impl<'a> Relay<'a> {
     fn is_quiet(&self) -> bool {
         self.server.exchange.is_quiet()
             && self.server.exchange.status == Status::Idle
-            && self.client.partial.is_complete()
+            && self.client.input.partial.is_complete()
             && self.server.end.out.is_empty()
     }
 
@@ -283,7 +283,9 @@ impl<'a> Relay<'a> {
             return Ok(false);
         }
         // A message that has begun is passed on to its end: no answer comes before.
-        if self.client.partial.is_complete() && self.awaits_answer() || self.waits_for_writer()? {
+        if self.client.input.partial.is_complete() && self.awaits_answer()
+            || self.waits_for_writer()?
+        {
             return self.listen(cx, scratch);
         }
         let (mut moved, mut enough) = (false, false);

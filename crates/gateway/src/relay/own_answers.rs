@@ -123,7 +123,7 @@ fn disk_is_full(
     let stops = disk_full::grows(script)
         && worker.is_full()
         && matches!(server.part, Part::Writer(_))
-        && !client.reads.when_full;
+        && !client.options.reads.when_full;
     if stops { disk_full::report(worker) } else { None }
 }
 

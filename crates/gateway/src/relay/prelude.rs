@@ -66,7 +66,7 @@ impl Preludes {
         let exchange = &server.exchange;
         let shares = client.account.spec().mode == PoolMode::Transaction && !client.is_pinned();
         let mut prelude = Prelude::default();
-        if script.names_processes && client.dialect.is_standard() {
+        if script.names_processes && client.options.dialect.is_standard() {
             // Whether a block is open shows only after the earlier answers.
             if exchange.owes_end() {
                 return Some(Up::Waits);
@@ -77,7 +77,7 @@ impl Preludes {
                 prelude.mentions = Mentions::of(sql, bind, shares && !in_block);
             }
         }
-        let stays_here = server.part != Part::Replica && client.only_reads.is_none();
+        let stays_here = server.part != Part::Replica && client.options.only_reads.is_none();
         if let Some(place) = &mut server.place
             && shares
             && stays_here

@@ -22,19 +22,19 @@ pub(crate) fn refused(relay: &mut Relay<'_>, code: [u8; 5], group: &Group) -> Op
             return Some(After::Elsewhere(relay.server.node));
         }
         // A replica keeps a lock until it replays the rollback, which no floor covers.
-        if &code == b"55P03" && relay.client.replica_read.floor_from.borrow().is_some() {
+        if &code == b"55P03" && relay.client.routing.replica.floor_from.borrow().is_some() {
             return Some(After::ReadOnWriter);
         }
         if may_lack_recent_ddl(relay, code)
             && group.access == Access::Read
-            && !relay.client.reads.spares_writer()
+            && !relay.client.options.reads.spares_writer()
             && read_only::allows_writer(relay.client, group).is_ok()
         {
             return Some(After::ReadOnWriter);
         }
         return match &code {
             // Read-only clients get such errors: the writer would not help them.
-            _ if relay.client.only_reads.is_some() => None,
+            _ if relay.client.options.only_reads.is_some() => None,
             // The statement writes, although it looked like a read.
             b"25006" => {
                 account.remember_refused(group.fingerprint);

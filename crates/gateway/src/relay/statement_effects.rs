@@ -38,8 +38,8 @@ impl Relay<'_> {
         let catalog = client.account.functions();
         let context = Context {
             on_replica,
-            only_reads: client.only_reads.is_some(),
-            is_readable: client.dialect.is_standard(),
+            only_reads: client.options.only_reads.is_some(),
+            is_readable: client.options.dialect.is_standard(),
             may_hide_write: catalog.hidden_writes || client.account.was_refused(script.fingerprint),
             functions: &*catalog,
             setters: &catalog.makers,
@@ -56,7 +56,7 @@ impl Relay<'_> {
 
     /// Does what follows from a text that is not plain.
     fn record_session_effects(&mut self, (script, sql): (&Script, &[u8]), requests: Vec<Request>) {
-        if self.server.part != Part::Replica && self.client.only_reads.is_none() {
+        if self.server.part != Part::Replica && self.client.options.only_reads.is_none() {
             vacate::before(self.worker, self.server.node, script, sql);
         }
         // A new pin may be for nothing: the statement may fail, be rolled back, or get no lock. And
@@ -108,7 +108,7 @@ impl Relay<'_> {
         if exchange.status != Status::Idle {
             return;
         }
-        let greeted = &self.client.greeted;
+        let greeted = &self.client.login.greeting;
         let back = &mut exchange.back;
         for of in greeted.reported.keys() {
             let is_meant = name.is_none_or(|name| of.eq_ignore_ascii_case(name));

@@ -90,11 +90,11 @@ impl Relay<'_> {
     pub(crate) fn upstream(&mut self, input: &[u8]) -> Result<(usize, Up), Error> {
         let mut at = 0;
         loop {
-            if !self.client.partial.is_complete() {
-                at += self.client.partial.take(&input[at..], &mut self.server.end.out);
+            if !self.client.input.partial.is_complete() {
+                at += self.client.input.partial.take(&input[at..], &mut self.server.end.out);
             }
             let full = self.server.end.out.len() >= limits::PENDING_MAX;
-            if !self.client.partial.is_complete() || full || self.awaits_answer() {
+            if !self.client.input.partial.is_complete() || full || self.awaits_answer() {
                 return Ok((at, Up::More));
             }
             if self.server.exchange.owes_most() {
@@ -141,12 +141,12 @@ impl Relay<'_> {
                 }
                 self.flow.after_routing();
             }
-            self.client.partial = PartialMessage::new(HEADER + len - n);
+            self.client.input.partial = PartialMessage::new(HEADER + len - n);
             at += n;
             match self.preludes.with_real_pids(self.client, tag, message.body) {
                 None => self.message(message, columns)?,
                 Some(body) => {
-                    self.client.peeked.query = None;
+                    self.client.input.peeked.query = None;
                     self.message(Message { len: body.len(), body: &body, ..message }, columns)?;
                 }
             }
@@ -189,11 +189,11 @@ impl Relay<'_> {
     #[inline]
     fn script(&mut self, message: &Message<'_>) -> Script {
         let sql = text(message.body);
-        match self.client.peeked.query {
+        match self.client.input.peeked.query {
             Some((len, script)) if len == sql.len() && message.is_whole() => script,
             _ => {
                 let script = message_group::classify(self.client, sql, message.is_whole());
-                self.client.peeked.query = message.is_whole().then_some((sql.len(), script));
+                self.client.input.peeked.query = message.is_whole().then_some((sql.len(), script));
                 script
             }
         }
@@ -216,7 +216,7 @@ impl Relay<'_> {
         }
         let moves = group.has(Effect::NeedsWriter)
             && self.client.transaction.recording().moves_with(group.only.sets_modes());
-        let writes = self.client.only_reads.is_none()
+        let writes = self.client.options.only_reads.is_none()
             && (group.has(Effect::Prepares) || group.has(Effect::ActsOnServer) || moves);
         (group.has(Effect::Pins) || writes).then_some(Needs::Writer)
     }
@@ -287,7 +287,7 @@ impl Relay<'_> {
 
     fn message(&mut self, message: Message<'_>, columns: Columns) -> Result<(), Error> {
         if self.server.exchange.skips() && message.tag != b'S' {
-            self.client.peeked.query = None;
+            self.client.input.peeked.query = None;
             return Ok(());
         }
         match message.tag {
@@ -322,7 +322,7 @@ impl Relay<'_> {
 
     /// Sends a message as it is; the rest of its body follows as it comes.
     fn pass(&mut self, message: Message<'_>) {
-        self.client.partial.pass_on();
+        self.client.input.partial.pass_on();
         put_header(&mut self.server.end.out, message.tag, message.len);
         self.server.end.out.put_slice(message.body);
     }
@@ -335,7 +335,7 @@ impl Relay<'_> {
     fn query(&mut self, message: Message<'_>) {
         let sql = text(message.body);
         let script = self.script(&message);
-        self.client.peeked.query = None;
+        self.client.input.peeked.query = None;
         self.client.statements.remove_unnamed();
         self.server.unnamed = None;
         let floor = self.client.account.spec().floor;
@@ -464,7 +464,7 @@ impl Relay<'_> {
         };
         self.preparer.after_bind(known);
         self.server.exchange.sent(Kind::Bind, false, Undo::Nothing);
-        self.client.partial.pass_on();
+        self.client.input.partial.pass_on();
         let len = message.len - name.len() + server_name.len();
         let out = &mut self.server.end.out;
         put_bind(out, len, (portal, &server_name, rest));

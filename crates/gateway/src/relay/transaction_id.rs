@@ -31,7 +31,7 @@ pub(crate) fn after_group(
     in_pipeline: bool,
 ) {
     let is_later = in_pipeline || client.account.more_follows();
-    let is_free = flow.take_turn_behind() && client.partial.is_complete();
+    let is_free = flow.take_turn_behind() && client.input.partial.is_complete();
     if !is_later && is_free && client.transaction.needs_id_now() && may_query_id(worker, server) {
         query_id(client, server, flow, IdQuery::Behind);
     }

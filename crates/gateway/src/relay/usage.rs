@@ -77,14 +77,14 @@ impl Usage {
         client: &mut Client,
         server: &mut Server,
     ) {
-        client.account.counters.served(client.route.get());
+        client.account.counters.served(client.routing.route.get());
         let ended = self.now(worker);
         let changed_rows = std::mem::take(&mut server.exchange.changed_rows);
         let before = std::mem::replace(&mut self.consumed_before, self.consumed);
         if worker.pace().is_on() && client.transaction.may_write() {
             let began = client.handle.began.get().unwrap_or(ended);
             let request_bytes = self.consumed.saturating_sub(before) as u64;
-            client.pacing.record(Write { began, ended, changed_rows, request_bytes });
+            client.recent.pacing.record(Write { began, ended, changed_rows, request_bytes });
         }
         transaction_times::ends(client, server, self.first_answer.take(), ended);
     }

@@ -25,13 +25,13 @@ use crate::world::{Replica, View};
 /// Chooses the server for a group.
 pub(crate) fn way(client: &Client, view: &View, worker: &Worker, group: &Group) -> Way {
     match wanted(client, view, worker, group) {
-        Way::Writer(_) if client.is_kept_off_writer() => Way::Nobody,
+        Way::Writer(_) if client.options.is_kept_off_writer() => Way::Nobody,
         way => way,
     }
 }
 
 fn wanted(client: &Client, view: &View, worker: &Worker, group: &Group) -> Way {
-    if client.only_reads.is_none() {
+    if client.options.only_reads.is_none() {
         if group.access == Access::Write {
             return Way::Writer(Because::Writes);
         }
@@ -45,14 +45,15 @@ fn wanted(client: &Client, view: &View, worker: &Worker, group: &Group) -> Way {
         }
     }
     // A standby itself rejects serializable transactions.
-    if client.serializable && !client.is_kept_off_writer() {
+    if client.options.serializable && !client.options.is_kept_off_writer() {
         return Way::Writer(Because::Serializable);
     }
-    if client.reads.consistency == Consistency::Fresh {
+    if client.options.reads.consistency == Consistency::Fresh {
         return fresh::way(client, view, worker, group);
     }
     // The usual case, before any work for replicas.
-    if client.reads.consistency == Consistency::Strong && client.reads.read_from != ReadFrom::Writer
+    if client.options.reads.consistency == Consistency::Strong
+        && client.options.reads.read_from != ReadFrom::Writer
     {
         return Way::Writer(Because::Strong);
     }
@@ -66,15 +67,15 @@ fn wanted(client: &Client, view: &View, worker: &Worker, group: &Group) -> Way {
     let has = |r: &Replica| {
         token.is_some_and(|token| replay::has(worker, client.history.sighting(), r, token))
     };
-    match (read_route::read(&client.reads, token, view, now, load, has), token) {
+    match (read_route::read(&client.options.reads, token, view, now, load, has), token) {
         (Way::Writer(Because::NotReplayed) | Way::Nobody, Some(token))
-            if client.replica_read.fallback.get().is_none() =>
+            if client.routing.replica.fallback.get().is_none() =>
         {
             let is_prompt = |r: &Replica| {
                 (view.writer.is_some() || view.follows.is_some())
                     && replay::is_prompt(worker, r, token.term)
             };
-            read_route::read(&client.reads, Some(token), view, now, load, is_prompt)
+            read_route::read(&client.options.reads, Some(token), view, now, load, is_prompt)
         }
         (way, _) => way,
     }
@@ -86,7 +87,7 @@ fn is_suitable(worker: &Worker, client: &Client, view: &View, node: NodeId) -> b
     let has = |r: &Replica| {
         token.is_some_and(|token| replay::has(worker, client.history.sighting(), r, token))
     };
-    read_route::goes_on(&client.reads, token, view, (node, worker.view_age_ms()), has)
+    read_route::goes_on(&client.options.reads, token, view, (node, worker.view_age_ms()), has)
 }
 
 /// Makes sure that a replica meets the client's level, and waits a moment for its replay if that
@@ -100,19 +101,22 @@ async fn admit(
     // The replica may have fallen behind during the wait for the connection.
     let (view, node, mut source) = (worker.view(), server.node, None);
     let is_lost = history_lost(client, &view, group).is_some();
-    let is_fresh = client.reads.consistency == Consistency::Fresh;
+    let is_fresh = client.options.reads.consistency == Consistency::Fresh;
     if is_fresh && !is_lost {
         let admitted = fresh::admit(worker, client, server).await;
         let admitted = admitted
-            .inspect_err(|because| client.replica_read.fallback.set(Some(*because)))
+            .inspect_err(|because| client.routing.replica.fallback.set(Some(*because)))
             .ok()?;
         (server, source) = (admitted.0, Some(admitted.1));
     } else if is_lost || !is_suitable(worker, client, &view, node) {
         let token = client.history.position(&view).ok().flatten().filter(|_| !is_lost);
-        let only_lacks_replay =
-            read_route::goes_on(&client.reads, None, &view, (node, worker.view_age_ms()), |_| {
-                false
-            });
+        let only_lacks_replay = read_route::goes_on(
+            &client.options.reads,
+            None,
+            &view,
+            (node, worker.view_age_ms()),
+            |_| false,
+        );
         let Some(token) = token.filter(|_| only_lacks_replay) else {
             client.account.put(server);
             return None;
@@ -120,13 +124,13 @@ async fn admit(
         let deadline = tokio::time::Instant::now() + limits::REPLAY_WAIT;
         let Some(reached) = replay::reach(worker, &client.account, server, (token, deadline)).await
         else {
-            client.replica_read.fallback.set(Some(Because::NotReplayed));
+            client.routing.replica.fallback.set(Some(Because::NotReplayed));
             return None;
         };
         server = reached;
     }
     record_replica(worker, client, node, &view);
-    client.replica_read.floor_from.replace(source);
+    client.routing.replica.floor_from.replace(source);
     Some(server)
 }
 
@@ -143,6 +147,7 @@ pub(crate) async fn acquire(
         return Err(Box::new(stopped));
     }
     if let Some(only_reads) = client
+        .options
         .only_reads
         .as_ref()
         .filter(|_| group.has(Effect::Pins) || group.has(Effect::Prepares))
@@ -152,7 +157,7 @@ pub(crate) async fn acquire(
     if group.only == Only::LastValue && account.spec().mode == PoolMode::Transaction {
         match sequences::recall(worker, client) {
             Some(server) => {
-                client.route.set(Route::Writer(Because::Writes));
+                client.routing.route.set(Route::Writer(Because::Writes));
                 return Ok(server);
             }
             None if sequences::has_lost(client) => {
@@ -199,15 +204,15 @@ async fn find(
             // Any replica will do. Otherwise a session could not even lower its level.
             Way::Writer(_) | Way::Nobody
                 if view.follows.is_some()
-                    && client.only_reads.is_some()
+                    && client.options.only_reads.is_some()
                     && (group.has(Effect::SetsOption) || group.only.uses_setting())
                     && !group.many =>
             {
-                client.route.set(Route::Replica);
+                client.routing.route.set(Route::Replica);
                 return Box::pin(any(worker, &client.account, &client.settings)).await;
             }
             Way::Writer(because) if view.follows.is_some() => {
-                let reads = client.only_reads.is_some()
+                let reads = client.options.only_reads.is_some()
                     && (group.access != Access::Write || group.block.begins);
                 match (because, follower::no_writer(&view)) {
                     (Because::NotReplayed | Because::NoReplica, _) if reads => {
@@ -221,7 +226,7 @@ async fn find(
             }
             Way::Writer(because) => match read_only::allows_writer(client, group) {
                 Ok(()) => {
-                    client.route.set(Route::Writer(because));
+                    client.routing.route.set(Route::Writer(because));
                     if let Some(server) = at_hand(client, &view, group) {
                         return Ok(server);
                     }
@@ -295,11 +300,11 @@ pub(crate) fn at_once(worker: &Worker, client: &Client, group: &Group) -> Option
         // The statement may write: a standby has rejected it.
         Way::Writer(Because::Refused) | Way::Nobody => None,
         Way::Writer(because) => {
-            client.route.set(Route::Writer(because));
+            client.routing.route.set(Route::Writer(because));
             at_hand(client, &view, group)
         }
         Way::Replica { node, incarnation } => {
-            let source = match client.reads.consistency {
+            let source = match client.options.reads.consistency {
                 Consistency::Fresh => Some(fresh::admit_at_once(worker, client, &view, node)?),
                 _ if is_suitable(worker, client, &view, node) => None,
                 _ => return None,
@@ -308,7 +313,7 @@ pub(crate) fn at_once(worker: &Worker, client: &Client, group: &Group) -> Option
             // The view describes an earlier start of that server.
             (server.incarnation == incarnation).then(|| {
                 record_replica(worker, client, node, &view);
-                client.replica_read.floor_from.replace(source);
+                client.routing.replica.floor_from.replace(source);
                 server
             })
         }
@@ -343,7 +348,7 @@ fn way_without(
 }
 
 fn no_suitable_replica(client: &Client) -> Report {
-    let detail = match client.reads.consistency {
+    let detail = match client.options.reads.consistency {
         Consistency::Fresh => {
             "At the level fresh, only a replica that keeps up with the writer answers, and only a \
              single query with a small result."
@@ -353,7 +358,7 @@ fn no_suitable_replica(client: &Client) -> Report {
         }
     };
     let report = Report::error("57P03", "no replica can answer this read now").detail(detail);
-    match client.only_reads.as_deref().filter(|_| client.is_kept_off_writer()) {
+    match client.options.only_reads.as_deref().filter(|_| client.options.is_kept_off_writer()) {
         Some(why) => report.hint(format!(
             "{why} Try again in a moment, or accept older data: SET quorate.consistency = eventual."
         )),
@@ -382,7 +387,7 @@ pub(crate) fn looks_back(group: &Group) -> bool {
 
 /// The error for such a group if a failover lost what the session wrote or saw.
 fn history_lost(client: &Client, view: &View, group: &Group) -> Option<Report> {
-    let any = client.reads.consistency == Consistency::Eventual;
+    let any = client.options.reads.consistency == Consistency::Eventual;
     if any || !looks_back(group) { None } else { client.history.position(view).err() }
 }
 
@@ -403,10 +408,10 @@ fn at_hand(client: &Client, view: &View, group: &Group) -> Option<Box<Server>> {
 /// Records which replica serves a client.
 pub(super) fn record_replica(worker: &Worker, client: &Client, node: NodeId, view: &View) {
     worker.turned();
-    client.route.set(Route::Replica);
-    client.replica_read.floor_from.take();
+    client.routing.route.set(Route::Replica);
+    client.routing.replica.floor_from.take();
     client.history.served_by(node, view);
-    client.replica_read.late.set(lateness(view, node));
+    client.routing.replica.late.set(lateness(view, node));
 }
 
 /// How late a replica is, if its contract is broken and says that readers are warned.

@@ -18,8 +18,8 @@ use crate::worker::thread::Worker;
 pub(crate) fn stops(worker: &Worker, client: &Client, server: &Server) -> bool {
     worker.is_full()
         && matches!(server.part, Part::Writer(_))
-        && client.only_reads.is_none()
-        && !client.reads.when_full
+        && client.options.only_reads.is_none()
+        && !client.options.reads.when_full
 }
 
 /// The error that replaces PostgreSQL's for a rejected write.

@@ -28,7 +28,7 @@ use crate::world::{Replica, Token, View};
 /// Chooses the server for a read.
 #[inline(never)]
 pub(crate) fn way(client: &Client, view: &View, worker: &Worker, group: &Group) -> Way {
-    let reads = &client.reads;
+    let reads = &client.options.reads;
     if reads.read_from == ReadFrom::Writer {
         return Way::Writer(Because::Asked);
     }
@@ -62,9 +62,9 @@ pub(crate) fn way(client: &Client, view: &View, worker: &Worker, group: &Group) 
 
 /// Checks by the present definitions that a read reaches no code that only the writer may run.
 fn judge(client: &Client, source: &Source) -> Result<(), Because> {
-    client.replica_read.judged_at.set(None);
+    client.routing.replica.judged_at.set(None);
     // The writer would reject such a client's writes, too.
-    if client.only_reads.is_some() {
+    if client.options.only_reads.is_some() {
         return Ok(());
     }
     let change = source.catalog_changed().ok_or(Because::NoFloor)?;
@@ -75,7 +75,7 @@ fn judge(client: &Client, source: &Source) -> Result<(), Because> {
     if let Some(because) = writer_only.obstacle(&client.end.stash, &client.statements) {
         return Err(because);
     }
-    client.replica_read.judged_at.set(Some(change.lsn));
+    client.routing.replica.judged_at.set(Some(change.lsn));
     Ok(())
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn lasting_obstacle(client: &Client, view: &View, group: &Group) -> O
         // At a weaker level, the session may have seen commits beyond the floor.
         Some(Because::NotVisible)
     } else {
-        client.replica_read.fallback.get()
+        client.routing.replica.fallback.get()
     }
 }
 
@@ -120,8 +120,11 @@ pub(crate) fn admit_at_once(
     node: NodeId,
 ) -> Option<Source> {
     let source = worker.floors.of(&worker.world, view.writer?)?;
-    let judged_at =
-        client.replica_read.judged_at.get().or(client.only_reads.as_ref().map(|_| Lsn(0)))?;
+    let judged_at = client.routing.replica.judged_at.get().or(client
+        .options
+        .only_reads
+        .as_ref()
+        .map(|_| Lsn(0)))?;
     let floor = Token { term: source.term(), lsn: source.floor_now()?.max(judged_at) };
     let replica = view.replicas.iter().find(|replica| replica.node == node)?;
     replay::has(worker, client.history.sighting(), replica, floor).then_some(source)
@@ -142,7 +145,7 @@ pub(crate) async fn admit(
             Err(Because::NewDefinitions) => source.catalog_changed(),
             judged => judged.map(|()| None)?,
         };
-        let change = unknown.map(|change| change.lsn).or(client.replica_read.judged_at.get());
+        let change = unknown.map(|change| change.lsn).or(client.routing.replica.judged_at.get());
         let floor = Token { term: source.term(), lsn: lsn.max(change.unwrap_or_default()) };
         Ok((floor, source, unknown))
     };
@@ -177,7 +180,7 @@ pub(crate) fn witness(client: &Client, server: &Server) -> Option<Source> {
     if crate::sabotage::is("fresh-hold") {
         return None;
     }
-    (server.part == Part::Replica).then(|| client.replica_read.floor_from.borrow().clone())?
+    (server.part == Part::Replica).then(|| client.routing.replica.floor_from.borrow().clone())?
 }
 
 /// The ceiling of a server's last answer, if it belongs to the history of that writer.
@@ -204,7 +207,7 @@ fn check(client: &Client, shown: &Shown) -> Result<(), Because> {
     if shown.is_asynchronous(&client.account.database) {
         return Err(Because::AsyncCommits);
     }
-    match client.replica_read.judged_at.get() {
+    match client.routing.replica.judged_at.get() {
         Some(change) if shown.catalog_changed != Some(change) => Err(Because::NewDefinitions),
         _ => Ok(()),
     }

@@ -76,7 +76,7 @@ pub(crate) fn skips_copies(client: &Client) -> bool {
 
 /// Whether reads of the session may miss what it wrote.
 pub(crate) fn takes_any(client: &Client) -> bool {
-    matches!(client.reads.consistency, Consistency::Eventual | Consistency::Bounded)
+    matches!(client.options.reads.consistency, Consistency::Eventual | Consistency::Bounded)
 }
 
 /// After a session has lost its server: notes that later reads must include data whose position is
@@ -284,7 +284,7 @@ async fn committed(server: &mut Server, lsn: Lsn, xids: &[Xid]) -> Result<Option
 
 /// Whether later reads of the session must see what it saw; what it wrote they must see anyway.
 pub(crate) fn sees(client: &Client, transaction: &TransactionState) -> bool {
-    client.reads.consistency.keeps_sight() || transaction.keeps_sight()
+    client.options.reads.consistency.keeps_sight() || transaction.keeps_sight()
 }
 
 #[cfg(test)]

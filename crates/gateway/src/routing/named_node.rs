@@ -47,13 +47,13 @@ pub(crate) async fn acquire(
 
 /// A new connection to the writer if the pool is full, perhaps of the statements that must end.
 async fn past_queue(worker: &Rc<Worker>, client: &Client) -> Option<Box<Server>> {
-    let at = worker.view().writer.filter(|_| client.only_reads.is_none())?;
+    let at = worker.view().writer.filter(|_| client.options.only_reads.is_none())?;
     let (account, pool) = (&client.account, client.account.pool(at.node));
     let place = pool.place_past_queue(limits::SIGNAL_CONNECTIONS)?;
     let part = Part::Writer(at.term);
     let mut server = evict::open(worker, account, &pool, at.here, part).await.ok()?;
     place.fill(&mut server);
-    client.route.set(Route::Writer(Because::Writes));
+    client.routing.route.set(Route::Writer(Because::Writes));
     Some(server)
 }
 
@@ -83,7 +83,7 @@ async fn named(worker: &Rc<Worker>, client: &Client, group: &Group, node: NodeId
     };
     if view.writer.is_some_and(|writer| writer.node == node) {
         read_only::allows_writer(client, group)?;
-        client.route.set(Route::Writer(Because::Asked));
+        client.routing.route.set(Route::Writer(Because::Asked));
         return monotonic_reads::writer(worker, client, group).await;
     }
     if !suits_replica(client, group) {

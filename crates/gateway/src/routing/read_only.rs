@@ -27,7 +27,7 @@ pub(crate) const SETTING: &[u8] = b"default_transaction_read_only";
 /// outside of a block.
 fn is_bound(client: &Client, group: &Group) -> bool {
     let lone_read = group.access == Access::Read && !group.block.begins && !group.block.ends;
-    client.only_reads.is_some() && !lone_read
+    client.options.only_reads.is_some() && !lone_read
 }
 
 /// Whether a group waits for a replica, as others wait for a writer. One that every replica rejects
@@ -39,7 +39,7 @@ pub(crate) fn needs_replica(client: &Client, group: &Group) -> bool {
 /// Whether waiting may help: a replica may be able to serve the group later.
 pub(crate) fn may_come(client: &Client, view: &View, group: &Group) -> bool {
     let reads = group.access == Access::Read || needs_replica(client, group);
-    match client.reads.consistency {
+    match client.options.reads.consistency {
         Consistency::Strong => false,
         Consistency::Fresh => fresh::lasting_obstacle(client, view, group).is_none(),
         _ => reads,
@@ -72,13 +72,14 @@ pub(crate) fn held<'a>(worker: &'a Worker, view: &View) -> Result<Held<'a>, Box<
 
 /// Whether the writer may serve a group. Only read-only clients are restricted.
 pub(crate) fn allows_writer(client: &Client, group: &Group) -> Result<(), Box<Report>> {
-    let Some(only_reads) = client.only_reads.as_ref().filter(|_| is_bound(client, group)) else {
+    let Some(only_reads) = client.options.only_reads.as_ref().filter(|_| is_bound(client, group))
+    else {
         return Ok(());
     };
     let code = if group.has(Effect::NeedsWriter) { "25006" } else { "57P03" };
     let report = Report::error(code, "no replica can answer this read-only client now")
         .hint(only_reads.to_string());
-    Err(Box::new(match client.is_kept_off_writer() {
+    Err(Box::new(match client.options.is_kept_off_writer() {
         true => report,
         false => report
             .detail("This client may use the writer only for reads outside transaction blocks."),

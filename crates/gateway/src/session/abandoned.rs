@@ -53,15 +53,16 @@ async fn clear(server: &mut Server) -> Result<bool, Gone> {
 /// After a client has left: rolls its open transaction back. A running write outside of a block
 /// continues to its end.
 pub(super) async fn leave(worker: &Rc<Worker>, client: &mut Client, mut server: Box<Server>) {
-    if !server.exchange.is_quiet() || !client.partial.is_complete() {
+    if !server.exchange.is_quiet() || !client.input.partial.is_complete() {
         if !server.end.out.is_empty() {
             // Statements that the client sent before it disconnected still run. Read their answers,
             // or the server would block.
             let _ = tokio::time::timeout(limits::FINISH_WAIT, server.settle()).await;
         }
         let exchange = &server.exchange;
-        let waits =
-            !client.partial.is_complete() || exchange.wants_copy_data() || exchange.lacks_sync();
+        let waits = !client.input.partial.is_complete()
+            || exchange.wants_copy_data()
+            || exchange.lacks_sync();
         if !waits && !exchange.is_quiet() {
             let is_open =
                 exchange.status != Status::Idle && client.transaction.progress().ending().is_none();

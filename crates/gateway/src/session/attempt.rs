@@ -76,7 +76,9 @@ pub(crate) async fn linked(
                         release(worker, client, server);
                         return Ok(After::Done);
                     }
-                    Ok(cleanup::Next::Keep) if !on_writer || relay.client.only_reads.is_some() => {
+                    Ok(cleanup::Next::Keep)
+                        if !on_writer || relay.client.options.only_reads.is_some() =>
+                    {
                         drop(server);
                         return Err(End::Error(Box::new(move_to_writer::stays(client))));
                     }
@@ -95,8 +97,8 @@ pub(crate) async fn linked(
                             }
                         }
                         stay_linked(&mut relay, group);
-                        if relay.client.pacing.is_due() && relay.client.end.out.is_empty() {
-                            Box::pin(relay.client.pacing.wait(worker)).await;
+                        if relay.client.recent.pacing.is_due() && relay.client.end.out.is_empty() {
+                            Box::pin(relay.client.recent.pacing.wait(worker)).await;
                             // It has given up waiting, and may repeat its request elsewhere.
                             if relay.client.end.io.is_left() {
                                 Box::pin(leave(worker, client, server)).await;
@@ -189,7 +191,7 @@ pub(crate) async fn linked(
 fn is_repeatable(client: &Client, server: &Server, group: &Group) -> bool {
     group.access == Access::Read
         || group.only == Only::Begin
-        || client.only_reads.is_some() && server.part == Part::Replica
+        || client.options.only_reads.is_some() && server.part == Part::Replica
 }
 
 /// Whether another attempt may follow this one, so that its answer is worth holding back.
@@ -227,11 +229,11 @@ fn begin(
     // And a comment is for its own group, not for the groups behind it.
     let one_at_a_time = !on_writer
         || server.exchange.cap.is_some()
-        || client.only_reads.is_some()
+        || client.options.only_reads.is_some()
         || group.directive.is_some()
-        || client.repeats_read;
-    server.exchange.only_reads = client.only_reads.clone();
-    server.exchange.full = match client.repeats_read {
+        || client.routing.repeats_read;
+    server.exchange.only_reads = client.options.only_reads.clone();
+    server.exchange.full = match client.routing.repeats_read {
         true => Some(repeated_read::unknown().encode().freeze()),
         false => disk_full::refusal(worker, server.forced),
     };
@@ -244,7 +246,7 @@ fn stay_linked(relay: &mut Relay<'_>, group: &Group) {
         relay.client.read_settings();
     }
     relay.next_transaction();
-    relay.client.repeats_read = false;
+    relay.client.routing.repeats_read = false;
     relay.client.transaction = TransactionState::new(false, true);
     relay.client.handle.state.set(State::Idle);
 }
@@ -276,7 +278,7 @@ fn take_back(relay: &mut Relay<'_>, group: &Group, event: &Event) -> Option<(Aft
     let age = began.map_or(0, |began| relay.worker.micros().saturating_sub(began));
     let is_old = Duration::from_micros(age) >= limits::DISMISSED_AFTER;
     relay.rewind();
-    relay.client.repeats_read |=
+    relay.client.routing.repeats_read |=
         on_writer && repeated_read::may_have_committed(relay.client, group);
     Some((After::Again, is_old && matches!(event, Event::Terminated(_))))
 }
@@ -300,7 +302,7 @@ async fn confirm(relay: &mut Relay<'_>, group: &Group, source: &Source) -> Resul
 
 /// Lets the writer repeat a fresh read.
 fn fall_back(client: &Client, because: Because) -> After {
-    client.replica_read.fallback.set(Some(because));
+    client.routing.replica.fallback.set(Some(because));
     After::Again
 }
 

@@ -23,18 +23,18 @@ pub(crate) async fn follow(
         client.account.definitions_changed();
     }
     if cleanup.definitions >= Changes::Code {
-        client.defined_code = true;
+        client.recent.defined_code = true;
         // Other clients need not wait for the end of this client's series.
         client.account.code_defined.set(Some(worker.now()));
     }
     if cleanup.definitions == Changes::Everything {
         client.account.tables_read.set(None);
     }
-    if client.defined_code && Box::pin(more_follow(client)).await {
+    if client.recent.defined_code && Box::pin(more_follow(client)).await {
         return Ok(());
     }
     let has_residue = cleanup.residue != Residue::None;
-    let (now, age) = match (std::mem::take(&mut client.defined_code), has_residue) {
+    let (now, age) = match (std::mem::take(&mut client.recent.defined_code), has_residue) {
         (true, _) => (worker.now(), 0),
         // The unknown function may be known by now.
         (false, true) => (worker.now(), limits::FUNCTIONS_UNKNOWN_AGE_MS),

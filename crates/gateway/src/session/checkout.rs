@@ -81,11 +81,11 @@ pub(crate) async fn server(
         // server may take the settings.
         Err(Unset::Wrong(why))
             if server.part == Part::Replica
-                && client.only_reads.is_none()
+                && client.options.only_reads.is_none()
                 && retries < limits::RETRIES_MAX =>
         {
             tracing::debug!("a replica rejected a session's settings: {why}");
-            return Err(match client.reads.spares_writer() {
+            return Err(match client.options.reads.spares_writer() {
                 true => After::Elsewhere(server.node),
                 false => After::OnWriter,
             });
@@ -96,7 +96,7 @@ pub(crate) async fn server(
             return Err(After::Done);
         }
     }
-    let repeats_on_writer = client.repeats_read && server.part != Part::Replica;
+    let repeats_on_writer = client.routing.repeats_read && server.part != Part::Replica;
     if repeats_on_writer || disk_full::stops(worker, client, &server) {
         if read_only::force(&mut server).await.is_err() {
             return Err(unused(&server));
@@ -126,8 +126,8 @@ async fn found(
     if let Some(server) = at_hand {
         return Ok(server);
     }
-    if client.pacing.is_due() && group.access == Access::Write {
-        Box::pin(client.pacing.wait(worker)).await;
+    if client.recent.pacing.is_due() && group.access == Access::Write {
+        Box::pin(client.recent.pacing.wait(worker)).await;
     }
     while planned_work::yields(worker, client) {
         Box::pin(worker.changed(limits::LOOK_AGAIN)).await;
@@ -168,12 +168,12 @@ fn cancelled() -> Report {
 /// Warns a client when its replica is later than the contract allows: now and then, as it may read
 /// often.
 fn warn(worker: &Worker, client: &mut Client) {
-    let Some((node, late_ms)) = client.replica_read.late.take() else { return };
+    let Some((node, late_ms)) = client.routing.replica.late.take() else { return };
     let now = worker.now();
-    if client.replica_read.warned.is_some_and(|at| now < at + limits::WARN_AGAIN_MS) {
+    if client.routing.replica.warned.is_some_and(|at| now < at + limits::WARN_AGAIN_MS) {
         return;
     }
-    client.replica_read.warned = Some(now);
+    client.routing.replica.warned = Some(now);
     let late = seconds(Duration::from_millis(late_ms));
     let limits = worker.view().replicas.iter().find(|r| r.node == node).and_then(|r| {
         let broken = r.broken.as_ref()?;
@@ -202,7 +202,7 @@ pub(crate) async fn settings(client: &mut Client, server: &mut Server) -> Result
     }
     server.applied = Rc::clone(&client.settings);
     (server.forced, server.exchange.full) = (false, None);
-    if client.only_reads.is_some() && server.part != Part::Replica {
+    if client.options.only_reads.is_some() && server.part != Part::Replica {
         read_only::force(server).await?;
     }
     Ok(())
@@ -232,7 +232,7 @@ impl Unset {
                     .hint("Nothing ran. Try again in a moment.")
             }
             Unset::Wrong(why) => {
-                client.settings = Rc::clone(&client.startup);
+                client.settings = Rc::clone(&client.login.settings);
                 client.read_settings();
                 let message = format!("cannot restore the session's settings: {why}");
                 Report::error("55000", message)
@@ -250,5 +250,5 @@ impl Unset {
 fn raise_to_floor(client: &mut Client) {
     let floor = client.account.spec().floor;
     client.settings = raised(&client.settings, floor);
-    client.startup = raised(&client.startup, floor);
+    client.login.settings = raised(&client.login.settings, floor);
 }

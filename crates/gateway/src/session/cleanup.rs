@@ -56,7 +56,7 @@ pub(crate) async fn tidy(
     let pin = client.handle.pin.get();
     let cleanup = client.transaction.at_end(Outcome {
         on_replica: server.part == Part::Replica,
-        keeps_sight: client.reads.consistency.keeps_sight(),
+        keeps_sight: client.options.reads.consistency.keeps_sight(),
         pinned: pin.filter(|_| !has_long).map(|_| client.handle.unlisted.get()),
         hidden_code: client.account.functions().hidden_code(),
     });
@@ -132,7 +132,7 @@ async fn tidy_up(
     if server.applied.get(commit_floor::NAME).is_some_and(|v| commit_floor::is_below(v, floor)) {
         Box::pin(keep_floor(client, server, floor)).await?;
     }
-    if client.account.spec().mode == PoolMode::Session && client.only_reads.is_none() {
+    if client.account.spec().mode == PoolMode::Session && client.options.only_reads.is_none() {
         client.pin(Pin::Session);
     } else if client.handle.pin.get() == Some(Pin::Session) {
         client.unpin();
@@ -195,7 +195,7 @@ async fn reset(server: &mut Server) -> Result<(), Gone> {
 /// After DISCARD ALL, the client and the server's session begin anew. Prepared statements were
 /// forgotten before.
 fn discarded(client: &mut Client, server: &mut Server) {
-    client.settings = Rc::clone(&client.startup);
+    client.settings = Rc::clone(&client.login.settings);
     client.read_settings();
     (server.applied, server.drawn) = (Rc::default(), Drawn::Nobody);
     sequences::moves_on(client);
@@ -204,7 +204,7 @@ fn discarded(client: &mut Client, server: &mut Server) {
 
 /// Marks all known settings as possibly changed: after RESET ALL, and after unknown code.
 pub(crate) fn all_settings(client: &Client, server: &Server, changed: &mut ChangedSettings) {
-    let known = [&server.applied, &client.settings, &client.startup];
+    let known = [&server.applied, &client.settings, &client.login.settings];
     // While the writer's disk is almost full, the gateway makes this setting, not the client.
     let own = |name: &[u8]| {
         !server.forced || name != read_only::SETTING || client.settings.get(name).is_some()
@@ -230,7 +230,7 @@ pub(crate) async fn learn(
     let stays = |(name, value): (&[u8], &[u8])| !value.is_ascii() && !changed.has(name);
     let encoding = client.settings.iter().any(stays).then(|| client.encoding());
     let names: Vec<&[u8]> = changed.names().collect();
-    let startup = Rc::clone(&client.startup);
+    let startup = Rc::clone(&client.login.settings);
     // A RESET returns to what the client asked for when it connected.
     let back = changed.names().filter(|name| changed.was_reset(name));
     let back: Vec<_> = back.filter(|n| *took_effect && startup.get(n).is_some()).collect();
@@ -289,7 +289,7 @@ pub(crate) async fn learn(
 /// The ParameterStatus messages for login settings that a block has reset. Until now the client has
 /// got the server's values reported.
 fn reset_parameters(client: &Client, server: &Server, back: &[&[u8]]) -> Vec<u8> {
-    let greeted = &client.greeted;
+    let greeted = &client.login.greeting;
     let reset = greeted.reported.iter().filter(|(name, value)| {
         let was_reset = back.iter().any(|back| back.eq_ignore_ascii_case(name));
         was_reset && server.reported.get(*name) != Some(value)

@@ -7,7 +7,7 @@ use quorate_core::gateway::ReadFrom;
 use quorate_wire::sql::Access;
 
 use crate::client::outcome::{After, End};
-use crate::client::{Client, local_answers, planned_work, transaction_times};
+use crate::client::{Client, LocalBlock, local_answers, planned_work, transaction_times};
 use crate::failover::no_server::turn_away;
 use crate::metrics::counters::count;
 use crate::protocol::group::{Group, Messages};
@@ -35,10 +35,10 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client) -> End {
         if client.handle.killed.get() || planned_work::must_leave(worker, client) {
             return End::Error(Box::new(last_word(worker, &client.handle)));
         }
-        let served = if client.lost.is_some() {
+        let served = if client.block.is_lost() {
             Box::pin(after_loss(worker, client, &group)).await
         } else {
-            let is_concerned = group.block.begins || client.deferred.is_some();
+            let is_concerned = group.block.begins || client.block.is_deferred();
             match is_concerned.then(|| deferred_block::serve(worker, client, &group)) {
                 None => {}
                 Some(Ok(None)) => continue,
@@ -46,7 +46,7 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client) -> End {
                 Some(Err(error)) => return End::Error(Box::new(protocol(&error))),
             }
             transaction_times::begins(client, worker.micros());
-            client.replica_read.fallback.set(None);
+            client.routing.replica.fallback.set(None);
             match fast_path::serve(worker, client, &group).await {
                 Brief::Answered => continue,
                 Brief::GoesOn(begun) => transaction(worker, client, &group, Ok(begun)).await,
@@ -68,11 +68,11 @@ async fn transaction(
     mut first: Result<Option<Begun>, After>,
 ) -> Result<(), End> {
     let spec = client.account.spec();
-    if !client.is_up_to_date(&spec) {
-        client.follow(spec);
+    if !client.options.is_up_to_date(&spec) {
+        client.options.follow(spec, &client.settings);
     }
     if let Some(directive) = group.directive {
-        client.asks(directive);
+        client.options.asks(directive);
     }
     let mut group = *group;
     let mut asks = group.directive.is_some();
@@ -90,7 +90,7 @@ async fn transaction(
             Ok(After::Done) => break Ok(()),
             Ok(After::OnWriter) => (group.access, refused) = (Access::Write, true),
             Ok(After::ReadOnWriter) => {
-                client.reads.read_from = ReadFrom::Writer;
+                client.options.reads.read_from = ReadFrom::Writer;
                 (asks, refused) = (true, true);
             }
             Ok(After::Elsewhere(node)) => failed.push(node),
@@ -103,7 +103,7 @@ async fn transaction(
         retries += 1;
         count(&client.account.counters.repeated);
     };
-    client.repeats_read = false;
+    client.routing.repeats_read = false;
     if asks {
         // Back to what the settings ask for, which the transaction may have changed.
         client.read_settings();
@@ -141,7 +141,7 @@ async fn once(
             }
         }
     };
-    let opens = client.deferred.is_some() && fresh::witness(client, &begun.server).is_none();
+    let opens = client.block.is_deferred() && fresh::witness(client, &begun.server).is_none();
     if opens {
         let opening = deferred_block::open(worker, client, (group, retries), &mut begun.server);
         if let Err(after) = Box::pin(opening).await {
@@ -150,18 +150,20 @@ async fn once(
     }
     link(client, &begun.server);
     let refused = refused || client.account.was_refused(group.fingerprint);
-    let wrote = client.only_reads.is_none() && refused;
+    let wrote = client.options.only_reads.is_none() && refused;
     client.transaction = TransactionState::new(wrote, group.only.uses_setting() && !opens);
-    let opened = client.deferred.take_if(|_| opens);
+    let opened = if opens { client.block.take_deferred() } else { None };
     if opens {
         client.transaction.after_deferred_begin();
     }
     // No other server can repeat a group that runs within a block.
     let group = Group { whole: group.whole && !opens, ..*group };
     let after = linked(worker, client, begun, &group, retries).await;
-    if opens && after != Ok(After::Done) {
+    if let Some(block) = opened
+        && after != Ok(After::Done)
+    {
         // The connection ended before the group was sent.
-        client.deferred = opened;
+        client.block = LocalBlock::Deferred(block);
     }
     unlink(client);
     after

@@ -22,7 +22,7 @@ use quorate_wire::sql::{Access, Isolation, Modes, Verb};
 use crate::client::local_answers::{answer, begin_tag, closes};
 use crate::client::message_group::{Peeked, first_text, look};
 use crate::client::outcome::After;
-use crate::client::{Client, DeferredBlock, Lost};
+use crate::client::{Client, DeferredBlock, LocalBlock, Lost};
 use crate::failover::no_server::turn_away;
 use crate::failover::server_lost;
 use crate::limits;
@@ -42,7 +42,7 @@ pub(crate) fn serve(
     client: &mut Client,
     group: &Group,
 ) -> Result<Option<Group>, Error> {
-    if client.deferred.is_none() {
+    if !client.block.is_deferred() {
         return Ok((!defer(worker, client, group)?).then_some(*group));
     }
     if group.messages == Messages::Closes && group.whole {
@@ -51,11 +51,11 @@ pub(crate) fn serve(
     }
     if let Some(tag) = ending(client, group) {
         if answer(worker, client, group, tag, (Status::InTransaction, Status::Idle))? {
-            client.deferred = None;
+            client.block = LocalBlock::None;
         }
         return Ok(None);
     }
-    Ok(Some(match is_plain_query(group, &client.peeked) {
+    Ok(Some(match is_plain_query(group, &client.input.peeked) {
         true => *group,
         // The server is chosen as for the block's `BEGIN`.
         false => Group {
@@ -84,18 +84,18 @@ fn defer(worker: &Rc<Worker>, client: &mut Client, group: &Group) -> Result<bool
     let Some(len) = len else { return Ok(false) };
     let (tag, around) = (begin_tag(client), (Status::Idle, Status::InTransaction));
     if answer(worker, client, &Group { len, ..*group }, tag, around)? {
-        client.deferred = Some(Box::new(DeferredBlock { begin, has_read: false }));
+        client.block = LocalBlock::Deferred(Box::new(DeferredBlock { begin, has_read: false }));
     }
     Ok(true)
 }
 
 fn may_use_replicas(worker: &Worker, client: &Client) -> bool {
     let (spec, view) = (client.account.spec(), worker.view());
-    client.reads.consistency == Consistency::Fresh
-        && client.reads.read_from != ReadFrom::Writer
-        && client.only_reads.is_none()
+    client.options.reads.consistency == Consistency::Fresh
+        && client.options.reads.read_from != ReadFrom::Writer
+        && client.options.only_reads.is_none()
         && !client.is_pinned()
-        && client.is_up_to_date(&spec)
+        && client.options.is_up_to_date(&spec)
         && spec.mode == PoolMode::Transaction
         && view.wanted.split
         && !view.replicas.is_empty()
@@ -166,10 +166,11 @@ fn ending(client: &Client, group: &Group) -> Option<&'static [u8]> {
 /// Adopts the answer that a relay has held back. An error aborts the block.
 pub(crate) fn adopt_held(client: &mut Client) -> bool {
     let has_failed = client.transaction.progress().has_failed();
-    let Some(block) = &mut client.deferred else { return true };
+    let LocalBlock::Deferred(block) = &mut client.block else { return true };
     let is_adopted = block.adopt(client.holdback.answer_mut(), has_failed);
     if is_adopted && has_failed {
-        client.lost = client.deferred.take().map(|block| Lost::Failed { begin: block.begin });
+        let begin = std::mem::take(&mut block.begin);
+        client.block.lose(Lost::Failed { begin });
     }
     is_adopted
 }
@@ -182,7 +183,7 @@ pub(crate) async fn open(
     (group, retries): (&Group, u32),
     server: &mut Server,
 ) -> Result<(), After> {
-    let Some(block) = &client.deferred else { return Ok(()) };
+    let LocalBlock::Deferred(block) = &client.block else { return Ok(()) };
     // After a query, PostgreSQL must reject a change of the isolation level. The line break ends a
     // comment.
     let query: &[u8] = if block.has_read { b"\n; SELECT" } else { b"" };

@@ -15,7 +15,7 @@ use quorate_wire::frame::{HEADER, body_len, put, take_cstr};
 use quorate_wire::sql::Access;
 
 use crate::client::outcome::After;
-use crate::client::{Client, planned_work, transaction_times};
+use crate::client::{Client, LocalBlock, planned_work, transaction_times};
 use crate::limits;
 use crate::metrics::counters::add;
 use crate::net::buffered_socket::{Scratch, consume};
@@ -73,7 +73,7 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client, group: &Grou
             Err(after) => return Brief::Failed(after),
         },
     };
-    let opens_block = client.deferred.is_some() && fresh::witness(client, &server).is_none();
+    let opens_block = client.block.is_deferred() && fresh::witness(client, &server).is_none();
     if opens_block || !asks.suits(client, &mut server) {
         return Brief::GoesOn(Some(server.into()));
     }
@@ -87,7 +87,7 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client, group: &Grou
     let took = client.handle.began.get().map_or(0, |began| now.saturating_sub(began));
     client.account.counters.answered(took);
     fresh::note_duration(client, &server, group, took);
-    client.account.counters.served(client.route.get());
+    client.account.counters.served(client.routing.route.get());
     transaction_times::ends(client, &server, None, now);
     release(worker, client, server);
     Brief::Answered
@@ -117,10 +117,10 @@ impl Asks {
             return None;
         }
         if !group.is_extended() {
-            let (_, script) = client.peeked.query.as_ref()?;
+            let (_, script) = client.input.peeked.query.as_ref()?;
             return is_plain_read(script).then_some(Self::Query);
         }
-        let statement = client.peeked.statement.take()?;
+        let statement = client.input.peeked.statement.take()?;
         let shared = client.account.spec().reuse_unnamed
             && statement.parse_len() <= limits::SHARED_MAX
             && !statement.noisy.get();
@@ -130,7 +130,7 @@ impl Asks {
     /// Whether this connection needs no preparation for the request.
     fn suits(&self, client: &Client, server: &mut Server) -> bool {
         Rc::ptr_eq(&server.applied, &client.settings)
-            && client.replica_read.late.get().is_none()
+            && client.routing.replica.late.get().is_none()
             && !server.forced
             && match self {
                 Self::Query => true,
@@ -148,13 +148,13 @@ fn is_ordinary(worker: &Worker, client: &Client) -> bool {
     let functions = account.functions();
     !client.is_pinned()
         && !planned_work::yields(worker, client)
-        && client.is_up_to_date(&spec)
-        && client.only_reads.is_none()
+        && client.options.is_up_to_date(&spec)
+        && client.options.only_reads.is_none()
         && (client.history.unsure().is_none() || monotonic_reads::takes_any(client))
         && client.end.out.is_empty()
         && client.end.io.is_watchable()
         && !client.handle.raise.get()
-        && !client.reads.consistency.keeps_sight()
+        && !client.options.reads.consistency.keeps_sight()
         && !worker.is_full()
         && !account.governed.get()
         && !account.paused.get()
@@ -288,7 +288,7 @@ fn answered(
         server.end.stash.extend_from_slice(answer);
         return Poll::Ready(false);
     };
-    if let Some(block) = &mut client.deferred {
+    if let LocalBlock::Deferred(block) = &mut client.block {
         block.adopt(answer, false);
     }
     // A client that is gone shows at the next read.

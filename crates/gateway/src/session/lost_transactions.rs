@@ -32,7 +32,7 @@ pub(crate) async fn after_loss(
     client: &mut Client,
     group: &Group,
 ) -> Result<(), End> {
-    let Some(lost) = client.lost.take() else { return Ok(()) };
+    let Some(lost) = client.block.take_lost() else { return Ok(()) };
     #[cfg(feature = "sabotage")]
     let lost = match lost {
         Lost::Reported(_) if crate::sabotage::is("lost-block") => {
@@ -46,7 +46,7 @@ pub(crate) async fn after_loss(
     // Drivers expect no error for these. But a Sync would commit an implicit transaction.
     if tags(client, group).all(|tag| matches!(tag, b'C' | b'H') || tag == b'S' && !is_implicit) {
         closes(client, group, status);
-        client.lost = Some(lost);
+        client.block.lose(lost);
         return Ok(());
     }
     let first = first_verb(client);
@@ -72,11 +72,11 @@ pub(crate) async fn after_loss(
         lost if ends && (group.whole || only_prepares) && group.texts == 1 => {
             let ended = answer(worker, client, group, b"ROLLBACK\0", (status, Status::Idle));
             if !ended.map_err(|e| End::Error(Box::new(protocol(&e))))? {
-                client.lost = Some(lost);
+                client.block.lose(lost);
             }
         }
         // Statements of a read-only client never reach the writer unchecked.
-        lost if client.only_reads.is_some()
+        lost if client.options.only_reads.is_some()
             || first.is_some_and(|verb| !needs_server(verb, &lost)) =>
         {
             let report = Report::error(
@@ -84,7 +84,7 @@ pub(crate) async fn after_loss(
                 "current transaction is aborted, commands ignored until end of transaction block",
             )
             .hint("End the transaction block with a ROLLBACK on its own.");
-            client.lost = Some(lost);
+            client.block.lose(lost);
             refuse(client, group, &report, Status::Failed);
         }
         lost => return in_failed_block(worker, client, group, lost).await,
@@ -134,7 +134,7 @@ async fn in_failed_block(
     match doomed.await {
         Ok(server) => {
             link(client, &server);
-            client.route.set(Route::Writer(Because::Writes));
+            client.routing.route.set(Route::Writer(Because::Writes));
             client.transaction = TransactionState::default();
             client.transaction.after_deferred_begin();
             if !matches!(lost, Lost::Failed { .. }) {
@@ -145,12 +145,12 @@ async fn in_failed_block(
             let after = linked(worker, client, server.into(), &group, limits::RETRIES_MAX).await;
             unlink(client);
             if after? != After::Done {
-                client.lost = Some(lost);
+                client.block.lose(lost);
             }
             Ok(())
         }
         Err(report) => {
-            client.lost = Some(lost);
+            client.block.lose(lost);
             refuse(client, group, &report, Status::Failed);
             Ok(())
         }

@@ -38,7 +38,7 @@ pub(crate) async fn goes_on(
     let before = client.history.unsure();
     monotonic_reads::unsure(client, &server, &block);
     let carried = block.repeated();
-    let (lacks, reads_only) = (needs == Needs::NewerData, client.only_reads.is_some());
+    let (lacks, reads_only) = (needs == Needs::NewerData, client.options.only_reads.is_some());
     let rolled_back = roll_back(worker, client, &block, server, before).await;
     if client.is_pinned() {
         return Err(End::Error(Box::new(stays(client))));
@@ -54,7 +54,7 @@ pub(crate) async fn goes_on(
                 ),
         )),
         Ok(_) if reads_only => {
-            let only_reads = client.only_reads.as_deref().unwrap_or_default();
+            let only_reads = client.options.only_reads.as_deref().unwrap_or_default();
             Err(Box::new(read_only::keeps_nothing(only_reads)))
         }
         Ok(Some(again)) => reopen_on_writer(worker, client, &again).await,
@@ -70,11 +70,11 @@ pub(crate) async fn goes_on(
     let server = match moved {
         Ok(server) => server,
         Err(report) => {
-            client.lost = Some(Lost::Unreported(*report));
+            client.block.lose(Lost::Unreported(*report));
             return Ok(After::Done);
         }
     };
-    client.route.set(Route::Writer(Because::Writes));
+    client.routing.route.set(Route::Writer(Because::Writes));
     link(client, &server);
     client.transaction = carried;
     let group = Group { access: Access::Write, whole: false, ..Group::nothing() };
@@ -82,7 +82,7 @@ pub(crate) async fn goes_on(
         Box::pin(linked(worker, client, server.into(), &group, limits::RETRIES_MAX)).await?;
     if after != After::Done {
         // The new connection died before anything ran, and the transaction with it.
-        client.lost = Some(Lost::Unreported(server_lost::undone(CUT)));
+        client.block.lose(Lost::Unreported(server_lost::undone(CUT)));
     }
     Ok(After::Done)
 }

@@ -26,7 +26,9 @@ pub(super) async fn next(worker: &Rc<Worker>, client: &mut Client) -> Result<Opt
                 Err(std::io::Error { .. }) => return Ok(None),
             }
         }
-        if client.skipping.is_none() && client.partial.is_complete() && !client.end.stash.is_empty()
+        if client.input.skipping.is_none()
+            && client.input.partial.is_complete()
+            && !client.end.stash.is_empty()
         {
             let found = peek(client, &mut worker.statements.borrow_mut())?;
             match found {
@@ -79,29 +81,29 @@ async fn heard(client: &mut Client) -> std::io::Result<bool> {
 /// rest of a COPY whose server was lost. Drops also the rest of a message that no server gets.
 fn discard(client: &mut Client) -> Result<(), Error> {
     loop {
-        let n = client.partial.skip(client.end.stash.len());
+        let n = client.input.partial.skip(client.end.stash.len());
         consume(&mut client.end.stash, n);
         let Some(header) =
-            client.end.stash.first_chunk::<HEADER>().filter(|_| client.partial.is_complete())
+            client.end.stash.first_chunk::<HEADER>().filter(|_| client.input.partial.is_complete())
         else {
             break;
         };
         let (tag, len) = (header[0], body_len(header)?);
-        match (tag, client.skipping) {
+        match (tag, client.input.skipping) {
             (b'd' | b'c' | b'f', _) => {}
             (_, None) => break,
             // A Terminate is never ignored.
             (b'X', _) => {
-                client.skipping = None;
+                client.input.skipping = None;
                 break;
             }
             (b'S', Some(status)) => {
-                client.skipping = None;
+                client.input.skipping = None;
                 local_answers::ready(client, status);
             }
             _ => {}
         }
-        client.partial = PartialMessage::new(HEADER + len);
+        client.input.partial = PartialMessage::new(HEADER + len);
     }
     client.end.slim();
     Ok(())

@@ -3,10 +3,12 @@
 pub(crate) mod command_tag;
 pub(crate) mod commit_floor;
 pub(crate) mod dialect;
+pub(crate) mod dispatch;
 pub(crate) mod exchange;
 pub(crate) mod flow;
 pub(crate) mod group;
 pub(crate) mod holdback;
+pub(crate) mod message;
 pub(crate) mod partial_message;
 pub(crate) mod prepared_statements;
 pub(crate) mod process_ids;

@@ -10,7 +10,7 @@ use quorate_wire::sql::{Script, Verb};
 use crate::client::{Client, sequences};
 use crate::failover::server_lost;
 use crate::limits;
-use crate::pool::server::{Part, Server, Unnamed};
+use crate::pool::server::{Part, Server};
 use crate::protocol::exchange::Kind;
 use crate::protocol::flow::Flow;
 use crate::protocol::group::shows_token;
@@ -155,15 +155,6 @@ pub(crate) fn reject_unknown(server: &mut Server, name: &[u8]) {
         name => format!("prepared statement \"{name}\" does not exist"),
     };
     fail(server, &Report::error("26000", message));
-}
-
-/// Whether a statement name must not reach the server, whose names are the gateway's own. A
-/// pinned client may have made some there.
-pub(crate) fn is_foreign(client: &Client, server: &Server, name: &[u8]) -> bool {
-    match name {
-        b"" => !matches!(server.unnamed, Some(Unnamed::Long)),
-        name => !client.is_pinned() || name.starts_with(b"quorate_"),
-    }
 }
 
 /// Makes the server fail at this point, and sends the client this error instead of the

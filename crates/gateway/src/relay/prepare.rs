@@ -42,8 +42,13 @@ impl Preparer {
         self.reused.clear();
     }
 
-    pub(crate) fn after_bind(&mut self, statement: Option<Rc<Statement>>) {
-        self.bound_deallocation = statement.filter(|statement| frees_names(&statement.script));
+    pub(crate) fn after_bind(&mut self, statement: Rc<Statement>) {
+        self.bound_deallocation = frees_names(&statement.script).then_some(statement);
+    }
+
+    /// Only the Bind that waited for a description may use it, and that Bind may be ignored.
+    pub(crate) fn stop_awaiting(&mut self) {
+        self.awaited = None;
     }
 
     /// At an Execute: its statement, if that frees names.
@@ -158,36 +163,36 @@ impl Preparer {
     }
 
     /// The server's name for a client's statement, which is prepared there first if necessary.
-    pub(crate) fn name_on_server(
+    pub(crate) fn name_on_server<'s>(
         &mut self,
         client: &Client,
         server: &mut Server,
         name: &[u8],
-    ) -> Option<Box<[u8]>> {
-        let statement = client.statements.get(name).cloned()?;
-        if name.is_empty() && server.has_unnamed(&statement) {
-            return Some(Box::from(&b""[..]));
+        statement: &'s Rc<Statement>,
+    ) -> &'s [u8] {
+        if name.is_empty() && server.has_unnamed(statement) {
+            return b"";
         }
-        let made = self.prepared_at(client, server, &statement);
+        let made = self.prepared_at(client, server, statement);
         // PostgreSQL infers these parameter types anew, as they may have changed, for a client that
         // was not told them and has not just prepared the statement.
         let finds = name.is_empty()
             && statement.infers
             && client.statements.description(name).is_none()
             && made.is_none_or(|made| made <= self.began)
-            && !self.has_reused(&statement);
+            && !self.has_reused(statement);
         if let Some(made) = made.filter(|_| !finds) {
             if made <= self.began {
-                self.note_reuse(&statement);
+                self.note_reuse(statement);
             }
-        } else if finds || name.is_empty() && !may_share(client, server, &statement) {
-            prepare_unnamed(client, server, &statement, true);
-            return Some(Box::from(&b""[..]));
+        } else if finds || name.is_empty() && !may_share(client, server, statement) {
+            prepare_unnamed(client, server, statement, true);
+            return b"";
         } else {
             let description = client.statements.description(name).cloned();
-            prepare_shared(client, server, &statement, Whose::Ours, description.as_deref());
+            prepare_shared(client, server, statement, Whose::Ours, description.as_deref());
         }
-        Some(statement.name.clone())
+        &statement.name
     }
 }
 

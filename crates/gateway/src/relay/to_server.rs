@@ -1,20 +1,21 @@
-//! Handles the messages of a client: what each does to the session, and what the server gets.
-
-use std::rc::Rc;
+//! Performs the step that [`dispatch`] decides on for each message of a client: records what it does
+//! to the session, and fills the server's buffer.
 
 use bytes::{BufMut, BytesMut};
 use quorate_wire::Error;
 use quorate_wire::backend::{Report, Status};
-use quorate_wire::frame::{HEADER, body_len, put, take_cstr};
-use quorate_wire::sql::{Leaves, Script, Verb};
+use quorate_wire::frame::{HEADER, put};
+use quorate_wire::sql::Script;
 
 use crate::client::message_group::{self, Peeked};
 use crate::limits;
-use crate::pool::server::Part;
+use crate::pool::server::{Part, Unnamed};
 use crate::protocol::commit_floor;
+use crate::protocol::dispatch::{self, Bind, Request, Session, Step};
 use crate::protocol::exchange::{Kind, Undo};
 use crate::protocol::flow::Wait;
 use crate::protocol::group::{Effect, Group};
+use crate::protocol::message::Message;
 use crate::protocol::partial_message::PartialMessage;
 use crate::relay::prepare::described_types::{self, Columns};
 use crate::relay::quorum_wait::Lowered;
@@ -47,44 +48,6 @@ pub(crate) enum Needs {
     NewerData,
 }
 
-/// A message of a client, as much of it as is there.
-#[derive(Clone, Copy)]
-struct Message<'a> {
-    tag: u8,
-    /// Length of the whole body.
-    len: usize,
-    /// The body as far as it is there.
-    body: &'a [u8],
-    /// The client's bytes after it.
-    behind: &'a [u8],
-}
-
-impl Message<'_> {
-    fn is_whole(&self) -> bool {
-        self.body.len() == self.len
-    }
-
-    /// Estimates a number for the whole message from the number in the part that is there.
-    fn extrapolate(&self, seen: u32) -> u32 {
-        if self.is_whole() {
-            return seen;
-        }
-        let times = self.len.div_ceil(self.body.len().max(1));
-        seen.saturating_mul(u32::try_from(times).unwrap_or(u32::MAX))
-    }
-}
-
-/// How much of a message must be there before anything is done with it.
-fn needed(tag: u8, len: usize) -> usize {
-    match tag {
-        b'Q' => len.min(limits::QUERY_SEEN),
-        b'P' if len <= limits::PARSE_MAX => len,
-        b'P' | b'B' => len.min(limits::NAMES_SEEN),
-        b'D' | b'E' | b'C' | b'H' | b'S' | b'X' | b'c' => len.min(limits::NAMES_SEEN),
-        _ => 0,
-    }
-}
-
 impl Relay<'_> {
     /// Handles bytes of the client; returns how many.
     pub(crate) fn upstream(&mut self, input: &[u8]) -> Result<(usize, Up), Error> {
@@ -102,93 +65,136 @@ impl Relay<'_> {
                 return Ok((at, Up::Waits));
             }
             let rest = &input[at..];
-            let Some(header) = rest.first_chunk::<HEADER>() else { return Ok((at, Up::More)) };
-            let (tag, len) = (header[0], body_len(header)?);
-            if rest.len() < HEADER + needed(tag, len) {
-                return Ok((at, Up::More));
+            let Some(message) = Message::first(rest)? else { return Ok((at, Up::More)) };
+            let end = at + HEADER + message.body.len();
+            if message.tag == b'X' {
+                return Ok((end, Up::Left));
             }
-            let n = (HEADER + len).min(rest.len());
-            let message = Message { tag, len, body: &rest[HEADER..n], behind: &rest[n..] };
-            if tag == b'X' {
-                return Ok((at + n, Up::Left));
-            }
-            if let Some(up) = self.before(&message) {
+            if let Some(up) = self.handle(&message, rest)? {
                 return Ok((at, up));
             }
-            if self.must_wait(&message) || self.sends_own_before(&message) {
-                return Ok((at, Up::Waits));
-            }
-            let columns = match tag {
-                b'B' => {
-                    let Self { worker, client, server, preparer, .. } = self;
-                    preparer.before_bind(worker, client, server, message.body, &rest[n..])
-                }
-                _ => Columns::AsExpected,
-            };
-            if columns == Columns::Unknown {
-                self.flow.begin(Wait::Description);
-                return Ok((at, Up::Waits));
-            }
-            if !self.flow.is_routed()
-                && self.server.part == Part::Replica
-                && !self.server.exchange.skips()
-            {
-                let Some(group) = self.next_group(rest)? else { return Ok((at, Up::More)) };
-                if let Some(needs) = self.belongs_elsewhere(&group) {
-                    // Behind a Flush the client may still wait for answers of this server's.
-                    let owes = self.server.exchange.owed().next().is_some();
-                    return Ok((at, if owes { Up::Waits } else { Up::Elsewhere(needs) }));
-                }
-                self.flow.after_routing();
-            }
-            self.client.input.partial = PartialMessage::new(HEADER + len - n);
-            at += n;
-            match self.preludes.with_real_pids(self.client, tag, message.body) {
-                None => self.message(message, columns)?,
-                Some(body) => {
-                    self.client.input.peeked.query = None;
-                    self.message(Message { len: body.len(), body: &body, ..message }, columns)?;
-                }
-            }
-            self.preludes.after_message();
+            at = end;
         }
     }
 
-    /// Why a message that runs a statement must wait for a prelude.
+    /// Handles the first message of `input`, or returns why that must wait.
     #[inline]
-    fn before(&mut self, message: &Message<'_>) -> Option<Up> {
-        match message.tag {
-            _ if self.server.exchange.skips() => None,
-            b'Q' if message.is_whole() => {
-                let script = Some(self.script(message)).filter(prelude::may_need)?;
-                let Self { worker, client, server, preludes, .. } = self;
-                preludes.before(worker, client, server, &script, text(message.body), b"")
-            }
-            b'B' => {
-                let mut parts = message.body.splitn(3, |byte| *byte == 0);
-                let statement = self.client.statements.get(parts.nth(1)?)?;
-                let statement =
-                    prelude::may_need(&statement.script).then(|| Rc::clone(statement))?;
-                let values = parts.next().filter(|_| message.is_whole());
-                if values.is_none()
-                    && statement.script.names_processes
-                    && message.len <= limits::BRIEF_MAX
-                {
-                    return Some(Up::More);
-                }
-                let Self { worker, client, server, preludes, .. } = self;
-                let values = values.unwrap_or_default();
-                preludes.before(worker, client, server, &statement.script, &statement.text, values)
-            }
-            _ => None,
+    fn handle(&mut self, message: &Message<'_>, input: &[u8]) -> Result<Option<Up>, Error> {
+        let query = (message.tag == b'Q').then(|| self.script(message));
+        let session = Session {
+            exchange: &self.server.exchange,
+            names: &self.client.statements,
+            is_pinned: self.client.is_pinned(),
+            has_long_unnamed: matches!(self.server.unnamed, Some(Unnamed::Long)),
+        };
+        let step = dispatch::decide(&session, message, query.as_ref())?;
+        let columns = match self.get_ready(&step, message) {
+            Ok(columns) => columns,
+            Err(up) => return Ok(Some(up)),
+        };
+        let is_unrouted = !self.flow.is_routed()
+            && self.server.part == Part::Replica
+            && !self.server.exchange.skips();
+        if is_unrouted && let Some(up) = self.route(input)? {
+            return Ok(Some(up));
         }
+        self.client.input.partial = PartialMessage::new(message.len - message.body.len());
+        self.client.input.peeked.query = None;
+        match self.preludes.with_real_pids(self.client, message.tag, message.body) {
+            None => self.perform(&step, message, columns)?,
+            Some(body) => {
+                let message = Message { len: body.len(), body: &body, ..*message };
+                // A classification has positions in its text.
+                let query =
+                    query.map(|_| message_group::classify(self.client, message.text(), true));
+                let step = query.as_ref().map_or(step, |it| Step::Send(Request::Query(it)));
+                self.perform(&step, &message, columns)?;
+            }
+        }
+        self.preludes.after_message();
+        Ok(None)
+    }
+
+    /// Begins the gateway's own work that must precede a step. An error says why the step waits.
+    #[inline]
+    fn get_ready(&mut self, step: &Step<'_>, message: &Message<'_>) -> Result<Columns, Up> {
+        match step {
+            Step::Wait => Err(Up::Waits),
+            Step::Send(Request::Query(script)) => {
+                self.before_query(script, message).map_or(Ok(Columns::AsExpected), Err)
+            }
+            Step::Send(Request::Bind(bind)) => self.before_bind(bind, message),
+            Step::Send(_) | Step::Answer(_) | Step::Ignore => {
+                self.preparer.stop_awaiting();
+                Ok(Columns::AsExpected)
+            }
+        }
+    }
+
+    /// A simple query may wait for a prelude, for the session's token, or for its transaction's ID.
+    #[inline]
+    fn before_query(&mut self, script: &Script, message: &Message<'_>) -> Option<Up> {
+        let Self { worker, client, server, flow, preludes, .. } = self;
+        let sql = message.text();
+        if prelude::may_need(script)
+            && message.is_whole()
+            && let Some(up) = preludes.before(worker, client, server, script, sql, b"")
+        {
+            return Some(up);
+        }
+        let waits = directives::sends_token_before(worker, client, server, flow, script, sql)
+            || server.exchange.status == Status::InTransaction
+                && client.transaction.looks_for_id()
+                && transaction_id::before_query(worker, client, server, flow, script);
+        waits.then_some(Up::Waits)
+    }
+
+    /// A Bind may wait for a prelude, or for the description of its statement.
+    #[inline]
+    fn before_bind(&mut self, bind: &Bind<'_>, message: &Message<'_>) -> Result<Columns, Up> {
+        let Self { worker, client, server, flow, preludes, preparer, .. } = self;
+        if let Some(statement) = client.statements.get(bind.name)
+            && prelude::may_need(&statement.script)
+        {
+            let script = &statement.script;
+            let values = match message.is_whole() {
+                true => bind.values(message),
+                false if script.names_processes && message.len <= limits::BRIEF_MAX => {
+                    return Err(Up::More);
+                }
+                false => b"",
+            };
+            if let Some(up) =
+                preludes.before(worker, client, server, script, &statement.text, values)
+            {
+                return Err(up);
+            }
+        }
+        let columns = preparer.before_bind(worker, client, server, bind.name, message);
+        if columns == Columns::Unknown {
+            flow.begin(Wait::Description);
+            return Err(Up::Waits);
+        }
+        Ok(columns)
+    }
+
+    /// Checks that the replica may serve the group at the beginning of `input`.
+    fn route(&mut self, input: &[u8]) -> Result<Option<Up>, Error> {
+        let Some(group) = self.next_group(input)? else { return Ok(Some(Up::More)) };
+        let Some(needs) = self.belongs_elsewhere(&group) else {
+            self.flow.after_routing();
+            return Ok(None);
+        };
+        // Behind a Flush the client may still wait for answers of this server's.
+        let owes = self.server.exchange.owed().next().is_some();
+        Ok(Some(if owes { Up::Waits } else { Up::Elsewhere(needs) }))
     }
 
     /// The classification of the client's next message, a simple query. It is kept until the query
     /// is passed on.
     #[inline]
     fn script(&mut self, message: &Message<'_>) -> Script {
-        let sql = text(message.body);
+        let sql = message.text();
         match self.client.input.peeked.query {
             Some((len, script)) if len == sql.len() && message.is_whole() => script,
             _ => {
@@ -221,138 +227,91 @@ impl Relay<'_> {
         (group.has(Effect::Pins) || writes).then_some(Needs::Writer)
     }
 
-    /// Whether a message must wait for outstanding answers, because it clears statements that they
-    /// refer to, or uses a name that they decide about.
-    fn must_wait(&self, message: &Message<'_>) -> bool {
-        // Many answers may be outstanding, so they are searched only where it matters.
-        let looks = match message.tag {
-            b'Q' | b'P' | b'B' => true,
-            b'D' | b'C' => {
-                self.client.statements.has_unanswered_changes() || message.body.starts_with(b"S\0")
-            }
-            _ => false,
-        };
-        if !looks || !self.server.exchange.owes_end() {
-            return false;
-        }
-        let clears = |script: &Script| {
-            matches!(script.first, Verb::Discard(_) | Verb::Deallocate(_))
-                || script.leaves.has(Leaves::CLEARS_ALL)
-        };
-        let mut strings = message.body.split(|b| *b == 0);
-        match message.tag {
-            b'Q' => {
-                let first = message.body.first();
-                first.is_some_and(|b| !b.is_ascii_alphabetic() || b | 0x20 == b'd')
-                    && clears(&message_group::classify(
-                        self.client,
-                        text(message.body),
-                        message.is_whole(),
-                    ))
-            }
-            b'P' => {
-                let name = strings.next().unwrap_or_default();
-                !name.is_empty() && self.server.exchange.decides(name)
-            }
-            b'B' => {
-                let name = strings.nth(1).unwrap_or_default();
-                self.client.statements.get(name).is_some_and(|statement| clears(&statement.script))
-                    || (self.client.statements.has_unanswered_changes() || name.is_empty())
-                        && self.server.exchange.decides(name)
-            }
-            b'D' | b'C' => {
-                let name = strings.next().and_then(|said| said.strip_prefix(b"S"));
-                name.is_some_and(|name| self.server.exchange.decides(name))
-            }
-            _ => false,
+    fn perform(
+        &mut self,
+        step: &Step<'_>,
+        message: &Message<'_>,
+        columns: Columns,
+    ) -> Result<(), Error> {
+        match step {
+            Step::Send(request) => self.send(request, message, columns),
+            Step::Answer(answer) => self.answer(answer, message),
+            Step::Wait | Step::Ignore => Ok(()),
         }
     }
 
-    /// Whether a query waits, because the gateway first sets the session's token, or asks for the
-    /// ID of its transaction.
-    fn sends_own_before(&mut self, message: &Message<'_>) -> bool {
-        if message.tag != b'Q' {
-            return false;
-        }
-        let script = self.script(message);
-        let sql = text(message.body);
-        let Self { worker, client, server, flow, .. } = self;
-        if directives::sends_token_before(worker, client, server, flow, &script, sql) {
-            return true;
-        }
-        server.exchange.status == Status::InTransaction
-            && client.transaction.looks_for_id()
-            && transaction_id::before_query(worker, client, server, flow, &script)
-    }
-
-    fn message(&mut self, message: Message<'_>, columns: Columns) -> Result<(), Error> {
-        if self.server.exchange.skips() && message.tag != b'S' {
-            self.client.input.peeked.query = None;
-            return Ok(());
-        }
-        match message.tag {
-            b'Q' => self.query(message),
-            b'F' => {
+    #[inline]
+    fn send(
+        &mut self,
+        request: &Request<'_>,
+        message: &Message<'_>,
+        columns: Columns,
+    ) -> Result<(), Error> {
+        match request {
+            Request::Query(script) => self.query(script, message),
+            Request::FunctionCall => {
                 self.server.exchange.sent(Kind::Query, false, Undo::Nothing);
                 self.client.transaction.after_function_call();
                 self.quorum_wait.may_be(Lowered::InTransaction);
                 self.flow.end_group();
                 self.pass(message);
             }
-            b'P' => self.parse(message)?,
-            b'B' => self.bind(message, columns)?,
-            b'D' => self.describe(message)?,
-            b'C' => self.close(message)?,
-            b'E' => self.execute(message),
-            b'S' => self.sync(message),
-            b'c' | b'f' => {
-                self.server.exchange.sent(Kind::CopyEnd, false, Undo::Nothing);
-                self.pass(message);
+            Request::Parse => self.parse(message)?,
+            Request::LongParse(name) => self.parse_long(name, message),
+            Request::Bind(bind) => self.bind(bind, message, columns),
+            Request::DescribeStatement(name) => self.describe(name, message),
+            Request::DescribePortal => self.extended(Kind::Describe, message),
+            Request::CloseUnnamed => {
+                self.drop_unnamed();
+                self.extended(Kind::Close, message);
             }
-            b'H' => {
+            Request::Close(statement) => self.close(*statement, message),
+            Request::Execute => self.execute(message),
+            Request::Sync => self.sync(message),
+            Request::ParseAndSync => {
+                own_answers::prepare_given_up(self.server);
+                self.sync(message);
+            }
+            Request::Flush => {
                 self.flow.after_flush(self.server.part == Part::Replica);
                 self.pass(message);
             }
-            b'd' => self.pass(message),
-            b'p' => {}
-            _ => return Err(Error::Invalid { what: "the message type" }),
+            Request::CopyData => self.pass(message),
+            Request::CopyEnd => self.extended(Kind::CopyEnd, message),
         }
         Ok(())
     }
 
     /// Sends a message as it is; the rest of its body follows as it comes.
-    fn pass(&mut self, message: Message<'_>) {
+    fn pass(&mut self, message: &Message<'_>) {
         self.client.input.partial.pass_on();
         put_header(&mut self.server.end.out, message.tag, message.len);
         self.server.end.out.put_slice(message.body);
     }
 
-    fn extended(&mut self, kind: Kind, message: Message<'_>) {
+    fn extended(&mut self, kind: Kind, message: &Message<'_>) {
         self.server.exchange.sent(kind, false, Undo::Nothing);
         self.pass(message);
     }
 
-    fn query(&mut self, message: Message<'_>) {
-        let sql = text(message.body);
-        let script = self.script(&message);
-        self.client.input.peeked.query = None;
-        self.client.statements.remove_unnamed();
-        self.server.unnamed = None;
+    fn query(&mut self, script: &Script, message: &Message<'_>) {
+        let sql = message.text();
+        self.drop_unnamed();
         let floor = self.client.account.spec().floor;
-        if let Some(lowers) = commit_floor::lowers(&script, sql, floor) {
+        if let Some(lowers) = commit_floor::lowers(script, sql, floor) {
             return self.reject_query(&lowers.report(floor));
         }
-        if let Some(report) = self.rejection(&script, sql) {
+        if let Some(report) = self.rejection(script, sql) {
             return self.reject_query(&report);
         }
-        self.record_effects(&script, sql);
+        self.record_effects(script, sql);
         self.server.exchange.query_statements = message.extrapolate(script.statements);
         // Only the answer shows whether an implicit transaction outlasts this query.
         if self.flow.has_bind() || self.server.exchange.is_implicit() {
             self.flow.barrier_after_group();
         }
-        let deallocates = message.is_whole() && self.deallocates(&script, sql);
-        let undo = if deallocates { self.frees(&script, sql) } else { Undo::Nothing };
+        let deallocates = message.is_whole() && self.deallocates(script, sql);
+        let undo = if deallocates { self.frees(script, sql) } else { Undo::Nothing };
         let in_pipeline = self.server.exchange.lacks_sync();
         self.server.exchange.sent(Kind::Query, false, undo);
         self.flow.end_group();
@@ -364,7 +323,7 @@ impl Relay<'_> {
         transaction_id::after_group(worker, client, server, flow, in_pipeline);
     }
 
-    fn execute(&mut self, message: Message<'_>) {
+    fn execute(&mut self, message: &Message<'_>) {
         let Self { worker, client, server, flow, token_reads, .. } = self;
         token_reads.before_execute(worker, client, server, flow, message.body);
         client.transaction.after_execute(flow.has_bind(), message.body.first() != Some(&0));
@@ -390,85 +349,58 @@ impl Relay<'_> {
             .or_else(|| own_answers::forbidden(self.worker, self.client, self.server, script, sql))
     }
 
-    fn sync(&mut self, message: Message<'_>) {
-        let exchange = &self.server.exchange;
-        if exchange.is_implicit()
-            && exchange.status != Status::Idle
-            && exchange.owes_only_sure_answers()
-            && !exchange.skips()
-        {
-            // Right after a simple query, PostgreSQL 18 answers a Sync without committing the implicit
-            // transaction. Any Parse in between makes it commit.
-            own_answers::prepare_given_up(self.server);
-        }
+    fn sync(&mut self, message: &Message<'_>) {
         self.server.exchange.sent(Kind::Sync, false, Undo::Nothing);
         self.flow.end_group();
         self.pass(message);
         transaction_id::after_group(self.worker, self.client, self.server, &mut self.flow, false);
     }
 
-    fn bind(&mut self, message: Message<'_>, columns: Columns) -> Result<(), Error> {
-        const WHAT: &str = "a Bind message";
+    fn record_bind(&mut self, bind: &Bind<'_>) {
         self.flow.after_bind();
-        let mut rest = message.body;
-        let portal = take_cstr(&mut rest, WHAT)?;
-        let name = take_cstr(&mut rest, WHAT)?;
-        if !portal.is_empty() && self.server.part == Part::Replica {
+        if !bind.portal.is_empty() && self.server.part == Part::Replica {
             self.client.transaction.after_named_portal();
         }
+    }
+
+    fn bind(&mut self, bind: &Bind<'_>, message: &Message<'_>, columns: Columns) {
+        self.record_bind(bind);
         if columns == Columns::Changed {
-            described_types::reject_changed(self.server);
-            return Ok(());
+            return described_types::reject_changed(self.server);
         }
-        let known = self.client.statements.get(name).cloned();
-        match &known {
-            Some(statement) => {
-                let floor = || self.client.account.spec().floor;
-                if statement.script.configures
-                    && let Some(lowers) = commit_floor::named_by(rest, floor())
-                {
-                    own_answers::fail(self.server, &lowers.report(floor()));
-                    return Ok(());
-                }
-                if let Some(report) = self.rejection(&statement.script, &statement.text) {
-                    own_answers::fail(self.server, &report);
-                    return Ok(());
-                }
-                let Self { worker, client, server, flow, .. } = self;
-                transaction_id::in_pipeline(worker, client, server, flow, &statement.script);
-                self.record_effects(&statement.script, &statement.text);
-                self.token_reads.after_bind(portal, statement);
-                if statement.script.configures && !message.is_whole() {
-                    self.quorum_wait.may_be(Lowered::InTransaction);
-                }
-            }
-            None => self.client.transaction.after_unknown(),
-        }
-        let is_replaced = known.as_deref().is_some_and(|known| {
-            self.deallocates_bound(known)
-                || self.preludes.prepares_with_real_pids(self.client, self.server, name, known)
-        });
-        let server_name = if is_replaced {
-            Box::default()
-        } else if let Some(server_name) =
-            self.preparer.name_on_server(self.client, self.server, name)
-        {
-            server_name
-        } else {
-            if own_answers::is_foreign(self.client, self.server, name) {
-                own_answers::reject_unknown(self.server, name);
-            } else {
-                self.extended(Kind::Bind, message);
-            }
-            return Ok(());
+        let Bind { portal, name } = *bind;
+        let Some(statement) = self.client.statements.get(name).cloned() else {
+            self.client.transaction.after_unknown();
+            return self.extended(Kind::Bind, message);
         };
-        self.preparer.after_bind(known);
+        let (script, values) = (&statement.script, bind.values(message));
+        let floor = || self.client.account.spec().floor;
+        if script.configures
+            && let Some(lowers) = commit_floor::named_by(values, floor())
+        {
+            return own_answers::fail(self.server, &lowers.report(floor()));
+        }
+        if let Some(report) = self.rejection(script, &statement.text) {
+            return own_answers::fail(self.server, &report);
+        }
+        let Self { worker, client, server, flow, .. } = self;
+        transaction_id::in_pipeline(worker, client, server, flow, script);
+        self.record_effects(script, &statement.text);
+        self.token_reads.after_bind(portal, &statement);
+        if script.configures && !message.is_whole() {
+            self.quorum_wait.may_be(Lowered::InTransaction);
+        }
+        let is_replaced = self.deallocates_bound(&statement)
+            || self.preludes.prepares_with_real_pids(self.client, self.server, name, &statement);
+        let server_name = match is_replaced {
+            true => b"",
+            false => self.preparer.name_on_server(self.client, self.server, name, &statement),
+        };
         self.server.exchange.sent(Kind::Bind, false, Undo::Nothing);
         self.client.input.partial.pass_on();
         let len = message.len - name.len() + server_name.len();
-        let out = &mut self.server.end.out;
-        put_bind(out, len, (portal, &server_name, rest));
-        Ok(())
+        put_bind(&mut self.server.end.out, len, (portal, server_name, values));
+        self.preparer.after_bind(statement);
     }
 }
 
@@ -488,9 +420,4 @@ pub(crate) fn put_bind(
     for part in [portal, b"\0", name, b"\0", values] {
         out.put_slice(part);
     }
-}
-
-/// A query without its terminating zero.
-fn text(body: &[u8]) -> &[u8] {
-    body.strip_suffix(b"\0").unwrap_or(body)
 }

@@ -17,6 +17,7 @@ use quorate_wire::frame::{HEADER, body_len, put};
 use crate::client::Client;
 use crate::pool::server::Server;
 use crate::protocol::exchange::{Kind, ServerDescription, Undo, Whose};
+use crate::protocol::message::Message;
 use crate::protocol::prepared_statements::Statement;
 use crate::relay::own_answers;
 use crate::relay::prepare::{self, Preparer};
@@ -74,19 +75,18 @@ fn formats_each_column(bind: &[u8]) -> bool {
 }
 
 impl Preparer {
-    /// Called for a Bind, with the client's messages after it. Prepares its statement again if
+    /// Called for a Bind of the statement of this name. Prepares that statement again if
     /// this server may have other types for it than the client expects.
     pub(crate) fn before_bind(
         &mut self,
         worker: &Worker,
         client: &mut Client,
         server: &mut Server,
-        bind: &[u8],
-        behind: &[u8],
+        name: &[u8],
+        bind: &Message<'_>,
     ) -> Columns {
         // Only the Bind that waited may use it: any other one checks again.
         let awaited = self.awaited.take();
-        let name = bind.split(|byte| *byte == 0).nth(1).unwrap_or_default();
         self.renew(worker, client, server, name);
         let Some(statement) = client.statements.get(name).cloned() else {
             return Columns::AsExpected;
@@ -106,14 +106,11 @@ impl Preparer {
             return Columns::AsExpected;
         }
         let needs_same_columns = statement.script.returns_rows
-            && (!describes_portal(behind) || formats_each_column(bind));
+            && (!describes_portal(bind.behind) || formats_each_column(bind.body));
         let same = here.filter(|here| here.parameters == description.parameters);
         if let Some(here) = same.filter(|_| !needs_same_columns).cloned() {
             // The client will get a new description.
             client.statements.set_description(name, &statement, &here);
-            return Columns::AsExpected;
-        }
-        if server.exchange.skips() {
             return Columns::AsExpected;
         }
         let description = Rc::clone(description);

@@ -268,6 +268,19 @@ mod tests {
     }
 
     #[test]
+    fn locks_and_signals_act_on_their_server() {
+        for (text, acts) in [
+            ("SELECT pg_try_ADVISORY_XACT_LOCK_shared(1)", true),
+            ("SELECT pg_cancel_backend(1)", true),
+            ("SELECT pg_terminate_backend(1)", true),
+            ("DELETE FROM my_cancel_backend", false),
+            ("_xact_lock", false),
+        ] {
+            assert_eq!(group(&[text]).has(Effect::ActsOnServer), acts, "{text}");
+        }
+    }
+
+    #[test]
     fn a_block_that_begins_after_a_statement_needs_the_writer() {
         assert_eq!(group(&["BEGIN READ ONLY", "SELECT 1"]).access, Access::Read);
         assert_eq!(group(&["SELECT 1", "BEGIN READ ONLY"]).access, Access::Write);

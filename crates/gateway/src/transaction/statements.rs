@@ -88,10 +88,18 @@ pub(crate) fn stays(script: &Script, sql: &[u8]) -> bool {
 /// Whether a text takes an advisory lock, ends statements of others or changes a setting of the
 /// gateway. PostgreSQL allows this on a replica, but the effect would be only there.
 pub(crate) fn acts_there(script: &Script, sql: &[u8]) -> bool {
-    [&b"advisory_xact_lock"[..], b"pg_cancel_backend", b"pg_terminate_backend"]
-        .iter()
-        .any(|function| contains(sql, function))
-        || script.configures && contains(sql, b"quorate.")
+    // Each write is searched, and underscores are rarer than letters.
+    const FUNCTIONS: [(&[u8], &[u8]); 3] =
+        [(b"advisory", b"_xact_lock"), (b"pg", b"_cancel_backend"), (b"pg", b"_terminate_backend")];
+    let is_at = |at: usize, word: &[u8]| {
+        sql.get(at..at + word.len()).is_some_and(|part| part.eq_ignore_ascii_case(word))
+    };
+    let mut underscores = sql.iter().enumerate().filter(|(_, byte)| **byte == b'_');
+    underscores.any(|(at, _)| {
+        FUNCTIONS
+            .iter()
+            .any(|(head, tail)| is_at(at, tail) && at >= head.len() && is_at(at - head.len(), head))
+    }) || script.configures && contains(sql, b"quorate.")
 }
 
 /// Whether a text neither reads nor changes stored data: it makes or shows a setting.

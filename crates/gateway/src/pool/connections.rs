@@ -283,8 +283,12 @@ impl Pool {
         // only while clients wait.
         let open = self.counted();
         let wanted = self.size.get() + if self.is_awaited() { self.reserve.get() } else { 0 };
-        if open > wanted || self.must_yield() && !matches!(server.kept, Kept::Held(_)) {
+        if open > wanted {
             return;
+        }
+        // `end_holds` sees only idle connections, and a client that keeps reading leaves none.
+        if matches!(server.kept, Kept::Held(until) if until <= server.used) {
+            server.kept = Kept::Spared;
         }
         self.next(Some(server));
     }

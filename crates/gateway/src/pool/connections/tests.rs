@@ -234,6 +234,20 @@ fn a_connection_held_for_a_client_that_left_goes_to_a_waiting_one() {
 }
 
 #[test]
+fn a_hold_ends_although_its_client_keeps_using_the_connection() {
+    let mut crowd = Crowd::new(1);
+    crowd.arrive();
+    crowd.arrive();
+    crowd.look();
+    let mut server = crowd.holding.remove(0);
+    server.kept = Kept::Held(5);
+    server.used = 5;
+    crowd.pool.put(server);
+    crowd.look();
+    assert_eq!(crowd.served, [0, 1]);
+}
+
+#[test]
 fn a_pool_that_made_room_does_not_take_it_back_at_once() {
     let mut crowd = Crowd::new(1);
     crowd.arrive();

@@ -98,6 +98,10 @@ impl Pool {
             self.idle.borrow_mut().push(held);
             return;
         }
+        if server.is_some() && self.must_yield() {
+            // It closes, and its place goes to another thread.
+            return;
+        }
         loop {
             let Some(waiter) = self.waiting.borrow_mut().pop_front() else { break };
             if waiter.gone.get() {

@@ -318,6 +318,11 @@ pub const FEATURES: &[Feature] = &[
         },
     },
     Feature {
+        format: 19,
+        name: "`gateway.application_name_add_host`",
+        is_used: |change| documents(change).iter().any(|d| d.gateway.application_name_add_host),
+    },
+    Feature {
         format: DRAIN_FORMAT,
         name: "`gateway.drain_ms` and `gateway.drain_notice_ms`",
         is_used: |change| {

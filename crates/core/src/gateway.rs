@@ -284,6 +284,10 @@ pub struct Gateway {
     /// [`Document::synchronous_commit_floor`](crate::document::Document::synchronous_commit_floor).
     /// Changes live.
     pub synchronous_commit_floor: SynchronousCommit,
+    /// Whether the gateway appends each client's address to its `application_name`, which
+    /// PostgreSQL shows in `pg_stat_activity` and its log. Default off. Changes live, for new clients.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub application_name_add_host: bool,
     /// The gateway logs transactions, and statements outside of one, that take longer than this, in
     /// milliseconds. Default 0: none. Up to a day. Changes live.
     pub slow_ms: u64,
@@ -332,6 +336,7 @@ impl Default for Gateway {
             drain_notice_ms: None,
             resolve_commits: true,
             synchronous_commit_floor: SynchronousCommit::default(),
+            application_name_add_host: false,
             slow_ms: 0,
             log_statements: false,
             workers: 1,

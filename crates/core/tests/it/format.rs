@@ -80,6 +80,7 @@ const NEWER: &[(&str, &str)] = &[
     ("drill::Targets", "archive_lag_ms"),
     ("drill::Targets", "restore_ms"),
     ("gateway::Consistency", "fresh"),
+    ("gateway::Gateway", "application_name_add_host"),
     ("gateway::Gateway", "certificate_names"),
     ("gateway::Gateway", "client_ca"),
     ("gateway::Gateway", "client_crl"),

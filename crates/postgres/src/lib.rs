@@ -115,8 +115,9 @@ pub use segment_reader::{open_segment, read_seam};
 pub use settings_trial::Trial;
 pub use skipped_timelines::archive_skipped;
 pub use sql::{
-    Admin, Analyzed, Cancelled, DRILL, Dump, Ended as SlotEnded, HostCheck, KeptLog, Login, Marker,
-    Probe, Promoted, Setting, Slot, Slots, StandbyPosition, Subscription, WalReceiver,
+    Admin, Analyzed, Backend, Cancelled, DRILL, Dump, Ended as SlotEnded, HostCheck, KeptLog,
+    Login, Marker, Probe, Promoted, Setting, Slot, Slots, StandbyPosition, Subscription,
+    WalReceiver,
 };
 pub use staged_wal::StagedWal;
 pub use tablespaces::{base as tablespace_location, has_tablespaces};

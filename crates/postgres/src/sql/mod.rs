@@ -8,6 +8,7 @@
 mod access;
 mod analyze;
 mod archive;
+mod backends;
 mod background;
 mod backups;
 mod buffers;
@@ -34,6 +35,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 pub use analyze::Analyzed;
+pub use backends::Backend;
 pub(crate) use connection::Remote;
 use connection::{Pool, Superuser};
 pub use consumers::{Ended, Slots};
@@ -105,6 +107,8 @@ pub struct Login {
     pub expired: bool,
     /// `rolsuper`.
     pub superuser: bool,
+    /// Whether it has the privileges of `pg_monitor`.
+    pub monitor: bool,
 }
 
 /// The result of a request to cancel a backend's statement.
@@ -283,7 +287,7 @@ impl Admin {
     pub async fn login(&self, role: &str) -> Result<Option<Login>, Error> {
         let sql = format!(
             "SELECT rolpassword, rolcanlogin, coalesce(rolvaliduntil < clock_timestamp(), false), \
-             rolsuper \
+             rolsuper, pg_has_role(rolname, 'pg_monitor', 'USAGE') \
              FROM pg_authid WHERE rolname = {}",
             literal(role)
         );
@@ -295,6 +299,7 @@ impl Admin {
             may_log_in: row.get(1) == Some("t"),
             expired: row.get(2) == Some("t"),
             superuser: row.get(3) == Some("t"),
+            monitor: row.get(4) == Some("t"),
         }))
     }
 

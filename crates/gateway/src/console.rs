@@ -3,6 +3,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Poll;
 
 use bytes::{Buf, BufMut, BytesMut};
 use quorate_wire::backend::Report;
@@ -19,6 +20,7 @@ use crate::worker::console_command::{Ask, Row, What};
 use crate::worker::handle::{Handle, State};
 use crate::worker::shared::Shared;
 use crate::worker::thread::Worker;
+use crate::world::Role;
 use crate::{limits, metrics};
 
 mod clients;
@@ -28,6 +30,26 @@ mod pools;
 mod stats;
 
 pub(crate) use stats::watch;
+
+/// What a client may do in the console.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    Read,
+    Change,
+}
+
+impl Access {
+    /// The access of a role, or the error for its login.
+    pub(crate) fn of(role: Option<&Role>) -> Result<Self, Report> {
+        let message = "only superusers and members of pg_monitor may use the gateway's console";
+        match role {
+            Some(role) if role.superuser => Ok(Self::Change),
+            Some(role) if role.monitor => Ok(Self::Read),
+            _ => Err(Report::fatal("42501", message)
+                .hint("The database quorate is the console. Connect to another database.")),
+        }
+    }
+}
 
 /// The parameters that a client of the console gets at login.
 pub(crate) fn known() -> Known {
@@ -45,13 +67,27 @@ pub(crate) fn known() -> Known {
     Known { settings: Rc::new(Settings::default()), reported, ..Known::default() }
 }
 
+/// Serves a client until it leaves or is terminated.
 pub(crate) async fn serve(
     worker: &Rc<Worker>,
     shared: &Arc<Shared>,
     end: &mut End,
     handle: &Rc<Handle>,
+    access: Access,
 ) {
     handle.state.set(State::Active);
+    let terminated = std::future::poll_fn(|cx| {
+        handle.task_waker.follow(cx.waker());
+        if handle.terminated.get() { Poll::Ready(()) } else { Poll::Pending }
+    });
+    tokio::select! {
+        biased;
+        () = terminated => {}
+        () = answer_queries(worker, shared, end, access) => {}
+    }
+}
+
+async fn answer_queries(worker: &Worker, shared: &Arc<Shared>, end: &mut End, access: Access) {
     loop {
         let message = match frame::take(&mut end.stash, limits::QUERY_SEEN) {
             Ok(Some(message)) => message,
@@ -66,7 +102,7 @@ pub(crate) async fn serve(
             b'Q' => {
                 let text = String::from_utf8_lossy(message.body.strip_suffix(b"\0").unwrap_or(&[]));
                 for statement in text.split(';').map(str::trim).filter(|s| !s.is_empty()) {
-                    if let Err(report) = answer(worker, shared, end, statement).await {
+                    if let Err(report) = answer(worker, shared, end, statement, access).await {
                         end.out.put_slice(&report.encode());
                         break;
                     }
@@ -99,12 +135,17 @@ async fn answer(
     shared: &Arc<Shared>,
     end: &mut End,
     statement: &str,
+    access: Access,
 ) -> Result<(), Report> {
     if is_sent_by_pgjdbc(statement) {
         put(&mut end.out, b'C', |out| put_cstr(out, b"SET"));
         return Ok(());
     }
     let what = parse(statement)?;
+    if access == Access::Read && !what.only_reads() {
+        return Err(Report::error("42501", "only superusers may run this console command")
+            .hint("Members of pg_monitor can use the SHOW commands."));
+    }
     let columns = columns(&what);
     let mut rows = match what {
         What::Stats => stats::rows(shared).await,

@@ -44,13 +44,15 @@ pub use listener::proxy::Proxies;
 pub use metrics::counters::{AccountMetrics, Metrics, PoolMetrics, RouteMetrics};
 pub use metrics::latency::Latency;
 pub use net::tls::{Tls, TlsSource};
-pub use nodes::clients::{Identity, Signal};
+pub use nodes::clients::{Identity, Login, Signal};
 pub use nodes::sessions::{Ask, Asked, Ended, Sessions};
 pub use pool::shortage::Shortage;
 pub use quorate_replication::gate::{CommitWatch, Gate, Verdict};
 pub use quorate_wire::Retry;
 pub use stream::{BoxFuture, BoxStream, Stream};
+pub use worker::clients::{ClientSnapshot, Terminated};
 pub use worker::drain::Remaining;
+pub use worker::handle::State as Activity;
 pub use world::{
     Bound, Broken, Distance, Fate, Found, Local, Made, Replica, Role, Token, Transaction, View,
     World, Writer,

@@ -224,6 +224,8 @@ pub struct Role {
     pub expired: bool,
     /// Whether it may do anything.
     pub superuser: bool,
+    /// Whether it has the privileges of `pg_monitor`.
+    pub monitor: bool,
     /// The role itself, and all that it is a direct or indirect member of. `None`: the node that
     /// looked it up knows of no rule that asks for that.
     pub groups: Option<Vec<String>>,

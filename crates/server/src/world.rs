@@ -444,6 +444,7 @@ impl quorate_gateway::World for Cluster {
                 may_log_in: l.may_log_in,
                 expired: l.expired,
                 superuser: l.superuser,
+                monitor: l.monitor,
             }))
         })
     }

@@ -153,7 +153,8 @@ async fn check_password(
     Ok(())
 }
 
-/// Checks with the writer that a role is unchanged, if a standby verified the login.
+/// Checks with the writer that a role is unchanged, if a standby verified the login, or if an
+/// operator has ended sessions since it `began`.
 ///
 /// Clients that may write wait for the writer. For read-only clients, the standby's answer
 /// suffices, as it does for logins to a standby itself.
@@ -161,9 +162,10 @@ pub(crate) async fn confirm(
     worker: &Rc<Worker>,
     user: &str,
     found: &Found,
+    began: u64,
     may_write: bool,
 ) -> Result<(), Refused> {
-    if found.sure {
+    if found.sure && began >= worker.roles_since.get() {
         return Ok(());
     }
     let since = worker.now();
@@ -186,7 +188,12 @@ pub(crate) async fn confirm(
         return Ok(());
     }
     let report = Report::fatal("28000", format!("role \"{user}\" has changed"));
-    Err(report.hint("Log in again: a standby with replication lag verified this login.").into())
+    let hint = if found.sure {
+        "Log in again."
+    } else {
+        "Log in again: a standby with replication lag verified this login."
+    };
+    Err(report.hint(hint).into())
 }
 
 fn unknown(because: String) -> Refused {

@@ -20,6 +20,7 @@ use crate::net::buffered_socket::Io;
 use crate::net::tls::TlsSource;
 use crate::nodes::sessions::{Ask, Asked};
 use crate::session::{client_loop, wal_client};
+use crate::worker::clients::{self, Selection};
 use crate::worker::shared::{Connection, Order, Place, Shared};
 use crate::worker::thread::Worker;
 use crate::worker::{cancel, cut_off, drain, evict, readings, signal};
@@ -104,6 +105,14 @@ impl Gateway {
                         shared.identify(id).await.is_some_and(|it| found.try_send(it).is_ok())
                     }
                     Asked::Signal(id, signal) => shared.signal(id, signal).await,
+                    Asked::Logins(found) => {
+                        let logins = shared.logins().await.map(Vec::from_iter);
+                        logins.is_some_and(|it| found.try_send(it).is_ok())
+                    }
+                    Asked::Terminate(login) => {
+                        let terminated = shared.terminate(Selection::Login(login, None)).await;
+                        terminated.is_some_and(|it| it.remaining == 0)
+                    }
                 }
             })
         })
@@ -196,6 +205,14 @@ async fn run_orders(worker: Rc<Worker>, mut inbox: mpsc::UnboundedReceiver<Order
                     let _ = done.send(signal::here(&worker, id, signal).await);
                 });
             }
+            Order::List(done) => drop(done.send(clients::list(&worker))),
+            Order::Logins(done) => drop(done.send(clients::logins(&worker))),
+            Order::Terminate(selection, done) => {
+                let worker = Rc::clone(&worker);
+                tokio::task::spawn_local(async move {
+                    let _ = done.send(clients::terminate(&worker, &selection).await);
+                });
+            }
             Order::Admit(stream, address) => {
                 if let Some(shared) = worker.shared.upgrade()
                     && let Some(counted) = shared.connection(&worker)
@@ -261,8 +278,12 @@ pub(crate) async fn client(
         }
         Visitor::Console(console) => {
             Box::pin(async {
-                let (mut end, handle) = *console;
-                console::serve(&worker, &shared, &mut end, &handle).await;
+                let (mut end, handle, access) = *console;
+                console::serve(&worker, &shared, &mut end, &handle, access).await;
+                drop(place);
+                if handle.terminated.get() {
+                    startup::say(&mut end, &cut_off::last_word(&worker, &handle)).await;
+                }
             })
             .await;
         }

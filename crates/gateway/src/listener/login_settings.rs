@@ -1,6 +1,7 @@
 //! Which roles may log in through the gateway at all, and the settings that clients ask for at
 //! login.
 
+use std::net::SocketAddr;
 use std::rc::Rc;
 
 use quorate_wire::Startup;
@@ -16,20 +17,24 @@ use crate::protocol::settings::{Settings, Wish};
 use crate::relay::directives;
 use crate::routing::read_only;
 use crate::worker::thread::Worker;
-use crate::worker::{connect_privilege, server_connection};
+use crate::worker::{application_name, connect_privilege, server_connection};
 
 /// Checks a client's login settings on a server, which also reports the parameters that the client
-/// must know. The result is remembered.
+/// must know. The result is remembered. `host` is appended to its `application_name`.
 pub(crate) async fn known(
     worker: &Rc<Worker>,
     account: &Rc<Account>,
     startup: &Startup,
     reads_only: bool,
+    host: Option<SocketAddr>,
 ) -> Result<Rc<Known>, Refused> {
     if &*account.database == limits::CONSOLE_DATABASE {
         return Ok(Rc::new(crate::console::known()));
     }
     let mut wishes = wishes(startup)?;
+    if let Some(address) = host {
+        application_name::at_login(&mut wishes, address);
+    }
     // A read-only session is always reported as read-only.
     wishes.retain(|(name, _)| !reads_only || !name.ends_with(b"transaction_read_only"));
     check_floor(account, &wishes)?;

@@ -22,6 +22,7 @@ use crate::net::address::Shown;
 use crate::net::buffered_socket::{End, Io};
 use crate::net::tls::{self, Tls};
 use crate::net::wakeup::TaskWaker;
+use crate::nodes::clients::PasswordId;
 use crate::pool::account::Account;
 use crate::pool::logins::Known;
 use crate::pool::replication_places;
@@ -31,7 +32,7 @@ use crate::worker::handle::{Handle, State};
 use crate::worker::shared::{Place, Shared};
 use crate::worker::thread::Worker;
 use crate::worker::{cancel, cut_off, drain, follower};
-use crate::{Error, error, limits};
+use crate::{Error, console, error, limits};
 
 /// A connection whose first packet was read.
 pub(crate) struct Hello {
@@ -49,6 +50,12 @@ pub(crate) struct Hello {
     of_follower: bool,
     /// See [`Entrance::Group`].
     pub(crate) of_group: bool,
+    /// Whether its address is appended to its `application_name`.
+    adds_host: bool,
+    /// The password of its role, once it is authenticated.
+    password: PasswordId,
+    /// Set once it is admitted to the console.
+    console: Option<console::Access>,
 }
 
 /// How a connection has reached the gateway.
@@ -62,7 +69,7 @@ pub(crate) enum Entrance {
 /// A connection that has logged in, by kind.
 pub(crate) enum Visitor {
     Client(Box<Client>),
-    Console(Box<(End, Rc<Handle>)>),
+    Console(Box<(End, Rc<Handle>, console::Access)>),
     Replication(Box<Replicating>),
 }
 
@@ -97,6 +104,8 @@ pub(crate) async fn enter(
     };
     let follows = worker.view().follows.clone();
     hello.of_follower = follows.is_some();
+    // Citus recognizes its own sessions by their names.
+    hello.adds_host = worker.view().wanted.application_name_add_host && !hello.of_group;
     hello.by_port = follows.or_else(|| writes_at.as_deref().map(rejected_writes::of_port));
     let startup = match std::mem::replace(&mut hello.first, FirstPacket::Ssl) {
         FirstPacket::Startup(mut startup)
@@ -270,6 +279,9 @@ async fn read_first_packet(
                     by_port: None,
                     of_follower: false,
                     of_group: false,
+                    adds_host: false,
+                    password: PasswordId::default(),
+                    console: None,
                 }));
             }
         }
@@ -365,6 +377,7 @@ async fn admit(
         return Err(full().into());
     }
     negotiate(hello, startup);
+    let began = worker.now();
     let deadline = timeout(
         limits::STARTUP_WAIT,
         authentication::authenticate(worker, shared, hello, &user, (&database, physical)),
@@ -377,13 +390,9 @@ async fn admit(
         }
     };
     let place = shared.place(worker).ok_or_else(full)?;
-    if database == limits::CONSOLE_DATABASE
-        && !found.role.as_ref().is_some_and(|role| role.superuser)
-    {
-        let message = "only superusers may use the gateway's console";
-        return Err(Report::fatal("42501", message)
-            .hint("The database quorate is the console. Connect to another database.")
-            .into());
+    hello.password = PasswordId::of(&found);
+    if database == limits::CONSOLE_DATABASE {
+        hello.console = Some(console::Access::of(found.role.as_ref())?);
     }
     let account = worker.account(&database, &user);
     let reads_only = hello.by_port.is_some() || account.spec().only_reads.is_some();
@@ -391,7 +400,8 @@ async fn admit(
         (Some(stopped), _) => Err(error::fatal(stopped).into()),
         (None, Some(kind)) => admit_replication(&account, kind, startup, reads_only),
         (None, None) => {
-            let known = login_settings::known(worker, &account, startup, reads_only).await;
+            let host = hello.adds_host.then_some(hello.address);
+            let known = login_settings::known(worker, &account, startup, reads_only, host).await;
             known.map(|known| Admitted::Client(Rc::clone(&account), known))
         }
     };
@@ -400,7 +410,7 @@ async fn admit(
             let may_write = !reads_only && database != limits::CONSOLE_DATABASE;
             tokio::select! {
                 biased;
-                confirmed = authentication::confirm(worker, &user, &found, may_write) => {
+                confirmed = authentication::confirm(worker, &user, &found, began, may_write) => {
                     confirmed.map(|()| admitted)
                 }
                 // Frees its place if the client disconnects.
@@ -482,8 +492,8 @@ async fn complete_login(
     put(out, b'Z', |out| out.put_u8(b'I'));
     hello.end.drain().await.map_err(Error::io("answering a client's login"))?;
     hello.end.out = BytesMut::new();
-    if &*account.database == limits::CONSOLE_DATABASE {
-        return Ok(Visitor::Console(Box::new((hello.end, handle))));
+    if let Some(access) = hello.console {
+        return Ok(Visitor::Console(Box::new((hello.end, handle, access))));
     }
     let mut client = Client::new(hello.end, account, handle, known, hello.by_port);
     cleanup::take_token(worker, &mut client);
@@ -507,6 +517,8 @@ fn handle(
         account,
         address: hello.address,
         application: RefCell::new(name.into()),
+        adds_host: hello.adds_host,
+        password: hello.password,
         encrypted: hello.encrypted,
         by_port: hello.by_port.is_some(),
         of_follower: hello.of_follower,

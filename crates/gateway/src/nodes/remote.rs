@@ -8,7 +8,7 @@ use quorate_wire::CancelKey;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 
-use crate::nodes::clients::{Identity, Signal};
+use crate::nodes::clients::{Identity, Login, Signal};
 use crate::nodes::stream_header;
 use crate::pool::eviction::Eviction;
 use crate::stream::{BoxStream, Stream};
@@ -65,7 +65,25 @@ pub(crate) async fn signal(
     id: u32,
     signal: Signal,
 ) -> Result<bool, Error> {
-    let mut stream = open(world, node, &stream_header::signal(id, signal)).await?;
+    is_done(open(world, node, &stream_header::signal(id, signal)).await?).await
+}
+
+/// Asks a node's gateway for the logins of its clients.
+pub(crate) async fn logins(world: &dyn World, node: NodeId) -> Result<Vec<Login>, Error> {
+    let mut stream = open(world, node, &stream_header::logins()).await?;
+    stream_header::read_logins(&mut stream).await
+}
+
+/// Asks a node's gateway to terminate the clients with a login; returns whether all have ended.
+pub(crate) async fn terminate(
+    world: &dyn World,
+    node: NodeId,
+    login: &Login,
+) -> Result<bool, Error> {
+    is_done(open(world, node, &stream_header::terminate(login)).await?).await
+}
+
+async fn is_done(mut stream: BoxStream) -> Result<bool, Error> {
     let answer = stream.read_u8().await;
     answer
         .map(|done| done == 1)

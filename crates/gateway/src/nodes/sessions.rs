@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use crate::net::local_socket::LocalStream;
-use crate::nodes::clients::{Identity, Signal};
+use crate::nodes::clients::{Identity, Login, Signal};
 use crate::nodes::server_messages::{Scan, Then};
 use crate::nodes::stream_header::{self, Opening};
 use crate::nodes::wal_waits;
@@ -38,6 +38,10 @@ pub enum Asked {
     Identify(u32, mpsc::Sender<Identity>),
     /// To cancel or terminate that client.
     Signal(u32, Signal),
+    /// To report the logins of all clients.
+    Logins(mpsc::Sender<Vec<Login>>),
+    /// To terminate the clients with this login.
+    Terminate(Login),
 }
 
 /// Passes a request to this node's gateway; returns whether it was done.
@@ -120,6 +124,16 @@ impl Sessions {
             }
             Opening::Signal(id, signal) => {
                 let done = (self.gateway)(Asked::Signal(id, signal)).await;
+                Bytes::copy_from_slice(&[u8::from(done)])
+            }
+            Opening::Logins => {
+                let (found, mut logins) = mpsc::channel(1);
+                (self.gateway)(Asked::Logins(found)).await;
+                let Ok(logins) = logins.try_recv() else { return Ok(Ended::Refused) };
+                stream_header::encode_logins(&logins)
+            }
+            Opening::Terminate(login) => {
+                let done = (self.gateway)(Asked::Terminate(login)).await;
                 Bytes::copy_from_slice(&[u8::from(done)])
             }
             Opening::Role { name } => match self.world.role_here(name).await {

@@ -8,7 +8,7 @@ use quorate_wire::{CancelKey, FirstPacket, Startup, startup};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::Error;
-use crate::nodes::clients::{Identity, Signal};
+use crate::nodes::clients::{Identity, Login, Signal};
 use crate::pool::eviction::Eviction;
 use crate::pool::server::Part;
 use crate::world::{Fate, Role, Transaction};
@@ -25,6 +25,13 @@ const EVICT: u8 = 9;
 const FLOORS: u8 = crate::floors::stream::KIND;
 const IDENTIFY: u8 = 11;
 const SIGNAL: u8 = 12;
+const LOGINS: u8 = 13;
+const TERMINATE: u8 = 14;
+/// The different logins of one gateway's clients: 30,000 with the longest names.
+const LOGINS_BYTES_MAX: usize = 4 << 20;
+/// A role's privileges in an answer. Older gateways take a monitor for an ordinary role.
+const SUPERUSER: u8 = 1;
+const MONITOR: u8 = 2;
 /// The first byte of an answer with a role, if a frame with its groups follows. Older gateways ignore
 /// both.
 const WITH_GROUPS: u8 = 2;
@@ -55,6 +62,10 @@ pub(crate) enum Opening {
     Identify(u32),
     /// Cancels or terminates that client.
     Signal(u32, Signal),
+    /// Asks for the logins of all clients. Older gateways close the stream.
+    Logins,
+    /// Terminates the clients with this login.
+    Terminate(Login),
 }
 
 fn frame(kind: u8, body: &[u8]) -> Bytes {
@@ -122,6 +133,16 @@ pub(crate) fn signal(id: u32, signal: Signal) -> Bytes {
     frame(SIGNAL, &[&id.to_be_bytes()[..], &[u8::from(signal == Signal::Terminate)]].concat())
 }
 
+/// The frame that asks for the logins of all clients.
+pub(crate) fn logins() -> Bytes {
+    frame(LOGINS, b"")
+}
+
+/// The frame that terminates the clients with a login.
+pub(crate) fn terminate(login: &Login) -> Bytes {
+    frame(TERMINATE, &login.encode())
+}
+
 /// Reads exactly the frame, and nothing behind it.
 pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Result<Opening, Error> {
     let kind = stream.read_u8().await.map_err(Error::io(DOING))?;
@@ -158,6 +179,8 @@ pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Result<Openin
                 _ => Err(unknown()),
             }
         }
+        LOGINS => Ok(Opening::Logins),
+        TERMINATE => Login::take(&mut &body[..]).map(Opening::Terminate).ok_or_else(unknown),
         ROLE => Ok(Opening::Role { name: String::from_utf8_lossy(&body).into_owned() }),
         FATE => {
             let word = |at: usize| {
@@ -224,6 +247,21 @@ pub(crate) async fn read_identity(
     Ok(Identity::parse(&body(stream).await?))
 }
 
+/// The answer with logins.
+pub(crate) fn encode_logins(logins: &[Login]) -> Bytes {
+    frame(LOGINS, &logins.iter().flat_map(Login::encode).collect::<Vec<u8>>())
+}
+
+/// Reads the answer with logins.
+pub(crate) async fn read_logins(
+    stream: &mut (impl AsyncRead + Unpin),
+) -> Result<Vec<Login>, Error> {
+    stream.read_u8().await.map_err(Error::io(DOING))?;
+    let body = body_of_at_most(stream, LOGINS_BYTES_MAX).await?;
+    let mut rest = &body[..];
+    Ok(std::iter::from_fn(|| Login::take(&mut rest)).collect())
+}
+
 /// The answer with a role.
 pub(crate) fn encode_role(role: Option<&Role>) -> Bytes {
     let mut body = BytesMut::new();
@@ -231,7 +269,11 @@ pub(crate) fn encode_role(role: Option<&Role>) -> Bytes {
         body.put_u8(if role.groups.is_some() { WITH_GROUPS } else { 1 });
         body.put_u8(u8::from(role.may_log_in));
         body.put_u8(u8::from(role.expired));
-        body.put_u8(u8::from(role.superuser));
+        body.put_u8(match (role.superuser, role.monitor) {
+            (true, _) => SUPERUSER,
+            (false, true) => MONITOR,
+            (false, false) => 0,
+        });
         body.put_u8(u8::from(role.password.is_some()));
         body.put_slice(role.password.as_deref().unwrap_or_default().as_bytes());
     }
@@ -246,7 +288,7 @@ pub(crate) async fn read_role(
 ) -> Result<Option<Role>, Error> {
     stream.read_u8().await.map_err(Error::io(DOING))?;
     let body = body(stream).await?;
-    let [first, may_log_in, expired, superuser, has_password, password @ ..] = &body[..] else {
+    let [first, may_log_in, expired, privileges, has_password, password @ ..] = &body[..] else {
         return Ok(None);
     };
     let password = String::from_utf8_lossy(password).into_owned();
@@ -261,7 +303,8 @@ pub(crate) async fn read_role(
         password: (*has_password == 1).then_some(password),
         may_log_in: *may_log_in == 1,
         expired: *expired == 1,
-        superuser: *superuser == 1,
+        superuser: *privileges == SUPERUSER,
+        monitor: matches!(*privileges, SUPERUSER | MONITOR),
     }))
 }
 

@@ -34,3 +34,29 @@ pub(crate) enum What {
     Reconnect(Option<String>),
     Kill(String),
 }
+
+impl What {
+    pub(crate) fn only_reads(&self) -> bool {
+        match self {
+            Self::Pools
+            | Self::Nodes
+            | Self::Clients
+            | Self::Servers
+            | Self::Stats
+            | Self::Totals
+            | Self::Counters
+            | Self::Latency
+            | Self::Databases
+            | Self::Config
+            | Self::Version
+            | Self::Lists
+            | Self::Help => true,
+            Self::Pause(_)
+            | Self::InUse(_)
+            | Self::Resume(_)
+            | Self::Reload
+            | Self::Reconnect(_)
+            | Self::Kill(_) => false,
+        }
+    }
+}

@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use crate::net::wakeup::TaskWaker;
+use crate::nodes::clients::PasswordId;
 use crate::pool::account::Account;
 use crate::pool::server::Linked;
 use crate::transaction::{Pin, Unlisted};
@@ -16,6 +17,10 @@ pub(crate) struct Handle {
     pub(crate) account: Rc<Account>,
     pub(crate) address: std::net::SocketAddr,
     pub(crate) application: RefCell<Box<[u8]>>,
+    /// Whether its address is appended to its `application_name`.
+    pub(crate) adds_host: bool,
+    /// The password that its role had at its login.
+    pub(crate) password: PasswordId,
     pub(crate) encrypted: bool,
     /// It uses the read-only port.
     pub(crate) by_port: bool,
@@ -58,9 +63,13 @@ impl Handle {
 
 /// A client's current activity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum State {
+pub enum State {
+    /// It is between transactions.
     Idle,
+    /// It waits for a server connection.
     Waiting,
+    /// It has a transaction on a server.
     Active,
+    /// It has a replication connection.
     Replicating,
 }

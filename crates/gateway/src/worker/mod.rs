@@ -1,8 +1,10 @@
 //! A thread of the gateway: it follows the cluster, opens connections for its pools, and can reach
 //! each of its clients by a handle.
 
+pub(crate) mod application_name;
 pub(crate) mod cancel;
 pub(crate) mod catalog_reads;
+pub(crate) mod clients;
 pub(crate) mod connect;
 pub(crate) mod connect_privilege;
 pub(crate) mod console_command;
@@ -10,6 +12,7 @@ pub(crate) mod cut_off;
 pub(crate) mod drain;
 pub(crate) mod evict;
 pub(crate) mod follower;
+pub(crate) mod former_passwords;
 pub(crate) mod handle;
 pub(crate) mod readings;
 pub(crate) mod replay;

@@ -1,5 +1,6 @@
 //! The state that all threads of a gateway share, and their orders to each other.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -13,12 +14,13 @@ use crate::limits;
 use crate::metrics::counters::{AccountMetrics, Metrics};
 use crate::metrics::stats::Periods;
 use crate::net::tls::{Tls, TlsSource};
-use crate::nodes::clients::{Identity, Signal};
+use crate::nodes::clients::{Identity, Login, Signal};
 use crate::pool::eviction::Eviction;
 use crate::pool::replication_places;
 use crate::pool::retired_accounts::Census;
 use crate::pool::shortage::Shortages;
 use crate::stream::BoxStream;
+use crate::worker::clients::{ClientSnapshot, Selection, Terminated};
 use crate::worker::console_command;
 use crate::worker::drain::Remaining;
 use crate::worker::thread::Worker;
@@ -60,6 +62,12 @@ pub(crate) enum Order {
     Identify(u32, oneshot::Sender<Option<Identity>>),
     /// Signal a client of this thread, and report whether that has had its effect.
     Signal(u32, Signal, oneshot::Sender<bool>),
+    /// Describe all clients.
+    List(oneshot::Sender<Vec<ClientSnapshot>>),
+    /// Report their logins.
+    Logins(oneshot::Sender<BTreeSet<Login>>),
+    /// End the sessions of some.
+    Terminate(Selection, oneshot::Sender<Terminated>),
     Console(console_command::Ask),
     /// Close an idle connection, and report whether there was one.
     Evict(Eviction, oneshot::Sender<bool>),
@@ -166,6 +174,35 @@ impl Shared {
         self.about_client(id, |done| Order::Signal(id, signal, done)).await.unwrap_or(false)
     }
 
+    /// The logins of all clients.
+    pub(crate) async fn logins(&self) -> Option<BTreeSet<Login>> {
+        Some(self.ask_all(Order::Logins).await?.into_iter().flatten().collect())
+    }
+
+    /// Ends sessions, and waits until they are gone.
+    pub(crate) async fn terminate(&self, selection: Selection) -> Option<Terminated> {
+        let threads = self.ask_all(|done| Order::Terminate(selection.clone(), done)).await?;
+        Some(Terminated {
+            ended: threads.iter().map(|thread| thread.ended).sum(),
+            remaining: threads.iter().map(|thread| thread.remaining).sum(),
+        })
+    }
+
+    /// Sends an order to all threads at once. `None` if one of them has stopped.
+    async fn ask_all<T>(&self, order: impl Fn(oneshot::Sender<T>) -> Order) -> Option<Vec<T>> {
+        let mut pending = Vec::new();
+        for thread in self.orders.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+            let (done, answer) = oneshot::channel();
+            let _ = thread.send(order(done));
+            pending.push(answer);
+        }
+        let mut answers = Vec::new();
+        for answer in pending {
+            answers.push(answer.await.ok()?);
+        }
+        Some(answers)
+    }
+
     /// Sends an order to the thread that gives out this ID, and returns its answer.
     async fn about_client<T>(
         &self,
@@ -252,8 +289,8 @@ impl Drop for Place {
     }
 }
 
-/// Lets sessions of other groups in, follows a drain, and closes a gateway without notice for drills.
-/// Clones share their state.
+/// Lets sessions of other groups in, lists and ends sessions, follows a drain, and closes a gateway
+/// without notice for drills. Clones share their state.
 #[derive(Clone)]
 pub struct Door(pub(crate) Arc<Shared>);
 
@@ -281,6 +318,16 @@ impl Door {
     /// Whether any client has logged in since the gateway's start.
     pub fn has_had_clients(&self) -> bool {
         self.0.has_had_clients.load(Ordering::Relaxed)
+    }
+
+    /// All clients. `None` if the gateway has stopped.
+    pub async fn clients(&self) -> Option<Vec<ClientSnapshot>> {
+        Some(self.0.ask_all(Order::List).await?.into_iter().flatten().collect())
+    }
+
+    /// Ends the sessions of a role, and waits until they are gone. `None` if the gateway has stopped.
+    pub async fn terminate(&self, role: &str) -> Option<Terminated> {
+        self.0.terminate(Selection::Role(role.to_owned())).await
     }
 
     /// The clients for which a drain waits.

@@ -79,13 +79,16 @@ pub(crate) async fn send(worker: &Worker, target: &Target, signal: Signal) -> bo
 /// Describes a client of this thread.
 pub(crate) fn identify(worker: &Worker, id: u32) -> Option<Identity> {
     let handle = worker.clients.borrow().get(&id).cloned()?;
-    let is_real =
-        |name: &str| name != limits::CONSOLE_DATABASE && name != replication_places::DATABASE;
     Some(Identity {
         user: handle.account.user.clone(),
-        database: Some(handle.account.database.clone()).filter(|name| is_real(name)),
+        database: Some(handle.account.database.clone()).filter(|name| is_real_database(name)),
         process: handle.linked.borrow().as_ref().map(|linked| (linked.node, linked.key.pid)),
     })
+}
+
+/// False for the console and for physical replication.
+pub(crate) fn is_real_database(name: &str) -> bool {
+    name != limits::CONSOLE_DATABASE && name != replication_places::DATABASE
 }
 
 /// Signals a client of this thread. Returns whether that surely has had its effect.
@@ -100,7 +103,7 @@ pub(crate) async fn here(worker: &Rc<Worker>, id: u32, signal: Signal) -> bool {
 
 /// Ends a client's session. A server process notices no closed connection while it runs a statement,
 /// and would commit it. So that process ends, too.
-async fn terminate(worker: &Rc<Worker>, handle: &Handle) -> bool {
+pub(crate) async fn terminate(worker: &Rc<Worker>, handle: &Handle) -> bool {
     handle.terminated.set(true);
     handle.killed.set(true);
     let linked = handle.linked.borrow().clone();

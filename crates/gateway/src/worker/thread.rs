@@ -79,6 +79,8 @@ pub(crate) struct Worker {
     /// Connections in use and idle, to be cut when their server's role in the cluster changes.
     servers: RefCell<Vec<Tracked>>,
     roles: RefCell<HashMap<Box<str>, Looked>>,
+    /// Lookups that began before this time do not count.
+    pub(crate) roles_since: Cell<u64>,
     /// Places for lookups of roles: the first for names without any login so far, which anybody can
     /// invent.
     lookups: [Semaphore; 2],
@@ -120,6 +122,7 @@ impl Worker {
             no_writer: Cell::new(None),
             servers: RefCell::default(),
             roles: RefCell::default(),
+            roles_since: Cell::new(0),
             lookups: [(); 2].map(|()| Semaphore::new(limits::LOOKUPS_MAX)),
             floors: Floors::default(),
             wal_waits: WalWaits::default(),
@@ -304,6 +307,11 @@ impl Worker {
         self.looked_up(name, true).await
     }
 
+    /// Makes all logins look up their role again, also those that are under way.
+    pub(crate) fn forget_roles(&self) {
+        self.roles_since.set(self.now() + 1);
+    }
+
     /// Whether the access rules ask for memberships that a lookup has not brought.
     pub(crate) fn lacks_groups(&self, found: &Found) -> bool {
         self.rules.borrow().uses_groups()
@@ -313,7 +321,7 @@ impl Worker {
     async fn looked_up(&self, name: &str, again: bool) -> Result<Found, String> {
         let known = || {
             let roles = self.roles.borrow();
-            let (found, at) = roles.get(name)?;
+            let (found, at) = roles.get(name).filter(|(_, at)| *at >= self.roles_since.get())?;
             let holds = self.now() < at + limits::ROLE_AGE_MS && (found.sure || !again);
             (holds && !self.lacks_groups(found)).then(|| found.clone())
         };

@@ -158,7 +158,7 @@ impl World for Town {
                 return Err("the server starts".to_owned());
             }
             let sql = "SELECT rolpassword, rolcanlogin, coalesce(rolvaliduntil < now(), false), \
-                       rolsuper \
+                       rolsuper, pg_has_role(oid, 'pg_monitor', 'USAGE') \
                        FROM pg_authid WHERE rolname = $1::text";
             let row = self.cluster.admin.query_opt(sql, &[&name]).await;
             let row = row.map_err(|e| e.to_string())?;
@@ -168,6 +168,7 @@ impl World for Town {
                 may_log_in: row.get(1),
                 expired: row.get(2),
                 superuser: row.get(3),
+                monitor: row.get(4),
             }))
         })
     }

@@ -130,6 +130,7 @@ impl World for Town {
             may_log_in: true,
             expired: false,
             superuser: false,
+            monitor: false,
             groups: None,
         };
         let found = match name.as_str() {

@@ -17,6 +17,7 @@ use crate::session::catalog_changes;
 use crate::transaction::{
     ChangedSettings, Cleanup, Outcome, Pin, Residue, SettingsToRead, TransactionState, Unlisted,
 };
+use crate::worker::application_name;
 use crate::worker::thread::Worker;
 
 /// The use of the server connection after cleanup.
@@ -280,6 +281,7 @@ pub(crate) async fn learn(
     }
     client.read_settings();
     take_token(worker, client);
+    application_name::after_set(&client.handle, &mut client.settings);
     if let Some(name) = client.settings.get(b"application_name") {
         *client.handle.application.borrow_mut() = name.into();
     }

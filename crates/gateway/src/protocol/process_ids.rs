@@ -34,6 +34,8 @@ pub(crate) struct Mentions {
     values: Vec<(Value, Use)>,
     /// Calls of `pg_backend_pid()` whose result goes to the client.
     own: Vec<Range<usize>>,
+    /// A statement terminates the processes that it finds in `pg_stat_activity`.
+    pub(crate) terminates_by_search: bool,
 }
 
 /// A value of a Bind message, after its length.
@@ -73,6 +75,8 @@ impl Mentions {
 
     fn add(&mut self, tokens: &[Token], values: &[Option<(Value, i64)>]) {
         let found = arguments(tokens);
+        let has = |name: &[u8]| (0..tokens.len()).any(|at| word(tokens, at) == name);
+        self.terminates_by_search |= has(b"pg_terminate_backend") && has(b"pg_stat_activity");
         for (at, purpose) in &found {
             let Token(piece, range, text) = &tokens[*at];
             if *piece == Piece::Literal {

@@ -40,6 +40,7 @@ struct Prelude {
     pids: Pids,
     stand_ins: Vec<StandIn>,
     refusal: Option<Box<Report>>,
+    warning: Option<Report>,
 }
 
 /// Whether a statement may need such work. Few do.
@@ -90,7 +91,10 @@ impl Preludes {
             }
             prelude.needs_room = place.pool().may_starve(worker.now());
         }
-        if prelude.mentions.is_empty() && !prelude.needs_room {
+        if prelude.mentions.is_empty()
+            && !prelude.mentions.terminates_by_search
+            && !prelude.needs_room
+        {
             return None;
         }
         self.next = Some(Box::new(prelude));
@@ -98,9 +102,14 @@ impl Preludes {
     }
 
     /// Does that work.
-    pub(crate) async fn run(&mut self, worker: &Rc<Worker>, client: &Client, server: &Server) {
+    pub(crate) async fn run(&mut self, worker: &Rc<Worker>, client: &mut Client, server: &Server) {
         let Some(mut prelude) = self.next.take() else { return };
         prelude.refusal = work(worker, client, server, &mut prelude).await.err();
+        if let Some(warning) = prelude.warning.take()
+            && !server.exchange.is_inside()
+        {
+            client.end.out.extend_from_slice(&warning.encode());
+        }
         prelude.is_done = true;
         self.next = Some(prelude);
     }
@@ -201,6 +210,11 @@ async fn work(
     for named in uses {
         let pid = process_for(worker, client, server, named, &mut prelude.stand_ins).await?;
         prelude.pids.extend(pid.map(|pid| (named, pid)));
+    }
+    if prelude.mentions.terminates_by_search {
+        let stand_ins = &mut prelude.stand_ins;
+        let starting = StandIn::for_former_passwords(worker, &client.handle, server, stand_ins);
+        prelude.warning = Box::pin(starting).await;
     }
     Ok(())
 }

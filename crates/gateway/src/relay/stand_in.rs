@@ -14,24 +14,28 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_wire::backend::{ERROR, Fields, NOTICE, READY, Report};
 use quorate_wire::frame::{self, HEADER, Message, body_len, put, put_cstr};
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::limits;
 use crate::pool::account::Account;
 use crate::pool::eviction::Limit;
 use crate::pool::server::{Gone, Server};
+use crate::worker::handle::Handle;
 use crate::worker::signal::{self, Signal, Target};
 use crate::worker::thread::Worker;
-use crate::worker::{cancel, evict};
+use crate::worker::{cancel, evict, former_passwords};
 
 /// A process that waits for a signal. It ends soon after this is dropped.
 pub(crate) struct StandIn {
     pub(crate) pid: i32,
     stage: watch::Receiver<Stage>,
+    /// For an idle process: dropped when the caller's statement has ended.
+    running: Option<oneshot::Sender<()>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,14 +75,60 @@ impl StandIn {
             )
         })?;
         let (report, stage) = watch::channel(Stage::Waiting);
-        let stand_in = Self { pid: server.key.pid, stage };
+        let stand_in = Self { pid: server.key.pid, stage, running: None };
         tokio::task::spawn_local(pass_on(Rc::clone(worker), server, (target, most), report, turn));
         Ok(stand_in)
+    }
+
+    /// Starts the idle processes of [`former_passwords`]. Returns a warning if some may be missing.
+    pub(crate) async fn for_former_passwords(
+        worker: &Rc<Worker>,
+        caller: &Handle,
+        beside: &Server,
+        stand_ins: &mut Vec<Self>,
+    ) -> Option<Report> {
+        let mut search = former_passwords::find(worker).await;
+        for login in search.logins {
+            let Ok(turn) = Arc::clone(&caller.account.stand_ins).try_acquire_owned() else {
+                search.gaps.push("Too many roles and databases have such clients.".to_owned());
+                break;
+            };
+            let opening = former_passwords::open(worker, &login, &caller.account.database, beside);
+            let mut server = match Box::pin(opening).await {
+                Ok(server) => server,
+                Err(gone) => {
+                    let why = gone.sentence();
+                    search
+                        .gaps
+                        .push(format!("The gateway cannot connect as {}: {why}.", login.user));
+                    continue;
+                }
+            };
+            // Whether it was signalled shows only after the statement, so the caller always waits.
+            let (report, stage) = watch::channel(Stage::Signalled);
+            let (running, ended) = oneshot::channel();
+            stand_ins.push(Self { pid: server.key.pid, stage, running: Some(running) });
+            let worker = Rc::clone(worker);
+            let gateways = search.gateways.clone();
+            let caller = caller.id;
+            tokio::task::spawn_local(async move {
+                let _ = timeout(Duration::from_secs(limits::STAND_IN_SECONDS.into()), ended).await;
+                // A process handles a pending signal before its next statement.
+                let is_terminated =
+                    server.ask(b"SELECT").await.is_err() && !server.control.is_cut();
+                drop((server, turn));
+                let has_arrived = !is_terminated
+                    || former_passwords::terminate(&worker, login, &gateways, caller).await;
+                report.send_replace(Stage::Over(has_arrived));
+            });
+        }
+        (!search.gaps.is_empty()).then(|| former_passwords::warning(&search.gaps))
     }
 
     /// After the caller's statement: waits until its signal has arrived, if it has sent one. False if
     /// that failed.
     pub(crate) async fn is_passed_on(&mut self) -> bool {
+        self.running = None;
         let signalled = self.stage.wait_for(|stage| *stage != Stage::Waiting);
         if timeout(limits::SIGNAL_SEEN_WAIT, signalled).await.is_err() {
             return true;

@@ -22,6 +22,7 @@ HARMLESS = {
         "/api/slots/lag", "/api/drills", "/api/drill/plan", "/api/drill/progress",
         "/api/combinations", "/api/ca/trust", "/api/names",
         "/api/upgrade", "/api/copies",
+        "/api/clients", "/api/clients/statements", "/api/clients/local",
     ],
     "do not affect the health of the cluster": [
         "/api/token", "/api/alerts/silence", "/api/alerts/unsilence", "/api/slots/drop",
@@ -29,6 +30,7 @@ HARMLESS = {
         "/api/tables/off", "/api/tables/key/create", "/api/tables/key/revoke", "/api/upgrade/host",
         "/api/upgrade/hosts",
         "/api/tables/default", "/api/ca/rotate",
+        "/api/clients/terminate", "/api/clients/local/terminate",
     ],
     "do nothing without an archive": [
         "/api/backups", "/api/backups/flush", "/api/backups/point", "/api/backups/expire",

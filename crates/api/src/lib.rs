@@ -9,6 +9,7 @@
 
 pub mod alerts;
 pub mod backups;
+pub mod clients;
 pub mod cluster;
 pub mod copies;
 pub mod documents;

@@ -13,7 +13,7 @@ use quorate_agent::node::wall_millis;
 use quorate_api::Endpoint;
 use quorate_core::state::{Change, WallMillis};
 use quorate_core::{Answer, NodeId};
-use quorate_gateway::Meter;
+use quorate_gateway::{Door, Meter};
 pub(crate) use routes::Routes;
 pub(crate) use subsystem::{Panel, RemoteCall, Subsystem, Subsystems};
 pub(crate) use writer::{LocalWriter, Writer, find_writer, on_writer, writer_name};
@@ -33,6 +33,8 @@ pub(crate) struct Api {
     pub conductor: Arc<Conductor>,
     /// Reads the gateway's metrics.
     pub meter: Meter,
+    /// Lists and disconnects the gateway's clients.
+    pub door: Door,
     /// The time of the last request for `/metrics`.
     pub scraped: Arc<Scraped>,
     /// The subsystems.

@@ -6,6 +6,7 @@
 
 mod address;
 mod alerts;
+pub(crate) mod clients;
 pub(crate) mod cluster;
 mod documents;
 mod drain;
@@ -32,6 +33,7 @@ pub(crate) fn router(api: Api, of_subsystems: Routes, page: Router<Api>) -> Rout
 fn endpoints(of_subsystems: Routes) -> Routes {
     cluster::routes()
         .merge(drain::routes())
+        .merge(clients::routes())
         .merge(address::routes())
         .merge(alerts::routes())
         .merge(documents::routes())

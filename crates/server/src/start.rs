@@ -93,6 +93,7 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
         node: Arc::clone(&node),
         conductor,
         meter,
+        door: gateway.door(),
         scraped,
         subsystems: Arc::clone(&subsystems),
     };

@@ -7,6 +7,7 @@ mod archive;
 pub mod backfill;
 pub mod backup;
 mod ca;
+mod clients;
 pub mod cluster;
 pub mod config;
 mod config_keys;
@@ -66,7 +67,7 @@ const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("QUOR
 const GROUPS: &[(&str, &[&str])] = &[
     ("Try", &["demo", "plan"]),
     ("Set up", &["init", "token", "join", "run", "start", "config", "ca", "completions"]),
-    ("Look", &["status", "top", "explain", "events", "alerts", "metrics"]),
+    ("Look", &["status", "top", "clients", "explain", "events", "alerts", "metrics"]),
     (
         "Operate",
         &[
@@ -171,6 +172,10 @@ pub enum Command {
         #[arg(long)]
         once: bool,
     },
+    /// Show the clients of all gateways and who blocks whom, or end a role's sessions.
+    ///
+    /// The exit code is 4 if a node does not answer.
+    Clients(clients::ClientsArgs),
     /// Explain the cluster in plain language. The output covers the path of writes, timing,
     /// the consistency level of reads, and the effect of a writer failure.
     Explain {

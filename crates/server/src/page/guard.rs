@@ -37,6 +37,23 @@ pub(crate) struct Guard {
     wrong: Mutex<BTreeMap<IpAddr, Wrong>>,
 }
 
+/// Checks a request's login again, because a live page can outlast it.
+#[derive(Clone)]
+pub(crate) struct LoginCheck {
+    guard: Arc<Guard>,
+    login: Option<String>,
+}
+
+impl LoginCheck {
+    /// The request's permission now.
+    pub(crate) fn viewer(&self) -> Viewer {
+        match &self.login {
+            Some(login) if self.guard.is_logged_in(login, Instant::now()) => Viewer::Operator,
+            Some(_) | None => Viewer::Reader,
+        }
+    }
+}
+
 /// The wrong tokens from one address.
 #[derive(Debug, Clone, Copy)]
 struct Wrong {
@@ -218,6 +235,8 @@ pub(crate) async fn check(guard: Arc<Guard>, mut request: Request, next: Next) -
     // The routes of consumers check their stream's access token themselves.
     if reads || path.starts_with(CONSUMER_PATH) || (login && is_from_own_page(headers)) {
         let viewer = guard.viewer(headers, now);
+        let login = guard.login_of(headers);
+        request.extensions_mut().insert(LoginCheck { guard, login });
         request.extensions_mut().insert(viewer);
         return next.run(request).await;
     }

@@ -32,6 +32,12 @@ pub(crate) const CHART_POINTS_MAX: usize = 120;
 pub(crate) const EVENTS_SHOWN_MAX: usize = 80;
 /// Of these, the events that are not folded.
 pub(crate) const EVENTS_OPEN_MAX: usize = 8;
+/// Clients on the page, blockers first. Each row has up to two kilobytes.
+pub(crate) const CLIENTS_SHOWN_MAX: usize = 60;
+/// Pause between two lists of clients while somebody watches them. Each list queries all servers.
+pub(crate) const CLIENTS_EVERY: Duration = Duration::from_secs(2);
+/// How long such a list may take: longer than the wait for a silent node.
+pub(crate) const CLIENTS_WAIT: Duration = Duration::from_secs(10);
 /// Drills on the page.
 pub(crate) const DRILLS_SHOWN_MAX: usize = 20;
 /// In clusters with more nodes than this, healthy nodes take less room.

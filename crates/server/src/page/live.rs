@@ -12,15 +12,19 @@ use std::time::Instant;
 use axum::body::{Body, Bytes};
 use hyper::body::Frame;
 use quorate_advisor::review::Item;
+use quorate_api::clients::ClientsReport;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 
+use super::clients;
+use super::guard::LoginCheck;
 use super::limits::{
-    ALIVE_EVERY, CHART_EVERY, LOOK_EVERY, LOOK_PAUSE, SECTIONS_WAITING_MAX, WATCHERS_MAX,
+    ALIVE_EVERY, CHART_EVERY, CLIENTS_EVERY, LOOK_EVERY, LOOK_PAUSE, SECTIONS_WAITING_MAX,
+    WATCHERS_MAX,
 };
 use super::picture::{Period, Source};
 use super::trend::Trend;
-use super::view::{Section, Viewer, lag, personal, sections};
+use super::view::{Section, Viewer, client_list, lag, personal, sections};
 use crate::memo::Memo;
 
 /// All sections as they were at one moment, in each variant that a browser can ask for.
@@ -64,6 +68,8 @@ pub(crate) struct Live {
     pub trend: Arc<Trend>,
     /// The last result of `quorate review`.
     pub review: Memo<Vec<Item>>,
+    /// The last list of clients.
+    pub clients: Memo<Arc<ClientsReport>>,
 }
 
 impl Default for Live {
@@ -74,6 +80,7 @@ impl Default for Live {
             permits: Arc::new(Semaphore::new(WATCHERS_MAX)),
             trend: Arc::default(),
             review: Memo::default(),
+            clients: Memo::default(),
         }
     }
 }
@@ -98,11 +105,16 @@ impl Live {
         source: &impl Source,
         watcher: Watcher,
         marks: Marks,
+        login: Option<LoginCheck>,
     ) -> Option<Body> {
         let permit = Arc::clone(&self.permits).try_acquire_owned().ok()?;
         let (to, events) = mpsc::channel(SECTIONS_WAITING_MAX);
         let rendered = self.rendered.subscribe();
         self.start(source);
+        if marks.contains_key(clients::NAME) {
+            let viewer = move || login.as_ref().map_or(watcher.viewer, LoginCheck::viewer);
+            tokio::spawn(send_clients(source.clone(), to.clone(), viewer));
+        }
         tokio::spawn(send_changes(rendered, to, watcher, marks));
         Some(Body::new(Stream { events, _permit: permit }))
     }
@@ -183,6 +195,20 @@ async fn send_changes(
         if to.capacity() == to.max_capacity() && to.send(alive()).await.is_err() {
             return;
         }
+    }
+}
+
+/// Sends one browser the list of clients, until it leaves. The list is not rendered with the other
+/// sections, because it queries all nodes, and a silent one would delay the whole page.
+async fn send_clients(source: impl Source, to: mpsc::Sender<Bytes>, viewer: impl Fn() -> Viewer) {
+    let mut mark = None;
+    while !to.is_closed() {
+        let report = source.clients().await;
+        let section = client_list(report.as_deref(), viewer());
+        if mark.replace(section.mark) != Some(section.mark) {
+            let _ = to.send(event(&section)).await;
+        }
+        sleep(CLIENTS_EVERY).await;
     }
 }
 

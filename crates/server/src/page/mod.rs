@@ -13,6 +13,7 @@ mod actions;
 mod assets;
 mod charts;
 mod checks;
+mod clients;
 mod cluster;
 mod commits;
 #[cfg(test)]
@@ -37,7 +38,7 @@ use axum::extract::{Extension, Form, Path, Query, State};
 use axum::http::{Extensions, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
-use guard::LOGIN;
+use guard::{LOGIN, LoginCheck};
 use live::{Live, Watcher};
 pub(crate) use login::guarded;
 use maud::{Markup, html};
@@ -128,10 +129,13 @@ async fn full_page(
     viewer: Viewer,
 ) -> Response {
     let period = Period::from_word(&parameters.over);
-    let picture = source.picture().await;
+    let mut picture = source.picture().await;
     let lags = source.lags(period);
     let notice = actions::confirmation(&parameters.done);
     let name = name.map(|Path(name)| name).unwrap_or_default();
+    if name == clients::NAME {
+        picture.clients = source.clients().await;
+    }
     if let Some(page) = view::page(&picture, &name, (&lags, period), viewer, notice) {
         return answer(StatusCode::OK, page);
     }
@@ -150,8 +154,10 @@ async fn watch(
     Extension(live): Extension<Arc<Live>>,
     Query(parameters): Query<Parameters>,
     given: Option<Extension<Viewer>>,
+    login: Option<Extension<LoginCheck>>,
 ) -> Response {
-    changes(&Local { api, live: Arc::clone(&live) }, &live, &parameters, viewer(given))
+    let source = Local { api, live: Arc::clone(&live) };
+    changes(&source, &live, &parameters, viewer(given), login.map(|it| it.0))
 }
 
 fn changes(
@@ -159,9 +165,10 @@ fn changes(
     live: &Arc<Live>,
     parameters: &Parameters,
     viewer: Viewer,
+    login: Option<LoginCheck>,
 ) -> Response {
     let watcher = Watcher { period: Period::from_word(&parameters.over), viewer };
-    let Some(body) = live.watch(source, watcher, live::parse_marks(&parameters.have)) else {
+    let Some(body) = live.watch(source, watcher, live::parse_marks(&parameters.have), login) else {
         let text = format!(
             "{} browsers already watch this node: close this page in one of them, or open the page \
              of another node",
@@ -363,7 +370,7 @@ mod browser {
         Query(parameters): Query<Parameters>,
         given: Option<Extension<Viewer>>,
     ) -> Response {
-        changes(&source, &source.live, &parameters, viewer(given))
+        changes(&source, &source.live, &parameters, viewer(given), None)
     }
 
     async fn act(State(source): State<Simulated>, Query(form): Query<actions::Form>) -> Response {

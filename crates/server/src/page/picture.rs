@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_advisor::review::Item;
 use quorate_agent::node::wall_millis;
+use quorate_api::clients::{ClientsQuery, ClientsReport};
 use quorate_api::status::ClusterStatus;
 use quorate_api::traffic::Traffic;
 use quorate_core::NodeId;
@@ -17,10 +18,12 @@ use quorate_core::state::{Event, State};
 use tokio::sync::watch;
 
 use super::limits::{
-    CHART_POINTS_MAX, DRILLS_SHOWN_MAX, EVENTS_SHOWN_MAX, METER_WAIT, REVIEW_EVERY, REVIEW_WAIT,
+    CHART_POINTS_MAX, CLIENTS_EVERY, CLIENTS_WAIT, DRILLS_SHOWN_MAX, EVENTS_SHOWN_MAX, METER_WAIT,
+    REVIEW_EVERY, REVIEW_WAIT,
 };
 use super::live::Live;
 use crate::context::{Api, Panel};
+use crate::routes::clients;
 use crate::routes::cluster::checklist;
 use crate::traffic::traffic;
 
@@ -45,6 +48,8 @@ pub(crate) struct Picture {
     pub traffic: Option<Traffic>,
     /// The subsystems that the cluster uses.
     pub panels: Vec<Panel>,
+    /// The clients of all gateways, only for their own view.
+    pub clients: Option<Arc<ClientsReport>>,
 }
 
 /// The period that the charts of replication lag cover.
@@ -89,8 +94,13 @@ impl Period {
 
 /// Where the page gets its facts: from a running node, or from a simulated cluster in tests.
 pub(crate) trait Source: Clone + Send + Sync + 'static {
-    /// Gathers everything except the lag history.
+    /// Gathers everything except the lag history and the clients.
     fn picture(&self) -> impl Future<Output = Picture> + Send;
+
+    /// The clients of all gateways, with their statements.
+    fn clients(&self) -> impl Future<Output = Option<Arc<ClientsReport>>> + Send {
+        std::future::ready(Some(Arc::default()))
+    }
 
     /// The recorded replication lag of each standby.
     fn lags(&self, period: Period) -> LagHistory;
@@ -132,12 +142,19 @@ impl Source for Local {
             traffic: metrics.ok().map(|m| traffic(&m, &document, live.trend.ticks())),
             review: review.unwrap_or_default(),
             panels,
+            clients: None,
             document,
             events: state.events.iter().rev().take(EVENTS_SHOWN_MAX).cloned().collect(),
             switchover_notes: api.node.check_operation(Operation::Switchover, None).notes,
             running: state.drill.clone(),
             drills: state.drills.iter().rev().take(DRILLS_SHOWN_MAX).cloned().collect(),
         }
+    }
+
+    async fn clients(&self) -> Option<Arc<ClientsReport>> {
+        let query = ClientsQuery::default();
+        let report = Box::pin(async { Some(Arc::new(clients::report(&self.api, &query).await)) });
+        self.live.clients.get(CLIENTS_EVERY, CLIENTS_WAIT, report).await
     }
 
     fn lags(&self, period: Period) -> LagHistory {

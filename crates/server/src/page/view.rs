@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use maud::{DOCTYPE, Markup, html};
 use quorate_advisor::explain::explain;
+use quorate_api::clients::ClientsReport;
 use quorate_core::NodeId;
 use quorate_core::state::WallMillis;
 
@@ -13,7 +14,7 @@ use super::picture::{LagHistory, Period, Picture};
 use super::summary::summary;
 use super::verdict::{Trouble, Verdict, verdict};
 use super::views::{address, views};
-use super::{actions, assets, charts, checks, cluster, commits, history};
+use super::{actions, assets, charts, checks, clients, cluster, commits, history};
 use crate::markup::{Level, prose};
 
 /// A part of the page. When it changes, browsers get all of it again.
@@ -52,7 +53,8 @@ impl Viewer {
     pub(crate) const ALL: [Self; 2] = [Self::Reader, Self::Operator];
 }
 
-/// All sections but the charts, the actions and the login. [`views`] gives each its address.
+/// All sections but the charts, the clients, the actions and the login. [`views`] gives each its
+/// address.
 pub(super) fn sections(picture: &Picture) -> Vec<Section> {
     let Picture { status, document, events, running, drills, review, traffic, panels, .. } =
         picture;
@@ -85,6 +87,11 @@ pub(super) fn lag(
     now: WallMillis,
 ) -> Section {
     Section::new("lag", "Replication lag", charts::charts(&picture.status, lags, period, now))
+}
+
+/// The clients of all gateways. Only operators see their statements.
+pub(super) fn client_list(report: Option<&ClientsReport>, viewer: Viewer) -> Section {
+    Section::new(clients::NAME, "Clients", clients::clients(report, viewer == Viewer::Operator))
 }
 
 /// The sections that depend on the viewer: the actions, and the link to log in or out.
@@ -179,6 +186,7 @@ pub(super) fn page(
     let view = views.iter().find(|view| view.name == name)?;
     let mut all = sections(picture);
     all.push(lag(picture, lags, period, status.at));
+    all.push(client_list(picture.clients.as_deref(), viewer));
     all.extend(personal(viewer, picture));
     let shown = ["now"].iter().chain(&view.sections);
     let level = verdict(picture).level;

@@ -1,5 +1,6 @@
 //! The addresses of the page, and the sections that each one shows. Pure.
 
+use super::clients;
 use super::picture::Picture;
 
 /// One address of the page.
@@ -22,6 +23,7 @@ pub(super) fn views(picture: &Picture) -> Vec<View> {
         view("nodes", "Nodes", &["nodes", "next", "commits", "words"]),
         view("lag", "Replication lag", &["lag", "contracts"]),
         view("gateway", "Gateway", &["gateway"]),
+        view(clients::NAME, "Clients", &[clients::NAME]),
     ];
     all.extend(picture.panels.iter().map(|panel| view(panel.area, panel.title, &[panel.area])));
     all.extend([

@@ -61,13 +61,12 @@ fn finding(gateway: NodeId, short: &Shortage) -> Finding {
     let (cause, remedy) = match short.is_server_full {
         true => (
             format!("PostgreSQL on {node} has reached a connection limit"),
-            "Find pinned clients with SHOW CLIENTS in the gateway's console, lower \
+            "Find pinned clients with `quorate clients`, lower \
              gateway.pool.size, or raise max_connections or the CONNECTION LIMIT",
         ),
         false => (
             format!("clients wait long for the pool's connections to {node}"),
-            "Find long transactions with SHOW CLIENTS in the gateway's console, or raise \
-             gateway.pool.size",
+            "Find long transactions with `quorate clients`, or raise gateway.pool.size",
         ),
     };
     let sentence = format!(

@@ -1,0 +1,114 @@
+//! Routes that list the clients of all gateways, and end a role's sessions. They need no majority
+//! and no writer, and name each node that does not answer.
+
+mod local;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use futures_util::future::join_all;
+use quorate_api::Endpoint;
+use quorate_api::clients::{
+    ClientStatements, Clients, ClientsQuery, ClientsReport, ClientsTerminated, LocalClients,
+    NodeClients, NodeTerminated, TerminateClients, TerminateLocalClients, TerminateRequest,
+};
+use quorate_core::human_readable::seconds;
+use quorate_core::state::Change;
+use quorate_core::{Because, NodeId};
+use tokio::time::timeout;
+
+use crate::context::{Api, Reply, Routes, propose, send};
+use crate::web::problem::{Problem, refused, unavailable};
+
+/// How long a node may take to list its clients: longer than it waits for its PostgreSQL.
+const LIST_WAIT: Duration = Duration::from_secs(5);
+/// How long it may take to end sessions: longer than it waits for its gateway and its PostgreSQL.
+const TERMINATE_WAIT: Duration = Duration::from_secs(20);
+/// How long the event about that may take. Without a majority, only the log files have it.
+const EVENT_WAIT: Duration = Duration::from_secs(2);
+
+/// The routes.
+pub(super) fn routes() -> Routes {
+    Routes::default()
+        .on::<Clients>(without_statements)
+        .on::<ClientStatements>(with_statements)
+        .on::<TerminateClients>(terminate)
+        .on::<LocalClients>(local::list)
+        .on::<TerminateLocalClients>(local::terminate)
+}
+
+async fn without_statements(api: Api, query: ClientsQuery) -> Reply<Clients> {
+    Ok(report(&api, &query).await.without_statements())
+}
+
+async fn with_statements(api: Api, query: ClientsQuery) -> Reply<ClientStatements> {
+    Ok(report(&api, &query).await)
+}
+
+/// The clients of all gateways, with their statements.
+pub(crate) async fn report(api: &Api, query: &ClientsQuery) -> ClientsReport {
+    let here = Box::pin(local::list(api.clone(), query.clone()));
+    let failed = |problem| NodeClients { problems: vec![problem], ..NodeClients::default() };
+    let nodes = ask_all::<LocalClients>(api, query, here, LIST_WAIT, failed).await;
+    ClientsReport::merge(nodes, query.role.as_deref())
+}
+
+async fn terminate(api: Api, request: TerminateRequest) -> Reply<TerminateClients> {
+    let role = &request.role;
+    local::check_role(role)?;
+    let here = Box::pin(local::terminate(api.clone(), request.clone()));
+    let failed = |problem| NodeTerminated { problems: vec![problem], ..NodeTerminated::default() };
+    let nodes =
+        ask_all::<TerminateLocalClients>(&api, &request, here, TERMINATE_WAIT, failed).await;
+
+    let total: usize = nodes.values().map(|node| node.ended).sum();
+    let mut problems = Vec::new();
+    for (name, node) in &nodes {
+        problems.extend(node.problems.iter().map(|problem| format!("{name} ({problem})")));
+    }
+    let has_role = nodes.values().filter_map(|node| node.has_role).max();
+    if total == 0 && problems.is_empty() && has_role == Some(false) {
+        return Err(refused(format!("there is no role {role}: see `quorate clients`")));
+    }
+
+    let clients = if total == 1 { "client" } else { "clients" };
+    let mut text = format!("disconnected {total} {clients} of role {role}");
+    if !problems.is_empty() {
+        text += &format!(", but sessions may remain on {}", problems.join(" and "));
+    }
+    let because = Because::new("op-clients", format!("an operator {text}"));
+    let event = Change::Note { kind: "operator".to_owned(), because };
+    let _ = timeout(EVENT_WAIT, propose(&api, event)).await;
+    if !problems.is_empty() {
+        return Err(unavailable(format!("{text}. Try again, or restart Quorate there")));
+    }
+    let ended = nodes.iter().map(|(name, node)| (*name, node.ended)).collect();
+    Ok(ClientsTerminated { ended, text })
+}
+
+/// Each node's answer. `here` gives this node's, and `failed` makes one from a problem.
+async fn ask_all<E: Endpoint>(
+    api: &Api,
+    request: &E::Request,
+    here: impl Future<Output = Reply<E>>,
+    wait: Duration,
+    failed: fn(String) -> E::Response,
+) -> BTreeMap<NodeId, E::Response> {
+    let me = api.node.parts.me;
+    let mut others: Vec<NodeId> = api.node.parts.consensus.state().nodes.keys().copied().collect();
+    others.retain(|node| *node != me);
+    let ask = |node| async move { (node, timeout(wait, send::<E>(api, node, request)).await) };
+    let (own, mut replies) = tokio::join!(here, join_all(others.into_iter().map(ask)));
+    replies.push((me, Ok(own)));
+    let answer = |reply| match reply {
+        Ok(Ok(answer)) => answer,
+        Ok(Err(Problem(StatusCode::NOT_FOUND, _))) => failed(
+            "it runs Quorate 0.4.0 or older: use SHOW CLIENTS and KILL_CLIENT in its console"
+                .to_owned(),
+        ),
+        Ok(Err(Problem(_, problem))) => failed(problem),
+        Err(_) => failed(format!("it did not answer within {}", seconds(wait))),
+    };
+    replies.into_iter().map(|(node, reply)| (node, answer(reply))).collect()
+}

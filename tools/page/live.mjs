@@ -3,6 +3,7 @@ import { rmSync } from "node:fs";
 import { Browser, BEHIND_MS_MAX, judge, last, must, option, sleep } from "./browser.mjs";
 import { Cluster, serving } from "./cluster.mjs";
 import { Behind } from "./behind.mjs";
+import { clients } from "./clients.mjs";
 
 // Timeouts for changes of the cluster and of the page, on a busy machine.
 const TURN_MS_MAX = 180000, PAGE_MS_MAX = 30000;
@@ -321,6 +322,7 @@ const browser = new Browser();
 last(() => { cluster.drop(); browser.child.kill("SIGKILL"); });
 try {
   await cluster.begin();
+  await clients(browser, cluster);
   const watching = await browser.tab(cluster.origin(HERE));
   await looks(watching);
   await rejected(cluster, watching);

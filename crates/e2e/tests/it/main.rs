@@ -18,6 +18,7 @@ mod ca;
 mod carried;
 mod cascade;
 mod certificates;
+mod clients;
 mod common;
 mod comparison;
 mod contracts;

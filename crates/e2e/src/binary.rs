@@ -6,6 +6,7 @@ use std::io::{Read, Write};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -42,28 +43,14 @@ pub struct Ports {
 }
 
 impl Binary {
-    /// The binary named by `QUORATE_BIN`, else the newest one in the target directory.
+    /// The binary named by `QUORATE_BIN`, or else a debug build of today's sources.
     pub fn find() -> Result<Self> {
+        static BUILT: OnceLock<Result<PathBuf, String>> = OnceLock::new();
         if let Some(path) = std::env::var_os("QUORATE_BIN") {
             return Self::at(PathBuf::from(path));
         }
-        let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(
-            || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target"),
-            PathBuf::from,
-        );
-        let newest = ["debug", "release"]
-            .map(|profile| target.join(profile).join("quorate"))
-            .into_iter()
-            .filter_map(|path| Some((path.metadata().ok()?.modified().ok()?, path)))
-            .max();
-        let (_, path) = newest.with_context(|| {
-            format!(
-                "no quorate binary in {}: build it with `cargo build -p quorate`, or name one with \
-                 QUORATE_BIN",
-                target.display()
-            )
-        })?;
-        Self::at(path)
+        let built = BUILT.get_or_init(|| build().map_err(|error| format!("{error:#}")));
+        Self::at(built.clone().map_err(anyhow::Error::msg)?)
     }
 
     /// The binary with removable fences (cargo feature `sabotage`), for a test with that mark.
@@ -220,6 +207,31 @@ impl Binary {
             at(ports.web),
         ]
     }
+}
+
+/// Builds the program, because `cargo test` builds no binary of another package. Only cargo knows
+/// whether one in the target directory is stale.
+fn build() -> Result<PathBuf> {
+    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    cargo.args(["build", "-p", "quorate", "--message-format", "json-render-diagnostics"]);
+    cargo.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."));
+    // Build scripts watch the variables that cargo has set for this test, and would all run again.
+    let is_of_test = |it: &str| it.starts_with("CARGO_PKG_") || it.starts_with("CARGO_MANIFEST_");
+    for (name, _) in std::env::vars_os() {
+        if name.to_str().is_some_and(is_of_test) {
+            cargo.env_remove(name);
+        }
+    }
+    let built = cargo.stderr(Stdio::inherit()).output();
+    let built = built.context("cannot run cargo: name a built quorate with QUORATE_BIN")?;
+    anyhow::ensure!(
+        built.status.success(),
+        "`cargo build -p quorate` failed: see its errors above"
+    );
+    let messages = serde_json::Deserializer::from_slice(&built.stdout).into_iter::<Value>();
+    let mut own = messages.map_while(Result::ok).filter(|it| it["target"]["name"] == "quorate");
+    let program = own.find_map(|message| message["executable"].as_str().map(PathBuf::from));
+    program.context("cargo has built no program quorate")
 }
 
 /// Runs a command, within [`limits::COMMAND`]. Returns its standard output.

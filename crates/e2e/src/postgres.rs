@@ -13,9 +13,14 @@ pub fn bin_dir() -> Result<PathBuf> {
     if let Some(other) = std::env::var_os("QUORATE_E2E_POSTGRES_BIN") {
         return Ok(other.into());
     }
-    let all = fs::read_dir("/usr/lib/postgresql")?.flatten();
+    let all = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    // A version may have only its client installed.
+    let all = all.filter(|version| version.path().join("bin/initdb").exists());
     let newest = all.max_by_key(|e| e.file_name().to_string_lossy().parse::<u32>().unwrap_or(0));
-    Ok(newest.context("no PostgreSQL is installed")?.path().join("bin"))
+    let newest = newest.context(
+        "found no PostgreSQL: `cargo xtask test` installs it, or set QUORATE_E2E_POSTGRES_BIN",
+    )?;
+    Ok(newest.path().join("bin"))
 }
 
 /// One of them, run as the user `postgres` when we are root.

@@ -30,9 +30,11 @@ pub(crate) fn owner() -> (u32, u32) {
 /// PostgreSQL's programs: those in `QUORATE_E2E_POSTGRES_BIN`, or else Debian's newest.
 fn bin_dir() -> PathBuf {
     let newest = || {
-        let installed = std::fs::read_dir("/usr/lib/postgresql").expect("PostgreSQL is installed");
+        let installed = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten();
         let dirs = installed.flatten().map(|version| version.path().join("bin"));
-        dirs.filter(|dir| dir.join("initdb").exists()).max().expect("a server is installed")
+        dirs.filter(|dir| dir.join("initdb").exists()).max().expect(
+            "found no PostgreSQL: `cargo xtask test` installs it, or set QUORATE_E2E_POSTGRES_BIN",
+        )
     };
     std::env::var_os("QUORATE_E2E_POSTGRES_BIN").map_or_else(newest, PathBuf::from)
 }

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use clap::builder::Styles;
 use clap::{Command, Subcommand};
 
-const FOOTER: &str = "\
+pub(super) const FOOTER: &str = "\
 `quorate help COMMAND` explains a command. Commands use each node's HTTP API, which its web port
 describes at /api/openapi.json.
 

@@ -29,6 +29,8 @@ mod new_node;
 pub mod operate;
 pub mod plan;
 pub mod recover;
+#[cfg(test)]
+mod reference;
 pub mod region;
 mod replace;
 pub mod restore;
